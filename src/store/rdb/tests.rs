@@ -194,6 +194,18 @@ fn streams_with_producers_are_read_and_written() {
     }
 }
 
+/// RESTORE refused a stream of Redis or Valkey in which XDEL and then XTRIM had left a node without a live entry.
+#[test]
+fn a_node_without_live_entries_is_left_out() {
+    let dumped = bytes(
+        "1301100000000000000001000000000000000026260000000f0000010201010181610200010301000100010101040103010101\
+         000101010401ff0002000000020002000a001bc2ed8e00056121",
+    );
+    let value = restore(&dumped, &Limits::default(), Leniency::default()).unwrap();
+    let Value::Object(Object::Stream(stream)) = value else { panic!("not a stream") };
+    assert_eq!((stream.len(), stream.nodes().len(), stream.entries_added), (0, 0, 2));
+}
+
 /// Formats written by Redis 2.2 to 6.2. These dumps were made by hand; redis-server reads them in the same
 /// way.
 #[test]

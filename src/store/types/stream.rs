@@ -161,8 +161,10 @@ impl Stream {
             }
             let checked = node.check()?;
             living += checked.living;
-            last = Some(checked.last);
+            last = checked.last.or(last);
         }
+        // Redis keeps a node whose last live entry was trimmed if a deleted one follows it.
+        nodes.retain(|node| node.len() > 0);
         (living == len && last.is_none_or(|last| last <= last_id)).then_some(Stream {
             nodes,
             len,

@@ -53,8 +53,8 @@ pub(super) struct Slot {
 pub(super) struct Checked {
     /// Number of entries that are not deleted.
     pub living: u64,
-    /// The id of the last entry that is not deleted.
-    pub last: StreamId,
+    /// The id of the last entry that is not deleted, if there is one.
+    pub last: Option<StreamId>,
 }
 
 impl Node {
@@ -190,8 +190,7 @@ impl Node {
                 last = Some(id);
             }
         }
-        let checked = Checked { living: living as u64, last: last? };
-        (living == count && dead == deleted).then_some(checked)
+        (living == count && dead == deleted).then_some(Checked { living: living as u64, last })
     }
 
     fn master(&self) -> Master {
