@@ -130,7 +130,7 @@ fn xclaim(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             None if !claim.force => continue,
             // That it is pending counts as a delivery.
             None => (i64::MAX, 1),
-            Some(pending) => (now_ms.saturating_sub(pending.delivered_ms), pending.deliveries),
+            Some(pending) => (now_ms.saturating_sub(pending.shown_ms()), pending.deliveries),
         };
         if idle < min_idle {
             continue;
@@ -186,7 +186,7 @@ fn xautoclaim(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     // does not take long.
     let looked: Vec<(StreamId, i64, u64)> = {
         let pending = stream.groups()[name].pending().range(start..);
-        pending.take(count * 10 + 1).map(|(id, found)| (*id, found.delivered_ms, found.deliveries)).collect()
+        pending.take(count * 10 + 1).map(|(id, found)| (*id, found.shown_ms(), found.deliveries)).collect()
     };
     let (mut claimed, mut deleted, mut next) = (Vec::new(), Vec::new(), StreamId::MIN);
     for (step, (id, delivered_ms, deliveries)) in looked.into_iter().enumerate() {
@@ -251,11 +251,11 @@ pub(super) fn claim_idle(
         && let Some(&(delivered_ms, id)) = known_group(stream, group).by_time().range((after, end)).next()
     {
         after = Bound::Excluded((delivered_ms, id));
-        let deliveries = stream.groups()[group].pending()[&id].deliveries;
+        let pending = &stream.groups()[group].pending()[&id];
         // An entry that has been deleted stays pending until it is acknowledged.
         if let Some(entry) = stream.range(id, id).next() {
-            reply_delivery(out, &entry, now_ms.saturating_sub(delivered_ms), deliveries);
-            claimed.push((id, deliveries));
+            reply_delivery(out, &entry, now_ms.saturating_sub(pending.shown_ms()), pending.deliveries);
+            claimed.push((id, pending.deliveries));
         }
     }
     let group = known_group(stream, group);

@@ -498,7 +498,7 @@ fn xpending(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         if len == count {
             break;
         }
-        let idle = now_ms.saturating_sub(pending.delivered_ms);
+        let idle = now_ms.saturating_sub(pending.shown_ms());
         if min_idle != 0 && idle < min_idle {
             continue;
         }

@@ -138,20 +138,25 @@ fn stream(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 fn full_group(out: &mut Output, stream: &Stream, name: &[u8], group: &Group, most: usize) {
-    out.map(7);
+    // As with producers, only groups that have such entries show their number.
+    let released = group.released_len();
+    out.map(7 + usize::from(released > 0));
     field(out, "name");
     out.bulk(name);
     id(out, "last-delivered-id", group.last_id);
     optional(out, "entries-read", group.entries_read.map(|read| read as i64));
     optional(out, "lag", lag(stream, group));
     number(out, "pel-count", group.pending().len() as u64);
+    if released > 0 {
+        number(out, "nacked-count", released as u64);
+    }
     field(out, "pending");
     out.array(group.pending().len().min(most));
     for (id, pending) in group.pending().iter().take(most) {
         out.array(4);
         reply_id(out, *id);
         out.bulk(pending.consumer.as_deref().unwrap_or_default());
-        out.int(pending.delivered_ms);
+        out.int(pending.shown_ms());
         out.int(pending.deliveries as i64);
     }
     field(out, "consumers");

@@ -54,8 +54,7 @@ pub fn write(stream: &Stream, writer: &mut Writer<'_>) {
 
 /// The oldest version that can store the stream, but not older than the second.
 fn version_for(stream: &Stream) -> u8 {
-    let mut pending = stream.groups().values().flat_map(|group| group.pending().values());
-    if stream.producers.is_some() || pending.any(|pending| pending.consumer.is_none()) {
+    if stream.producers.is_some() || stream.groups().values().any(|group| group.released_len() > 0) {
         kind::STREAM_5
     } else if stream.groups().values().any(|group| !group.consumers().is_empty()) {
         kind::STREAM_3
@@ -73,7 +72,7 @@ fn write_group(version: u8, group: &Group, writer: &mut Writer<'_>) {
     writer.length(group.pending().len());
     for (id, pending) in group.pending() {
         write_id(id, writer);
-        writer.time_ms(pending.delivered_ms);
+        writer.time_ms(pending.shown_ms());
         writer.length(pending.deliveries as usize);
     }
     writer.length(group.consumers().len());
@@ -85,9 +84,11 @@ fn write_group(version: u8, group: &Group, writer: &mut Writer<'_>) {
         consumer.pending().iter().for_each(|id| write_id(id, writer));
     }
     if version == kind::STREAM_5 {
-        let released = || group.pending().iter().filter(|(_, pending)| pending.consumer.is_none());
-        writer.length(released().count());
-        released().for_each(|(id, _)| write_id(id, writer));
+        let mut released: Vec<_> =
+            group.pending().iter().filter(|(_, pending)| pending.consumer.is_none()).collect();
+        released.sort_by_key(|(_, pending)| pending.delivered_ms);
+        writer.length(released.len());
+        released.iter().for_each(|(id, _)| write_id(id, writer));
     }
 }
 

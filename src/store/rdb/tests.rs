@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::store::types::stream::{Group, Stream, StreamId};
 
 /// Size in bytes of the footer: version and checksum.
 const FOOTER: usize = 10;
@@ -192,6 +193,20 @@ fn streams_with_producers_are_read_and_written() {
         assert!(version == VERSION || again == dumped);
         assert_eq!(read(&again), Ok(words(&value)));
     }
+}
+
+/// A replica that gets a stream as a dump must hand out what was given back in the same order as its primary.
+#[test]
+fn entries_that_were_given_back_keep_their_order() {
+    let mut group = Group::default();
+    [2, 3, 1].into_iter().for_each(|ms| group.release(StreamId { ms, seq: 0 }, 1));
+    let mut stream = Stream::new();
+    stream.groups_mut().insert(b"g"[..].into(), group);
+    let dumped = dump(ValueRef::Object(&Object::Stream(Box::new(stream))));
+    let value = restore(&dumped, &Limits::default(), Leniency::default()).unwrap();
+    let Value::Object(Object::Stream(mut stream)) = value else { panic!("not a stream") };
+    let order = stream.groups_mut().values_mut().flat_map(|group| group.by_time()).map(|(_, id)| id.ms);
+    assert_eq!(order.collect::<Vec<_>>(), [2, 3, 1]);
 }
 
 /// RESTORE refused a stream of Redis or Valkey in which XDEL and then XTRIM had left a node without a live entry.

@@ -12,10 +12,18 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Pending {
     /// The consumer that received the entry; `None` if it has given the entry back.
     pub consumer: Option<Box<[u8]>>,
-    /// Time of the last delivery, as Unix time in ms; 0 without a consumer.
+    /// Time of the last delivery, as Unix time in ms. Without a consumer it is far below 0, and ascends in the order
+    /// in which the entries were given back.
     pub delivered_ms: i64,
     /// Number of deliveries.
     pub deliveries: u64,
+}
+
+impl Pending {
+    /// The time of the last delivery as clients and dumps have it: 0 without a consumer.
+    pub fn shown_ms(&self) -> i64 {
+        if self.consumer.is_some() { self.delivered_ms } else { 0 }
+    }
 }
 
 /// A consumer of a group.
@@ -44,7 +52,7 @@ pub struct Group {
     pub entries_read: Option<u64>,
     pending: BTreeMap<StreamId, Pending>,
     consumers: BTreeMap<Box<[u8]>, Consumer>,
-    /// The pending entries by time of delivery, for groups whose idle entries have been asked for.
+    /// The pending entries by time of delivery, for groups whose idle entries have been asked for or given back.
     by_time: Option<BTreeSet<(i64, StreamId)>>,
 }
 
@@ -57,6 +65,11 @@ impl Group {
     /// The entries that are not acknowledged, ordered by id.
     pub fn pending(&self) -> &BTreeMap<StreamId, Pending> {
         &self.pending
+    }
+
+    /// Number of pending entries without a consumer.
+    pub fn released_len(&self) -> usize {
+        self.pending.len() - self.consumers.values().map(|consumer| consumer.pending.len()).sum::<usize>()
     }
 
     /// A copy in which no entry is pending.
@@ -94,10 +107,13 @@ impl Group {
         }
     }
 
-    /// Makes `id` pending without a consumer: whoever asks for idle entries may have it at once.
+    /// Makes `id` pending without a consumer: whoever asks for idle entries may have it at once. It comes
+    /// after those given back before, so that an entry that fails again and again does not keep them waiting.
     pub fn release(&mut self, id: StreamId, deliveries: u64) {
         self.forget(id);
-        self.insert(id, Pending { consumer: None, delivered_ms: 0, deliveries });
+        let last = self.by_time().range(..(i64::MIN / 2, StreamId::MIN)).next_back();
+        let delivered_ms = last.map_or(i64::MIN, |(delivered_ms, _)| delivered_ms + 1);
+        self.insert(id, Pending { consumer: None, delivered_ms, deliveries });
     }
 
     fn insert(&mut self, id: StreamId, mut pending: Pending) {

@@ -204,11 +204,11 @@ fn a_group_keeps_its_two_lists_in_step() {
     assert!(group.by_time().iter().eq(&[(1, id(3)), (1, id(4)), (5, id(2))]));
     group.release(id(2), 7);
     group.redeliver(id(3), 8);
-    assert!(group.by_time().iter().eq(&[(0, id(2)), (1, id(4)), (8, id(3))]));
+    assert!(group.by_time().iter().eq(&[(i64::MIN, id(2)), (1, id(4)), (8, id(3))]));
     assert!(group.consumers()[&b"b"[..]].pending().is_empty());
     assert_eq!(group.remove_consumer(b"a"), Some(2));
     assert_eq!(group.pending().keys().copied().collect::<Vec<_>>(), [id(2)]);
-    assert!(group.by_time().iter().eq(&[(0, id(2))]));
+    assert!(group.by_time().iter().eq(&[(i64::MIN, id(2))]));
 }
 
 #[test]
