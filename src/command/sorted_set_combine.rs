@@ -105,9 +105,9 @@ enum Aggregate {
 }
 
 impl Aggregate {
-    /// What a source with this `weight` contributes to the result.
+    /// What a source with this `weight` contributes to the result; may be NaN.
     fn weigh(self, score: f64, weight: f64) -> f64 {
-        if self == Aggregate::Count { weight } else { number_or_zero(score * weight) }
+        if self == Aggregate::Count { weight } else { score * weight }
     }
 
     fn join(self, score: f64, other: f64) -> f64 {
@@ -352,7 +352,7 @@ fn union<'a>(sources: &[Source<'a>], weights: &[f64], aggregate: Aggregate) -> M
     scores.reserve(most);
     for (source, weight) in sources.iter().zip(weights) {
         for (member, score) in source.iter() {
-            let score = aggregate.weigh(score, *weight);
+            let score = number_or_zero(aggregate.weigh(score, *weight));
             let joined = scores.entry(member);
             joined.and_modify(|before| *before = aggregate.join(*before, score)).or_insert(score);
         }
@@ -366,7 +366,8 @@ fn intersection<'a>(sources: &[Source<'a>], weights: &[f64], aggregate: Aggregat
         return Vec::new();
     };
     let joined = |(member, score): (Element<'a>, f64)| {
-        let mut sum = aggregate.weigh(score, *first);
+        // As in Redis, NaN from a later source makes the whole sum 0, and is neither a minimum nor a maximum.
+        let mut sum = number_or_zero(aggregate.weigh(score, *first));
         for (source, weight) in others.iter().zip(weights) {
             sum = aggregate.join(sum, aggregate.weigh(source.score(member)?, *weight));
         }
