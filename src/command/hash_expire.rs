@@ -1,7 +1,7 @@
 //! The expiry of hash fields: HEXPIRE and related commands of Redis 7.4 and Valkey 9.
 //!
-//! Where they differ, Redis is followed. Setting an expiry in the past removes the field immediately, with
-//! the event `hexpired`.
+//! Where they differ, Redis is followed, but options are read as leniently as in Valkey. Setting an expiry in the
+//! past removes the field immediately, with the event `hdel`.
 
 use super::error::{self, CmdError};
 use super::expire::Condition;
@@ -429,38 +429,34 @@ fn hsetex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         cx.out.int(0);
         return Ok(());
     }
-    if at_ms.is_some_and(|at_ms| cx.keys.is_past(at_ms)) {
+    let is_past = at_ms.is_some_and(|at_ms| cx.keys.is_past(at_ms));
+    let limits = limits(cx.state);
+    cx.keys.create_hash(key, |hash| {
+        hash.expect_fields(pairs.len() / 2, limits);
+        for at in (0..pairs.len()).step_by(2) {
+            if options.keep {
+                hash.set_keeping_expiry(&pairs[at], &pairs[at + 1], limits);
+            } else {
+                hash.set(&pairs[at], &pairs[at + 1], limits);
+            }
+            if let Some(at_ms) = at_ms.filter(|_| !is_past) {
+                hash.set_expiry(&pairs[at], Some(at_ms as u64));
+            }
+        }
+    })?;
+    cx.keys.modified(notify::HASH, "hset", key);
+    if is_past {
         let empty = cx.keys.change_hash(key, |hash| {
             names().for_each(|name| {
                 hash.remove(name);
             });
             hash.is_empty()
         })?;
-        // New fields count as expired too.
         cx.stats.expired_fields.add(pairs.len() as u64 / 2);
-        for event in ["hset", "hdel"] {
-            cx.keys.modified(notify::HASH, event, key);
-        }
-        cx.keys.remove_if_emptied(key, empty.unwrap_or(true));
-    } else {
-        let limits = limits(cx.state);
-        cx.keys.create_hash(key, |hash| {
-            hash.expect_fields(pairs.len() / 2, limits);
-            for at in (0..pairs.len()).step_by(2) {
-                if options.keep {
-                    hash.set_keeping_expiry(&pairs[at], &pairs[at + 1], limits);
-                } else {
-                    hash.set(&pairs[at], &pairs[at + 1], limits);
-                }
-                if let Some(at_ms) = at_ms {
-                    hash.set_expiry(&pairs[at], Some(at_ms as u64));
-                }
-            }
-        })?;
-        cx.keys.modified(notify::HASH, "hset", key);
-        if at_ms.is_some() {
-            cx.keys.event(notify::HASH, "hexpire", key);
-        }
+        cx.keys.modified(notify::HASH, "hdel", key);
+        cx.keys.remove_if_emptied(key, empty == Some(true));
+    } else if at_ms.is_some() {
+        cx.keys.event(notify::HASH, "hexpire", key);
     }
     cx.out.int(1);
     Ok(())
