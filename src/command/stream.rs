@@ -431,11 +431,11 @@ fn xcfgset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     while at < args.len() {
         let which = names.iter().position(|name| is(&args[at], name)).ok_or(error::SYNTAX)?;
         let (name, (most, range)) = (names[which], ranges[which]);
-        let value = parse::int(operand(&args, &mut at)?)?;
+        let value = operand(&args, &mut at)?;
         if given[which].is_some() {
             return Err(CmdError::with(format!("ERR {name} specified multiple times")));
         }
-        let value = u64::try_from(value).ok().filter(|value| (1..=most).contains(value));
+        let value = u64::try_from(parse::int(value)?).ok().filter(|value| (1..=most).contains(value));
         let bad = || CmdError::with(format!("ERR {name} must be between 1 and {range}"));
         given[which] = Some(value.ok_or_else(bad)?);
         at += 1;

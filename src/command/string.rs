@@ -212,10 +212,11 @@ impl<'a> Condition<'a> {
         let same = |value: &[u8]| entry.map_or(Ok(false), |entry| Ok(text(entry)?.bytes() == value));
         let same_digest = |value: &[u8]| {
             entry.map_or(Ok(false), |entry| {
+                let mut text = text(entry)?;
                 if value.len() != 16 {
                     return Err(CmdError::new("ERR must be exactly 16 hexadecimal characters"));
                 }
-                Ok(hex_digest(text(entry)?.bytes()).as_bytes().eq_ignore_ascii_case(value))
+                Ok(hex_digest(text.bytes()).as_bytes().eq_ignore_ascii_case(value))
             })
         };
         match self {
@@ -260,8 +261,10 @@ impl<'a> SetOptions<'a> {
                 Some(Condition::Absent)
             } else if is(word, "xx") {
                 Some(Condition::Present)
-            } else {
+            } else if command == "set" {
                 Condition::compare(&args, &mut at)?
+            } else {
+                None
             };
             if let Some(condition) = condition {
                 // NX and XX may be repeated, comparisons may not.
@@ -482,8 +485,7 @@ fn msetex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let holds = match options.condition {
         Condition::Absent => free(false, cx),
         Condition::Present => free(true, cx),
-        Condition::Always => true,
-        _ => return Err(error::SYNTAX),
+        _ => true,
     };
     if holds {
         store_pairs(cx, pairs, options.ttl);
@@ -596,16 +598,16 @@ fn hex_digest(bytes: &[u8]) -> String {
 
 /// DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]
 fn delex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let condition = match args.len() {
-        2 => Condition::Always,
-        4 => Condition::compare(&args, &mut 2)?
+    let condition = match (args.len(), cx.keys.entry_mut(&args[1])) {
+        // Without a key, Redis does not look at the condition.
+        (2, _) | (4, None) => Condition::Always,
+        (4, Some(entry)) if text(entry).is_err() => {
+            return Err(CmdError::new("ERR Key should be of string type if conditions are specified"));
+        }
+        (4, Some(_)) => Condition::compare(&args, &mut 2)?
             .ok_or(CmdError::new("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?,
         _ => return Err(error::wrong_arity("delex")),
     };
-    let is_text = |entry: &mut Entry| text(entry).is_ok();
-    if condition != Condition::Always && !cx.keys.entry_mut(&args[1]).is_none_or(is_text) {
-        return Err(CmdError::new("ERR Key should be of string type if conditions are specified"));
-    }
     delete_if(cx, &args[1], condition)
 }
 
