@@ -140,11 +140,10 @@ pub const COMMANDS: &[Command] = &[
                 "Has a node serve a range of slots, until CLUSTER REBALANCE.",
             ),
             sub("cluster|myid", 2, myid).doc("3.0.0", "", "Returns the ID of a node."),
-            sub("cluster|myshardid", 2, myid).tips(NONDETERMINISTIC).doc(
-                "7.2.0",
-                "",
-                "Returns the shard ID of a node.",
-            ),
+            sub("cluster|myshardid", 2, myid)
+                .flags(flags([STALE, flag::LOADING]))
+                .tips(NONDETERMINISTIC)
+                .doc("7.2.0", "", "Returns the shard ID of a node."),
             sub("cluster|nodes", 2, nodes).tips(NONDETERMINISTIC).complexity("O(N)").doc(
                 "3.0.0",
                 "",

@@ -108,7 +108,7 @@ pub const COMMANDS: &[Command] = &[
                 .doc("2.6.0", "script", "Loads a server-side Lua script to the script cache."),
             command("script|show", 3, Group::Scripting, script_show)
                 .spread(Spread::Nodes(Merge::Success))
-                .flags(flags([flag::NOSCRIPT, flag::SCRIPT]))
+                .flags(flags([flag::NOSCRIPT, flag::STALE, flag::SCRIPT]))
                 .doc("8.0.0", "sha1", "Shows the source of a server-side Lua script."),
         ]),
 ];
