@@ -2,21 +2,23 @@
 
 use crate::grammar::Arg::{self, *};
 use crate::grammar::{Reply, Row, Type::*, row};
+use crate::newer;
 
 /// The families.
-pub const FAMILIES: &[(&str, &[Row])] = &[
-    ("string", STRING),
-    ("bitmap", BITMAP),
-    ("key", KEY),
-    ("hash", HASH),
-    ("list", LIST),
-    ("set", SET),
-    ("sorted_set", SORTED_SET),
-    ("geo", GEO),
-    ("hyperloglog", HYPERLOGLOG),
-    ("stream", STREAM),
-    ("transaction", TRANSACTION),
-    ("script", SCRIPT),
+pub const FAMILIES: &[(&str, &[&[Row]])] = &[
+    ("string", &[STRING, newer::STRING]),
+    ("bitmap", &[BITMAP, newer::BITMAP]),
+    ("key", &[KEY, newer::KEY]),
+    ("hash", &[HASH, newer::HASH]),
+    ("list", &[LIST]),
+    ("set", &[SET]),
+    ("sorted_set", &[SORTED_SET, newer::SORTED_SET]),
+    ("geo", &[GEO, newer::GEO]),
+    ("hyperloglog", &[HYPERLOGLOG]),
+    ("stream", &[STREAM, newer::STREAM]),
+    ("idempotent", &[newer::IDEMPOTENT]),
+    ("transaction", &[TRANSACTION]),
+    ("script", &[SCRIPT]),
 ];
 
 const SET_TIME: &[&[Arg]] = &[
@@ -113,7 +115,7 @@ const BITMAP: &[Row] = &[
     row("GETRANGE", &[Key(Bits), Index, Index]),
 ];
 
-const EXPIRE_IF: &[&[Arg]] = &[&[Word("NX")], &[Word("XX")], &[Word("GT")], &[Word("LT")]];
+pub const EXPIRE_IF: &[&[Arg]] = &[&[Word("NX")], &[Word("XX")], &[Word("GT")], &[Word("LT")]];
 const MADE: &[Arg] = &[Key(Any)];
 
 const KEY: &[Row] = &[
@@ -204,6 +206,7 @@ const HASH: &[Row] = &[
         .reply(Reply::Scan(2))
         .sound(),
     row("HSCAN", &[Key(Hash), Word("0"), Of(&["COUNT", "X", "NOVALUES"]), Opt(&[Of(&["0", "x"])])])
+        .reply(Reply::Scan(2))
         .weight(2)
         .sound(),
     row("HSCAN", &[Key(Hash), Of(&["abc", "1.5"]), Opt(&[Word("COUNT"), Count])]).weight(2).sound(),
@@ -393,7 +396,7 @@ const UNIT: Arg = Of(&["m", "km", "ft", "mi", "KM", "cm"]);
 const RADIUS: Arg = Of(&["0", "10", "100", "500.5", "1000", "2000000", "-1", "abc"]);
 const CENTRE: &[&[Arg]] = &[&[Word("FROMMEMBER"), Member], &[Word("FROMLONLAT"), Longitude, Latitude]];
 const AREA: &[&[Arg]] = &[&[Word("BYRADIUS"), RADIUS, UNIT], &[Word("BYBOX"), RADIUS, RADIUS, UNIT]];
-const FOUND: &[&[Arg]] = &[
+pub const FOUND: &[&[Arg]] = &[
     &[Word("WITHCOORD")],
     &[Word("WITHDIST")],
     &[Word("WITHHASH")],
@@ -450,9 +453,9 @@ const HYPERLOGLOG: &[Row] = &[
     row("SETRANGE", &[Key(Hll), Index, Value]).weight(1),
 ];
 
-const GROUP: Arg = Of(&["g1", "g1", "g2", "none"]);
-const CONSUMER: Arg = Of(&["c1", "c2"]);
-const TRIM: &[&[Arg]] = &[
+pub const GROUP: Arg = Of(&["g1", "g1", "g2", "none"]);
+pub const CONSUMER: Arg = Of(&["c1", "c2"]);
+pub const TRIM: &[&[Arg]] = &[
     &[Word("MAXLEN"), Opt(&[Word("=")]), Count],
     &[Word("MINID"), Opt(&[Word("=")]), StreamId],
     &[Word("MAXLEN"), Word("~"), Count, Word("LIMIT"), Count],

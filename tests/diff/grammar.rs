@@ -7,6 +7,8 @@
 use fastrand::Rng;
 
 use crate::commands::FAMILIES;
+use crate::known::is_disputed;
+use crate::reference::{ALL, Reference};
 
 /// The types of keys. Each has three names of its own, so most commands find a key of the right type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +98,8 @@ pub enum Arg {
     Db,
     /// An id of a stream's entry.
     StreamId,
+    /// All of these, in order.
+    All(&'static [Arg]),
     /// Included half of the time.
     Opt(&'static [Arg]),
     /// One of several alternatives.
@@ -105,6 +109,8 @@ pub enum Arg {
     Some(&'static [&'static [Arg]]),
     /// Repeated a random number of times within these bounds.
     Many(usize, usize, &'static [Arg]),
+    /// A count and that many repetitions.
+    Counted(&'static [Arg]),
     /// A count and that many keys.
     Keys(Type),
     /// A complete request of another row, to be run by a script.
@@ -142,7 +148,7 @@ pub enum Reply {
     Pairs,
     /// By type and length: the content is random or depends on the time.
     Shape,
-    /// As integers that may differ by this much, because they depend on the time.
+    /// Byte for byte, but integers may differ by this much, because they depend on the time.
     Near(i64),
     /// As the combined result of a whole scan; the cursor is this argument.
     Scan(usize),
@@ -165,11 +171,31 @@ pub struct Row {
     pub sound: bool,
     /// Whether the command blocks, on a connection of its own, while others continue.
     pub waits: bool,
+    /// The servers that have the command and its options.
+    pub against: &'static [Reference],
+}
+
+/// What may be drawn.
+#[derive(Clone, Copy)]
+pub struct Allowed<'a> {
+    /// The server that the requests are for.
+    pub against: Reference,
+    /// Whether a row may be drawn.
+    pub row: &'a dyn Fn(&Row) -> bool,
 }
 
 /// Creates a row whose replies are compared byte for byte.
 pub const fn row(name: &'static str, args: &'static [Arg]) -> Row {
-    Row { name, args, reply: Reply::Exact, weight: 10, chooses: false, sound: false, waits: false }
+    Row {
+        name,
+        args,
+        reply: Reply::Exact,
+        weight: 10,
+        chooses: false,
+        sound: false,
+        waits: false,
+        against: ALL,
+    }
 }
 
 impl Row {
@@ -198,6 +224,11 @@ impl Row {
         Row { waits: true, ..self }
     }
 
+    /// Restricts the row to the servers that have its command and options.
+    pub const fn against(self, against: &'static [Reference]) -> Row {
+        Row { against, ..self }
+    }
+
     /// Whether a script may run the command and return its reply.
     fn suits_scripts(&self) -> bool {
         self.reply == Reply::Exact && !self.chooses && !self.waits && !NOT_IN_SCRIPTS.contains(&self.name)
@@ -208,17 +239,17 @@ impl Row {
         self.name.split(' ').next().unwrap_or_default()
     }
 
-    /// Draws a request.
-    pub fn draw(&self, rng: &mut Rng) -> Vec<Vec<u8>> {
+    /// Draws a request that is not [disputed](is_disputed).
+    pub fn draw(&self, rng: &mut Rng, allowed: Allowed) -> Vec<Vec<u8>> {
         let mut out: Vec<Vec<u8>> = self.name.split(' ').map(Vec::from).collect();
         let named = out.len();
         for arg in self.args {
-            arg.draw(rng, &mut out);
+            arg.draw(rng, allowed, &mut out);
         }
         if !self.sound && rng.u32(..12) == 0 {
             break_arguments(rng, named, &mut out);
         }
-        out
+        if is_disputed(allowed.against, &out) { self.draw(rng, allowed) } else { out }
     }
 }
 
@@ -284,40 +315,44 @@ fn text(rng: &mut Rng, texts: &[&str]) -> Vec<u8> {
 
 impl Arg {
     /// Appends the arguments that this one stands for.
-    fn draw(&self, rng: &mut Rng, out: &mut Vec<Vec<u8>>) {
+    fn draw(&self, rng: &mut Rng, allowed: Allowed, out: &mut Vec<Vec<u8>>) {
         match self {
+            Arg::All(args) => args.iter().for_each(|arg| arg.draw(rng, allowed, out)),
             Arg::Opt(args) => {
                 if rng.bool() {
-                    args.iter().for_each(|arg| arg.draw(rng, out));
+                    args.iter().for_each(|arg| arg.draw(rng, allowed, out));
                 }
             }
             Arg::One(choices) => {
-                choices[rng.usize(..choices.len())].iter().for_each(|arg| arg.draw(rng, out))
+                choices[rng.usize(..choices.len())].iter().for_each(|arg| arg.draw(rng, allowed, out))
             }
             Arg::Some(choices) => {
                 let mut choices: Vec<_> = choices.iter().filter(|_| rng.u32(..3) == 0).collect();
                 rng.shuffle(&mut choices);
-                choices.into_iter().flat_map(|args| args.iter()).for_each(|arg| arg.draw(rng, out));
+                choices.into_iter().flat_map(|args| args.iter()).for_each(|arg| arg.draw(rng, allowed, out));
             }
             Arg::Many(least, most, args) => {
                 for _ in 0..rng.usize(*least..=*most) {
-                    args.iter().for_each(|arg| arg.draw(rng, out));
+                    args.iter().for_each(|arg| arg.draw(rng, allowed, out));
                 }
             }
             Arg::Request => {
-                let rows = || {
-                    let families =
-                        FAMILIES.iter().filter(|(name, _)| !["script", "transaction"].contains(name));
-                    families.flat_map(|(_, rows)| rows.iter()).filter(|row| row.suits_scripts())
-                };
-                let chosen = rng.usize(..rows().count());
-                out.extend(rows().nth(chosen).expect("below their number").draw(rng));
+                let families = FAMILIES.iter().filter(|(name, _)| !["script", "transaction"].contains(name));
+                let rows = families.flat_map(|(_, parts)| parts.iter().copied().flatten());
+                let rows: Vec<_> = rows.filter(|row| row.suits_scripts() && (allowed.row)(row)).collect();
+                if let Some(row) = rng.choice(rows) {
+                    out.extend(row.draw(rng, allowed));
+                }
             }
             Arg::Keys(kind) => {
-                let count = rng.usize(1..4);
-                let said = if rng.u32(..20) == 0 { text(rng, INTS) } else { count.to_string().into() };
-                out.push(said);
-                (0..count).for_each(|_| out.push(key(rng, *kind)));
+                for _ in 0..count(rng, out) {
+                    out.push(key(rng, *kind));
+                }
+            }
+            Arg::Counted(args) => {
+                for _ in 0..count(rng, out) {
+                    args.iter().for_each(|arg| arg.draw(rng, allowed, out));
+                }
             }
             one => out.push(one.word(rng)),
         }
@@ -408,11 +443,19 @@ impl Arg {
                 1..4 => rng.u32(1..30).to_string().into(),
                 _ => format!("{}-{}", rng.u32(1..30), rng.u32(..4)).into(),
             },
-            Arg::Opt(_) | Arg::One(_) | Arg::Some(_) | Arg::Many(..) | Arg::Request | Arg::Keys(_) => {
+            Arg::All(_) | Arg::Opt(_) | Arg::One(_) | Arg::Some(_) | Arg::Many(..) | Arg::Request | Arg::Keys(_)
+            | Arg::Counted(_) => {
                 unreachable!("it stands for others")
             }
         }
     }
+}
+
+/// Draws a number of repetitions and appends it, or sometimes a wrong one.
+fn count(rng: &mut Rng, out: &mut Vec<Vec<u8>>) -> usize {
+    let count = rng.usize(1..4);
+    out.push(if rng.u32(..20) == 0 { text(rng, INTS) } else { count.to_string().into() });
+    count
 }
 
 fn key(rng: &mut Rng, kind: Type) -> Vec<u8> {

@@ -1,7 +1,7 @@
-//! Compares the replies of Shoal with those of redis-server and memcached.
+//! Compares the replies of Shoal with those of Redis, Valkey and memcached.
 //!
 //! Random sequences of commands are drawn from a table ([`commands`]) and sent to both servers. The first
-//! reply that differs, unless [`judge`] knows the difference, is reported with the seed and the shortest
+//! reply that differs, unless the difference is [`known`], is reported with the seed and the shortest
 //! sequence that still shows it. Environment variables for longer or restricted runs:
 //!
 //! - `SHOAL_DIFF_SECONDS`: duration of each test (10);
@@ -12,10 +12,13 @@ mod commands;
 mod drawn;
 mod grammar;
 mod judge;
+mod known;
 mod memcached;
 mod memcached_binary;
 mod metadata;
+mod newer;
 mod play;
+mod reference;
 
 use std::collections::BTreeMap;
 use std::env;
@@ -26,18 +29,28 @@ use std::time::{Duration, Instant};
 use shoal_testkit::Server;
 
 use crate::drawn::Protocol;
-use crate::grammar::Row;
+use crate::grammar::{Allowed, Row};
 use crate::memcached::Text;
 use crate::memcached_binary::Binary;
 use crate::play::{Pair, Sequence, shrink};
+use crate::reference::{ALL, REDIS_7, Reference};
 
 /// Number of different failures after which a run stops.
 const ENOUGH: usize = 25;
 
 #[test]
 fn shoal_answers_as_redis_does() {
-    let Some(reference) = installed(Server::redis(&[])) else { return };
-    compare(&Pair { reference, subject: shoal() }, seconds());
+    compare_shoal(Reference::Redis7);
+}
+
+#[test]
+fn shoal_answers_as_redis_8_does() {
+    compare_shoal(Reference::Redis8);
+}
+
+#[test]
+fn shoal_answers_as_valkey_does() {
+    compare_shoal(Reference::Valkey9);
 }
 
 #[test]
@@ -54,8 +67,18 @@ fn shoal_answers_as_memcached_does_in_its_binary_protocol() {
 
 #[test]
 fn shoal_describes_its_commands_as_redis_does() {
-    let Some(reference) = installed(Server::redis(&[])) else { return };
-    let differences = metadata::compare(&reference, &shoal()).expect("both servers answer");
+    compare_metadata(REDIS_7);
+}
+
+#[test]
+fn shoal_describes_its_commands_as_one_of_all_references_does() {
+    compare_metadata(ALL);
+}
+
+fn compare_metadata(against: &[Reference]) {
+    let references: Option<Vec<Server>> = against.iter().map(|one| installed(one.start())).collect();
+    let Some(references) = references else { return };
+    let differences = metadata::compare(&references, &shoal()).expect("all servers answer");
     assert!(differences.is_empty(), "{} differences\n{}", differences.len(), differences.join("\n"));
 }
 
@@ -68,7 +91,7 @@ fn shoal() -> Server {
 fn redis_agrees_with_itself() {
     let Some(reference) = installed(Server::redis(&[])) else { return };
     let subject = Server::redis(&[]).expect("it was just started once");
-    compare(&Pair { reference, subject }, seconds() / 4);
+    compare(&Pair { against: Reference::Redis7, reference, subject }, seconds() / 4);
 }
 
 #[test]
@@ -92,11 +115,17 @@ fn installed(server: io::Result<Server>) -> Option<Server> {
     match server {
         Ok(server) => Some(server),
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            shoal_testkit::missing(&e.to_string());
+            // The text begins with the name of the program.
+            shoal_testkit::missing(e.to_string().split(':').next().unwrap_or_default());
             None
         }
         Err(e) => panic!("{e}"),
     }
+}
+
+fn compare_shoal(against: Reference) {
+    let Some(reference) = installed(against.start()) else { return };
+    compare(&Pair { against, reference, subject: shoal() }, seconds());
 }
 
 fn compare(pair: &Pair, time: Duration) {
@@ -111,7 +140,8 @@ fn compare(pair: &Pair, time: Duration) {
         let name = row.command().to_lowercase();
         let unknown_on_purpose = name.starts_with("nosuch");
         let chosen = only.is_empty() || only.contains(&name);
-        chosen && !except.contains(&name) && (common.contains(&name) || unknown_on_purpose)
+        let known = row.against.contains(&pair.against) && (common.contains(&name) || unknown_on_purpose);
+        chosen && !except.contains(&name) && known
     };
     let first = first_seed();
 
@@ -119,9 +149,12 @@ fn compare(pair: &Pair, time: Duration) {
     let mut mistakes = Mistakes::new();
     let (mut seed, mut steps) = (first, 0);
     while mistakes.len() < ENOUGH && (seed == first || Instant::now() < deadline) {
-        let sequence = Sequence::draw(seed, &allowed);
+        let sequence = Sequence::draw(seed, Allowed { against: pair.against, row: &allowed });
         steps += sequence.steps.len();
-        if let Some(found) = pair.play(&sequence).expect("the reference answers") {
+        if let Some(found) = pair
+            .play(&sequence)
+            .unwrap_or_else(|e| panic!("SHOAL_DIFF_SEED={seed}: the reference fails: {e}"))
+        {
             if let Some((seen, _)) = mistakes.get_mut(&found.kind()) {
                 *seen += 1;
             } else {

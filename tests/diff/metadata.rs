@@ -16,9 +16,11 @@ const PARTS: &[(usize, &str)] = &[
     (8, "key specifications"),
 ];
 
-/// Intended differences from 7.0, most of them to follow Redis 7.2: the command, the field and the reason.
+/// Intended differences, most of them from 7.0 to follow later versions: the command, the field and the reason.
 const KNOWN: &[(&str, &str, &str)] = &[
     ("cluster|failover", "flags", "its answer waits for other nodes, which no transaction or script can"),
+    ("cluster|flushslot", "flags", "it is always refused, and so writes nothing"),
+    ("cluster|flushslot", "categories", "it is always refused, and so writes nothing"),
     ("cluster|forget", "arity", "it takes FORCE, for where most voters are gone"),
     ("cluster|forget", "flags", "its answer waits for other nodes, which no transaction or script can"),
     ("blmove", "flags", "7.2 lets scripts call what waits"),
@@ -53,18 +55,19 @@ const KNOWN: &[(&str, &str, &str)] = &[
     ("zrevrank", "arity", "7.2 takes WITHSCORE"),
 ];
 
-/// The differences, one line each.
-pub fn compare(reference: &Server, subject: &Server) -> io::Result<Vec<String>> {
-    let (reference, subject) = (rows(reference)?, rows(subject)?);
+/// The fields in which `subject` differs from all `references` that have the command, one line each.
+pub fn compare(references: &[Server], subject: &Server) -> io::Result<Vec<String>> {
+    let references = references.iter().map(rows).collect::<io::Result<Vec<_>>>()?;
     let mut differences = Vec::new();
-    for (name, theirs) in &reference {
-        let Some(ours) = subject.get(name) else { continue };
+    for (name, ours) in &rows(subject)? {
         for (place, part) in PARTS {
-            let (theirs, ours) = (theirs.get(*place), ours.get(*place));
+            let ours = ours.get(*place);
+            let theirs: Vec<_> =
+                references.iter().filter_map(|rows| Some(rows.get(name)?.get(*place))).collect();
             let known = KNOWN.iter().any(|(command, of, _)| command == name && of == part);
-            if theirs != ours && !known {
+            if !theirs.is_empty() && !theirs.contains(&ours) && !known {
                 let show = |value: Option<&Value>| value.map_or("nothing".into(), Value::to_string);
-                differences.push(format!("{name}: {part}: {} instead of {}", show(ours), show(theirs)));
+                differences.push(format!("{name}: {part}: {} instead of {}", show(ours), show(theirs[0])));
             }
         }
     }

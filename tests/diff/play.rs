@@ -11,11 +11,16 @@ use shoal_testkit::resp::{Client, PATIENCE, encode};
 use shoal_testkit::{Server, Value};
 
 use crate::commands::FAMILIES;
-use crate::grammar::{Reply, Row};
-use crate::judge::{agree, sorted_before};
+use crate::grammar::{Allowed, Reply, Row};
+use crate::judge::agree;
+use crate::known::{can_restore, unpacked_before};
+use crate::newer;
+use crate::reference::Reference;
 
 /// Two servers. The replies of `reference` are correct by definition.
 pub struct Pair {
+    /// Which server `reference` is.
+    pub against: Reference,
     /// The server to compare with.
     pub reference: Server,
     /// The server under test.
@@ -32,8 +37,13 @@ pub struct Step {
 
 impl Step {
     /// Whether nothing has to be checked or reverted between this request and the next one.
-    fn is_plain(&self) -> bool {
-        !self.row.chooses && !matches!(self.row.reply, Reply::Scan(_)) && !self.is_refused_in_multi()
+    fn is_plain(&self, against: Reference) -> bool {
+        // Valkey 9.1 never answers a request that does not fit into its first read if one before it blocks.
+        let stalls = against == Reference::Valkey9 && self.request.iter().any(|word| word.len() > 1000);
+        !stalls
+            && !self.row.chooses
+            && !matches!(self.row.reply, Reply::Scan(_))
+            && !self.is_refused_in_multi()
     }
 
     /// Whether a transaction rejects the request and is aborted, as since Valkey 9 but not before.
@@ -110,6 +120,7 @@ const TUNING: &[(&str, &str)] = &[
     ("zset-max-listpack-entries", "6"),
     ("zset-max-listpack-value", "20"),
     ("list-max-listpack-size", "4"),
+    ("stream-node-max-entries", "3"),
 ];
 
 impl Pair {
@@ -163,14 +174,18 @@ impl Pair {
                 Reply::Scan(cursor) if queue.is_none() => Some(cursor),
                 _ => None,
             };
-            // A key whose contents each server chooses cannot be deleted before EXEC.
-            if queue.is_some() && (step.row.chooses || step.is_refused_in_multi()) {
+            // A key whose contents each server chooses cannot be deleted before EXEC, or before a request that waits
+            // sees it.
+            let would_show = step.row.chooses && (queue.is_some() || waiting.is_some());
+            if would_show || queue.is_some() && step.is_refused_in_multi() {
                 at += 1;
                 continue;
             }
             let rest = &sequence.steps[at..];
-            let together =
-                rest.iter().take_while(|s| s.connection == step.connection && s.is_plain()).count();
+            let together = rest
+                .iter()
+                .take_while(|s| s.connection == step.connection && s.is_plain(self.against))
+                .count();
             let batch = &rest[..together.max(1)];
             reference.send(batch)?;
             let sent = subject.send(batch);
@@ -178,10 +193,14 @@ impl Pair {
                 let left = reference.reply(step, scan)?;
                 let right = sent.as_ref().map_err(|e| io::Error::new(e.kind(), e.to_string()));
                 let right = right.and_then(|()| subject.reply(step, scan)).unwrap_or_else(lost);
-                let passed_by = sequence.sorts() && sorted_before(&step.request, &left, &right);
-                if !same(step, scan.is_some(), queue, &left, &right) && !passed_by {
+                let passed_by = unpacked_before(&|name| sequence.has(name), &step.request, &left, &right);
+                if !same(self.against, step, scan.is_some(), queue, &left, &right) && !passed_by {
                     let request = step.request.clone();
                     return Ok(Some(Difference { at, request, reference: left, subject: right }));
+                }
+                // A known difference after which the servers hold different data.
+                if matches!(left, Value::Simple(_)) && right.is_error() {
+                    return Ok(None);
                 }
                 at += 1;
             }
@@ -190,22 +209,23 @@ impl Pair {
                 subject.undo(step.connection, key)?;
             }
             if let Some(began) = waiting.take_if(|began| at >= *began + WAITED)
-                && let Some(difference) = end_wait(reference, subject, sequence, began, at - 1)?
+                && let Some(difference) = end_wait(self.against, reference, subject, sequence, began, at - 1)?
             {
                 return Ok(Some(difference));
             }
         }
         if let Some(began) = waiting
-            && let Some(difference) = end_wait(reference, subject, sequence, began, at - 1)?
+            && let Some(difference) = end_wait(self.against, reference, subject, sequence, began, at - 1)?
         {
             return Ok(Some(difference));
         }
-        compare_contents(reference, subject, sequence)
+        compare_contents(self.against, reference, subject, sequence)
     }
 }
 
 /// Compares the replies, by step `at`, to the blocking request sent in step `began`.
 fn end_wait(
+    against: Reference,
     reference: &mut Player,
     subject: &mut Player,
     sequence: &Sequence,
@@ -215,7 +235,7 @@ fn end_wait(
     let step = &sequence.steps[began];
     let left = reference.end_wait()?;
     let right = subject.end_wait().unwrap_or_else(lost);
-    let same = agree(&step.request, step.row.reply, &left, &right);
+    let same = agree(against, &step.request, step.row.reply, &left, &right);
     let request = step.request.clone();
     Ok((!same).then_some(Difference { at, request, reference: left, subject: right }))
 }
@@ -223,6 +243,7 @@ fn end_wait(
 /// Whether the replies to `step` are equivalent; updates `queue`, the requests queued on its connection since
 /// MULTI.
 fn same<'a>(
+    against: Reference,
     step: &'a Step,
     whole_scan: bool,
     queue: &mut Option<Vec<&'a Step>>,
@@ -233,8 +254,9 @@ fn same<'a>(
     match (left, &mut *queue) {
         (Value::Array(a), Some(steps)) if is("EXEC") => {
             let b = right.items();
-            let each =
-                |(step, (a, b)): (&&Step, (&Value, &Value))| agree(&step.request, step.row.reply, a, b);
+            let each = |(step, (a, b)): (&&Step, (&Value, &Value))| {
+                agree(against, &step.request, step.row.reply, a, b)
+            };
             let same = a.len() == b.len() && steps.iter().zip(a.iter().zip(b)).all(each);
             *queue = None;
             return same;
@@ -246,7 +268,7 @@ fn same<'a>(
         _ => {}
     }
     let how = if whole_scan { Reply::Unordered } else { step.row.reply };
-    agree(&step.request, how, left, right)
+    agree(against, &step.request, how, left, right)
 }
 
 /// Represents a broken connection as a reply.
@@ -324,8 +346,8 @@ impl Player {
         for _ in 0..10_000 {
             let [next, items] = reply.items() else { return Ok(reply) };
             // Pairs are kept together, so that fields are not confused with values.
-            let pairs =
-                !request[0].eq_ignore_ascii_case(b"scan") && !request[0].eq_ignore_ascii_case(b"sscan");
+            let singles = [&b"scan"[..], b"sscan", b"novalues", b"noscores"];
+            let pairs = !request.iter().any(|word| singles.iter().any(|one| word.eq_ignore_ascii_case(one)));
             for item in items.items().chunks(if pairs { 2 } else { 1 }) {
                 found.insert(Value::Array(item.to_vec()));
             }
@@ -346,11 +368,12 @@ impl Player {
 
 /// Compares the final contents of the servers: keys, types, encodings, values, expiries.
 fn compare_contents(
+    against: Reference,
     reference: &mut Player,
     subject: &mut Player,
     sequence: &Sequence,
 ) -> io::Result<Option<Difference>> {
-    let (at, sorts) = (sequence.steps.len(), sequence.sorts());
+    let (at, ran) = (sequence.steps.len(), |name: &str| sequence.has(name));
     let differ = |reference: &mut Player,
                   subject: &mut Player,
                   request: &[&[u8]],
@@ -359,7 +382,8 @@ fn compare_contents(
         let left = reference.observer.call(request)?;
         let right = subject.observer.call(request).unwrap_or_else(lost);
         let request: Vec<Vec<u8>> = request.iter().map(|w| w.to_vec()).collect();
-        let same = agree(&request, how, &left, &right) || sorts && sorted_before(&request, &left, &right);
+        let same =
+            agree(against, &request, how, &left, &right) || unpacked_before(&ran, &request, &left, &right);
         Ok((left.clone(), (!same).then_some(Difference { at, request, reference: left, subject: right })))
     };
     for db in ["0", "1", "2", "15"] {
@@ -373,26 +397,15 @@ fn compare_contents(
             if difference.is_some() {
                 return Ok(difference);
             }
-            let content: (&[&[u8]], Reply) = match kind.text() {
-                Some(b"string") => (&[b"GET", key], Reply::Exact),
-                Some(b"list") => (&[b"LRANGE", key, b"0", b"-1"], Reply::Exact),
-                Some(b"set") => (&[b"SMEMBERS", key], Reply::Unordered),
-                Some(b"hash") => (&[b"HGETALL", key], Reply::Pairs),
-                Some(b"zset") => (&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"], Reply::Exact),
-                Some(b"stream") => (&[b"XRANGE", key, b"-", b"+"], Reply::Exact),
-                _ => continue,
-            };
-            let checks: [(&[&[u8]], Reply); 3] = [
-                content,
-                (&[b"OBJECT", b"ENCODING", key], Reply::Exact),
-                (&[b"PTTL", key], Reply::Near(2000)),
-            ];
-            for (request, how) in checks {
-                if let (_, Some(difference)) = differ(reference, subject, request, how)? {
+            let content = content(against, kind.text().unwrap_or_default(), key);
+            let checks: [Check; 2] =
+                [(vec![b"OBJECT", b"ENCODING", key], Reply::Exact), (vec![b"PTTL", key], Reply::Near(2000))];
+            for (request, how) in content.iter().chain(&checks) {
+                if let (_, Some(difference)) = differ(reference, subject, request, *how)? {
                     return Ok(Some(difference));
                 }
             }
-            if let Some(difference) = compare_copy(reference, subject, key, content, at)? {
+            if let Some(difference) = compare_copies(against, reference, subject, key, &content, at)? {
                 return Ok(Some(difference));
             }
         }
@@ -400,35 +413,77 @@ fn compare_contents(
     Ok(None)
 }
 
-/// Compares a value with the result of the reference's DUMP and the subject's RESTORE.
-fn compare_copy(
+/// A request, and how its replies are compared.
+type Check<'a> = (Vec<&'a [u8]>, Reply);
+
+/// The requests that show the value at `key`, which is of this `kind`.
+fn content<'a>(against: Reference, kind: &[u8], key: &'a [u8]) -> Vec<Check<'a>> {
+    let check = |line: &'a str, how| -> Check<'a> {
+        (line.split(' ').map(|word| if word == "key" { key } else { word.as_bytes() }).collect(), how)
+    };
+    match kind {
+        b"string" => vec![check("GET key", Reply::Exact)],
+        b"list" => vec![check("LRANGE key 0 -1", Reply::Exact)],
+        b"set" => vec![check("SMEMBERS key", Reply::Unordered)],
+        b"hash" if against == Reference::Redis7 => vec![check("HGETALL key", Reply::Pairs)],
+        b"hash" => vec![
+            check("HGETALL key", Reply::Pairs),
+            check("HPEXPIRETIME key FIELDS 4 a b c 1", Reply::Near(2000)),
+        ],
+        b"zset" => vec![check("ZRANGE key 0 -1 WITHSCORES", Reply::Exact)],
+        b"stream" if key == newer::TIMED_KEY.as_bytes() => vec![check("XRANGE key - +", Reply::Shape)],
+        b"stream" => vec![
+            check("XRANGE key - +", Reply::Exact),
+            check("XINFO GROUPS key", Reply::Exact),
+            check("XINFO STREAM key FULL COUNT 0", Reply::Near(2000)),
+        ],
+        _ => Vec::new(),
+    }
+}
+
+/// Replaces the value at `key` in each server by the DUMP of the other one, and compares it with what that had.
+fn compare_copies(
+    against: Reference,
     reference: &mut Player,
     subject: &mut Player,
     key: &[u8],
-    (content, how): (&[&[u8]], Reply),
+    content: &[Check],
     at: usize,
 ) -> io::Result<Option<Difference>> {
-    let copy: &[u8] = b"a copy";
-    let payload = reference.observer.call(&[b"DUMP", key])?;
-    let Some(payload) = payload.text() else { return Ok(None) };
-    let request: [&[u8]; 5] = [b"RESTORE", copy, b"0", payload, b"REPLACE"];
-    let restored = subject.observer.call(&request).unwrap_or_else(lost);
-    let left = reference.observer.call(content)?;
-    let mut same = content.to_vec();
-    same[1] = copy;
-    let right =
-        if restored.is_error() { restored } else { subject.observer.call(&same).unwrap_or_else(lost) };
-    let request: Vec<Vec<u8>> = content.iter().map(|w| w.to_vec()).collect();
-    let agreed = agree(&request, how, &left, &right);
-    let request = request.into_iter().chain([b"after RESTORE".to_vec()]).collect();
-    Ok((!agreed).then_some(Difference { at, request, reference: left, subject: right }))
+    let look = |player: &mut Player| -> Vec<Value> {
+        content.iter().map(|(request, _)| player.observer.call(request).unwrap_or_else(lost)).collect()
+    };
+    let restore = |player: &mut Player, payload: &Value| {
+        let request: [&[u8]; 5] = [b"RESTORE", key, b"0", payload.text().unwrap_or_default(), b"REPLACE"];
+        match player.observer.call(&request).unwrap_or_else(lost) {
+            refusal @ Value::Error(_) => vec![refusal; content.len()],
+            _ => look(player),
+        }
+    };
+    let (theirs, their_dump) = (look(reference), reference.observer.call(&[b"DUMP", key])?);
+    let (ours, our_dump) = (look(subject), subject.observer.call(&[b"DUMP", key]).unwrap_or_else(lost));
+    let mut ways = vec![("after RESTORE in the subject", theirs, restore(subject, &their_dump))];
+    if can_restore(against, our_dump.text().unwrap_or_default()) {
+        ways.push(("after RESTORE in the reference", restore(reference, &our_dump), ours));
+    }
+    for (way, left, right) in ways {
+        for (((request, how), left), right) in content.iter().zip(left).zip(right) {
+            let mut request: Vec<Vec<u8>> = request.iter().map(|w| w.to_vec()).collect();
+            if !agree(against, &request, *how, &left, &right) {
+                request.push(way.into());
+                return Ok(Some(Difference { at, request, reference: left, subject: right }));
+            }
+        }
+    }
+    Ok(None)
 }
 
 impl Sequence {
-    /// Draws a sequence of commands that `allowed` accepts.
-    pub fn draw(seed: u64, allowed: &dyn Fn(&Row) -> bool) -> Sequence {
+    /// Draws a sequence.
+    pub fn draw(seed: u64, allowed: Allowed) -> Sequence {
         let mut rng = Rng::with_seed(seed);
-        let mut families: Vec<_> = FAMILIES.iter().collect();
+        let has_rows = |parts: &[&[Row]]| parts.iter().copied().flatten().any(allowed.row);
+        let mut families: Vec<_> = FAMILIES.iter().filter(|(_, parts)| has_rows(parts)).collect();
         rng.shuffle(&mut families);
         families.truncate(rng.usize(1..4));
         // If a request changes several keys, 7.0 serves blocked clients in the order of the changes, 7.2 in
@@ -436,8 +491,8 @@ impl Sequence {
         let at_once = families.iter().any(|(name, _)| ["transaction", "script"].contains(name));
         let rows: Vec<&'static Row> = families
             .iter()
-            .flat_map(|(_, rows)| rows.iter())
-            .filter(|r| allowed(r) && !(at_once && r.waits))
+            .flat_map(|(_, parts)| parts.iter().copied().flatten())
+            .filter(|r| (allowed.row)(r) && !(at_once && r.waits))
             .collect();
         let total: u32 = rows.iter().map(|row| row.weight).sum();
         let mut steps = Vec::new();
@@ -452,15 +507,15 @@ impl Sequence {
             });
             let row = row.expect("the ticket is below the total of the weights");
             let connection = if row.waits { WAITER } else { usize::from(rng.u32(..6) == 0) };
-            steps.push(Step { connection, row, request: row.draw(&mut rng) });
+            steps.push(Step { connection, row, request: row.draw(&mut rng, allowed) });
         }
         Sequence { resp: if rng.bool() { 2 } else { 3 }, steps }
     }
 
-    /// Whether the sequence contains SORT.
-    fn sorts(&self) -> bool {
-        let is_sort = |word: &Vec<u8>| word.to_ascii_lowercase().starts_with(b"sort");
-        self.steps.iter().any(|step| step.request.iter().any(is_sort))
+    /// Whether the sequence contains a command whose name begins with `name`, also in a script.
+    fn has(&self, name: &str) -> bool {
+        let is_it = |word: &Vec<u8>| word.to_ascii_lowercase().starts_with(name.as_bytes());
+        self.steps.iter().any(|step| step.request.iter().any(is_it))
     }
 
     /// The sequence as a transcript, up to and including step `at`.

@@ -31,11 +31,16 @@ pub struct Server {
 impl Server {
     /// Starts a redis-server without persistence, with additional command-line `args`.
     pub fn redis(args: &[&str]) -> io::Result<Server> {
+        Server::like_redis("redis-server", args)
+    }
+
+    /// [`Server::redis`] for a `program` with another name: another version, or Valkey.
+    pub fn like_redis(program: &str, args: &[&str]) -> io::Result<Server> {
         // Another process may take the port before the server listens on it: retry with a different one.
         retry(|| {
             let port = free_port()?;
             let dir = TempDir::new()?;
-            let mut command = Command::new("redis-server");
+            let mut command = Command::new(program);
             command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
             command.args(["--appendonly", "no", "--enable-debug-command", "yes", "--daemonize", "no"]);
             command.args(args).current_dir(&*dir).stdout(Stdio::null());
