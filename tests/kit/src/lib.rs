@@ -26,9 +26,12 @@ pub fn skip(why: &str) {
     let _ = std::io::stderr().write_all(format!("not tested: {test}: {why}\n").as_bytes());
 }
 
-/// [`skip`] because a program is not installed. If `SHOAL_TEST_ALL` is set, this is a failure.
+/// [`skip`] because a program is not installed. If `SHOAL_TEST_ALL` is set, this is a failure, unless
+/// `SHOAL_TEST_WITHOUT` names the program.
 pub fn missing(program: &str) {
     let why = format!("{program} is missing");
-    assert!(std::env::var_os("SHOAL_TEST_ALL").is_none(), "{why}");
+    let excused = std::env::var("SHOAL_TEST_WITHOUT").unwrap_or_default();
+    let is_excused = excused.split_whitespace().any(|name| name == program);
+    assert!(is_excused || std::env::var_os("SHOAL_TEST_ALL").is_none(), "{why}");
     skip(&why);
 }
