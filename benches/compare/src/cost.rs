@@ -2,10 +2,11 @@
 //! required bounds.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use crate::collection;
 use crate::contender::{self, Contender, Kind, SERVER_CORE};
-use crate::load::{self, Keys};
+use crate::load::{self, Keys, Load};
 use crate::workload::{CONNECTIONS, Op, Protocol, WORKLOADS, Workload};
 use crate::{Failure, Options};
 
@@ -84,14 +85,11 @@ impl Figures {
             contenders.push(Contender::start(kind, &server_cores, workload, options)?);
         }
         contender::pin(contender::load_core().filter(|_| apart));
-        let addr = |c: &Contender| c.addr(workload.protocol);
-        let scale = if options.quick { 1 } else { 3 };
-        let requests = match (workload.pipeline, workload.value) {
-            (_, 1024..) => 20_000 * scale,
-            _ if matches!(workload.op, Op::Line(_)) => 60_000 * scale,
-            (1, _) => 30_000 * scale,
-            _ => 150_000 * scale,
-        };
+        let mut meters = Vec::new();
+        for contender in &contenders {
+            let load = Load::connect(contender.addr(workload.protocol), CONNECTIONS)?;
+            meters.push(Meter { load, keys: None, cpu_ns: Box::new(|| contender.cpu_ns()) });
+        }
         let mut figures: BTreeMap<String, Vec<f64>> = BTreeMap::new();
         // Round 0 warms up the caches and is not counted.
         for round in 0..=options.rounds {
@@ -102,14 +100,10 @@ impl Figures {
                 if workload.changes || round == 0 {
                     fill(contender, workload)?;
                 }
-                let before = contender.cpu_ns()?;
-                let keys = Keys::Drawn(round as u64);
-                let outcome = load::run(addr(contender), workload, CONNECTIONS, requests, keys)?;
-                let used = contender.cpu_ns()? - before;
-                if round > 0 {
-                    let us = used as f64 / outcome.requests as f64 / 1000.0;
-                    figures.entry(contender.kind.name()).or_default().push(us);
-                }
+            }
+            let costs = in_turns(&mut meters, workload, round as u64, options)?;
+            for (contender, us) in contenders.iter().zip(costs).filter(|_| round > 0) {
+                figures.entry(contender.kind.name()).or_default().push(us);
             }
         }
         Ok(Figures(figures))
@@ -135,6 +129,49 @@ impl Figures {
             }
         }
     }
+}
+
+/// A load, and the CPU time of the servers that answer it.
+pub struct Meter<'s> {
+    /// The connections.
+    pub load: Load,
+    /// The keys to ask for, if not all of the workload.
+    pub keys: Option<&'static [u64]>,
+    /// Reads the CPU time used so far, in nanoseconds.
+    pub cpu_ns: Box<dyn Fn() -> io::Result<u64> + 's>,
+}
+
+/// One round: the CPU time per request of each of `meters`, in microseconds.
+///
+/// They take turns of a few hundredths of a second. The speed of a virtual machine changes by a third within seconds,
+/// which then concerns all of them alike.
+pub fn in_turns(
+    meters: &mut [Meter],
+    workload: &Workload,
+    round: u64,
+    options: &Options,
+) -> io::Result<Vec<f64>> {
+    let turns = if options.quick { 6 } else { 18 };
+    let batches = match (workload.pipeline, workload.value) {
+        (1, _) => 80,
+        (_, 1024..) => 4,
+        _ if matches!(workload.op, Op::Line(_)) => 13,
+        _ => 32,
+    };
+    let requests = (batches * workload.pipeline * CONNECTIONS) as u64;
+    let mut used_ns = vec![0; meters.len()];
+    for seed in round * turns..(round + 1) * turns {
+        for (meter, used_ns) in meters.iter_mut().zip(&mut used_ns) {
+            let before = (meter.cpu_ns)()?;
+            meter.load.run(
+                workload,
+                requests,
+                meter.keys.map_or(Keys::Drawn(seed), |keys| Keys::Among(keys, seed)),
+            )?;
+            *used_ns += (meter.cpu_ns)()? - before;
+        }
+    }
+    Ok(used_ns.into_iter().map(|ns| ns as f64 / (turns * requests) as f64 / 1000.0).collect())
 }
 
 /// Fills the keys of `workload`.

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use crate::contender::{Contender, Kind, SERVER_CORE};
-use crate::cost::median;
-use crate::load::{self, Keys};
+use crate::cost::{Meter, in_turns, median};
+use crate::load::{self, Keys, Load};
 use crate::nodes::Cluster;
 use crate::workload::{CONNECTIONS, KEYS, Op, RESP, Workload};
 use crate::{Failure, Options, contender};
@@ -40,11 +40,9 @@ impl<'c> Target<'c> {
         self.cluster.nodes[0].addr()
     }
 
-    /// CPU time per request in microseconds.
-    fn cost(&self, workload: &Workload, requests: u64, seed: u64) -> Result<f64, Failure> {
-        let before = self.cluster.cpu_ns()?;
-        let outcome = load::run(self.addr(), workload, CONNECTIONS, requests, Keys::Among(self.keys, seed))?;
-        Ok((self.cluster.cpu_ns()? - before) as f64 / outcome.requests as f64 / 1000.0)
+    fn meter(&self) -> Result<Meter<'c>, Failure> {
+        let (cluster, load) = (self.cluster, Load::connect(self.addr(), CONNECTIONS)?);
+        Ok(Meter { load, keys: Some(self.keys), cpu_ns: Box::new(|| cluster.cpu_ns()) })
     }
 }
 
@@ -74,14 +72,13 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
     println!("|{:-<24}|------:|----------------:|:--------------|", "");
     for (name, workload, bound) in rows {
         let other = if name.starts_with("forwarded") { &remote } else { &replicated };
-        let scale = if options.quick { 1 } else { 3 };
-        let requests = scale * if workload.pipeline > 1 { 100_000 } else { 30_000 };
+        let mut meters = [local.meter()?, other.meter()?];
         let mut figures = Vec::new();
         // Round 0 warms up the caches and is not counted.
         for round in 0..=options.rounds as u64 {
-            let pair = (local.cost(workload, requests, round)?, other.cost(workload, requests, round)?);
+            let costs = in_turns(&mut meters, workload, round, options)?;
             if round > 0 {
-                figures.push(pair);
+                figures.push((costs[0], costs[1]));
             }
         }
         let middle =

@@ -6,19 +6,19 @@ use crate::workload::{Op, Protocol, RESP, Workload};
 use crate::{Failure, Options};
 
 /// Number of keys after each phase.
-const STRETCHES: &[u64] = &[100_000, 300_000, 1_000_000, 3_000_000, 10_000_000];
+const STRETCHES: &[u64] = &[100_000, 300_000, 1_000_000, 3_000_000, 10_000_000, 20_000_000, 50_000_000];
 
 /// Number of reads after each phase.
 const READS: u64 = 300_000;
 
 /// Measures and prints the results. Each phase writes new keys in batches of 16 over 10 connections.
 pub fn report(options: &Options) -> Result<(), Failure> {
-    let last = if options.quick { 300_000 } else { 10_000_000 };
+    let last = options.keys.unwrap_or(if options.quick { 300_000 } else { 10_000_000 });
     println!("\nGrowing: us of processor time per request, and time for a batch of 16 SETs while growing\n");
     println!("| server     |     keys | SET us | GET us | median ms | 99.9 % ms | longest ms |");
     println!("|------------|---------:|-------:|-------:|----------:|----------:|-----------:|");
     for kind in [Kind::Redis, Kind::Memcached(1), Kind::Shoal(1)] {
-        if matches!(kind, Kind::Shoal(_)) && !options.shoal.exists() {
+        if matches!(kind, Kind::Shoal(_)) && !options.shoal.exists() || !options.names(&kind.name()) {
             continue;
         }
         let memcached = matches!(kind, Kind::Memcached(_));

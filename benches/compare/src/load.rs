@@ -1,14 +1,19 @@
 //! The load generator: connections in one thread, each of which sends a batch, reads its replies and sends
 //! the next.
 
+use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Range;
+use std::rc::Rc;
 use std::time::Instant;
 
 use fastrand::Rng;
 use hdrhistogram::Histogram;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::runtime::Runtime;
+use tokio::task::LocalSet;
 
 use crate::workload::{Reply, Workload};
 
@@ -31,7 +36,11 @@ pub enum Keys {
     Among(&'static [u64], u64),
 }
 
-/// Sends about `requests` requests (all keys of [`Keys::Each`]) over `connections` connections to `addr`.
+/// How many bytes of requests a connection prepares at a time. They are prepared before any is sent: a load that
+/// is slower than the server would let it fall asleep after each batch, and that would be measured instead.
+const PREPARED_BYTES: usize = 1 << 20;
+
+/// Connects to `addr` for one [`Load::run`].
 pub fn run(
     addr: SocketAddr,
     workload: &Workload,
@@ -39,29 +48,42 @@ pub fn run(
     requests: u64,
     keys: Keys,
 ) -> io::Result<Outcome> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    let local = tokio::task::LocalSet::new();
-    local.block_on(&runtime, async {
-        let mut tasks = Vec::new();
-        let mut streams = Vec::new();
-        for _ in 0..connections {
-            let stream = TcpStream::connect(addr).await?;
-            stream.set_nodelay(true)?;
-            streams.push(stream);
+    Load::connect(addr, connections)?.run(workload, requests, keys)
+}
+
+/// Connections to a server.
+pub struct Load {
+    connections: Vec<Connection>,
+    runtime: Runtime,
+}
+
+impl Load {
+    /// Opens `count` connections to `addr`.
+    pub fn connect(addr: SocketAddr, count: usize) -> io::Result<Load> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        let connections = (0..count).map(|_| runtime.block_on(Connection::open(addr)));
+        Ok(Load { connections: connections.collect::<io::Result<_>>()?, runtime })
+    }
+
+    /// Sends about `requests` requests (all keys of [`Keys::Each`]).
+    pub fn run(&mut self, workload: &Workload, requests: u64, keys: Keys) -> io::Result<Outcome> {
+        let count = self.connections.len() as u64;
+        let mut shares: Vec<Share> = (0..count).map(|at| Share::of(at, count, requests, keys)).collect();
+        let requests = shares.iter().map(|share| share.left).sum();
+        let latency = Rc::new(RefCell::new(histogram()));
+        while shares.iter().any(|share| share.left > 0) {
+            let local = LocalSet::new();
+            let mut tasks = Vec::new();
+            for (mut connection, share) in self.connections.drain(..).zip(&mut shares) {
+                connection.prepare(workload, share);
+                tasks.push(local.spawn_local(connection.drive(*workload, Rc::clone(&latency))));
+            }
+            for task in tasks {
+                self.connections.push(local.block_on(&self.runtime, task).map_err(io::Error::other)??);
+            }
         }
-        for (i, stream) in streams.into_iter().enumerate() {
-            let share = Share::of(i as u64, connections as u64, requests, keys);
-            tasks.push(tokio::task::spawn_local(drive(stream, *workload, share)));
-        }
-        let mut latency = histogram();
-        let mut answered = 0;
-        for task in tasks {
-            let (requests, seen) = task.await.map_err(io::Error::other)??;
-            latency.add(seen).map_err(io::Error::other)?;
-            answered += requests;
-        }
-        Ok(Outcome { requests: answered, latency })
-    })
+        Ok(Outcome { requests, latency: Rc::unwrap_or_clone(latency).into_inner() })
+    }
 }
 
 /// A histogram for times of up to a minute, in nanoseconds.
@@ -95,37 +117,66 @@ impl Share {
             }
         }
     }
+
+    /// Appends the next request.
+    fn request(&mut self, workload: &Workload, out: &mut Vec<u8>) {
+        self.left -= 1;
+        match (&mut self.next, self.among) {
+            (Some(next), _) => {
+                workload.request_for(*next, &mut self.rng, out);
+                *next += 1;
+            }
+            (None, Some(keys)) => {
+                let key = keys[self.rng.usize(..keys.len())];
+                workload.request_for(key, &mut self.rng, out);
+            }
+            (None, None) => workload.request(&mut self.rng, out),
+        }
+    }
 }
 
-async fn drive(
-    mut stream: TcpStream,
-    workload: Workload,
-    mut share: Share,
-) -> io::Result<(u64, Histogram<u64>)> {
-    let mut latency = histogram();
-    let mut out = Vec::new();
-    let mut input = vec![0; 256 * 1024];
-    let total = share.left;
-    while share.left > 0 {
-        out.clear();
-        let batch = share.left.min(workload.pipeline as u64);
-        for _ in 0..batch {
-            match (&mut share.next, share.among) {
-                (Some(next), _) => {
-                    workload.request_for(*next, &mut share.rng, &mut out);
-                    *next += 1;
-                }
-                (None, Some(keys)) => {
-                    let key = keys[share.rng.usize(..keys.len())];
-                    workload.request_for(key, &mut share.rng, &mut out);
-                }
-                (None, None) => workload.request(&mut share.rng, &mut out),
-            }
+/// A connection with the requests that it is about to send.
+struct Connection {
+    stream: TcpStream,
+    out: Vec<u8>,
+    /// Where each batch lies in `out`, and its number of requests.
+    batches: Vec<(Range<usize>, u64)>,
+    input: Vec<u8>,
+}
+
+impl Connection {
+    async fn open(addr: SocketAddr) -> io::Result<Connection> {
+        let stream = TcpStream::connect(addr).await?;
+        stream.set_nodelay(true)?;
+        Ok(Connection { stream, out: Vec::new(), batches: Vec::new(), input: vec![0; 256 * 1024] })
+    }
+
+    /// Takes the next requests of `share`.
+    fn prepare(&mut self, workload: &Workload, share: &mut Share) {
+        self.out.clear();
+        while share.left > 0 && self.out.len() < PREPARED_BYTES {
+            let (start, count) = (self.out.len(), share.left.min(workload.pipeline as u64));
+            (0..count).for_each(|_| share.request(workload, &mut self.out));
+            self.batches.push((start..self.out.len(), count));
         }
-        let sent = Instant::now();
-        stream.write_all(&out).await?;
+    }
+
+    /// Sends the prepared batches, each once the one before is answered.
+    async fn drive(mut self, workload: Workload, latency: Rc<RefCell<Histogram<u64>>>) -> io::Result<Self> {
+        for (batch, count) in std::mem::take(&mut self.batches) {
+            let sent = Instant::now();
+            self.stream.write_all(&self.out[batch]).await?;
+            self.read(&workload, count).await?;
+            latency.borrow_mut().saturating_record(sent.elapsed().as_nanos() as u64);
+        }
+        Ok(self)
+    }
+
+    /// Reads `count` replies.
+    async fn read(&mut self, workload: &Workload, count: u64) -> io::Result<()> {
+        let Connection { stream, input, .. } = self;
         let (mut filled, mut used, mut answered) = (0, 0, 0);
-        while answered < batch {
+        while answered < count {
             if filled == input.len() {
                 input.copy_within(used.., 0);
                 filled -= used;
@@ -153,8 +204,6 @@ async fn drive(
                 }
             }
         }
-        latency.saturating_record(sent.elapsed().as_nanos() as u64);
-        share.left -= batch;
+        Ok(())
     }
-    Ok((total, latency))
 }

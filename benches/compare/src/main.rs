@@ -26,8 +26,9 @@ use std::process::ExitCode;
 const USAGE: &str = "usage: shoal-compare [cost|memory|full|growth|scale|cluster|all] [options]
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
-  --only TEXT     only workloads whose names contain TEXT, or one of several texts separated by commas
+  --only TEXT     only workloads whose names contain TEXT (are TEXT, after =), or one of several separated by commas
   --rounds N      measured rounds per workload and server
+  --keys N        to how many keys the servers grow: 10 million, at most 50
   --check         fail if a bound is exceeded";
 
 /// The selected measurements and their duration.
@@ -36,13 +37,15 @@ pub struct Options {
     shoal: PathBuf,
     only: String,
     rounds: usize,
+    keys: Option<u64>,
     check: bool,
 }
 
 impl Options {
     /// Whether the row `name` is selected.
     fn names(&self, name: &str) -> bool {
-        self.only.split(',').any(|text| name.contains(text))
+        let is_meant = |text: &str| text.strip_prefix('=').map_or(name.contains(text), |whole| name == whole);
+        self.only.split(',').any(is_meant)
     }
 }
 
@@ -103,6 +106,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
         shoal: PathBuf::from("target/dist/shoal"),
         only: String::new(),
         rounds: 0,
+        keys: None,
         check: false,
     };
     let mut args = args.iter();
@@ -113,6 +117,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--check" => options.check = true,
             "--shoal" => options.shoal = PathBuf::from(value()?),
             "--only" => options.only = value()?.clone(),
+            "--keys" => options.keys = Some(value()?.parse()?),
             "--rounds" => options.rounds = value()?.parse()?,
             "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "all" if what.is_none() => {
                 what = Some(arg.clone());
