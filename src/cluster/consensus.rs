@@ -60,8 +60,8 @@ pub struct Config {
     /// A leader sends a message at least every one and a half of these intervals. Also how long it waits for
     /// an answer.
     pub heartbeat_ms: u64,
-    /// A member that hears from no leader for a random time between this and [`Config::election_max_ms`] asks
-    /// for an election. Must be more than twice the heartbeat.
+    /// A member that hears from no leader for this long asks for an election once it is its turn, at the latest
+    /// after [`Config::election_max_ms`]. Must be more than twice the heartbeat.
     pub election_min_ms: u64,
     /// See [`Config::election_min_ms`].
     pub election_max_ms: u64,

@@ -4,7 +4,8 @@
 //! isolated or paused would thus raise the term and, on its return, depose a leader that all others follow;
 //! and its timeout, drawn once per process, starts only when the leader's lease has ended. Here, a member
 //! first asks the others whether they miss the leader, too ([`PreVote`]). An election starts only if a quorum
-//! does and the member's log is recent enough. The timeout is redrawn each time.
+//! does and the member's log is recent enough. Members ask in a fixed order, the first as soon as the others can miss the
+//! leader: so a successor grants leases before those of a silent leader end.
 //!
 //! A leader whose process has closed its links is missed at once. After hearing from a leader, the library
 //! refuses to vote for as long as it waits for votes itself, and slow disks require that time to be long. But
@@ -35,7 +36,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 pub(super) const VOTE_TIMEOUT_MS: u64 = 2000;
 /// How long to wait for a possible winner before concluding that disks are slow, in ms.
 const CANDIDATE_TIMEOUT_MS: u64 = 75;
-/// How soon after the end of a leader's process the first member asks for an election, in ms: the others may
+/// How soon after a leader is missed the first member asks for an election, in ms: the others may
 /// notice it slightly later.
 const FIRST_ELECTION_DELAY_MS: u64 = 5;
 /// The delay between one member's turn to ask for an election and the next member's, in ms.
@@ -127,6 +128,11 @@ impl Pulse {
     pub(super) fn stop(&self) {
         self.last.lock().is_gone = true;
         self.gone.notify_one();
+    }
+
+    /// When a leader was last heard from.
+    fn heard(&self) -> Instant {
+        self.last.lock().heard
     }
 
     /// Whether the leader's process has closed its links.
@@ -262,20 +268,19 @@ impl<T: Transport> Watchman<T> {
         let mut metrics = raft.metrics();
         let mut tick = interval(Duration::from_millis((self.config.heartbeat_ms / 2).max(1)));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut election_timeout = self.election_timeout();
+        let mut election_timeout = self.election_timeout(&metrics.borrow());
         let mut not_before = Instant::now();
         let mut pause_ms = FIRST_ELECTION_DELAY_MS;
         let mut led = false;
         loop {
             let soon = not_before > Instant::now() && self.pulse.is_gone();
+            let missed_at = self.pulse.heard() + election_timeout;
             tokio::select! {
                 _ = tick.tick() => {}
+                () = sleep_until(missed_at), if missed_at > Instant::now() => {}
                 () = sleep_until(not_before), if soon => {}
                 () = self.pulse.gone.notified() => {
-                    // Members take turns: otherwise votes would be split.
-                    let turn = rank(me, &metrics.borrow());
-                    let delay_ms = FIRST_ELECTION_DELAY_MS + NEXT_ELECTION_DELAY_MS * turn;
-                    not_before = Instant::now() + Duration::from_millis(delay_ms);
+                    not_before = Instant::now() + turn(me, &metrics.borrow());
                     pause_ms = FIRST_ELECTION_DELAY_MS;
                 }
                 changed = metrics.changed() => {
@@ -298,13 +303,13 @@ impl<T: Transport> Watchman<T> {
                 self.pulse.stop();
             }
             led = now.state == ServerState::Leader;
+            election_timeout = self.election_timeout(&now);
             let is_free = Instant::now() >= not_before && !self.pulse.is_to_wait();
             let due = is_free && self.pulse.is_missed(election_timeout);
             if due && is_voter(me, &now) {
                 // A leader that is known to be gone does not return in the meantime.
                 let is_gone = self.pulse.is_gone();
                 let wait_ms = if self.stand(&now, election_timeout).await {
-                    election_timeout = self.election_timeout();
                     let first_ms = if is_gone { CANDIDATE_TIMEOUT_MS } else { self.config.election_min_ms };
                     (first_ms << self.pulse.stand().min(8)).min(VOTE_TIMEOUT_MS)
                 } else if is_gone {
@@ -344,8 +349,10 @@ impl<T: Transport> Watchman<T> {
         });
     }
 
-    fn election_timeout(&self) -> Duration {
-        Duration::from_millis(fastrand::u64(self.config.election_min_ms..=self.config.election_max_ms))
+    fn election_timeout(&self, now: &RaftMetrics<NodeId, BasicNode>) -> Duration {
+        let [least, most] =
+            [self.config.election_min_ms, self.config.election_max_ms].map(Duration::from_millis);
+        most.min(least + turn(self.electorate.me, now))
     }
 
     /// Whether a quorum of the voters approves the election of this member.
@@ -358,6 +365,11 @@ impl<T: Transport> Watchman<T> {
 /// A random duration between `least_ms` and twice that.
 fn drawn(least_ms: u64) -> Duration {
     Duration::from_millis(fastrand::u64(least_ms..=2 * least_ms))
+}
+
+/// How long after a leader is missed `me` asks for an election. Members take turns: otherwise votes would be split.
+fn turn(me: NodeId, now: &RaftMetrics<NodeId, BasicNode>) -> Duration {
+    Duration::from_millis(FIRST_ELECTION_DELAY_MS + NEXT_ELECTION_DELAY_MS * rank(me, now))
 }
 
 /// How many possible successors of the current leader come before `me`: among the candidates of one term, the

@@ -11,6 +11,9 @@ use tokio::time::{interval, timeout};
 
 /// How often a node requests a lease.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(75);
+/// How soon it asks again if it got none: a new leader grants them a moment after it is known, and what is left of the
+/// last lease is short by then.
+const RETRY_DELAY: Duration = Duration::from_millis(15);
 /// How long a node waits for a lease.
 const LEASE_TIMEOUT: Duration = Duration::from_millis(225);
 /// How often a leader checks its members.
@@ -62,7 +65,10 @@ impl Membership {
                     }
                 }
                 Ok(_) => {}
-                Err(why) => self.state.cluster.contact.refused(why.to_string()),
+                Err(why) => {
+                    self.state.cluster.contact.refused(why.to_string());
+                    beat.reset_after(RETRY_DELAY);
+                }
             }
             if has_lease != self.state.cluster.has_lease() {
                 has_lease = !has_lease;
