@@ -36,6 +36,7 @@ use crate::store::hasher::hash;
 use crate::store::table::Place;
 use crate::store::value::{Object, Stored};
 use smallvec::SmallVec;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ptr::NonNull;
 use std::sync::Arc;
@@ -167,6 +168,14 @@ pub fn text(entry: &Entry) -> Result<Text<'_>, CmdError> {
         ValueRef::Shared(bytes) => Ok(Text::Bytes(bytes)),
         ValueRef::Int(n) => Ok(Text::Int(itoa::Buffer::new(), n)),
         ValueRef::Object(_) => Err(WRONG_TYPE),
+    }
+}
+
+/// `bytes` as a string that is not taken for an integer. A long one is moved, not copied.
+fn raw_payload(bytes: &mut Vec<u8>) -> Payload<'_> {
+    match bytes.len() {
+        ..=crate::store::entry::INLINE_MAX => Payload::Inline(bytes),
+        _ => Payload::Shared(Arc::new(std::mem::take(bytes))),
     }
 }
 
@@ -539,20 +548,22 @@ impl<'a> Keys<'a> {
         if let Some(bytes) = entry.shared_mut(more) {
             return Some(change(bytes));
         }
-        let mut bytes = text(entry).ok()?.bytes().to_vec();
-        let extras = entry.extras();
+        thread_local! {
+            static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+        }
+        let mut bytes = SCRATCH.take();
+        bytes.clear();
+        bytes.extend_from_slice(text(entry).ok()?.bytes());
         let result = change(&mut bytes);
-        self.put_raw(key, bytes, extras);
+        entry.assign(raw_payload(&mut bytes), entry.extras());
+        entry.set_raw();
+        SCRATCH.set(bytes);
         Some(result)
     }
 
     /// Sets `key` to a string that stays `raw` whatever its length, and never becomes an integer.
-    pub fn put_raw(&mut self, key: &[u8], bytes: Vec<u8>, extras: Extras) {
-        let payload = match bytes.len() {
-            ..=crate::store::entry::INLINE_MAX => Payload::Inline(&bytes),
-            _ => Payload::Shared(Arc::new(bytes)),
-        };
-        self.put(key, payload, extras);
+    pub fn put_raw(&mut self, key: &[u8], mut bytes: Vec<u8>, extras: Extras) {
+        self.put(key, raw_payload(&mut bytes), extras);
         if let Some(entry) = self.entry_mut(key) {
             entry.set_raw();
         }

@@ -9,7 +9,7 @@
 //! Absent fields take no space: a 16-byte key with a 64-byte value and a TTL takes 96 bytes.
 //! All `unsafe` code for this layout is in this file; the rest of the store uses references.
 //!
-//! Invariant: `tag` and `flags` say exactly which fields are present, so `size()` is the allocated size.
+//! Invariant: `tag` and `flags` say exactly which fields are present, so `size()` determines the allocation.
 
 use super::table::Keyed;
 use super::value::Object;
@@ -180,6 +180,10 @@ impl Keyed for Entry {
         // SAFETY: the key lies behind the fields the header names, `len` bytes long.
         unsafe { std::slice::from_raw_parts(self.at::<u8>(header.key_at()), len) }
     }
+
+    fn prefetch(&self) {
+        self.prefetch_head();
+    }
 }
 
 impl Header {
@@ -242,8 +246,10 @@ impl Entry {
         let old = *self.header();
         let mut header = Self::shape(self.key(), &payload, extras);
         header.clock = old.clock;
+        let key_len = self.key().len();
+        let layout = |of: Header| Self::layout(of.key_at() + key_len + of.value_len as usize);
         let kept = old.key_at() == header.key_at()
-            && old.value_len == header.value_len
+            && (old.value_len == header.value_len || layout(old) == layout(header))
             && old.flags & !(RAW | MARKS) == header.flags;
         if !kept {
             let mut new = Entry::new(self.key(), payload, extras);
@@ -251,9 +257,8 @@ impl Entry {
             *self = new;
             return;
         }
-        let key_len = self.key().len();
         self.drop_word();
-        // SAFETY: same size and same key position, so no bounds change; the old word was dropped and `fill`
+        // SAFETY: same allocation and same key position, so no bounds change; the old word was dropped and `fill`
         // writes the new one before anything reads it.
         unsafe { self.0.write(header) };
         self.fill(header, key_len, payload, extras);
@@ -548,6 +553,15 @@ impl Entry {
         prefetch(self.at(64));
     }
 
+    /// Prefetches the byte at `offset` of a string.
+    pub fn prefetch_byte(&self, offset: usize) {
+        match self.value() {
+            ValueRef::Inline(bytes) => prefetch(bytes.as_ptr().wrapping_add(offset)),
+            ValueRef::Shared(bytes) => prefetch(bytes.as_ptr().wrapping_add(offset)),
+            ValueRef::Int(_) | ValueRef::Object(_) => {}
+        }
+    }
+
     /// The 24 bits of access history that the eviction policy keeps.
     #[inline]
     pub fn clock(&self) -> u32 {
@@ -585,6 +599,11 @@ impl Entry {
         let mut entry = Entry::new(key, Payload::Object(self.take_object()), extras);
         entry.set_clock(clock);
         entry
+    }
+
+    /// Where the entry lies in memory.
+    pub fn address(&self) -> usize {
+        self.0.addr().get()
     }
 
     /// Size of the entry's allocation in bytes, without shared strings and objects.
@@ -625,8 +644,10 @@ impl Entry {
         self.0.as_ptr().cast::<u8>().wrapping_add(offset).cast()
     }
 
+    /// All that the allocator hands out for `size` bytes, so that a value can grow into it.
     fn layout(size: usize) -> Layout {
-        Layout::from_size_align(size, 8).expect("an entry is smaller than the address space")
+        Layout::from_size_align(crate::memory::taken(size), 8)
+            .expect("an entry is smaller than the address space")
     }
 
     fn drop_word(&mut self) {
@@ -662,6 +683,12 @@ pub(in crate::store) fn prefetch(address: *const u8) {
     }
     #[cfg(not(target_arch = "x86_64"))]
     let _ = address;
+}
+
+/// [`prefetch`] for several cache lines in a row.
+#[inline]
+pub(in crate::store) fn prefetch_lines(start: *const u8, lines: usize) {
+    (0..lines).for_each(|line| prefetch(start.wrapping_add(64 * line)));
 }
 
 /// Maximum spare capacity of a large string in bytes, as in Redis.

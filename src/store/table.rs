@@ -446,6 +446,7 @@ impl<T: Keyed> Table<T> {
         loop {
             let index = self.segment_of(at.reverse_bits());
             met.clear();
+            self.segments[index].items.iter().for_each(T::prefetch);
             let items = self.segments[index].items.iter().map(|item| (hash(item.key()).reverse_bits(), item));
             met.extend(items.filter(|(reversed, _)| *reversed >= at));
             met.sort_unstable_by_key(|(reversed, _)| *reversed);

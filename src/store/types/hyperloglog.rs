@@ -21,6 +21,8 @@
 //! client may SET or RESTORE anything) that are not a valid sketch return [`Corrupted`] and never cause a
 //! panic.
 
+use smallvec::SmallVec;
+
 #[cfg(test)]
 mod tests;
 
@@ -312,7 +314,7 @@ fn raise_sparse(
         return Ok(Some(false));
     }
     // The opcode is split into the part before the register, the register, and the part after it.
-    let mut split = Vec::with_capacity(5);
+    let mut split = SmallVec::<[u8; 8]>::new();
     let behind = first + op.run - 1 - index;
     push_run(&mut split, op.value, index - first);
     push_run(&mut split, value, 1);
@@ -320,7 +322,11 @@ fn raise_sparse(
     if split.len() > op.bytes && hll.len() + split.len() - op.bytes > sparse_max_bytes {
         return Ok(None);
     }
-    hll.splice(at..at + op.bytes, split);
+    let len = hll.len();
+    hll.resize(len + split.len(), 0);
+    hll.copy_within(at + op.bytes..len, at + split.len());
+    hll[at..at + split.len()].copy_from_slice(&split);
+    hll.truncate(len + split.len() - op.bytes);
     join_neighbours(hll, previous.unwrap_or(HEADER));
     invalidate_count(hll);
     Ok(Some(true))
@@ -372,20 +378,20 @@ fn value_opcode(value: u8, run: usize) -> u8 {
 }
 
 /// Appends the opcode of a run; nothing if the run is empty.
-fn push_run(out: &mut Vec<u8>, value: u8, run: usize) {
+fn push_run(out: &mut impl Extend<u8>, value: u8, run: usize) {
     match (value, run) {
         (_, 0) => {}
         (0, _) => push_zeros(out, run),
-        _ => out.push(value_opcode(value, run)),
+        _ => out.extend([value_opcode(value, run)]),
     }
 }
 
-fn push_zeros(out: &mut Vec<u8>, run: usize) {
+fn push_zeros(out: &mut impl Extend<u8>, run: usize) {
     let rest = run - 1;
     if run > ZERO_MAX_RUN {
         out.extend([0x40 | (rest >> 8) as u8, rest as u8]);
     } else {
-        out.push(rest as u8);
+        out.extend([rest as u8]);
     }
 }
 
