@@ -80,6 +80,14 @@ pub fn collect_with(collect: fn()) {
     let _ = COLLECT.set(collect);
 }
 
+/// Has the allocator take note of what other threads have freed of the calling thread's memory. mimalloc does that at
+/// every hundredth allocation of more than a kilobyte, however much it is by then, and has no call for it.
+pub fn take_back() {
+    for _ in 0..100 {
+        std::hint::black_box(Vec::<u8>::with_capacity(2048));
+    }
+}
+
 /// Has every [`Collector`] return free memory.
 pub fn purge() {
     PURGES.fetch_add(1, Ordering::Relaxed);

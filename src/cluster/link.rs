@@ -182,6 +182,24 @@ impl From<io::Error> for LinkError {
     }
 }
 
+/// Receives the peer's requests and messages, in batches: those of one read.
+pub trait Handler {
+    /// Shows the kinds and payloads of the next frames, before they are handled.
+    fn begin<'f>(&mut self, _frames: impl Iterator<Item = (u8, &'f [u8])>) {}
+
+    /// Handles a frame, as described at [`Link::run`].
+    fn handle(&mut self, sender: &Sender, frame: Frame);
+
+    /// Ends a batch, before anything is written.
+    fn end(&mut self, _sender: &Sender) {}
+}
+
+impl<F: FnMut(&Sender, Frame)> Handler for F {
+    fn handle(&mut self, sender: &Sender, frame: Frame) {
+        self(sender, frame);
+    }
+}
+
 /// A link after its handshake. No data moves before [`Link::run`] is polled; dropping the link ends it.
 pub struct Link {
     /// Whether another node passes everything on. Then the link may end although both sides go on.
@@ -280,29 +298,19 @@ impl Link {
     /// the order they were sent; it answers a request with [`Sender::reply`] or [`Sender::refuse`], at once
     /// or later. It must not block.
     pub async fn run(self, handle: impl FnMut(&Sender, Frame)) -> Arc<LinkError> {
-        self.run_batches(handle, |_| {}).await
+        self.run_with(handle).await
     }
 
-    /// Runs the link like [`Link::run`], and calls `done` after all frames of one read are handled, before
-    /// anything is written.
-    pub async fn run_batches(
-        mut self,
-        mut handle: impl FnMut(&Sender, Frame),
-        mut done: impl FnMut(&Sender),
-    ) -> Arc<LinkError> {
-        let error = std::future::poll_fn(|cx| self.turn(cx, &mut handle, &mut done)).await;
+    /// Runs the link like [`Link::run`], for a `handler` that deals with the frames of each read as a batch.
+    pub async fn run_with(mut self, mut handler: impl Handler) -> Arc<LinkError> {
+        let error = std::future::poll_fn(|cx| self.turn(cx, &mut handler)).await;
         self.sender.shared().close(error);
         self.sender.closed().unwrap_or_else(|| Arc::new(LinkError::Closed))
     }
 
-    fn turn(
-        &mut self,
-        cx: &mut Context<'_>,
-        handle: &mut impl FnMut(&Sender, Frame),
-        done: &mut impl FnMut(&Sender),
-    ) -> Poll<LinkError> {
+    fn turn(&mut self, cx: &mut Context<'_>, handler: &mut impl Handler) -> Poll<LinkError> {
         for _ in 0..ROUNDS {
-            let moved = match self.read(cx, handle, done).and_then(|read| Ok(read | self.write(cx)?)) {
+            let moved = match self.read(cx, handler).and_then(|read| Ok(read | self.write(cx)?)) {
                 Ok(moved) => moved,
                 Err(error) => return Poll::Ready(error),
             };
@@ -356,17 +364,12 @@ impl Link {
     }
 
     /// Reads once and handles all complete frames; returns whether there were any data.
-    fn read(
-        &mut self,
-        cx: &mut Context<'_>,
-        handle: &mut impl FnMut(&Sender, Frame),
-        done: &mut impl FnMut(&Sender),
-    ) -> Result<bool, LinkError> {
+    fn read(&mut self, cx: &mut Context<'_>, handler: &mut impl Handler) -> Result<bool, LinkError> {
         if self.clogged() {
             return Ok(false);
         }
         if self.is_left {
-            return self.handle_all(handle, done).map(|()| true);
+            return self.handle_all(handler).map(|()| true);
         }
         if self.input.capacity() - self.input.len() < LEAST_READ {
             self.input.reserve(READ);
@@ -382,16 +385,13 @@ impl Link {
         }
         self.heard = true;
         self.sender.shared().awake();
-        self.handle_all(handle, done).map(|()| true)
+        handler.begin(frame::peek(&self.input));
+        self.handle_all(handler).map(|()| true)
     }
 
     /// Handles the frames that have arrived, until the peer has too many unread answers: a few bytes may ask for
     /// gigabytes.
-    fn handle_all(
-        &mut self,
-        handle: &mut impl FnMut(&Sender, Frame),
-        done: &mut impl FnMut(&Sender),
-    ) -> Result<(), LinkError> {
+    fn handle_all(&mut self, handler: &mut impl Handler) -> Result<(), LinkError> {
         let shared = self.sender.shared();
         self.is_left = false;
         while let Some(frame) = frame::take(&mut self.input).map_err(LinkError::TooLarge)? {
@@ -400,7 +400,7 @@ impl Link {
                 frame::REFUSAL => shared.complete(frame.id, Err(CallError::Refused(frame.payload))),
                 frame::LOST => shared.complete(frame.id, Err(CallError::Unknown(Arc::new(LinkError::Lost)))),
                 frame::PING => shared.append_own(frame::PONG),
-                kind if kind < FIRST_OWN_KIND => handle(&self.sender, frame),
+                kind if kind < FIRST_OWN_KIND => handler.handle(&self.sender, frame),
                 // A PONG, or a frame kind of a later version.
                 _ => {}
             }
@@ -409,7 +409,7 @@ impl Link {
                 break;
             }
         }
-        done(&self.sender);
+        handler.end(&self.sender);
         Ok(())
     }
 

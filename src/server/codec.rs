@@ -6,7 +6,8 @@
 use super::run_memcache::Reader;
 use super::{forward, run_memcache, run_resp};
 use crate::command::engine::call::{Flow, Site};
-use crate::worker::ahead::Ahead;
+use crate::worker::ahead::{Ahead, peek_resp};
+use shoal_protocol::memcache::peek;
 use shoal_protocol::resp::RequestParser;
 
 /// A protocol clients speak.
@@ -29,6 +30,10 @@ pub(super) enum Codec {
 pub(super) enum Turn {
     /// All complete requests have run.
     Done,
+    /// There is new input to run, once the other connections have read theirs.
+    Read,
+    /// The output is to be sent, once the other connections have run.
+    Send,
     /// There is more to run, after others had their turn.
     Again,
     /// There is more to run, once a distributed transaction releases a partition.
@@ -100,6 +105,16 @@ impl Codec {
         {
             parser.shrink();
         }
+    }
+
+    /// The key of the request in `bytes` if that is an ordinary one, and the only one. A hint for prefetching.
+    #[inline]
+    pub fn only_key<'b>(&self, bytes: &'b [u8]) -> Option<&'b [u8]> {
+        let (key, len) = match self {
+            Codec::Resp(_) => peek_resp(bytes)?,
+            Codec::Memcache(_) => peek(bytes)?,
+        };
+        (len == bytes.len()).then_some(key)
     }
 
     /// Runs every complete request in `bytes`; returns how many bytes were consumed.

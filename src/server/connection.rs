@@ -1,8 +1,8 @@
 //! A connection's life: read, run every complete request, write once, wait.
 //!
-//! A connection stays on one worker. During a turn it works in the worker's buffers; what is left over (half
-//! a request, replies that the socket did not take) moves into its own buffers. A turn never awaits anything,
-//! and no lock is held across an await.
+//! A connection stays on one worker, whose other connections take each of these steps along with it
+//! (`worker/cohort.rs`). It reads and writes in the worker's buffers, and has its own only for what must outlast a
+//! step. A turn never awaits anything, and no lock is held across an await.
 //!
 //! Invariant: a connection with unsent output never waits for input alone.
 
@@ -21,7 +21,7 @@ use crate::state::clients::{ClientShared, client_flag};
 use crate::state::limits;
 use crate::state::memcache::watchers::Topic;
 use crate::state::unix_ms;
-use crate::worker::{Buffers, Worker};
+use crate::worker::{Buffers, Worker, cohort};
 use shoal_protocol::resp::{Mark, Output};
 use std::future::{Future, poll_fn};
 use std::io;
@@ -44,6 +44,9 @@ const SETTINGS_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_IDLE_BUFFER_BYTES: usize = 16 * 1024;
 /// Likewise for the worker's output buffer.
 const MAX_IDLE_SCRATCH_BYTES: usize = 1 << 20;
+/// Longer replies are sent at once, as copying them out of the worker's buffer would cost more than waiting for
+/// other connections saves.
+const MAX_HELD_BYTES: usize = 4096;
 
 /// One connection.
 pub struct Connection {
@@ -84,21 +87,14 @@ enum End {
 
 /// What ended a wait.
 enum Event {
-    /// The number of bytes read, into the worker's buffer or appended to `input`.
-    Read(usize, Buffer),
+    /// The number of bytes appended to `input`.
+    Read(usize),
     Writable,
     Mail,
     TimeUp,
     /// The pause is over.
     Released,
     Closed,
-}
-
-/// The buffer that input was read into: the worker's, or the connection's own.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Buffer {
-    Worker,
-    Own,
 }
 
 impl Connection {
@@ -141,7 +137,7 @@ impl Connection {
                 Ok(End::Closed) | Err(_) => return this.tell_watchers(Some("error")),
             }
             let turns = on_stack::run(Rc::clone(&this.worker), move |buffers, pause| {
-                let turn = this.turn_with_pause(buffers, pause);
+                let turn = this.turn_in(buffers, Some(pause));
                 (this, turn)
             });
             let (back, turn) = turns.await;
@@ -175,8 +171,7 @@ impl Connection {
                 Event::Mail => self.deliver(),
                 Event::TimeUp => self.give_up_waiting(),
                 Event::Released => self.release(),
-                Event::Read(len, into) if self.waits() => self.set_aside(len, into),
-                Event::Read(len, into) => self.turn(len, into),
+                Event::Read(len) => Ok(self.take_in(len)),
             };
             if let Some(end) = self.finish(turn?).await? {
                 return Ok(end);
@@ -188,25 +183,33 @@ impl Connection {
     async fn finish(&mut self, mut turn: Turn) -> io::Result<Option<End>> {
         loop {
             match turn {
-                Turn::Again | Turn::Reserved => {
-                    if turn == Turn::Reserved {
-                        super::participant::released(&self.worker.state).await;
-                    } else {
-                        self.worker.give_way().await;
+                Turn::Read | Turn::Again | Turn::Reserved => {
+                    let Worker { state, cohort, .. } = &*self.worker;
+                    match turn {
+                        Turn::Read => {
+                            let key = self.codec.only_key(&self.input).map(|key| (self.client.db, key));
+                            cohort.join(state, self.input.len(), key).await;
+                        }
+                        Turn::Reserved => super::participant::released(state).await,
+                        _ => self.worker.give_way().await,
                     }
                     // Invalidations of keys evicted for this request precede its reply.
                     if self.client.shared.has_mail() {
                         let (state, stats) = (&self.worker.state, self.worker.stats());
                         mail::open(state, stats, &mut self.client, &mut self.output);
                     }
-                    turn = if self.client.ending == Ending::Now {
-                        Turn::Close
-                    } else {
-                        self.turn(0, Buffer::Own)?
-                    };
+                    turn = if self.client.ending == Ending::Now { Turn::Close } else { self.turn()? };
                     if self.released && !matches!(turn, Turn::Again | Turn::Reserved) {
                         self.has_gone_on();
                     }
+                }
+                Turn::Send => {
+                    cohort::queue_up().await;
+                    turn = self.flush()?;
+                    if self.output.is_empty() {
+                        self.worker.cohort.give_back(self.output.take_bytes());
+                    }
+                    self.account();
                 }
                 Turn::Settle => turn = self.settle().await?,
                 _ => break,
@@ -235,7 +238,7 @@ impl Connection {
             Turn::OnStack => return Ok(Some(End::OnStack)),
             Turn::Paused => self.pause(),
             Turn::Full => self.full = true,
-            Turn::Done | Turn::Again | Turn::Reserved | Turn::Settle => {}
+            Turn::Done | Turn::Read | Turn::Send | Turn::Again | Turn::Reserved | Turn::Settle => {}
         }
         Ok(None)
     }
@@ -268,11 +271,16 @@ impl Connection {
                 Poll::Pending
             };
         }
-        let (len, into) = if self.input.is_empty() {
+        if self.worker.cohort.is_full() {
+            task.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let len = if self.input.is_empty() {
             let mut buffers = self.worker.buffers.borrow_mut();
             let mut buf = ReadBuf::new(&mut buffers.input);
             std::task::ready!(self.stream.poll_read(task, &mut buf))?;
-            (buf.filled().len(), Buffer::Worker)
+            self.input = self.worker.cohort.copy(buf.filled());
+            self.input.len()
         } else {
             let start = self.input.len();
             // Grow by what is missing, not by doubling: the memory limit would count half of a long request
@@ -288,10 +296,10 @@ impl Connection {
             let len = buf.filled().len();
             // SAFETY: the read initialised the `filled` bytes, which follow the first `start`.
             unsafe { self.input.set_len(start + len) };
-            (len, Buffer::Own)
+            len
         };
         if len > 0 {
-            return Poll::Ready(Ok(Event::Read(len, into)));
+            return Poll::Ready(Ok(Event::Read(len)));
         }
         // The client may have closed only its sending direction: `nc -N` reads on, and gets all its replies.
         self.has_ended = !self.output.is_empty() && self.client.blocked.is_none();
@@ -396,29 +404,31 @@ impl Connection {
         Ok(if turn == Turn::Done { Turn::Again } else { turn })
     }
 
-    /// Stores what a waiting client sends, to run it later.
-    fn set_aside(&mut self, len: usize, into: Buffer) -> io::Result<Turn> {
-        if into == Buffer::Worker {
-            self.input.extend_from_slice(&self.worker.buffers.borrow().input[..len]);
-        }
-        self.note_input(len);
-        self.account();
-        Ok(if self.has_sent_too_much(0) { self.kill() } else { Turn::Done })
-    }
-
-    fn note_input(&self, len: usize) {
+    /// Counts `len` bytes of new input. They run next unless the connection waits.
+    fn take_in(&mut self, len: usize) -> Turn {
         let (stats, figures) = (self.worker.stats(), &self.client.shared.figures);
         stats.input_bytes.add(len as u64);
         stats.reads.add(1);
         let before = figures.net_in.load(Ordering::Relaxed);
         figures.net_in.store(before + len as u64, Ordering::Relaxed);
+        // The memory limit is checked before a large request runs.
+        if self.waits() || self.input.len() > len.max(MAX_IDLE_BUFFER_BYTES) {
+            self.account();
+        }
+        if self.has_sent_too_much() || self.client.shared.is_closed() {
+            self.kill()
+        } else if self.waits() {
+            Turn::Done
+        } else {
+            Turn::Read
+        }
     }
 
-    /// Whether the input and `more` bytes exceed `client-query-buffer-limit`.
-    fn has_sent_too_much(&self, more: usize) -> bool {
+    /// Whether the input exceeds `client-query-buffer-limit`.
+    fn has_sent_too_much(&self) -> bool {
         let queued = self.client.multi.as_ref().map_or(0, |multi| multi.bytes);
         let limit = self.worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
-        let too_much = self.input.len() + more + queued > limit;
+        let too_much = self.input.len() + queued > limit;
         if too_much {
             note_too_much(&self.worker, &self.client.shared);
         }
@@ -452,66 +462,40 @@ impl Connection {
         limits::account(&self.worker.state, self.worker.stats(), &self.client.shared, bytes);
     }
 
-    /// Runs what has been read and sends the replies.
-    fn turn(&mut self, len: usize, into: Buffer) -> io::Result<Turn> {
+    /// Runs what has been read.
+    fn turn(&mut self) -> io::Result<Turn> {
         let worker = Rc::clone(&self.worker);
-        self.turn_in(&mut worker.buffers.borrow_mut(), len, into, None)
+        self.turn_in(&mut worker.buffers.borrow_mut(), None)
     }
 
-    /// Runs the input that was set aside, on a stack where it can be paused.
-    fn turn_with_pause(&mut self, buffers: &mut Buffers, pause: &dyn Fn()) -> io::Result<Turn> {
-        self.turn_in(buffers, 0, Buffer::Own, Some(pause))
-    }
-
-    fn turn_in(
-        &mut self,
-        buffers: &mut Buffers,
-        len: usize,
-        into: Buffer,
-        pause: Option<&dyn Fn()>,
-    ) -> io::Result<Turn> {
-        let worker = Rc::clone(&self.worker);
-        let Buffers { input, output, clock, ahead } = buffers;
+    /// Runs what has been read, with `pause` if that happens on a separate stack, and sends the replies unless they
+    /// have to wait.
+    fn turn_in(&mut self, buffers: &mut Buffers, pause: Option<&dyn Fn()>) -> io::Result<Turn> {
+        let Buffers { output, clock, ahead, .. } = buffers;
+        let (state, stats) = (&*self.worker.state, self.worker.stats());
         clock.sync();
-        self.client.conditions.lease.begin(&worker.state.cluster);
-        let shared = &self.client.shared;
-        shared.active_ms.store(clock.unix_ms, Ordering::Relaxed);
-        if len > 0 {
-            self.note_input(len);
-        }
-        if self.has_sent_too_much(if into == Buffer::Own { 0 } else { len }) {
-            return Ok(self.kill());
-        }
-        // Check the memory limit before running a large request.
-        if into == Buffer::Own && self.input.len() > MAX_IDLE_BUFFER_BYTES {
-            self.account();
-            if self.client.shared.is_closed() {
-                return Ok(self.kill());
-            }
-        }
+        self.client.conditions.lease.begin(&state.cluster);
+        self.client.shared.active_ms.store(clock.unix_ms, Ordering::Relaxed);
         // Replies are appended to unsent ones, if any; otherwise they go into the worker's buffer.
-        if self.output.is_empty() {
+        let is_lent = self.output.is_empty();
+        if is_lent {
             output.proto = self.output.proto;
             std::mem::swap(&mut self.output, output);
             self.confirmed = Mark::default();
         }
-        let own = std::mem::take(&mut self.input);
-        // One read into the connection's own buffer may exceed the size of the worker's buffer.
-        let fresh = if into == Buffer::Own { &[][..] } else { &input[..len] };
-        let bytes = if into == Buffer::Own { &own[..] } else { fresh };
-        let (state, stats) = (&*worker.state, worker.stats());
         let mut site = Site { state, stats, client: &mut self.client, out: &mut self.output, clock, pause };
-        let (consumed, turn) = self.codec.run(&mut site, ahead, bytes);
-        self.keep(own, fresh, consumed, into);
-        if self.input.is_empty() {
-            self.codec.shrink(MAX_IDLE_BUFFER_BYTES);
-        }
+        let (consumed, turn) = self.codec.run(&mut site, ahead, &self.input);
+        self.client.conditions.lease.try_pass(&state.cluster);
+        self.consume(consumed);
         if self.client.ending == Ending::Now || self.is_over_output_limit(clock.unix_ms) {
             return Ok(self.kill());
         }
         if !self.is_settled() {
             self.after = turn;
             return Ok(Turn::Settle);
+        }
+        if is_lent && turn == Turn::Done && self.hold_replies(output) {
+            return Ok(Turn::Send);
         }
         let flushed = self.flush()?;
         if self.output.len() > UNAUTHENTICATED_OUTPUT && self.client.needs_login() {
@@ -528,31 +512,32 @@ impl Connection {
         Ok(match turn {
             Turn::Done => flushed,
             Turn::Full if self.output.is_empty() => Turn::Again,
-            Turn::Full
-            | Turn::Again
-            | Turn::Reserved
-            | Turn::Paused
-            | Turn::OnStack
-            | Turn::Settle
-            | Turn::Close => turn,
+            turn => turn,
         })
     }
 
-    /// Keeps the input that has not run.
-    fn keep(&mut self, mut own: Vec<u8>, read: &[u8], consumed: usize, into: Buffer) {
-        if into == Buffer::Worker {
-            self.input.extend_from_slice(&read[consumed..]);
-            return;
+    /// Removes the first `len` bytes of the input, which have run.
+    fn consume(&mut self, len: usize) {
+        if len == self.input.len() {
+            self.worker.cohort.give_back(std::mem::take(&mut self.input));
+            self.codec.shrink(MAX_IDLE_BUFFER_BYTES);
+        } else if len > 0 {
+            self.input.drain(..len);
         }
-        if consumed == own.len() {
-            own.clear();
-            if own.capacity() > MAX_IDLE_BUFFER_BYTES {
-                own = Vec::new();
-            }
-        } else if consumed > 0 {
-            own.drain(..consumed);
-        }
-        self.input = own;
+    }
+
+    /// Keeps short replies back while other connections are about to run; returns whether it does. The worker's
+    /// buffer, in which they are, returns to its `place`.
+    fn hold_replies(&mut self, place: &mut Output) -> bool {
+        let is_short = |replies: &&[u8]| (1..=MAX_HELD_BYTES).contains(&replies.len());
+        let cohort = &self.worker.cohort;
+        let Some(replies) = self.output.contiguous().filter(is_short).filter(|_| !cohort.is_empty()) else {
+            return false;
+        };
+        let held = Output::of(self.output.proto, cohort.copy(replies));
+        *place = std::mem::replace(&mut self.output, held);
+        place.clear();
+        true
     }
 
     /// Whether the output may be sent: it depends on no other node, or all of them have answered.

@@ -43,6 +43,8 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a retry under the same map: at first, and at most.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(1);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// For how many forwarded requests a connection keeps room between two batches.
+const MAX_KEPT_REQUESTS: usize = 16;
 /// First byte of an answer to [`kind::BLOCKING`]: the reply follows.
 pub(super) const ANSWERED: u8 = 0;
 /// First byte of an answer to [`kind::BLOCKING`]: the node has stopped waiting, and the request that follows
@@ -130,11 +132,16 @@ pub(super) async fn answer(worker: &Rc<Worker>, client: &mut Client, out: &mut O
             asked.push(sent);
         }
     }
-    let mut asked = asked.into_iter();
+    let mut asked = &mut asked[..];
     let mut inserts: Vec<(Mark, Bytes)> = Vec::with_capacity(forwarded.len());
     let mut rest = &mut forwarded[..];
     while let Some((request, later)) = std::mem::take(&mut rest).split_first_mut() {
         rest = later;
+        let own = asked.split_off_mut(..request.parts.len()).expect("each part has its place");
+        if let Some(answer) = ready_answer(request, own) {
+            inserts.push((request.mark, answer));
+            continue;
+        }
         let began = Instant::now();
         let distributed = request.distributed.take();
         let mut pending = PendingRequest { worker, client, request, later: rest, until: *until };
@@ -144,14 +151,9 @@ pub(super) async fn answer(worker: &Rc<Worker>, client: &mut Client, out: &mut O
             inserts.push((request.mark, if request.is_silent { Bytes::new() } else { answer.into() }));
             continue;
         }
-        let mut asked: SmallVec<[Option<Asked>; 1]> = asked.by_ref().take(request.parts.len()).collect();
-        if let Some(answer) = ready_answer(request, &mut asked) {
-            inserts.push((request.mark, answer));
-            continue;
-        }
         let mut answers = Vec::with_capacity(request.parts.len());
-        for (part, asked) in request.parts.iter().zip(asked) {
-            answers.push(pending.resolve(part, asked).await);
+        for (part, asked) in request.parts.iter().zip(own) {
+            answers.push(pending.resolve(part, asked.take()).await);
         }
         let answer = match request.merge {
             Merge::Scan(wanted) => pending.scan_on(wanted, answers).await,
@@ -167,7 +169,12 @@ pub(super) async fn answer(worker: &Rc<Worker>, client: &mut Client, out: &mut O
         client.ending = Ending::Now;
         return;
     }
-    out.splice(inserts);
+    out.splice(&inserts);
+    // The next batch is likely to be as long.
+    if forwarded.capacity() <= MAX_KEPT_REQUESTS && client.forwarded.is_empty() {
+        forwarded.clear();
+        client.forwarded = forwarded;
+    }
 }
 
 /// Whether the client's connection is closed instead of answering UNKNOWN.

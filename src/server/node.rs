@@ -24,7 +24,7 @@ use std::sync::{Arc, Barrier};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::net::UnixListener;
-use tokio::runtime::Runtime;
+use tokio::runtime::{LocalOptions, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -297,7 +297,7 @@ fn run_worker(
         .enable_all()
         .on_thread_unpark(move || begins.stats.worker(index).begin_round(Instant::now()))
         .on_thread_park(move || ends.stats.worker(index).end_round(Instant::now()))
-        .build();
+        .build_local(LocalOptions::default());
     let worker = Worker::new(Arc::clone(&state), index);
     crate::memory::report();
     set_up.wait();
@@ -308,8 +308,7 @@ fn run_worker(
             return state.stop();
         }
     };
-    let local = tokio::task::LocalSet::new();
-    local.block_on(&runtime, async {
+    runtime.block_on(async {
         for (protocol, path, socket) in sockets {
             match UnixListener::from_std(socket) {
                 Ok(listener) => {
@@ -329,6 +328,8 @@ fn run_worker(
             tokio::task::spawn_local(strays::follow(worker.clone()));
             tokio::task::spawn_local(switch_master::follow(worker.clone()));
         }
+        let freed = Arc::clone(&state);
+        tokio::task::spawn_local(async move { freed.lazyfree.take_back().await });
         tokio::task::spawn_local(tick::run(worker.clone(), jobs.workers()));
         if index == 0 {
             tokio::task::spawn_local(participant::keep(worker.clone()));

@@ -13,7 +13,7 @@ use super::links::{Purpose, accept, log_refused_link};
 use super::proxy::{Waited, proxy_client, wait};
 use super::request_header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
 use super::{participant, pressure, remote_subscribers, run_memcache, settings, strays};
-use crate::cluster::link::{Frame, Sender};
+use crate::cluster::link::{Frame, Handler, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::command::engine::blocking;
 use crate::command::engine::call::{self, Flow, Site};
@@ -27,7 +27,9 @@ use crate::state::remote_subscribers::RemoteSubscriber;
 use crate::state::replication::Waits;
 use crate::state::tracking::Author;
 use crate::worker::Worker;
+use crate::worker::ahead::{Expected, peek_resp};
 use applier::Applier;
+use shoal_protocol::memcache;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
 use std::cell::RefCell;
 use std::collections::hash_map::Entry;
@@ -57,19 +59,55 @@ pub(super) async fn serve(worker: Rc<Worker>, stream: std::net::TcpStream) {
     let node = link.peer().node;
     let peer = Rc::new(RefCell::new(Peer::new(Rc::clone(&worker), node)));
     let applier = Rc::new(Applier::new(Rc::clone(&worker), node));
-    let (own, same) = (Rc::clone(&peer), Rc::clone(&peer));
-    let handle = move |sender: &Sender, frame: Frame| match frame.kind {
-        kind::REPLICATION => Applier::take(&applier, sender, frame),
-        kind::HINT => keep(&worker.state, node, sender, &frame),
-        // These must not queue behind requests that wait for what they may release.
-        kind::TWO_PHASE => {
-            drop(tokio::task::spawn_local(take_part(Rc::clone(&worker), sender.clone(), frame)))
-        }
-        _ => Peer::take(&own, sender, frame),
-    };
-    let end = link.run_batches(handle, move |sender| same.borrow_mut().settle(sender)).await;
+    let receiver = Receiver { worker, node, peer: Rc::clone(&peer), applier, expected: Expected::default() };
+    let end = link.run_with(receiver).await;
     tracing::debug!("a link from node {node:016x} has ended: {end}");
     peer.borrow_mut().leave();
+}
+
+/// Passes each frame of a data link to the part that deals with it.
+struct Receiver {
+    worker: Rc<Worker>,
+    node: NodeId,
+    peer: Rc<RefCell<Peer>>,
+    applier: Rc<Applier>,
+    /// The forwarded requests of the present batch.
+    expected: Expected,
+}
+
+impl Handler for Receiver {
+    fn begin<'f>(&mut self, frames: impl Iterator<Item = (u8, &'f [u8])>) {
+        for (_, payload) in frames.filter(|(kind, _)| *kind == kind::FORWARD) {
+            self.expected.add(&self.worker.state, first_key(payload));
+        }
+    }
+
+    fn handle(&mut self, sender: &Sender, frame: Frame) {
+        match frame.kind {
+            kind::REPLICATION => Applier::take(&self.applier, sender, frame),
+            kind::HINT => keep(&self.worker.state, self.node, sender, &frame),
+            // These must not queue behind requests that wait for what they may release.
+            kind::TWO_PHASE => {
+                tokio::task::spawn_local(take_part(Rc::clone(&self.worker), sender.clone(), frame));
+            }
+            kind::FORWARD => {
+                self.expected.begin_next(&self.worker.state);
+                Peer::take(&self.peer, sender, frame);
+            }
+            _ => Peer::take(&self.peer, sender, frame),
+        }
+    }
+
+    fn end(&mut self, sender: &Sender) {
+        self.peer.borrow_mut().settle(sender);
+    }
+}
+
+/// The database and the first key of a forwarded request, if it is an ordinary one.
+fn first_key(payload: &[u8]) -> Option<(usize, &[u8])> {
+    let (header, bytes) = RequestHeader::read(payload)?;
+    let (key, _) = if header.kind == Kind::Memcached { memcache::peek(bytes)? } else { peek_resp(bytes)? };
+    Some((header.db as usize, key))
 }
 
 /// A request forwarded by another node.

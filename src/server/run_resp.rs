@@ -72,7 +72,7 @@ fn open_mail(site: &mut Site, reply: Mark) {
     // Once it has unsubscribed, the client takes whatever comes for the reply to its next request.
     let mut earlier = Output::new(site.out.proto);
     mail::open(site.state, site.stats, site.client, &mut earlier);
-    site.out.splice([(reply, earlier.take_bytes())]);
+    site.out.splice(&[(reply, earlier.take_bytes())]);
 }
 
 /// The request that begins at `at`, if it is complete.

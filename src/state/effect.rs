@@ -174,6 +174,19 @@ fn bytes(out: &mut Vec<u8>, value: &[u8]) {
     out.extend_from_slice(value);
 }
 
+/// The database and the key that the first of `effects` is likely to concern, for lookahead.
+pub fn first_key(effects: &[u8]) -> Option<(usize, &[u8])> {
+    let mut reader = Reader(effects);
+    let (kind, db) = (reader.byte()?, reader.number()?);
+    match kind {
+        // The time, the number of arguments and the command's name precede the key.
+        COMMAND => drop((reader.number()?, reader.number().filter(|count| *count > 1)?, reader.bytes()?)),
+        PUT_TEXT | PUT_RAW | PUT_OBJECT | REMOVE => {}
+        _ => return None,
+    }
+    Some((db as usize, reader.bytes()?))
+}
+
 /// Reads the parts of effects in the order in which they were written. Each is `None` if it is cut off.
 pub struct Reader<'a>(pub &'a [u8]);
 
@@ -224,5 +237,28 @@ impl<'a> Reader<'a> {
     pub fn db(&mut self, state: &State) -> Option<usize> {
         let db = usize::try_from(self.number()?).ok()?;
         (db < state.keyspace.databases()).then_some(db)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::entry::{Extras, Payload};
+
+    #[test]
+    fn the_first_key_is_found_in_effects_that_have_one() {
+        let written = |write: &dyn Fn(&mut Vec<u8>)| {
+            let mut out = Vec::new();
+            write(&mut out);
+            write_remove(&mut out, 0, b"later");
+            first_key(&out).map(|(db, key)| (db, key.to_vec()))
+        };
+        let entry = Entry::new(b"key", Payload::string(b"value"), Extras::default());
+        let key = Some((300, b"key".to_vec()));
+        assert_eq!(written(&|out| write_command(out, 300, 1 << 40, [&b"incr"[..], b"key"].into_iter())), key);
+        assert_eq!(written(&|out| write_put(out, 300, &entry)), key);
+        assert_eq!(written(&|out| write_remove(out, 300, b"key")), key);
+        assert_eq!(written(&|out| write_command(out, 300, 0, [&b"ping"[..]].into_iter())), None);
+        assert_eq!(written(&|out| write_clear(out, 300)), None);
     }
 }

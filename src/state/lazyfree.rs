@@ -4,6 +4,7 @@
 //! partition passes it on here. It is then queued for the thread that runs [`Lazyfree::run`] or, if the
 //! settings require memory to be freed at once, kept by the caller until it has left its partitions.
 
+use super::event_count::EventCount;
 use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::value::Object;
@@ -13,10 +14,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 /// Values with at most this many elements are dropped where they are: passing them on would cost as much.
 const LIGHT: usize = 64;
 
-/// The number of entries dropped at a time. Their memory returns to the workers that allocated it, and a
-/// worker takes back all returned memory at its next allocation. With a whole partition at once, this took a
-/// millisecond and more, during which its clients waited.
-const PORTION: usize = 1000;
+/// The number of entries dropped at a time. Their memory returns to the workers that allocated it, which take a
+/// microsecond for each page of the allocator that is concerned.
+const PORTION: usize = 256;
+/// The number of entries that are ordered by address before they are dropped, so that a portion concerns few pages.
+const ORDERED: usize = 1 << 19;
 
 /// Large data to be dropped.
 pub enum Garbage {
@@ -46,9 +48,13 @@ impl Garbage {
     /// Drops the data, calling `rest` between portions.
     fn drop_slowly(self, rest: impl Fn()) {
         let Garbage::Tables(tables) = self else { return };
-        for (dropped, entry) in tables.into_iter().flat_map(Db::into_entries).enumerate() {
-            drop(entry);
-            if dropped % PORTION == PORTION - 1 {
+        let mut entries = tables.into_iter().flat_map(Db::into_entries).peekable();
+        while entries.peek().is_some() {
+            let mut ordered: Vec<Entry> = entries.by_ref().take(ORDERED).collect();
+            ordered.sort_unstable_by_key(Entry::address);
+            while let Some(left) = ordered.len().checked_sub(PORTION) {
+                ordered[left..].iter().for_each(Entry::prefetch_head);
+                ordered.truncate(left);
                 rest();
             }
         }
@@ -68,6 +74,7 @@ pub struct Lazyfree {
     pending: AtomicUsize,
     pending_bytes: AtomicUsize,
     freed: AtomicU64,
+    portions: EventCount,
 }
 
 impl Default for Lazyfree {
@@ -79,6 +86,7 @@ impl Default for Lazyfree {
             pending: AtomicUsize::new(0),
             pending_bytes: AtomicUsize::new(0),
             freed: AtomicU64::new(0),
+            portions: EventCount::default(),
         }
     }
 }
@@ -118,11 +126,24 @@ impl Lazyfree {
     pub fn run(&self, rest: impl Fn()) {
         while let Ok(Job::Drop(garbage, bytes)) = self.queue.recv() {
             let len = garbage.len();
-            garbage.drop_slowly(&rest);
+            garbage.drop_slowly(|| {
+                self.portions.increase();
+                rest();
+            });
             crate::memory::report();
             self.pending_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.pending.fetch_sub(len, Ordering::Relaxed);
             self.freed.fetch_add(len as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Has the calling worker take back its memory after each portion that the thread drops, for ever. Otherwise it would
+    /// take back many at some allocation, while its clients wait.
+    pub async fn take_back(&self) {
+        loop {
+            let seen = self.portions.get();
+            self.portions.wait_for(|portions| portions != seen).await;
+            crate::memory::take_back();
         }
     }
 

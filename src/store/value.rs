@@ -1,6 +1,6 @@
 //! The values of keys other than strings, and Redis's names for their types and encodings.
 
-use super::entry::prefetch;
+use super::entry::prefetch_lines;
 use super::table::Step;
 use super::types::hash::Hash;
 use super::types::list::List;
@@ -39,30 +39,41 @@ impl Object {
         }
     }
 
-    /// Prefetches the beginning of the contents if they are a single block.
+    /// Prefetches the first `lines` cache lines of the contents if they are a single block.
     #[inline]
-    pub fn prefetch_contents(&self) {
-        let listpack = match self {
-            Object::List(list) => list.as_listpack(),
-            Object::Hash(hash) => hash.as_listpack(),
-            Object::Set(set) => set.as_listpack(),
-            Object::ZSet(zset) => zset.as_listpack(),
+    pub fn prefetch_contents(&self, lines: usize) {
+        let start = match self {
+            Object::List(list) => list.as_listpack().map(Listpack::start),
+            Object::Hash(hash) => hash.as_listpack().map(Listpack::start),
+            Object::Set(set) => match set.as_intset() {
+                Some(ints) => {
+                    return prefetch_lines(
+                        ints.as_bytes().as_ptr(),
+                        lines.min(ints.as_bytes().len() / 64 + 2),
+                    );
+                }
+                None => set.as_listpack().map(Listpack::start),
+            },
+            Object::ZSet(zset) => zset.as_listpack().map(Listpack::start),
             Object::Stream(_) => None,
         };
-        if let Some(start) = listpack.map(Listpack::start) {
-            // A walk over a longer listpack triggers the processor's own prefetching.
-            (0..8).for_each(|line| prefetch(start.wrapping_add(64 * line)));
+        if let Some(start) = start {
+            prefetch_lines(start, lines);
         }
     }
 
-    /// Prefetches the data of one `step` of the lookup of the element with hash `h`; returns false if the
-    /// elements are not in a table.
+    /// Prefetches the data of one `step` of the lookup of the element with hash `h`, or on the way to the end of a
+    /// stream; returns false if there are no such steps.
     pub fn approach(&self, step: Step, h: u32) -> bool {
         match self {
             Object::Hash(hash) => hash.approach(step, h),
             Object::Set(set) => set.approach(step, h),
             Object::ZSet(zset) => zset.approach(step, h),
-            Object::List(_) | Object::Stream(_) => false,
+            Object::Stream(stream) => {
+                stream.approach(step);
+                true
+            }
+            Object::List(_) => false,
         }
     }
 

@@ -14,6 +14,7 @@ use crate::state::keyspace::Guard;
 use crate::store::hasher::hash;
 use crate::store::table::Step;
 use crate::store::value::Object;
+use crate::text::number::parse_i64;
 use shoal_protocol::resp::{Args, Span, plain};
 use smallvec::SmallVec;
 
@@ -33,6 +34,8 @@ struct Found {
     spans: (u8, u8),
     /// Its first key, unless the request is the only one.
     key: Option<Located>,
+    /// The database of the key.
+    db: usize,
 }
 
 const _: () = assert!(SPANS <= u8::MAX as usize);
@@ -90,11 +93,11 @@ impl Ahead {
             let is_alone = at == 0 && end == bytes.len();
             let args = Args::new(bytes, &self.spans[first..first + count]);
             let key = args.get(1).filter(|_| !is_alone).map(Located::new);
-            self.found.push(Found { at, end, spans: (first as u8, (first + count) as u8), key });
+            self.found.push(Found { at, end, spans: (first as u8, (first + count) as u8), key, db });
             (at, first) = (end, first + count);
         }
         if self.found.len() > 1 {
-            self.fetch(state, db, bytes);
+            fetch(state, &mut self.found, bytes, &self.spans);
         }
     }
 
@@ -116,75 +119,129 @@ impl Ahead {
                 && let Some((key, len)) = peek(&bytes[at..])
             {
                 let key = Some(Located::new(key));
-                self.found.push(Found { at, end: at + len, spans: (0, 0), key });
+                self.found.push(Found { at, end: at + len, spans: (0, 0), key, db });
                 at += len;
             }
-            self.fetch(state, db, bytes);
+            fetch(state, &mut self.found, bytes, &self.spans);
         }
         self.used += 1;
     }
+}
 
-    /// Prefetches the entries of all requests that were found.
-    ///
-    /// Each step towards an entry waits for the one before. So each step is made for all requests before the
-    /// next one. All partitions are locked first, as an atomic exchange (`state/lock.rs`) makes the processor
-    /// wait for all outstanding loads.
-    fn fetch(&mut self, state: &State, db: usize, bytes: &[u8]) {
-        let mut entered: [Option<Guard>; AHEAD] = [const { None }; AHEAD];
-        // For each request, the one that holds the guard of its partition: if a partition is locked, an
-        // earlier request may have locked it just now.
-        let mut inside = [0; AHEAD];
-        for at in 0..self.found.len() {
-            let Some(key) = self.found[at].key else { continue };
-            entered[at] = state.keyspace.glance(key.partition);
-            inside[at] = if entered[at].is_some() { at } else { self.first_in(key.partition) };
-        }
-        let db_of = |at: usize| entered[at].as_ref().map(|partition| &partition.dbs[db]);
-        for (found, at) in self.found.iter().zip(inside) {
-            if let (Some(key), Some(db)) = (&found.key, db_of(at)) {
-                db.prefetch_table(key.hash);
-            }
-        }
-        for (found, at) in self.found.iter_mut().zip(inside) {
-            if let (Some(key), Some(db)) = (&mut found.key, db_of(at)) {
-                key.seen = db.prefetch(key.hash);
-            }
-        }
-        // Reaching a collection takes two more waits after its entry, for the object and for its contents:
-        // 0.2 us of an HSET. Stop at the first string, as further looks would rarely pay.
-        for (found, at) in self.found.iter().zip(inside) {
-            if let (Some(key), Some(db)) = (&found.key, db_of(at))
-                && !db.prefetch_object(key.seen)
-            {
-                return;
-            }
-        }
-        // The elements of a large collection lie in a table, which takes three more waits.
-        let mut parts: SmallVec<[(&Object, u32); AHEAD]> = SmallVec::new();
-        for (found, at) in self.found.iter().zip(inside) {
-            let (Some(key), Some(db)) = (&found.key, db_of(at)) else { continue };
-            let Some(object) = db.object_at(key.seen) else { continue };
-            object.prefetch_contents();
-            if object.approach(Step::Table, 0) {
-                let args = Args::new(bytes, &self.spans[found.spans.0 as usize..found.spans.1 as usize]);
-                // In sorted set commands the member comes last, after its score.
-                let name = if matches!(object, Object::ZSet(_)) { args.len().saturating_sub(1) } else { 2 };
-                parts.extend(args.get(name).map(|name| (object, hash(name))));
-            }
-        }
-        for step in [Step::Segment, Step::Place, Step::Item] {
-            for (object, part) in &parts {
-                object.approach(step, *part);
-            }
-        }
+/// The keys of requests that are about to run one after the other, whichever connections or nodes have sent them.
+#[derive(Default)]
+pub struct Expected {
+    requests: Vec<Found>,
+    /// How many of them have begun, and how many have been prefetched.
+    begun: usize,
+    fetched: usize,
+}
+
+impl Expected {
+    /// Adds a request, with its database and key if these are known. Neither need exist.
+    #[inline]
+    pub fn add(&mut self, state: &State, key: Option<(usize, &[u8])>) {
+        let (db, key) = key.filter(|(db, _)| *db < state.keyspace.databases()).unzip();
+        let (db, key) = (db.unwrap_or_default(), key.map(Located::new));
+        self.requests.push(Found { at: 0, end: 0, spans: (0, 0), key, db });
     }
 
-    /// The first request whose key lies in `partition`; there must be one.
-    #[cold]
-    fn first_in(&self, partition: u8) -> usize {
-        let lies_there = |found: &Found| found.key.is_some_and(|key| key.partition == partition);
-        self.found.iter().position(lies_there).unwrap_or_default()
+    /// Call this before each request runs. It prefetches only for the next few: the processor would forget the
+    /// addresses of more pages before they are used.
+    #[inline]
+    pub fn begin_next(&mut self, state: &State) {
+        if self.begun == self.fetched {
+            if self.begun * 2 >= self.requests.len() {
+                self.requests.drain(..std::mem::take(&mut self.begun));
+            }
+            self.fetched = self.requests.len().min(self.begun + AHEAD);
+            if let next @ [_, _, ..] = &mut self.requests[self.begun..self.fetched] {
+                fetch(state, next, &[], &[]);
+            }
+        }
+        self.begun = self.fetched.min(self.begun + 1);
     }
+}
+
+/// The first key of the RESP request at the start of `bytes`, and the request's length; `None` unless it is [`plain`] and
+/// has few arguments. Nothing is validated: this is for lookahead.
+#[inline]
+pub fn peek_resp(bytes: &[u8]) -> Option<(&[u8], usize)> {
+    let mut spans = [Span::default(); 8];
+    let (count, len) = plain(bytes, 0, &mut spans)?;
+    let key = spans[..count].get(1)?;
+    Some((&bytes[key.start..][..key.len], len))
+}
+
+/// Prefetches the entries of up to [`AHEAD`] requests, whose arguments are `spans` of `bytes`.
+///
+/// Each step towards an entry waits for the one before. So each step is made for all requests before the
+/// next one. All partitions are locked first, as an atomic exchange (`state/lock.rs`) makes the processor
+/// wait for all outstanding loads.
+fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
+    let mut entered: [Option<Guard>; AHEAD] = [const { None }; AHEAD];
+    // For each request, the one that holds the guard of its partition: if a partition is locked, an
+    // earlier request may have locked it just now.
+    let mut inside = [0; AHEAD];
+    for (at, found) in requests.iter().enumerate() {
+        let Some(key) = found.key else { continue };
+        entered[at] = state.keyspace.glance(key.partition);
+        inside[at] = if entered[at].is_some() { at } else { first_in(requests, key.partition) };
+    }
+    let db_of = |at: usize, db: usize| entered[at].as_ref().map(|partition| &partition.dbs[db]);
+    let args_of = |found: &Found| Args::new(bytes, &spans[found.spans.0 as usize..found.spans.1 as usize]);
+    for (found, at) in requests.iter().zip(inside) {
+        if let (Some(key), Some(db)) = (&found.key, db_of(at, found.db)) {
+            db.prefetch_table(key.hash);
+        }
+    }
+    for (found, at) in requests.iter_mut().zip(inside) {
+        if let (Some(key), Some(db)) = (&mut found.key, db_of(at, found.db)) {
+            key.seen = db.prefetch(key.hash);
+        }
+    }
+    // Reaching a collection takes two more waits after its entry, for the object and for its contents:
+    // 0.2 us of an HSET. Stop at the first string, as further looks would rarely pay.
+    for (found, at) in requests.iter().zip(inside) {
+        let (Some(key), Some(db)) = (&found.key, db_of(at, found.db)) else { continue };
+        if !db.prefetch_object(key.seen) {
+            let (Some(offset), Some(entry)) = (bit_offset(args_of(found)), db.at(key.seen)) else { return };
+            entry.prefetch_byte(offset / 8);
+        }
+    }
+    // The elements of a large collection lie in a table, which takes three more waits.
+    let mut parts: SmallVec<[(&Object, u32); AHEAD]> = SmallVec::new();
+    for (found, at) in requests.iter().zip(inside) {
+        let (Some(key), Some(db)) = (&found.key, db_of(at, found.db)) else { continue };
+        let Some(object) = db.object_at(key.seen) else { continue };
+        let args = args_of(found);
+        // A request that names nothing but the key seldom searches. A walk over a longer listpack triggers the
+        // processor's own prefetching.
+        object.prefetch_contents(if args.len() == 2 { 1 } else { 8 });
+        if object.approach(Step::Table, 0) && args.len() > 2 {
+            // In sorted set commands the member comes last, after its score.
+            let name = if matches!(object, Object::ZSet(_)) { args.len() - 1 } else { 2 };
+            parts.push((object, hash(&args[name])));
+        }
+    }
+    for step in [Step::Segment, Step::Place, Step::Item] {
+        for (object, part) in &parts {
+            object.approach(step, *part);
+        }
+    }
+}
+
+/// The bit that a GETBIT or SETBIT concerns.
+fn bit_offset(args: Args) -> Option<usize> {
+    let is_about_a_bit = args.get(0)?.get(1..)?.eq_ignore_ascii_case(b"etbit");
+    usize::try_from(parse_i64(args.get(2).filter(|_| is_about_a_bit)?)?).ok()
+}
+
+/// The first request whose key lies in `partition`; there must be one.
+#[cold]
+fn first_in(requests: &[Found], partition: u8) -> usize {
+    let lies_there = |found: &Found| found.key.is_some_and(|key| key.partition == partition);
+    requests.iter().position(lies_there).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -253,6 +310,23 @@ mod tests {
         let (state, mut ahead) = (state(), Ahead::default());
         let wire = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n";
         assert!(ahead.next(&state, 0, wire, 0).expect("a request").key.is_none());
+    }
+
+    #[test]
+    fn expected_requests_are_prefetched_in_time_and_do_not_pile_up() {
+        let (state, mut expected) = (state(), Expected::default());
+        let add = |expected: &mut Expected| expected.add(&state, Some((0, b"key")));
+        (0..40).for_each(|_| add(&mut expected));
+        for _ in 0..1000 {
+            expected.begin_next(&state);
+            assert_eq!(expected.requests.len() - expected.begun, 39);
+            assert!(expected.begun <= expected.fetched && expected.fetched < expected.begun + AHEAD);
+            add(&mut expected);
+        }
+        assert!(expected.requests.len() < 100);
+        // More may begin than were expected.
+        (0..100).for_each(|_| expected.begin_next(&state));
+        assert!(expected.requests.is_empty());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A worker: one thread with its own runtime, its connections, and the housekeeping of its partitions.
 
 pub mod ahead;
+pub mod cohort;
 pub mod tick;
 
 use crate::cluster::link::Sender;
@@ -14,6 +15,7 @@ use crate::state::clients::ClientShared;
 use crate::state::partition::DbKey;
 use crate::state::stats::WorkerStats;
 use ahead::Ahead;
+use cohort::Cohort;
 use corosensei::stack::DefaultStack;
 use shoal_protocol::resp::Output;
 use std::cell::{Cell, RefCell};
@@ -39,6 +41,8 @@ pub struct Worker {
     pub index: usize,
     /// Buffers lent to the connection whose turn it is, so that idle connections need none.
     pub buffers: RefCell<Buffers>,
+    /// The connections that are about to run.
+    pub cohort: Cohort,
     /// Links to other nodes, for forwarded requests.
     pub links: RefCell<HashMap<NodeId, Sender>>,
     /// Links that have been replaced, but still have requests to answer.
@@ -99,6 +103,7 @@ impl Worker {
             state,
             index,
             buffers: RefCell::new(buffers),
+            cohort: Cohort::default(),
             links: RefCell::default(),
             replaced_links: RefCell::default(),
             connecting: RefCell::default(),

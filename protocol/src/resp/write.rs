@@ -81,6 +81,12 @@ impl Output {
         Output { proto, ..Self::default() }
     }
 
+    /// Creates an output that has to send `bytes`.
+    #[inline]
+    pub fn of(proto: Proto, bytes: Vec<u8>) -> Self {
+        Output { proto, buf: bytes, ..Self::default() }
+    }
+
     // ---- Replies ----
 
     /// Writes a status, for example `OK`. Line ends in it are replaced with spaces.
@@ -376,8 +382,10 @@ impl Output {
 
     /// Inserts bytes at marks, which must be in ascending order and made since the last
     /// [`advance`](Self::advance).
-    pub fn splice(&mut self, inserts: impl IntoIterator<Item = (Mark, impl AsRef<[u8]>)>) {
-        let old = std::mem::take(&mut self.buf);
+    pub fn splice(&mut self, inserts: &[(Mark, impl AsRef<[u8]>)]) {
+        let more: usize = inserts.iter().map(|(_, bytes)| bytes.as_ref().len()).sum();
+        let new = Vec::with_capacity(self.buf.len() + more);
+        let old = std::mem::replace(&mut self.buf, new);
         let (mut done, mut shared_done, mut shift) = (0, 0, 0);
         for (mark, bytes) in inserts {
             self.buf.extend_from_slice(&old[done..mark.buf]);

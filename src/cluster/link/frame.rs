@@ -99,10 +99,7 @@ pub fn append(out: &mut Vec<u8>, kind: u8, id: u64, fill: impl FnOnce(&mut Vec<u
 /// Takes the first frame off `input`; returns `None` while it is incomplete, after reserving space for the
 /// rest.
 pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, TooLarge> {
-    let Some(mut header) = input.get(..HEADER) else { return Ok(None) };
-    let length = header.get_u64_le() as usize;
-    let kind = header.get_u8();
-    let id = header.get_u64_le();
+    let Some((length, kind, id)) = header(input) else { return Ok(None) };
     if length > limit(kind) {
         return Err(TooLarge { kind, length });
     }
@@ -118,6 +115,22 @@ pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, TooLarge> {
     }
     frame.advance(HEADER);
     Ok(Some(Frame { kind, id, payload: frame.freeze() }))
+}
+
+/// The kinds and payloads of the complete frames in `input`, which stays as it is.
+pub fn peek(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    std::iter::from_fn(move || {
+        let (length, kind, _) = header(input)?;
+        let payload;
+        (payload, input) = input[HEADER..].split_at_checked(length)?;
+        Some((kind, payload))
+    })
+}
+
+/// The length, kind and id of the frame at the start of `input`.
+fn header(input: &[u8]) -> Option<(usize, u8, u64)> {
+    let mut header = input.get(..HEADER)?;
+    Some((header.get_u64_le() as usize, header.get_u8(), header.get_u64_le()))
 }
 
 #[cfg(test)]
@@ -145,6 +158,15 @@ mod tests {
 
     fn read(input: &mut BytesMut) -> Vec<Frame> {
         std::iter::from_fn(|| take(input).unwrap()).collect()
+    }
+
+    #[test]
+    fn complete_frames_are_seen_before_they_are_taken() {
+        let wire = written(&sample());
+        for cut in 0..=wire.len() {
+            let taken = read(&mut BytesMut::from(&wire[..cut]));
+            assert!(peek(&wire[..cut]).eq(taken.iter().map(|frame| (frame.kind, &*frame.payload))), "{cut}");
+        }
     }
 
     #[test]

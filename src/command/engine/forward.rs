@@ -31,6 +31,7 @@ use crate::state::partition::{Partition, PartitionSet, SLOTS, SLOTS_PER_PARTITIO
 use crate::state::replication::{Replication, Role};
 use crate::state::tracking::Tracker;
 use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto};
+use smallvec::{SmallVec, smallvec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -46,7 +47,7 @@ pub struct Forwarded {
     /// The protocol version of its reply.
     pub proto: Proto,
     /// The requests to single nodes.
-    pub parts: Vec<Part>,
+    pub parts: Parts,
     /// How to make one reply of the answers.
     pub merge: Merge,
     /// Whether the client wants no reply (CLIENT REPLY).
@@ -85,12 +86,15 @@ impl Caller {
     }
 }
 
+/// The parts of a request: nearly always one.
+pub type Parts = SmallVec<[Part; 1]>;
+
 /// The part of a request that goes to one node.
 pub struct Part {
     /// The receiver.
     pub target: Target,
     /// The request, or the queued requests of a transaction.
-    pub requests: Vec<OwnedArgs>,
+    pub requests: SmallVec<[OwnedArgs; 1]>,
     /// The kind of request.
     pub form: Form,
     /// Whether it changes nothing, so that it may be sent again if it is unknown whether it ran.
@@ -233,7 +237,7 @@ fn decide(site: &mut Site, row: &'static Row, args: Args, held: &Held<'_>) -> Op
         let target =
             held.first().map_or(Target::Node(site.state.cluster.me()), |held| Target::Partition(held.0));
         let part = Part::new(target, command, args);
-        push(site, vec![part], Merge::Only);
+        push(site, smallvec![part], Merge::Only);
         return Some(Flow::Next);
     }
     if held.is_empty() {
@@ -287,13 +291,13 @@ fn decide(site: &mut Site, row: &'static Row, args: Args, held: &Held<'_>) -> Op
             push_distributed(site, Distributed::single(row, args));
         }
         Route::At(_) | Route::Nowhere => {
-            let first = match call::needs(command, args, None) {
-                Needs::Keys(routed) => routed[0].partition,
-                Needs::Nothing | Needs::All => held[0].0,
+            let first = match (held.len() > 1).then(|| call::needs(command, args, None)) {
+                Some(Needs::Keys(routed)) => routed[0].partition,
+                _ => held[0].0,
             };
             let mut part = Part::new(Target::Partition(first), command, args);
             part.is_recorded = held.len() == 1 && command.may_change() && is_recorded(command);
-            push(site, vec![part], Merge::Only);
+            push(site, smallvec![part], Merge::Only);
         }
         Route::Scattered if is_spread(command, args) => scatter(site, command, args),
         Route::Scattered => push_distributed(site, Distributed::single(row, args)),
@@ -449,7 +453,7 @@ pub fn forward_transaction(site: &mut Site, multi: &Multi, held: &Held<'_>) -> O
                 is_recorded: held.len() == 1 && multi.queue.iter().all(|(row, _)| is_recorded(row.command)),
                 places: Vec::new(),
             };
-            push(site, vec![part], Merge::Only);
+            push(site, smallvec![part], Merge::Only);
             multi.queue.iter().for_each(|(row, args)| record::passed_on(site, row, args.as_args()));
         }
         _ if !multi.queue.iter().all(|(row, args)| runs_on_copies(row.command, args.as_args())) => {
@@ -477,7 +481,7 @@ pub(in crate::command) fn tells_of_this_node(command: &Command) -> bool {
 
 /// The parts for a transaction that consists only of requests which all nodes answer together, like FLUSHALL.
 /// Each request is answered separately, as outside a transaction.
-fn spread_all(site: &mut Site, multi: &Multi) -> Option<Vec<(Vec<Part>, Merge)>> {
+fn spread_all(site: &mut Site, multi: &Multi) -> Option<Vec<(Parts, Merge)>> {
     if !multi.queue.iter().all(|(row, _)| shared(row.command).is_some()) {
         return None;
     }
@@ -514,7 +518,7 @@ impl Part {
     pub fn new(target: Target, command: &Command, args: Args) -> Part {
         Part {
             target,
-            requests: vec![OwnedArgs::from(args)],
+            requests: smallvec![OwnedArgs::from(args)],
             form: if command.flags.has(flag::BLOCKING) {
                 Form::Blocking(fastrand::u64(..))
             } else {
@@ -527,7 +531,7 @@ impl Part {
     }
 }
 
-fn push(site: &mut Site, parts: Vec<Part>, merge: Merge) {
+fn push(site: &mut Site, parts: Parts, merge: Merge) {
     let (mark, db, proto) = (site.out.mark(), site.client.db, site.out.proto);
     let caller = Caller::of(site.client);
     let distributed = None;
@@ -562,7 +566,7 @@ pub fn owes(cluster: &Cluster, parts: &[Part]) -> bool {
 }
 
 fn push_distributed(site: &mut Site, distributed: Distributed) {
-    push(site, Vec::new(), Merge::Only);
+    push(site, Parts::new(), Merge::Only);
     if let Some(forwarded) = site.client.forwarded.last_mut() {
         forwarded.distributed = Some(Box::new(distributed));
     }
@@ -572,13 +576,13 @@ fn push_distributed(site: &mut Site, distributed: Distributed) {
 
 /// The parts of a request on the whole keyspace, and how their answers are merged; `None` if this node
 /// answers it alone.
-fn whole(site: &mut Site, command: &Command, args: Args) -> Option<(Vec<Part>, Merge)> {
+fn whole(site: &mut Site, command: &Command, args: Args) -> Option<(Parts, Merge)> {
     let cluster = &site.state.cluster;
     let redirects = redirects(site.state);
     let part = |target| Part::new(target, command, args);
     let in_partition = |partition| {
         let is_here = redirects || cluster.leads(partition) && cluster.has_lease();
-        (!is_here).then(|| (vec![part(Target::Partition(partition))], Merge::Only))
+        (!is_here).then(|| (smallvec![part(Target::Partition(partition))], Merge::Only))
     };
     let in_partitions = |merge| {
         let shares = by_primary(PartitionSet::ALL, &cluster.map()).into_values();
@@ -600,7 +604,7 @@ fn whole(site: &mut Site, command: &Command, args: Args) -> Option<(Vec<Part>, M
             let cursor = crate::command::scan::cursor(args.get(1)?).ok()?;
             let partition = u8::try_from(cursor >> 32).ok()?.max(crate::command::database::scan_begins(args));
             let merge = Merge::Scan(crate::command::scan::count(args));
-            (!redirects).then(|| (vec![part(Target::Partition(partition))], merge))
+            (!redirects).then(|| (smallvec![part(Target::Partition(partition))], merge))
         }
         Spread::Slot => {
             let slot: u16 = std::str::from_utf8(args.get(2)?).ok()?.parse().ok()?;

@@ -7,11 +7,12 @@ use super::Progress;
 use crate::cluster::metadata::NodeId;
 use crate::command::Merge;
 use crate::command::engine::call::Site;
-use crate::command::engine::forward::{Caller, Form, Forwarded, Part, Target, by_primary, owes};
+use crate::command::engine::forward::{Caller, Form, Forwarded, Part, Parts, Target, by_primary, owes};
 use crate::state::partition::{PartitionSet, partition_of};
 use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens};
 use shoal_protocol::resp::{OwnedArgs, Proto};
+use smallvec::smallvec;
 
 /// Forwards a request of the text protocol, whose bytes are `raw`, if it must not run on this node; returns
 /// whether it did. Keys that this node has already answered are not forwarded.
@@ -87,7 +88,7 @@ fn one(site: &mut Site, key: &[u8], raw: &[u8], writes: bool) -> bool {
     let elsewhere = !is_served(site, partition);
     if elsewhere {
         let part = Part { is_recorded: writes, ..part(Target::Partition(partition), raw, !writes) };
-        push(site, vec![part], Merge::Only);
+        push(site, smallvec![part], Merge::Only);
     }
     elsewhere
 }
@@ -130,7 +131,7 @@ fn several(site: &mut Site, keys: Tokens, answered: usize, verb: String, raw: &[
     }
     let reads = verb.len() <= "gets".len();
     let is_one = by_node.len() == 1;
-    let parts: Vec<Part> = by_node
+    let parts: Parts = by_node
         .into_iter()
         .map(|(_, partition, mut line, places)| {
             line.extend_from_slice(b"\r\n");
@@ -161,11 +162,11 @@ fn flush_all(site: &mut Site, delay: i64, raw: &[u8]) -> bool {
 }
 
 fn part(target: Target, raw: &[u8], is_repeatable: bool) -> Part {
-    let requests = vec![OwnedArgs::from_iter([raw])];
+    let requests = smallvec![OwnedArgs::from_iter([raw])];
     Part { target, requests, form: Form::Memcached, is_repeatable, is_recorded: false, places: Vec::new() }
 }
 
-fn push(site: &mut Site, parts: Vec<Part>, merge: Merge) {
+fn push(site: &mut Site, parts: Parts, merge: Merge) {
     let (mark, db) = (site.out.mark(), site.client.db);
     site.client.is_owed |= owes(&site.state.cluster, &parts);
     site.client.forwarded.push(Forwarded {

@@ -115,7 +115,7 @@ async fn run_as_proxy(
     let reply = std::mem::take(out);
     let flow;
     (proxy, *out, flow) =
-        run_on_stack(Rc::clone(worker), proxy, reply, part.form == Form::Transaction, part.requests.clone())
+        run_on_stack(Rc::clone(worker), proxy, reply, part.form == Form::Transaction, part.requests.to_vec())
             .await;
     client.conditions.append(proxy.conditions);
     client.refused |= proxy.refused;

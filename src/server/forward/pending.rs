@@ -23,6 +23,7 @@ use bytes::Bytes;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::OwnedFrame;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
+use smallvec::smallvec;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -76,7 +77,7 @@ impl PendingRequest<'_> {
         let Some(source) = self.find_script(digest).await else {
             return answer;
         };
-        let requests = vec![script::with_source(part.requests[0].as_args(), &source)];
+        let requests = smallvec![script::with_source(part.requests[0].as_args(), &source)];
         let part = Part { requests, places: Vec::new(), ..*part };
         self.resolve_unmodified(&part, None).await
     }
@@ -90,7 +91,7 @@ impl PendingRequest<'_> {
         for node in cluster.serving_nodes().into_iter().filter(|node| *node != cluster.me()) {
             let part = Part {
                 target: Target::Node(node),
-                requests: vec![OwnedArgs::from_iter([b"SCRIPT".as_slice(), b"SHOW", digest])],
+                requests: smallvec![OwnedArgs::from_iter([b"SCRIPT".as_slice(), b"SHOW", digest])],
                 form: Form::Single,
                 is_repeatable: true,
                 is_recorded: false,
@@ -227,7 +228,7 @@ impl PendingRequest<'_> {
             _ => None,
         };
         let Some(again) = again else { return self.fail(part, UNKNOWN) };
-        let part = Part { requests: vec![again], places: Vec::new(), ..*part };
+        let part = Part { requests: smallvec![again], places: Vec::new(), ..*part };
         Box::pin(self.resolve_unmodified(&part, None)).await
     }
 
@@ -297,7 +298,8 @@ impl PendingRequest<'_> {
             let mut next = OwnedArgs::from_iter([&asked[0], cursor.as_bytes()]);
             asked.from(2).iter().for_each(|arg| next.push(arg));
             let target = Target::Partition(partition);
-            let part = Part { target, requests: vec![next], places: Vec::new(), ..self.request.parts[0] };
+            let part =
+                Part { target, requests: smallvec![next], places: Vec::new(), ..self.request.parts[0] };
             answer = self.resolve(&part, None).await;
         }
         answer
@@ -379,7 +381,7 @@ fn split_by_key(part: &Part) -> Vec<Part> {
         let mut own = OwnedArgs::from(args.first(1));
         args.from(first).first(stride).iter().for_each(|arg| own.push(arg));
         let target = Target::Partition(partition_of(&args[first]));
-        Part { target, requests: vec![own], places: vec![*place], ..*part }
+        Part { target, requests: smallvec![own], places: vec![*place], ..*part }
     };
     part.places.iter().enumerate().map(of_key).collect()
 }
@@ -436,7 +438,7 @@ mod tests {
     fn reads_are_not_sent_again_after_a_later_change() {
         let part = |partition, is_repeatable| Part {
             target: Target::Partition(partition),
-            requests: Vec::new(),
+            requests: smallvec![],
             form: Form::Single,
             is_repeatable,
             is_recorded: false,
@@ -446,7 +448,7 @@ mod tests {
             mark: Output::new(Proto::Resp2).mark(),
             db: 0,
             proto: Proto::Resp2,
-            parts: vec![part],
+            parts: smallvec![part],
             merge: Merge::Only,
             is_silent: false,
             distributed: None,

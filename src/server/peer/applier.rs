@@ -2,8 +2,10 @@
 
 use crate::cluster::link::{Frame, Sender};
 use crate::command::engine::follow::{Follower, Verdict};
+use crate::state::effect;
 use crate::state::replication::Record;
 use crate::worker::Worker;
+use crate::worker::ahead::Expected;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -51,11 +53,16 @@ impl Applier {
 
     /// Applies all records; returns false at the first invalid one.
     async fn apply(&self, mut records: &[u8]) -> bool {
+        let (state, mut expected, mut rest) = (&self.worker.state, Expected::default(), records);
+        while let Some((record, effects)) = Record::read(&mut rest) {
+            expected.add(state, effect::first_key(effects).filter(|_| matches!(record, Record::Entry(_))));
+        }
         while !records.is_empty() {
+            expected.begin_next(state);
             let Some((record, effects)) = Record::read(&mut records) else { return false };
             loop {
-                let seen = self.worker.state.cluster.version();
-                let verdict = self.follower.borrow_mut().apply(&self.worker.state, record, effects);
+                let seen = state.cluster.version();
+                let verdict = self.follower.borrow_mut().apply(state, record, effects);
                 match verdict {
                     // Parts of a full sync are large, so let others run in between.
                     Verdict::Applied if matches!(record, Record::Part(_)) => {
@@ -64,14 +71,11 @@ impl Applier {
                     }
                     Verdict::Applied => break,
                     Verdict::Wrong => {
-                        let name = self.worker.state.cluster.map().name(self.node);
+                        let name = state.cluster.map().name(self.node);
                         tracing::warn!("node {name} sent a record that does not belong here: {record:?}");
                         return false;
                     }
-                    Verdict::Early => {
-                        let cluster = &self.worker.state.cluster;
-                        cluster.newer(seen).await;
-                    }
+                    Verdict::Early => state.cluster.newer(seen).await,
                 }
             }
         }

@@ -130,6 +130,12 @@ impl LeaseCheck {
         !self.is_due || cluster.has_lease_since(self.epoch)
     }
 
+    /// Checks the replies now if they pass; otherwise the check stays due.
+    #[inline]
+    pub fn try_pass(&mut self, cluster: &Cluster) {
+        self.is_due = !self.passes(cluster);
+    }
+
     /// Checks the replies and begins anew. Call this before awaiting anything: the lease may lapse during the
     /// wait, which does not make earlier reads stale.
     pub fn end(&mut self, cluster: &Cluster) -> bool {

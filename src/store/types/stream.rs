@@ -17,6 +17,8 @@ pub use group::{Consumer, Group, Pending};
 pub use producers::Producers;
 
 use super::listpack::{Element, Listpack};
+use crate::store::entry::prefetch_lines;
+use crate::store::table::Step;
 use node::{Node, Slot, packed_bytes};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -266,6 +268,22 @@ impl Stream {
         self.last_id = id;
         // A dump may contain any number.
         self.entries_added = self.entries_added.wrapping_add(1);
+    }
+
+    /// Prefetches the data of one `step` on the way to the last entry: the stream, its last node, the master entry of
+    /// that, and its end.
+    pub fn approach(&self, step: Step) {
+        let start = match step {
+            Step::Table => Some(std::ptr::from_ref(self).cast()),
+            Step::Segment => self.nodes.back().map(|node| std::ptr::from_ref(node).cast()),
+            Step::Place => self.nodes.back().map(|node| node.listpack.start()),
+            Step::Item => {
+                self.nodes.back().map(|node| node.listpack.start().wrapping_add(node.listpack.end()))
+            }
+        };
+        if let Some(start) = start {
+            prefetch_lines(start, 2);
+        }
     }
 
     /// The entries from `start` to `end`, both inclusive.
