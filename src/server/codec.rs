@@ -3,11 +3,10 @@
 //! The port determines the protocol, as requests alone do not always tell RESP from memcached's text
 //! protocol.
 
+use super::ahead::Ahead;
 use super::run_memcache::Reader;
 use super::{forward, run_memcache, run_resp};
 use crate::command::engine::call::{Flow, Site};
-use crate::worker::ahead::{Ahead, peek_resp};
-use shoal_protocol::memcache::peek;
 use shoal_protocol::resp::RequestParser;
 
 /// A protocol clients speak.
@@ -30,10 +29,6 @@ pub(super) enum Codec {
 pub(super) enum Turn {
     /// All complete requests have run.
     Done,
-    /// There is new input to run, once the other connections have read theirs.
-    Read,
-    /// The output is to be sent, once the other connections have run.
-    Send,
     /// There is more to run, after others had their turn.
     Again,
     /// There is more to run, once a distributed transaction releases a partition.
@@ -107,21 +102,20 @@ impl Codec {
         }
     }
 
-    /// The key of the request in `bytes` if that is an ordinary one, and the only one. A hint for prefetching.
-    #[inline]
-    pub fn only_key<'b>(&self, bytes: &'b [u8]) -> Option<&'b [u8]> {
-        let (key, len) = match self {
-            Codec::Resp(_) => peek_resp(bytes)?,
-            Codec::Memcache(_) => peek(bytes)?,
-        };
-        (len == bytes.len()).then_some(key)
+    /// The protocol.
+    pub fn protocol(&self) -> Protocol {
+        match self {
+            Codec::Resp(_) => Protocol::Resp,
+            Codec::Memcache(_) => Protocol::Memcache,
+        }
     }
 
-    /// Runs every complete request in `bytes`; returns how many bytes were consumed.
-    pub fn run(&mut self, site: &mut Site, ahead: &mut Ahead, bytes: &[u8]) -> (usize, Turn) {
+    /// Runs every complete request in the present input of `ahead`; returns how many bytes were consumed.
+    #[inline]
+    pub fn run(&mut self, site: &mut Site, ahead: &mut Ahead) -> (usize, Turn) {
         match self {
-            Codec::Resp(parser) => run_resp::run(site, parser, ahead, bytes),
-            Codec::Memcache(reader) => run_memcache::run(site, reader, ahead, bytes),
+            Codec::Resp(parser) => run_resp::run(site, parser, ahead),
+            Codec::Memcache(reader) => run_memcache::run(site, reader, ahead),
         }
     }
 }

@@ -1,52 +1,49 @@
 //! A connection's life: read, run every complete request, write once, wait.
 //!
-//! A connection stays on one worker, whose other connections take each of these steps along with it
-//! (`worker/cohort.rs`). It reads and writes in the worker's buffers, and has its own only for what must outlast a
-//! step. A turn never awaits anything, and no lock is held across an await.
+//! A connection stays on one worker, whose other connections take each of these steps along with it (`cohort.rs`). It
+//! reads and writes in the worker's buffers, and has its own only for what must outlast a step. A turn never awaits
+//! anything, and no lock is held across an await.
 //!
 //! Invariant: a connection with unsent output never waits for input alone.
 
+mod cohort;
 mod ending;
 mod settle;
+mod turn;
+
+pub use cohort::Cohorts;
 
 use super::codec::{Codec, Protocol, Turn};
 use super::stream::Stream;
 use super::{mail, on_stack};
 use crate::command::engine::blocking;
-use crate::command::engine::call::Site;
 use crate::command::engine::client::{Blocked, Client, Ending, Errand};
-use crate::config::id;
 use crate::memory;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::limits;
 use crate::state::memcache::watchers::Topic;
 use crate::state::unix_ms;
-use crate::worker::{Buffers, Worker, cohort};
+use crate::worker::Worker;
 use shoal_protocol::resp::{Mark, Output};
+use std::cell::RefCell;
 use std::future::{Future, poll_fn};
-use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use tokio::io::ReadBuf;
 use tokio::time::{Sleep, timeout};
 
 /// Bytes read from a paused client before further input is left in the kernel.
 const MAX_PAUSED_INPUT_BYTES: usize = 1 << 20;
-/// Maximum bytes of unread replies of a connection that has not authenticated.
-const UNAUTHENTICATED_OUTPUT: usize = 1024;
 /// How long after the start clients wait for the cluster's shared settings.
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection's own buffers above this size are freed once they are empty.
 const MAX_IDLE_BUFFER_BYTES: usize = 16 * 1024;
-/// Likewise for the worker's output buffer.
-const MAX_IDLE_SCRATCH_BYTES: usize = 1 << 20;
-/// Longer replies are sent at once, as copying them out of the worker's buffer would cost more than waiting for
-/// other connections saves.
-const MAX_HELD_BYTES: usize = 4096;
+
+/// A connection, as its task and its cohort share it. The task leaves it alone while it [`Connection::is_joined`].
+type Shared = Rc<RefCell<Connection>>;
 
 /// One connection.
 pub struct Connection {
@@ -70,25 +67,31 @@ pub struct Connection {
     full: bool,
     /// Whether the client has closed its sending direction, but may still read.
     has_ended: bool,
-    /// The waker that incoming mail uses.
-    waker: Option<Waker>,
+    /// Whether it waits for a cohort, or is part of one.
+    is_joined: bool,
+    /// Wakes the connection's task.
+    waker: Waker,
     /// How the last turn ended, if that still has to be acted on.
     next: Option<Turn>,
     /// How the turn ended whose output is waiting for other nodes.
     after: Turn,
 }
 
-/// Why [`Connection::turns`] ended.
+/// Why the connection's task stops acting on an event.
 enum End {
-    Closed,
+    /// It waits for the next.
+    Wait,
     /// A request needs to run on its own stack.
     OnStack,
+    Closed,
 }
 
 /// What ended a wait.
+#[derive(Clone, Copy)]
 enum Event {
-    /// The number of bytes appended to `input`.
-    Read(usize),
+    /// A turn has ended this way.
+    Ended(Turn),
+    Readable,
     Writable,
     Mail,
     TimeUp,
@@ -113,14 +116,43 @@ impl Connection {
             released: false,
             full: false,
             has_ended: false,
-            waker: None,
+            is_joined: false,
+            waker: Waker::noop().clone(),
             next: None,
             after: Turn::Done,
         }
     }
 
     /// Serves the connection until it ends.
-    pub async fn serve(mut self) {
+    pub fn serve(self, cohorts: Rc<Cohorts>) -> impl Future<Output = ()> {
+        let this = Rc::new(RefCell::new(self));
+        #[expect(clippy::await_holding_refcell_ref, reason = "no cohort has the connection meanwhile")]
+        async move {
+            this.borrow_mut().begin().await;
+            loop {
+                let event = poll_fn(|task| Connection::poll_task(&this, &cohorts, task)).await;
+                let end = this.borrow_mut().act_on(event, &cohorts).await;
+                match end {
+                    End::Wait => {}
+                    End::OnStack => {
+                        let this = Rc::clone(&this);
+                        let turn = on_stack::run(Rc::clone(&cohorts.worker), move |buffers, pause| {
+                            let mut this = this.borrow_mut();
+                            this.next = Some(this.turn_in(buffers, Some(pause)));
+                        });
+                        turn.await;
+                    }
+                    End::Closed => break,
+                }
+            }
+            let this = this.borrow();
+            this.tell_watchers(Some(if this.client.is_lost { "error" } else { "normal" }));
+        }
+    }
+
+    async fn begin(&mut self) {
+        self.waker = poll_fn(|task| Poll::Ready(task.waker().clone())).await;
+        self.client.shared.wake_with(&self.waker);
         self.account();
         self.tell_watchers(None);
         let state = &self.worker.state;
@@ -128,22 +160,6 @@ impl Connection {
             // This usually takes milliseconds. Until then no password can be checked.
             let left = SETTINGS_TIMEOUT.saturating_sub(state.started.elapsed());
             let _ = timeout(left, state.cluster.settled(1)).await;
-        }
-        let mut this = Box::new(self);
-        loop {
-            match this.turns().await {
-                Ok(End::OnStack) => {}
-                Ok(End::Closed) if !this.client.is_lost => return this.tell_watchers(Some("normal")),
-                Ok(End::Closed) | Err(_) => return this.tell_watchers(Some("error")),
-            }
-            let turns = on_stack::run(Rc::clone(&this.worker), move |buffers, pause| {
-                let turn = this.turn_in(buffers, Some(pause));
-                (this, turn)
-            });
-            let (back, turn) = turns.await;
-            this = back;
-            let Ok(turn) = turn else { return };
-            this.next = Some(turn);
         }
     }
 
@@ -155,64 +171,58 @@ impl Connection {
         }
     }
 
-    /// Serves the connection until it ends, or until a request needs its own stack.
-    async fn turns(&mut self) -> io::Result<End> {
-        loop {
-            if let Some(turn) = self.next.take() {
-                match self.finish(turn).await? {
-                    Some(end) => return Ok(end),
-                    None => continue,
-                }
-            }
-            let event = poll_fn(|task| self.poll_event(task)).await?;
-            let turn = match event {
-                Event::Closed => return Ok(End::Closed),
-                Event::Writable => self.send_on(),
-                Event::Mail => self.deliver(),
-                Event::TimeUp => self.give_up_waiting(),
-                Event::Released => self.release(),
-                Event::Read(len) => Ok(self.take_in(len)),
-            };
-            if let Some(end) = self.finish(turn?).await? {
-                return Ok(end);
-            }
+    /// Ready with the next event for the connection's task. Input is left to a cohort.
+    fn poll_task(this: &Shared, cohorts: &Cohorts, task: &mut Context<'_>) -> Poll<Event> {
+        let mut connection = this.borrow_mut();
+        if connection.is_joined {
+            return Poll::Pending;
         }
+        let event = std::task::ready!(connection.poll_event(task));
+        if !matches!(event, Event::Readable) {
+            return Poll::Ready(event);
+        }
+        connection.is_joined = true;
+        cohorts.join(Rc::clone(this));
+        Poll::Pending
     }
 
-    /// Acts on the way a turn ended.
-    async fn finish(&mut self, mut turn: Turn) -> io::Result<Option<End>> {
+    /// Returns from a cohort in which the `turn` has ended this way. Mostly the connection then waits for input,
+    /// for which its task need not wake up.
+    fn leave_cohort(&mut self, turn: Turn) {
+        self.is_joined = false;
+        self.next = (turn != Turn::Done || self.client.errand.is_some()).then_some(turn);
+        let waker = std::mem::replace(&mut self.waker, Waker::noop().clone());
+        if self.poll_event(&mut Context::from_waker(&waker)).is_ready() {
+            waker.wake_by_ref();
+        }
+        self.waker = waker;
+    }
+
+    /// Does what `event` calls for, and all that follows from it.
+    async fn act_on(&mut self, event: Event, cohorts: &Rc<Cohorts>) -> End {
+        self.next = None;
+        let mut turn = match event {
+            Event::Ended(turn) => turn,
+            Event::Readable => Turn::Done,
+            Event::Writable => self.send_on(),
+            Event::Mail => self.deliver(),
+            Event::TimeUp => self.give_up_waiting(),
+            Event::Released => self.release(),
+            Event::Closed => return End::Closed,
+        };
         loop {
             match turn {
-                Turn::Read | Turn::Again | Turn::Reserved => {
-                    let Worker { state, cohort, .. } = &*self.worker;
-                    match turn {
-                        Turn::Read => {
-                            let key = self.codec.only_key(&self.input).map(|key| (self.client.db, key));
-                            cohort.join(state, self.input.len(), key).await;
-                        }
-                        Turn::Reserved => super::participant::released(state).await,
-                        _ => self.worker.give_way().await,
-                    }
-                    // Invalidations of keys evicted for this request precede its reply.
-                    if self.client.shared.has_mail() {
-                        let (state, stats) = (&self.worker.state, self.worker.stats());
-                        mail::open(state, stats, &mut self.client, &mut self.output);
-                    }
-                    turn = if self.client.ending == Ending::Now { Turn::Close } else { self.turn()? };
-                    if self.released && !matches!(turn, Turn::Again | Turn::Reserved) {
-                        self.has_gone_on();
-                    }
+                Turn::Again => self.worker.give_way().await,
+                Turn::Reserved => super::participant::released(&self.worker.state).await,
+                Turn::Settle => {
+                    turn = self.settle().await;
+                    continue;
                 }
-                Turn::Send => {
-                    cohort::queue_up().await;
-                    turn = self.flush()?;
-                    if self.output.is_empty() {
-                        self.worker.cohort.give_back(self.output.take_bytes());
-                    }
-                    self.account();
-                }
-                Turn::Settle => turn = self.settle().await?,
                 _ => break,
+            }
+            turn = self.turn();
+            if self.released && !matches!(turn, Turn::Again | Turn::Reserved) {
+                self.has_gone_on();
             }
         }
         if let Some(errand) = self.client.errand.take()
@@ -225,38 +235,41 @@ impl Connection {
                     tokio::task::spawn_local(super::wait::answer(worker, waiter, request, written));
                 }
                 Errand::Migrate(migration) => {
-                    tokio::task::spawn_local(super::migrate::answer(worker, waiter, migration));
+                    tokio::task::spawn_local(super::migrate::answer(Rc::clone(cohorts), waiter, migration));
                 }
             }
         }
         match turn {
-            Turn::Close if self.client.ending == Ending::Now => return Ok(Some(End::Closed)),
             Turn::Close => {
-                self.drain().await?;
-                return Ok(Some(End::Closed));
+                self.drain().await;
+                return End::Closed;
             }
-            Turn::OnStack => return Ok(Some(End::OnStack)),
+            Turn::OnStack => return End::OnStack,
             Turn::Paused => self.pause(),
             Turn::Full => self.full = true,
-            Turn::Done | Turn::Read | Turn::Send | Turn::Again | Turn::Reserved | Turn::Settle => {}
+            Turn::Done | Turn::Again | Turn::Reserved | Turn::Settle => {}
         }
-        Ok(None)
+        End::Wait
     }
 
-    fn poll_event(&mut self, task: &mut Context<'_>) -> Poll<io::Result<Event>> {
-        self.leave_waker(task);
-        if self.client.shared.has_mail() {
-            return Poll::Ready(Ok(Event::Mail));
+    /// Ready with the most urgent event, which stays until it is acted on. An error of the socket shows once it is
+    /// used.
+    fn poll_event(&mut self, task: &mut Context<'_>) -> Poll<Event> {
+        if let Some(turn) = self.next {
+            return Poll::Ready(Event::Ended(turn));
         }
-        if !self.output.is_empty() && self.stream.poll_write_ready(task)?.is_ready() {
-            return Poll::Ready(Ok(Event::Writable));
+        if self.client.shared.has_mail() {
+            return Poll::Ready(Event::Mail);
+        }
+        if !self.output.is_empty() && self.stream.poll_write_ready(task).is_ready() {
+            return Poll::Ready(Event::Writable);
         }
         if self.is_paused && self.poll_pause(task).is_ready() {
-            return Poll::Ready(Ok(Event::Released));
+            return Poll::Ready(Event::Released);
         }
         if self.waits() {
             if self.client.blocked.is_some() && self.poll_timer(task).is_ready() {
-                return Poll::Ready(Ok(Event::TimeUp));
+                return Poll::Ready(Event::TimeUp);
             }
             // Reading on is the only way to notice that a blocked client has gone, and lets a client finish
             // that sends all its requests before it reads a reply. `client-query-buffer-limit` applies.
@@ -266,53 +279,12 @@ impl Connection {
         }
         if self.has_ended {
             return if self.output.is_empty() || self.client.blocked.is_some() {
-                Poll::Ready(Ok(Event::Closed))
+                Poll::Ready(Event::Closed)
             } else {
                 Poll::Pending
             };
         }
-        if self.worker.cohort.is_full() {
-            task.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        let len = if self.input.is_empty() {
-            let mut buffers = self.worker.buffers.borrow_mut();
-            let mut buf = ReadBuf::new(&mut buffers.input);
-            std::task::ready!(self.stream.poll_read(task, &mut buf))?;
-            self.input = self.worker.cohort.copy(buf.filled());
-            self.input.len()
-        } else {
-            let start = self.input.len();
-            // Grow by what is missing, not by doubling: the memory limit would count half of a long request
-            // as a whole one.
-            let (missing, spare) = (self.codec.missing(), self.input.capacity() - start);
-            if spare < missing.clamp(1, MAX_IDLE_BUFFER_BYTES) {
-                // What is announced counts as used memory, and may never come.
-                let most = start.clamp(1 << 20, 64 << 20);
-                self.input.reserve_exact(missing.clamp(MAX_IDLE_BUFFER_BYTES, most).max(start / 8));
-            }
-            let mut buf = ReadBuf::uninit(self.input.spare_capacity_mut());
-            std::task::ready!(self.stream.poll_read(task, &mut buf))?;
-            let len = buf.filled().len();
-            // SAFETY: the read initialised the `filled` bytes, which follow the first `start`.
-            unsafe { self.input.set_len(start + len) };
-            len
-        };
-        if len > 0 {
-            return Poll::Ready(Ok(Event::Read(len)));
-        }
-        // The client may have closed only its sending direction: `nc -N` reads on, and gets all its replies.
-        self.has_ended = !self.output.is_empty() && self.client.blocked.is_none();
-        if self.has_ended { Poll::Pending } else { Poll::Ready(Ok(Event::Closed)) }
-    }
-
-    /// Registers the task's waker for mail. The task stays the same, so this happens once, not in every turn.
-    fn leave_waker(&mut self, task: &Context<'_>) {
-        let waker = task.waker();
-        if !self.waker.as_ref().is_some_and(|left| left.will_wake(waker)) {
-            self.client.shared.wake_with(waker);
-            self.waker = Some(waker.clone());
-        }
+        self.stream.poll_read_ready(task).map(|_| Event::Readable)
     }
 
     /// Whether incoming requests are set aside instead of run.
@@ -354,9 +326,9 @@ impl Connection {
     }
 
     /// Continues with the request that was held.
-    fn release(&mut self) -> io::Result<Turn> {
+    fn release(&mut self) -> Turn {
         self.let_go();
-        Ok(Turn::Again)
+        Turn::Again
     }
 
     /// Ready when the wait of the blocked request is due to end.
@@ -367,10 +339,10 @@ impl Connection {
     }
 
     /// Ends the wait of a blocked request, which is due.
-    fn give_up_waiting(&mut self) -> io::Result<Turn> {
+    fn give_up_waiting(&mut self) -> Turn {
         self.timer = None;
         if self.client.blocked.is_none() {
-            return Ok(Turn::Done);
+            return Turn::Done;
         }
         let worker = &self.worker;
         if !blocking::end_due(&worker.state, worker.stats(), &mut self.client, &mut self.output) {
@@ -378,61 +350,30 @@ impl Connection {
             // first.
             let soon = tokio::time::sleep(Duration::from_millis(1));
             self.timer = Some(Box::pin(soon));
-            return Ok(Turn::Done);
+            return Turn::Done;
         }
         self.resume()
     }
 
     /// Sends pending output, then continues with the input set aside unless the connection still waits.
-    fn resume(&mut self) -> io::Result<Turn> {
+    fn resume(&mut self) -> Turn {
         if let Some(request) = self.client.again.take() {
             let rest = std::mem::take(&mut self.input);
             request.as_args().write_request(&mut self.input);
             self.input.extend_from_slice(&rest);
         }
-        let turn = self.send_on()?;
+        let turn = self.send_on();
         if self.waits() {
-            return Ok(turn);
+            return turn;
         }
         self.timer = None;
         if self.input.is_empty() {
-            return Ok(turn);
+            return turn;
         }
         if turn == Turn::Settle {
             self.after = Turn::Again;
         }
-        Ok(if turn == Turn::Done { Turn::Again } else { turn })
-    }
-
-    /// Counts `len` bytes of new input. They run next unless the connection waits.
-    fn take_in(&mut self, len: usize) -> Turn {
-        let (stats, figures) = (self.worker.stats(), &self.client.shared.figures);
-        stats.input_bytes.add(len as u64);
-        stats.reads.add(1);
-        let before = figures.net_in.load(Ordering::Relaxed);
-        figures.net_in.store(before + len as u64, Ordering::Relaxed);
-        // The memory limit is checked before a large request runs.
-        if self.waits() || self.input.len() > len.max(MAX_IDLE_BUFFER_BYTES) {
-            self.account();
-        }
-        if self.has_sent_too_much() || self.client.shared.is_closed() {
-            self.kill()
-        } else if self.waits() {
-            Turn::Done
-        } else {
-            Turn::Read
-        }
-    }
-
-    /// Whether the input exceeds `client-query-buffer-limit`.
-    fn has_sent_too_much(&self) -> bool {
-        let queued = self.client.multi.as_ref().map_or(0, |multi| multi.bytes);
-        let limit = self.worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
-        let too_much = self.input.len() + queued > limit;
-        if too_much {
-            note_too_much(&self.worker, &self.client.shared);
-        }
-        too_much
+        if turn == Turn::Done { Turn::Again } else { turn }
     }
 
     /// Whether the unread replies exceed the limit of the connection's class.
@@ -450,6 +391,12 @@ impl Connection {
         Turn::Close
     }
 
+    /// Ends a connection that has failed.
+    fn lose(&mut self) -> Turn {
+        self.client.is_lost = true;
+        self.kill()
+    }
+
     /// Publishes the connection's figures and accounts for its memory.
     fn account(&mut self) {
         let figures = &self.client.shared.figures;
@@ -462,125 +409,9 @@ impl Connection {
         limits::account(&self.worker.state, self.worker.stats(), &self.client.shared, bytes);
     }
 
-    /// Runs what has been read.
-    fn turn(&mut self) -> io::Result<Turn> {
-        let worker = Rc::clone(&self.worker);
-        self.turn_in(&mut worker.buffers.borrow_mut(), None)
-    }
-
-    /// Runs what has been read, with `pause` if that happens on a separate stack, and sends the replies unless they
-    /// have to wait.
-    fn turn_in(&mut self, buffers: &mut Buffers, pause: Option<&dyn Fn()>) -> io::Result<Turn> {
-        let Buffers { output, clock, ahead, .. } = buffers;
-        let (state, stats) = (&*self.worker.state, self.worker.stats());
-        clock.sync();
-        self.client.conditions.lease.begin(&state.cluster);
-        self.client.shared.active_ms.store(clock.unix_ms, Ordering::Relaxed);
-        // Replies are appended to unsent ones, if any; otherwise they go into the worker's buffer.
-        let is_lent = self.output.is_empty();
-        if is_lent {
-            output.proto = self.output.proto;
-            std::mem::swap(&mut self.output, output);
-            self.confirmed = Mark::default();
-        }
-        let mut site = Site { state, stats, client: &mut self.client, out: &mut self.output, clock, pause };
-        let (consumed, turn) = self.codec.run(&mut site, ahead, &self.input);
-        self.client.conditions.lease.try_pass(&state.cluster);
-        self.consume(consumed);
-        if self.client.ending == Ending::Now || self.is_over_output_limit(clock.unix_ms) {
-            return Ok(self.kill());
-        }
-        if !self.is_settled() {
-            self.after = turn;
-            return Ok(Turn::Settle);
-        }
-        if is_lent && turn == Turn::Done && self.hold_replies(output) {
-            return Ok(Turn::Send);
-        }
-        let flushed = self.flush()?;
-        if self.output.len() > UNAUTHENTICATED_OUTPUT && self.client.needs_login() {
-            return Ok(self.kill());
-        }
-        if self.output.is_empty() {
-            output.clear();
-            output.proto = self.output.proto;
-            std::mem::swap(&mut self.output, output);
-            output.free_above(MAX_IDLE_SCRATCH_BYTES);
-            self.output.free_above(MAX_IDLE_BUFFER_BYTES);
-        }
-        self.account();
-        Ok(match turn {
-            Turn::Done => flushed,
-            Turn::Full if self.output.is_empty() => Turn::Again,
-            turn => turn,
-        })
-    }
-
-    /// Removes the first `len` bytes of the input, which have run.
-    fn consume(&mut self, len: usize) {
-        if len == self.input.len() {
-            self.worker.cohort.give_back(std::mem::take(&mut self.input));
-            self.codec.shrink(MAX_IDLE_BUFFER_BYTES);
-        } else if len > 0 {
-            self.input.drain(..len);
-        }
-    }
-
-    /// Keeps short replies back while other connections are about to run; returns whether it does. The worker's
-    /// buffer, in which they are, returns to its `place`.
-    fn hold_replies(&mut self, place: &mut Output) -> bool {
-        let is_short = |replies: &&[u8]| (1..=MAX_HELD_BYTES).contains(&replies.len());
-        let cohort = &self.worker.cohort;
-        let Some(replies) = self.output.contiguous().filter(is_short).filter(|_| !cohort.is_empty()) else {
-            return false;
-        };
-        let held = Output::of(self.output.proto, cohort.copy(replies));
-        *place = std::mem::replace(&mut self.output, held);
-        place.clear();
-        true
-    }
-
-    /// Whether the output may be sent: it depends on no other node, or all of them have answered.
-    #[inline]
-    fn is_settled(&self) -> bool {
-        !self.worker.state.cluster.is_on()
-            || self.client.forwarded.is_empty() && self.client.conditions.is_empty()
-    }
-
-    /// Sends what the socket takes. The figures are updated first, as a client that has read the reply may
-    /// ask for them.
-    fn flush(&mut self) -> io::Result<Turn> {
-        self.client.tell_figures();
-        if !self.is_settled() {
-            return Ok(Turn::Settle);
-        }
-        while !self.output.is_empty() {
-            let net_out = &self.client.shared.figures.net_out;
-            let (before, due) = (net_out.load(Ordering::Relaxed), self.output.len());
-            net_out.store(before + due as u64, Ordering::Relaxed);
-            let written = self.stream.try_write_output(&self.output);
-            let sent = *written.as_ref().unwrap_or(&0);
-            if sent < due {
-                net_out.store(before + sent as u64, Ordering::Relaxed);
-            }
-            match written {
-                Ok(sent) => {
-                    let stats = self.worker.stats();
-                    stats.output_bytes.add(sent as u64);
-                    stats.writes.add(1);
-                    self.output.advance(sent);
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error),
-            }
-        }
-        self.confirmed = self.output.mark();
-        Ok(if self.client.is_closing() { Turn::Close } else { Turn::Done })
-    }
-
     /// Sends more output, and continues with what had to wait for that.
-    fn send_on(&mut self) -> io::Result<Turn> {
-        let turn = self.flush()?;
+    fn send_on(&mut self) -> Turn {
+        let turn = self.flush();
         // A client that reads replies is not idle.
         self.client.shared.active_ms.store(unix_ms(), Ordering::Relaxed);
         let figures = &self.client.shared.figures;
@@ -593,20 +424,20 @@ impl Connection {
         }
         if turn == Turn::Done && self.full && self.output.is_empty() {
             self.full = false;
-            return Ok(Turn::Again);
+            return Turn::Again;
         }
-        Ok(turn)
+        turn
     }
 
     /// Delivers incoming mail.
-    fn deliver(&mut self) -> io::Result<Turn> {
+    fn deliver(&mut self) -> Turn {
         mail::open(&self.worker.state, self.worker.stats(), &mut self.client, &mut self.output);
         if self.client.ending == Ending::Now || self.is_over_output_limit(unix_ms()) {
-            return Ok(self.kill());
+            return self.kill();
         }
-        let turn = self.resume()?;
+        let turn = self.resume();
         self.account();
-        Ok(turn)
+        turn
     }
 }
 

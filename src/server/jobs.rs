@@ -1,10 +1,10 @@
 //! Assigns work to workers: clients, links from other nodes, replication streams.
 
+use super::connection::Cohorts;
 use super::listen::{self, Arrival};
 use super::listeners::Listeners;
 use super::{peer, relay, replication_sender};
 use crate::state::replication::ReplicationStream;
-use crate::worker::Worker;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -86,14 +86,15 @@ impl Drop for Seat {
     }
 }
 
-/// Serves the queue of `worker`, for ever.
-pub(super) async fn work(worker: Rc<Worker>, listeners: Arc<Listeners>, mut jobs: UnboundedReceiver<Job>) {
+/// Serves the queue of the worker that has these `cohorts`, for ever.
+pub(super) async fn work(cohorts: Rc<Cohorts>, listeners: Arc<Listeners>, mut jobs: UnboundedReceiver<Job>) {
+    let worker = &cohorts.worker;
     while let Some(job) = jobs.recv().await {
         match job {
-            Job::Client(arrival, seat) => listen::receive(&worker, &listeners, arrival, seat),
-            Job::Peer(stream) => drop(spawn_local(peer::serve(Rc::clone(&worker), stream))),
+            Job::Client(arrival, seat) => listen::receive(&cohorts, &listeners, arrival, seat),
+            Job::Peer(stream) => drop(spawn_local(peer::serve(Rc::clone(worker), stream))),
             Job::Relay(stream) => drop(spawn_local(relay::serve(Arc::clone(&worker.state), stream))),
-            Job::Replicate(stream) => drop(spawn_local(replication_sender::run(Rc::clone(&worker), stream))),
+            Job::Replicate(stream) => drop(spawn_local(replication_sender::run(Rc::clone(worker), stream))),
         }
     }
 }

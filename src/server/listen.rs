@@ -4,7 +4,7 @@
 //! `jobs.rs` decides which worker serves a connection.
 
 use super::codec::Protocol;
-use super::connection::Connection;
+use super::connection::{Cohorts, Connection};
 use super::jobs::{Jobs, Seat};
 use super::listeners::Listeners;
 use super::stream::{Encrypted, Stream};
@@ -95,26 +95,26 @@ async fn pass_on(jobs: &Jobs, protocol: Protocol, accepted: io::Result<Way>) {
 }
 
 /// Starts to serve an accepted connection, with the present TLS setup of `listeners` if it is encrypted.
-pub(super) fn receive(worker: &Rc<Worker>, listeners: &Arc<Listeners>, arrival: Arrival, seat: Seat) {
+pub(super) fn receive(cohorts: &Rc<Cohorts>, listeners: &Arc<Listeners>, arrival: Arrival, seat: Seat) {
     let protocol = arrival.protocol;
     match arrival.way {
         Way::Unix { stream, path } => {
             let Ok(stream) = UnixStream::from_std(stream) else { return };
             let addr = format!("{path}:0");
-            if let Some(shared) = admit(worker, protocol, seat, Stream::Unix(stream), addr.clone(), addr) {
+            if let Some(shared) = admit(cohorts, protocol, seat, Stream::Unix(stream), addr.clone(), addr) {
                 shared.set_flag(client_flag::UNIX, true);
             }
         }
         Way::Tcp { stream, peer, is_encrypted } => {
             let Ok(stream) = TcpStream::from_std(stream) else { return };
             let local = stream.local_addr().map_or_else(|_| String::new(), |addr| addr.to_string());
-            set_up(worker, &stream);
+            set_up(&cohorts.worker, &stream);
             if is_encrypted {
                 let listeners = Arc::clone(listeners);
-                let arrival = agree(Rc::clone(worker), protocol, seat, listeners, stream, peer, local);
+                let arrival = agree(Rc::clone(cohorts), protocol, seat, listeners, stream, peer, local);
                 drop(tokio::task::spawn_local(arrival));
             } else {
-                admit_tcp(worker, protocol, seat, Stream::Tcp(stream), peer, local);
+                admit_tcp(cohorts, protocol, seat, Stream::Tcp(stream), peer, local);
             }
         }
     }
@@ -157,7 +157,7 @@ impl Drop for Arriving<'_> {
 
 /// Admits a client after its TLS handshake.
 async fn agree(
-    worker: Rc<Worker>,
+    cohorts: Rc<Cohorts>,
     protocol: Protocol,
     seat: Seat,
     tls: Arc<Listeners>,
@@ -165,6 +165,7 @@ async fn agree(
     peer: SocketAddr,
     local: String,
 ) {
+    let worker = &cohorts.worker;
     let clients = worker.state.clients.len() + tls.arriving.fetch_add(1, Ordering::Relaxed);
     let arriving = Arriving(&tls.arriving);
     if clients >= worker.state.config.size(id::MAXCLIENTS) {
@@ -179,20 +180,20 @@ async fn agree(
     };
     drop(arriving);
     let stream = Stream::Tls(Box::new(Encrypted::new(stream)));
-    if let Some(client) = admit_tcp(&worker, protocol, seat, stream, peer, local) {
+    if let Some(client) = admit_tcp(&cohorts, protocol, seat, stream, peer, local) {
         client.set_flag(client_flag::TLS, true);
     }
 }
 
 fn admit_tcp(
-    worker: &Rc<Worker>,
+    cohorts: &Rc<Cohorts>,
     protocol: Protocol,
     seat: Seat,
     mut stream: Stream,
     peer: SocketAddr,
     local: String,
 ) -> Option<Arc<ClientShared>> {
-    let state = &worker.state;
+    let (worker, state) = (&cohorts.worker, &cohorts.worker.state);
     let guarded = state.config.flag(id::PROTECTED_MODE) && state.acl.default_user().rules().no_password;
     if guarded && !peer.ip().to_canonical().is_loopback() {
         worker.stats().rejected_connections.add(1);
@@ -204,19 +205,19 @@ fn admit_tcp(
         });
         return None;
     }
-    admit(worker, protocol, seat, stream, peer.to_string(), local)
+    admit(cohorts, protocol, seat, stream, peer.to_string(), local)
 }
 
 /// Begins to serve a connection, unless there are too many.
 fn admit(
-    worker: &Rc<Worker>,
+    cohorts: &Rc<Cohorts>,
     protocol: Protocol,
     seat: Seat,
     mut stream: Stream,
     addr: String,
     laddr: String,
 ) -> Option<Arc<ClientShared>> {
-    let state = &worker.state;
+    let (worker, state) = (&cohorts.worker, &cohorts.worker.state);
     if state.clients.len() >= state.config.size(id::MAXCLIENTS) {
         worker.stats().rejected_connections.add(1);
         let text: &[u8] = match protocol {
@@ -234,9 +235,9 @@ fn admit(
         _ => state.acl.default_user(),
     };
     let client = Client::new(Arc::clone(&shared), Arc::clone(user));
-    let connection = Connection::new(Rc::clone(worker), stream, protocol, client);
+    let connection = Connection::new(Rc::clone(worker), stream, protocol, client).serve(Rc::clone(cohorts));
     tokio::task::spawn_local(async move {
-        connection.serve().await;
+        connection.await;
         drop(seat);
     });
     Some(shared)

@@ -6,7 +6,7 @@
 //! several attempts it briefly holds back writes to this node.
 
 use super::codec::Protocol;
-use super::connection::Connection;
+use super::connection::{Cohorts, Connection};
 use super::mail;
 use super::stream::Stream;
 use crate::command::dump::Migration;
@@ -68,10 +68,11 @@ thread_local! {
 }
 
 /// Runs `migration` and answers `waiter`, the request that asked for it.
-pub(super) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, migration: Migration) {
+pub(super) async fn answer(cohorts: Rc<Cohorts>, waiter: Arc<Waiter>, migration: Migration) {
+    let worker = &cohorts.worker;
     let began = Instant::now();
-    let outcome = carry(&worker, &waiter, &migration).await;
-    mail::answer(&worker, &waiter, began.elapsed(), |out| match outcome {
+    let outcome = carry(&cohorts, &waiter, &migration).await;
+    mail::answer(worker, &waiter, began.elapsed(), |out| match outcome {
         Ok(Outcome::NoKey) => out.simple("NOKEY"),
         Ok(Outcome::Done) => out.ok(),
         Err(error) => {
@@ -82,8 +83,9 @@ pub(super) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, migration: M
     });
 }
 
-async fn carry(worker: &Rc<Worker>, waiter: &Waiter, migration: &Migration) -> Result<Outcome, CmdError> {
-    let mut own = Server::own(worker, waiter)?;
+async fn carry(cohorts: &Rc<Cohorts>, waiter: &Waiter, migration: &Migration) -> Result<Outcome, CmdError> {
+    let worker = &cohorts.worker;
+    let mut own = Server::own(cohorts, waiter)?;
     let mut keys: Vec<&[u8]> = migration.keys.iter().map(Vec::as_slice).collect();
     let mut found = own.read(&keys).await?;
     let mut exists = found.iter().map(Option::is_some);
@@ -180,15 +182,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
 
 impl Server<UnixStream> {
     /// Connects to this node. The user's right to run MIGRATE has already been checked.
-    fn own(worker: &Rc<Worker>, waiter: &Waiter) -> Result<Server<UnixStream>, CmdError> {
+    fn own(cohorts: &Rc<Cohorts>, waiter: &Waiter) -> Result<Server<UnixStream>, CmdError> {
         let (stream, served) = UnixStream::pair()
             .map_err(|error| CmdError::with(format!("ERR the keys cannot be read: {error}")))?;
-        let state = &worker.state;
-        let mut client = Client::detached(state);
+        let worker = Rc::clone(&cohorts.worker);
+        let mut client = Client::detached(&worker.state);
         (client.db, client.is_unpaused) = (waiter.db, true);
         client.shared.set_flag(client_flag::INTERNAL, true);
-        let connection = Connection::new(Rc::clone(worker), Stream::Unix(served), Protocol::Resp, client);
-        tokio::task::spawn_local(connection.serve());
+        let connection = Connection::new(worker, Stream::Unix(served), Protocol::Resp, client);
+        tokio::task::spawn_local(connection.serve(Rc::clone(cohorts)));
         Ok(Server::new(stream, Duration::MAX))
     }
 

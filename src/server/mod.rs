@@ -1,5 +1,6 @@
 //! Sockets: listeners, connections, the node as a whole.
 
+mod ahead;
 mod codec;
 mod connection;
 mod control_links;

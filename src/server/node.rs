@@ -1,6 +1,7 @@
 //! A running node: its state and its worker threads.
 
 use super::codec::Protocol;
+use super::connection::Cohorts;
 use super::jobs::{self, Job, Jobs};
 use super::listen::Arrival;
 use super::listeners::{Listeners, Unavailable, note_open};
@@ -299,6 +300,7 @@ fn run_worker(
         .on_thread_park(move || ends.stats.worker(index).end_round(Instant::now()))
         .build_local(LocalOptions::default());
     let worker = Worker::new(Arc::clone(&state), index);
+    let (cohorts, serve_cohorts) = Cohorts::new(worker.clone());
     crate::memory::report();
     set_up.wait();
     let runtime = match runtime {
@@ -320,7 +322,8 @@ fn run_worker(
             }
         }
         listeners.serve(&state, index, &jobs);
-        tokio::task::spawn_local(jobs::work(worker.clone(), Arc::clone(&listeners), given));
+        tokio::task::spawn_local(serve_cohorts);
+        tokio::task::spawn_local(jobs::work(cohorts, Arc::clone(&listeners), given));
         if index == 0 {
             tokio::task::spawn_local(settings::follow(worker.clone()));
             tokio::task::spawn_local(remote_subscribers::follow(worker.clone()));

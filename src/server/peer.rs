@@ -7,6 +7,7 @@
 
 mod applier;
 
+use super::ahead::{Expected, peek_resp};
 use super::data_links::{FORGOTTEN, NOT_UNDERSTOOD, kind};
 use super::forward;
 use super::links::{Purpose, accept, log_refused_link};
@@ -27,7 +28,6 @@ use crate::state::remote_subscribers::RemoteSubscriber;
 use crate::state::replication::Waits;
 use crate::state::tracking::Author;
 use crate::worker::Worker;
-use crate::worker::ahead::{Expected, peek_resp};
 use applier::Applier;
 use shoal_protocol::memcache;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};

@@ -3,13 +3,13 @@
 //! A request that cannot be finished (a lock is taken, the output is full) stays in the input. It is read
 //! again in the connection's next turn and continues from its [`Progress`].
 
-use super::codec::Turn;
+use super::ahead::{Ahead, Input};
+use super::codec::{Protocol, Turn};
 use crate::command::engine::call::{Flow, Site};
 use crate::command::engine::record;
 use crate::command::memcache::{self, Progress};
 use crate::state::clients::client_flag;
-use crate::worker::ahead::Ahead;
-use shoal_protocol::memcache::{RequestParser, binary, peek};
+use shoal_protocol::memcache::{RequestParser, binary};
 
 /// The parsing state of a connection.
 #[derive(Default)]
@@ -43,8 +43,9 @@ impl Reader {
     }
 }
 
-/// Runs every complete request in `bytes`; returns how many bytes were consumed.
-pub(super) fn run(site: &mut Site, reader: &mut Reader, ahead: &mut Ahead, bytes: &[u8]) -> (usize, Turn) {
+/// Runs every complete request in the present input of `ahead`; returns how many bytes were consumed.
+pub(super) fn run(site: &mut Site, reader: &mut Reader, ahead: &mut Ahead) -> (usize, Turn) {
+    let bytes = ahead.input();
     if let (Parser::Undecided, Some(first)) = (&reader.parser, bytes.first()) {
         reader.parser = if *first == binary::MAGIC {
             Parser::Binary(binary::RequestParser::new())
@@ -58,7 +59,7 @@ pub(super) fn run(site: &mut Site, reader: &mut Reader, ahead: &mut Ahead, bytes
     }
     match &mut reader.parser {
         Parser::Undecided => (0, Turn::Done),
-        Parser::Text(parser) => run_text(site, parser, progress, ahead, bytes),
+        Parser::Text(parser) => run_text(site, parser, progress, ahead),
         Parser::Binary(parser) => run_binary(site, parser, progress, bytes),
     }
 }
@@ -66,7 +67,8 @@ pub(super) fn run(site: &mut Site, reader: &mut Reader, ahead: &mut Ahead, bytes
 /// Runs one request that another node has forwarded. A request that cannot be finished yet runs again from
 /// the start later.
 pub(super) fn run_one(site: &mut Site, bytes: &[u8]) -> Flow {
-    match run(site, &mut Reader::default(), &mut Ahead::default(), bytes) {
+    let input = [Input { range: 0..bytes.len(), protocol: Protocol::Memcache, db: site.client.db }];
+    match run(site, &mut Reader::default(), &mut Ahead::new(bytes, &input)) {
         (_, Turn::Done | Turn::Close) => Flow::Next,
         _ => Flow::Contended,
     }
@@ -77,19 +79,14 @@ fn run_text(
     parser: &mut RequestParser,
     progress: &mut Progress,
     ahead: &mut Ahead,
-    bytes: &[u8],
 ) -> (usize, Turn) {
-    let mut consumed = 0;
-    ahead.clear();
+    let (bytes, mut consumed) = (ahead.input(), 0);
     while consumed < bytes.len() {
         let before = parser.clone();
         match parser.parse(&bytes[consumed..], &memcache::limits(site)) {
             Ok(None) => break,
             Ok(Some((request, len))) => {
-                let rest = &bytes[consumed..];
-                if consumed > 0 || len < rest.len() {
-                    ahead.pass(peek, site.state, site.client.db, rest);
-                }
+                ahead.next(site.state, site.client.db, consumed);
                 let raw = &bytes[consumed..consumed + len];
                 let (began_ns, mark) = (site.clock.now_ns(), site.out.mark());
                 // Requests that authenticate contain secrets.

@@ -1,29 +1,23 @@
 //! Runs the requests of a RESP connection one after the other.
 
+use super::ahead::{Ahead, Next};
 use super::codec::Turn;
 use super::mail;
 use crate::command::engine::call::{self, Flow, Site};
 use crate::config::id;
-use crate::worker::ahead::{Ahead, Next};
 use shoal_protocol::resp::{Limits, Mark, Output, ParseError, RequestParser};
 
 /// With more bytes of replies than this, a connection still reads, but runs nothing until they are sent.
 const MAX_OUTPUT_BYTES: usize = 16 << 20;
 
-/// Runs every complete request in `bytes`; returns how many bytes were consumed.
-pub(super) fn run(
-    site: &mut Site,
-    parser: &mut RequestParser,
-    ahead: &mut Ahead,
-    bytes: &[u8],
-) -> (usize, Turn) {
-    let mut consumed = 0;
-    ahead.clear();
+/// Runs every complete request in the present input of `ahead`; returns how many bytes were consumed.
+pub(super) fn run(site: &mut Site, parser: &mut RequestParser, ahead: &mut Ahead) -> (usize, Turn) {
+    let (bytes, mut consumed) = (ahead.input(), 0);
     while consumed < bytes.len() {
         // Only the full parser enforces the limits for unauthenticated clients, and it must finish a request
         // that it has started.
         let found = if has_logged_in(site) && parser.is_fresh() {
-            ahead.next(site.state, site.client.db, bytes, consumed)
+            ahead.next(site.state, site.client.db, consumed)
         } else {
             None
         };

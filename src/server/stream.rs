@@ -25,11 +25,34 @@ pub enum Stream {
 
 impl Stream {
     /// Reads available bytes into `buf`.
+    #[inline]
     pub fn poll_read(&mut self, task: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Tcp(stream) => Pin::new(stream).poll_read(task, buf),
             Stream::Unix(stream) => Pin::new(stream).poll_read(task, buf),
             Stream::Tls(encrypted) => Pin::new(&mut encrypted.stream).poll_read(task, buf),
+        }
+    }
+
+    /// Appends available bytes to `bytes`, as far as it has spare capacity.
+    pub fn poll_append(&mut self, task: &mut Context<'_>, bytes: &mut Vec<u8>) -> Poll<io::Result<()>> {
+        let start = bytes.len();
+        let mut buf = ReadBuf::uninit(bytes.spare_capacity_mut());
+        ready!(self.poll_read(task, &mut buf))?;
+        let len = buf.filled().len();
+        // SAFETY: the read initialised the `len` bytes that follow the first `start`.
+        unsafe { bytes.set_len(start + len) };
+        Poll::Ready(Ok(()))
+    }
+
+    /// Ready when there may be bytes to read.
+    #[inline]
+    pub fn poll_read_ready(&self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Stream::Tcp(stream) => stream.poll_read_ready(task),
+            Stream::Unix(stream) => stream.poll_read_ready(task),
+            Stream::Tls(encrypted) if encrypted.has_read() => Poll::Ready(Ok(())),
+            Stream::Tls(encrypted) => encrypted.socket().poll_read_ready(task),
         }
     }
 
@@ -69,7 +92,8 @@ impl Stream {
     }
 
     /// Writes what the socket takes at once.
-    fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    #[inline]
+    pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Stream::Tcp(stream) => stream.try_write(bytes),
             Stream::Unix(stream) => stream.try_write(bytes),
@@ -133,6 +157,11 @@ impl Encrypted {
 
     fn socket(&self) -> &TcpStream {
         self.stream.get_ref().0
+    }
+
+    /// Whether the TLS session has taken bytes, or their end, from the socket and not handed them on yet.
+    fn has_read(&self) -> bool {
+        !self.stream.get_ref().1.wants_read()
     }
 
     /// Writes what the socket takes at once, up to what the TLS session buffers. If the socket takes no more,

@@ -1,7 +1,5 @@
 //! A worker: one thread with its own runtime, its connections, and the housekeeping of its partitions.
 
-pub mod ahead;
-pub mod cohort;
 pub mod tick;
 
 use crate::cluster::link::Sender;
@@ -14,8 +12,6 @@ use crate::state::State;
 use crate::state::clients::ClientShared;
 use crate::state::partition::DbKey;
 use crate::state::stats::WorkerStats;
-use ahead::Ahead;
-use cohort::Cohort;
 use corosensei::stack::DefaultStack;
 use shoal_protocol::resp::Output;
 use std::cell::{Cell, RefCell};
@@ -23,9 +19,6 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// Bytes a worker reads from a connection at a time.
-const READ_SIZE: usize = 64 * 1024;
 
 /// How often in a row a worker may find partitions locked, without running anything in between, before it
 /// sleeps for [`GIVE_WAY_DELAY`].
@@ -41,8 +34,6 @@ pub struct Worker {
     pub index: usize,
     /// Buffers lent to the connection whose turn it is, so that idle connections need none.
     pub buffers: RefCell<Buffers>,
-    /// The connections that are about to run.
-    pub cohort: Cohort,
     /// Links to other nodes, for forwarded requests.
     pub links: RefCell<HashMap<NodeId, Sender>>,
     /// Links that have been replaced, but still have requests to answer.
@@ -67,43 +58,26 @@ const OWN_STACK: usize = 16 << 20;
 pub struct OwnStack {
     /// The stack.
     pub stack: DefaultStack,
-    /// The buffers, which have no room for input.
+    /// The buffers.
     pub buffers: Box<Buffers>,
 }
 
 /// Buffers for one turn. Never borrowed across an await.
+#[derive(Default)]
 pub struct Buffers {
-    /// Where input is read to.
-    pub input: Box<[u8]>,
     /// Where replies are written to.
     pub output: Output,
     /// The clock.
     pub clock: Clock,
-    /// The requests found in the input.
-    pub ahead: Ahead,
-}
-
-impl Buffers {
-    /// Creates buffers with room for `input` bytes of input.
-    fn new(input: usize) -> Buffers {
-        Buffers {
-            input: vec![0; input].into(),
-            output: Output::default(),
-            clock: Clock::new(),
-            ahead: Ahead::default(),
-        }
-    }
 }
 
 impl Worker {
     /// Creates the worker with number `index`.
     pub fn new(state: Arc<State>, index: usize) -> Rc<Worker> {
-        let buffers = Buffers::new(READ_SIZE);
         Rc::new(Worker {
             state,
             index,
-            buffers: RefCell::new(buffers),
-            cohort: Cohort::default(),
+            buffers: RefCell::default(),
             links: RefCell::default(),
             replaced_links: RefCell::default(),
             connecting: RefCell::default(),
@@ -133,7 +107,7 @@ impl Worker {
     pub fn take_stack(&self) -> OwnStack {
         self.own_stack.take().unwrap_or_else(|| OwnStack {
             stack: DefaultStack::new(OWN_STACK).expect("there is room for a stack"),
-            buffers: Box::new(Buffers::new(0)),
+            buffers: Box::default(),
         })
     }
 

@@ -81,12 +81,6 @@ impl Output {
         Output { proto, ..Self::default() }
     }
 
-    /// Creates an output that has to send `bytes`.
-    #[inline]
-    pub fn of(proto: Proto, bytes: Vec<u8>) -> Self {
-        Output { proto, buf: bytes, ..Self::default() }
-    }
-
     // ---- Replies ----
 
     /// Writes a status, for example `OK`. Line ends in it are replaced with spaces.

@@ -1,7 +1,8 @@
 //! The end of a connection: its last replies are sent, and everything that refers to it is undone.
 
-use super::Connection;
+use super::{Connection, MAX_IDLE_BUFFER_BYTES};
 use crate::command::engine::blocking;
+use crate::command::engine::client::Ending;
 use crate::command::{debug, pubsub, tracking, transaction};
 use crate::server::mail;
 use crate::state::limits;
@@ -18,28 +19,25 @@ const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Connection {
     /// Sends the last replies of a connection that this node closes, as long as the client reads them.
-    pub(super) async fn drain(&mut self) -> io::Result<()> {
-        while !self.output.is_empty() {
-            let Ok(ready) = timeout(UNREAD_TIMEOUT, self.stream.writable()).await else { return Ok(()) };
-            ready?;
-            let _ = self.flush()?;
+    pub(super) async fn drain(&mut self) {
+        while self.client.ending != Ending::Now && !self.output.is_empty() {
+            let Ok(Ok(())) = timeout(UNREAD_TIMEOUT, self.stream.writable()).await else { return };
+            self.flush();
         }
-        if !self.input.is_empty() {
+        if self.client.ending != Ending::Now && !self.input.is_empty() {
             // Few connections come here, and all would have to hold the state of this call.
             let _ = Box::pin(timeout(LAST_INPUT_TIMEOUT, self.ignore_input())).await;
         }
-        Ok(())
     }
 
     /// Ends the sending direction and reads on until the client has closed the connection. If a socket closes
     /// while input arrives, the kernel resets the connection, and the client may lose the replies that say why.
     async fn ignore_input(&mut self) -> io::Result<()> {
-        self.input = Vec::new();
+        self.input = vec![0; MAX_IDLE_BUFFER_BYTES];
         poll_fn(|task| self.stream.poll_shutdown(task)).await?;
         loop {
             let read = poll_fn(|task| {
-                let mut buffers = self.worker.buffers.borrow_mut();
-                let mut buf = ReadBuf::new(&mut buffers.input);
+                let mut buf = ReadBuf::new(&mut self.input);
                 self.stream.poll_read(task, &mut buf).map_ok(|()| buf.filled().len())
             });
             if read.await? == 0 {

@@ -11,24 +11,22 @@ use crate::state::clients::{ClientShared, client_flag};
 use crate::state::limits;
 use crate::state::{State, unix_ms};
 use std::future::poll_fn;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
-use tokio::io::ReadBuf;
 use tokio::time::timeout_at;
 
 impl Connection {
     /// Waits for other nodes, sends the output and continues according to how the turn ended.
-    pub(super) async fn settle(&mut self) -> io::Result<Turn> {
+    pub(super) async fn settle(&mut self) -> Turn {
         let was_in_time = self.client.conditions.lease.end(&self.worker.state.cluster);
         let mut until = Instant::now() + forward::REQUEST_TIMEOUT;
         if !self.client.forwarded.is_empty() && !self.fetch_answers(&mut until).await {
-            return Ok(self.kill());
+            return self.kill();
         }
         // Output limits also apply to other nodes' answers.
         if self.client.ending == Ending::Now || self.is_over_output_limit(unix_ms()) {
-            return Ok(self.kill());
+            return self.kill();
         }
         // Parts that this node answered in place of others were read later.
         let in_time = was_in_time && self.client.conditions.lease.end(&self.worker.state.cluster);
@@ -42,7 +40,7 @@ impl Connection {
         let arrived = if agreed { arriving.await.ok() } else { None };
         if arrived != Some(true) || !in_time {
             if forward::closes_unknown(&self.worker) {
-                return Ok(self.kill());
+                return self.kill();
             }
             // Earlier replies stay: one of them may be half sent.
             self.output.truncate(self.confirmed);
@@ -51,14 +49,15 @@ impl Connection {
             self.client.close();
         }
         let after = std::mem::replace(&mut self.after, Turn::Done);
-        let flushed = self.send_on()?;
+        let flushed = self.send_on();
         self.account();
-        Ok(match after {
+        match after {
+            _ if self.client.ending == Ending::Now => Turn::Close,
             Turn::Done | Turn::Settle => flushed,
             Turn::Full if self.output.is_empty() => Turn::Again,
             _ if self.client.is_closing() => Turn::Close,
             after => after,
-        })
+        }
     }
 
     /// Waits for the answers to forwarded requests and puts them in their places among the replies. Returns false
@@ -129,16 +128,8 @@ async fn until_closed(stream: &mut Stream, input: &mut Vec<u8>, may_go_on: impl 
     while may_go_on(input) {
         input.reserve(MAX_IDLE_BUFFER_BYTES);
         let start = input.len();
-        let read = poll_fn(|task| {
-            let mut buf = ReadBuf::uninit(input.spare_capacity_mut());
-            stream.poll_read(task, &mut buf).map_ok(|()| buf.filled().len())
-        });
-        match read.await {
-            Ok(len @ 1..) => {
-                // SAFETY: the read initialised the `len` bytes that follow the first `start`.
-                unsafe { input.set_len(start + len) };
-            }
-            _ => return,
+        if poll_fn(|task| stream.poll_append(task, input)).await.is_err() || input.len() == start {
+            return;
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use crate::cluster::link::{Frame, Sender};
 use crate::command::engine::follow::{Follower, Verdict};
+use crate::server::ahead::Expected;
 use crate::state::effect;
 use crate::state::replication::Record;
 use crate::worker::Worker;
-use crate::worker::ahead::Expected;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;

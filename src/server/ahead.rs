@@ -1,5 +1,5 @@
-//! Looks ahead in a pipeline: finds the next few requests at once, so that the processor can fetch their
-//! entries while earlier requests run.
+//! Looks ahead in a pipeline, and in the input of the connections that run next: finds the next few requests at once,
+//! so that the processor can fetch their entries while earlier requests run.
 //!
 //! In a table larger than the processor's caches, waiting for an entry takes longer than the rest of a GET. A
 //! GET in a pipeline of 16 out of 100,000 keys costs 1.00 us without this and 0.70 with; an HGET out of a
@@ -8,6 +8,7 @@
 //!
 //! No answer depends on what is fetched here: at worst the wrong entries are fetched.
 
+use super::codec::Protocol;
 use crate::command::keys::Located;
 use crate::state::State;
 use crate::state::keyspace::Guard;
@@ -15,8 +16,10 @@ use crate::store::hasher::hash;
 use crate::store::table::Step;
 use crate::store::value::Object;
 use crate::text::number::parse_i64;
+use shoal_protocol::memcache;
 use shoal_protocol::resp::{Args, Span, plain};
 use smallvec::SmallVec;
+use std::ops::Range;
 
 /// Maximum number of requests to look ahead.
 const AHEAD: usize = 16;
@@ -32,7 +35,7 @@ struct Found {
     end: usize,
     /// The range of its arguments among the spans.
     spans: (u8, u8),
-    /// Its first key, unless the request is the only one.
+    /// Its first key.
     key: Option<Located>,
     /// The database of the key.
     db: usize,
@@ -40,23 +43,31 @@ struct Found {
 
 const _: () = assert!(SPANS <= u8::MAX as usize);
 
-/// The next requests of a pipeline, whose entries have been prefetched.
-pub struct Ahead {
-    spans: Box<[Span]>,
-    found: Vec<Found>,
-    /// How many of them have been returned.
-    used: usize,
+/// The input of one connection, as a part of some bytes.
+pub struct Input {
+    /// Which part.
+    pub range: Range<usize>,
+    /// The connection's protocol.
+    pub protocol: Protocol,
+    /// Its database.
+    pub db: usize,
 }
 
-impl Default for Ahead {
-    fn default() -> Ahead {
-        Ahead { spans: [Span::default(); SPANS].into(), found: Vec::with_capacity(AHEAD), used: 0 }
-    }
+/// The inputs of connections that run one after the other, and their next requests, whose entries have been
+/// prefetched.
+pub struct Ahead<'a> {
+    bytes: &'a [u8],
+    /// The present input, and those that follow.
+    inputs: &'a [Input],
+    spans: [Span; SPANS],
+    found: SmallVec<[Found; AHEAD]>,
+    /// How many of them have been passed.
+    passed: usize,
 }
 
 /// A request that was found ahead.
 pub struct Next<'a> {
-    /// Its arguments.
+    /// Its arguments, if the protocol is RESP.
     pub args: Args<'a>,
     /// Where the next request begins.
     pub end: usize,
@@ -64,71 +75,82 @@ pub struct Next<'a> {
     pub key: Option<Located>,
 }
 
-impl Ahead {
-    /// Forgets the requests that were found, as other bytes are read now.
-    pub fn clear(&mut self) {
-        self.found.clear();
-        self.used = 0;
-    }
-
-    /// The request that begins at `at` in `bytes`; `None` unless it is [`plain`]. If it has not been found
-    /// yet, looks at it and the following ones.
+impl<'a> Ahead<'a> {
+    /// Begins with the first of `inputs`, which are ascending parts of `bytes`.
     #[inline]
-    pub fn next<'a>(&'a mut self, state: &State, db: usize, bytes: &'a [u8], at: usize) -> Option<Next<'a>> {
-        if self.found.get(self.used).is_none_or(|found| found.at != at) {
-            self.look(state, db, bytes, at);
-        }
-        let found = self.found.get(self.used)?;
-        self.used += 1;
-        let spans = &self.spans[found.spans.0 as usize..found.spans.1 as usize];
-        Some(Next { args: Args::new(bytes, spans), end: found.end, key: found.key })
+    pub fn new(bytes: &'a [u8], inputs: &'a [Input]) -> Ahead<'a> {
+        Ahead { bytes, inputs, spans: [Span::default(); SPANS], found: SmallVec::new(), passed: 0 }
     }
 
-    fn look(&mut self, state: &State, db: usize, bytes: &[u8], mut at: usize) {
-        self.clear();
-        let mut first = 0;
-        while self.found.len() < AHEAD
-            && let Some((count, end)) = plain(bytes, at, &mut self.spans[first..])
-        {
-            let is_alone = at == 0 && end == bytes.len();
-            let args = Args::new(bytes, &self.spans[first..first + count]);
-            let key = args.get(1).filter(|_| !is_alone).map(Located::new);
-            self.found.push(Found { at, end, spans: (first as u8, (first + count) as u8), key, db });
+    /// The present input.
+    #[inline]
+    pub fn input(&self) -> &'a [u8] {
+        &self.bytes[self.inputs[0].range.clone()]
+    }
+
+    /// Goes on to the next input.
+    #[inline]
+    pub fn pass_input(&mut self) {
+        self.inputs = &self.inputs[1..];
+    }
+
+    /// The request that begins at `at` in the present input, whose connection uses database `db` by now; `None`
+    /// unless it is an ordinary one ([`plain`], [`memcache::peek`]). If it has not been found yet, looks at it and the
+    /// following ones.
+    #[inline]
+    pub fn next(&mut self, state: &State, db: usize, at: usize) -> Option<Next<'_>> {
+        let start = self.inputs[0].range.start;
+        if self.found.get(self.passed).is_none_or(|found| found.at != start + at) {
+            self.seek(state, db, start + at);
+        }
+        let found = self.found.get(self.passed)?;
+        self.passed += 1;
+        let spans = &self.spans[found.spans.0 as usize..found.spans.1 as usize];
+        Some(Next { args: Args::new(self.bytes, spans), end: found.end - start, key: found.key })
+    }
+
+    /// Makes the request at `at` in the bytes the next one, or leaves none.
+    fn seek(&mut self, state: &State, db: usize, at: usize) {
+        // Requests that have not run, or not from here, are skipped.
+        if let Some(passed) = self.found.iter().position(|found| found.at == at) {
+            self.passed = passed;
+            return;
+        }
+        self.found.clear();
+        self.passed = 0;
+        self.find(db, at);
+        if self.found.len() > 1 {
+            fetch(state, &mut self.found, self.bytes, &self.spans);
+        }
+    }
+
+    /// Finds the requests from `at` on, up to the first that is unusual or for which there is no room.
+    fn find(&mut self, mut db: usize, mut at: usize) -> Option<()> {
+        let (mut inputs, mut first) = (self.inputs, 0);
+        while self.found.len() < AHEAD {
+            while at == inputs[0].range.end {
+                inputs = &inputs[1..];
+                (at, db) = (inputs.first()?.range.start, inputs[0].db);
+            }
+            let bytes = &self.bytes[..inputs[0].range.end];
+            let (key, count, end) = match inputs[0].protocol {
+                Protocol::Resp => {
+                    let (count, end) = plain(bytes, at, &mut self.spans[first..])?;
+                    (Args::new(bytes, &self.spans[first..first + count]).get(1), count, end)
+                }
+                Protocol::Memcache => {
+                    memcache::peek(&bytes[at..]).map(|(key, len)| (Some(key), 0, at + len))?
+                }
+            };
+            let spans = (first as u8, (first + count) as u8);
+            self.found.push(Found { at, end, spans, key: key.map(Located::new), db });
             (at, first) = (end, first + count);
         }
-        if self.found.len() > 1 {
-            fetch(state, &mut self.found, bytes, &self.spans);
-        }
-    }
-
-    /// Looks ahead for requests in another format, which the caller parses. `peek` finds the key of the
-    /// request at the start of some bytes, and the request's length. Call this for each request; `bytes`
-    /// begin with it.
-    #[inline]
-    pub fn pass(
-        &mut self,
-        peek: impl Fn(&[u8]) -> Option<(&[u8], usize)>,
-        state: &State,
-        db: usize,
-        bytes: &[u8],
-    ) {
-        if self.used >= self.found.len() {
-            self.clear();
-            let mut at = 0;
-            while self.found.len() < AHEAD
-                && let Some((key, len)) = peek(&bytes[at..])
-            {
-                let key = Some(Located::new(key));
-                self.found.push(Found { at, end: at + len, spans: (0, 0), key, db });
-                at += len;
-            }
-            fetch(state, &mut self.found, bytes, &self.spans);
-        }
-        self.used += 1;
+        Some(())
     }
 }
 
-/// The keys of requests that are about to run one after the other, whichever connections or nodes have sent them.
+/// The keys of requests that are about to run one after the other, for another node.
 #[derive(Default)]
 pub struct Expected {
     requests: Vec<Found>,
@@ -248,23 +270,39 @@ fn first_in(requests: &[Found], partition: u8) -> usize {
 mod tests {
     use super::*;
     use crate::config::Config;
-    use shoal_protocol::memcache::peek;
 
     fn state() -> State {
         State::new(Config::default(), 1, Default::default())
     }
 
-    /// All requests found from the start of `bytes`, as lines of words, and where the last one ends.
-    fn lines(ahead: &mut Ahead, bytes: &[u8]) -> (Vec<String>, usize) {
-        let (state, mut at, mut lines) = (state(), 0, Vec::new());
-        ahead.clear();
-        while let Some(next) = ahead.next(&state, 0, bytes, at) {
+    /// `parts` as the inputs of so many connections: their bytes, and where each lies.
+    fn inputs(parts: &[&[u8]]) -> (Vec<u8>, Vec<Input>) {
+        let (mut bytes, mut inputs) = (Vec::new(), Vec::new());
+        for part in parts {
+            let protocol = if part.starts_with(b"get") { Protocol::Memcache } else { Protocol::Resp };
+            inputs.push(Input { range: bytes.len()..bytes.len() + part.len(), protocol, db: 0 });
+            bytes.extend_from_slice(part);
+        }
+        (bytes, inputs)
+    }
+
+    /// All requests found from `at` in the present input, as lines of words, and where the last one ends.
+    fn lines_from(ahead: &mut Ahead, mut at: usize) -> (Vec<String>, usize) {
+        let (state, mut lines) = (state(), Vec::new());
+        while at < ahead.input().len()
+            && let Some(next) = ahead.next(&state, 0, at)
+        {
             assert!(next.key.is_none_or(|key| key.is(&next.args[1])), "it is the key of another request");
             let words: Vec<_> = next.args.iter().map(|arg| arg.escape_ascii().to_string()).collect();
             lines.push(words.join(" "));
             at = next.end;
         }
         (lines, at)
+    }
+
+    fn lines(wire: &[u8]) -> (Vec<String>, usize) {
+        let (bytes, inputs) = inputs(&[wire]);
+        lines_from(&mut Ahead::new(&bytes, &inputs), 0)
     }
 
     #[test]
@@ -277,39 +315,46 @@ mod tests {
             wire.extend(b"*1\r\n$4\r\nPING\r\n");
             expected.push("PING".into());
         }
-        let mut ahead = Ahead::default();
-        assert_eq!(lines(&mut ahead, &wire), (expected, wire.len()));
-        // Requests found in other bytes are forgotten.
-        assert_eq!(lines(&mut ahead, b"*1\r\n$4\r\nECHO\r\n").0, ["ECHO"]);
+        assert_eq!(lines(&wire), (expected, wire.len()));
     }
 
     #[test]
     fn unusual_requests_are_left_to_the_parser() {
-        let wire = b"*1\r\n$4\r\nPING\r\nPING\r\n*1\r\n$4\r\nECHO\r\n*2\r\n$3\r\nGET";
-        let mut ahead = Ahead::default();
-        assert_eq!(lines(&mut ahead, wire), (vec!["PING".into()], 14));
+        let (bytes, inputs) = inputs(&[b"*1\r\n$4\r\nPING\r\nPING\r\n*1\r\n$4\r\nECHO\r\n*2\r\n$3\r\nGET"]);
+        let mut ahead = Ahead::new(&bytes, &inputs);
+        assert_eq!(lines_from(&mut ahead, 0), (vec!["PING".into()], 14));
         // It continues after the line that the parser has handled.
-        let state = state();
-        let next = ahead.next(&state, 0, wire, 20).expect("a request");
-        assert_eq!((&next.args[0], next.end, next.key.is_none()), (&b"ECHO"[..], 34, true));
-        assert!(ahead.next(&state, 0, wire, 34).is_none());
+        assert_eq!(lines_from(&mut ahead, 20), (vec!["ECHO".into()], 34));
     }
 
     #[test]
     fn requests_with_more_arguments_than_there_is_room_for_are_left_to_the_parser() {
         let request = |count| [format!("*{count}\r\n").into_bytes(), b"$1\r\nx\r\n".repeat(count)].concat();
-        let mut ahead = Ahead::default();
-        let wire = [request(40), request(40), request(40)].concat();
-        assert_eq!(lines(&mut ahead, &wire).0.len(), 3);
-        assert_eq!(lines(&mut ahead, &request(SPANS)).0.len(), 1);
-        assert_eq!(lines(&mut ahead, &request(SPANS + 1)).0.len(), 0);
+        assert_eq!(lines(&request(40).repeat(3)).0.len(), 3);
+        assert_eq!(lines(&request(SPANS)).0.len(), 1);
+        assert_eq!(lines(&request(SPANS + 1)).0.len(), 0);
     }
 
     #[test]
-    fn a_request_alone_is_not_looked_into() {
-        let (state, mut ahead) = (state(), Ahead::default());
-        let wire = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n";
-        assert!(ahead.next(&state, 0, wire, 0).expect("a request").key.is_none());
+    fn the_requests_of_several_connections_are_found_at_once() {
+        let get = |key| format!("*2\r\n$3\r\nGET\r\n$1\r\n{key}\r\n").into_bytes();
+        let (bytes, inputs) = inputs(&[&get('a'), b"", b"get b\r\n", &get('c'), &get('d')]);
+        let mut ahead = Ahead::new(&bytes, &inputs);
+        assert_eq!(lines_from(&mut ahead, 0).0, ["GET a"]);
+        assert_eq!(ahead.found.len(), 4);
+        // Connections that wait run nothing.
+        (0..4).for_each(|_| ahead.pass_input());
+        assert_eq!(lines_from(&mut ahead, 0), (vec!["GET d".into()], 20));
+        assert_eq!((ahead.found.len(), ahead.passed), (4, 4));
+    }
+
+    #[test]
+    fn one_connection_does_not_complete_the_request_of_another() {
+        let (bytes, inputs) = inputs(&[b"*1\r\n$4\r\nPING\r\n*2\r\n$3\r\nDEL\r\n", b"$1\r\nk\r\n"]);
+        let mut ahead = Ahead::new(&bytes, &inputs);
+        assert_eq!(lines_from(&mut ahead, 0), (vec!["PING".into()], 14));
+        ahead.pass_input();
+        assert_eq!(lines_from(&mut ahead, 0), (vec![], 0));
     }
 
     #[test]
@@ -331,10 +376,10 @@ mod tests {
 
     #[test]
     fn keys_of_another_protocol_are_looked_at_a_few_at_once() {
-        let (state, mut ahead) = (state(), Ahead::default());
-        let wire = b"get a\r\n".repeat(20);
+        let (state, (bytes, inputs)) = (state(), inputs(&[&b"get a\r\n".repeat(20)]));
+        let mut ahead = Ahead::new(&bytes, &inputs);
         for at in 0..20 {
-            ahead.pass(peek, &state, 0, &wire[at * 7..]);
+            ahead.next(&state, 0, at * 7);
             assert_eq!(ahead.found.len(), if at < 16 { 16 } else { 4 });
         }
     }
