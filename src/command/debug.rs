@@ -149,7 +149,7 @@ fn reload(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let (limits, now_ms) = (super::dump::limits(cx.state), cx.keys.now_ms);
     cx.keys.each_partition(|_, partition| {
-        for db in &mut partition.dbs {
+        for db in partition.dbs.iter_mut() {
             let objects = db.iter().filter(|entry| matches!(entry.value(), ValueRef::Object(_)));
             let keys: Vec<Box<[u8]>> = objects.map(|entry| entry.key().into()).collect();
             for key in keys {
@@ -249,7 +249,7 @@ fn digest(cx: &mut Cx) -> Result<(), CmdError> {
     let databases = cx.state.keyspace.databases();
     let mut sums = vec![(Digest::default(), false); databases];
     cx.keys.each_partition(|_, partition| {
-        for ((sum, any), db) in sums.iter_mut().zip(&partition.dbs) {
+        for ((sum, any), db) in sums.iter_mut().zip(partition.dbs.iter()) {
             for entry in db.iter() {
                 sum.join_entry(entry);
                 *any = true;

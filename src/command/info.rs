@@ -548,7 +548,7 @@ fn databases(cx: &mut Cx) -> Vec<DbFigures> {
     let mut rng = fastrand::Rng::new();
     let mut all = vec![DbFigures::default(); cx.state.keyspace.databases()];
     cx.keys.look_at_each(|partition| {
-        for (figures, db) in all.iter_mut().zip(&mut partition.dbs) {
+        for (figures, db) in all.iter_mut().zip(partition.dbs.iter_mut()) {
             figures.keys += db.len();
             figures.volatile += db.volatile_len();
             figures.fielded += db.fielded_len();

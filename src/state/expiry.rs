@@ -61,16 +61,15 @@ impl<'a> Expiry<'a> {
     /// gone are removed.
     pub fn remove_due(&mut self, number: u8, partition: &mut Partition, looks: usize) -> bool {
         if !partition.is_led() {
-            return partition.dbs.iter_mut().fold(false, |more, db| db.prune(self.now_ms) | more);
+            let awaiting = partition.dbs.awaiting_expiry().into_iter();
+            return awaiting.fold(false, |more, db| partition.dbs[db].prune(self.now_ms) | more);
         }
         if partition.is_reserved() {
             return false;
         }
         let mut more = false;
-        for db in 0..partition.dbs.len() {
-            if partition.dbs[db].awaits_expiry() {
-                more |= self.remove_due_in(partition, db, looks);
-            }
+        for db in partition.dbs.awaiting_expiry() {
+            more |= self.remove_due_in(partition, db, looks);
         }
         partition.tell_copies(number);
         more

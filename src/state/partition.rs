@@ -17,10 +17,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+mod dbs;
 mod fallback;
 mod slots;
 
 pub use crate::cluster::metadata::PARTITIONS;
+pub use dbs::Dbs;
 pub use slots::{PartitionSet, SLOTS, SLOTS_PER_PARTITION, partition_of, slot, slot_of};
 
 /// A key of one of the databases.
@@ -29,7 +31,7 @@ pub type DbKey = (usize, Box<[u8]>);
 /// The data of one partition.
 pub struct Partition {
     /// Its share of each database.
-    pub dbs: Vec<Db>,
+    pub dbs: Dbs,
     /// Flags of connections that WATCH a key, raised when it changes; by database and key.
     watched: HashMap<DbKey, Vec<Arc<AtomicBool>>>,
     /// Requests that wait for a key, in order of arrival.
@@ -49,7 +51,7 @@ pub struct Partition {
 impl Partition {
     pub(super) fn new(databases: usize) -> Partition {
         Partition {
-            dbs: (0..databases).map(|_| Db::default()).collect(),
+            dbs: Dbs::new(databases),
             watched: HashMap::new(),
             waiting: HashMap::new(),
             tracked: HashMap::new(),

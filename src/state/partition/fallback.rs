@@ -4,15 +4,14 @@
 //! The replica still counts as in sync, or is about to, so it may be promoted before the last part has arrived. Its
 //! previous copy is complete and has every acknowledged write, since replies wait for that last part.
 
-use super::Partition;
+use super::{Dbs, Partition};
 use crate::state::lazyfree::{Garbage, Lazyfree};
 use crate::state::recent::EntryId;
 use crate::state::two_phase::Ledger;
-use crate::store::db::Db;
 
 /// A complete copy of a partition, and its last entry.
 pub(super) struct Fallback {
-    dbs: Vec<Db>,
+    dbs: Dbs,
     ledger: Option<Box<Ledger>>,
     last: EntryId,
 }
@@ -25,14 +24,15 @@ impl Partition {
             return self.empty(lazyfree);
         };
         let last = own.last_entry();
-        let dbs = self.dbs.iter_mut().map(std::mem::take).collect();
+        let empty = Dbs::new(self.dbs.count());
+        let dbs = std::mem::replace(&mut self.dbs, empty);
         self.fallback = Some(Box::new(Fallback { dbs, ledger: self.ledger.take(), last }));
     }
 
     /// Drops the fallback: the copy has been synced, or was given up.
     pub fn drop_fallback(&mut self, lazyfree: &Lazyfree) {
-        if let Some(fallback) = self.fallback.take() {
-            lazyfree.add(Garbage::Tables(fallback.dbs));
+        if let Some(mut fallback) = self.fallback.take() {
+            lazyfree.add(Garbage::Tables(fallback.dbs.iter_mut().map(std::mem::take).collect()));
         }
     }
 

@@ -1,0 +1,112 @@
+//! A partition's shares of all databases.
+
+use crate::store::db::Db;
+use std::ops::{Index, IndexMut};
+
+/// The databases, by number.
+pub struct Dbs {
+    /// Most clients use no other. It lies beside the partition's lock, which saves each request a wait for memory.
+    first: Db,
+    others: Box<[Db]>,
+    /// Bit `n % 64` is set if database `n` may have changed since [`Dbs::awaiting_expiry`]. Looking into all
+    /// databases of all partitions ten times a second took 0.35 ms each time, and emptied the processor's caches.
+    changed: u64,
+}
+
+impl Dbs {
+    /// Creates `count` empty databases, at least one.
+    pub fn new(count: usize) -> Dbs {
+        Dbs { first: Db::default(), others: (1..count).map(|_| Db::default()).collect(), changed: 0 }
+    }
+
+    /// How many there are.
+    pub fn count(&self) -> usize {
+        1 + self.others.len()
+    }
+
+    /// Database `number`, if there is one.
+    #[inline]
+    pub fn get(&self, number: usize) -> Option<&Db> {
+        if number == 0 { Some(&self.first) } else { self.others.get(number - 1) }
+    }
+
+    /// Database `number`, to change it, if there is one.
+    #[inline]
+    pub fn get_mut(&mut self, number: usize) -> Option<&mut Db> {
+        self.changed |= bit(number);
+        if number == 0 { Some(&mut self.first) } else { self.others.get_mut(number - 1) }
+    }
+
+    /// All of them, in order.
+    pub fn iter(&self) -> impl Iterator<Item = &Db> {
+        std::iter::once(&self.first).chain(&self.others)
+    }
+
+    /// All of them in order, to change them.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Db> {
+        self.changed = u64::MAX;
+        std::iter::once(&mut self.first).chain(&mut self.others)
+    }
+
+    /// Exchanges the contents of two databases.
+    pub fn swap(&mut self, a: usize, b: usize) {
+        if a != b {
+            let of_a = std::mem::take(&mut self[a]);
+            self[a] = std::mem::replace(&mut self[b], of_a);
+        }
+    }
+
+    /// The numbers of those for which [`Db::awaits_expiry`] holds.
+    pub fn awaiting_expiry(&mut self) -> Vec<usize> {
+        let may_await = (0..self.count()).filter(|number| self.changed & bit(*number) != 0);
+        let awaiting: Vec<usize> = may_await.filter(|number| self[*number].awaits_expiry()).collect();
+        self.changed = awaiting.iter().fold(0, |bits, number| bits | bit(*number));
+        awaiting
+    }
+}
+
+#[inline]
+fn bit(number: usize) -> u64 {
+    1 << (number % 64)
+}
+
+impl Index<usize> for Dbs {
+    type Output = Db;
+
+    #[inline]
+    fn index(&self, number: usize) -> &Db {
+        self.get(number).expect("the number of a database")
+    }
+}
+
+impl IndexMut<usize> for Dbs {
+    #[inline]
+    fn index_mut(&mut self, number: usize) -> &mut Db {
+        self.get_mut(number).expect("the number of a database")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::entry::{Extras, Payload};
+    use crate::store::hasher::hash;
+
+    #[test]
+    fn keys_that_expire_are_found_in_whichever_database_they_get() {
+        let mut dbs = Dbs::new(100);
+        let extras = Extras { expires_at: Some(1000), ..Extras::default() };
+        for number in [0, 9, 73] {
+            dbs[number].put(hash(b"key"), b"key", Payload::text(b"value"), extras, |_| 0, 0);
+        }
+        assert_eq!(dbs.awaiting_expiry(), [0, 9, 73]);
+        assert_eq!(dbs.awaiting_expiry(), [0, 9, 73]);
+        dbs.swap(9, 5);
+        dbs.swap(0, 0);
+        assert_eq!(dbs.awaiting_expiry(), [0, 5, 73]);
+        let taken = std::mem::take(&mut dbs[73]);
+        assert_eq!(dbs.awaiting_expiry(), [0, 5]);
+        *dbs.iter_mut().last().unwrap() = taken;
+        assert_eq!(dbs.awaiting_expiry(), [0, 5, 99]);
+    }
+}
