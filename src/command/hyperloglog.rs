@@ -1,10 +1,9 @@
 //! HyperLogLog: sketches, stored in strings, that estimate the number of distinct elements.
 //!
-//! The format and the arithmetic are in `store/types/hyperloglog.rs`. A sketch that does not change is not
-//! copied, and a dense one is modified in place.
+//! The format and the arithmetic are in `store/types/hyperloglog.rs`. A dense sketch is modified in place.
 
 use super::error::CmdError;
-use super::keys::{Text, text};
+use super::keys::{Text, edit, text};
 use super::parse::is;
 use super::{Command, Cx, Flags, Group, command, flag, flags, spec};
 use crate::config::{id, notify};
@@ -79,23 +78,22 @@ fn pfadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         for element in elements {
             changed |= hll::add(sketch, element, max_bytes)?;
         }
-        hll::invalidate_count(sketch);
+        if changed {
+            hll::invalidate_count(sketch);
+        }
         Ok(changed)
     };
     let changed = match cx.keys.entry_mut(key) {
         None => {
             let mut sketch = hll::empty();
             add_all(&mut sketch).map_err(corrupted)?;
+            hll::invalidate_count(&mut sketch);
             cx.keys.put_raw(key, sketch, Extras::default());
             true
         }
         Some(entry) => {
-            let (bytes, _) = sketch(entry)?;
-            let mut news = false;
-            for element in elements {
-                news = news || hll::would_change(bytes, element).map_err(corrupted)?;
-            }
-            news && cx.keys.edit(key, 0, add_all).expect("the key holds a string").map_err(corrupted)?
+            sketch(entry)?;
+            edit(entry, 0, add_all)?.map_err(corrupted)?
         }
     };
     if changed {

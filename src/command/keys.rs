@@ -14,10 +14,12 @@ mod effects;
 mod fields;
 mod long;
 mod scripted;
+mod text;
 mod whole;
 
 pub use copied::{Fetched, Needed, matches};
 pub use long::Longs;
+pub use text::{Text, edit, text};
 
 use super::error::{CmdError, WRONG_TYPE};
 use crate::config::id;
@@ -36,10 +38,8 @@ use crate::store::hasher::hash;
 use crate::store::table::Place;
 use crate::store::value::{Object, Stored};
 use smallvec::SmallVec;
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ptr::NonNull;
-use std::sync::Arc;
 
 /// A key with what routing has computed for it.
 #[derive(Clone, Copy, Debug)]
@@ -131,52 +131,6 @@ struct Rare {
     longs: Longs,
     /// For a request whose partitions could answer it one by one: the number that each has counted.
     shares: Option<BTreeMap<u8, i64>>,
-}
-
-/// A string value as bytes.
-pub enum Text<'a> {
-    /// The bytes in their place.
-    Bytes(&'a [u8]),
-    /// An integer, formatted when needed.
-    Int(itoa::Buffer, i64),
-}
-
-impl Text<'_> {
-    /// The bytes.
-    pub fn bytes(&mut self) -> &[u8] {
-        match self {
-            Text::Bytes(bytes) => bytes,
-            Text::Int(buffer, n) => buffer.format(*n).as_bytes(),
-        }
-    }
-
-    /// Its length in bytes.
-    pub fn len(&mut self) -> usize {
-        self.bytes().len()
-    }
-
-    /// Whether it is empty.
-    pub fn is_empty(&mut self) -> bool {
-        self.len() == 0
-    }
-}
-
-/// The string of an entry, or WRONGTYPE.
-pub fn text(entry: &Entry) -> Result<Text<'_>, CmdError> {
-    match entry.value() {
-        ValueRef::Inline(bytes) => Ok(Text::Bytes(bytes)),
-        ValueRef::Shared(bytes) => Ok(Text::Bytes(bytes)),
-        ValueRef::Int(n) => Ok(Text::Int(itoa::Buffer::new(), n)),
-        ValueRef::Object(_) => Err(WRONG_TYPE),
-    }
-}
-
-/// `bytes` as a string that is not taken for an integer. A long one is moved, not copied.
-fn raw_payload(bytes: &mut Vec<u8>) -> Payload<'_> {
-    match bytes.len() {
-        ..=crate::store::entry::INLINE_MAX => Payload::Inline(bytes),
-        _ => Payload::Shared(Arc::new(std::mem::take(bytes))),
-    }
 }
 
 /// The object of an entry as the type `T`, or WRONGTYPE.
@@ -536,37 +490,6 @@ impl<'a> Keys<'a> {
         let (db, now_ms) = (self.db, self.now_ms);
         let (partition, h) = self.enter(key);
         partition.dbs[db].set_extras(h, key, extras, now_ms)
-    }
-
-    /// Changes the string of an existing `key` as bytes, keeping its extras. The string is `raw` from then
-    /// on. Returns the result of `change`, or `None` if there is no such string.
-    ///
-    /// A long string, which may grow by `more` bytes, is changed in place unless a reply still refers to it;
-    /// a short one is built anew.
-    pub fn edit<R>(&mut self, key: &[u8], more: usize, change: impl FnOnce(&mut Vec<u8>) -> R) -> Option<R> {
-        let entry = self.entry_mut(key)?;
-        if let Some(bytes) = entry.shared_mut(more) {
-            return Some(change(bytes));
-        }
-        thread_local! {
-            static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-        }
-        let mut bytes = SCRATCH.take();
-        bytes.clear();
-        bytes.extend_from_slice(text(entry).ok()?.bytes());
-        let result = change(&mut bytes);
-        entry.assign(raw_payload(&mut bytes), entry.extras());
-        entry.set_raw();
-        SCRATCH.set(bytes);
-        Some(result)
-    }
-
-    /// Sets `key` to a string that stays `raw` whatever its length, and never becomes an integer.
-    pub fn put_raw(&mut self, key: &[u8], mut bytes: Vec<u8>, extras: Extras) {
-        self.put(key, raw_payload(&mut bytes), extras);
-        if let Some(entry) = self.entry_mut(key) {
-            entry.set_raw();
-        }
     }
 
     /// The version number of `key`, assigned now if it has none; `None` if there is no such key.

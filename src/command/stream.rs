@@ -124,7 +124,7 @@ pub(super) fn limits(cx: &Cx) -> StreamLimits {
 }
 
 pub(super) fn reply_id(out: &mut Output, id: StreamId) {
-    out.bulk(id.to_string().as_bytes());
+    out.bulk(&id.spelled());
 }
 
 pub(super) fn reply_entry(out: &mut Output, entry: &Entry) {
@@ -137,7 +137,7 @@ pub(super) fn reply_id_and_pairs(out: &mut Output, entry: &Entry) {
     reply_id(out, entry.id);
     out.array(entry.pairs.len() * 2);
     let mut buffer = itoa::Buffer::new();
-    for (field, value) in &entry.pairs {
+    for (field, value) in entry.pairs.clone() {
         out.bulk(field.as_bytes(&mut buffer));
         out.bulk(value.as_bytes(&mut buffer));
     }

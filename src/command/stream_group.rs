@@ -10,6 +10,7 @@ use super::{Command, Cx, Flags, Group as Family, command, flag, flags, spec, str
 use crate::config::notify;
 use crate::store::types::stream::{Group, Stream, StreamId};
 use shoal_protocol::resp::Args;
+use smallvec::SmallVec;
 
 const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 
@@ -306,7 +307,7 @@ fn xackdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let read = ReadArgs::parse(args, true)?;
     let (group, consumer) = read.group.ok_or(error::SYNTAX)?;
-    let mut starts = Vec::with_capacity(read.ids.len());
+    let mut starts = SmallVec::<[_; 4]>::new();
     for (key, arg) in read.keys.iter().zip(read.ids) {
         let stream = cx.keys.update_as::<Stream>(key)?;
         if !stream.is_some_and(|stream| stream.groups().contains_key(group)) {
@@ -394,7 +395,7 @@ fn tell_new(
     let last = stream.groups()[group_name].last_id;
     let start = last.next().filter(|_| stream.last_id > last);
     let new = start.into_iter().flat_map(|start| stream.range(start, StreamId::MAX));
-    let mut ids = Vec::new();
+    let mut ids = SmallVec::<[StreamId; 16]>::new();
     for entry in new.take(read.count - claimed) {
         if read.claim.is_some() {
             stream_claim::reply_delivery(cx.out, &entry, 0, 0);

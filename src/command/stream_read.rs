@@ -8,6 +8,7 @@ use super::stream::{reply_entry, stream_id};
 use super::{Command, Cx, Group, command, flag, flags};
 use crate::store::types::stream::{Stream, StreamId};
 use shoal_protocol::resp::{Args, Deferred, Output, OwnedArgs, Proto};
+use smallvec::SmallVec;
 
 /// The keys after the word STREAMS: the first half of the remaining arguments.
 pub(super) const fn behind_streams(from: i32) -> KeySpec {
@@ -108,7 +109,7 @@ impl<'a> ReadArgs<'a> {
     }
 
     /// The request for the stream `key` alone, from `id` on.
-    pub fn alone(&self, args: Args<'a>, key: &'a [u8], id: &'a [u8]) -> Vec<&'a [u8]> {
+    pub fn alone(&self, args: Args<'a>, key: &'a [u8], id: &'a [u8]) -> SmallVec<[&'a [u8]; 16]> {
         args.first(self.ids_at - self.keys.len()).iter().chain([key, id]).collect()
     }
 

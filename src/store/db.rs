@@ -9,8 +9,9 @@
 //! Invariant: `volatile` counts the entries with an expiry, `fielded` the hashes with an expiring field. The
 //! wheel has a record for each of them; while the wheel is being rebuilt, the record may be in the old wheel.
 
-use super::entry::{Entry, Extras, Payload, ValueRef, prefetch};
+use super::entry::{Entry, Extras, Payload, ValueRef};
 use super::hasher::hash;
+use super::prefetch::prefetch;
 use super::table::{Keyed, Place, Table};
 use super::value::Object;
 use super::wheel::Wheel;

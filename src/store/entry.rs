@@ -11,6 +11,7 @@
 //!
 //! Invariant: `tag` and `flags` say exactly which fields are present, so `size()` determines the allocation.
 
+use super::prefetch::prefetch;
 use super::table::Keyed;
 use super::value::Object;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -670,25 +671,6 @@ impl Drop for Entry {
         // SAFETY: allocated with this layout, as the invariant says, and never used again.
         unsafe { dealloc(self.0.as_ptr().cast(), layout) };
     }
-}
-
-/// Prefetches the cache line at `address`.
-#[inline]
-pub(in crate::store) fn prefetch(address: *const u8) {
-    #[cfg(target_arch = "x86_64")]
-    {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: a prefetch does not access memory, so any address is valid.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast()) }
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = address;
-}
-
-/// [`prefetch`] for several cache lines in a row.
-#[inline]
-pub(in crate::store) fn prefetch_lines(start: *const u8, lines: usize) {
-    (0..lines).for_each(|line| prefetch(start.wrapping_add(64 * line)));
 }
 
 /// Maximum spare capacity of a large string in bytes, as in Redis.

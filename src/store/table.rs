@@ -16,8 +16,8 @@
 //! Invariant: an item with hash `h` is in segment `segment_of(h)`; tags never decrease within a segment;
 //! `len` is the sum of the segments' lengths.
 
-use super::entry::prefetch;
 use super::hasher::hash;
+use super::prefetch::prefetch;
 use std::ops::Range;
 
 /// Average number of items per segment that triggers a split. The fullest segments then hold twice as many.

@@ -1,8 +1,9 @@
 //! The values of keys other than strings, and Redis's names for their types and encodings.
 
-use super::entry::prefetch_lines;
+use super::prefetch::prefetch_lines;
 use super::table::Step;
 use super::types::hash::Hash;
+use super::types::intset::IntSet;
 use super::types::list::List;
 use super::types::listpack::Listpack;
 use super::types::set::Set;
@@ -42,22 +43,19 @@ impl Object {
     /// Prefetches the first `lines` cache lines of the contents if they are a single block.
     #[inline]
     pub fn prefetch_contents(&self, lines: usize) {
-        let start = match self {
-            Object::List(list) => list.as_listpack().map(Listpack::start),
-            Object::Hash(hash) => hash.as_listpack().map(Listpack::start),
-            Object::Set(set) => match set.as_intset() {
-                Some(ints) => {
-                    return prefetch_lines(
-                        ints.as_bytes().as_ptr(),
-                        lines.min(ints.as_bytes().len() / 64 + 2),
-                    );
-                }
-                None => set.as_listpack().map(Listpack::start),
+        // The length of a listpack is not known before it is read.
+        let whole = |listpack: &Listpack| (listpack.start(), lines);
+        let block = match self {
+            Object::List(list) => list.as_listpack().map(whole),
+            Object::Hash(hash) => hash.as_listpack().map(whole),
+            Object::Set(set) => match set.as_intset().map(IntSet::as_bytes) {
+                Some(ints) => Some((ints.as_ptr(), lines.min(ints.len() / 64 + 2))),
+                None => set.as_listpack().map(whole),
             },
-            Object::ZSet(zset) => zset.as_listpack().map(Listpack::start),
+            Object::ZSet(zset) => zset.as_listpack().map(whole),
             Object::Stream(_) => None,
         };
-        if let Some(start) = start {
+        if let Some((start, lines)) = block {
             prefetch_lines(start, lines);
         }
     }

@@ -40,6 +40,23 @@ pub fn set_bit(bytes: &mut [u8], offset: u64, on: bool) -> bool {
 
 /// Number of set bits.
 pub fn count(bytes: &[u8]) -> u64 {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("popcnt") {
+        // SAFETY: the processor supports the instruction the function is compiled for.
+        return unsafe { count_by_popcnt(bytes) };
+    }
+    count_in(bytes)
+}
+
+/// The first x86-64 processors, for which the compiler writes code, lack this instruction.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "popcnt")]
+fn count_by_popcnt(bytes: &[u8]) -> u64 {
+    count_in(bytes)
+}
+
+#[inline(always)]
+fn count_in(bytes: &[u8]) -> u64 {
     let (words, tail) = bytes.as_chunks::<8>();
     let words: u64 = words.iter().map(|&word| u64::from(u64::from_ne_bytes(word).count_ones())).sum();
     words + tail.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()

@@ -99,16 +99,6 @@ pub fn add(hll: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result
     raise(hll, index, value, sparse_max_bytes)
 }
 
-/// Whether [`add`]ing `element` would change a register. Most elements do not change a sketch, so checking
-/// first often saves the caller a copy.
-pub fn would_change(hll: &[u8], element: &[u8]) -> Result<bool, Corrupted> {
-    let (index, value) = place(element);
-    match encoding(hll).ok_or(Corrupted)? {
-        Encoding::Dense => Ok(dense_register(&hll[HEADER..], index) < value),
-        Encoding::Sparse => Ok(find(hll, index)?.op.value < value),
-    }
-}
-
 /// The count cached by [`cache_count`], unless the sketch has changed since.
 pub fn cached_count(hll: &[u8]) -> Option<u64> {
     let bytes = hll.get(CACHE_AT..HEADER)?.try_into().ok()?;
@@ -378,6 +368,7 @@ fn value_opcode(value: u8, run: usize) -> u8 {
 }
 
 /// Appends the opcode of a run; nothing if the run is empty.
+#[inline]
 fn push_run(out: &mut impl Extend<u8>, value: u8, run: usize) {
     match (value, run) {
         (_, 0) => {}

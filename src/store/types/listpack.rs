@@ -237,6 +237,7 @@ impl Listpack {
     }
 
     /// Iterates over the elements from `position` on, from either end.
+    #[inline]
     pub fn iter_from(&self, position: usize) -> Iter<'_> {
         Iter { bytes: &self.bytes, front: position, back: self.end() }
     }
@@ -477,6 +478,13 @@ pub struct Iter<'p> {
     front: usize,
     /// End of the next element from the back.
     back: usize,
+}
+
+impl Iter<'_> {
+    /// The position of the next element from the front.
+    pub fn front(&self) -> usize {
+        self.front
+    }
 }
 
 impl<'p> Iterator for Iter<'p> {

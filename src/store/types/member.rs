@@ -14,7 +14,7 @@
 //!
 //! Invariant: `start` is an allocation with exactly the layout given by its own length.
 
-use crate::store::entry::prefetch;
+use crate::store::prefetch::prefetch;
 use crate::store::table::Keyed;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;

@@ -14,12 +14,14 @@ mod progress;
 mod tests;
 
 pub use group::{Consumer, Group, Pending};
+pub use node::Pairs;
 pub use producers::Producers;
 
-use super::listpack::{Element, Listpack};
-use crate::store::entry::prefetch_lines;
+use super::listpack::Listpack;
+use crate::store::prefetch::prefetch_lines;
 use crate::store::table::Step;
 use node::{Node, Slot, packed_bytes};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
@@ -54,6 +56,16 @@ impl StreamId {
         }
     }
 
+    /// The id as clients see it, `ms-seq`.
+    #[inline]
+    pub fn spelled(self) -> SmallVec<[u8; 48]> {
+        let mut number = itoa::Buffer::new();
+        let mut text = SmallVec::from_slice(number.format(self.ms).as_bytes());
+        text.push(b'-');
+        text.extend_from_slice(number.format(self.seq).as_bytes());
+        text
+    }
+
     /// The next id.
     pub fn next(self) -> Option<StreamId> {
         match self.seq.checked_add(1) {
@@ -73,7 +85,7 @@ impl StreamId {
 
 impl fmt::Display for StreamId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.ms, self.seq)
+        self.spelled().escape_ascii().fmt(f)
     }
 }
 
@@ -119,7 +131,7 @@ pub struct Entry<'s> {
     /// The id of the entry.
     pub id: StreamId,
     /// The fields and their values.
-    pub pairs: Vec<(Element<'s>, Element<'s>)>,
+    pub pairs: Pairs<'s>,
 }
 
 /// Entries ordered by id, with their consumer groups.

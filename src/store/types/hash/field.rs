@@ -10,7 +10,7 @@
 //!
 //! Invariant: the pointer owns a block of exactly `total` bytes with this layout.
 
-use crate::store::entry::prefetch;
+use crate::store::prefetch::prefetch;
 use crate::store::table::Keyed;
 use std::ptr::{self, NonNull};
 use std::slice;

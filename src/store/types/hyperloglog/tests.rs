@@ -7,9 +7,9 @@ const SPARSE_MAX_BYTES: usize = 3000;
 
 /// Adds an element as PFADD does.
 fn pfadd(hll: &mut Vec<u8>, element: &[u8]) -> bool {
-    let news = would_change(hll, element).unwrap();
+    let before = hll.clone();
     let changed = add(hll, element, SPARSE_MAX_BYTES).unwrap();
-    assert_eq!(news, changed);
+    assert_eq!(*hll != before, changed);
     if changed {
         invalidate_count(hll);
     }
@@ -153,7 +153,6 @@ proptest! {
             hll.resize(DENSE_BYTES, 0xff);
         }
         for element in &elements {
-            let _ = would_change(&hll, element);
             let _ = add(&mut hll, element, SPARSE_MAX_BYTES);
         }
         let _ = (count(&hll), decode(&hll));

@@ -47,6 +47,7 @@ impl<'a> Element<'a> {
     }
 
     /// The element as an integer, if its text is the canonical form of one.
+    #[inline]
     pub fn int(self) -> Option<i64> {
         match self {
             Element::Str(text) => parse_i64(text),

@@ -6,12 +6,14 @@
 
 use super::StreamId;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
 
 /// An entry that was delivered but not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
     /// The consumer that received the entry; `None` if it has given the entry back.
-    pub consumer: Option<Box<[u8]>>,
+    pub consumer: Option<Arc<[u8]>>,
     /// Time of the last delivery, as Unix time in ms. Without a consumer it is far below 0, and ascends in the order
     /// in which the entries were given back.
     pub delivered_ms: i64,
@@ -51,7 +53,7 @@ pub struct Group {
     /// Number of entries delivered up to `last_id`, if known.
     pub entries_read: Option<u64>,
     pending: BTreeMap<StreamId, Pending>,
-    consumers: BTreeMap<Box<[u8]>, Consumer>,
+    consumers: BTreeMap<Arc<[u8]>, Consumer>,
     /// The pending entries by time of delivery, for groups whose idle entries have been asked for or given back.
     by_time: Option<BTreeSet<(i64, StreamId)>>,
 }
@@ -81,7 +83,7 @@ impl Group {
     }
 
     /// The consumers by name.
-    pub fn consumers(&self) -> &BTreeMap<Box<[u8]>, Consumer> {
+    pub fn consumers(&self) -> &BTreeMap<Arc<[u8]>, Consumer> {
         &self.consumers
     }
 
@@ -100,10 +102,15 @@ impl Group {
     /// Records that `id` was delivered to `consumer`, which must exist, and removes it from its previous
     /// consumer.
     pub fn deliver(&mut self, id: StreamId, consumer: &[u8], delivered_ms: i64, deliveries: u64) {
-        self.forget(id);
-        if let Some(owner) = self.consumers.get_mut(consumer) {
+        // Most entries are new, which is known without a search.
+        if self.pending.last_key_value().is_some_and(|(last, _)| id <= *last) {
+            self.forget(id);
+        }
+        let only = Bound::Included(consumer);
+        if let Some((name, owner)) = self.consumers.range_mut::<[u8], _>((only, only)).next() {
             owner.pending.insert(id);
-            self.insert(id, Pending { consumer: Some(consumer.into()), delivered_ms, deliveries });
+            let consumer = Some(Arc::clone(name));
+            self.insert(id, Pending { consumer, delivered_ms, deliveries });
         }
     }
 
@@ -171,11 +178,10 @@ impl Group {
     /// entries.
     pub fn allocated_bytes(&self) -> usize {
         let consumers = self.consumers.iter();
-        // A pending id is stored in up to three collections, one of which also stores the consumer's name.
+        // A pending id is stored in up to three collections.
         let by_time = self.by_time.as_ref().map_or(0, BTreeSet::len);
-        let owned: usize = consumers
-            .map(|(name, consumer)| name.len() + 96 + consumer.pending.len() * (24 + name.len()))
-            .sum();
+        let owned: usize =
+            consumers.map(|(name, consumer)| name.len() + 96 + consumer.pending.len() * 24).sum();
         owned + self.pending.len() * 72 + by_time * 32
     }
 }

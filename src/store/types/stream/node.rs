@@ -11,7 +11,7 @@
 //! ```
 
 use super::{Entry, StreamId, StreamLimits};
-use crate::store::types::listpack::{Element, Listpack};
+use crate::store::types::listpack::{Element, Iter, Listpack};
 use smallvec::SmallVec;
 
 const DELETED: i64 = 1;
@@ -41,6 +41,8 @@ pub(super) struct Slot {
     flags: i64,
     /// Position of the flags.
     at: usize,
+    /// Position of the first field of the master entry.
+    names: usize,
     /// Position of the first value or field.
     body: usize,
     /// Number of fields.
@@ -48,6 +50,32 @@ pub(super) struct Slot {
     /// Position of the next entry, or the end.
     next: usize,
 }
+
+/// The fields of an entry, each with its value.
+#[derive(Clone)]
+pub struct Pairs<'n> {
+    /// The fields, unless they are among the `body`.
+    names: Option<Iter<'n>>,
+    body: Iter<'n>,
+    left: usize,
+}
+
+impl<'n> Iterator for Pairs<'n> {
+    type Item = (Element<'n>, Element<'n>);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        self.left = self.left.checked_sub(1)?;
+        let name = self.names.as_mut().unwrap_or(&mut self.body).next()?;
+        Some((name, self.body.next()?))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl ExactSizeIterator for Pairs<'_> {}
 
 /// The result of validating an untrusted node.
 pub(super) struct Checked {
@@ -125,7 +153,7 @@ impl Node {
         let master = self.master();
         let mut at = master.entries;
         let slots = std::iter::from_fn(move || {
-            let slot = self.slot(at, master.fields)?;
+            let slot = self.slot(at, &master)?;
             at = slot.next;
             Some(slot)
         });
@@ -133,24 +161,13 @@ impl Node {
     }
 
     /// The entry at `slot`.
+    #[inline]
     pub fn entry(&self, slot: &Slot) -> Entry<'_> {
-        let listpack = &self.listpack;
-        let mut pairs = Vec::with_capacity(slot.fields);
-        let (mut field, mut at) = (self.master().names, slot.body);
-        for _ in 0..slot.fields {
-            let name = if slot.flags & SAME_FIELDS != 0 {
-                let name = listpack.at(field);
-                field = listpack.end_of(field);
-                name
-            } else {
-                let name = listpack.at(at);
-                at = listpack.end_of(at);
-                name
-            };
-            pairs.push((name, listpack.at(at)));
-            at = listpack.end_of(at);
+        let names = (slot.flags & SAME_FIELDS != 0).then(|| self.listpack.iter_from(slot.names));
+        Entry {
+            id: slot.id,
+            pairs: Pairs { names, body: self.listpack.iter_from(slot.body), left: slot.fields },
         }
-        Entry { id: slot.id, pairs }
     }
 
     /// Marks entries as deleted.
@@ -201,25 +218,20 @@ impl Node {
         Master { names, fields, entries: self.skip(names, fields + 1) }
     }
 
-    /// The entry whose flags are at `at`, deleted or not. `fields` is the number of fields of the master entry.
-    fn slot(&self, at: usize, fields: usize) -> Option<Slot> {
-        if self.listpack.is_end(at) {
-            return None;
-        }
-        let flags = self.int(at);
-        let ms_at = self.listpack.end_of(at);
-        let seq_at = self.listpack.end_of(ms_at);
-        let id = self.id(self.int(ms_at), self.int(seq_at));
-        let mut body = self.listpack.end_of(seq_at);
-        let (fields, elements) = if flags & SAME_FIELDS != 0 {
-            (fields, fields)
+    /// The entry whose flags are at `at`, deleted or not.
+    #[inline]
+    fn slot(&self, at: usize, master: &Master) -> Option<Slot> {
+        let mut elements = self.listpack.iter_from(at);
+        let mut number = || Some(elements.next()?.int().unwrap_or(0));
+        let (flags, id) = (number()?, self.id(number()?, number()?));
+        let (fields, len) = if flags & SAME_FIELDS != 0 {
+            (master.fields, master.fields)
         } else {
-            let fields = self.int(body) as usize;
-            body = self.listpack.end_of(body);
+            let fields = number()? as usize;
             (fields, fields * 2)
         };
-        let next = self.skip(body, elements + 1);
-        Some(Slot { id, flags, at, body, fields, next })
+        let body = elements.front();
+        Some(Slot { id, flags, at, names: master.names, body, fields, next: self.skip(body, len + 1) })
     }
 
     /// The id with these differences from the first.
@@ -232,6 +244,7 @@ impl Node {
     }
 
     /// The position `steps` elements after `at`.
+    #[inline]
     fn skip(&self, at: usize, steps: usize) -> usize {
         (0..steps).fold(at, |at, _| self.listpack.end_of(at))
     }

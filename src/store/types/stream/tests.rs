@@ -1,11 +1,12 @@
 use super::*;
+use crate::store::types::listpack::Element;
 
 fn pairs<'a>(words: &'a [&'a str]) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone {
     words.chunks(2).map(|pair| (pair[0].as_bytes(), pair[1].as_bytes()))
 }
 
 fn text(entry: &Entry<'_>) -> Vec<String> {
-    let flat = entry.pairs.iter().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]);
+    let flat = entry.pairs.clone().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]);
     flat.map(|bytes| String::from_utf8(bytes).unwrap()).collect()
 }
 
