@@ -17,6 +17,8 @@ use std::sync::Arc;
 const HEARTBEAT: u64 = 75 * MS;
 /// Range of the time without a leader after which a node starts an election, in ms.
 const ELECTION_MS: (u64, u64) = (300, 600);
+/// The delay between one voter's turn to start an election and the next one's, in ns.
+const TURN: u64 = 25 * MS;
 /// Maximum waiting time for a proposal in ns.
 const PATIENCE: u64 = 5000 * MS;
 
@@ -202,12 +204,22 @@ pub fn found(w: &mut World, at: usize, change: Change) {
 /// Starts the participation of a node's process.
 pub fn begin(w: &mut World, at: usize) {
     w.nodes[at].raft.heard = w.now;
-    w.nodes[at].raft.election_timeout = w.rng.u64(ELECTION_MS.0..ELECTION_MS.1) * MS;
-    w.on_node(at, 40 * MS, move |w| watch(w, at));
+    w.nodes[at].raft.election_timeout = election_timeout(w, at);
+    w.on_node(at, TURN, move |w| watch(w, at));
+}
+
+/// How long a node waits for a leader, in ns: until its turn, or longer, as busy machines do.
+fn election_timeout(w: &mut World, at: usize) -> u64 {
+    if w.rng.bool() { ELECTION_MS.0 * MS + turn(w, at) } else { w.between_ms(ELECTION_MS.0, ELECTION_MS.1) }
+}
+
+/// How long after a leader is missed a node may start an election, in ns.
+fn turn(w: &World, at: usize) -> u64 {
+    5 * MS + w.group.voters.range(..w.nodes[at].id).count() as u64 * TURN
 }
 
 fn watch(w: &mut World, at: usize) {
-    w.on_node(at, 40 * MS, move |w| watch(w, at));
+    w.on_node(at, TURN, move |w| watch(w, at));
     let (id, raft) = (w.nodes[at].id, &w.nodes[at].raft);
     if raft.role == Role::Leader
         || !w.group.voters.contains(&id)
@@ -215,7 +227,7 @@ fn watch(w: &mut World, at: usize) {
     {
         return;
     }
-    w.nodes[at].raft.election_timeout = w.rng.u64(ELECTION_MS.0..ELECTION_MS.1) * MS;
+    w.nodes[at].raft.election_timeout = election_timeout(w, at);
     let there = network::delay(w);
     w.after(there, move |w| campaign(w, at));
 }
@@ -283,6 +295,15 @@ pub fn lose_process(w: &mut World, at: usize) {
     for proposal in std::mem::take(&mut raft.pending) {
         if let entry @ Entry::Change(_) = proposal.entry {
             w.group.limbo.push((term, entry));
+        }
+    }
+    // Followers that see its links end miss it at once, long before the leases that it has granted end.
+    let id = w.nodes[at].id;
+    for other in 0..w.nodes.len() {
+        if other != at && w.nodes[other].raft.hint == Some(id) && w.chance(70) {
+            let timeout = ELECTION_MS.0 * MS + turn(w, other);
+            let raft = &mut w.nodes[other].raft;
+            (raft.heard, raft.election_timeout) = (w.now.saturating_sub(ELECTION_MS.0 * MS), timeout);
         }
     }
 }
