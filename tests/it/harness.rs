@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use shoal_testkit::{Server, Value};
 
 pub mod cluster;
+pub mod network;
 
 /// The path of the binary.
 pub const BINARY: &str = env!("CARGO_BIN_EXE_shoal");

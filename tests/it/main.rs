@@ -3,6 +3,7 @@
 mod cluster;
 mod cluster_admin;
 mod commands;
+mod compose;
 mod connections;
 mod cuts;
 mod distributed;

@@ -173,10 +173,19 @@ pub fn key_at(node: &Server, name: &str) -> String {
     (0..1000).map(|i| format!("{name}{i}")).find(|key| serves(node, key)).expect("it serves some")
 }
 
-/// Sends a signal to the process of `node`.
+/// Sends a signal to the process of `node`. After STOP, waits until all its threads have stopped: on a busy machine
+/// some go on answering for a while.
 pub fn signal(node: &Server, name: &str) {
     let sent = Command::new("kill").args([&format!("-{name}"), &node.pid().to_string()]).status();
     assert!(sent.expect("kill runs").success());
+    if name == "STOP" {
+        super::eventually("it has stopped", || {
+            let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).expect("its threads");
+            let mut states =
+                threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
+            states.all(|state| state.contains(") T "))
+        });
+    }
 }
 
 /// A client that writes increasing numbers to its own keys through one node and records what was

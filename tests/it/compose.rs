@@ -1,0 +1,75 @@
+//! The cluster of `conf/compose.yaml`, without Docker: each service runs its command with the configuration of the
+//! `Dockerfile` in a network namespace, and finds the others by name, as in a container.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::process::Command;
+
+use shoal_testkit::{Server, TempDir, Value};
+
+use crate::harness::BINARY;
+use crate::harness::cluster::Cluster;
+use crate::harness::network::{NODES, Network, PORT};
+
+/// The name and the arguments of each service.
+fn services() -> Vec<(&'static str, Vec<&'static str>)> {
+    let (_, services) = include_str!("../../conf/compose.yaml").split_once("\nservices:").expect("services");
+    let names = services.lines().filter_map(|line| line.strip_prefix("  ")?.strip_suffix(':'));
+    let commands = services.lines().filter_map(|line| line.strip_prefix("    command: "));
+    names.zip(commands.map(|command| command.split('"').skip(1).step_by(2).collect())).collect()
+}
+
+/// The configuration file of the image.
+fn configuration() -> String {
+    let mut lines = include_str!("../../Dockerfile").lines();
+    let added =
+        lines.find_map(|line| line.strip_prefix("RUN printf '")?.strip_suffix("' >> /etc/shoal.conf"));
+    include_str!("../../conf/shoal.conf").to_owned() + &added.expect("added directives").replace("\\n", "\n")
+}
+
+/// Starts the services, with their volumes in `dir`: the first in the namespace `first`, the others in the next ones.
+/// A name resolves only once its service starts.
+fn up(network: &Network, dir: &TempDir, first: usize) -> Cluster {
+    let (conf, hosts_file) = (dir.join("shoal.conf"), dir.join("hosts"));
+    fs::write(&conf, configuration()).expect("written");
+    let mut hosts = String::from("127.0.0.1 localhost\n");
+    let start = |(at, (name, args)): (usize, (&str, Vec<&str>))| {
+        let space = (first + at) % NODES;
+        hosts += &format!("{} {name}\n", network.node(space));
+        fs::write(&hosts_file, &hosts).expect("written");
+        fs::create_dir_all(dir.join(name)).expect("a volume");
+        // `ip netns exec` gives the process mounts of its own.
+        let script = r#"mount --bind "$0" /etc/hosts && cd "$1" && shift && exec "$@""#;
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &network.space(space), "sh", "-c", script]);
+        command.arg(&hosts_file).arg(dir.join(name)).arg(BINARY).arg(&conf).args(args);
+        let addr = SocketAddr::from((network.node(space), PORT));
+        Server::other(command, Some(addr), None).expect("a service starts")
+    };
+    let cluster = Cluster { nodes: services().into_iter().enumerate().map(start).collect() };
+    cluster.settle(NODES);
+    cluster
+}
+
+#[test]
+fn the_services_form_a_cluster_and_again_at_other_addresses() {
+    let Some(network) = Network::new() else {
+        return shoal_testkit::skip("this user may not make network namespaces");
+    };
+    let dir = TempDir::new().expect("a directory");
+    let mut ids = Vec::new();
+    for first in 0..2 {
+        let mut cluster = up(&network, &dir, first);
+        ids.push(cluster.nodes[0].connect().line("CLUSTER MYID").expect("a reply"));
+        let mut client = cluster.nodes[0].connect();
+        for key in 0..100 {
+            assert_eq!(client.line(&format!("INCR key:{key}")).expect("a reply"), Value::Int(1));
+        }
+        cluster.nodes.remove(0);
+        let mut client = cluster.nodes[1].connect();
+        for key in 0..100 {
+            assert_eq!(client.line(&format!("INCR key:{key}")).expect("a reply"), Value::Int(2));
+        }
+    }
+    assert_eq!(ids[0], ids[1], "the volume keeps a node's identity");
+}
