@@ -201,6 +201,7 @@ pub fn peek_resp(bytes: &[u8]) -> Option<(&[u8], usize)> {
 /// next one. All partitions are locked first, as an atomic exchange (`state/lock.rs`) makes the processor
 /// wait for all outstanding loads.
 fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
+    requests.iter().filter_map(|found| found.key).for_each(|key| state.keyspace.prefetch_lock(key.partition));
     let mut entered: [Option<Guard>; AHEAD] = [const { None }; AHEAD];
     // For each request, the one that holds the guard of its partition: if a partition is locked, an
     // earlier request may have locked it just now.

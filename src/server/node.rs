@@ -322,7 +322,7 @@ fn run_worker(
             }
         }
         listeners.serve(&state, index, &jobs);
-        tokio::task::spawn_local(serve_cohorts);
+        let serving = tokio::task::spawn_local(serve_cohorts);
         tokio::task::spawn_local(jobs::work(cohorts, Arc::clone(&listeners), given));
         if index == 0 {
             tokio::task::spawn_local(settings::follow(worker.clone()));
@@ -337,7 +337,11 @@ fn run_worker(
         if index == 0 {
             tokio::task::spawn_local(participant::keep(worker.clone()));
         }
-        state.stopped().await;
+        tokio::select! {
+            () = state.stopped() => {}
+            // Its clients would wait for ever.
+            Err(panic) = serving => state.fail(format!("worker {index} can serve no more clients: {panic}")),
+        }
         // A client that is hung up on must not be able to connect to another worker, which is about to stop.
         listeners.close();
     });

@@ -103,6 +103,12 @@ impl Keyspace {
         None
     }
 
+    /// Prefetches the lock of a partition.
+    #[inline(always)]
+    pub fn prefetch_lock(&self, partition: u8) {
+        self.partitions[partition as usize].prefetch();
+    }
+
     /// Enters a partition if it is free right now: for callers that merely look ahead.
     #[inline(always)]
     pub fn glance(&self, partition: u8) -> Option<Guard<'_>> {

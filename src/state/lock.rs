@@ -8,6 +8,7 @@
 //!
 //! Invariant: a thread that has a [`Guard`] has exclusive access.
 
+use crate::store::prefetch::prefetch_to_write;
 use std::cell::UnsafeCell;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,6 +43,12 @@ impl<T> Lock<T> {
     /// A lock that is free.
     pub fn new(value: T) -> Lock<T> {
         Lock { taken: AtomicBool::new(false), value: UnsafeCell::new(value) }
+    }
+
+    /// Prefetches the lock. An exchange waits for all earlier ones, but several prefetches wait together.
+    #[inline(always)]
+    pub fn prefetch(&self) {
+        prefetch_to_write(self.taken.as_ptr().cast());
     }
 
     /// Takes the lock if it is free.

@@ -5,7 +5,7 @@ pub mod digest;
 pub mod entry;
 pub mod excerpt;
 pub mod hasher;
-mod prefetch;
+pub mod prefetch;
 pub mod rdb;
 pub mod table;
 pub mod types;

@@ -18,3 +18,15 @@ pub fn prefetch(address: *const u8) {
 pub fn prefetch_lines(start: *const u8, lines: usize) {
     (0..lines).for_each(|line| prefetch(start.wrapping_add(64 * line)));
 }
+
+/// [`prefetch`] for a line that is about to be written, and that another core may have.
+#[inline(always)]
+pub fn prefetch_to_write(address: *const u8) {
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    // SAFETY: a prefetch does not access memory, and processors without this instruction ignore it.
+    unsafe {
+        std::arch::asm!("prefetchw [{}]", in(reg) address, options(nostack, preserves_flags, readonly));
+    }
+    #[cfg(not(all(target_arch = "x86_64", not(miri))))]
+    let _ = address;
+}

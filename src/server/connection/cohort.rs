@@ -19,6 +19,7 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::task::{Poll, Waker};
+use tokio::task::coop::has_budget_remaining;
 
 /// How many connections take their steps together at most. The first waits for its replies until all have run.
 const MAX_MEMBERS: usize = 32;
@@ -59,8 +60,7 @@ impl Cohorts {
             senders: Vec::with_capacity(MAX_MEMBERS),
             replies: Vec::new(),
         };
-        // tokio's budget is meant for the sockets of one connection.
-        (Rc::clone(&cohorts), tokio::task::unconstrained(cohorts.serve(cohort)))
+        (Rc::clone(&cohorts), cohorts.serve(cohort))
     }
 
     /// Has `connection` read with the next cohort, which forms once all tasks that are ready now have run.
@@ -87,6 +87,9 @@ impl Cohorts {
             if bytes > READ_SIZE / 2 {
                 // That took long, and other nodes may wait for this worker.
                 tokio::task::yield_now().await;
+            } else if !self.waiting.borrow().is_empty() {
+                // This renews tokio's budget.
+                queue_up().await;
             }
         }
     }
@@ -96,7 +99,9 @@ impl Cohort {
     /// Takes in the first connections that are `waiting`, and has them read. Returns how many bytes they have.
     fn read(&mut self, waiting: &mut VecDeque<Shared>) -> usize {
         let (mut filled, mut bytes) = (0, 0);
-        while self.members.len() < MAX_MEMBERS
+        // tokio's budget ends the reads of a TLS client that sends records without end, and no bytes in them.
+        while has_budget_remaining()
+            && self.members.len() < MAX_MEMBERS
             && bytes < READ_SIZE
             && filled <= READ_SIZE
             && let Some(connection) = waiting.pop_front()
@@ -126,8 +131,9 @@ impl Cohort {
                 self.senders.push((connection, start..self.replies.len()));
                 continue;
             }
-            // Before the next one runs, its task has to run a script, or to take the client off all queues.
-            let is_urgent = matches!(turn, Turn::OnStack | Turn::Close) || connection.borrow().has_ended;
+            // Before the next one runs, its task has to run a script, to queue it, or to take it off all queues.
+            let is_urgent =
+                matches!(turn, Turn::OnStack | Turn::Paused | Turn::Close) || connection.borrow().has_ended;
             connection.borrow_mut().leave_cohort(turn);
             drop(connection);
             if is_urgent {
@@ -238,6 +244,19 @@ mod tests {
             clients[0].shutdown().await.unwrap();
             send(&clients[1], "RPUSH queue a\r\nLLEN queue");
             expect(&mut clients[1], ":1\r\n:1\r\n").await;
+        });
+    }
+
+    #[test]
+    fn a_request_that_has_just_been_paused_is_not_overtaken() {
+        with_clients(2, async |mut clients| {
+            send(&clients[1], "CLIENT PAUSE 60000 WRITE");
+            expect(&mut clients[1], "+OK\r\n").await;
+            tokio::task::yield_now().await;
+            send(&clients[0], "INCR n");
+            send(&clients[1], "CLIENT UNPAUSE\r\nINCR n");
+            expect(&mut clients[0], ":1\r\n").await;
+            expect(&mut clients[1], "+OK\r\n:2\r\n").await;
         });
     }
 

@@ -8,7 +8,7 @@ pub struct Dbs {
     /// Most clients use no other. It lies beside the partition's lock, which saves each request a wait for memory.
     first: Db,
     others: Box<[Db]>,
-    /// Bit `n % 64` is set if database `n` may have changed since [`Dbs::awaiting_expiry`]. Looking into all
+    /// Bit `n % 64` is set if another database `n` may have changed since [`Dbs::awaiting_expiry`]. Looking into all
     /// databases of all partitions ten times a second took 0.35 ms each time, and emptied the processor's caches.
     changed: u64,
 }
@@ -33,8 +33,11 @@ impl Dbs {
     /// Database `number`, to change it, if there is one.
     #[inline]
     pub fn get_mut(&mut self, number: usize) -> Option<&mut Db> {
+        if number == 0 {
+            return Some(&mut self.first);
+        }
         self.changed |= bit(number);
-        if number == 0 { Some(&mut self.first) } else { self.others.get_mut(number - 1) }
+        self.others.get_mut(number - 1)
     }
 
     /// All of them, in order.
@@ -58,7 +61,7 @@ impl Dbs {
 
     /// The numbers of those for which [`Db::awaits_expiry`] holds.
     pub fn awaiting_expiry(&mut self) -> Vec<usize> {
-        let may_await = (0..self.count()).filter(|number| self.changed & bit(*number) != 0);
+        let may_await = (0..self.count()).filter(|number| *number == 0 || self.changed & bit(*number) != 0);
         let awaiting: Vec<usize> = may_await.filter(|number| self[*number].awaits_expiry()).collect();
         self.changed = awaiting.iter().fold(0, |bits, number| bits | bit(*number));
         awaiting
