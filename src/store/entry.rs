@@ -183,7 +183,7 @@ impl Keyed for Entry {
     }
 
     fn prefetch(&self) {
-        self.prefetch_head();
+        Entry::prefetch(self);
     }
 }
 

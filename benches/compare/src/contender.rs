@@ -130,6 +130,19 @@ impl Contender {
         self.server.connect().line(&format!("CONFIG SET {directive} {value}")).map(drop)
     }
 
+    /// Begins the server's log of slow commands anew, with this threshold.
+    pub fn log_slower_than_us(&self, us: u64) -> io::Result<()> {
+        self.set("slowlog-log-slower-than", &us.to_string())?;
+        self.set("slowlog-max-len", "100000")?;
+        self.server.connect().line("SLOWLOG RESET").map(drop)
+    }
+
+    /// How long the slowest command in that log took, in microseconds.
+    pub fn slowest_us(&self) -> io::Result<Option<i64>> {
+        let log = self.server.connect().line("SLOWLOG GET -1")?;
+        Ok(log.items().iter().filter_map(|entry| entry.items().get(2)?.int()).max())
+    }
+
     /// CPU time used by all threads together, in nanoseconds.
     pub fn cpu_ns(&self) -> io::Result<u64> {
         cpu_ns(self.server.pid())
@@ -153,6 +166,28 @@ pub fn cpu_ns(pid: u32) -> io::Result<u64> {
         total += stat.split_whitespace().next().and_then(|n| n.parse::<u64>().ok()).unwrap_or(0);
     }
     Ok(total)
+}
+
+/// Measures for how long the host of a virtual machine keeps its processors from running.
+pub struct Stolen {
+    /// The clock ticks stolen before, and those of all kinds.
+    before: (u64, u64),
+}
+
+impl Stolen {
+    /// Begins to measure.
+    pub fn from_now() -> Stolen {
+        let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
+        let ticks: Vec<u64> =
+            stat.split_whitespace().skip(1).take(8).filter_map(|n| n.parse().ok()).collect();
+        Stolen { before: (ticks.get(7).copied().unwrap_or(0), ticks.iter().sum()) }
+    }
+
+    /// Its share of the time since.
+    pub fn percent(&self) -> f64 {
+        let now = Stolen::from_now().before;
+        100.0 * (now.0 - self.before.0) as f64 / (now.1 - self.before.1).max(1) as f64
+    }
 }
 
 /// Pins the calling thread, and the threads it starts, to `core`, or to all cores for `None`.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
+use crate::contender::Stolen;
 use crate::forwarded::judged;
 use crate::load::{self, Keys};
 use crate::nodes::{Cluster, PARTITION};
@@ -15,7 +16,8 @@ use crate::{Failure, Options, contender};
 /// A type of move and its permitted effect on clients.
 struct Move {
     name: &'static str,
-    /// Number of keys, with values of 100 bytes, and of copies.
+    /// Number of nodes before the move, of keys, with values of 100 bytes, and of copies.
+    nodes: usize,
     keys: u64,
     copies: usize,
     /// Starts the move.
@@ -28,6 +30,7 @@ struct Move {
 const MOVES: &[Move] = &[
     Move {
         name: "moving 4096 slots",
+        nodes: 2,
         keys: 500_000,
         copies: 1,
         begin: move_slots,
@@ -36,7 +39,18 @@ const MOVES: &[Move] = &[
         max_ms: Some(10.0),
     },
     Move {
+        name: "moving: second joins",
+        nodes: 1,
+        keys: 1_000_000,
+        copies: 1,
+        begin: add_node,
+        seconds: None,
+        p99_ms: None,
+        max_ms: None,
+    },
+    Move {
         name: "moving: third joins",
+        nodes: 2,
         keys: 1_000_000,
         copies: 2,
         begin: add_node,
@@ -78,13 +92,16 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
     if moves.is_empty() {
         return Ok(true);
     }
-    println!("\nMoving keys of 100 B between nodes under 4,000 calls/s, half of them writes\n");
+    println!("\nMoving keys of 100 B between nodes under 4,000 calls/s, half of them writes.");
     println!(
-        "| {:<20} | keys moved | seconds        | p99 calm, ms | p99 meanwhile   | to calm       | max, ms          | errors |",
+        "A host that steals 1 % of the processor time, before or meanwhile, sets the 99th percentile.\n"
+    );
+    println!(
+        "| {:<20} | keys moved | seconds        | p99 calm, ms | p99 meanwhile   | to calm       | max, ms          | errors | stolen, % |",
         ""
     );
     println!(
-        "|{:-<22}|-----------:|:---------------|-------------:|:----------------|:--------------|:-----------------|-------:|",
+        "|{:-<22}|-----------:|:---------------|-------------:|:----------------|:--------------|:-----------------|-------:|----------:|",
         ""
     );
     let mut held = true;
@@ -99,24 +116,26 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
     contender::pin(None);
     let all = format!("0-{}", contender::cores() - 1);
     let keys = if options.quick { row.keys / 4 } else { row.keys };
-    let mut cluster = Cluster::start(2, row.copies, &all, options)?;
+    let mut cluster = Cluster::start(row.nodes, row.copies, &all, options)?;
     let fill = Workload { op: Op::Set, value: 100, pipeline: 16, ..RESP };
     load::run(cluster.nodes[0].addr(), &fill, CONNECTIONS, 0, Keys::Each { from: 0, to: keys })?;
     let addrs: Vec<_> = cluster.nodes.iter().map(|node| node.addr()).collect();
     let start = |at: usize| {
         let mut addrs = addrs.clone();
-        addrs.rotate_left(at % 2);
+        addrs.rotate_left(at % row.nodes);
         let keys = (at as u64..keys).step_by(WRITERS).collect();
         Writer::start(Orders { addrs, keys, value: 100, write_one_in: 2 })
     };
     let writers: Vec<Writer> = (0..WRITERS).map(start).collect();
+    let stolen = Stolen::from_now();
     let warm = Instant::now() + Duration::from_secs(1);
     std::thread::sleep(Duration::from_secs(if options.quick { 3 } else { 6 }));
-    let before = cluster.holders()?;
+    let (before, stolen_calm) = (cluster.holders()?, stolen.percent());
+    let stolen = Stolen::from_now();
     let begun = Instant::now();
     (row.begin)(&mut cluster, options)?;
     let ended = cluster.settle()?;
-    let after = cluster.holders()?;
+    let (after, stolen_meanwhile) = (cluster.holders()?, stolen.percent());
     let come =
         |(before, after): (&Vec<u16>, &Vec<u16>)| after.iter().filter(|port| !before.contains(port)).count();
     let come: usize = before.iter().zip(&after).map(come).sum();
@@ -134,7 +153,7 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
         judged(meanwhile.max() as f64 / 1e6, row.max_ms, ""),
     ];
     println!(
-        "| {:<20} | {:>10} | {:<14} | {:>12.2} | {:<15} | {:<13} | {:<16} | {errors:>6} |",
+        "| {:<20} | {:>10} | {:<14} | {:>12.2} | {:<15} | {:<13} | {:<16} | {errors:>6} | {:>9} |",
         row.name,
         format!("{moved} k"),
         cells[0].0,
@@ -142,6 +161,7 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
         cells[1].0,
         cells[2].0,
         format!("{} ({:.2} calm)", cells[3].0, calm.max() as f64 / 1e6),
+        format!("{stolen_calm:.1}, {stolen_meanwhile:.1}"),
     );
     Ok(errors == 0 && cells.iter().all(|(_, is_below)| *is_below))
 }

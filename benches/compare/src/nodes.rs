@@ -153,9 +153,10 @@ impl Cluster {
         let primaries: std::collections::BTreeSet<u16> =
             holders.iter().filter_map(|ports| ports.first().copied()).collect();
         let copies = self.copies.min(self.nodes.len());
+        let is_calm = |status: String| status.starts_with("alone") || status.contains(" 0 moving");
         primaries.len() == self.nodes.len()
             && holders.iter().all(|ports| ports.len() == copies)
-            && self.nodes[0].ask("CLUSTER STATUS").is_ok_and(|status| status.contains(" 0 moving"))
+            && self.nodes[0].ask("CLUSTER STATUS").is_ok_and(is_calm)
     }
 
     /// The ports of the nodes that hold each partition, the primary first.
