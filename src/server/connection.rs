@@ -203,7 +203,7 @@ impl Connection {
         self.next = None;
         let mut turn = match event {
             Event::Ended(turn) => turn,
-            Event::Readable => Turn::Done,
+            Event::Readable => unreachable!("input is left to a cohort"),
             Event::Writable => self.send_on(),
             Event::Mail => self.deliver(),
             Event::TimeUp => self.give_up_waiting(),

@@ -21,8 +21,6 @@
 //! client may SET or RESTORE anything) that are not a valid sketch return [`Corrupted`] and never cause a
 //! panic.
 
-use smallvec::SmallVec;
-
 #[cfg(test)]
 mod tests;
 
@@ -75,7 +73,7 @@ pub fn empty() -> Vec<u8> {
     let mut hll = vec![0; HEADER];
     hll[..MAGIC.len()].copy_from_slice(MAGIC);
     hll[ENCODING_AT] = 1;
-    push_zeros(&mut hll, REGISTERS);
+    hll.extend(opcode(0, REGISTERS).0);
     hll
 }
 
@@ -304,19 +302,20 @@ fn raise_sparse(
         return Ok(Some(false));
     }
     // The opcode is split into the part before the register, the register, and the part after it.
-    let mut split = SmallVec::<[u8; 8]>::new();
-    let behind = first + op.run - 1 - index;
-    push_run(&mut split, op.value, index - first);
-    push_run(&mut split, value, 1);
-    push_run(&mut split, op.value, behind);
-    if split.len() > op.bytes && hll.len() + split.len() - op.bytes > sparse_max_bytes {
+    let (mut split, mut split_len) = ([0; 6], 0);
+    for (value, run) in [(op.value, index - first), (value, 1), (op.value, first + op.run - 1 - index)] {
+        let (bytes, len) = opcode(value, run);
+        split[split_len..][..2].copy_from_slice(&bytes);
+        split_len += len;
+    }
+    let (len, new_len) = (hll.len(), hll.len() + split_len - op.bytes);
+    if new_len > len.max(sparse_max_bytes) {
         return Ok(None);
     }
-    let len = hll.len();
-    hll.resize(len + split.len(), 0);
-    hll.copy_within(at + op.bytes..len, at + split.len());
-    hll[at..at + split.len()].copy_from_slice(&split);
-    hll.truncate(len + split.len() - op.bytes);
+    hll.extend_from_slice(&split);
+    hll.copy_within(at + op.bytes..len, at + split_len);
+    hll[at..][..split_len].copy_from_slice(&split[..split_len]);
+    hll.truncate(new_len);
     join_neighbours(hll, previous.unwrap_or(HEADER));
     invalidate_count(hll);
     Ok(Some(true))
@@ -367,22 +366,14 @@ fn value_opcode(value: u8, run: usize) -> u8 {
     0x80 | (value - 1) << 2 | (run - 1) as u8
 }
 
-/// Appends the opcode of a run; nothing if the run is empty.
+/// The opcode of a run, and how many of these bytes it has: none if the run is empty.
 #[inline]
-fn push_run(out: &mut impl Extend<u8>, value: u8, run: usize) {
+fn opcode(value: u8, run: usize) -> ([u8; 2], usize) {
     match (value, run) {
-        (_, 0) => {}
-        (0, _) => push_zeros(out, run),
-        _ => out.extend([value_opcode(value, run)]),
-    }
-}
-
-fn push_zeros(out: &mut impl Extend<u8>, run: usize) {
-    let rest = run - 1;
-    if run > ZERO_MAX_RUN {
-        out.extend([0x40 | (rest >> 8) as u8, rest as u8]);
-    } else {
-        out.extend([rest as u8]);
+        (_, 0) => ([0; 2], 0),
+        (1.., _) => ([value_opcode(value, run), 0], 1),
+        (0, ..=ZERO_MAX_RUN) => ([(run - 1) as u8, 0], 1),
+        (0, _) => ((0x4000 | (run - 1) as u16).to_be_bytes(), 2),
     }
 }
 
