@@ -9,6 +9,7 @@ mod cuts;
 mod distributed;
 mod embedded;
 mod excerpts;
+mod failover;
 mod full_disk;
 mod harness;
 mod histories;
