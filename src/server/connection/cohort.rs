@@ -248,15 +248,18 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_has_just_been_paused_is_not_overtaken() {
+    fn a_request_that_has_just_been_paused_goes_on_before_it_is_unblocked() {
         with_clients(2, async |mut clients| {
+            send(&clients[0], "CLIENT ID");
+            let mut id = [0; 32];
+            let len = clients[0].read(&mut id).await.unwrap();
+            let id = std::str::from_utf8(&id[1..len - 2]).unwrap();
             send(&clients[1], "CLIENT PAUSE 60000 WRITE");
             expect(&mut clients[1], "+OK\r\n").await;
             tokio::task::yield_now().await;
-            send(&clients[0], "INCR n");
-            send(&clients[1], "CLIENT UNPAUSE\r\nINCR n");
-            expect(&mut clients[0], ":1\r\n").await;
-            expect(&mut clients[1], "+OK\r\n:2\r\n").await;
+            send(&clients[0], "BLPOP queue 0");
+            send(&clients[1], &format!("CLIENT UNPAUSE\r\nCLIENT UNBLOCK {id}"));
+            expect(&mut clients[1], "+OK\r\n:1\r\n").await;
         });
     }
 
