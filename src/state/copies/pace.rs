@@ -22,9 +22,9 @@ const REST_DELAY_NS: u64 = 2_000_000;
 const BASE_DELAY_INTERVAL_NS: u64 = 5_000_000_000;
 /// The smallest and the largest window, in parts.
 const PARTS: (usize, usize) = (2, 128);
-/// Parts sent at a time while clients are served. A third makes a move a quarter shorter, and the calls that meet it
-/// 0.1 ms longer.
-const PARTS_BESIDE: usize = 2;
+/// Parts sent at a time while clients are served. With two, moves took half as long again, and the 99th percentile of
+/// latency was not measurably better.
+const PARTS_BESIDE: usize = 3;
 
 /// The pace of full syncs to one node.
 #[derive(Clone)]
