@@ -233,7 +233,7 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             text = short;
             Payload::string(&text)
         }
-        Value::Object(object) => Payload::Object(Box::new(object)),
+        Value::Object(object) => Payload::Object(object),
     };
     let mut entry = Entry::new(key, payload, Extras { expires_at, ..Extras::default() });
     entry.set_clock(cx.keys.clock().restored(options.idle_seconds, options.frequency, now_ms));

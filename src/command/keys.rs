@@ -391,7 +391,7 @@ impl<'a> Keys<'a> {
 
     /// Creates an object for `key`, which must not exist, and returns where it lies.
     fn create<T: Stored>(&mut self, key: &[u8], make: impl FnOnce() -> T) -> (usize, Place) {
-        self.put(key, Payload::Object(Box::new(make().into_object())), Extras::default());
+        self.put(key, Payload::Object(make().into_object()), Extras::default());
         self.place(key).expect("just made")
     }
 
@@ -421,7 +421,7 @@ impl<'a> Keys<'a> {
     /// Sets the object of `key`, replacing any old value.
     pub fn put_object(&mut self, key: &[u8], object: Object, expires_at: Option<i64>) {
         let extras = Extras { expires_at, ..Extras::default() };
-        self.put(key, Payload::Object(Box::new(object)), extras);
+        self.put(key, Payload::Object(object), extras);
     }
 
     /// Inserts an entry taken from elsewhere, under its own key, into database `db`.

@@ -299,7 +299,7 @@ fn spop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     };
     if let Some(old) = garbage {
         let in_thread = cx.state.config.flag(id::LAZYFREE_LAZY_SERVER_DEL);
-        cx.keys.dispose(Garbage::Object(Box::new(old.into_object())), in_thread);
+        cx.keys.dispose(Garbage::Object(old.into_object()), in_thread);
     }
     cx.keys.modified(notify::SET, "spop", key);
     cx.keys.remove_if_emptied(key, empty);

@@ -421,7 +421,7 @@ fn zscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         Ok(known)
     })?;
     // Redis formats the scores of large sets with all significant digits.
-    let is_large = zset.as_listpack().is_none();
+    let is_large = !zset.is_small();
     let (mut name, mut text) = (itoa::Buffer::new(), Vec::new());
     let next = zset.scan(cursor, options.count, |member, score| {
         if options.accepts(member.as_bytes(&mut name)) {

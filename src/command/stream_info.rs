@@ -94,8 +94,8 @@ fn stream(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let producers = stream.producers.as_deref();
     out.map(if full { 9 } else { 10 } + if producers.is_some() { 6 } else { 0 });
     number(out, "length", stream.len());
-    number(out, "radix-tree-keys", stream.nodes().len() as u64);
-    number(out, "radix-tree-nodes", stream.nodes().len() as u64 + 1);
+    number(out, "radix-tree-keys", stream.node_count() as u64);
+    number(out, "radix-tree-nodes", stream.node_count() as u64 + 1);
     id(out, "last-generated-id", stream.last_id);
     id(out, "max-deleted-entry-id", stream.max_deleted_id);
     number(out, "entries-added", stream.entries_added);

@@ -12,6 +12,7 @@ use super::codec::Protocol;
 use crate::command::keys::Located;
 use crate::state::State;
 use crate::state::keyspace::Guard;
+use crate::store::entry::ValueRef;
 use crate::store::hasher::hash;
 use crate::store::table::Step;
 use crate::store::value::Object;
@@ -223,21 +224,19 @@ fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
             key.seen = db.prefetch(key.hash);
         }
     }
-    // Reaching a collection takes two more waits after its entry, for the object and for its contents:
-    // 0.2 us of an HSET. Stop at the first string, as further looks would rarely pay.
-    for (found, at) in requests.iter().zip(inside) {
-        let (Some(key), Some(db)) = (&found.key, db_of(at, found.db)) else { continue };
-        if !db.prefetch_object(key.seen) {
-            let (Some(offset), Some(entry)) = (bit_offset(args_of(found)), db.at(key.seen)) else { return };
-            entry.prefetch_byte(offset / 8);
-        }
-    }
-    // The elements of a large collection lie in a table, which takes three more waits.
+    // The contents of a collection take another wait after its entry. The elements of a large one lie in a table,
+    // which takes three more.
     let mut parts: SmallVec<[(&Object, u32); AHEAD]> = SmallVec::new();
     for (found, at) in requests.iter().zip(inside) {
         let (Some(key), Some(db)) = (&found.key, db_of(at, found.db)) else { continue };
-        let Some(object) = db.object_at(key.seen) else { continue };
+        let Some(entry) = db.at(key.seen) else { continue };
         let args = args_of(found);
+        let ValueRef::Object(object) = entry.value() else {
+            // Stop at the first plain string, as further looks would rarely pay.
+            let Some(offset) = bit_offset(args) else { break };
+            entry.prefetch_byte(offset / 8);
+            continue;
+        };
         // A request that names nothing but the key seldom searches. A walk over a longer listpack triggers the
         // processor's own prefetching.
         object.prefetch_contents(if args.len() == 2 { 1 } else { 8 });

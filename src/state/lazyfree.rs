@@ -23,7 +23,7 @@ const ORDERED: usize = 1 << 19;
 /// Large data to be dropped.
 pub enum Garbage {
     /// A value.
-    Object(Box<Object>),
+    Object(Object),
     /// Tables with all their entries.
     Tables(Vec<Db>),
 }
@@ -103,7 +103,7 @@ impl Lazyfree {
     /// Disposes of a value. A small one is dropped at once. A large one is queued for the thread if
     /// `in_thread` is set, and otherwise returned to the caller, which drops it after leaving all partitions.
     #[inline]
-    pub fn dispose(&self, object: Box<Object>, in_thread: bool) -> Option<Garbage> {
+    pub fn dispose(&self, object: Object, in_thread: bool) -> Option<Garbage> {
         if !is_large(&object) {
             return None;
         }
@@ -188,11 +188,11 @@ mod tests {
     use crate::store::types::list::{End, List, ListLimits};
     use crate::store::value::Stored;
 
-    fn list(len: usize) -> Box<Object> {
+    fn list(len: usize) -> Object {
         let mut list = List::new();
         let values = vec![&b"0123456789"[..]; len];
         list.push(End::Back, values, ListLimits { max_listpack_size: 10 });
-        Box::new(list.into_object())
+        list.into_object()
     }
 
     #[test]

@@ -9,9 +9,8 @@
 //! Invariant: `volatile` counts the entries with an expiry, `fielded` the hashes with an expiring field. The
 //! wheel has a record for each of them; while the wheel is being rebuilt, the record may be in the old wheel.
 
-use super::entry::{Entry, Extras, Payload, ValueRef};
+use super::entry::{Entry, Extras, Payload};
 use super::hasher::hash;
-use super::prefetch::prefetch;
 use super::table::{Keyed, Place, Table};
 use super::value::Object;
 use super::wheel::Wheel;
@@ -24,7 +23,7 @@ pub enum Met {
     /// A string.
     String,
     /// A value of any other type, which the caller must drop.
-    Object(Box<Object>),
+    Object(Object),
 }
 
 /// Something that expired.
@@ -158,29 +157,6 @@ impl Db {
             entry.prefetch();
         }
         place
-    }
-
-    /// Prefetches the object of the entry at `place`, which must already be in the cache. Returns false if
-    /// the value is a string.
-    #[inline]
-    pub fn prefetch_object(&self, place: Place) -> bool {
-        match self.table.at(place).map(Entry::value) {
-            Some(ValueRef::Object(object)) => {
-                prefetch(std::ptr::from_ref(object).cast());
-                true
-            }
-            Some(_) => false,
-            None => true,
-        }
-    }
-
-    /// The object of the entry at `place`; `None` for a string.
-    #[inline]
-    pub fn object_at(&self, place: Place) -> Option<&Object> {
-        match self.table.at(place)?.value() {
-            ValueRef::Object(object) => Some(object),
-            _ => None,
-        }
     }
 
     /// The position of the entry of `key`, which was recently `seen` there; see [`Table::locate_near`].

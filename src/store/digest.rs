@@ -138,7 +138,7 @@ mod tests {
             Digest::of_value(&Entry::new(b"k", payload, Extras { expires_at, ..Extras::default() }))
                 .to_string()
         };
-        let object = |object| entry(Payload::Object(Box::new(object)), None);
+        let object = |object| entry(Payload::Object(object), None);
         assert_eq!(entry(Payload::string(b"abc"), None), "21ffcd2d36aebffca02995acb412bcb827d4c1db");
         assert_eq!(entry(Payload::string(b"12"), None), "655ac46b180ad2f61a3cee25f0b1780fa2ec879a");
         assert_eq!(entry(Payload::string(b"1"), Some(1 << 40)), "5279988c5d1911f474bcbbf2f0a87012d40f8459");

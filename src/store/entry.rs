@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! 0      tag, flags, clock (3 bytes), key length (1), inline value length (2)
-//! 8      [expiry: i64 ms] [CAS: u64] [word: an integer, a shared string or an object]
-//! then   [long key length: u32] [client flags: u32] key, inline value
+//! 8      [expiry: i64 ms] [CAS: u64] [word: an integer or a shared string]
+//! then   [long key length: u32] [client flags: u32] key, inline value: a string, or padding and an object
 //! ```
 //!
 //! Absent fields take no space: a 16-byte key with a 64-byte value and a TTL takes 96 bytes.
@@ -67,9 +67,9 @@ impl Marks {
 #[repr(u8)]
 enum Tag {
     Inline,
+    Object,
     Int,
     Shared,
-    Object,
 }
 
 #[repr(C)]
@@ -83,7 +83,7 @@ struct Header {
 }
 
 const _: () = assert!(size_of::<Header>() == HEADER);
-const _: () = assert!(size_of::<Arc<Vec<u8>>>() == 8 && size_of::<Box<Object>>() == 8);
+const _: () = assert!(size_of::<Arc<Vec<u8>>>() == 8 && align_of::<Object>() <= 8);
 
 /// The value to store in an entry.
 pub enum Payload<'a> {
@@ -94,7 +94,7 @@ pub enum Payload<'a> {
     /// A long string.
     Shared(Arc<Vec<u8>>),
     /// A value of any other type.
-    Object(Box<Object>),
+    Object(Object),
 }
 
 impl<'a> Payload<'a> {
@@ -115,10 +115,6 @@ impl<'a> Payload<'a> {
         } else {
             Payload::Shared(Arc::new(bytes.to_vec()))
         }
-    }
-
-    fn word(&self) -> bool {
-        !matches!(self, Payload::Inline(_))
     }
 }
 
@@ -157,7 +153,7 @@ pub enum ValueRef<'a> {
 /// A key with its value and metadata.
 pub struct Entry(NonNull<Header>);
 
-// SAFETY: an entry owns its allocation and the `Arc` or `Box` in it, all of which are Send and Sync, and
+// SAFETY: an entry owns its allocation and the `Arc` or `Object` in it, all of which are Send and Sync, and
 // hands out access through `&self` and `&mut self` only.
 unsafe impl Send for Entry {}
 // SAFETY: as above.
@@ -205,7 +201,7 @@ impl Header {
 
     #[inline]
     fn words_end(self) -> usize {
-        self.word_at() + 8 * usize::from(self.tag != Tag::Inline)
+        self.word_at() + 8 * usize::from(matches!(self.tag, Tag::Int | Tag::Shared))
     }
 
     #[inline]
@@ -216,6 +212,12 @@ impl Header {
     #[inline]
     fn key_at(self) -> usize {
         self.client_flags_at() + 4 * self.has(CLIENT_FLAGS)
+    }
+
+    /// An object ends the entry. Like the words, it is aligned to 8.
+    #[inline]
+    fn object_at(self, key_len: usize) -> usize {
+        (self.key_at() + key_len).next_multiple_of(8)
     }
 }
 
@@ -258,8 +260,8 @@ impl Entry {
             *self = new;
             return;
         }
-        self.drop_word();
-        // SAFETY: same allocation and same key position, so no bounds change; the old word was dropped and `fill`
+        self.drop_value();
+        // SAFETY: same allocation and same key position, so no bounds change; the old value was dropped and `fill`
         // writes the new one before anything reads it.
         unsafe { self.0.write(header) };
         self.fill(header, key_len, payload, extras);
@@ -282,8 +284,12 @@ impl Entry {
             | flag(extras.cas != 0, CAS)
             | flag(key_len.is_err(), LONG_KEY)
             | flag(extras.client_flags != 0, CLIENT_FLAGS);
-        debug_assert_eq!(payload.word(), tag != Tag::Inline);
-        Header { tag, flags, clock: [0; 3], key_len: key_len.unwrap_or(0), value_len }
+        let mut header = Header { tag, flags, clock: [0; 3], key_len: key_len.unwrap_or(0), value_len };
+        if tag == Tag::Object {
+            let end = header.object_at(key.len()) + size_of::<Object>();
+            header.value_len = (end - header.key_at() - key.len()) as u16;
+        }
+        header
     }
 
     /// Writes the metadata fields named by `header`, which is already in place.
@@ -316,7 +322,7 @@ impl Entry {
                 }
                 Payload::Int(n) => self.at_mut::<i64>(header.word_at()).write(n),
                 Payload::Shared(bytes) => self.at_mut::<Arc<Vec<u8>>>(header.word_at()).write(bytes),
-                Payload::Object(object) => self.at_mut::<Box<Object>>(header.word_at()).write(object),
+                Payload::Object(object) => self.at_mut::<Object>(header.object_at(key_len)).write(object),
             }
         }
     }
@@ -325,7 +331,7 @@ impl Entry {
     #[inline]
     pub fn value(&self) -> ValueRef<'_> {
         let header = *self.header();
-        // SAFETY: the tag says what lies at the word, or that the value follows the key.
+        // SAFETY: the tag says what lies at the word, or what follows the key.
         unsafe {
             match header.tag {
                 Tag::Inline => {
@@ -334,7 +340,7 @@ impl Entry {
                 }
                 Tag::Int => ValueRef::Int(self.at::<i64>(header.word_at()).read()),
                 Tag::Shared => ValueRef::Shared(&*self.at::<Arc<Vec<u8>>>(header.word_at())),
-                Tag::Object => ValueRef::Object(&*self.at::<Box<Object>>(header.word_at())),
+                Tag::Object => ValueRef::Object(&*self.at::<Object>(header.object_at(self.key().len()))),
             }
         }
     }
@@ -343,8 +349,8 @@ impl Entry {
     #[inline]
     pub fn object_mut(&mut self) -> Option<&mut Object> {
         let header = *self.header();
-        // SAFETY: the tag says that a `Box<Object>` lies there.
-        (header.tag == Tag::Object).then(|| unsafe { &mut **self.at_mut::<Box<Object>>(header.word_at()) })
+        // SAFETY: the tag says that an object lies there.
+        (header.tag == Tag::Object).then(|| unsafe { &mut *self.at_mut(header.object_at(self.key().len())) })
     }
 
     /// The bytes of a long string, mutable, with capacity for `more`. Copies them first if a reply still
@@ -467,27 +473,26 @@ impl Entry {
         }
     }
 
-    /// Moves the object out and leaves an integer in its place.
-    fn take_object(&mut self) -> Box<Object> {
-        let header = *self.header();
+    /// Moves the object out and leaves a string of as many bytes in its place.
+    fn take_object(&mut self) -> Object {
+        let (header, key_len) = (*self.header(), self.key().len());
         assert!(header.tag == Tag::Object, "only an object can be taken");
-        let word = self.at_mut::<Box<Object>>(header.word_at());
-        // SAFETY: the tag says that a box lies there; the tag is changed before anyone can read it again.
-        let object = unsafe { word.read() };
-        self.header_mut().tag = Tag::Int;
-        // SAFETY: an integer takes the same aligned eight bytes.
-        unsafe { word.cast::<i64>().write(0) };
+        // SAFETY: the tag says that an object lies there; the tag is changed before anyone can read it again.
+        let object = unsafe { self.at::<Object>(header.object_at(key_len)).read() };
+        self.header_mut().tag = Tag::Inline;
+        // SAFETY: these are the bytes of the value. Those of a string must be initialised, which padding is not.
+        unsafe { self.at_mut::<u8>(header.key_at() + key_len).write_bytes(0, header.value_len.into()) };
         object
     }
 
     /// Takes the object out of an entry whose value is replaced next; `None` for a string.
     #[inline]
-    pub(super) fn displace(&mut self) -> Option<Box<Object>> {
+    pub(super) fn displace(&mut self) -> Option<Object> {
         (self.header().tag == Tag::Object).then(|| self.take_object())
     }
 
     /// Consumes the entry and returns its object; `None` for a string.
-    pub fn into_object(mut self) -> Option<Box<Object>> {
+    pub fn into_object(mut self) -> Option<Object> {
         (self.header().tag == Tag::Object).then(|| self.take_object())
     }
 
@@ -583,7 +588,7 @@ impl Entry {
             ValueRef::Inline(bytes) => Payload::Inline(bytes),
             ValueRef::Int(n) => Payload::Int(n),
             ValueRef::Shared(bytes) => Payload::Shared(Arc::clone(bytes)),
-            ValueRef::Object(object) => Payload::Object(Box::new(object.clone())),
+            ValueRef::Object(object) => Payload::Object(object.clone()),
         };
         let mut copy = Entry::new(key, payload, Extras { cas: 0, ..self.extras() });
         copy.header_mut().flags |= self.header().flags & RAW;
@@ -607,7 +612,7 @@ impl Entry {
         self.0.addr().get()
     }
 
-    /// Size of the entry's allocation in bytes, without shared strings and objects.
+    /// Size of the entry's allocation in bytes, without shared strings and the contents of objects.
     pub fn size(&self) -> usize {
         let header = self.header();
         header.key_at() + self.key().len() + header.value_len as usize
@@ -618,7 +623,7 @@ impl Entry {
         self.size()
             + match self.value() {
                 ValueRef::Shared(bytes) => bytes.capacity() + 40,
-                ValueRef::Object(object) => object.memory_bytes(),
+                ValueRef::Object(object) => object.memory_bytes() - size_of::<Object>(),
                 ValueRef::Inline(_) | ValueRef::Int(_) => 0,
             }
     }
@@ -651,14 +656,14 @@ impl Entry {
             .expect("an entry is smaller than the address space")
     }
 
-    fn drop_word(&mut self) {
+    fn drop_value(&mut self) {
         let header = *self.header();
-        // SAFETY: the tag says what lies at the word; the caller overwrites or frees it next.
+        // SAFETY: the tag says what the value is; the caller overwrites or frees it next.
         unsafe {
             match header.tag {
                 Tag::Inline | Tag::Int => {}
                 Tag::Shared => ptr::drop_in_place(self.at_mut::<Arc<Vec<u8>>>(header.word_at())),
-                Tag::Object => ptr::drop_in_place(self.at_mut::<Box<Object>>(header.word_at())),
+                Tag::Object => ptr::drop_in_place(self.at_mut::<Object>(header.object_at(self.key().len()))),
             }
         }
     }
@@ -667,7 +672,7 @@ impl Entry {
 impl Drop for Entry {
     fn drop(&mut self) {
         let layout = Self::layout(self.size());
-        self.drop_word();
+        self.drop_value();
         // SAFETY: allocated with this layout, as the invariant says, and never used again.
         unsafe { dealloc(self.0.as_ptr().cast(), layout) };
     }

@@ -261,7 +261,7 @@ fn write_hash(hash: &Hash, writer: &mut Writer<'_>) {
 }
 
 fn write_zset(zset: &ZSet, writer: &mut Writer<'_>) {
-    if let Some(listpack) = zset.as_listpack() {
+    if let Some(listpack) = zset.to_listpack() {
         writer.byte(kind::ZSET_PACK);
         return writer.string(listpack.as_bytes());
     }
@@ -357,8 +357,8 @@ fn read_set(kind: u8, reader: &mut Reader<'_>, limits: &Limits) -> Option<Set> {
 
 fn read_zset(kind: u8, reader: &mut Reader<'_>, limits: &Limits) -> Option<ZSet> {
     match kind {
-        kind::ZSET_PACK => ZSet::from_listpack(read_listpack(reader)?, limits.zset),
-        kind::ZSET_ZIPLIST => ZSet::from_listpack(legacy::ziplist(&read_packable(reader)?)?, limits.zset),
+        kind::ZSET_PACK => ZSet::from_listpack(&read_listpack(reader)?, limits.zset),
+        kind::ZSET_ZIPLIST => ZSet::from_listpack(&legacy::ziplist(&read_packable(reader)?)?, limits.zset),
         _ => {
             let mut zset = ZSet::new();
             let len = reader.length()?;

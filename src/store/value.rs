@@ -25,8 +25,8 @@ pub enum Object {
     ZSet(ZSet),
 }
 
-// An entry points to an object. Large parts are boxed, so that a small object stays small.
-const _: () = assert!(size_of::<Object>() <= 40);
+// An object lies in its entry. Large parts are boxed, so that the entry stays small.
+const _: () = assert!(size_of::<Object>() <= 24);
 
 impl Object {
     /// The type name, as in Redis.
@@ -40,7 +40,7 @@ impl Object {
         }
     }
 
-    /// Prefetches the first `lines` cache lines of the contents if they are a single block.
+    /// Prefetches the first `lines` cache lines of the contents of a small collection.
     #[inline]
     pub fn prefetch_contents(&self, lines: usize) {
         // The length of a listpack is not known before it is read.
@@ -52,7 +52,7 @@ impl Object {
                 Some(ints) => Some((ints.as_ptr(), lines.min(ints.len() / 64 + 2))),
                 None => set.as_listpack().map(whole),
             },
-            Object::ZSet(zset) => zset.as_listpack().map(whole),
+            Object::ZSet(zset) => return zset.prefetch_small(lines),
             Object::Stream(_) => None,
         };
         if let Some((start, lines)) = block {

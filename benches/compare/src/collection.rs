@@ -19,6 +19,11 @@ const SORTED: &[Fill] = &[(1, "ZADD @key @scored100")];
 const BIG_SORTED: &[Fill] = &[(1, "ZADD @key @scored1000")];
 const STREAM: &[Fill] = &[(100, "XADD @key * field @any1000")];
 const GROUP: &[Fill] = &[(300, "XADD @key * field @any1000"), (1, "XGROUP CREATE @key g 0")];
+const DELIVERED: &[Fill] = &[
+    (300, "XADD @key 0-* field @any1000"),
+    (1, "XGROUP CREATE @key g 0"),
+    (1, "XREADGROUP GROUP g c STREAMS @key >"),
+];
 const SKETCH: &[Fill] = &[(1, "PFADD @key @all100")];
 const BITS: &[Fill] = &[(1, "SETBIT @key 8000 1")];
 const PLACES: &[Fill] = &[(100, "GEOADD @key @lon @lat @any1000000")];
@@ -67,11 +72,14 @@ pub const WORKLOADS: &[Workload] = &[
     reading("XRANGE 10 x16", "XRANGE @key - + COUNT 10", STREAM).fewer(),
     reading("XLEN x16", "XLEN @key", STREAM).fewer(),
     changing("XREADGROUP x16", "XREADGROUP GROUP g c COUNT 1 STREAMS @key >", GROUP).fewer(),
+    reading("XREAD x16", "XREAD COUNT 1 STREAMS @key 0", STREAM).fewer(),
+    changing("XACK x16", "XACK @key g @id300", DELIVERED).fewer(),
     changing("PFADD x16", "PFADD @key @any1000", &[]),
     reading("PFCOUNT x16", "PFCOUNT @key", SKETCH),
     changing("SETBIT x16", "SETBIT @key @num8000 1", &[]),
     reading("GETBIT x16", "GETBIT @key @num8000", BITS),
     reading("BITCOUNT x16", "BITCOUNT @key", BITS),
+    changing("GEOADD x16", "GEOADD @key @lon @lat @any1000000", PLACES).fewer(),
     reading("GEOSEARCH x16", "GEOSEARCH @key FROMLONLAT 10 45 BYRADIUS 200 km", PLACES).fewer(),
 ];
 
@@ -103,6 +111,7 @@ impl Workload {
 /// | `@evenrun9` | as `@scorerun9`, with all scores 0 |
 /// | `@ints9` | 9 integers |
 /// | `@num9` | a random number below 9 |
+/// | `@id9` | a random one of the stream ids 0-1 to 0-9 |
 /// | `@lon`, `@lat` | a position in Europe |
 pub fn request(line: &str, key: u64, rng: &mut Rng, out: &mut Vec<u8>) {
     let mut args: Vec<Vec<u8>> = Vec::with_capacity(8);
@@ -121,6 +130,7 @@ pub fn request(line: &str, key: u64, rng: &mut Rng, out: &mut Vec<u8>) {
             "any" => args.push(element(rng.u64(..count)).to_vec()),
             "mid" => args.push(element(count / 2).to_vec()),
             "num" => args.push(rng.u64(..count).to_string().into_bytes()),
+            "id" => args.push(format!("0-{}", rng.u64(1..=count)).into_bytes()),
             "lon" => args.push(format!("{:.6}", rng.f64() * 20.0).into_bytes()),
             "lat" => args.push(format!("{:.6}", 40.0 + rng.f64() * 10.0).into_bytes()),
             "all" => args.extend((0..count).map(|n| element(n).to_vec())),

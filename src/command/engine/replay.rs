@@ -229,7 +229,7 @@ fn read_put(state: &State, reader: &mut Reader<'_>, kind: u8) -> Option<(usize, 
     let value = reader.bytes()?;
     let payload = match kind {
         PUT_OBJECT => match rdb::take_value(&mut rdb::Reader::new(value), &dump::limits(state))? {
-            Value::Object(object) => Payload::Object(Box::new(object)),
+            Value::Object(object) => Payload::Object(object),
             Value::String(_) => return None,
         },
         _ if value.len() > INLINE_MAX => Payload::Shared(Arc::new(value.to_vec())),

@@ -127,14 +127,7 @@ fn fields_expire_once_their_time_has_come_whatever_was_done_to_their_hash() {
                 if db.find(h, &key).is_none() {
                     let mut hash = Hash::new();
                     hash.set(b"kept", b"", HashLimits::default());
-                    db.put(
-                        h,
-                        &key,
-                        Payload::Object(Box::new(hash.into_object())),
-                        Extras::default(),
-                        |_| 0,
-                        now,
-                    );
+                    db.put(h, &key, Payload::Object(hash.into_object()), Extras::default(), |_| 0, now);
                 }
                 let entry = db.find_mut(h, &key).expect("made above");
                 let before = entry.field_expiry();

@@ -1,4 +1,5 @@
 use super::*;
+use crate::store::types::list::{End, List, ListLimits};
 
 fn bytes(entry: &Entry) -> Vec<u8> {
     match entry.value() {
@@ -39,6 +40,33 @@ fn every_shape_keeps_its_parts_through_every_change() {
             }
         }
     }
+}
+
+#[test]
+fn an_object_survives_every_change_of_its_entry() {
+    let object = || {
+        let mut list = List::new();
+        list.push(End::Back, [&b"element"[..]], ListLimits::default());
+        Payload::Object(Object::List(list))
+    };
+    let holds_it = |entry: &Entry| matches!(entry.value(), ValueRef::Object(list) if list.len() == 1);
+    let extras = Extras { expires_at: Some(5), client_flags: 9, cas: 77 };
+    for len in (0..=8).chain([255, 256, 259]) {
+        let key = vec![b'k'; len];
+        let mut entry = Entry::new(&key, object(), Extras::default());
+        entry.set_extras(extras);
+        assert!(holds_it(&entry) && holds_it(&entry.copy_as(b"copy")));
+        assert_eq!((entry.key(), entry.extras()), (&key[..], extras));
+        // Some of these strings fit into the same allocation, and the object into theirs.
+        for text in [&b"7"[..], &[b'v'; 24], &[b'v'; 31], &[b'v'; 100]] {
+            entry.assign(Payload::string(text), extras);
+            assert_eq!(bytes(&entry), text);
+            entry.assign(object(), extras);
+            assert_eq!(entry.object_mut().map(|list| list.len()), Some(1));
+        }
+        assert_eq!(entry.renamed(b"other").into_object().map(|list| list.len()), Some(1));
+    }
+    assert_eq!(Entry::new(&[b'k'; 16], object(), Extras::default()).size(), 48);
 }
 
 #[test]

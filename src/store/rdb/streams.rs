@@ -31,8 +31,8 @@ pub fn write(stream: &Stream, writer: &mut Writer<'_>) {
     };
     let version = version_for(stream);
     writer.byte(version);
-    writer.length(stream.nodes().len());
-    for (first, listpack) in stream.nodes() {
+    writer.length(stream.node_count());
+    for (first, listpack) in stream.dump_nodes() {
         writer.string(&raw_id(first));
         writer.string(listpack.as_bytes());
     }

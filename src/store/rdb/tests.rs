@@ -218,7 +218,7 @@ fn a_node_without_live_entries_is_left_out() {
     );
     let value = restore(&dumped, &Limits::default(), Leniency::default()).unwrap();
     let Value::Object(Object::Stream(stream)) = value else { panic!("not a stream") };
-    assert_eq!((stream.len(), stream.nodes().len(), stream.entries_added), (0, 0, 2));
+    assert_eq!((stream.len(), stream.node_count(), stream.entries_added), (0, 0, 2));
 }
 
 /// Formats written by Redis 2.2 to 6.2. These dumps were made by hand; redis-server reads them in the same

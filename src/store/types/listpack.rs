@@ -1,6 +1,6 @@
 //! A listpack: a short sequence of strings and integers in one block of memory.
 //!
-//! Every small collection is a listpack, and every node of a quicklist. The bytes are exactly those of
+//! Every small collection has a listpack, and so has every node of a quicklist or stream. The bytes are exactly those of
 //! Redis's *listpack*, because DUMP and RESTORE copy them unchanged, and because no smaller format that can
 //! be walked in both directions is known to us:
 //!
@@ -19,7 +19,6 @@
 //! compare encoded bytes and would miss other encodings. A position from another listpack or from before a
 //! change is a bug of the caller: it may panic or return a wrong element, but never accesses other memory.
 
-mod block;
 mod draft;
 mod entry;
 #[cfg(test)]
@@ -29,7 +28,7 @@ mod walk;
 pub use draft::Draft;
 pub use entry::{Element, Needle};
 
-use block::Block;
+use super::block::Block;
 use entry::{Encoded, backlen_size, checked_entry_end, decode, entry_end, read_backlen};
 use smallvec::SmallVec;
 use std::collections::HashSet;
@@ -210,7 +209,7 @@ impl Listpack {
             }
         }
         if !backward {
-            let position = walk::pass(self.entries(), HEADER, steps);
+            let position = self.pass(HEADER, steps);
             return (position < self.end()).then_some(position);
         }
         let mut position = self.last()?;
@@ -250,18 +249,17 @@ impl Listpack {
     /// Position of the first element equal to `text`, searching from the element at `from`. After each
     /// comparison, `skip` elements are skipped: 1 for the fields of a hash.
     pub fn find(&self, text: &[u8], from: usize, skip: usize) -> Option<usize> {
-        walk::find(self.entries(), from, &Needle::new(text), skip)
+        walk::find(self.entries(), from, &Needle::new(text), skip).map(|(position, _)| position)
     }
 
-    /// Number of element pairs from `from` up to, but not including, `position`.
-    pub fn pairs_between(&self, from: usize, position: usize) -> usize {
-        // Walks in pairs, because pairs tend to have equal lengths, which speeds up the walk.
-        walk::walk::<2>(self.entries(), from, position, usize::MAX).1
+    /// Position and index of the first element equal to `text`.
+    pub fn locate(&self, text: &[u8]) -> Option<(usize, usize)> {
+        walk::find(self.entries(), HEADER, &Needle::new(text), 0)
     }
 
-    /// The position `count` pairs of elements after `from`; the end of the listpack if there are fewer.
-    pub fn pass_pairs(&self, from: usize, count: usize) -> usize {
-        walk::walk::<2>(self.entries(), from, self.end(), count).0
+    /// The position `count` elements after `from`; the end of the listpack if there are fewer.
+    pub fn pass(&self, from: usize, count: usize) -> usize {
+        walk::pass(self.entries(), from, count)
     }
 
     /// The end of the listpack, where an insertion appends.
@@ -279,17 +277,7 @@ impl Listpack {
 
     /// Appends two elements with one resize.
     pub fn push_back_pair<'a>(&mut self, first: impl Into<Element<'a>>, second: impl Into<Element<'a>>) {
-        self.insert_pair_before(self.end(), first, second);
-    }
-
-    /// Inserts two elements before the one at `position` (or appends them at the end position) with one
-    /// resize.
-    pub fn insert_pair_before<'a>(
-        &mut self,
-        position: usize,
-        first: impl Into<Element<'a>>,
-        second: impl Into<Element<'a>>,
-    ) {
+        let position = self.end();
         let (first, second) = (Encoded::new(first.into()), Encoded::new(second.into()));
         let middle = position + first.packed_len();
         let stop = middle + second.packed_len();

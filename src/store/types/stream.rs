@@ -158,27 +158,26 @@ impl Stream {
 
     /// Builds a stream from dumped nodes and groups; `None` if the nodes are invalid.
     pub fn from_parts(
-        nodes: Vec<(StreamId, Listpack)>,
+        mut dumped: Vec<(StreamId, Listpack)>,
         len: u64,
         last_id: StreamId,
         max_deleted_id: StreamId,
         entries_added: u64,
         groups: BTreeMap<Box<[u8]>, Group>,
     ) -> Option<Stream> {
-        let mut nodes: VecDeque<Node> =
-            nodes.into_iter().map(|(first, listpack)| Node { first, listpack }).collect();
-        nodes.make_contiguous().sort_by_key(|node| node.first);
-        let (mut living, mut last) = (0, None);
-        for node in &nodes {
-            if last.is_some_and(|last| last >= node.first) {
+        dumped.sort_by_key(|(first, _)| *first);
+        let (mut nodes, mut last) = (VecDeque::with_capacity(dumped.len()), None);
+        for (first, dump) in dumped {
+            if last.is_some_and(|last| last >= first) {
                 return None;
             }
-            let checked = node.check()?;
-            living += checked.living;
-            last = checked.last.or(last);
+            // Redis keeps a node whose last live entry was trimmed if a deleted one follows it.
+            if let (node, live @ Some(_)) = Node::from_dump(first, &dump)? {
+                nodes.push_back(node);
+                last = live;
+            }
         }
-        // Redis keeps a node whose last live entry was trimmed if a deleted one follows it.
-        nodes.retain(|node| node.len() > 0);
+        let living: u64 = nodes.iter().map(Node::len).sum();
         (living == len && last.is_none_or(|last| last <= last_id)).then_some(Stream {
             nodes,
             len,
@@ -200,9 +199,14 @@ impl Stream {
         self.len == 0
     }
 
-    /// The nodes, each with its first id.
-    pub fn nodes(&self) -> impl ExactSizeIterator<Item = (StreamId, &Listpack)> {
-        self.nodes.iter().map(|node| (node.first, &node.listpack))
+    /// Number of nodes.
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// The nodes as they are dumped, each with its first id.
+    pub fn dump_nodes(&self) -> impl Iterator<Item = (StreamId, Listpack)> {
+        self.nodes.iter().map(|node| (node.first, node.to_dump()))
     }
 
     /// The consumer groups by name.

@@ -1,8 +1,8 @@
 //! A sorted set: members ordered by (score, member bytes).
 //!
-//! A small sorted set is a [`Listpack`] of alternating members and scores in order, as in Redis, also in
-//! dumps. Beyond the limits it is converted to a table from member to score and a counted tree in order,
-//! which share one copy of each member. `OBJECT ENCODING` reports "skiplist" for this, as Redis does.
+//! A small sorted set is a listpack of members and an array of scores ([`Small`]). Beyond the limits it is converted
+//! to a table from member to score and a counted tree in order, which share one copy of each member. `OBJECT ENCODING`
+//! reports "listpack" and "skiplist" for them, as Redis does.
 //!
 //! Commands use *ranks*, positions in the order from 0. [`ZSet::score_ranks`] and [`ZSet::lex_ranks`] convert
 //! a range to ranks. Counting, iterating (with an offset at no cost) and removing then work the same way for
@@ -14,6 +14,7 @@
 //! scores, and an entry is removed from the tree before the table frees the member it refers to.
 
 mod range;
+mod scores;
 mod small;
 mod tree;
 
@@ -23,19 +24,17 @@ mod tests;
 pub use range::{LexBound, LexRange, ScoreRange};
 
 use super::index_range;
-use super::listpack::{Draft, Element, Listpack};
+use super::listpack::{Element, Listpack};
 use super::member::Member;
 use crate::store::hasher::hash;
 use crate::store::table::{Step, Table};
-use small::{element_score, find, insert, pairs, rescore, score_at, score_behind, score_element, span, step};
+use crate::text::number::parse_f64;
+use small::Small;
 use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use tree::{Entry, ScoreTree, count_scores};
-
-/// Maximum size of a score in a listpack, in bytes.
-const SCORE_BYTES: usize = 32;
 
 /// Maximum size of a sorted set in listpack encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,7 +117,7 @@ pub struct ZSet {
 }
 
 enum Form {
-    Small(Listpack),
+    Small(Small),
     Large(Box<Large>),
 }
 
@@ -138,7 +137,7 @@ impl Default for ZSet {
 impl Clone for ZSet {
     fn clone(&self) -> Self {
         let form = match &self.form {
-            Form::Small(listpack) => Form::Small(listpack.clone()),
+            Form::Small(small) => Form::Small(small.clone()),
             Form::Large(large) => Form::Large(Box::new(large.copy())),
         };
         ZSet { form }
@@ -154,32 +153,24 @@ impl std::fmt::Debug for ZSet {
 impl ZSet {
     /// An empty set.
     pub fn new() -> Self {
-        ZSet { form: Form::Small(Listpack::new()) }
+        ZSet { form: Form::Small(Small::new()) }
     }
 
     /// Builds a small set of these members, none of whose scores is NaN; `None` if it would not be small or a
     /// member is repeated.
     pub fn small_of(members: &[(f64, &[u8])], limits: ZSetLimits) -> Option<Self> {
-        let longest = members.iter().map(|(_, member)| member.len()).max()?;
-        let room = members.len().saturating_mul(Draft::most_bytes(longest) + SCORE_BYTES);
-        if members.len() > limits.max_listpack_entries
-            || longest > limits.max_listpack_value
-            || room >= Listpack::MAX_BYTES / 2
-        {
+        if members.is_empty() || members.len() > limits.max_listpack_entries {
             return None;
         }
         let mut sorted: SmallVec<[(f64, &[u8]); 16]> = members.into();
-        // Not `total_cmp`, which orders -0 before 0.
-        let of_scores = |a: f64, b: f64| a.partial_cmp(&b).unwrap_or(Ordering::Equal);
-        sorted.sort_unstable_by(|(a, one), (b, other)| of_scores(*a, *b).then_with(|| one.cmp(other)));
-        let mut draft = Draft::new(room);
-        let mut text = Vec::new();
-        for (score, member) in sorted {
-            if !draft.push_pair(member, score_element(score, &mut text)) {
-                return None;
-            }
+        sorted.sort_unstable_by_key(|(_, member)| *member);
+        if sorted.windows(2).any(|pair| pair[0].1 == pair[1].1) {
+            return None;
         }
-        Some(ZSet { form: Form::Small(draft.finish()) })
+        // Not `total_cmp`, which orders -0 before 0. The sort is stable, so equal scores stay in the order of members.
+        sorted.sort_by(|(a, _), (b, _)| a.partial_cmp(b).unwrap_or(Ordering::Equal));
+        let small = Small::of(sorted.iter().map(|&(score, member)| (member.into(), score)), limits)?;
+        Some(ZSet { form: Form::Small(small) })
     }
 
     /// Converts to the large encoding now if `count` members that are about to be added, the longest of
@@ -192,33 +183,45 @@ impl ZSet {
 
     /// Builds a set from a dumped listpack of alternating members and scores; `None` if it is empty, out of
     /// order, repeats a member or has an invalid score.
-    pub fn from_listpack(listpack: Listpack, limits: ZSetLimits) -> Option<Self> {
+    pub fn from_listpack(listpack: &Listpack, limits: ZSetLimits) -> Option<Self> {
         if listpack.is_empty() || listpack.len() % 2 == 1 || !listpack.is_unique(1) {
             return None;
         }
-        let mut elements = listpack.iter();
-        let mut last: Option<(f64, Element<'_>)> = None;
-        while let (Some(member), Some(score)) = (elements.next(), elements.next()) {
-            let score = element_score(score)?;
-            let ascends = last
-                .is_none_or(|(low, below)| low < score || (low == score && below.cmp_text(member).is_lt()));
-            if !ascends {
-                return None;
-            }
-            last = Some((score, member));
+        let scores = listpack.iter().skip(1).step_by(2).map(|score| match score {
+            Element::Int(score) => Some(score as f64),
+            Element::Str(text) => parse_f64(text),
+        });
+        let scores: Vec<f64> = scores.collect::<Option<_>>()?;
+        let members = listpack.iter().step_by(2).zip(scores.iter().copied());
+        if !members
+            .clone()
+            .is_sorted_by(|(a, low), (b, high)| low < high || low == high && a.cmp_text(*b).is_lt())
+        {
+            return None;
         }
-        let mut set = ZSet { form: Form::Small(listpack) };
-        if !set.fits_listpack(limits) {
-            set.enlarge();
-        }
-        Some(set)
+        let form =
+            Small::of(members.clone(), limits).map_or_else(|| Form::Large(Large::of(members)), Form::Small);
+        Some(ZSet { form })
     }
 
-    /// The listpack of a small set, for a dump.
-    pub fn as_listpack(&self) -> Option<&Listpack> {
+    /// A small set as a listpack of alternating members and scores, for a dump; `None` for a large set.
+    pub fn to_listpack(&self) -> Option<Listpack> {
         match &self.form {
-            Form::Small(listpack) => Some(listpack),
+            Form::Small(small) => Some(small.to_listpack()),
             Form::Large(_) => None,
+        }
+    }
+
+    /// Whether the set has the small encoding.
+    pub fn is_small(&self) -> bool {
+        matches!(self.form, Form::Small(_))
+    }
+
+    /// Prefetches the first `lines` cache lines of the members of a small set, and their scores.
+    #[inline]
+    pub fn prefetch_small(&self, lines: usize) {
+        if let Form::Small(small) = &self.form {
+            small.prefetch(lines);
         }
     }
 
@@ -241,7 +244,7 @@ impl ZSet {
     /// Number of members.
     pub fn len(&self) -> usize {
         match &self.form {
-            Form::Small(listpack) => listpack.len() / 2,
+            Form::Small(small) => small.len(),
             Form::Large(large) => large.order.len(),
         }
     }
@@ -254,7 +257,7 @@ impl ZSet {
     /// Allocated bytes. The time is proportional to a hundredth of the number of members.
     pub fn allocated_bytes(&self) -> usize {
         match &self.form {
-            Form::Small(listpack) => listpack.byte_len(),
+            Form::Small(small) => small.allocated_bytes(),
             Form::Large(large) => {
                 size_of::<Large>()
                     + large.member_bytes
@@ -273,23 +276,20 @@ impl ZSet {
         }
         let small = match &mut self.form {
             Form::Large(large) => return large.add(member, score, options),
-            Form::Small(listpack) => listpack,
+            Form::Small(small) => small,
         };
-        if let Some(at) = find(small, member) {
-            let outcome = settle(score_behind(small, at), score, options);
+        if let Some((place, old)) = small.find(member) {
+            let outcome = settle(old, score, options);
             if let Added::Changed(score) = outcome {
-                rescore(small, at, member, score);
+                small.rescore(place, member, score);
             }
             return outcome;
         }
         if options.touch == Touch::Present {
             return Added::Refused;
         }
-        let fits = small.len() / 2 < limits.max_listpack_entries
-            && member.len() <= limits.max_listpack_value
-            && small.fits(member.len());
-        if fits {
-            insert(small, member, score);
+        if small.has_room(member, limits) {
+            small.insert(member, score);
         } else {
             self.enlarge().insert(hash(member), member, score);
         }
@@ -299,10 +299,9 @@ impl ZSet {
     /// Removes `member` and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match &mut self.form {
-            Form::Small(listpack) => {
-                let at = find(listpack, member)?;
-                let score = score_behind(listpack, at);
-                listpack.remove_at(at, 2);
+            Form::Small(small) => {
+                let (place, score) = small.find(member)?;
+                small.remove(place);
                 Some(score)
             }
             Form::Large(large) => {
@@ -318,7 +317,7 @@ impl ZSet {
     /// The score of `member`.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.form {
-            Form::Small(listpack) => find(listpack, member).map(|at| score_behind(listpack, at)),
+            Form::Small(small) => small.find(member).map(|(_, score)| score),
             Form::Large(large) => large.members.find(member).map(Member::head),
         }
     }
@@ -326,10 +325,7 @@ impl ZSet {
     /// The rank and score of `member`; with `reverse`, the rank counts from the other end.
     pub fn rank(&self, member: &[u8], reverse: bool) -> Option<(usize, f64)> {
         let (rank, score) = match &self.form {
-            Form::Small(listpack) => {
-                let at = find(listpack, member)?;
-                (listpack.pairs_between(listpack.first()?, at), score_behind(listpack, at))
-            }
+            Form::Small(small) => small.find(member).map(|(place, score)| (place.rank, score))?,
             Form::Large(large) => {
                 let score = large.members.find(member)?.head();
                 (large.order.rank(score, member), score)
@@ -347,28 +343,30 @@ impl ZSet {
 
     /// The ranks of all members with scores in `range`.
     pub fn score_ranks(&self, range: &ScoreRange) -> Range<usize> {
-        match &self.form {
-            Form::Small(listpack) => {
-                let scores = pairs(listpack).map(|(_, at)| score_at(listpack, at));
-                span(scores, |score| range.is_after(*score), |score| range.is_before(*score))
-            }
+        let Range { start, end } = match &self.form {
+            Form::Small(small) => small.score_ranks(range),
             Form::Large(large) => {
                 let start = large.order.border(|all| count_scores(all, |score| range.is_after(score)));
-                let end = large.order.border(|all| count_scores(all, |score| !range.is_before(score)));
-                start..end.max(start)
+                start..large.order.border(|all| count_scores(all, |score| !range.is_before(score)))
             }
-        }
+        };
+        start..end.max(start)
     }
 
     /// The ranks of all members in `range`. As in Redis, the result is meaningful only if all scores are
     /// equal.
     pub fn lex_ranks(&self, range: &LexRange<'_>) -> Range<usize> {
         match &self.form {
-            Form::Small(listpack) => {
-                let (mut one, mut other) = (itoa::Buffer::new(), itoa::Buffer::new());
-                let members = pairs(listpack).map(|(at, _)| listpack.at(at));
-                let is_after = |member: &Element<'_>| range.is_after(member.as_bytes(&mut one));
-                span(members, is_after, |member| range.is_before(member.as_bytes(&mut other)))
+            Form::Small(_) => {
+                let mut text = itoa::Buffer::new();
+                let mut members = self.iter().map(|(member, _)| member).peekable();
+                let mut start = 0;
+                while members.next_if(|member| range.is_after(member.as_bytes(&mut text))).is_some() {
+                    start += 1;
+                }
+                start
+                    ..start
+                        + members.take_while(|member| !range.is_before(member.as_bytes(&mut text))).count()
             }
             Form::Large(large) => {
                 let order = &large.order;
@@ -394,14 +392,11 @@ impl ZSet {
         let end = ranks.end.min(self.len());
         let start = ranks.start.min(end);
         let walk = match &self.form {
-            Form::Small(listpack) => {
-                let rank = if reverse { end.wrapping_sub(1) } else { start };
-                let position = if start == end { None } else { listpack.seek(2 * rank as isize) };
-                Walk::Small { listpack, position, left: end - start }
-            }
+            Form::Small(small) => Walk::Small(small.iter(start..end, reverse)),
+            Form::Large(large) if reverse => Walk::LargeBack(large.order.iter(start..end)),
             Form::Large(large) => Walk::Large(large.order.iter(start..end)),
         };
-        Iter { walk, reverse }
+        Iter { walk }
     }
 
     /// Iterates over all members in order.
@@ -419,9 +414,7 @@ impl ZSet {
         let end = ranks.end.min(self.len());
         let ranks = ranks.start.min(end)..end;
         match &mut self.form {
-            Form::Small(listpack) => {
-                listpack.remove_range(2 * ranks.start as isize, 2 * ranks.len());
-            }
+            Form::Small(small) => small.remove_ranks(ranks.clone()),
             Form::Large(large) => {
                 let Large { members, order, member_bytes } = &mut **large;
                 order.remove(ranks.clone(), &mut |entry| {
@@ -513,23 +506,10 @@ impl ZSet {
 
     // Encodings.
 
-    fn fits_listpack(&self, limits: ZSetLimits) -> bool {
-        self.len() <= limits.max_listpack_entries
-            && self.iter().all(|(member, _)| member.text_len() <= limits.max_listpack_value)
-    }
-
     /// Converts to the large encoding.
     fn enlarge(&mut self) -> &mut Large {
-        if let Form::Small(listpack) = &self.form {
-            let mut large = Box::new(Large::new());
-            let mut buffer = itoa::Buffer::new();
-            for (member, score) in pairs(listpack) {
-                let member = listpack.at(member).as_bytes(&mut buffer);
-                // `add` checks whether the member already exists, which should never happen: a duplicate
-                // would leave a dangling reference in the tree.
-                large.add(member, score_at(listpack, score), AddOptions::default());
-            }
-            self.form = Form::Large(large);
+        if self.is_small() {
+            self.form = Form::Large(Large::of(self.iter()));
         }
         match &mut self.form {
             Form::Large(large) => large,
@@ -542,17 +522,12 @@ impl ZSet {
 #[derive(Clone)]
 pub struct Iter<'z> {
     walk: Walk<'z>,
-    reverse: bool,
 }
 
 #[derive(Clone)]
 enum Walk<'z> {
-    /// `position` is the position of the next member, if any are left.
-    Small {
-        listpack: &'z Listpack,
-        position: Option<usize>,
-        left: usize,
-    },
+    Small(small::Iter<'z>),
+    LargeBack(tree::Iter<'z>),
     Large(tree::Iter<'z>),
 }
 
@@ -562,14 +537,8 @@ impl<'z> Iterator for Iter<'z> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let entry = match &mut self.walk {
-            Walk::Small { listpack, position, left } => {
-                let at = (*position)?;
-                let pair = (listpack.at(at), score_behind(listpack, at));
-                *left -= 1;
-                *position = step(listpack, at, *left, self.reverse);
-                return Some(pair);
-            }
-            Walk::Large(entries) if self.reverse => entries.next_back()?,
+            Walk::Small(members) => return members.next(),
+            Walk::LargeBack(entries) => entries.next_back()?,
             Walk::Large(entries) => entries.next()?,
         };
         Some((Element::Str(entry.member.bytes()), entry.score))
@@ -577,26 +546,18 @@ impl<'z> Iterator for Iter<'z> {
 
     fn nth(&mut self, n: usize) -> Option<Self::Item> {
         let entry = match &mut self.walk {
-            Walk::Small { listpack, position, left } => {
-                for _ in 0..n {
-                    let at = (*position)?;
-                    *left -= 1;
-                    *position = step(listpack, at, *left, self.reverse);
-                }
-                return self.next();
-            }
-            Walk::Large(entries) if self.reverse => entries.nth_back(n)?,
+            Walk::Small(members) => return members.nth(n),
+            Walk::LargeBack(entries) => entries.nth_back(n)?,
             Walk::Large(entries) => entries.nth(n)?,
         };
         Some((Element::Str(entry.member.bytes()), entry.score))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let left = match &self.walk {
-            Walk::Small { left, .. } => *left,
-            Walk::Large(entries) => entries.len(),
-        };
-        (left, Some(left))
+        match &self.walk {
+            Walk::Small(members) => members.size_hint(),
+            Walk::Large(entries) | Walk::LargeBack(entries) => entries.size_hint(),
+        }
     }
 }
 
@@ -605,6 +566,16 @@ impl ExactSizeIterator for Iter<'_> {}
 impl Large {
     fn new() -> Self {
         Large { members: Table::new(), order: ScoreTree::new(), member_bytes: 0 }
+    }
+
+    fn of<'a>(members: impl Iterator<Item = (Element<'a>, f64)>) -> Box<Self> {
+        let (mut large, mut text) = (Box::new(Large::new()), itoa::Buffer::new());
+        for (member, score) in members {
+            // `add` checks whether the member already exists, which should never happen: a duplicate would leave a
+            // dangling reference in the tree.
+            large.add(member.as_bytes(&mut text), score, AddOptions::default());
+        }
+        large
     }
 
     fn copy(&self) -> Self {

@@ -262,7 +262,7 @@ fn a_command_hides_many_due_fields_and_they_go_little_by_little_on_all_nodes() {
             hash.set(&name, b"v", HashLimits::default());
             hash.set_expiry(&name, (n > 0).then_some(1));
         }
-        let entry = Entry::new(b"h", Payload::Object(Box::new(hash.into_object())), Extras::default());
+        let entry = Entry::new(b"h", Payload::Object(hash.into_object()), Extras::default());
         node.keyspace.enter(number).dbs[0].insert(entry, 0);
     }
     let mut client = peer(&primary);

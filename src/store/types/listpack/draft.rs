@@ -6,9 +6,9 @@
 //!
 //! Invariant: `bytes` are a header followed by entries of a listpack.
 
-use super::block::Block;
 use super::entry::{Element, Encoded, Needle};
-use super::{END, HEADER, Listpack, walk};
+use super::{Block, END, HEADER, Listpack, walk};
+use std::ops::Range;
 
 /// Builds a listpack.
 pub struct Draft {
@@ -33,6 +33,13 @@ impl Draft {
     pub fn push<'a>(&mut self, element: impl Into<Element<'a>>) {
         Encoded::new(element.into()).append_to(&mut self.bytes);
         self.count += 1;
+    }
+
+    /// Appends the `count` elements that lie between two `positions` of `from`.
+    pub fn copy(&mut self, from: &Listpack, positions: Range<usize>, count: usize) {
+        debug_assert_eq!(from.pass(positions.start, count), positions.end);
+        self.bytes.extend_from_slice(&from.bytes[positions]);
+        self.count += count;
     }
 
     /// Appends a name and its value, unless there is already a pair with this name; returns whether it did.

@@ -87,10 +87,11 @@ fn search_ignores_bytes_that_look_like_entries() {
             listpack.push_back_pair(name, filler);
             listpack.push_back_pair(name, name);
             assert_eq!(listpack.find(name, HEADER, 1), Some(at), "{real} pairs with {filler:?}");
-            assert_eq!(listpack.pairs_between(HEADER, at), real);
-            assert_eq!(listpack.pass_pairs(HEADER, real), at);
+            assert_eq!(listpack.pass(HEADER, 2 * real), at);
             let first = listpack.positions_from(HEADER).find(|&at| listpack.at(at).eq_bytes(name));
             assert_eq!(listpack.find(name, HEADER, 0), first);
+            let index = listpack.iter().position(|element| element.eq_bytes(name));
+            assert_eq!(listpack.locate(name), first.zip(index));
         }
     }
 }

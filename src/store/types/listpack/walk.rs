@@ -23,12 +23,7 @@ const WORTHWHILE: usize = 256;
 /// `limit`. Only the last group before the end of `bytes` may be incomplete.
 ///
 /// Returns the final position and the number of skipped groups.
-pub(super) fn walk<const GROUP: usize>(
-    bytes: &[u8],
-    mut at: usize,
-    limit: usize,
-    most: usize,
-) -> (usize, usize) {
+fn walk<const GROUP: usize>(bytes: &[u8], mut at: usize, limit: usize, most: usize) -> (usize, usize) {
     let mut left = most;
     while at < limit && left > 0 {
         let mut lens = [0; GROUP];
@@ -75,35 +70,42 @@ pub(super) fn pass(bytes: &[u8], at: usize, count: usize) -> usize {
 }
 
 /// Position of the first entry with the text of `needle`. Compares the entry at `from`, then skips `skip`
-/// entries after each comparison.
-pub(super) fn find(bytes: &[u8], from: usize, needle: &Needle<'_>, skip: usize) -> Option<usize> {
+/// entries after each comparison. Also returns how many of the compared entries precede it.
+pub(super) fn find(bytes: &[u8], from: usize, needle: &Needle<'_>, skip: usize) -> Option<(usize, usize)> {
     let Some(entry) = needle.spelled().filter(|_| bytes.len() - from >= WORTHWHILE) else {
-        return compare_each(bytes, from, needle, skip);
+        return compare_each(bytes, (from, 0), needle, skip);
     };
-    let mut known = from;
+    let (mut known, mut index) = (from, 0);
     let mut at = from;
     for _ in 0..3 {
         at = find_spelled(bytes, at, entry)?;
-        let (reached, _) = match skip {
+        let (reached, passed) = match skip {
             0 => walk::<1>(bytes, known, at, usize::MAX),
             1 => walk::<2>(bytes, known, at, usize::MAX),
-            _ => return compare_each(bytes, known, needle, skip),
+            _ => break,
         };
+        index += passed;
         if reached == at {
-            return Some(at);
+            return Some((at, index));
         }
         (known, at) = (reached, at + 1);
     }
     // Too many false matches: compare entry by entry instead.
-    compare_each(bytes, known, needle, skip)
+    compare_each(bytes, (known, index), needle, skip)
 }
 
-fn compare_each(bytes: &[u8], from: usize, needle: &Needle<'_>, skip: usize) -> Option<usize> {
-    let (mut at, end) = (from, bytes.len());
+/// Like [`find`], from a position with an index.
+fn compare_each(
+    bytes: &[u8],
+    from: (usize, usize),
+    needle: &Needle<'_>,
+    skip: usize,
+) -> Option<(usize, usize)> {
+    let ((mut at, mut index), end) = (from, bytes.len());
     while at < end {
         let mut next = entry_end(bytes, at);
         if needle.is_at(bytes, at, next) {
-            return Some(at);
+            return Some((at, index));
         }
         for _ in 0..skip {
             if next >= end {
@@ -111,7 +113,7 @@ fn compare_each(bytes: &[u8], from: usize, needle: &Needle<'_>, skip: usize) -> 
             }
             next = entry_end(bytes, next);
         }
-        at = next;
+        (at, index) = (next, index + 1);
     }
     None
 }

@@ -1,21 +1,25 @@
-//! A node of a stream: several entries in one [`Listpack`], in Redis's node format.
+//! A node of a stream: several entries in one [`Listpack`].
 //!
 //! A master entry stores the field names of the first entry; entries with the same fields store only values. Ids
 //! are stored as differences from the node's first id. Similar entries therefore take little more space than
-//! their values, and a dump copies the nodes unchanged.
+//! their values.
 //!
 //! ```text
 //! master: count, deleted, number of fields, field ..., 0
-//! entry:  flags, ms difference, sequence difference, [number of fields,] [field,] value ...,
-//!         elements of the entry
+//! entry:  flags, ms difference, sequence difference, [number of fields,] [field,] value ...
 //! ```
+//!
+//! This is Redis's format, except that there each entry ends with a *trailer*: the number of its elements, for walking
+//! backwards. Trailers are added for a dump.
 
 use super::{Entry, StreamId, StreamLimits};
-use crate::store::types::listpack::{Element, Iter, Listpack};
+use crate::store::types::listpack::{Draft, Element, Iter, Listpack};
 use smallvec::SmallVec;
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
+/// The number of elements of a master entry, besides its fields.
+const MASTER_NUMBERS: usize = 4;
 
 /// Entries in a listpack.
 #[derive(Clone)]
@@ -23,6 +27,9 @@ pub(super) struct Node {
     /// No entry has a lower id.
     pub first: StreamId,
     pub listpack: Listpack,
+    /// The bytes that trailers would take. They count for the size of a node, so that nodes end where those of Redis
+    /// do: an approximate trim shows that.
+    trailers: usize,
 }
 
 /// The decoded master entry.
@@ -77,20 +84,13 @@ impl<'n> Iterator for Pairs<'n> {
 
 impl ExactSizeIterator for Pairs<'_> {}
 
-/// The result of validating an untrusted node.
-pub(super) struct Checked {
-    /// Number of entries that are not deleted.
-    pub living: u64,
-    /// The id of the last entry that is not deleted, if there is one.
-    pub last: Option<StreamId>,
-}
-
 impl Node {
     /// A node for `pairs`, whose first entry will have the id `first`.
     pub fn new<'a>(first: StreamId, pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Node {
         let zero = [Element::Int(0), Element::Int(0), Element::Int(pairs.clone().count() as i64)];
         let names = pairs.map(|(field, _)| Element::from(field));
-        Node { first, listpack: Listpack::of(zero.into_iter().chain(names).chain([Element::Int(0)])) }
+        let listpack = Listpack::of(zero.into_iter().chain(names).chain([Element::Int(0)]));
+        Node { first, listpack, trailers: 0 }
     }
 
     /// Number of entries that are not deleted.
@@ -112,9 +112,9 @@ impl Node {
     ) -> bool {
         let size: usize = pairs.clone().map(|(field, value)| field.len() + value.len()).sum();
         let count: i64 = self.counts().iter().sum();
-        (limits.max_bytes == 0 || self.listpack.byte_len() + size < limits.max_bytes)
+        (limits.max_bytes == 0 || self.listpack.byte_len() + self.trailers + size < limits.max_bytes)
             && (limits.max_entries == 0 || (count as usize) < limits.max_entries)
-            && self.listpack.fits(packed_bytes(pairs))
+            && self.listpack.fits(self.trailers + packed_bytes(pairs))
     }
 
     /// Adds an entry behind all others.
@@ -143,21 +143,24 @@ impl Node {
             }
             elements.push(Element::from(value));
         }
-        elements.push(Element::Int(elements.len() as i64));
+        self.trailers += Element::Int(elements.len() as i64).packed_len();
         self.listpack.push_back_all(elements);
         self.change_counts(1, 0);
     }
 
     /// Where the entries are that are not deleted.
     pub fn slots(&self) -> impl Iterator<Item = Slot> {
+        self.all_slots().filter(|slot| slot.flags & DELETED == 0)
+    }
+
+    fn all_slots(&self) -> impl Iterator<Item = Slot> {
         let master = self.master();
         let mut at = master.entries;
-        let slots = std::iter::from_fn(move || {
+        std::iter::from_fn(move || {
             let slot = self.slot(at, &master)?;
             at = slot.next;
             Some(slot)
-        });
-        slots.filter(|slot| slot.flags & DELETED == 0)
+        })
     }
 
     /// The entry at `slot`.
@@ -180,34 +183,55 @@ impl Node {
         self.change_counts(-(slots.len() as i64), slots.len() as i64);
     }
 
-    /// Validates an untrusted node; `None` if it is malformed.
-    pub fn check(&self) -> Option<Checked> {
-        let mut elements = self.listpack.iter();
-        // Skips some elements and reads the next.
-        let mut number = |skipped: usize| elements.nth(skipped).map(Element::int);
-        let size = |number: Option<i64>| usize::try_from(number?).ok();
-        let (count, deleted, fields) = (number(0)??, number(0)??, size(number(0)?)?);
-        number(fields)?.filter(|zero| *zero == 0)?;
+    /// The node in Redis's format.
+    pub fn to_dump(&self) -> Listpack {
+        let (mut draft, master) = (Draft::new(self.listpack.byte_len() + self.trailers), self.master());
+        let start = self.listpack.first().expect("a node has a master entry");
+        draft.copy(&self.listpack, start..master.entries, MASTER_NUMBERS + master.fields);
+        for slot in self.all_slots() {
+            let elements = elements(slot.flags, slot.fields);
+            draft.copy(&self.listpack, slot.at..slot.next, elements);
+            draft.push(elements as i64);
+        }
+        draft.finish()
+    }
+
+    /// Reads an untrusted node in Redis's format; `None` if it is malformed. Also returns the id of the last entry that
+    /// is not deleted, if there is one.
+    pub fn from_dump(first: StreamId, dump: &Listpack) -> Option<(Node, Option<StreamId>)> {
+        let number = |rest: &mut Iter| rest.next()?.int();
+        // No listpack has so many elements, and sums of such sizes do not overflow.
+        let size = |rest: &mut Iter| usize::try_from(number(rest)?).ok().filter(|n| *n < Listpack::MAX_BYTES);
+        let skip = |rest: &mut Iter, count: usize| (0..count).try_for_each(|_| rest.next().map(drop));
+        let (mut rest, mut draft) = (dump.iter(), Draft::new(dump.byte_len()));
+        let (count, deleted, names) = (size(&mut rest)?, size(&mut rest)?, size(&mut rest)?);
+        skip(&mut rest, names)?;
+        number(&mut rest).filter(|zero| *zero == 0)?;
+        draft.copy(dump, dump.first()?..rest.front(), MASTER_NUMBERS + names);
         let (mut living, mut dead) = (0, 0);
         let mut last: Option<StreamId> = None;
-        while let Some(flags) = number(0) {
-            let flags = flags?;
-            let id = self.id(number(0)??, number(0)??);
-            let (head, body) =
-                if flags & SAME_FIELDS != 0 { (3, fields) } else { (4, size(number(0)?)?.checked_mul(2)?) };
-            number(body)?.filter(|len| *len == (head + body) as i64)?;
+        while !dump.is_end(rest.front()) {
+            let (start, flags) = (rest.front(), number(&mut rest)?);
+            let id = id_after(first, number(&mut rest)?, number(&mut rest)?);
+            let has_names = flags & SAME_FIELDS == 0;
+            let fields = if has_names { size(&mut rest)? } else { names };
+            skip(&mut rest, if has_names { 2 * fields } else { fields })?;
+            draft.copy(dump, start..rest.front(), elements(flags, fields));
+            size(&mut rest).filter(|trailer| *trailer == elements(flags, fields))?;
             if flags & DELETED != 0 {
                 // The id of a deleted entry may exceed the next one: XSETID can set the last id to before deleted
                 // entries.
                 dead += 1;
-            } else if id < self.first || last.is_some_and(|last| id <= last) {
+            } else if id < first || last.is_some_and(|last| id <= last) {
                 return None;
             } else {
                 living += 1;
                 last = Some(id);
             }
         }
-        (living == count && dead == deleted).then_some(Checked { living: living as u64, last })
+        let listpack = draft.finish();
+        let trailers = dump.byte_len() - listpack.byte_len();
+        (living == count && dead == deleted).then_some((Node { first, listpack, trailers }, last))
     }
 
     fn master(&self) -> Master {
@@ -223,7 +247,7 @@ impl Node {
     fn slot(&self, at: usize, master: &Master) -> Option<Slot> {
         let mut elements = self.listpack.iter_from(at);
         let mut number = || Some(elements.next()?.int().unwrap_or(0));
-        let (flags, id) = (number()?, self.id(number()?, number()?));
+        let (flags, id) = (number()?, id_after(self.first, number()?, number()?));
         let (fields, len) = if flags & SAME_FIELDS != 0 {
             (master.fields, master.fields)
         } else {
@@ -231,12 +255,7 @@ impl Node {
             (fields, fields * 2)
         };
         let body = elements.front();
-        Some(Slot { id, flags, at, names: master.names, body, fields, next: self.skip(body, len + 1) })
-    }
-
-    /// The id with these differences from the first.
-    fn id(&self, ms: i64, seq: i64) -> StreamId {
-        StreamId { ms: self.first.ms.wrapping_add(ms as u64), seq: self.first.seq.wrapping_add(seq as u64) }
+        Some(Slot { id, flags, at, names: master.names, body, fields, next: self.skip(body, len) })
     }
 
     fn int(&self, at: usize) -> i64 {
@@ -258,6 +277,16 @@ impl Node {
             self.listpack.replace(at, Element::Int(now_deleted + deleted));
         }
     }
+}
+
+/// The id with these differences from the `first`.
+fn id_after(first: StreamId, ms: i64, seq: i64) -> StreamId {
+    StreamId { ms: first.ms.wrapping_add(ms as u64), seq: first.seq.wrapping_add(seq as u64) }
+}
+
+/// The number of elements of an entry, without its trailer.
+fn elements(flags: i64, fields: usize) -> usize {
+    if flags & SAME_FIELDS != 0 { 3 + fields } else { 4 + 2 * fields }
 }
 
 /// Maximum size of an entry in a node in bytes, including the node's overhead and the names of its fields.

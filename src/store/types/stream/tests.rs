@@ -68,7 +68,7 @@ fn entries_come_back_in_order_whatever_was_removed() {
             back.reverse();
             assert_eq!(back, expected);
         }
-        let nodes: Vec<_> = stream.nodes().map(|(id, listpack)| (id, listpack.clone())).collect();
+        let nodes: Vec<_> = stream.dump_nodes().collect();
         let len = stream.len();
         let again = Stream::from_parts(nodes, len, stream.last_id, StreamId::MIN, 0, BTreeMap::new());
         assert_eq!(again.map(|stream| stream.len()), Some(len));
@@ -81,10 +81,31 @@ fn an_approximate_trim_takes_whole_nodes() {
     for ms in 1..=1000 {
         stream.add(StreamId { ms, seq: 0 }, pairs(&["item", "1"]), StreamLimits::default());
     }
-    assert_eq!(stream.nodes().len(), 10);
+    assert_eq!(stream.node_count(), 10);
     assert_eq!(stream.trim(Keep::Newest(550), true, 0), 400);
     assert_eq!(stream.trim(Keep::Newest(0), true, 250), 200);
     assert_eq!((stream.len(), stream.first_id()), (400, Some(StreamId { ms: 601, seq: 0 })));
+}
+
+#[test]
+fn a_node_is_full_when_its_dump_is_also_after_a_restore() {
+    let limits = StreamLimits { max_bytes: 2000, max_entries: 0 };
+    // The trailer of the second entry takes a byte more.
+    let entries = [vec!["item", "1"], ["field", "value"].repeat(70)];
+    let mut stream = Stream::new();
+    for ms in 1..=400 {
+        let words = &entries[usize::from(ms % 50 == 0)];
+        let size =
+            stream.dump_nodes().last().map_or(2000, |(_, dump)| dump.byte_len()) + words.concat().len();
+        let nodes = stream.node_count() + usize::from(size >= 2000);
+        stream.add(StreamId { ms, seq: 0 }, pairs(words), limits);
+        assert_eq!(stream.node_count(), nodes, "{ms}");
+        if ms % 70 == 0 {
+            let dumped = stream.dump_nodes().collect();
+            stream =
+                Stream::from_parts(dumped, ms, stream.last_id, StreamId::MIN, ms, BTreeMap::new()).unwrap();
+        }
+    }
 }
 
 #[test]
@@ -109,7 +130,7 @@ fn nodes_take_room_for_those_there_are() {
 fn a_dump_that_names_a_node_twice_is_refused() {
     let mut stream = Stream::new();
     stream.add(StreamId { ms: 1, seq: 0 }, pairs(&["item", "1"]), StreamLimits::default());
-    let node = || stream.nodes().map(|(id, listpack)| (id, listpack.clone())).next().unwrap();
+    let node = || stream.dump_nodes().next().unwrap();
     let of = |nodes, len| {
         Stream::from_parts(nodes, len, stream.last_id, StreamId::MIN, len, BTreeMap::new()).is_some()
     };
@@ -148,7 +169,7 @@ fn a_trim_marks_the_first_entries_however_a_dump_spells_their_flags() {
     let mut stream = Stream::new();
     let id = |ms| StreamId { ms, seq: 0 };
     (1..=30).for_each(|ms| stream.add(id(ms), pairs(&["item", "value"]), StreamLimits::default()));
-    let nodes = stream.nodes().map(|(first, listpack)| (first, wide(listpack))).collect();
+    let nodes = stream.dump_nodes().map(|(first, listpack)| (first, wide(&listpack))).collect();
     let mut read = Stream::from_parts(nodes, 30, id(30), StreamId::MIN, 30, BTreeMap::new()).expect("valid");
     assert_eq!(read.trim(Keep::Newest(10), false, 0), 20);
     let left: Vec<u64> = read.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id.ms).collect();
@@ -163,8 +184,7 @@ fn a_dump_whose_ids_do_not_ascend_is_refused() {
     let id = |ms| StreamId { ms, seq: 0 };
     let mut stream = Stream::new();
     (1..=4).for_each(|ms| stream.add(id(ms), pairs(&["item", "1"]), limits));
-    let nodes: Vec<(StreamId, Listpack)> =
-        stream.nodes().map(|(first, listpack)| (first, listpack.clone())).collect();
+    let nodes: Vec<(StreamId, Listpack)> = stream.dump_nodes().collect();
     let is_taken = |firsts: [u64; 2], last: u64| {
         let nodes =
             nodes.iter().zip(firsts).map(|((_, listpack), first)| (id(first), listpack.clone())).collect();
@@ -184,7 +204,7 @@ fn ids_of_deleted_entries_need_not_ascend() {
     stream.remove(id(5));
     stream.last_id = id(1);
     let again = |stream: &Stream| {
-        let nodes = stream.nodes().map(|(first, listpack)| (first, listpack.clone())).collect();
+        let nodes = stream.dump_nodes().collect();
         Stream::from_parts(nodes, stream.len(), stream.last_id, id(0), 2, BTreeMap::new()).is_some()
     };
     assert!(again(&stream));

@@ -1,135 +1,201 @@
-//! The small encoding of a sorted set: one listpack of alternating members and scores, in order.
+//! The small encoding of a sorted set: its members in a listpack and its scores in an array, both in order.
 //!
-//! A position is the position of a member in the listpack.
+//! Redis keeps both in one listpack, with fractions as text. Apart, a score takes 2 to 8 bytes instead of 2 to 26, is
+//! found by binary search, and is never parsed.
 
-use crate::store::types::listpack::{Element, Listpack};
-use crate::text::number::{format_f64, parse_f64};
+use super::scores::Scores;
+use super::{ScoreRange, ZSetLimits};
+use crate::store::prefetch::prefetch_lines;
+use crate::store::types::listpack::{self, Draft, Element, Listpack};
+use crate::text::number::format_f64;
 use std::ops::Range;
 
-/// Iterates over the positions of the members and their scores, in order.
-pub(super) fn pairs(listpack: &Listpack) -> impl Iterator<Item = (usize, usize)> + '_ {
-    let mut next = listpack.first();
-    std::iter::from_fn(move || {
-        let member = next?;
-        let score = listpack.end_of(member);
-        let end = listpack.end_of(score);
-        next = (!listpack.is_end(end)).then_some(end);
-        Some((member, score))
-    })
+/// Maximum size of a score in a dumped listpack, in bytes.
+const SCORE_BYTES: usize = 32;
+
+/// Invariant: there are as many scores as members, and together they fit into one listpack.
+#[derive(Clone)]
+pub(super) struct Small {
+    members: Listpack,
+    scores: Scores,
 }
 
-/// The range of indexes of the items that are neither before nor after the span.
-pub(super) fn span<T>(
-    items: impl Iterator<Item = T>,
-    mut comes_before: impl FnMut(&T) -> bool,
-    mut comes_after: impl FnMut(&T) -> bool,
-) -> Range<usize> {
-    let mut items = items.peekable();
-    let mut start = 0;
-    while items.next_if(&mut comes_before).is_some() {
-        start += 1;
+/// Where a member is, or belongs. Valid until the set changes.
+#[derive(Clone, Copy)]
+pub(super) struct Place {
+    pub rank: usize,
+    /// The position in the listpack.
+    position: usize,
+}
+
+impl Small {
+    pub fn new() -> Small {
+        Small { members: Listpack::new(), scores: Scores::new() }
     }
-    start..start + items.take_while(|item| !comes_after(item)).count()
-}
 
-/// Position of the next or previous member; `None` if `left` is 0.
-pub(super) fn step(listpack: &Listpack, at: usize, left: usize, reverse: bool) -> Option<usize> {
-    if left == 0 {
-        None
-    } else if reverse {
-        listpack.prev(listpack.prev(at)?)
-    } else {
-        listpack.next(listpack.next(at)?)
+    /// A set of `members`, which must be unique and in order; `None` if it would not be small.
+    pub fn of<'a>(
+        members: impl Iterator<Item = (Element<'a>, f64)> + Clone,
+        limits: ZSetLimits,
+    ) -> Option<Small> {
+        let lens = members.clone().map(|(member, _)| member.text_len());
+        let (count, longest) = lens.fold((0, 0), |(count, longest), len| (count + 1, len.max(longest)));
+        let most = Draft::most_bytes(longest + SCORE_BYTES).saturating_mul(count);
+        let fits = count <= limits.max_listpack_entries
+            && longest <= limits.max_listpack_value
+            && most < Listpack::MAX_BYTES / 2;
+        fits.then(|| {
+            let mut draft = Draft::new(Draft::most_bytes(longest) * count);
+            members.clone().for_each(|(member, _)| draft.push(member));
+            Small { members: draft.finish(), scores: Scores::of(members.map(|(_, score)| score)) }
+        })
     }
-}
 
-/// Position of `member`.
-pub(super) fn find(listpack: &Listpack, member: &[u8]) -> Option<usize> {
-    listpack.find(member, listpack.first()?, 1)
-}
-
-/// The score stored at `at`.
-pub(super) fn score_at(listpack: &Listpack, at: usize) -> f64 {
-    element_score(listpack.at(at)).expect("a score behind every member")
-}
-
-/// The score of the member at `at`.
-pub(super) fn score_behind(listpack: &Listpack, at: usize) -> f64 {
-    score_at(listpack, listpack.end_of(at))
-}
-
-/// Whether the member at `at` precedes `member` with `score`.
-pub(super) fn comes_before(listpack: &Listpack, at: usize, member: &[u8], score: f64) -> bool {
-    let other = score_behind(listpack, at);
-    other < score || (other == score && listpack.at(at).as_bytes(&mut itoa::Buffer::new()) < member)
-}
-
-/// The insertion position of `member`, which is not in the listpack, for `score`.
-pub(super) fn place(listpack: &Listpack, member: &[u8], score: f64) -> usize {
-    /// Number of pairs skipped per step; only the last of them is read.
-    const STRIDE: usize = 9;
-    let Some(mut at) = listpack.first() else { return listpack.end() };
-    // New members often belong at the end, for example if scores are timestamps.
-    if last_member(listpack).is_some_and(|last| comes_before(listpack, last, member, score)) {
-        return listpack.end();
-    }
-    loop {
-        let ahead = listpack.pass_pairs(at, STRIDE);
-        if listpack.is_end(ahead) || !comes_before(listpack, ahead, member, score) {
-            break;
+    /// Alternating members and scores, as Redis dumps them: a score is an integer if it is one and not huge, otherwise
+    /// text.
+    pub fn to_listpack(&self) -> Listpack {
+        const HUGE: f64 = (1u64 << 62) as f64;
+        let (mut draft, mut text) = (Draft::new(self.allocated_bytes() + 2 * self.len()), Vec::new());
+        for (member, score) in self.iter(0..self.len(), false) {
+            draft.push(member);
+            if score.trunc() == score && score.abs() <= HUGE {
+                draft.push(score as i64);
+            } else {
+                text.clear();
+                format_f64(score, &mut text);
+                draft.push(&text);
+            }
         }
-        at = ahead;
+        draft.finish()
     }
-    while !listpack.is_end(at) && comes_before(listpack, at, member, score) {
-        at = listpack.end_of(listpack.end_of(at));
+
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.scores.len()
     }
-    at
-}
 
-/// Position of the last member.
-pub(super) fn last_member(listpack: &Listpack) -> Option<usize> {
-    listpack.prev(listpack.last()?)
-}
+    pub fn allocated_bytes(&self) -> usize {
+        self.members.byte_len() + self.scores.byte_len()
+    }
 
-/// Inserts a member that is not in the listpack, in order.
-pub(super) fn insert(listpack: &mut Listpack, member: &[u8], score: f64) {
-    let position = place(listpack, member, score);
-    let mut text = Vec::new();
-    listpack.insert_pair_before(position, member, score_element(score, &mut text));
-}
+    /// Prefetches the first `lines` cache lines of the members, and their scores.
+    #[inline]
+    pub fn prefetch(&self, lines: usize) {
+        prefetch_lines(self.members.start(), lines);
+        prefetch_lines(self.scores.start(), lines.div_ceil(2));
+    }
 
-/// Changes the score of `member`, which is at `at`.
-pub(super) fn rescore(listpack: &mut Listpack, at: usize, member: &[u8], score: f64) {
-    let before = listpack.prev(at).and_then(|score_at| listpack.prev(score_at));
-    let after = listpack.end_of(listpack.end_of(at));
-    let stays = before.is_none_or(|before| comes_before(listpack, before, member, score))
-        && (listpack.is_end(after) || !comes_before(listpack, after, member, score));
-    if stays {
-        let mut text = Vec::new();
-        let score_at = listpack.end_of(at);
-        listpack.replace(score_at, score_element(score, &mut text));
-    } else {
-        listpack.remove_at(at, 2);
-        insert(listpack, member, score);
+    /// Whether the set stays small with `member`, which is new.
+    pub fn has_room(&self, member: &[u8], limits: ZSetLimits) -> bool {
+        self.len() < limits.max_listpack_entries
+            && member.len() <= limits.max_listpack_value
+            && self.members.fits(member.len() + (self.len() + 1) * SCORE_BYTES)
+    }
+
+    /// Where `member` is, and its score.
+    pub fn find(&self, member: &[u8]) -> Option<(Place, f64)> {
+        let (position, rank) = self.members.locate(member)?;
+        Some((Place { rank, position }, self.scores.at(rank)))
+    }
+
+    /// Inserts a member that is not in the set.
+    pub fn insert(&mut self, member: &[u8], score: f64) {
+        let Place { rank, position } = self.place_for(member, score);
+        self.members.insert_before(position, member);
+        self.scores.splice(rank..rank, Some(score));
+    }
+
+    /// Changes the score of `member`, which is at `place`.
+    pub fn rescore(&mut self, place: Place, member: &[u8], score: f64) {
+        let rank = place.rank;
+        let stays = (rank == 0 || self.scores.at(rank - 1) < score)
+            && (rank + 1 == self.len() || score < self.scores.at(rank + 1));
+        if stays {
+            self.scores.splice(rank..rank + 1, Some(score));
+        } else {
+            self.remove(place);
+            self.insert(member, score);
+        }
+    }
+
+    pub fn remove(&mut self, Place { rank, position }: Place) {
+        self.members.remove_at(position, 1);
+        self.scores.splice(rank..rank + 1, None);
+    }
+
+    /// Removes the members of `ranks`, which must exist.
+    pub fn remove_ranks(&mut self, ranks: Range<usize>) {
+        self.members.remove_range(ranks.start as isize, ranks.len());
+        self.scores.splice(ranks, None);
+    }
+
+    /// The ranks of the first score that is not below `range`, and of the first that is above it.
+    pub fn score_ranks(&self, range: &ScoreRange) -> Range<usize> {
+        let start = self.scores.count_while(|score| range.is_after(score));
+        start..self.scores.count_while(|score| !range.is_before(score))
+    }
+
+    /// The members of `ranks`, which must exist, with their scores.
+    pub fn iter(&self, ranks: Range<usize>, reverse: bool) -> Iter<'_> {
+        let first = if reverse { ranks.clone().next_back() } else { ranks.clone().next() };
+        let members = match first.and_then(|rank| self.members.seek(rank as isize)) {
+            Some(position) if reverse => self.members.iter_through(position),
+            Some(position) => self.members.iter_from(position),
+            None => listpack::Iter::default(),
+        };
+        Iter { members, scores: &self.scores, ranks, reverse }
+    }
+
+    fn place_for(&self, member: &[u8], score: f64) -> Place {
+        let mut rank = self.scores.count_while(|other| other < score);
+        let mut position = self.members.seek(rank as isize).unwrap_or(self.members.end());
+        if rank == self.len() || self.scores.at(rank) != score {
+            return Place { rank, position };
+        }
+        // A binary search among the members with this score.
+        let mut end = self.scores.count_while(|other| other <= score);
+        while rank < end {
+            let middle = rank.midpoint(end);
+            let at = self.members.pass(position, middle - rank);
+            if self.members.at(at).cmp_text(member.into()).is_lt() {
+                (rank, position) = (middle + 1, self.members.end_of(at));
+            } else {
+                end = middle;
+            }
+        }
+        Place { rank, position }
     }
 }
 
-/// Encodes a score as Redis does: as an integer if it is one and not huge (-0 loses its sign), otherwise as
-/// text.
-pub(super) fn score_element(score: f64, text: &mut Vec<u8>) -> Element<'_> {
-    const HUGE: f64 = (1u64 << 62) as f64;
-    if score.trunc() == score && score.abs() <= HUGE {
-        return Element::Int(score as i64);
-    }
-    text.clear();
-    format_f64(score, text);
-    Element::Str(text)
+/// Iterator over members with their scores, in one direction.
+#[derive(Clone)]
+pub(super) struct Iter<'z> {
+    /// Begins, or with `reverse` ends, as `ranks` do.
+    members: listpack::Iter<'z>,
+    scores: &'z Scores,
+    ranks: Range<usize>,
+    reverse: bool,
 }
 
-/// Decodes the score in an element of a listpack.
-pub(super) fn element_score(element: Element<'_>) -> Option<f64> {
-    match element {
-        Element::Int(score) => Some(score as f64),
-        Element::Str(text) => parse_f64(text),
+impl<'z> Iterator for Iter<'z> {
+    type Item = (Element<'z>, f64);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        self.nth(0)
+    }
+
+    #[inline]
+    fn nth(&mut self, n: usize) -> Option<Self::Item> {
+        let (rank, member) = if self.reverse {
+            (self.ranks.nth_back(n)?, self.members.nth_back(n)?)
+        } else {
+            (self.ranks.nth(n)?, self.members.nth(n)?)
+        };
+        Some((member, self.scores.at(rank)))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.ranks.size_hint()
     }
 }

@@ -34,7 +34,7 @@ fn names<'z>(members: impl Iterator<Item = (Element<'z>, f64)>) -> String {
 fn listpacks_are_those_of_redis() {
     // Taken from DUMP of redis 7.2: integers as integers, -0 as 0, other scores as text.
     let set = of(&[("a", -0.0), ("7", 1.5), ("c", f64::INFINITY), ("d", -3.0), ("e", 1e20), ("f", 1e15)]);
-    let listpack = set.as_listpack().expect("small");
+    let listpack = set.to_listpack().expect("small");
     let texts: Vec<Vec<u8>> = listpack.iter().map(Element::to_vec).collect();
     let expected: [&[u8]; 12] =
         [b"d", b"-3", b"a", b"0", b"7", b"1.5", b"f", b"1000000000000000", b"e", b"1e+20", b"c", b"inf"];
@@ -92,8 +92,8 @@ fn a_small_set_made_at_once_is_as_if_added_to() {
                 assert_eq!(different, refs.len());
                 let expected = of(&model);
                 assert_eq!(
-                    set.as_listpack().map(Listpack::as_bytes),
-                    expected.as_listpack().map(Listpack::as_bytes)
+                    set.to_listpack().as_ref().map(Listpack::as_bytes),
+                    expected.to_listpack().as_ref().map(Listpack::as_bytes)
                 );
             }
             None => assert!(different < refs.len() || refs.len() > 128, "{members:?}"),
@@ -232,9 +232,9 @@ fn members_are_popped_and_removed_by_range() {
 fn foreign_listpacks_are_checked() {
     let listpack = |texts: &[&str]| Listpack::of(texts.iter().map(|text| text.as_bytes()));
     let good = listpack(&["b", "-inf", "c", "1", "a", "1.5", "d", "1.5"]);
-    assert_eq!(names(ZSet::from_listpack(good.clone(), LIMITS).expect("in order").iter()), "b c a d");
+    assert_eq!(names(ZSet::from_listpack(&good, LIMITS).expect("in order").iter()), "b c a d");
     let tight = ZSetLimits { max_listpack_entries: 3, ..LIMITS };
-    assert_eq!(ZSet::from_listpack(good, tight).expect("in order").encoding(), "skiplist");
+    assert_eq!(ZSet::from_listpack(&good, tight).expect("in order").encoding(), "skiplist");
     for (texts, flaw) in [
         (&[][..], "empty"),
         (&["a"], "odd"),
@@ -245,7 +245,7 @@ fn foreign_listpacks_are_checked() {
         (&["a", "1", "a", "1"], "twice the same"),
         (&["a", "1", "a", "2"], "twice the same member"),
     ] {
-        assert!(ZSet::from_listpack(listpack(texts), LIMITS).is_none(), "{flaw}");
+        assert!(ZSet::from_listpack(&listpack(texts), LIMITS).is_none(), "{flaw}");
     }
 }
 
@@ -460,9 +460,10 @@ fn walk(set: &mut ZSet, steps: Vec<Step>, limits: ZSetLimits) {
         assert_eq!(set.rank(member, true), Some((order.len() - 1 - rank, *score)));
         assert_eq!(set.score(member), Some(*score));
     }
-    if let Some(listpack) = set.as_listpack() {
+    if let Some(listpack) = set.to_listpack() {
         assert!(Listpack::validate(listpack.as_bytes()));
-        assert_eq!(ZSet::from_listpack(listpack.clone(), limits).is_some(), !set.is_empty());
+        let restored = ZSet::from_listpack(&listpack, limits);
+        assert_eq!(restored.map(|set| pairs(set.iter())), (!order.is_empty()).then_some(order));
     }
 }
 
@@ -571,7 +572,8 @@ fn a_large_set_under_random_work() {
 
 #[test]
 fn a_listpack_that_names_a_member_twice_becomes_a_table_with_one() {
-    let mut set = ZSet { form: Form::Small(Listpack::of([&b"a"[..], b"1", b"b", b"2", b"a", b"3"])) };
+    let members = [(b"a", 1.0), (b"b", 2.0), (b"a", 3.0)].map(|(member, score)| (member.into(), score));
+    let mut set = ZSet { form: Form::Small(Small::of(members.into_iter(), LIMITS).expect("small")) };
     set.enlarge();
     assert_eq!(names(set.iter()), "b a");
     assert_eq!((set.remove_ranks(1..2), names(set.iter()), set.score(b"a")), (1, "b".into(), None));

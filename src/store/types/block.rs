@@ -1,10 +1,10 @@
-//! The memory of a listpack: bytes that begin with their own length, behind one thin pointer.
+//! The memory of a listpack or an array of scores: bytes that begin with their own length, behind one thin pointer.
 //!
 //! The allocation is rounded up to the allocator's size class, so the rounding costs nothing. A growing
-//! listpack therefore reallocates only when it outgrows the class, a few times in its life, and a collection
+//! block therefore reallocates only when it outgrows the class, a few times in its life, and a collection
 //! that is a single listpack takes eight bytes in its owner.
 //!
-//! This module knows nothing of entries. Invariant: the first four bytes are the length, 4 to [`Block::MAX`],
+//! This module knows nothing of the contents. Invariant: the first four bytes are the length, 4 to [`Block::MAX`],
 //! as u32 LE; the allocation has the layout for that length, and all its bytes are initialised, including
 //! those after the length.
 
