@@ -62,6 +62,31 @@ pub fn completed(mut metadata: Metadata) -> Metadata {
     metadata
 }
 
+/// Where the plan is expected to end. Working that out takes milliseconds, for which a node's clients wait, and whoever
+/// watches a move asks again and again.
+#[derive(Default)]
+pub struct Outlook {
+    /// The result of [`completed`], and when it was worked out, in ns.
+    last: Option<(Metadata, u64)>,
+}
+
+impl Outlook {
+    /// For how long a result is used, in ns. The plan may go another way, depending on which copies are done first.
+    const LIFE_NS: u64 = 5_000_000_000;
+
+    /// What the plan has left to do.
+    pub fn left(&mut self, now: &Metadata, now_ns: u64) -> Movement {
+        let holds = |(then, at_ns): &(Metadata, u64)| {
+            now_ns.saturating_sub(*at_ns) < Outlook::LIFE_NS
+                && (&now.members, now.copies, &now.pins, &now.draining)
+                    == (&then.members, then.copies, &then.pins, &then.draining)
+                && now.partitions.iter().any(Assignment::is_moving)
+        };
+        let last = self.last.take().filter(holds).unwrap_or_else(|| (completed(now.clone()), now_ns));
+        Movement::between(now, &self.last.insert(last).0)
+    }
+}
+
 /// What has to move to get from one state of the metadata to another.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Movement {
@@ -255,11 +280,12 @@ impl Planner {
         let share = self.share(&nodes, wanted);
         let mut load = self.load(&nodes, Assignment::involves);
         for partition in self.numbers() {
-            let assignment = self.next.partitions[usize::from(partition)].clone();
+            let assignment = &self.next.partitions[usize::from(partition)];
             let staying = assignment.in_sync.iter().filter(|node| nodes.contains(node)).count();
-            if staying < wanted || assignment.hand_over.is_some() {
+            if staying < wanted || assignment.in_sync.len() == wanted || assignment.hand_over.is_some() {
                 continue;
             }
+            let assignment = assignment.clone();
             let (epoch, primary) = (assignment.epoch, assignment.primary());
             // The primary of a node that is down gives up its copy, or needs it once more.
             let may_go = |node: &&NodeId| !nodes.contains(node) && self.next.serves(**node);

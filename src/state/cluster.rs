@@ -15,6 +15,7 @@ use super::mailbox::Mailbox;
 use super::two_phase::queue::Queue;
 use crate::cluster::link::{Identity, Tls};
 use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome, Settings};
+use crate::cluster::plan::Outlook;
 use atomic_waker::AtomicWaker;
 use lease::Lease;
 use parking_lot::{Mutex, RwLock};
@@ -71,6 +72,8 @@ pub struct Cluster {
     is_closing: AtomicBool,
     /// What this node observes of its contact with other members.
     pub contact: Contact,
+    /// Where moves are expected to end.
+    pub outlook: Mutex<Outlook>,
     port: AtomicU16,
 }
 

@@ -113,9 +113,11 @@ pub struct Copies {
     promoting: BTreeMap<u8, Promotion>,
     /// Questions to send to each replica next.
     questions: BTreeMap<NodeId, Vec<Question>>,
-    /// Replicas reported as caught up, which may count as in sync at any moment: replies wait for them even
+    /// Replicas that have caught up, and so may count as in sync at any moment: replies wait for them even
     /// during another full sync.
     reported: BTreeSet<(u8, Period, NodeId)>,
+    /// Those of them whose report is yet to be proposed.
+    finished: Finished,
     /// Partitions that this node continues to lead, for which the new map has not been applied yet.
     deferred: BTreeSet<u8>,
     /// Nodes that have been cut off, though the map does not say so yet.
@@ -126,6 +128,9 @@ pub struct Copies {
     is_overtaken: bool,
     actions: Vec<Action>,
 }
+
+/// Replicas that have caught up, and since when.
+type Finished = BTreeMap<(u8, Period, NodeId), u64>;
 
 /// A stream, and when its last acknowledgement came.
 struct StreamProgress {
@@ -168,6 +173,7 @@ impl Copies {
             promoting: BTreeMap::new(),
             questions: BTreeMap::new(),
             reported: BTreeSet::new(),
+            finished: BTreeMap::new(),
             deferred: BTreeSet::new(),
             cut: BTreeSet::new(),
             wishes: VecDeque::new(),

@@ -14,9 +14,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 /// Values with at most this many elements are dropped where they are: passing them on would cost as much.
 const LIGHT: usize = 64;
 
-/// The number of entries dropped at a time. Their memory returns to the workers that allocated it, which take a
-/// microsecond for each page of the allocator that is concerned.
+/// The number of entries dropped at a time, and of the allocator's pages that they may lie in. Their memory returns to
+/// the workers that allocated it, which take a microsecond for each such page.
 const PORTION: usize = 256;
+const PORTION_PAGES: usize = 24;
+/// Size of such a page in bytes.
+const PAGE: usize = 64 << 10;
 /// The number of entries that are ordered by address before they are dropped, so that a portion concerns few pages.
 const ORDERED: usize = 1 << 19;
 
@@ -52,13 +55,20 @@ impl Garbage {
         while entries.peek().is_some() {
             let mut ordered: Vec<Entry> = entries.by_ref().take(ORDERED).collect();
             ordered.sort_unstable_by_key(Entry::address);
-            while let Some(left) = ordered.len().checked_sub(PORTION) {
+            while let left @ 1.. = ordered.len() - last_portion(&ordered) {
                 ordered[left..].iter().for_each(Entry::prefetch_head);
                 ordered.truncate(left);
                 rest();
             }
         }
     }
+}
+
+/// How many of the last entries are dropped together; they are in the order of their addresses.
+fn last_portion(ordered: &[Entry]) -> usize {
+    let most = &ordered[ordered.len().saturating_sub(PORTION)..];
+    let pages = most.chunk_by(|one, next| one.address() / PAGE == next.address() / PAGE);
+    pages.rev().take(PORTION_PAGES).map(<[Entry]>::len).sum()
 }
 
 enum Job {

@@ -190,6 +190,14 @@ impl Stolen {
     }
 }
 
+/// Keeps the processors from sleeping for as long as the result lives, as `cyclictest` does; `None` without the right
+/// to. A virtual processor that has slept may wait milliseconds for its host.
+pub fn stay_awake() -> Option<fs::File> {
+    let mut latency = fs::OpenOptions::new().write(true).open("/dev/cpu_dma_latency").ok()?;
+    std::io::Write::write_all(&mut latency, &0i32.to_ne_bytes()).ok()?;
+    Some(latency)
+}
+
 /// Pins the calling thread, and the threads it starts, to `core`, or to all cores for `None`.
 pub fn pin(core: Option<usize>) {
     // SAFETY: a cpu_set_t is plain data, valid when zeroed, and lives through the call; CPU_SET checks the

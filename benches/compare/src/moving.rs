@@ -60,6 +60,9 @@ const MOVES: &[Move] = &[
     },
 ];
 
+/// For how long after a change of the load no latency counts as calm.
+const WARM: Duration = Duration::from_secs(1);
+
 /// Maximum ratio of the p99 latency during the move to that before.
 const P99_BOUND: f64 = 3.0;
 
@@ -93,15 +96,20 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
         return Ok(true);
     }
     println!("\nMoving keys of 100 B between nodes under 4,000 calls/s, half of them writes.");
+    let awake = contender::stay_awake();
+    println!(
+        "The processors {}.",
+        if awake.is_some() { "are kept awake" } else { "may sleep; as root they would not" }
+    );
     println!(
         "A host that steals 1 % of the processor time, before or meanwhile, sets the 99th percentile.\n"
     );
     println!(
-        "| {:<20} | keys moved | seconds        | p99 calm, ms | p99 meanwhile   | to calm       | max, ms          | errors | stolen, % |",
+        "| {:<20} | keys moved | seconds        | p99 calm, ms | afterwards | p99 meanwhile   | to calm       | max, ms          | errors | stolen, % |",
         ""
     );
     println!(
-        "|{:-<22}|-----------:|:---------------|-------------:|:----------------|:--------------|:-----------------|-------:|----------:|",
+        "|{:-<22}|-----------:|:---------------|-------------:|-----------:|:----------------|:--------------|:-----------------|-------:|----------:|",
         ""
     );
     let mut held = true;
@@ -128,8 +136,9 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
     };
     let writers: Vec<Writer> = (0..WRITERS).map(start).collect();
     let stolen = Stolen::from_now();
-    let warm = Instant::now() + Duration::from_secs(1);
-    std::thread::sleep(Duration::from_secs(if options.quick { 3 } else { 6 }));
+    let warm = Instant::now() + WARM;
+    let rest = Duration::from_secs(if options.quick { 3 } else { 6 });
+    std::thread::sleep(rest);
     let (before, stolen_calm) = (cluster.holders()?, stolen.percent());
     let stolen = Stolen::from_now();
     let begun = Instant::now();
@@ -140,8 +149,11 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
         |(before, after): (&Vec<u16>, &Vec<u16>)| after.iter().filter(|port| !before.contains(port)).count();
     let come: usize = before.iter().zip(&after).map(come).sum();
     let moved = keys * come as u64 / before.len() as u64 / 1000;
+    let settled = Instant::now();
+    std::thread::sleep(rest);
     let written = writers.into_iter().map(Writer::stop).collect::<Result<Vec<Written>, Failure>>()?;
     let (calm, meanwhile) = (times(&written, warm, begun), times(&written, begun, ended));
+    let afterwards = times(&written, settled + WARM, Instant::now());
     let lost = written.iter().map(|written| written.lost(addrs[0])).sum::<Result<usize, Failure>>()?;
     let errors = lost + written.iter().map(|written| written.failed.len()).sum::<usize>();
     let p99 = |times: &Histogram<u64>| times.value_at_quantile(0.99) as f64 / 1e6;
@@ -153,11 +165,12 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
         judged(meanwhile.max() as f64 / 1e6, row.max_ms, ""),
     ];
     println!(
-        "| {:<20} | {:>10} | {:<14} | {:>12.2} | {:<15} | {:<13} | {:<16} | {errors:>6} | {:>9} |",
+        "| {:<20} | {:>10} | {:<14} | {:>12.2} | {:>10.2} | {:<15} | {:<13} | {:<16} | {errors:>6} | {:>9} |",
         row.name,
         format!("{moved} k"),
         cells[0].0,
         p99(&calm),
+        p99(&afterwards),
         cells[1].0,
         cells[2].0,
         format!("{} ({:.2} calm)", cells[3].0, calm.max() as f64 / 1e6),

@@ -63,6 +63,26 @@ fn partitions_spread_over_those_who_join() {
 }
 
 #[test]
+fn the_outlook_follows_progress_and_new_goals() {
+    let (mut metadata, mut outlook) = (cluster(2, 1), Outlook::default());
+    let begin = |metadata: &mut Metadata| {
+        plan(metadata, &BTreeSet::new()).into_iter().for_each(|change| _ = metadata.apply(change));
+    };
+    let worked_out_at = |outlook: &Outlook| outlook.last.as_ref().map(|(_, at_ns)| *at_ns);
+    begin(&mut metadata);
+    assert_eq!(outlook.left(&metadata, 1).copies, 128);
+    finish(&mut metadata, |_| true);
+    begin(&mut metadata);
+    assert_eq!((outlook.left(&metadata, 2).copies, worked_out_at(&outlook)), (120, Some(1)));
+    metadata.apply(Change::Drain { node: 1, drain: true });
+    assert_eq!(outlook.left(&metadata, 3).copies, 248);
+    outlook.left(&metadata, 3 + Outlook::LIFE_NS);
+    assert_eq!(worked_out_at(&outlook), Some(3 + Outlook::LIFE_NS));
+    settle(&mut metadata);
+    assert_eq!(outlook.left(&metadata, 4 + Outlook::LIFE_NS), Movement::default());
+}
+
+#[test]
 fn lost_copies_are_made_anew() {
     let mut metadata = cluster(4, 2);
     settle(&mut metadata);

@@ -6,7 +6,7 @@
 use super::view::slots_text;
 use crate::cluster::consensus::FILE_NAME;
 use crate::cluster::metadata::{Assignment, Member, Metadata, NodeId, Standing};
-use crate::cluster::plan::{self, Movement};
+use crate::cluster::plan::Movement;
 use crate::command::Cx;
 use crate::command::error::CmdError;
 use crate::command::replication::{Follower, followers};
@@ -50,7 +50,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             );
         }
         partitions(&map, &mut text);
-        left(&map, &mut text);
+        left(&map, cluster.outlook.lock().left(&map, cluster.now_ns()), &mut text);
         keepers(&map, &cx.state.hints.sizes(), &mut text);
         placed(&map, &mut text);
         drained(&map, &mut text);
@@ -169,8 +169,7 @@ fn partitions(map: &Metadata, text: &mut String) {
 
 /// Writes the remaining work of the plan, for administrators who wait for a move, a drain or the recovery
 /// from a lost node.
-fn left(map: &Metadata, text: &mut String) {
-    let Movement { copies, hand_overs, drops } = Movement::between(map, &plan::completed(map.clone()));
+fn left(map: &Metadata, Movement { copies, hand_overs, drops }: Movement, text: &mut String) {
     let under_way: usize = map.partitions.iter().map(|assignment| assignment.joining.len()).sum();
     *text += &if copies + hand_overs + drops + under_way == 0 {
         "left to do: nothing\n".to_string()

@@ -1,18 +1,16 @@
 //! Maintenance of replicas: replicas that do not keep up are cut off, joining nodes get copies, and
 //! partitions are handed over.
 
-use super::{ACK_TIMEOUT_NS, ACK_TIMEOUT_NS_PER_BYTE, Action, Copies, SERVING_TIMEOUT_NS};
-use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Period};
+use super::{ACK_TIMEOUT_NS, ACK_TIMEOUT_NS_PER_BYTE, Action, Copies, Finished, SERVING_TIMEOUT_NS};
+use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome};
 use crate::state::State;
 use crate::state::replication::{ReplicationStream, Role};
 use std::collections::BTreeSet;
 
-/// Events to report to the control plane.
-#[derive(Default)]
-struct News {
-    caught_up: Vec<(u8, Period, NodeId)>,
-    handed_over: Vec<Change>,
-}
+/// For how long at most a finished copy waits to be reported along with the next ones, in ns. Each change of the map
+/// makes every node write to its disk and look at all partitions; with one for each copy, these delayed clients more than
+/// the copying did.
+const REPORT_DELAY_NS: u64 = 1_000_000_000;
 
 /// How long the node of `stream` may take to acknowledge anything.
 fn ack_timeout_ns(stream: &ReplicationStream) -> u64 {
@@ -34,7 +32,7 @@ impl Copies {
             let mut wishes = if map.serves(self.me) { self.cut_down(&map) } else { Vec::new() };
             let stuck = self.cut_stuck(&map, now_ns);
             wishes.extend(stuck.into_iter().filter(|cut| !wishes.contains(cut)).collect::<Vec<_>>());
-            let mut news = News::default();
+            let (mut handed_over, finished) = (Vec::new(), std::mem::take(&mut self.finished));
             self.syncing.retain(|node, number| {
                 let Some(mut partition) = state.keyspace.enter_unless_scripted(*number) else { return true };
                 let replica = partition.replication.as_mut().and_then(|own| own.replica(*node));
@@ -46,18 +44,18 @@ impl Copies {
                     continue;
                 }
                 self.promote(state, &map, number, now_ns);
-                self.bring_in(state, number, assignment, map.version, now_ns, &mut news);
+                self.bring_in(state, number, assignment, map.version, now_ns, &finished);
                 // A partition is not served during its hand-over, so this starts only when the change can be
                 // proposed at once.
                 if self.wishes.is_empty() {
-                    self.demote(state, number, assignment, now_ns, &mut news);
+                    handed_over.extend(self.demote(state, number, assignment, now_ns));
                 }
             }
-            if !news.handed_over.is_empty() {
-                wishes.push(Change::Several(news.handed_over));
+            if !handed_over.is_empty() {
+                wishes.push(Change::Several(handed_over));
             }
-            if !news.caught_up.is_empty() {
-                wishes.push(Change::InSync { primary: self.me, caught_up: news.caught_up });
+            if self.wishes.is_empty() {
+                wishes.extend(self.report(now_ns));
             }
             let asked = std::mem::take(&mut self.questions).into_iter();
             self.actions.extend(asked.map(|(node, questions)| Action::AskPositions { node, questions }));
@@ -68,6 +66,15 @@ impl Copies {
             }
         }
         std::mem::take(&mut self.actions)
+    }
+
+    /// The change that makes finished copies count as in sync, unless it can wait for one that is being made.
+    fn report(&mut self, now_ns: u64) -> Option<Change> {
+        let first_ns = *self.finished.values().min()?;
+        (self.syncing.is_empty() || now_ns - first_ns >= REPORT_DELAY_NS).then(|| Change::InSync {
+            primary: self.me,
+            caught_up: std::mem::take(&mut self.finished).into_keys().collect(),
+        })
     }
 
     /// Marks streams that make no progress as broken; returns the changes that cut off their nodes.
@@ -117,7 +124,8 @@ impl Copies {
         }
     }
 
-    /// Syncs the copies of joining nodes, and records which of them have caught up.
+    /// Syncs the copies of joining nodes, and records which of them have caught up: now, or as `finished` at the last
+    /// look and still attached.
     fn bring_in(
         &mut self,
         state: &State,
@@ -125,9 +133,10 @@ impl Copies {
         assignment: &Assignment,
         version: u64,
         now_ns: u64,
-        news: &mut News,
+        finished: &Finished,
     ) {
         for node in &assignment.joining {
+            let copy = (number, assignment.period(), *node);
             if self.streams.get(node).is_some_and(|progress| progress.stream.is_broken()) {
                 continue;
             }
@@ -140,15 +149,17 @@ impl Copies {
             }
             match own.replica(*node) {
                 // From now on replies wait for this replica, so it may be counted as in sync.
-                Some(replica) if replica.has_caught_up() => {
+                Some(replica)
+                    if replica.has_caught_up() || replica.in_sync && finished.contains_key(&copy) =>
+                {
                     replica.in_sync = true;
-                    self.reported.insert((number, assignment.period(), *node));
-                    news.caught_up.push((number, assignment.period(), *node));
+                    self.reported.insert(copy);
+                    self.finished.insert(copy, finished.get(&copy).map_or(now_ns, |since_ns| *since_ns));
                     continue;
                 }
                 Some(_) => {}
                 // Replies wait for this replica, so it is synced at once.
-                None if self.reported.contains(&(number, assignment.period(), *node)) => {
+                None if self.reported.contains(&copy) => {
                     partition.full_sync(number, stream, assignment.given_up, version, self.pace.part());
                     continue;
                 }
@@ -179,16 +190,13 @@ impl Copies {
         }
     }
 
-    /// Stops serving a partition that is to be handed over, between two distributed transactions, and reports
-    /// it as handed over once every entry is acknowledged.
-    fn demote(&mut self, state: &State, number: u8, assignment: &Assignment, now_ns: u64, news: &mut News) {
-        let Some(to) = assignment.hand_over else { return };
-        let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { return };
+    /// Stops serving a partition that is to be handed over, between two distributed transactions, and returns
+    /// the change that reports it as handed over once every entry is acknowledged.
+    fn demote(&mut self, state: &State, number: u8, assignment: &Assignment, now_ns: u64) -> Option<Change> {
+        let to = assignment.hand_over?;
+        let mut partition = state.keyspace.enter_unless_scripted(number)?;
         let is_in_use = partition.ledger().is_some_and(|ledger| ledger.is_in_use(now_ns));
-        let Some(own) = &mut partition.replication else { return };
-        if own.epoch != assignment.epoch {
-            return;
-        }
+        let own = partition.replication.as_mut().filter(|own| own.epoch == assignment.epoch)?;
         if own.role == Role::Primary
             && own.replicas.iter().any(|replica| replica.stream.node == to && replica.in_sync)
         {
@@ -197,9 +205,7 @@ impl Copies {
                 own.role = Role::Demoting;
             }
         }
-        if own.role == Role::Demoting && own.has_all_arrived() {
-            let (partition, period) = (number, assignment.period());
-            news.handed_over.push(Change::HandedOver { partition, period, to });
-        }
+        let handed_over = Change::HandedOver { partition: number, period: assignment.period(), to };
+        (own.role == Role::Demoting && own.has_all_arrived()).then_some(handed_over)
     }
 }

@@ -22,9 +22,8 @@ const REST_DELAY_NS: u64 = 2_000_000;
 const BASE_DELAY_INTERVAL_NS: u64 = 5_000_000_000;
 /// The smallest and the largest window, in parts.
 const PARTS: (usize, usize) = (2, 128);
-/// Parts sent at a time while clients are served. With two, moves took half as long again, and the 99th percentile of
-/// latency was not measurably better.
-const PARTS_BESIDE: usize = 3;
+/// Parts sent at a time while clients are served.
+const PARTS_BESIDE: usize = 2;
 
 /// The pace of full syncs to one node.
 #[derive(Clone)]
@@ -45,6 +44,8 @@ pub struct Pace {
     judged_ns: u64,
     /// Nothing is sent before this time.
     rests_until_ns: u64,
+    /// Whether this node is serving clients.
+    serves: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -72,6 +73,7 @@ impl Pace {
             spell_ns: 0,
             judged_ns: 0,
             rests_until_ns: 0,
+            serves: false,
         }
     }
 
@@ -89,22 +91,26 @@ impl Pace {
     /// Records that a part was sent that ends at position `end` of the stream.
     pub fn sent(&mut self, end: u64, bytes: usize, now_ns: u64) {
         self.under_way.push_back(Part { end, bytes, sent_ns: now_ns });
+        if self.serves && !self.has_room(now_ns) {
+            self.rests_until_ns = now_ns + REST_DELAY_NS;
+        }
     }
 
-    /// The position in the stream at which the first part in flight ends.
+    /// The position in the stream at which the first part in flight ends, if more may be sent once it is acknowledged.
     pub fn awaited(&self) -> Option<u64> {
-        self.under_way.front().map(|part| part.end)
+        self.under_way.front().filter(|_| !self.serves).map(|part| part.end)
     }
 
     /// Records that everything up to position `acked` has been acknowledged. `serves` says whether this node
     /// is serving clients.
     pub fn arrived(&mut self, acked: u64, now_ns: u64, serves: bool) {
+        self.serves = serves;
+        if serves {
+            self.window = PARTS_BESIDE * self.part;
+        }
         while let Some(part) = self.under_way.front().copied().filter(|part| part.end <= acked) {
             self.under_way.pop_front();
-            if serves {
-                self.window = PARTS_BESIDE * self.part;
-                self.rests_until_ns = now_ns + REST_DELAY_NS;
-            } else {
+            if !serves {
                 self.judge(part, now_ns);
             }
         }

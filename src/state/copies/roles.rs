@@ -220,6 +220,7 @@ impl Copies {
         }
         // A replica that is to be reported as caught up may not be so any more.
         self.wishes.truncate(1);
+        self.finished.clear();
         for number in (0..=u8::MAX).take(map.partitions.len()) {
             // Until then, the script's changes go to a lost stream and are not acknowledged.
             let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else {

@@ -43,6 +43,35 @@ impl Fixture {
         epoch
     }
 
+    /// Assigns a copy to node 2 that is finished only after a part has been acknowledged.
+    fn begin_long_copy(&mut self, partition: u8) {
+        let value = Payload::Shared(Arc::new(vec![b'x'; 8 * Pace::default().part()]));
+        self.state.keyspace.enter(partition).dbs[0].insert(Entry::new(b"k", value, Extras::default()), 0);
+        self.begin_copy(partition);
+    }
+
+    /// Finishes the copy of partition 3, and leaves that of partition 4 unfinished; returns their stream.
+    fn finish_one_of_two(&mut self) -> Arc<ReplicationStream> {
+        self.begin_copy(3);
+        self.begin_long_copy(4);
+        let stream = self.look().0.remove(0);
+        let last =
+            self.state.keyspace.enter(3).replication.as_mut().and_then(|own| Some(own.replica(2)?.last));
+        stream.ack(last.expect("it has begun"));
+        assert_eq!(self.look().1, []);
+        stream
+    }
+
+    /// The partitions whose copies are reported as caught up now.
+    fn reports(&mut self) -> Vec<u8> {
+        match &self.look().1[..] {
+            [Change::InSync { caught_up, .. }] => {
+                caught_up.iter().map(|(partition, ..)| *partition).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// Gives node 2 a copy of a partition that is in sync.
     fn copy(&mut self, partition: u8) {
         self.begin_copy(partition);
@@ -107,16 +136,35 @@ fn a_copy_is_counted_once_it_has_arrived_and_handed_over_to() {
     assert_eq!(one.role(3), Some(Role::Replica));
 }
 
+#[test]
+fn a_finished_copy_is_reported_once_the_next_is_sent_or_after_a_second() {
+    let mut one = Fixture::new();
+    let stream = one.finish_one_of_two();
+    stream.ack(stream.end());
+    assert_eq!(one.reports(), [3]);
+
+    let mut one = Fixture::new();
+    one.finish_one_of_two();
+    one.now_ns += 999 * MS;
+    assert_eq!(one.reports(), []);
+    one.now_ns += MS;
+    assert_eq!(one.reports(), [3]);
+}
+
+#[test]
+fn a_finished_copy_that_has_to_be_made_again_is_not_reported() {
+    let mut one = Fixture::new();
+    one.finish_one_of_two();
+    one.state.keyspace.enter(3).replication.as_mut().expect("it is a member").detach(2);
+    one.now_ns += 1000 * MS;
+    assert_eq!((one.reports(), one.reports()), (vec![], vec![]));
+}
+
 /// All copies were synced at once: changes that clients waited for queued behind megabytes of them.
 #[test]
 fn copies_are_synced_one_after_the_other() {
     let mut one = Fixture::new();
-    for number in [3, 4] {
-        let value = Payload::Shared(Arc::new(vec![b'x'; 8 * Pace::default().part()]));
-        let extras = Extras { expires_at: None, client_flags: 0, cas: 0 };
-        one.state.keyspace.enter(number).dbs[0].insert(Entry::new(b"k", value, extras), 0);
-        one.begin_copy(number);
-    }
+    [3, 4].into_iter().for_each(|number| one.begin_long_copy(number));
     let ends = |one: &Fixture| {
         [3, 4].map(|number| {
             let mut partition = one.state.keyspace.enter(number);

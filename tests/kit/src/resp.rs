@@ -75,7 +75,8 @@ impl Client {
     /// Reads the next reply or push, if one arrives within `timeout`.
     pub fn recv_within(&mut self, timeout: Duration) -> io::Result<Option<Value>> {
         let deadline = Instant::now() + timeout;
-        let mut chunk = [0; 65536];
+        // Benchmarks measure latency with this client, which should not spend it on zeroes.
+        let mut chunk = [0; 4096];
         loop {
             if let Some((value, used)) = decode(&self.pending).map_err(io::Error::other)? {
                 self.pending.drain(..used);
