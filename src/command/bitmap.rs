@@ -48,12 +48,12 @@ pub const COMMANDS: &[Command] = &[
             "key bit [start [end [BYTE | BIT]]]",
             "Finds the first set (1) or clear (0) bit in a string.",
         ),
-    row("getbit", 3, getbit).flags(flags([flag::READONLY, flag::FAST])).keys(spec::READ).doc(
+    row("getbit", 3, getbit).flags(flags([flag::READONLY, flag::FAST, flag::ONE_BIT])).keys(spec::READ).doc(
         "2.2.0",
         "key offset",
         "Returns a bit value by offset.",
     ),
-    row("setbit", 4, setbit).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    row("setbit", 4, setbit).flags(WRITE.or(flag::ONE_BIT)).keys(spec::ACCESS_UPDATE).doc(
         "2.2.0",
         "key offset value",
         "Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist.",

@@ -436,6 +436,8 @@ pub mod flag {
     pub const ASKING: Flags = Flags(1 << 18);
     /// Keys are optional.
     pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 19);
+    /// Internal: concerns the bit of a string whose offset follows the key.
+    pub const ONE_BIT: Flags = Flags(1 << 22);
     /// Internal: once blocked on a key, answers with an error if the key goes or changes its type.
     pub const NEEDS_KEY: Flags = Flags(1 << 23);
     /// Internal: works on the whole keyspace, one partition after another; EXEC enters all partitions for it.

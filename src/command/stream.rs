@@ -8,6 +8,7 @@ use crate::config::{id, notify};
 use crate::store::types::stream::{Entry, Keep, Producers, References, Stream, StreamId, StreamLimits};
 use crate::text::number;
 use shoal_protocol::resp::{Args, Output};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
 const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
@@ -182,7 +183,7 @@ pub(super) fn counted_ids<'a>(
 }
 
 /// Parses ids that must all be valid.
-pub(super) fn stream_ids(args: Args) -> Result<Vec<StreamId>, CmdError> {
+pub(super) fn stream_ids(args: Args) -> Result<SmallVec<[StreamId; 2]>, CmdError> {
     args.iter().map(|arg| stream_id(arg, 0)).collect()
 }
 

@@ -76,6 +76,17 @@ impl Row {
     fn new(command: &'static Command, id: usize, subcommands: Vec<Row>) -> Row {
         Row { command, id, only_key: super::spec::only_key(command.keys), subcommands }
     }
+
+    /// The index of the first key of a request that [`find`] has accepted, if it has one.
+    #[inline]
+    pub fn first_key(&self, args: Args) -> Option<usize> {
+        if self.only_key > 0 {
+            return (self.only_key < args.len()).then_some(self.only_key);
+        }
+        let mut first = None;
+        self.command.keys.first()?.visit(args, &mut |at| _ = first.get_or_insert(at));
+        first
+    }
 }
 
 struct Table {

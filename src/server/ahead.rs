@@ -9,7 +9,9 @@
 //! No answer depends on what is fetched here: at worst the wrong entries are fetched.
 
 use super::codec::Protocol;
+use crate::command::engine::call::Foreseen;
 use crate::command::keys::Located;
+use crate::command::{flag, table};
 use crate::state::State;
 use crate::state::keyspace::Guard;
 use crate::store::entry::ValueRef;
@@ -36,8 +38,9 @@ struct Found {
     end: usize,
     /// The range of its arguments among the spans.
     spans: (u8, u8),
-    /// Its first key.
-    key: Option<Located>,
+    foreseen: Foreseen,
+    /// How many arguments follow its first key.
+    after_key: u8,
     /// The database of the key.
     db: usize,
 }
@@ -72,8 +75,8 @@ pub struct Next<'a> {
     pub args: Args<'a>,
     /// Where the next request begins.
     pub end: usize,
-    /// What was computed for its first key.
-    pub key: Option<Located>,
+    /// What was computed for it.
+    pub foreseen: &'a Foreseen,
 }
 
 impl<'a> Ahead<'a> {
@@ -107,7 +110,7 @@ impl<'a> Ahead<'a> {
         let found = self.found.get(self.passed)?;
         self.passed += 1;
         let spans = &self.spans[found.spans.0 as usize..found.spans.1 as usize];
-        Some(Next { args: Args::new(self.bytes, spans), end: found.end - start, key: found.key })
+        Some(Next { args: Args::new(self.bytes, spans), end: found.end - start, foreseen: &found.foreseen })
     }
 
     /// Makes the request at `at` in the bytes the next one, or leaves none.
@@ -134,17 +137,21 @@ impl<'a> Ahead<'a> {
                 (at, db) = (inputs.first()?.range.start, inputs[0].db);
             }
             let bytes = &self.bytes[..inputs[0].range.end];
-            let (key, count, end) = match inputs[0].protocol {
+            let (row, key, after_key, count, end) = match inputs[0].protocol {
                 Protocol::Resp => {
                     let (count, end) = plain(bytes, at, &mut self.spans[first..])?;
-                    (Args::new(bytes, &self.spans[first..first + count]).get(1), count, end)
+                    let args = Args::new(bytes, &self.spans[first..first + count]);
+                    let row = table::find(args).ok();
+                    let key = row.and_then(|row| row.first_key(args));
+                    (row, key.and_then(|key| args.get(key)), key.map_or(0, |key| count - key - 1), count, end)
                 }
                 Protocol::Memcache => {
-                    memcache::peek(&bytes[at..]).map(|(key, len)| (Some(key), 0, at + len))?
+                    memcache::peek(&bytes[at..]).map(|(key, len)| (None, Some(key), 0, 0, at + len))?
                 }
             };
-            let spans = (first as u8, (first + count) as u8);
-            self.found.push(Found { at, end, spans, key: key.map(Located::new), db });
+            let (spans, foreseen) =
+                ((first as u8, (first + count) as u8), Foreseen { row, key: key.map(Located::new) });
+            self.found.push(Found { at, end, spans, foreseen, after_key: after_key as u8, db });
             (at, first) = (end, first + count);
         }
         Some(())
@@ -166,7 +173,14 @@ impl Expected {
     pub fn add(&mut self, state: &State, key: Option<(usize, &[u8])>) {
         let (db, key) = key.filter(|(db, _)| *db < state.keyspace.databases()).unzip();
         let (db, key) = (db.unwrap_or_default(), key.map(Located::new));
-        self.requests.push(Found { at: 0, end: 0, spans: (0, 0), key, db });
+        self.requests.push(Found {
+            at: 0,
+            end: 0,
+            spans: (0, 0),
+            foreseen: Foreseen { row: None, key },
+            after_key: 0,
+            db,
+        });
     }
 
     /// Call this before each request runs. It prefetches only for the next few: the processor would forget the
@@ -186,14 +200,15 @@ impl Expected {
     }
 }
 
-/// The first key of the RESP request at the start of `bytes`, and the request's length; `None` unless it is [`plain`] and
+/// The first key of the RESP request at the start of `bytes`; `None` unless it is [`plain`] and
 /// has few arguments. Nothing is validated: this is for lookahead.
 #[inline]
-pub fn peek_resp(bytes: &[u8]) -> Option<(&[u8], usize)> {
+pub fn peek_resp(bytes: &[u8]) -> Option<&[u8]> {
     let mut spans = [Span::default(); 8];
-    let (count, len) = plain(bytes, 0, &mut spans)?;
-    let key = spans[..count].get(1)?;
-    Some((&bytes[key.start..][..key.len], len))
+    let (count, _) = plain(bytes, 0, &mut spans)?;
+    let args = Args::new(bytes, &spans[..count]);
+    let key = spans.get(table::find(args).ok()?.first_key(args)?)?;
+    Some(&bytes[key.start..][..key.len])
 }
 
 /// Prefetches the entries of up to [`AHEAD`] requests, whose arguments are `spans` of `bytes`.
@@ -202,25 +217,27 @@ pub fn peek_resp(bytes: &[u8]) -> Option<(&[u8], usize)> {
 /// next one. All partitions are locked first, as an atomic exchange (`state/lock.rs`) makes the processor
 /// wait for all outstanding loads.
 fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
-    requests.iter().filter_map(|found| found.key).for_each(|key| state.keyspace.prefetch_lock(key.partition));
+    requests
+        .iter()
+        .filter_map(|found| found.foreseen.key)
+        .for_each(|key| state.keyspace.prefetch_lock(key.partition));
     let mut entered: [Option<Guard>; AHEAD] = [const { None }; AHEAD];
     // For each request, the one that holds the guard of its partition: if a partition is locked, an
     // earlier request may have locked it just now.
     let mut inside = [0; AHEAD];
     for (at, found) in requests.iter().enumerate() {
-        let Some(key) = found.key else { continue };
+        let Some(key) = found.foreseen.key else { continue };
         entered[at] = state.keyspace.glance(key.partition);
         inside[at] = if entered[at].is_some() { at } else { first_in(requests, key.partition) };
     }
     let db_of = |at: usize, db: usize| entered[at].as_ref().map(|partition| &partition.dbs[db]);
-    let args_of = |found: &Found| Args::new(bytes, &spans[found.spans.0 as usize..found.spans.1 as usize]);
     for (found, at) in requests.iter().zip(inside) {
-        if let (Some(key), Some(db)) = (&found.key, db_of(at, found.db)) {
+        if let (Some(key), Some(db)) = (&found.foreseen.key, db_of(at, found.db)) {
             db.prefetch_table(key.hash);
         }
     }
     for (found, at) in requests.iter_mut().zip(inside) {
-        if let (Some(key), Some(db)) = (&mut found.key, db_of(at, found.db)) {
+        if let (Some(key), Some(db)) = (&mut found.foreseen.key, db_of(at, found.db)) {
             key.seen = db.prefetch(key.hash);
         }
     }
@@ -228,22 +245,22 @@ fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
     // which takes three more.
     let mut parts: SmallVec<[(&Object, u32); AHEAD]> = SmallVec::new();
     for (found, at) in requests.iter().zip(inside) {
-        let (Some(key), Some(db)) = (&found.key, db_of(at, found.db)) else { continue };
+        let (Some(key), Some(db)) = (&found.foreseen.key, db_of(at, found.db)) else { continue };
         let Some(entry) = db.at(key.seen) else { continue };
-        let args = args_of(found);
+        let rest = Args::new(bytes, &spans[(found.spans.1 - found.after_key).into()..found.spans.1.into()]);
         let ValueRef::Object(object) = entry.value() else {
             // Stop at the first plain string, as further looks would rarely pay.
-            let Some(offset) = bit_offset(args) else { break };
+            let Some(offset) = bit_offset(found, rest) else { break };
             entry.prefetch_byte(offset / 8);
             continue;
         };
         // A request that names nothing but the key seldom searches. A walk over a longer listpack triggers the
         // processor's own prefetching.
-        object.prefetch_contents(if args.len() == 2 { 1 } else { 8 });
-        if object.approach(Step::Table, 0) && args.len() > 2 {
+        object.prefetch_contents(if rest.is_empty() { 1 } else { 8 });
+        if object.approach(Step::Table, 0) && !rest.is_empty() {
             // In sorted set commands the member comes last, after its score.
-            let name = if matches!(object, Object::ZSet(_)) { args.len() - 1 } else { 2 };
-            parts.push((object, hash(&args[name])));
+            let name = if matches!(object, Object::ZSet(_)) { rest.len() - 1 } else { 0 };
+            parts.push((object, hash(&rest[name])));
         }
     }
     for step in [Step::Segment, Step::Place, Step::Item] {
@@ -253,16 +270,16 @@ fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
     }
 }
 
-/// The bit that a GETBIT or SETBIT concerns.
-fn bit_offset(args: Args) -> Option<usize> {
-    let is_about_a_bit = args.get(0)?.get(1..)?.eq_ignore_ascii_case(b"etbit");
-    usize::try_from(parse_i64(args.get(2).filter(|_| is_about_a_bit)?)?).ok()
+/// The bit that a request concerns, if it is about one; `rest` are its arguments after the key.
+fn bit_offset(found: &Found, rest: Args) -> Option<usize> {
+    found.foreseen.row.filter(|row| row.command.flags.has(flag::ONE_BIT))?;
+    usize::try_from(parse_i64(rest.get(0)?)?).ok()
 }
 
 /// The first request whose key lies in `partition`; there must be one.
 #[cold]
 fn first_in(requests: &[Found], partition: u8) -> usize {
-    let lies_there = |found: &Found| found.key.is_some_and(|key| key.partition == partition);
+    let lies_there = |found: &Found| found.foreseen.key.is_some_and(|key| key.partition == partition);
     requests.iter().position(lies_there).unwrap_or_default()
 }
 
@@ -292,7 +309,10 @@ mod tests {
         while at < ahead.input().len()
             && let Some(next) = ahead.next(&state, 0, at)
         {
-            assert!(next.key.is_none_or(|key| key.is(&next.args[1])), "it is the key of another request");
+            assert!(
+                next.foreseen.key.is_none_or(|key| key.is(&next.args[1])),
+                "it is the key of another request"
+            );
             let words: Vec<_> = next.args.iter().map(|arg| arg.escape_ascii().to_string()).collect();
             lines.push(words.join(" "));
             at = next.end;
@@ -316,6 +336,24 @@ mod tests {
             expected.push("PING".into());
         }
         assert_eq!(lines(&wire), (expected, wire.len()));
+    }
+
+    #[test]
+    fn the_key_is_where_the_command_has_it() {
+        for (line, key) in [
+            ("MGET a b", Some("a")),
+            ("EVAL script 1 a b", Some("a")),
+            ("XREAD COUNT 1 STREAMS a 0", Some("a")),
+            ("OBJECT ENCODING a", Some("a")),
+            ("EVAL script 0", None),
+            ("EVAL script 2 a", None),
+            ("ECHO a", None),
+            ("GET a b", None),
+            ("UNKNOWN a", None),
+        ] {
+            let wire = shoal_testkit::resp::encode(&line.split(' ').collect::<Vec<_>>());
+            assert_eq!(peek_resp(&wire), key.map(str::as_bytes), "{line}");
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::{participant, pressure, remote_subscribers, run_memcache, settings, s
 use crate::cluster::link::{Frame, Handler, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::command::engine::blocking;
-use crate::command::engine::call::{self, Flow, Site};
+use crate::command::engine::call::{self, Flow, Foreseen, Site};
 use crate::command::engine::client::Client;
 use crate::command::engine::recall::{Forgotten, recall};
 use crate::command::tracking::Tracked;
@@ -106,7 +106,7 @@ impl Handler for Receiver {
 /// The database and the first key of a forwarded request, if it is an ordinary one.
 fn first_key(payload: &[u8]) -> Option<(usize, &[u8])> {
     let (header, bytes) = RequestHeader::read(payload)?;
-    let (key, _) = if header.kind == Kind::Memcached { memcache::peek(bytes)? } else { peek_resp(bytes)? };
+    let key = if header.kind == Kind::Memcached { memcache::peek(bytes)?.0 } else { peek_resp(bytes)? };
     Some((header.db as usize, key))
 }
 
@@ -375,7 +375,7 @@ impl Peer {
         let run = |site: &mut Site| match asked.header.kind {
             Kind::Memcached => run_memcache::run_one(site, asked.bytes),
             Kind::Transaction => forward::here::run_all(site, true, &asked.requests),
-            Kind::Single => call::call(site, parser.args(asked.bytes), None),
+            Kind::Single => call::call(site, parser.args(asked.bytes), &Foreseen::default()),
         };
         let flow = if begins {
             worker.with_site(client, out, run)
@@ -531,7 +531,7 @@ impl Peer {
         let flow = match recall(&self.worker.state, &mut client, &mut out, again) {
             Ok(Some(flow)) => flow,
             Ok(None) => {
-                let run = |site: &mut Site| call::call(site, parser.args(asked.bytes), None);
+                let run = |site: &mut Site| call::call(site, parser.args(asked.bytes), &Foreseen::default());
                 self.worker.with_site(&mut client, &mut out, run)
             }
             Err(Forgotten) => {

@@ -3,7 +3,7 @@
 use super::ahead::{Ahead, Next};
 use super::codec::Turn;
 use super::mail;
-use crate::command::engine::call::{self, Flow, Site};
+use crate::command::engine::call::{self, Flow, Foreseen, Site};
 use crate::config::id;
 use shoal_protocol::resp::{Limits, Mark, Output, ParseError, RequestParser};
 
@@ -33,7 +33,7 @@ pub(super) fn run(site: &mut Site, parser: &mut RequestParser, ahead: &mut Ahead
             },
         };
         let reply = site.out.mark();
-        match call::call(site, request.args, request.key) {
+        match call::call(site, request.args, request.foreseen) {
             Flow::Next => {}
             unfinished => return (consumed, unfinished.into()),
         }
@@ -80,7 +80,11 @@ fn parse<'a>(
     let limits = Limits { max_bulk, authenticated: has_logged_in(site), ..Limits::default() };
     let rest = &bytes[at..];
     let parsed = parser.parse(rest, &limits)?;
-    Ok(parsed.map(|parsed| Next { args: parser.args(rest), end: at + parsed.consumed, key: None }))
+    Ok(parsed.map(|parsed| Next {
+        args: parser.args(rest),
+        end: at + parsed.consumed,
+        foreseen: &Foreseen { row: None, key: None },
+    }))
 }
 
 #[inline]

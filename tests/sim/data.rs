@@ -123,7 +123,7 @@ fn run(w: &mut World, at: usize, request: &[Vec<u8>], as_peer: bool) -> Ran {
         clock: &mut node.data.clock,
         pause: None,
     };
-    let flow = call::call(&mut site, args.as_args(), None);
+    let flow = call::call(&mut site, args.as_args(), &call::Foreseen::default());
     assert_eq!(flow, Flow::Next, "nobody else is in a partition");
     let forwarded = client.forwarded.pop();
     let (refused, waits) =

@@ -101,10 +101,19 @@ impl Needs {
     }
 }
 
-/// Runs one request. `known` is what was already computed for its first key, if anything.
-pub fn call(site: &mut Site, args: Args, known: Option<Located>) -> Flow {
+/// What has been computed for a request before it runs, if anything.
+#[derive(Clone, Copy, Default)]
+pub struct Foreseen {
+    /// The result of [`table::find`].
+    pub row: Option<&'static Row>,
+    /// Its first key.
+    pub key: Option<Located>,
+}
+
+/// Runs one request.
+pub fn call(site: &mut Site, args: Args, foreseen: &Foreseen) -> Flow {
     if site.state.config.renamed().is_empty() || site.client.is_proxy {
-        call_by_name(site, args, known)
+        call_by_name(site, args, foreseen)
     } else {
         call_renamed(site, args)
     }
@@ -114,8 +123,8 @@ pub fn call(site: &mut Site, args: Args, known: Option<Located>) -> Flow {
 #[cold]
 fn call_renamed(site: &mut Site, args: Args) -> Flow {
     match rename::resolve(&site.state.config, args) {
-        Ok(None) => call_by_name(site, args, None),
-        Ok(Some(own)) => call_by_name(site, own.as_args(), None),
+        Ok(None) => call_by_name(site, args, &Foreseen::default()),
+        Ok(Some(own)) => call_by_name(site, own.as_args(), &Foreseen::default()),
         Err(error) => {
             reject(site, args, &error);
             Flow::Next
@@ -125,7 +134,7 @@ fn call_renamed(site: &mut Site, args: Args) -> Flow {
 
 /// Runs one request that uses the command's own name.
 #[inline]
-fn call_by_name(site: &mut Site, args: Args, known: Option<Located>) -> Flow {
+fn call_by_name(site: &mut Site, args: Args, foreseen: &Foreseen) -> Flow {
     if args.is_empty() {
         return Flow::Next;
     }
@@ -139,7 +148,8 @@ fn call_by_name(site: &mut Site, args: Args, known: Option<Located>) -> Flow {
             return Flow::Contended;
         }
     }
-    let row = match table::find(args).and_then(|row| guard(site, row, args, is_full).map(|()| row)) {
+    let found = foreseen.row.map_or_else(|| table::find(args), Ok);
+    let row = match found.and_then(|row| guard(site, row, args, is_full).map(|()| row)) {
         Ok(row) => row,
         Err(_) if is_http(&args[0]) => {
             refuse_http(site);
@@ -174,7 +184,8 @@ fn call_by_name(site: &mut Site, args: Args, known: Option<Located>) -> Flow {
         }
         return Flow::Next;
     }
-    let flow = if is_exec(row.command) { exec(site, row, args) } else { single(site, row, args, known) };
+    let flow =
+        if is_exec(row.command) { exec(site, row, args) } else { single(site, row, args, foreseen.key) };
     if flow == Flow::Next {
         suppress(site, Some(row), mark, asked);
     }

@@ -103,7 +103,6 @@ impl Cohort {
         while has_budget_remaining()
             && self.members.len() < MAX_MEMBERS
             && bytes < READ_SIZE
-            && filled <= READ_SIZE
             && let Some(connection) = waiting.pop_front()
         {
             let (read, input) = {
@@ -111,7 +110,7 @@ impl Cohort {
                 let (read, placed) = connection.read(&mut self.bytes[filled..][..READ_SIZE]);
                 (read, connection.input_at(filled..filled + placed))
             };
-            (filled, bytes) = (input.range.end, bytes + read);
+            (filled, bytes) = (input.range.end, bytes + read.max(input.range.len()));
             self.inputs.push(input);
             self.members.push((connection, read));
         }

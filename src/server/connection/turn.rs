@@ -91,8 +91,9 @@ impl Connection {
         if self.has_sent_too_much(self.input.len() + lent.len()) {
             return self.kill();
         }
-        let is_idle = read == 0 || self.waits();
-        if is_idle || lent.is_empty() {
+        let runs = read > 0 && !self.waits();
+        let runs_in_place = runs && !lent.is_empty();
+        if !runs_in_place {
             self.input.extend_from_slice(lent);
             // The memory limit is checked before a large request runs.
             self.account();
@@ -100,11 +101,8 @@ impl Connection {
         if self.client.shared.is_closed() || self.client.ending == Ending::Now {
             return self.kill();
         }
-        if is_idle {
-            return Turn::Done;
-        }
-        if lent.is_empty() {
-            return self.turn();
+        if !runs_in_place {
+            return if runs { self.turn() } else { Turn::Done };
         }
         let worker = Rc::clone(&self.worker);
         let buffers = &mut *worker.buffers.borrow_mut();

@@ -3,7 +3,7 @@
 use super::{Run, again, proto};
 use crate::cluster::link::CallError;
 use crate::command::engine::blocking;
-use crate::command::engine::call::{self, Flow, Site};
+use crate::command::engine::call::{self, Flow, Foreseen, Site};
 use crate::command::engine::client::{Client, Multi};
 use crate::command::engine::forward::{Form, Forwarded, Part, Target};
 use crate::command::engine::recall::{Forgotten, recall};
@@ -144,7 +144,9 @@ pub(in crate::server) async fn run_on_stack(
 /// Runs the requests of a part.
 pub(in crate::server) fn run_all(site: &mut Site, is_transaction: bool, requests: &[OwnedArgs]) -> Flow {
     if !is_transaction {
-        return requests.first().map_or(Flow::Next, |args| call::call(site, args.as_args(), None));
+        return requests
+            .first()
+            .map_or(Flow::Next, |args| call::call(site, args.as_args(), &Foreseen::default()));
     }
     let mut multi = Multi::default();
     for args in requests {
@@ -155,7 +157,7 @@ pub(in crate::server) fn run_all(site: &mut Site, is_transaction: bool, requests
     }
     site.client.multi = Some(multi);
     let exec = OwnedArgs::from_iter([b"EXEC".as_slice()]);
-    let flow = call::call(site, exec.as_args(), None);
+    let flow = call::call(site, exec.as_args(), &Foreseen::default());
     if flow != Flow::Next {
         // The transaction runs again from the start. Meanwhile `client` may act for other clients, whose
         // requests would be queued.

@@ -18,7 +18,7 @@ pub use node::Pairs;
 pub use producers::Producers;
 
 use super::listpack::Listpack;
-use crate::store::prefetch::prefetch_lines;
+use crate::store::prefetch::{prefetch, prefetch_lines};
 use crate::store::table::Step;
 use node::{Node, Slot, packed_bytes};
 use smallvec::SmallVec;
@@ -287,7 +287,7 @@ impl Stream {
     }
 
     /// Prefetches the data of one `step` on the way to the last entry: the stream, its last node, the master entry of
-    /// that, and its end.
+    /// that, and its end. Likewise for the first group, as most streams have no other.
     pub fn approach(&self, step: Step) {
         let start = match step {
             Step::Table => Some(std::ptr::from_ref(self).cast()),
@@ -299,6 +299,12 @@ impl Stream {
         };
         if let Some(start) = start {
             prefetch_lines(start, 2);
+        }
+        if !matches!(step, Step::Table)
+            && let Some((name, group)) = self.groups.first_key_value()
+        {
+            prefetch(name.as_ptr());
+            group.approach(step);
         }
     }
 

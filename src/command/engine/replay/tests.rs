@@ -1,7 +1,7 @@
 use super::*;
 use crate::cluster::metadata::tests::member;
 use crate::cluster::metadata::{self, Change, Metadata};
-use crate::command::engine::call::{Flow, Site, call};
+use crate::command::engine::call::{Flow, Foreseen, Site, call};
 use crate::command::engine::follow::{Follower, Verdict, take_over};
 use crate::command::memcache;
 use crate::config::{Config, notify};
@@ -42,7 +42,7 @@ fn run(state: &State, client: &mut Client, line: &str) -> Vec<u8> {
     let (mut out, mut clock) = (Output::new(Proto::Resp2), Clock::new());
     let stats = state.stats.worker(0);
     let mut site = Site { state, stats, client, out: &mut out, clock: &mut clock, pause: Some(&|| {}) };
-    assert_eq!(call(&mut site, args.as_args(), None), Flow::Next);
+    assert_eq!(call(&mut site, args.as_args(), &Foreseen::default()), Flow::Next);
     out.take_bytes()
 }
 

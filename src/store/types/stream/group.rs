@@ -5,7 +5,10 @@
 //! names one, and in `by_time`, if that has been built.
 
 use super::StreamId;
+use crate::store::prefetch::{prefetch, prefetch_lines};
+use crate::store::table::Step;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hint::black_box;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -67,6 +70,23 @@ impl Group {
     /// The entries that are not acknowledged, ordered by id.
     pub fn pending(&self) -> &BTreeMap<StreamId, Pending> {
         &self.pending
+    }
+
+    /// Prefetches the data of one `step` on the way to the first consumer and to the newest pending entries.
+    pub(super) fn approach(&self, step: Step) {
+        // A B-tree does not tell where its nodes are, but the loads of a walk overlap with those of the next walks.
+        match step {
+            Step::Table | Step::Segment => prefetch_lines(std::ptr::from_ref(self).cast(), 2),
+            Step::Place => {
+                black_box((self.consumers.first_key_value(), self.pending.last_key_value()));
+            }
+            Step::Item => {
+                if let Some((name, consumer)) = self.consumers.first_key_value() {
+                    prefetch(name.as_ptr());
+                    black_box(consumer.pending.last());
+                }
+            }
+        }
     }
 
     /// Number of pending entries without a consumer.
