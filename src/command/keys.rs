@@ -26,7 +26,7 @@ use crate::config::id;
 use crate::state::State;
 use crate::state::access::AccessClock;
 use crate::state::expiry::Expiry;
-use crate::state::keyspace::Held;
+use crate::state::keyspace::{Guard, Held};
 use crate::state::lazyfree::Garbage;
 use crate::state::partition::{DbKey, Partition, PartitionSet, partition_of};
 use crate::state::replication::Waits;
@@ -58,7 +58,8 @@ pub struct Located {
 
 impl Located {
     /// Computes the partition and hash of `key`.
-    #[inline]
+    // Inlined, as a caller that copies the result from memory would wait for its single bytes to be stored.
+    #[inline(always)]
     pub fn new(key: &[u8]) -> Located {
         Located {
             partition: partition_of(key),
@@ -176,6 +177,20 @@ impl<'a> Keys<'a> {
         }
     }
 
+    /// Makes `key` the only one, with the `guard` of its partition. There must be no keys yet.
+    #[inline(always)]
+    pub fn hold_only(&mut self, key: Located, guard: Guard<'a>) {
+        debug_assert!(self.held.is_empty() && self.routed.is_empty());
+        self.held.push((key.partition, guard));
+        self.routed.push(key);
+    }
+
+    /// The partitions that are held.
+    #[inline]
+    pub fn held(&self) -> &Held<'a> {
+        &self.held
+    }
+
     #[cold]
     fn rare(&mut self) -> &mut Rare {
         self.rare.get_or_insert_default()
@@ -195,7 +210,7 @@ impl<'a> Keys<'a> {
 
     /// Prefetches the entries of all keys if there are several, which would otherwise be waited for one after
     /// the other (MGET of 10 keys out of 100,000: 0.44 us a key without, 0.28 with).
-    #[inline]
+    #[inline(always)]
     pub fn prefetch(&self) {
         if self.routed.len() > 1 {
             for key in &self.routed {

@@ -436,9 +436,9 @@ fn tell_history(
     see_consumer(cx, key, group_name, consumer)?;
     let now_ms = cx.keys.now_ms;
     let stream = existing(cx.keys, key)?;
-    let pending = stream.groups()[group_name].consumers()[consumer].pending();
+    let group = &stream.groups()[group_name];
     let mut ids: Vec<StreamId> = match after.next() {
-        Some(start) => pending.range(start..).take(count).copied().collect(),
+        Some(start) => group.pending_of(consumer, start).take(count).copied().collect(),
         None => Vec::new(),
     };
     stream_read::reply_stream_key(cx.out, key);
@@ -492,8 +492,8 @@ fn xpending(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let list = cx.out.deferred_array();
     let mut len = 0;
     let all = (start <= end && consumer.is_none()).then(|| group.pending().range(start..=end));
-    let own = consumer.filter(|_| start <= end).and_then(|name| group.consumers().get(name));
-    let own = own.into_iter().flat_map(|consumer| consumer.pending().range(start..=end));
+    let own =
+        consumer.into_iter().flat_map(|name| group.pending_of(name, start)).take_while(|id| **id <= end);
     let own = own.map(|id| (id, &group.pending()[id]));
     for (id, pending) in all.into_iter().flatten().chain(own) {
         if len == count {
@@ -527,11 +527,11 @@ fn reply_pending_summary(out: &mut shoal_protocol::resp::Output, group: &Group) 
     };
     reply_id(out, *first);
     reply_id(out, *last);
-    let busy = || group.consumers().iter().filter(|(_, consumer)| !consumer.pending().is_empty());
+    let busy = || group.consumers().iter().filter(|(_, consumer)| consumer.pending_len() > 0);
     out.array(busy().count());
     for (name, consumer) in busy() {
         out.array(2);
         out.bulk(name);
-        out.bulk_int(consumer.pending().len() as i64);
+        out.bulk_int(consumer.pending_len() as i64);
     }
 }

@@ -169,10 +169,10 @@ fn full_group(out: &mut Output, stream: &Stream, name: &[u8], group: &Group, mos
         out.int(consumer.seen_ms);
         field(out, "active-time");
         out.int(consumer.active_ms);
-        number(out, "pel-count", consumer.pending().len() as u64);
+        number(out, "pel-count", consumer.pending_len() as u64);
         field(out, "pending");
-        out.array(consumer.pending().len().min(most));
-        for id in consumer.pending().iter().take(most) {
+        out.array(consumer.pending_len().min(most));
+        for id in group.pending_of(name, StreamId::MIN).take(most) {
             let pending = &group.pending()[id];
             out.array(3);
             reply_id(out, *id);
@@ -211,7 +211,7 @@ fn consumers(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         out.map(4);
         field(out, "name");
         out.bulk(name);
-        number(out, "pending", consumer.pending().len() as u64);
+        number(out, "pending", consumer.pending_len() as u64);
         field(out, "idle");
         // A dump may contain any time.
         out.int(now_ms.wrapping_sub(consumer.seen_ms).max(0));

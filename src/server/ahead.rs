@@ -254,6 +254,11 @@ fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
             entry.prefetch_byte(offset / 8);
             continue;
         };
+        let reads = found.foreseen.row.is_some_and(|row| row.command.flags.has(flag::READONLY));
+        if reads && rest.is_empty() && matches!(object, Object::List(_)) {
+            // A list knows its length.
+            continue;
+        }
         // A request that names nothing but the key seldom searches. A walk over a longer listpack triggers the
         // processor's own prefetching.
         object.prefetch_contents(if rest.is_empty() { 1 } else { 8 });

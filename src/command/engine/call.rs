@@ -387,11 +387,13 @@ fn single(site: &mut Site, row: &'static Row, args: Args, known: Option<Located>
         _ => Some(Longs::default()),
     };
     let Some(longs) = longs else { return Flow::Contended };
-    let (held, routed) = match args.get(row.only_key) {
+    // Filled in place: moving what has just been stored in parts makes the processor wait.
+    let mut keys = site.keys(Held::new(), Routed::new());
+    match args.get(row.only_key) {
         Some(key) if row.only_key > 0 => {
             let key = located(key, known);
             let Some(guard) = site.state.keyspace.try_enter(key.partition) else { return Flow::Contended };
-            (Held::from_buf([(key.partition, guard)]), Routed::from_buf([key]))
+            keys.hold_only(key, guard);
         }
         _ => {
             // A command that visits partitions one by one would wait for the partition a script holds, and
@@ -404,16 +406,12 @@ fn single(site: &mut Site, row: &'static Row, args: Args, known: Option<Located>
             }
             let mut needs = needs(row.command, args, known);
             let Some(held) = enter(site.state, &mut needs) else { return Flow::Contended };
-            match needs {
-                Needs::Keys(routed) => (held, routed),
-                Needs::Nothing | Needs::All => (held, Routed::new()),
-            }
+            keys = site.keys(held, if let Needs::Keys(routed) = needs { routed } else { Routed::new() });
         }
-    };
-    if let Some(flow) = forward::forward(site, row, args, &held) {
+    }
+    if let Some(flow) = forward::forward(site, row, args, keys.held()) {
         return flow;
     }
-    let mut keys = site.keys(held, routed);
     if let Some(cover) = site.client.cover {
         keys.cover(cover, site.client.known);
     }

@@ -80,8 +80,8 @@ fn write_group(version: u8, group: &Group, writer: &mut Writer<'_>) {
         writer.string(name);
         writer.time_ms(consumer.seen_ms);
         writer.time_ms(consumer.active_ms);
-        writer.length(consumer.pending().len());
-        consumer.pending().iter().for_each(|id| write_id(id, writer));
+        writer.length(consumer.pending_len());
+        group.pending_of(name, StreamId::MIN).for_each(|id| write_id(id, writer));
     }
     if version == kind::STREAM_5 {
         let mut released: Vec<_> =

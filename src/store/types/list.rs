@@ -100,8 +100,23 @@ pub struct List {
 
 #[derive(Clone, Debug)]
 enum Form {
-    Listpack(Listpack),
+    Listpack(Counted),
     Quicklist(Box<Quicklist>),
+}
+
+/// A listpack and its length. The length of a queue is asked for often, and this saves a wait for the listpack's memory.
+#[derive(Clone, Debug, Default)]
+struct Counted {
+    listpack: Listpack,
+    len: usize,
+}
+
+impl Counted {
+    fn edit<R>(&mut self, edit: impl FnOnce(&mut Listpack) -> R) -> R {
+        let result = edit(&mut self.listpack);
+        self.len = self.listpack.len();
+        result
+    }
 }
 
 impl Default for List {
@@ -113,7 +128,7 @@ impl Default for List {
 impl List {
     /// An empty list.
     pub fn new() -> Self {
-        List { form: Form::Listpack(Listpack::new()) }
+        List { form: Form::Listpack(Counted::default()) }
     }
 
     /// Builds a list from the elements of dumped listpacks, which may have any size; `None` if there are no
@@ -138,7 +153,7 @@ impl List {
     /// The listpack of a small list; `None` for a quicklist.
     pub fn as_listpack(&self) -> Option<&Listpack> {
         match &self.form {
-            Form::Listpack(listpack) => Some(listpack),
+            Form::Listpack(only) => Some(&only.listpack),
             Form::Quicklist(_) => None,
         }
     }
@@ -146,17 +161,14 @@ impl List {
     /// Number of elements.
     pub fn len(&self) -> usize {
         match &self.form {
-            Form::Listpack(listpack) => listpack.len(),
+            Form::Listpack(only) => only.len,
             Form::Quicklist(quicklist) => quicklist.len(),
         }
     }
 
     /// Whether there are no elements.
     pub fn is_empty(&self) -> bool {
-        match &self.form {
-            Form::Listpack(listpack) => listpack.is_empty(),
-            Form::Quicklist(quicklist) => quicklist.len() == 0,
-        }
+        self.len() == 0
     }
 
     /// The encoding, as reported by OBJECT ENCODING.
@@ -170,7 +182,7 @@ impl List {
     /// Allocated bytes, in constant time.
     pub fn allocated_bytes(&self) -> usize {
         match &self.form {
-            Form::Listpack(listpack) => listpack.byte_len(),
+            Form::Listpack(only) => only.listpack.byte_len(),
             Form::Quicklist(quicklist) => size_of::<Quicklist>() + quicklist.allocated_bytes(),
         }
     }
@@ -264,7 +276,7 @@ impl List {
         self.make_room(bytes, count, limits);
         for value in values {
             match &mut self.form {
-                Form::Listpack(listpack) => push(listpack, end, value),
+                Form::Listpack(only) => only.edit(|listpack| push(listpack, end, value)),
                 Form::Quicklist(quicklist) => quicklist.push(end, value, limits),
             }
         }
@@ -273,7 +285,7 @@ impl List {
     /// Removes the element at `end` after passing it to `read`; `None` if the list is empty.
     pub fn pop<R>(&mut self, end: End, limits: ListLimits, read: impl FnOnce(Element<'_>) -> R) -> Option<R> {
         let result = match &mut self.form {
-            Form::Listpack(listpack) => pop(listpack, end, read)?,
+            Form::Listpack(only) => only.edit(|listpack| pop(listpack, end, read))?,
             Form::Quicklist(quicklist) => quicklist.pop(end, read)?,
         };
         self.stand_alone(limits, true);
@@ -286,7 +298,7 @@ impl List {
         self.make_room(value.len(), 1, limits);
         let (nth, position) = self.locate(index);
         match &mut self.form {
-            Form::Listpack(listpack) => listpack.replace(position, value),
+            Form::Listpack(only) => only.edit(|listpack| listpack.replace(position, value)),
             Form::Quicklist(quicklist) => quicklist.replace(nth, position, value, limits),
         }
         self.stand_alone(limits, true);
@@ -313,7 +325,7 @@ impl List {
             count => usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX),
         };
         let removed = match &mut self.form {
-            Form::Listpack(listpack) => remove(listpack, end, most, &needle),
+            Form::Listpack(only) => only.edit(|listpack| remove(listpack, end, most, &needle)),
             Form::Quicklist(quicklist) => quicklist.remove(end, most, &needle),
         };
         if removed > 0 {
@@ -328,10 +340,10 @@ impl List {
         let end = range.end.min(len);
         let start = range.start.min(end);
         match &mut self.form {
-            Form::Listpack(listpack) => {
+            Form::Listpack(only) => only.edit(|listpack| {
                 listpack.remove_range(end as isize, len - end);
                 listpack.remove_range(0, start);
-            }
+            }),
             Form::Quicklist(quicklist) => {
                 quicklist.cut(End::Back, len - end);
                 quicklist.cut(End::Front, start);
@@ -350,7 +362,7 @@ impl List {
         let Some((nth, position)) = found else { return false };
         self.make_room(value.len(), 1, limits);
         match &mut self.form {
-            Form::Listpack(listpack) => listpack.insert_before(position, value),
+            Form::Listpack(only) => only.edit(|listpack| listpack.insert_before(position, value)),
             Form::Quicklist(quicklist) => quicklist.insert(nth, position, value, limits),
         }
         true
@@ -359,8 +371,8 @@ impl List {
     /// Converts a listpack to a quicklist if it would be too large after adding `count` elements with `bytes`
     /// bytes of text.
     fn make_room(&mut self, bytes: usize, count: usize, limits: ListLimits) {
-        if let Form::Listpack(listpack) = &mut self.form
-            && limits.exceeded(listpack.byte_len().saturating_add(bytes), listpack.len() + count)
+        if let Form::Listpack(Counted { listpack, len }) = &mut self.form
+            && limits.exceeded(listpack.byte_len().saturating_add(bytes), *len + count)
         {
             let quicklist = Quicklist::from(std::mem::take(listpack));
             self.form = Form::Quicklist(Box::new(quicklist));
@@ -373,13 +385,13 @@ impl List {
             && quicklist.only_listpack().is_none_or(|listpack| limits.stands_alone(listpack, halved))
             && let Some(listpack) = quicklist.take_only_listpack()
         {
-            self.form = Form::Listpack(listpack);
+            self.form = Form::Listpack(Counted { len: listpack.len(), listpack });
         }
     }
 
     fn listpack(&self, nth: usize) -> Option<&Listpack> {
         match &self.form {
-            Form::Listpack(listpack) => (nth == 0).then_some(listpack),
+            Form::Listpack(only) => (nth == 0).then_some(&only.listpack),
             Form::Quicklist(quicklist) => quicklist.listpack(nth),
         }
     }

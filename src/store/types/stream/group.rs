@@ -1,8 +1,8 @@
 //! A consumer group: its position in the stream, its consumers, and the entries that are not acknowledged
 //! yet.
 //!
-//! Invariant: an id is in `pending` if and only if it is in the `pending` set of the consumer it names, if it
-//! names one, and in `by_time`, if that has been built.
+//! Invariant: each consumer counts the ids in `pending` that name it. The indexes `by_consumer` and `by_time` are built
+//! when they are first needed, and agree with `pending` from then on: a group that only reads and acknowledges needs none.
 
 use super::StreamId;
 use crate::store::prefetch::{prefetch, prefetch_lines};
@@ -10,7 +10,7 @@ use crate::store::table::Step;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// An entry that was delivered but not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,13 +38,13 @@ pub struct Consumer {
     pub seen_ms: i64,
     /// Time of the last delivery to the consumer, as Unix time in ms; -1 for never.
     pub active_ms: i64,
-    pending: BTreeSet<StreamId>,
+    pending: usize,
 }
 
 impl Consumer {
-    /// The ids of the entries this consumer has not acknowledged.
-    pub fn pending(&self) -> &BTreeSet<StreamId> {
-        &self.pending
+    /// Number of entries this consumer has not acknowledged.
+    pub fn pending_len(&self) -> usize {
+        self.pending
     }
 }
 
@@ -57,6 +57,8 @@ pub struct Group {
     pub entries_read: Option<u64>,
     pending: BTreeMap<StreamId, Pending>,
     consumers: BTreeMap<Arc<[u8]>, Consumer>,
+    /// The pending entries of each consumer, for groups in which these have been asked for.
+    by_consumer: OnceLock<BTreeMap<Arc<[u8]>, BTreeSet<StreamId>>>,
     /// The pending entries by time of delivery, for groups whose idle entries have been asked for or given back.
     by_time: Option<BTreeSet<(i64, StreamId)>>,
 }
@@ -72,6 +74,23 @@ impl Group {
         &self.pending
     }
 
+    /// The ids of the entries that the consumer `name` has not acknowledged, from `start` on.
+    pub fn pending_of(&self, name: &[u8], start: StreamId) -> impl Iterator<Item = &StreamId> + use<'_> {
+        let has_any = self.consumers.get(name).is_some_and(|consumer| consumer.pending > 0);
+        let ids = has_any.then(|| &self.by_consumer()[name]);
+        ids.into_iter().flat_map(move |ids| ids.range(start..))
+    }
+
+    fn by_consumer(&self) -> &BTreeMap<Arc<[u8]>, BTreeSet<StreamId>> {
+        self.by_consumer.get_or_init(|| {
+            let mut ids: BTreeMap<_, Vec<StreamId>> = BTreeMap::new();
+            for (id, pending) in &self.pending {
+                pending.consumer.iter().for_each(|name| ids.entry(name).or_default().push(*id));
+            }
+            ids.into_iter().map(|(name, ids)| (Arc::clone(name), ids.into_iter().collect())).collect()
+        })
+    }
+
     /// Prefetches the data of one `step` on the way to the first consumer and to the newest pending entries.
     pub(super) fn approach(&self, step: Step) {
         // A B-tree does not tell where its nodes are, but the loads of a walk overlap with those of the next walks.
@@ -83,7 +102,7 @@ impl Group {
             Step::Item => {
                 if let Some((name, consumer)) = self.consumers.first_key_value() {
                     prefetch(name.as_ptr());
-                    black_box(consumer.pending.last());
+                    prefetch(std::ptr::from_ref(consumer).cast());
                 }
             }
         }
@@ -91,15 +110,15 @@ impl Group {
 
     /// Number of pending entries without a consumer.
     pub fn released_len(&self) -> usize {
-        self.pending.len() - self.consumers.values().map(|consumer| consumer.pending.len()).sum::<usize>()
+        self.pending.len() - self.consumers.values().map(|consumer| consumer.pending).sum::<usize>()
     }
 
     /// A copy in which no entry is pending.
     pub fn without_pending(&self) -> Group {
-        let idle = |consumer: &Consumer| Consumer { pending: BTreeSet::new(), ..*consumer };
+        let idle = |consumer: &Consumer| Consumer { pending: 0, ..*consumer };
         let consumers =
             self.consumers.iter().map(|(name, consumer)| (name.clone(), idle(consumer))).collect();
-        Group { pending: BTreeMap::new(), consumers, by_time: None, ..*self }
+        Group { pending: BTreeMap::new(), consumers, by_consumer: OnceLock::new(), by_time: None, ..*self }
     }
 
     /// The consumers by name.
@@ -111,7 +130,7 @@ impl Group {
     pub fn consumer(&mut self, name: &[u8], now_ms: i64) -> (&mut Consumer, bool) {
         let new = !self.consumers.contains_key(name);
         if new {
-            let consumer = Consumer { seen_ms: now_ms, active_ms: -1, pending: BTreeSet::new() };
+            let consumer = Consumer { seen_ms: now_ms, active_ms: -1, pending: 0 };
             self.consumers.insert(name.into(), consumer);
         }
         let consumer = self.consumers.get_mut(name).expect("just made");
@@ -128,7 +147,7 @@ impl Group {
         }
         let only = Bound::Included(consumer);
         if let Some((name, owner)) = self.consumers.range_mut::<[u8], _>((only, only)).next() {
-            owner.pending.insert(id);
+            owner.pending += 1;
             let consumer = Some(Arc::clone(name));
             self.insert(id, Pending { consumer, delivered_ms, deliveries });
         }
@@ -148,6 +167,9 @@ impl Group {
         pending.deliveries = pending.deliveries.min(i64::MAX as u64);
         if let Some(by_time) = &mut self.by_time {
             by_time.insert((pending.delivered_ms, id));
+        }
+        if let (Some(by_consumer), Some(name)) = (self.by_consumer.get_mut(), &pending.consumer) {
+            by_consumer.entry(Arc::clone(name)).or_default().insert(id);
         }
         self.pending.insert(id, pending);
     }
@@ -171,7 +193,7 @@ impl Group {
     pub fn forget(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.remove(id) else { return false };
         if let Some(owner) = pending.consumer.and_then(|name| self.consumers.get_mut(&name)) {
-            owner.pending.remove(&id);
+            owner.pending -= 1;
         }
         true
     }
@@ -181,27 +203,30 @@ impl Group {
         if let Some(by_time) = &mut self.by_time {
             by_time.remove(&(pending.delivered_ms, id));
         }
+        if let (Some(by_consumer), Some(name)) = (self.by_consumer.get_mut(), &pending.consumer)
+            && let Some(ids) = by_consumer.get_mut(name)
+        {
+            ids.remove(&id);
+        }
         Some(pending)
     }
 
     /// Removes a consumer and its pending entries; returns how many were pending, or `None` if there is no
     /// such consumer.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
-        let consumer = self.consumers.remove(name)?;
-        for id in &consumer.pending {
-            self.remove(*id);
+        let ids: Vec<StreamId> = self.pending_of(name, StreamId::MIN).copied().collect();
+        ids.into_iter().for_each(|id| drop(self.remove(id)));
+        if let Some(by_consumer) = self.by_consumer.get_mut() {
+            by_consumer.remove(name);
         }
-        Some(consumer.pending.len())
+        self.consumers.remove(name).map(|consumer| consumer.pending)
     }
 
     /// Approximate allocated bytes. Takes time proportional to the number of consumers, not of pending
     /// entries.
     pub fn allocated_bytes(&self) -> usize {
-        let consumers = self.consumers.iter();
-        // A pending id is stored in up to three collections.
-        let by_time = self.by_time.as_ref().map_or(0, BTreeSet::len);
-        let owned: usize =
-            consumers.map(|(name, consumer)| name.len() + 96 + consumer.pending.len() * 24).sum();
-        owned + self.pending.len() * 72 + by_time * 32
+        let consumers: usize = self.consumers.keys().map(|name| name.len() + 96).sum();
+        let indexes = self.by_consumer.get().map_or(0, |_| 24) + self.by_time.as_ref().map_or(0, |_| 32);
+        consumers + self.pending.len() * (72 + indexes)
     }
 }

@@ -219,14 +219,14 @@ fn a_group_keeps_its_two_lists_in_step() {
     let id = |ms| StreamId { ms, seq: 0 };
     (1..=4).for_each(|ms| group.deliver(id(ms), b"a", 1, 1));
     group.deliver(id(2), b"b", 5, 2);
-    assert_eq!(group.consumers()[&b"a"[..]].pending().len(), 3);
+    assert_eq!(group.consumers()[&b"a"[..]].pending_len(), 3);
     assert_eq!(group.pending()[&id(2)].consumer, Some(b"b"[..].into()));
     assert!(group.forget(id(1)) && !group.forget(id(1)));
     assert!(group.by_time().iter().eq(&[(1, id(3)), (1, id(4)), (5, id(2))]));
     group.release(id(2), 7);
     group.redeliver(id(3), 8);
     assert!(group.by_time().iter().eq(&[(i64::MIN, id(2)), (1, id(4)), (8, id(3))]));
-    assert!(group.consumers()[&b"b"[..]].pending().is_empty());
+    assert_eq!(group.consumers()[&b"b"[..]].pending_len(), 0);
     assert_eq!(group.remove_consumer(b"a"), Some(2));
     assert_eq!(group.pending().keys().copied().collect::<Vec<_>>(), [id(2)]);
     assert!(group.by_time().iter().eq(&[(i64::MIN, id(2))]));
@@ -242,4 +242,31 @@ fn ids_are_read_and_stepped() {
     assert_eq!(StreamId { ms: 1, seq: u64::MAX }.next(), Some(StreamId { ms: 2, seq: 0 }));
     assert_eq!(StreamId { ms: 1, seq: 0 }.prev(), Some(StreamId { ms: 0, seq: u64::MAX }));
     assert_eq!((StreamId::MAX.next(), StreamId::MIN.prev()), (None, None));
+}
+
+#[test]
+fn consumers_have_their_entries_whenever_they_are_first_asked_for() {
+    let (mut rng, names) = (fastrand::Rng::with_seed(3), [b"a", b"b", b"c"]);
+    for unasked in (0..200).step_by(10) {
+        let mut group = Group::default();
+        for step in 0..200 {
+            let (id, name) = (StreamId { ms: rng.u64(..20), seq: 0 }, names[rng.usize(..3)]);
+            match rng.usize(..20) {
+                0 if step > unasked => drop(group.remove_consumer(name)),
+                1..=2 => group.release(id, 1),
+                3..=4 => group.redeliver(id, step),
+                5..=9 => drop(group.forget(id)),
+                _ => {
+                    group.consumer(name, step);
+                    group.deliver(id, name, step, 1);
+                }
+            }
+            let is_own = |(_, pending): &(_, &Pending)| pending.consumer.as_deref() == Some(name);
+            let own: Vec<&StreamId> = group.pending().iter().filter(is_own).map(|(id, _)| id).collect();
+            assert_eq!(group.consumers().get(&name[..]).map_or(0, Consumer::pending_len), own.len());
+            if step > unasked {
+                assert!(group.pending_of(name, id).eq(own.into_iter().filter(|other| **other >= id)));
+            }
+        }
+    }
 }
