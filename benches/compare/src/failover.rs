@@ -8,7 +8,7 @@ use crate::cost::median;
 use crate::forwarded::judged;
 use crate::nodes::Cluster;
 use crate::workload::KEYS;
-use crate::writers::{Orders, WRITERS, Writer, Written};
+use crate::writers::{EVERY, Orders, WRITERS, Writer, Written};
 use crate::{Failure, Options, contender};
 
 /// A fault and its permitted effect on clients: seconds without a reply for keys of the failed node, and for
@@ -113,7 +113,7 @@ fn strike(cluster: &mut Cluster, victim: usize, fault: &Fault) -> Result<Felt, F
         let through = living[at / 2 % 2];
         let keys = by_node[source].iter().copied().skip(at / 2).step_by(WRITERS / 2).take(1000).collect();
         let addrs = [through, living[(at / 2 + 1) % 2]].map(|at| cluster.nodes[at].addr()).to_vec();
-        Writer::start(Orders { addrs, keys, value: 100, write_one_in: 1 })
+        Writer::start(Orders { addrs, keys, value: 100, write_one_in: 1, every: EVERY })
     };
     let writers: Vec<Writer> = (0..WRITERS).map(start).collect();
     std::thread::sleep(Duration::from_secs(1));

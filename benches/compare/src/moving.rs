@@ -10,7 +10,7 @@ use crate::forwarded::judged;
 use crate::load::{self, Keys};
 use crate::nodes::{Cluster, PARTITION};
 use crate::workload::{CONNECTIONS, Op, RESP, Workload};
-use crate::writers::{Orders, WRITERS, Writer, Written};
+use crate::writers::{EVERY, Orders, WRITERS, Writer, Written};
 use crate::{Failure, Options, contender};
 
 /// A type of move and its permitted effect on clients.
@@ -20,6 +20,8 @@ struct Move {
     nodes: usize,
     keys: u64,
     copies: usize,
+    /// The interval between two requests of a client.
+    every: Duration,
     /// Starts the move.
     begin: fn(&mut Cluster, &Options) -> Result<(), Failure>,
     seconds: Option<f64>,
@@ -27,37 +29,34 @@ struct Move {
     max_ms: Option<f64>,
 }
 
+const JOIN: Move = Move {
+    name: "moving: third joins",
+    nodes: 2,
+    keys: 1_000_000,
+    copies: 2,
+    every: EVERY,
+    begin: add_node,
+    seconds: None,
+    p99_ms: None,
+    max_ms: None,
+};
+
 const MOVES: &[Move] = &[
     Move {
         name: "moving 4096 slots",
-        nodes: 2,
         keys: 500_000,
         copies: 1,
         begin: move_slots,
         seconds: Some(5.0),
         p99_ms: Some(1.0),
         max_ms: Some(10.0),
+        ..JOIN
     },
-    Move {
-        name: "moving: second joins",
-        nodes: 1,
-        keys: 1_000_000,
-        copies: 1,
-        begin: add_node,
-        seconds: None,
-        p99_ms: None,
-        max_ms: None,
-    },
-    Move {
-        name: "moving: third joins",
-        nodes: 2,
-        keys: 1_000_000,
-        copies: 2,
-        begin: add_node,
-        seconds: None,
-        p99_ms: None,
-        max_ms: None,
-    },
+    Move { name: "moving: second joins", nodes: 1, copies: 1, ..JOIN },
+    JOIN,
+    Move { name: "moving: at full load", every: Duration::ZERO, ..JOIN },
+    Move { name: "moving: drain", nodes: 3, begin: drain_node, ..JOIN },
+    Move { name: "moving: rebuild", nodes: 3, begin: kill_node, ..JOIN },
 ];
 
 /// For how long after a change of the load no latency counts as calm.
@@ -72,13 +71,10 @@ fn move_slots(cluster: &mut Cluster, _: &Options) -> Result<(), Failure> {
     let target = cluster.nodes[1].ask("CLUSTER MYID")?;
     let first = cluster.nodes[0].addr().port();
     let served = cluster.holders()?.into_iter().enumerate().filter(|(_, ports)| ports[0] == first);
-    for (partition, _) in served.take(32) {
-        let slot = partition * PARTITION;
-        let answer =
-            cluster.nodes[0].ask(&format!("CLUSTER MOVE {slot}-{} {target}", slot + PARTITION - 1))?;
-        if answer != "+OK" {
-            return Err(answer.into());
-        }
+    let partitions: Vec<usize> = served.map(|(partition, _)| partition).take(32).collect();
+    for range in partitions.chunk_by(|one, next| one + 1 == *next) {
+        let (start, end) = (range[0] * PARTITION, (range[0] + range.len()) * PARTITION - 1);
+        order(cluster, &format!("CLUSTER MOVE {start}-{end} {target}"))?;
     }
     Ok(())
 }
@@ -89,13 +85,33 @@ fn add_node(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     cluster.add(&all, options)
 }
 
+/// Has the last node give all its partitions to the others.
+fn drain_node(cluster: &mut Cluster, _: &Options) -> Result<(), Failure> {
+    let id = cluster.nodes[2].ask("CLUSTER MYID")?;
+    cluster.idle = 1;
+    order(cluster, &format!("CLUSTER DRAIN {id}"))
+}
+
+/// Kills the last node, whose copies the others make anew. The longest latency is that of the failover.
+fn kill_node(cluster: &mut Cluster, _: &Options) -> Result<(), Failure> {
+    cluster.idle = 1;
+    cluster.nodes[2].signal("KILL")?;
+    Ok(cluster.nodes[2].wait()?)
+}
+
+/// Runs an administrator's command.
+fn order(cluster: &Cluster, line: &str) -> Result<(), Failure> {
+    let answer = cluster.nodes[0].ask(line)?;
+    if answer == "+OK" { Ok(()) } else { Err(answer.into()) }
+}
+
 /// Measures and prints the results; returns whether all bounds were met.
 pub fn report(options: &Options) -> Result<bool, Failure> {
     let moves: Vec<&Move> = MOVES.iter().filter(|row| options.names(row.name)).collect();
     if moves.is_empty() {
         return Ok(true);
     }
-    println!("\nMoving keys of 100 B between nodes under 4,000 calls/s, half of them writes.");
+    println!("\nMoving keys of 100 B between nodes under 4,000 calls/s or full load, half of them writes.");
     let awake = contender::stay_awake();
     println!(
         "The processors {}.",
@@ -127,12 +143,13 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
     let mut cluster = Cluster::start(row.nodes, row.copies, &all, options)?;
     let fill = Workload { op: Op::Set, value: 100, pipeline: 16, ..RESP };
     load::run(cluster.nodes[0].addr(), &fill, CONNECTIONS, 0, Keys::Each { from: 0, to: keys })?;
-    let addrs: Vec<_> = cluster.nodes.iter().map(|node| node.addr()).collect();
+    // The third node is the one that is drained or killed.
+    let addrs: Vec<_> = cluster.nodes.iter().take(2).map(|node| node.addr()).collect();
     let start = |at: usize| {
         let mut addrs = addrs.clone();
-        addrs.rotate_left(at % row.nodes);
+        addrs.rotate_left(at % row.nodes.min(2));
         let keys = (at as u64..keys).step_by(WRITERS).collect();
-        Writer::start(Orders { addrs, keys, value: 100, write_one_in: 2 })
+        Writer::start(Orders { addrs, keys, value: 100, write_one_in: 2, every: row.every })
     };
     let writers: Vec<Writer> = (0..WRITERS).map(start).collect();
     let stolen = Stolen::from_now();

@@ -107,12 +107,14 @@ pub struct Cluster {
     /// The nodes; the first one founded the cluster.
     pub nodes: Vec<Node>,
     copies: usize,
+    /// How many of the nodes are to serve nothing.
+    pub idle: usize,
 }
 
 impl Cluster {
     /// Starts a cluster of `size` nodes on `cores` with `copies` copies of each partition.
     pub fn start(size: usize, copies: usize, cores: &str, options: &Options) -> Result<Cluster, Failure> {
-        let mut cluster = Cluster { nodes: Vec::new(), copies };
+        let mut cluster = Cluster { nodes: Vec::new(), copies, idle: 0 };
         for _ in 0..size {
             cluster.add(cores, options)?;
         }
@@ -142,8 +144,7 @@ impl Cluster {
                 let status = self.nodes[0].ask("CLUSTER STATUS").unwrap_or_default();
                 return Err(format!("the cluster does not settle:\n{status}").into());
             }
-            // The interval is long enough for the status requests, which take a node 2 ms, not to affect the
-            // measured latencies.
+            // Seldom enough not to affect the measured latencies.
             std::thread::sleep(Duration::from_millis(500));
         }
     }
@@ -152,9 +153,10 @@ impl Cluster {
         let Ok(holders) = self.holders() else { return false };
         let primaries: std::collections::BTreeSet<u16> =
             holders.iter().filter_map(|ports| ports.first().copied()).collect();
-        let copies = self.copies.min(self.nodes.len());
+        let serving = self.nodes.len() - self.idle;
+        let copies = self.copies.min(serving);
         let is_calm = |status: String| status.starts_with("alone") || status.contains(" 0 moving");
-        primaries.len() == self.nodes.len()
+        primaries.len() == serving
             && holders.iter().all(|ports| ports.len() == copies)
             && self.nodes[0].ask("CLUSTER STATUS").is_ok_and(is_calm)
     }

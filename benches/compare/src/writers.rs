@@ -17,9 +17,9 @@ use shoal_testkit::resp::Client;
 use crate::Failure;
 use crate::workload::name;
 
-/// Number of clients, and the interval between two requests of one: together 4,000 requests per second.
+/// Number of clients, and the usual interval between two requests of one: together 4,000 requests per second.
 pub const WRITERS: usize = 8;
-const EVERY: Duration = Duration::from_millis(2);
+pub const EVERY: Duration = Duration::from_millis(2);
 
 /// The parameters of a client.
 #[derive(Clone)]
@@ -32,6 +32,8 @@ pub struct Orders {
     pub value: usize,
     /// One in this many requests is a write; the others are reads.
     pub write_one_in: u64,
+    /// The interval between two requests.
+    pub every: Duration,
 }
 
 /// A running client.
@@ -82,7 +84,7 @@ fn write(mut orders: Orders, stopped: &AtomicBool) -> Written {
     for turn in 1u64.. {
         sleep(next.saturating_duration_since(Instant::now()));
         // Requests that could not be sent in time are skipped.
-        next = next.max(Instant::now() - EVERY) + EVERY;
+        next = next.max(Instant::now() - orders.every) + orders.every;
         if stopped.load(Ordering::Relaxed) {
             break;
         }
