@@ -16,6 +16,8 @@ pub struct Client {
     stream: TcpStream,
     /// Bytes received but not yet returned.
     pending: Vec<u8>,
+    /// Room for one read. Zeroing it anew each time would show in the latencies that benchmarks measure.
+    chunk: Box<[u8]>,
 }
 
 impl Client {
@@ -23,12 +25,12 @@ impl Client {
     pub fn connect(addr: SocketAddr) -> io::Result<Client> {
         let stream = TcpStream::connect_timeout(&addr, PATIENCE)?;
         stream.set_nodelay(true)?;
-        Ok(Client { stream, pending: Vec::new() })
+        Ok(Client::over(stream))
     }
 
     /// Creates a client over a connected socket of any type: the client needs no address.
     pub fn over(socket: impl Into<OwnedFd>) -> Client {
-        Client { stream: TcpStream::from(socket.into()), pending: Vec::new() }
+        Client { stream: TcpStream::from(socket.into()), pending: Vec::new(), chunk: vec![0; 65536].into() }
     }
 
     /// Connects and sends `HELLO resp`.
@@ -75,8 +77,6 @@ impl Client {
     /// Reads the next reply or push, if one arrives within `timeout`.
     pub fn recv_within(&mut self, timeout: Duration) -> io::Result<Option<Value>> {
         let deadline = Instant::now() + timeout;
-        // Benchmarks measure latency with this client, which should not spend it on zeroes.
-        let mut chunk = [0; 4096];
         loop {
             if let Some((value, used)) = decode(&self.pending).map_err(io::Error::other)? {
                 self.pending.drain(..used);
@@ -87,9 +87,9 @@ impl Client {
                 return Ok(None);
             }
             self.stream.set_read_timeout(Some(left))?;
-            match self.stream.read(&mut chunk) {
+            match self.stream.read(&mut self.chunk) {
                 Ok(0) => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed")),
-                Ok(n) => self.pending.extend_from_slice(&chunk[..n]),
+                Ok(n) => self.pending.extend_from_slice(&self.chunk[..n]),
                 Err(e) if is_passing(&e) => {}
                 Err(e) => return Err(e),
             }
