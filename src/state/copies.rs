@@ -126,6 +126,8 @@ pub struct Copies {
     wishes: VecDeque<Change>,
     /// Whether a map has arrived since that one was proposed, which may include it.
     is_overtaken: bool,
+    /// Whether the node is being stopped. What it has not copied in time is lost, so delaying clients is the lesser evil.
+    is_leaving: bool,
     actions: Vec<Action>,
 }
 
@@ -178,6 +180,7 @@ impl Copies {
             cut: BTreeSet::new(),
             wishes: VecDeque::new(),
             is_overtaken: false,
+            is_leaving: false,
             actions: Vec::new(),
         }
     }
@@ -188,7 +191,7 @@ impl Copies {
         !self.promoting.is_empty() || map.partitions.iter().any(moves)
     }
 
-    /// The next part of each full sync that is to be acknowledged: [`Copies::look`] may then send another one.
+    /// The parts of full syncs after whose acknowledgement [`Copies::look`] may send others.
     pub fn awaited(&self) -> Awaited {
         let part = |progress: &StreamProgress| Some((Arc::clone(&progress.stream), progress.pace.awaited()?));
         Awaited(self.streams.values().filter_map(part).collect())

@@ -187,7 +187,7 @@ impl Lazyfree {
     }
 }
 
-/// Whether dropping `object` takes many deallocations: packed collections occupy a single block.
+/// Whether dropping `object` takes many deallocations: packed collections occupy a block or two.
 fn is_large(object: &Object) -> bool {
     object.len() > LIGHT && !matches!(object.encoding(), "listpack" | "intset")
 }

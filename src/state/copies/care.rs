@@ -71,16 +71,19 @@ impl Copies {
     /// The change that makes finished copies count as in sync, unless it can wait for one that is being made.
     fn report(&mut self, now_ns: u64) -> Option<Change> {
         let first_ns = *self.finished.values().min()?;
-        (self.syncing.is_empty() || now_ns - first_ns >= REPORT_DELAY_NS).then(|| Change::InSync {
-            primary: self.me,
-            caught_up: std::mem::take(&mut self.finished).into_keys().collect(),
+        (self.syncing.is_empty() || self.is_leaving || now_ns - first_ns >= REPORT_DELAY_NS).then(|| {
+            Change::InSync {
+                primary: self.me,
+                caught_up: std::mem::take(&mut self.finished).into_keys().collect(),
+            }
         })
     }
 
     /// Marks streams that make no progress as broken; returns the changes that cut off their nodes.
     fn cut_stuck(&mut self, map: &Metadata, now_ns: u64) -> Vec<Change> {
         let (me, incarnation) = (self.me, self.incarnation);
-        let serves = self.served_ns.is_some_and(|served_ns| now_ns - served_ns < SERVING_TIMEOUT_NS);
+        let serves = !self.is_leaving
+            && self.served_ns.is_some_and(|served_ns| now_ns - served_ns < SERVING_TIMEOUT_NS);
         let mut cuts = Vec::new();
         for (node, progress) in &mut self.streams {
             let acked = progress.stream.acked();

@@ -6,8 +6,9 @@ use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId};
 impl Copies {
     /// The change that hands over every partition this node serves, and keeps others from handing any to this node.
     /// The plan first copies those that no other node has. `None` if there is nothing to hand over, or nobody to take
-    /// it.
-    pub fn hand_over_all(&self, map: &Metadata) -> Option<Change> {
+    /// it. From now on, copies are made in haste.
+    pub fn hand_over_all(&mut self, map: &Metadata) -> Option<Change> {
+        self.is_leaving = true;
         let may_take = |node: &NodeId| *node != self.me && map.takes_partitions(*node);
         if !self.leads_any(map) || !map.members.keys().any(may_take) {
             return None;

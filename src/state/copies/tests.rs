@@ -137,7 +137,7 @@ fn a_copy_is_counted_once_it_has_arrived_and_handed_over_to() {
 }
 
 #[test]
-fn a_finished_copy_is_reported_once_the_next_is_sent_or_after_a_second() {
+fn a_finished_copy_is_reported_with_the_next_unless_that_takes_long_or_the_node_stops() {
     let mut one = Fixture::new();
     let stream = one.finish_one_of_two();
     stream.ack(stream.end());
@@ -148,6 +148,11 @@ fn a_finished_copy_is_reported_once_the_next_is_sent_or_after_a_second() {
     one.now_ns += 999 * MS;
     assert_eq!(one.reports(), []);
     one.now_ns += MS;
+    assert_eq!(one.reports(), [3]);
+
+    let mut one = Fixture::new();
+    one.finish_one_of_two();
+    one.copies.hand_over_all(&one.map);
     assert_eq!(one.reports(), [3]);
 }
 

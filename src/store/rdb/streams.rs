@@ -76,12 +76,13 @@ fn write_group(version: u8, group: &Group, writer: &mut Writer<'_>) {
         writer.length(pending.deliveries as usize);
     }
     writer.length(group.consumers().len());
+    let owned = group.pending_of_all();
     for (name, consumer) in group.consumers() {
         writer.string(name);
         writer.time_ms(consumer.seen_ms);
         writer.time_ms(consumer.active_ms);
         writer.length(consumer.pending_len());
-        group.pending_of(name, StreamId::MIN).for_each(|id| write_id(id, writer));
+        owned.get(name).into_iter().flatten().for_each(|id| write_id(id, writer));
     }
     if version == kind::STREAM_5 {
         let mut released: Vec<_> =

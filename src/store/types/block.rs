@@ -112,7 +112,7 @@ impl Block {
 
     #[inline]
     fn write_len(&mut self, len: usize) {
-        // SAFETY: the allocation begins with the length, and `resize` or `zeroed` has made it that long.
+        // SAFETY: the allocation begins with the length, and `resize` or `of` has made it that long.
         unsafe { self.0.cast::<[u8; LENGTH]>().write((len as u32).to_le_bytes()) }
     }
 }

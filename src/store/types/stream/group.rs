@@ -49,7 +49,7 @@ impl Consumer {
 }
 
 /// A consumer group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct Group {
     /// The id of the last entry delivered to any consumer.
     pub last_id: StreamId,
@@ -81,14 +81,18 @@ impl Group {
         ids.into_iter().flat_map(move |ids| ids.range(start..))
     }
 
+    /// The ids of the pending entries of each consumer that has any, without leaving an index behind.
+    pub fn pending_of_all(&self) -> BTreeMap<&Arc<[u8]>, Vec<StreamId>> {
+        let mut ids: BTreeMap<_, Vec<StreamId>> = BTreeMap::new();
+        for (id, pending) in &self.pending {
+            pending.consumer.iter().for_each(|name| ids.entry(name).or_default().push(*id));
+        }
+        ids
+    }
+
     fn by_consumer(&self) -> &BTreeMap<Arc<[u8]>, BTreeSet<StreamId>> {
-        self.by_consumer.get_or_init(|| {
-            let mut ids: BTreeMap<_, Vec<StreamId>> = BTreeMap::new();
-            for (id, pending) in &self.pending {
-                pending.consumer.iter().for_each(|name| ids.entry(name).or_default().push(*id));
-            }
-            ids.into_iter().map(|(name, ids)| (Arc::clone(name), ids.into_iter().collect())).collect()
-        })
+        let indexed = |(name, ids): (_, Vec<StreamId>)| (Arc::clone(name), ids.into_iter().collect());
+        self.by_consumer.get_or_init(|| self.pending_of_all().into_iter().map(indexed).collect())
     }
 
     /// Prefetches the data of one `step` on the way to the first consumer and to the newest pending entries.

@@ -4,7 +4,7 @@
 //! bytes of the block u32 LE | width u8 | scores, ascending, LE
 //! ```
 //!
-//! Scores are never narrowed again: a set that once had a fraction is likely to get another. -0 loses its sign, as in
+//! Removals do not narrow them: a set that once had a fraction is likely to get another. -0 loses its sign, as in
 //! the listpacks of Redis.
 
 use crate::store::types::block::Block;
