@@ -259,10 +259,16 @@ impl Replication {
         true
     }
 
-    /// Appends one empty entry of this epoch, so that all copies end at the same entry. Replicas that were
-    /// sent missing entries recorded them as written in this epoch.
-    pub fn begin_epoch(&mut self, partition: u8) {
-        self.send(partition);
+    /// Ends a promotion. The first entry of an epoch is an empty one, as in Raft: changes that are made while there is no
+    /// replica are no entries, and an entry that an earlier primary left with a keeper must not fit after them.
+    ///
+    /// If a replica `was_behind`, such an entry also makes all copies end at the same one. The replica has recorded the
+    /// missing entries as written in this epoch.
+    pub fn begin_to_serve(&mut self, partition: u8, was_behind: bool) {
+        self.role = Role::Primary;
+        if was_behind || self.made_in != self.epoch {
+            self.send(partition);
+        }
     }
 
     /// Attaches a replica that is not in sync and needs a full sync, as the map of `version` says.

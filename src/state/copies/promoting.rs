@@ -177,12 +177,10 @@ impl Copies {
             return;
         }
         if let Some(own) = &mut partition.replication {
-            own.role = Role::Primary;
             own.replicas.iter_mut().for_each(|replica| replica.in_sync = true);
             let was_behind = |theirs: EntryId| theirs != last && own.recent.between(theirs, last).is_some();
-            if positions.iter().filter_map(|(_, theirs)| *theirs).any(was_behind) {
-                own.begin_epoch(number);
-            }
+            let was_behind = positions.iter().filter_map(|(_, theirs)| *theirs).any(was_behind);
+            own.begin_to_serve(number, was_behind);
         }
         drop(partition);
         self.promoting.remove(&number);

@@ -247,9 +247,9 @@ fn losing_a_partition_leaves_the_others_served() {
     let epoch = one.map.partitions[4].epoch;
     let asked = one.copies.look(&one.state, one.now_ns);
     let [Action::AskPositions { node: 2, questions }] = &asked[..] else { panic!("it is asked") };
-    assert_eq!(questions[..], [Question { partition: 4, epoch, last: EntryId { epoch: 0, sequence: 0 } }]);
+    assert_eq!(questions[..], [Question { partition: 4, epoch, last: EntryId { epoch, sequence: 1 } }]);
     let alike =
-        [Position { last: Some(EntryId { epoch: 0, sequence: 0 }), further: vec![], recall: Recall::All }];
+        [Position { last: Some(EntryId { epoch, sequence: 1 }), further: vec![], recall: Recall::All }];
     let actions = one.copies.told_positions(&one.state, 2, questions, Some(&alike), one.now_ns);
     assert!(matches!(&actions[..], [Action::Send(stream)] if !stream.is_over()));
     assert_eq!(one.role(4), Some(Role::Primary));
@@ -366,7 +366,7 @@ fn entries_of_one_number_may_differ() {
     let asked = [Question { partition: 3, epoch, last: EntryId { epoch: 3, sequence: 12 } }];
     let actions = one.copies.told_positions(&one.state, 2, &asked, Some(&told), one.now_ns);
     let [Action::Send(stream)] = &actions[..] else { panic!("a stream begins") };
-    assert_eq!(stream.end(), 3, "all there is, is sent");
+    assert_eq!(stream.end(), 4, "all there is, is sent, and the first entry of the epoch");
 }
 
 #[test]
@@ -456,6 +456,21 @@ fn replies_wait_for_a_reported_replica_during_its_resync() {
     assert!(!waits.is_empty());
 }
 
+/// A primary without replicas changed its partition, which still ended at the last entry of its predecessor. At the next
+/// failover a keeper had the predecessor's following entry, which was never acknowledged, and it was applied.
+#[test]
+fn what_an_earlier_primary_left_with_a_keeper_does_not_follow_changes_without_replicas() {
+    let mut one = Fixture::new();
+    one.apply(Change::Keeper { node: 1, keeps: true });
+    let epoch = one.map.partitions[3].epoch;
+    let left = LogEntry { id: EntryId { epoch: epoch - 1, sequence: 1 }, effects: vec![1] };
+    one.state.hints.add((2, 7), vec![(3, left)], 0);
+    let follows = |last| one.state.hints.recall(3, epoch + 1, last).len();
+    assert_eq!(follows(EntryId { epoch: epoch - 1, sequence: 0 }), 1);
+    let last = one.state.keyspace.enter(3).replication.as_ref().map(|own| own.last_entry());
+    assert_eq!((one.role(3), last.map(follows)), (Some(Role::Primary), Some(0)));
+}
+
 /// A client had been answered because keepers, this primary among them, had an entry that the replica lacked. When this
 /// node lost another partition, it forgot the entry as a keeper, and a later primary started without it.
 #[test]
@@ -463,7 +478,7 @@ fn what_a_replica_lacks_is_kept_when_another_partition_is_lost() {
     let mut one = Fixture::new();
     [3, 4].into_iter().for_each(|partition| one.copy(partition));
     let written = one.state.keyspace.enter(3).replication.as_mut().map(|own| {
-        own.begin_epoch(3);
+        own.begin_to_serve(3, true);
         own.last_entry()
     });
     let written = written.expect("it is a member");

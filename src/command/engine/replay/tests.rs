@@ -489,7 +489,8 @@ fn a_replica_promoted_while_it_is_refilled_has_what_it_had() {
     drop(copies.adopt(&replica, Arc::new(map), 0));
     let guard = replica.keyspace.enter(7);
     let own = guard.replication.as_ref().expect("it is a member");
-    assert_eq!((own.role, own.sequence, own.made_in), (Role::Primary, 5, epoch));
+    // Its five entries, and the first of its own epoch.
+    assert_eq!((own.role, own.sequence, own.made_in), (Role::Primary, 6, epoch + 1));
     let entry = guard.dbs[0].find(hash(b"k"), b"k").expect("it is there");
     assert_eq!(
         rdb::dump(entry.value()),
