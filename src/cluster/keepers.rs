@@ -1,9 +1,9 @@
 //! Which members keep entries for replicas that do not answer, and how many of them it takes (hinted handoff
 //! with quorums; `state/hints.rs` describes the whole).
 //!
-//! The metadata name up to five keepers. A primary may answer its clients without a replica if enough keepers,
-//! counting itself, have the entry ([`suffices`]). Whoever takes over for a failed primary first asks the
-//! keepers, until those that are left could not have been enough ([`may_lack`]).
+//! The metadata name the keepers. A primary may answer its clients without a replica if enough keepers, counting
+//! itself, have the entry ([`suffices`]): a majority, and as many as a partition has copies. Whoever takes over for a
+//! failed primary first asks the keepers, until those that are left could not have been a majority ([`may_lack`]).
 //!
 //! Invariants: at any time, the primary and its successor know sets of keepers that differ by one member at most; and
 //! the process that the metadata name for a keeper has everything that was ever sent to that keeper and may still be
@@ -14,17 +14,22 @@
 use super::metadata::{Change, Metadata, NodeId, Standing};
 use std::collections::BTreeSet;
 
-/// The maximum number of keepers.
-const MAX: usize = 5;
+/// The number of keepers in a cluster that has so many members, unless more are [`needed`].
+const USUAL: usize = 5;
+
+/// How many keepers it takes for a majority of them to outlive as many failures as `copies` do.
+pub fn needed(copies: usize) -> usize {
+    2 * copies - 1
+}
 
 /// How many of `count` keepers must have an entry: a majority, and never the primary alone.
 fn quorum(count: usize) -> usize {
     (count / 2 + 1).max(2)
 }
 
-/// Whether an entry survives if `holders`, including its primary, have it.
-pub fn suffices(keepers: &BTreeSet<NodeId>, holders: &BTreeSet<NodeId>) -> bool {
-    keepers.intersection(holders).count() >= quorum(keepers.len())
+/// Whether an entry is as safe as in `copies` copies if `holders`, including its primary, have it.
+pub fn suffices(keepers: &BTreeSet<NodeId>, holders: &BTreeSet<NodeId>, copies: usize) -> bool {
+    keepers.intersection(holders).count() >= quorum(keepers.len()).max(copies)
 }
 
 /// Whether the keepers that have not told what they have, including the failed primary, may have been enough to
@@ -38,10 +43,13 @@ pub fn may_lack(keepers: &BTreeSet<NodeId>, silent: &BTreeSet<NodeId>) -> bool {
 /// The next change towards living keepers, if one is needed. `is_informed` tells of each member whether it knows of
 /// the last change of keepers and primaries and has no client's answer resting on keepers.
 pub fn step(map: &Metadata, is_informed: impl Fn(NodeId) -> bool) -> Option<Change> {
-    // See `state/hints.rs`.
-    let most = if map.copies > 2 { 0 } else { MAX };
     let living = || map.members.values().filter(|member| member.standing == Standing::Up);
-    let gone = map.keepers.keys().find(|node| most == 0 || !map.is_up(**node));
+    // With too few keepers, failures that the copies outlive could take a majority of them along, and successors would
+    // wait for these. A single failure never does.
+    let is_too_few = map.copies > 2 && living().count() < needed(map.copies);
+    let most = if is_too_few { 0 } else { USUAL.max(needed(map.copies)) };
+    let dead = map.keepers.keys().find(|node| !map.is_up(**node));
+    let gone = dead.or(map.keepers.keys().nth(most));
     let fresh = living().find(|member| match map.keepers.get(&member.id) {
         Some(process) => *process != member.incarnation,
         None => map.keepers.len() < most,
@@ -60,6 +68,7 @@ pub fn step(map: &Metadata, is_informed: impl Fn(NodeId) -> bool) -> Option<Chan
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::metadata::tests::member;
 
     fn subsets(of: &BTreeSet<NodeId>) -> impl Iterator<Item = BTreeSet<NodeId>> {
         (0..1_u32 << of.len()).map(|bits| {
@@ -72,7 +81,7 @@ mod tests {
     fn a_successor_finds_whatever_sufficed() {
         const PRIMARY: NodeId = 0;
         const SUCCESSOR: NodeId = 1;
-        for count in 1..=MAX as NodeId {
+        for count in 1..=7 {
             for first in [0, 1, 2] {
                 let known: BTreeSet<NodeId> = (first..first + count).collect();
                 // What the primary knew: the same keepers, or one fewer.
@@ -90,7 +99,7 @@ mod tests {
                             holders.insert(PRIMARY);
                             let found = holders.intersection(&told).next().is_some();
                             assert!(
-                                found || !suffices(keepers, &holders),
+                                found || !suffices(keepers, &holders, 1),
                                 "{holders:?} of {keepers:?} sufficed, {silent:?} of {known:?} did not answer"
                             );
                         }
@@ -103,11 +112,42 @@ mod tests {
     #[test]
     fn two_nodes_never_suffice_without_the_replica_and_never_wait_for_the_dead() {
         let keepers = BTreeSet::from([1, 2]);
-        assert!(!suffices(&keepers, &BTreeSet::from([1])));
+        assert!(!suffices(&keepers, &BTreeSet::from([1]), 2));
         assert!(!may_lack(&keepers, &BTreeSet::from([1])));
         let keepers = BTreeSet::from([1, 2, 3]);
-        assert!(suffices(&keepers, &BTreeSet::from([1, 3])));
+        assert!(suffices(&keepers, &BTreeSet::from([1, 3]), 2));
         assert!(!may_lack(&keepers, &BTreeSet::from([1])));
         assert!(may_lack(&keepers, &BTreeSet::from([1, 3])));
+    }
+
+    #[test]
+    fn an_entry_is_kept_as_often_as_a_partition_and_outlives_as_many_failures() {
+        assert!(!suffices(&BTreeSet::from([1, 2, 3]), &BTreeSet::from([1, 3]), 3));
+        for copies in 2..=4 {
+            let keepers: BTreeSet<NodeId> = (1..=needed(copies) as NodeId).collect();
+            for some in subsets(&keepers) {
+                assert_eq!(suffices(&keepers, &some, copies), some.len() >= copies);
+                assert_eq!(may_lack(&keepers, &some), some.len() >= copies);
+            }
+        }
+    }
+
+    #[test]
+    fn three_copies_have_five_keepers_or_none_and_the_dead_go_first() {
+        let mut map = Metadata::default();
+        map.apply(Change::Found { cluster: 1, member: member(1), copies: 3 });
+        let settled = |map: &mut Metadata| {
+            while let Some(change) = step(map, |_| true) {
+                map.apply(change);
+            }
+            map.keepers.len()
+        };
+        for (node, keepers) in [(2, 0), (3, 0), (4, 0), (5, 5)] {
+            map.apply(Change::Admit { member: member(node), replaces: 0 });
+            assert_eq!(settled(&mut map), keepers);
+        }
+        map.apply(Change::Down(4));
+        assert_eq!(step(&map, |_| true), Some(Change::Keeper { node: 4, keeps: false }));
+        assert_eq!(settled(&mut map), 0);
     }
 }

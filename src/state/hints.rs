@@ -10,9 +10,8 @@
 //! A keeper that has answered a successor refuses what earlier primaries send it later. So for each entry, either the
 //! successor learns of it, or its primary learns that it was deposed and answers no client.
 //!
-//! Keepers hold entries in memory only and never apply them. The failure of the primary and of keepers at the same
-//! moment may therefore lose entries that the replica lacks, so where partitions have more than two copies, which
-//! outlive two failures, replies always wait.
+//! Keepers hold entries in memory only and never apply them. They are of no use to a replica that is in a full sync, so
+//! replies wait for such a replica, if it counts as in sync.
 
 mod sending;
 

@@ -241,7 +241,7 @@ impl Partition {
         self.begin_full_sync(number, stream, begun, version);
         while self.continue_full_sync(number, node, size).is_some() {}
         if let Some(replica) = self.replication.as_mut().and_then(|own| own.replica(node)) {
-            replica.in_sync = true;
+            replica.count_in_sync();
         }
     }
 

@@ -353,6 +353,14 @@ fn each_once<K: Ord>(mut keys: Vec<K>) -> Vec<K> {
 }
 
 impl ReplicaLink {
+    /// Makes replies wait for this replica. Keepers have nothing of its full sync, so they stand in for it only once
+    /// it has acknowledged that.
+    pub fn count_in_sync(&mut self) {
+        if !std::mem::replace(&mut self.in_sync, true) {
+            self.stream.require(self.last);
+        }
+    }
+
     /// Whether the replica is fully synced and has acknowledged every record.
     pub fn has_caught_up(&self) -> bool {
         self.full_sync.is_none() && self.stream.has(self.last)

@@ -42,10 +42,12 @@ pub struct Setting {
 impl Setting {
     pub fn of(seed: u64) -> Setting {
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x5eed);
+        let (nodes, copies) = (rng.usize(2..=5), rng.usize(2..=3));
         Setting {
             seed,
-            nodes: rng.usize(2..=5),
-            copies: rng.usize(2..=3),
+            // Three copies have keepers only in larger clusters.
+            nodes: if copies == 3 && seed.is_multiple_of(2) { nodes.max(4) + 1 } else { nodes },
+            copies,
             partitions: [2, 4, 4, 8, 8, 16][rng.usize(..6)],
             clients: rng.usize(3..=6),
             keys: rng.usize(4..=12),

@@ -155,7 +155,7 @@ impl Copies {
                 Some(replica)
                     if replica.has_caught_up() || replica.in_sync && finished.contains_key(&copy) =>
                 {
-                    replica.in_sync = true;
+                    replica.count_in_sync();
                     self.reported.insert(copy);
                     self.finished.insert(copy, finished.get(&copy).map_or(now_ns, |since_ns| *since_ns));
                     continue;

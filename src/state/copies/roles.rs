@@ -4,7 +4,7 @@ use super::promoting::Promotion;
 use super::{Action, Copies};
 use crate::cluster::metadata::{Assignment, Metadata, NodeId};
 use crate::state::partition::Partition;
-use crate::state::replication::{Replication, Role};
+use crate::state::replication::{ReplicaLink, Replication, Role};
 use crate::state::{State, unix_ms};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -172,9 +172,9 @@ impl Copies {
             is_same || assignment.in_sync.contains(&node)
         };
         own.replicas.retain(|replica| stays(replica.stream.node, replica.begun));
-        for replica in &mut own.replicas {
-            replica.in_sync |= assignment.in_sync.contains(&replica.stream.node);
-        }
+        let counted =
+            own.replicas.iter_mut().filter(|replica| assignment.in_sync.contains(&replica.stream.node));
+        counted.for_each(ReplicaLink::count_in_sync);
         begins_anew
     }
 

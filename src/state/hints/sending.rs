@@ -83,7 +83,7 @@ impl HintSender {
     /// The messages to send now, while this is on, to the keepers that `reaches` says can be reached.
     pub fn due(&mut self, map: &Metadata, reaches: impl Fn(NodeId) -> bool) -> Vec<Hint> {
         let mut due = Vec::new();
-        if !self.is_on() || map.copies > 2 || self.stream.unacked_bytes() > MAX_BYTES {
+        if !self.is_on() || self.stream.unacked_bytes() > MAX_BYTES {
             return due;
         }
         let head = self.head();
@@ -133,7 +133,7 @@ impl HintSender {
             let have =
                 self.keepers.iter().filter(|(node, own)| own.kept >= **position && living.contains(node));
             let holders = have.map(|(node, _)| *node).chain([self.me]).collect();
-            suffices(&keepers, &holders)
+            suffices(&keepers, &holders, map.copies)
         };
         if let Some(position) = reached.iter().rev().find(is_enough) {
             self.stream.keep(*position);
@@ -149,7 +149,7 @@ fn living_keepers(map: &Metadata) -> impl Iterator<Item = NodeId> {
 mod tests {
     use super::*;
     use crate::cluster::metadata::tests::member;
-    use crate::state::replication::{Head, Record};
+    use crate::state::replication::{Head, Record, Replication, Role};
 
     #[test]
     fn nothing_rests_on_a_keeper_that_has_refused() {
@@ -175,5 +175,22 @@ mod tests {
         sender.answered(&map, 3, 2, false);
         assert!(sender.due(&map, |_| true).is_empty());
         assert!(!stream.is_safe(second));
+    }
+
+    /// Keepers get no parts of a full sync, so what they keep would not fit the copy that the replica had before.
+    #[test]
+    fn nothing_rests_on_keepers_while_an_in_sync_replica_is_filled() {
+        let stream = ReplicationStream::new(2, 7);
+        let mut own = Replication::new(Role::Primary, 1);
+        own.attach_empty(0, Arc::clone(&stream), 0, &[], 1);
+        stream.keep(1);
+        own.replicas[0].count_in_sync();
+        assert!(!stream.is_safe(1));
+        own.effects().extend(b"effect");
+        own.commit(0);
+        stream.keep(2);
+        assert!(!stream.is_safe(2));
+        stream.ack(1);
+        assert!(stream.is_safe(2));
     }
 }

@@ -120,6 +120,8 @@ pub struct ReplicationStream {
     acked: AtomicU64,
     /// The position up to which enough keepers have all entries: see [`hints`](super::hints).
     kept: AtomicU64,
+    /// The position up to which keepers cannot stand in for the node.
+    required: AtomicU64,
     lost: AtomicBool,
     broken: AtomicBool,
     waiters: Mutex<Vec<(u64, Waker)>>,
@@ -186,6 +188,7 @@ impl ReplicationStream {
             queue: Mutex::default(),
             acked: AtomicU64::new(0),
             kept: AtomicU64::new(0),
+            required: AtomicU64::new(0),
             lost: AtomicBool::new(false),
             broken: AtomicBool::new(false),
             waiters: Mutex::default(),
@@ -274,13 +277,15 @@ impl ReplicationStream {
         let mut queue = self.queue.lock();
         while queue.frames.pop_front_if(|frame| frame.end <= position).is_some() {}
         drop(queue);
-        self.wake(|at| at <= position);
+        self.wake(|at| self.is_safe(at));
     }
 
     /// Whether the record at `position` outlives this node: the replica has applied it, or enough keepers have it.
     #[inline]
     pub fn is_safe(&self, position: u64) -> bool {
-        self.has(position) || self.kept.load(Ordering::Acquire) >= position
+        self.has(position)
+            || self.kept.load(Ordering::Acquire) >= position
+                && self.has(self.required.load(Ordering::Acquire))
     }
 
     /// Whether the replica has applied everything that was kept for it.
@@ -292,6 +297,11 @@ impl ReplicationStream {
     pub fn keep(&self, position: u64) {
         self.kept.fetch_max(position, Ordering::AcqRel);
         self.wake(|at| at <= position);
+    }
+
+    /// Makes what keepers have count for nothing until the node itself has the record at `position`.
+    pub(super) fn require(&self, position: u64) {
+        self.required.fetch_max(position, Ordering::AcqRel);
     }
 
     /// Ends all waits for this node: the control plane no longer counts it as in sync.
