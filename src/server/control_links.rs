@@ -4,7 +4,6 @@
 
 use super::links::{self, HANDSHAKE_TIMEOUT, Purpose, connect};
 use super::member::ANSWER_TIMEOUT;
-use super::relay;
 use crate::cluster::consensus;
 use crate::cluster::link::{Frame, Link, LinkError, Peer, Sender, Tls, Wire};
 use crate::cluster::metadata::{Member, NodeId};
@@ -103,7 +102,7 @@ impl ControlLinks {
             return opening.clone();
         }
         let (told, opening) = watch::channel(None);
-        links.insert(to.clone(), opening.clone());
+        links.insert(to, opening.clone());
         let (this, address) = (self.clone(), address.to_string());
         tokio::spawn(async move {
             let Some(identity) = links::identity(&this.state) else { return };
@@ -111,27 +110,12 @@ impl ControlLinks {
             match timeout(HANDSHAKE_TIMEOUT, connecting).await.unwrap_or(Err(LinkError::Timeout)) {
                 Ok(link) => {
                     told.send_replace(Some(Ok(link.sender())));
-                    if link.is_relayed {
-                        tokio::spawn(this.clone().replace(to, link.sender()));
-                    }
                     this.carry(link).await;
                 }
                 Err(error) => drop(told.send_replace(Some(Err(Arc::new(error))))),
             }
         });
         opening
-    }
-
-    /// Replaces a relayed link by a direct one as soon as there can be one.
-    async fn replace(self, to: Place, relayed: Sender) {
-        let name = self.state.cluster.map().name(relayed.peer().node);
-        tracing::warn!("node {name} answers only through another one: the network between may be cut");
-        let Some(link) = relay::replacement(&self.state, &relayed, Purpose::Control).await else { return };
-        tracing::info!("node {name} answers directly again");
-        let opened = watch::channel(Some(Ok(link.sender()))).1;
-        self.links.lock().insert(to, opened);
-        tokio::spawn(self.carry(link));
-        relay::finish(&relayed).await;
     }
 
     /// Sends a request to the node at `address` and returns its answer. If `meant` is given, any other node
@@ -158,7 +142,7 @@ impl ControlLinks {
 
     /// Serves a link until it ends.
     pub(super) async fn carry(self, link: Link) {
-        let (node, is_relayed) = (link.peer().node, link.is_relayed);
+        let node = link.peer().node;
         self.state.cluster.contact.reached(node);
         let incoming = self.incoming.clone();
         let sender = link.sender();
@@ -171,7 +155,7 @@ impl ControlLinks {
         left.retain(|other| !other.is_same(&sender));
         if !left.is_empty() {
             open.insert(node, left);
-        } else if matches!(*end, LinkError::Ended) && !is_relayed {
+        } else if matches!(*end, LinkError::Ended) {
             let cluster = &self.state.cluster;
             cluster.contact.failed(node, "its process has ended its links".into(), cluster.now_ns());
             // Nothing listens once this node stops.

@@ -4,7 +4,6 @@
 //! Each worker opens a link to each peer when it first needs one. `server/peer.rs` is the receiving side.
 
 use super::links::{self, CONNECT_TIMEOUT, Purpose};
-use super::relay;
 use crate::cluster::joining::address_of;
 use crate::cluster::link::{Link, Sender};
 use crate::cluster::metadata::NodeId;
@@ -74,34 +73,15 @@ pub(super) async fn link(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
     };
     *failed = made.is_none().then(Instant::now);
     let link = made?;
-    let is_relayed = link.is_relayed;
-    let sender = take_up(worker, link);
-    if is_relayed {
-        tokio::task::spawn_local(replace(Rc::clone(worker), sender.clone()));
-    }
-    Some(sender)
-}
-
-/// Uses `link` for all further requests to its node.
-fn take_up(worker: &Worker, link: Link) -> Sender {
     let sender = link.sender();
-    worker.links.borrow_mut().insert(link.peer().node, sender.clone());
-    tokio::task::spawn_local(async move { link.run(|_, _| {}).await });
-    sender
-}
-
-/// Replaces a relayed link by a direct one as soon as there can be one.
-async fn replace(worker: Rc<Worker>, relayed: Sender) {
-    let Some(link) = relay::replacement(&worker.state, &relayed, Purpose::Data).await else { return };
-    take_up(&worker, link);
-    worker.replaced_links.borrow_mut().push(relayed.clone());
-    relay::finish(&relayed).await;
-    worker.replaced_links.borrow_mut().retain(|link| !link.is_same(&relayed));
+    worker.links.borrow_mut().insert(node, sender.clone());
+    tokio::task::spawn_local(link.run(|_, _| {}));
+    Some(sender)
 }
 
 /// Sends a message to every node that has been sent a request.
 pub(super) fn tell_all(worker: &Worker, kind: u8, payload: &[u8]) {
-    for sender in worker.links.borrow().values().chain(&*worker.replaced_links.borrow()) {
+    for sender in worker.links.borrow().values() {
         // A link that accepts nothing is about to end, and so is everything that was asked over it.
         let _ = sender.try_send(kind, payload);
     }

@@ -1,15 +1,16 @@
 //! Opens links to other nodes and accepts theirs, of both kinds.
 
 use super::relay;
-use crate::cluster::link::{Identity, Limits, Link, LinkError};
+use crate::cluster::link::{Connection, Identity, Limits, Link, LinkError};
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::state::State;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -17,9 +18,9 @@ use tokio::time::timeout;
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long opening a data link may take.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A node that has not accepted a link after this time is also tried through others. The value is that of
-/// "Happy Eyeballs" (RFC 8305).
-const DIRECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// A node whose machine has not accepted a connection after this time is also tried through others, as in "Happy
+/// Eyeballs" (RFC 8305).
+const DIRECT_TIMEOUT: Duration = Duration::from_millis(30);
 
 /// What a link is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,16 +36,20 @@ pub(super) enum Purpose {
 pub(super) enum Begin {
     /// A link.
     Link { purpose: Purpose, is_relayed: bool },
+    /// Another connection for a link.
+    Resume { is_relayed: bool },
     /// A request to relay a link to another node.
     Relay,
 }
 
 impl Begin {
-    /// The byte: a letter, in lower case for a relayed link.
+    /// The byte: a letter, in lower case for a relayed connection.
     pub(super) fn byte(self) -> u8 {
         match self {
             Begin::Link { purpose, is_relayed: false } => purpose as u8,
             Begin::Link { purpose, is_relayed: true } => (purpose as u8).to_ascii_lowercase(),
+            Begin::Resume { is_relayed: false } => b'M',
+            Begin::Resume { is_relayed: true } => b'm',
             Begin::Relay => b'R',
         }
     }
@@ -54,7 +59,8 @@ impl Begin {
         let links = [Purpose::Control, Purpose::Data]
             .into_iter()
             .flat_map(|purpose| [false, true].map(|is_relayed| Begin::Link { purpose, is_relayed }));
-        links.chain([Begin::Relay]).find(|begin| begin.byte() == byte)
+        let resumed = [false, true].map(|is_relayed| Begin::Resume { is_relayed });
+        links.chain(resumed).chain([Begin::Relay]).find(|begin| begin.byte() == byte)
     }
 }
 
@@ -79,52 +85,83 @@ impl Purpose {
 /// that has lost its disk comes back at the same address under another name, and its answers must not be
 /// taken for its predecessor's. If the node that is meant does not answer, the link may lead through another one.
 pub(super) async fn connect(
-    state: &State,
+    state: &Arc<State>,
     address: &str,
     meant: Option<NodeId>,
     purpose: Purpose,
     me: &Identity,
 ) -> Result<Link, LinkError> {
-    let mut direct = pin!(connect_directly(state, address, meant, purpose, me));
-    let Some(node) = meant else { return direct.await };
-    match timeout(DIRECT_TIMEOUT, &mut direct).await {
+    let begin = |is_relayed| Begin::Link { purpose, is_relayed };
+    let Some(node) = meant else {
+        let connection = open(TcpStream::connect(address).await, begin(false), me).await?;
+        return Ok(Link::new(connection, purpose.limits(state)));
+    };
+    let mut direct = pin!(TcpStream::connect(address));
+    let relayed = relay::connect(state, node, begin(true), me);
+    let connection = match timeout(DIRECT_TIMEOUT, &mut direct).await {
         // Only a machine that can be reached refuses connections.
-        Ok(Err(LinkError::Io(error))) if error.kind() != io::ErrorKind::ConnectionRefused => {
-            relay::connect(state, node, purpose, me).await.ok_or(LinkError::Io(error))
+        Ok(Err(error)) if error.kind() != io::ErrorKind::ConnectionRefused => {
+            relayed.await.ok_or(LinkError::Io(error))?
         }
-        Ok(done) => done,
+        Ok(stream) => open(stream, begin(false), me).await?,
         Err(_) => tokio::select! {
-            done = &mut direct => done,
-            Some(link) = relay::connect(state, node, purpose, me) => Ok(link),
+            stream = &mut direct => open(stream, begin(false), me).await?,
+            Some(connection) = relayed => connection,
         },
+    };
+    let link = Link::new(expect(connection, node)?, purpose.limits(state));
+    if let Some(steering) = link.steering() {
+        tokio::spawn(relay::steer(Arc::clone(state), node, steering));
     }
+    Ok(link)
 }
 
-/// Opens a link like [`connect`], but never through another node.
-pub(super) async fn connect_directly(
-    state: &State,
-    address: &str,
-    meant: Option<NodeId>,
-    purpose: Purpose,
+/// Says what a connection that this node has tried to open is for, and performs the handshake.
+pub(super) async fn open(
+    stream: io::Result<TcpStream>,
+    begin: Begin,
     me: &Identity,
-) -> Result<Link, LinkError> {
-    let mut stream = TcpStream::connect(address).await.map_err(LinkError::Io)?;
-    stream.write_all(&[Begin::Link { purpose, is_relayed: false }.byte()]).await.map_err(LinkError::Io)?;
-    expect(Link::begin(stream, me, purpose.limits(state), HANDSHAKE_TIMEOUT).await?, meant)
+) -> Result<Connection, LinkError> {
+    let mut stream = stream.map_err(LinkError::Io)?;
+    stream.write_all(&[begin.byte()]).await.map_err(LinkError::Io)?;
+    Connection::open(stream, me, HANDSHAKE_TIMEOUT).await
 }
 
-/// Refuses a link that leads to another node than `meant`.
-pub(super) fn expect(link: Link, meant: Option<NodeId>) -> Result<Link, LinkError> {
-    match (meant, link.peer().node) {
-        (Some(meant), found) if meant != found => Err(LinkError::OtherNode { meant, found }),
-        _ => Ok(link),
-    }
+/// Refuses a connection that leads to another node than `meant`.
+pub(super) fn expect(connection: Connection, meant: NodeId) -> Result<Connection, LinkError> {
+    let found = connection.peer.node;
+    if found == meant { Ok(connection) } else { Err(LinkError::OtherNode { meant, found }) }
 }
 
-/// Accepts a link from another node.
-pub(super) async fn accept(state: &State, stream: TcpStream, purpose: Purpose) -> Result<Link, LinkError> {
+/// Performs the handshake of a connection that another node has opened.
+pub(super) async fn admit(
+    state: &State,
+    stream: TcpStream,
+    is_relayed: bool,
+) -> Result<Connection, LinkError> {
     let identity = identity(state).ok_or(LinkError::Closed)?;
-    Link::accept(stream, &identity, purpose.limits(state), HANDSHAKE_TIMEOUT).await
+    let mut connection = Connection::accept(stream, &identity, HANDSHAKE_TIMEOUT).await?;
+    connection.is_relayed = is_relayed;
+    Ok(connection)
+}
+
+/// Begins a link with a connection that was admitted.
+pub(super) fn accept(state: &State, connection: Connection, purpose: Purpose) -> Link {
+    let name = (connection.peer.node, connection.name);
+    let link = Link::new(connection, purpose.limits(state));
+    let mut accepted = state.cluster.accepted_links.lock();
+    accepted.retain(|_, steering| !steering.has_ended());
+    accepted.extend(link.steering().map(|steering| (name, steering)));
+    link
+}
+
+/// Gives a connection that was admitted to the link that it names. If that has ended, so does the connection.
+pub(super) async fn resume(state: &State, mut connection: Connection) {
+    let Ok(Ok(name)) = timeout(HANDSHAKE_TIMEOUT, connection.wire.read_u64_le()).await else { return };
+    let steering = state.cluster.accepted_links.lock().get(&(connection.peer.node, name)).cloned();
+    if let Some(mut steering) = steering {
+        steering.offer(connection).await;
+    }
 }
 
 /// This node's identity, with what its present users say about nodes that have yet to join.

@@ -348,9 +348,9 @@ impl Membership {
             }
             Some(Begin::Link { purpose: Purpose::Control, is_relayed }) => {
                 let local = stream.local_addr().ok();
-                match links::accept(&self.state, stream, Purpose::Control).await {
-                    Ok(mut link) => {
-                        link.is_relayed = is_relayed;
+                match links::admit(&self.state, stream, is_relayed).await {
+                    Ok(connection) => {
+                        let link = links::accept(&self.state, connection, Purpose::Control);
                         // The address at which the first peer reached this node is used for all.
                         if let Some(local) = local.filter(|_| self.me.borrow().host.is_empty()) {
                             self.me.borrow_mut().host = local.ip().to_canonical().to_string();
@@ -364,6 +364,10 @@ impl Membership {
                     Err(error) => log_refused_link(&self.state, from, &error),
                 }
             }
+            Some(Begin::Resume { is_relayed }) => match links::admit(&self.state, stream, is_relayed).await {
+                Ok(connection) => links::resume(&self.state, connection).await,
+                Err(error) => log_refused_link(&self.state, from, &error),
+            },
             None => log_refused_link(&self.state, from, &LinkError::NotShoal),
         }
     }

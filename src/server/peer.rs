@@ -10,7 +10,7 @@ mod applier;
 use super::ahead::{Expected, peek_resp};
 use super::data_links::{FORGOTTEN, NOT_UNDERSTOOD, kind};
 use super::forward;
-use super::links::{Purpose, accept, log_refused_link};
+use super::links::{Purpose, accept, admit, log_refused_link};
 use super::proxy::{Waited, proxy_client, wait};
 use super::request_header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
 use super::{participant, pressure, remote_subscribers, run_memcache, settings, strays};
@@ -52,8 +52,8 @@ const NOT_BEFORE: &str = "what came before it was not run";
 pub(super) async fn serve(worker: Rc<Worker>, stream: std::net::TcpStream) {
     let Ok(stream) = TcpStream::from_std(stream) else { return };
     let Ok(from) = stream.peer_addr() else { return };
-    let link = match accept(&worker.state, stream, Purpose::Data).await {
-        Ok(link) => link,
+    let link = match admit(&worker.state, stream, false).await {
+        Ok(connection) => accept(&worker.state, connection, Purpose::Data),
         Err(error) => return log_refused_link(&worker.state, from, &error),
     };
     let node = link.peer().node;

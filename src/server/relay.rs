@@ -4,14 +4,13 @@
 //! own node does not reach, although every node runs. The idea is that of NIFTY (Alfatafta et al., "Toward a Generic
 //! Fault Tolerance Technique for Partial Network Partitioning", OSDI 2020).
 //!
-//! The node that opens a link asks several others to relay it, and takes the first that reaches the peer. The relay
-//! copies bytes and does not know what they mean. Once the peer can be reached directly again, the link is replaced.
+//! The node that has opened a link, or wants to, asks several others to relay it, and takes the first that reaches the
+//! peer. It performs a handshake with the relay, then one with the peer; the relay copies bytes and does not know what
+//! they mean. Once the peer can be reached directly again, the link returns to a direct connection.
 
-use super::links::{
-    self, Begin, CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, Purpose, connect_directly, log_refused_link,
-};
+use super::links::{self, Begin, CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, log_refused_link};
 use crate::cluster::joining::address_of;
-use crate::cluster::link::{self, Identity, Link, LinkError, Sender, Wire};
+use crate::cluster::link::{Connection, Identity, LinkError, Route, Steering, Wire};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
 use socket2::{SockRef, TcpKeepalive};
@@ -26,27 +25,61 @@ use tokio::time::{sleep, timeout};
 
 /// The number of nodes that are asked to relay a link.
 const RELAYS: usize = 4;
-/// Length of a request to relay: how the link begins, and the node that it leads to.
+/// Length of a request to relay: how the connection begins, and the node that it leads to.
 const REQUEST: usize = 9;
-/// How often a direct link is tried in place of a relayed one.
+/// How often a direct connection is tried in place of a relayed one, and a relayed one in place of one that has stalled.
 const DIRECT_INTERVAL: Duration = Duration::from_secs(1);
+const RELAY_INTERVAL: Duration = Duration::from_millis(100);
 /// A relayed connection ends if one of its machines does not answer for about this long.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Opens a link to `node` through another member; `None` if none reaches it.
-pub(super) async fn connect(state: &State, node: NodeId, purpose: Purpose, me: &Identity) -> Option<Link> {
+/// Keeps a link that this node has opened to `node` on a route that works, the direct one if possible, until it ends.
+pub(super) async fn steer(state: Arc<State>, node: NodeId, mut link: Steering) {
+    let cluster = &state.cluster;
+    while let Some(route) = link.trouble().await {
+        let Some(me) = links::identity(&state) else { return };
+        if route == Route::Stalled {
+            let connecting = connect(&state, node, Begin::Resume { is_relayed: true }, &me);
+            match timeout(CONNECT_TIMEOUT, connecting).await {
+                Ok(Some(connection)) => drop(link.offer(connection).await),
+                _ => sleep(RELAY_INTERVAL).await,
+            }
+            continue;
+        }
+        if cluster.contact.note_relayed(node, cluster.now_ns()) {
+            let name = cluster.map().name(node);
+            tracing::warn!("node {name} answers only through another one: the network between may be cut");
+        }
+        sleep(DIRECT_INTERVAL).await;
+        if let Ok(Some(connection)) = timeout(CONNECT_TIMEOUT, connect_directly(&state, node, &me)).await
+            && link.offer(connection).await == Some(Route::Direct)
+            && cluster.contact.note_direct(node)
+        {
+            tracing::info!("node {} answers directly again", cluster.map().name(node));
+        }
+    }
+}
+
+/// Opens a direct connection for a relayed link.
+async fn connect_directly(state: &State, node: NodeId, me: &Identity) -> Option<Connection> {
+    let stream = TcpStream::connect(address_of(&state.cluster.map(), node)?).await;
+    links::expect(links::open(stream, Begin::Resume { is_relayed: false }, me).await.ok()?, node).ok()
+}
+
+/// Opens a connection to `node` through another member; `None` if none reaches it.
+pub(super) async fn connect(state: &State, node: NodeId, begin: Begin, me: &Identity) -> Option<Connection> {
     let map = state.cluster.map();
     let mut relays: Vec<NodeId> = map.members.keys().copied().collect();
     relays.retain(|relay| map.is_up(*relay) && ![node, me.node].contains(relay));
     fastrand::shuffle(&mut relays);
     relays.truncate(RELAYS);
-    let through = |relay| connect_through(state, relay, node, purpose, me);
+    let through = |relay| connect_through(state, relay, node, begin, me);
     let mut attempts: Vec<_> = relays.into_iter().map(|relay| Box::pin(through(relay))).collect();
     poll_fn(|task| {
         let mut opened = None;
         attempts.retain_mut(|attempt| match attempt.as_mut().poll(task) {
-            Poll::Ready(link) => {
-                opened = link.ok().or(opened.take());
+            Poll::Ready(connection) => {
+                opened = connection.ok().or(opened.take());
                 false
             }
             Poll::Pending => true,
@@ -60,16 +93,14 @@ async fn connect_through(
     state: &State,
     relay: NodeId,
     node: NodeId,
-    purpose: Purpose,
+    begin: Begin,
     me: &Identity,
-) -> Result<Link, LinkError> {
+) -> Result<Connection, LinkError> {
     let address = address_of(&state.cluster.map(), relay).ok_or(LinkError::Closed)?;
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(&[Begin::Relay.byte()]).await?;
-    let mut request = [Begin::Link { purpose, is_relayed: true }.byte(); REQUEST];
+    let relay = links::open(TcpStream::connect(address).await, Begin::Relay, me).await?;
+    let mut request = [begin.byte(); REQUEST];
     request[1..].copy_from_slice(&node.to_le_bytes());
-    let link = Link::begin_relayed(stream, &request, me, purpose.limits(state), HANDSHAKE_TIMEOUT).await?;
-    links::expect(link, Some(node))
+    links::expect(relay.extend(&request, me, HANDSHAKE_TIMEOUT).await?, node)
 }
 
 /// Relays a link for the node that has opened `stream`.
@@ -78,9 +109,9 @@ pub(super) async fn serve(state: Arc<State>, stream: std::net::TcpStream) {
     let Ok(from) = stream.peer_addr() else { return };
     let Some(me) = links::identity(&state) else { return };
     end_if_silent(&stream);
-    let mut asking = match link::admit(stream, &me, HANDSHAKE_TIMEOUT).await {
+    let mut asking = match links::admit(&state, stream, false).await {
         // Who has yet to join has no business here.
-        Ok((wire, peer)) if state.cluster.map().members.contains_key(&peer.node) => wire,
+        Ok(Connection { wire, peer, .. }) if state.cluster.map().members.contains_key(&peer.node) => wire,
         Ok(_) => return,
         Err(error) => return log_refused_link(&state, from, &error),
     };
@@ -114,26 +145,4 @@ fn end_if_silent(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let _ = socket.set_tcp_keepalive(&keepalive);
     let _ = socket.set_tcp_user_timeout(Some(SILENCE_TIMEOUT));
-}
-
-/// Waits until a link can be opened to the same node as `relayed`, but directly. `None` if `relayed` ends first.
-pub(super) async fn replacement(state: &State, relayed: &Sender, purpose: Purpose) -> Option<Link> {
-    let node = relayed.peer().node;
-    loop {
-        sleep(DIRECT_INTERVAL).await;
-        let address = address_of(&state.cluster.map(), node).filter(|_| relayed.closed().is_none())?;
-        let me = links::identity(state)?;
-        let connecting = connect_directly(state, &address, Some(node), purpose, &me);
-        if let Ok(Ok(link)) = timeout(CONNECT_TIMEOUT, connecting).await {
-            return Some(link);
-        }
-    }
-}
-
-/// Ends a link that has been replaced, once everything that was sent over it is answered.
-pub(super) async fn finish(replaced: &Sender) {
-    while replaced.in_flight() > 0 && replaced.closed().is_none() {
-        sleep(Duration::from_millis(20)).await;
-    }
-    replaced.close();
 }

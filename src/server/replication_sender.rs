@@ -6,9 +6,7 @@
 //! stream starts with a full sync.
 
 use super::data_links::{connect, kind, link};
-use super::links::Purpose;
-use super::relay;
-use crate::cluster::link::{CallError, Link, Reply, Sender};
+use crate::cluster::link::{CallError, Reply, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::state::hints::{Hint, HintSender};
 use crate::state::replication::ReplicationStream;
@@ -41,7 +39,7 @@ pub(super) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    let Some(mut link) = link else { return break_off(&worker, &stream) };
+    let Some(link) = link else { return break_off(&worker, &stream) };
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut sending = Sending {
@@ -49,30 +47,17 @@ pub(super) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
         sender: link.sender(),
         under_way: VecDeque::new(),
         sent: 0,
-        replacement: None,
-        direct: None,
         hints: HintSender::new(worker.state.cluster.me(), Arc::clone(&stream)),
         hinted: Vec::new(),
         checks,
         stream: Arc::clone(&stream),
         worker: Rc::clone(&worker),
     };
-    loop {
-        let relayed = link.sender();
-        sending.replacement = link.is_relayed.then(|| {
-            let worker = Rc::clone(&worker);
-            Box::pin(async move { relay::replacement(&worker.state, &relayed, Purpose::Data).await }) as _
-        });
-        tokio::select! {
-            end = link.run(|_, _| {}) => {
-                tracing::debug!("the replication stream to node {:016x} has ended: {end}", stream.node);
-                break;
-            }
-            () = poll_fn(|task| sending.poll(task)) => {}
+    tokio::select! {
+        end = link.run(|_, _| {}) => {
+            tracing::debug!("the replication stream to node {:016x} has ended: {end}", stream.node);
         }
-        let Some(direct) = sending.direct.take().filter(|_| sending.under_way.is_empty()) else { break };
-        sending.sender = direct.sender();
-        link = direct;
+        () = poll_fn(|task| sending.poll(task)) => {}
     }
     if !stream.is_over() {
         break_off(&worker, &stream);
@@ -94,10 +79,6 @@ struct Sending {
     under_way: VecDeque<(u64, Reply)>,
     /// The position up to which frames were sent.
     sent: u64,
-    /// Opens a direct link, if the present one is relayed.
-    replacement: Option<Pin<Box<dyn Future<Output = Option<Link>>>>>,
-    /// A direct link, to be used once all frames sent over the relayed one are acknowledged.
-    direct: Option<Link>,
     hints: HintSender,
     /// Unanswered messages to keepers, with their numbers.
     hinted: Vec<(NodeId, u64, Reply)>,
@@ -105,13 +86,8 @@ struct Sending {
 }
 
 impl Sending {
-    /// Ready when the stream has ended or is broken, or is to go on over the direct link.
+    /// Ready when the stream has ended or is broken.
     fn poll(&mut self, task: &mut Context<'_>) -> Poll<()> {
-        if let Some(Poll::Ready(direct)) =
-            self.replacement.as_mut().map(|opening| opening.as_mut().poll(task))
-        {
-            (self.replacement, self.direct) = (None, direct);
-        }
         loop {
             while let Some((position, reply)) = self.under_way.front_mut() {
                 match Pin::new(reply).poll(task) {
@@ -124,7 +100,7 @@ impl Sending {
                 }
                 self.under_way.pop_front();
             }
-            if self.stream.is_over() || (self.direct.is_some() && self.under_way.is_empty()) {
+            if self.stream.is_over() {
                 return Poll::Ready(());
             }
             match self.send(task) {
@@ -142,7 +118,7 @@ impl Sending {
 
     /// Sends the next frame; returns false if there is none, or no room for it.
     fn send(&mut self, task: &mut Context<'_>) -> Result<bool, CallError> {
-        if self.under_way.len() >= UNDER_WAY || self.direct.is_some() {
+        if self.under_way.len() >= UNDER_WAY {
             return Ok(false);
         }
         let Poll::Ready(frame) = self.stream.poll_frame(self.sent, task) else { return Ok(false) };

@@ -13,13 +13,13 @@ use super::event_count::EventCount;
 use super::keyspace::Held;
 use super::mailbox::Mailbox;
 use super::two_phase::queue::Queue;
-use crate::cluster::link::{Identity, Tls};
+use crate::cluster::link::{Identity, Steering, Tls};
 use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome, Settings};
 use crate::cluster::plan::Outlook;
 use atomic_waker::AtomicWaker;
 use lease::Lease;
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::task::{Context, Poll};
@@ -47,6 +47,8 @@ pub struct Cluster {
     identity: RwLock<Option<Identity>>,
     /// The TLS configuration for new links, if they are encrypted.
     tls: RwLock<Option<Tls>>,
+    /// The links that other nodes have opened and may resume, by node and name.
+    pub accepted_links: Mutex<BTreeMap<(NodeId, u64), Steering>>,
     /// Settings that clients change, to be proposed in order.
     pub settings_proposals: Mailbox<Arc<SettingsProposal>>,
     /// The version of the map whose settings this node has applied.

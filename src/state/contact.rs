@@ -28,6 +28,8 @@ pub struct Contact(Mutex<Noticed>);
 struct Noticed {
     refusal: String,
     failures: BTreeMap<NodeId, Failure>,
+    /// Nodes to which a link leads through another one, and when that was last observed.
+    relayed: BTreeMap<NodeId, u64>,
     joining: Option<Joining>,
     /// From where links were refused, for which kind of reason, and when that was last logged.
     refused_links: HashMap<(IpAddr, Discriminant<LinkError>), u64>,
@@ -86,6 +88,24 @@ impl Contact {
         let mut failures = self.0.lock().failures.clone();
         failures.retain(|_, failure| now_ns.saturating_sub(failure.seen_ns) < FAILURE_TIMEOUT_NS);
         failures
+    }
+
+    /// Records that a link to `node` leads through another node. Returns whether that is new.
+    pub fn note_relayed(&self, node: NodeId, now_ns: u64) -> bool {
+        let before = self.0.lock().relayed.insert(node, now_ns);
+        before.is_none_or(|seen_ns| now_ns.saturating_sub(seen_ns) >= FAILURE_TIMEOUT_NS)
+    }
+
+    /// Records that a link to `node` is direct. Returns whether that is new.
+    pub fn note_direct(&self, node: NodeId) -> bool {
+        self.0.lock().relayed.remove(&node).is_some()
+    }
+
+    /// The nodes that are reached only through others.
+    pub fn relayed(&self, now_ns: u64) -> Vec<NodeId> {
+        let relayed = &mut self.0.lock().relayed;
+        relayed.retain(|_, seen_ns| now_ns.saturating_sub(*seen_ns) < FAILURE_TIMEOUT_NS);
+        relayed.keys().copied().collect()
     }
 
     /// Records that a link from `from` was refused. Returns whether to log it: refused peers retry at once, and may

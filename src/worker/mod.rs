@@ -36,8 +36,6 @@ pub struct Worker {
     pub buffers: RefCell<Buffers>,
     /// Links to other nodes, for forwarded requests.
     pub links: RefCell<HashMap<NodeId, Sender>>,
-    /// Links that have been replaced, but still have requests to answer.
-    pub replaced_links: RefCell<Vec<Sender>>,
     /// For each node, a lock held while a link is opened, so that only one is, and the time of the last
     /// failed attempt.
     pub connecting: RefCell<HashMap<NodeId, Rc<tokio::sync::Mutex<Option<Instant>>>>>,
@@ -79,7 +77,6 @@ impl Worker {
             index,
             buffers: RefCell::default(),
             links: RefCell::default(),
-            replaced_links: RefCell::default(),
             connecting: RefCell::default(),
             proxies: RefCell::default(),
             own_stack: Cell::new(None),

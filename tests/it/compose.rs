@@ -5,11 +5,12 @@ use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 
+use shoal_testkit::network::{NODES, Network};
 use shoal_testkit::{Server, TempDir, Value};
 
 use crate::harness::BINARY;
 use crate::harness::cluster::Cluster;
-use crate::harness::network::{NODES, Network, PORT};
+use crate::harness::network::PORT;
 
 /// The name and the arguments of each service.
 fn services() -> Vec<(&'static str, Vec<&'static str>)> {

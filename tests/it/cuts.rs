@@ -15,11 +15,13 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use shoal_testkit::network::{NODES, Network};
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
 use crate::harness::cluster::{Cluster, key_at};
-use crate::harness::network::{NODES, Network, PORT};
+use crate::harness::eventually;
+use crate::harness::network::{PORT, cluster, start, start_at};
 
 /// Keys of each writer.
 const KEYS: usize = 40;
@@ -126,7 +128,7 @@ fn a_cut_network_loses_nothing_and_shows_nothing_stale() {
     let Some(network) = Network::new() else {
         return shoal_testkit::skip("this user may not make network namespaces");
     };
-    let cluster = network.cluster();
+    let cluster = cluster(&network);
     let load = Load::start(&cluster.nodes);
     let others = |node: usize| (0..NODES).filter(move |other| *other != node);
     // Each node in turn is isolated from the others, then prevented from sending to one of them; the leader
@@ -174,7 +176,7 @@ fn nodes_that_do_not_reach_each_other_are_linked_through_a_third() {
     let Some(network) = Network::new() else {
         return shoal_testkit::skip("this user may not make network namespaces");
     };
-    let cluster = network.cluster();
+    let cluster = cluster(&network);
     let call = |node: usize, commands: &[&str]| {
         let mut client = cluster.nodes[node].connect();
         for (command, key) in commands.iter().flat_map(|command| (0..KEYS).map(move |key| (command, key))) {
@@ -186,12 +188,11 @@ fn nodes_that_do_not_reach_each_other_are_linked_through_a_third() {
     for (one, other) in [(1, 2), (0, 1)] {
         let cuts = [(one, other), (other, one)];
         cuts.iter().for_each(|(from, to)| network.cut(*from, *to));
-        // A read is repeated if its link ends.
         [one, other].iter().for_each(|node| call(*node, &["GET", "INCR"]));
         cuts.iter().for_each(|(from, to)| network.heal(*from, *to));
         cluster.settle(NODES);
     }
-    // A change is made, but its answer is lost. The relayed link begins with the question what became of it.
+    // A change is made, but its answer is lost on the direct way.
     let count = format!("INCR {}", key_at(&cluster.nodes[2], "once"));
     let mut client = cluster.nodes[1].connect();
     assert_eq!(client.line(&count).expect("a reply").int(), Some(1));
@@ -206,18 +207,50 @@ fn nodes_that_do_not_reach_each_other_are_linked_through_a_third() {
     }
 }
 
+/// Links ended a second after the network between two nodes was cut. Requests that cannot be repeated failed, and copies
+/// were given up and made anew.
+#[test]
+fn links_outlive_a_cut_between_two_nodes() {
+    let Some(network) = Network::new() else {
+        return shoal_testkit::skip("this user may not make network namespaces");
+    };
+    let cluster = cluster(&network);
+    // An answer of this size is not recorded, and so could not be asked for again.
+    let value = |turn: usize| turn.to_string().repeat(100_000);
+    let key = key_at(&cluster.nodes[2], "large");
+    let mut client = cluster.nodes[1].connect();
+    let mut swap = |turn: usize| {
+        let before = client.call(&["GETSET", &key, &value(turn)]).expect("a reply");
+        let is_right = turn == 0 || before.text() == Some(value(turn - 1).as_bytes());
+        assert!(is_right, "turn {turn}: {before:.200}\n{}", cluster.logs());
+    };
+    let is_relayed = || {
+        let status = cluster.nodes[1].connect().line("CLUSTER STATUS").expect("a reply");
+        status.to_string().contains("reached only through another node")
+    };
+    swap(0);
+    for (turn, (from, to)) in [(1, (2, 1)), (3, (1, 2))] {
+        network.cut(from, to);
+        swap(turn);
+        eventually("the relay is reported", is_relayed);
+        network.heal(from, to);
+        eventually("the links are direct again", || !is_relayed());
+        swap(turn + 1);
+    }
+}
+
 /// A founder that was first reached from its own machine announced 127.0.0.1 to all members.
 #[test]
 fn nodes_of_one_machine_are_found_by_those_of_another() {
     let Some(network) = Network::new() else {
         return shoal_testkit::skip("this user may not make network namespaces");
     };
-    let founder = network.start_at(0, "*", PORT, None);
-    let neighbour = network.start_at(0, "*", PORT + 1, Some(&format!("127.0.0.1:{PORT}")));
+    let founder = start_at(&network, 0, "*", PORT, None);
+    let neighbour = start_at(&network, 0, "*", PORT + 1, Some(&format!("127.0.0.1:{PORT}")));
     let mut cluster = Cluster { nodes: vec![founder, neighbour] };
     cluster.settle(2);
     assert!(cluster.status().contains(" 127.0.0.1:"), "{}", cluster.status());
-    cluster.nodes.push(network.start(1, Some(0)));
+    cluster.nodes.push(start(&network, 1, Some(0)));
     cluster.settle(3);
     assert!(!cluster.status().contains(" 127.0.0.1:"), "{}", cluster.status());
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use shoal::cluster::link::{Identity, Limits, Link};
+use shoal::cluster::link::{Connection, Identity};
 use shoal_testkit::Server;
 use shoal_testkit::server::{Place, free_port};
 
@@ -131,7 +131,7 @@ fn admits_anybody(node: &Server, cluster: u64) -> bool {
     runtime.block_on(async {
         let mut stream = tokio::net::TcpStream::connect(address).await.expect("it listens");
         stream.write_all(b"D").await.expect("sent");
-        Link::begin(stream, &me, Limits::default(), ENDS).await.is_ok()
+        Connection::open(stream, &me, ENDS).await.is_ok()
     })
 }
 

@@ -82,7 +82,7 @@ fn move_slots(cluster: &mut Cluster, _: &Options) -> Result<(), Failure> {
 /// Adds a node, which receives its share of the partitions.
 fn add_node(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     let all = format!("0-{}", contender::cores() - 1);
-    cluster.add(&all, options)
+    cluster.add(&all, &[], options)
 }
 
 /// Has the last node give all its partitions to the others.

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use shoal_testkit::network::Network;
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::Place;
 use shoal_testkit::{Server, TempDir, Value};
@@ -31,6 +32,8 @@ pub struct Node {
     binary: PathBuf,
     directives: Vec<String>,
     cores: String,
+    /// Its network namespace, if it has one.
+    space: Option<String>,
     place: Place,
     server: Option<Server>,
     /// Dropped last: the server uses it.
@@ -38,30 +41,14 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node with one worker on `cores` that founds a cluster or joins that of `seed`, with
-    /// additional `directives`.
-    pub fn start(
-        seed: Option<&Node>,
-        cores: &str,
-        directives: &[&str],
-        options: &Options,
-    ) -> Result<Node, Failure> {
-        let dir = TempDir::new()?;
-        let place = Place::new(dir.to_path_buf())?;
-        let mut directives: Vec<String> = directives.iter().map(ToString::to_string).collect();
-        if let Some(seed) = seed {
-            directives.extend(["--join".into(), seed.addr().to_string()]);
-        }
-        let (binary, cores) = (options.shoal.clone(), cores.to_string());
-        let mut node = Node { binary, directives, cores, place, server: None, _dir: dir };
-        node.start_again()?;
-        Ok(node)
-    }
-
-    /// Restarts the node with its previous ports and directory.
-    pub fn start_again(&mut self) -> Result<(), Failure> {
+    /// Starts a process with one worker, at the node's ports and directory.
+    pub fn start(&mut self) -> Result<(), Failure> {
         let mut command = Command::new("taskset");
-        command.args(["-c", &self.cores]).arg(&self.binary).args(["--workers", "1"]).args(&self.directives);
+        command.args(["-c", &self.cores]);
+        if let Some(space) = &self.space {
+            command.args(["ip", "netns", "exec", space]);
+        }
+        command.arg(&self.binary).args(["--workers", "1"]).args(&self.directives);
         self.place.tell(&mut command);
         // Each process has a temporary directory; that of the node must persist.
         self.server = Some(Server::other(command, Some(self.addr()), None)?);
@@ -109,23 +96,50 @@ pub struct Cluster {
     copies: usize,
     /// How many of the nodes are to serve nothing.
     pub idle: usize,
+    /// The namespaces, if each node has its own.
+    pub network: Option<Network>,
 }
 
 impl Cluster {
     /// Starts a cluster of `size` nodes on `cores` with `copies` copies of each partition.
     pub fn start(size: usize, copies: usize, cores: &str, options: &Options) -> Result<Cluster, Failure> {
-        let mut cluster = Cluster { nodes: Vec::new(), copies, idle: 0 };
+        Cluster::start_in(None, size, copies, cores, options)
+    }
+
+    /// Starts a cluster like [`Cluster::start`], each node in a namespace of `network` if there is one.
+    pub fn start_in(
+        network: Option<Network>,
+        size: usize,
+        copies: usize,
+        cores: &str,
+        options: &Options,
+    ) -> Result<Cluster, Failure> {
+        let mut cluster = Cluster { nodes: Vec::new(), copies, idle: 0, network };
         for _ in 0..size {
-            cluster.add(cores, options)?;
+            cluster.add(cores, &[], options)?;
         }
         cluster.settle()?;
         Ok(cluster)
     }
 
-    /// Adds a node, which has no partitions yet.
-    pub fn add(&mut self, cores: &str, options: &Options) -> Result<(), Failure> {
-        let copies = self.copies.to_string();
-        let node = Node::start(self.nodes.first(), cores, &["--copies", &copies], options)?;
+    /// Adds a node with additional `directives`, which has no partitions yet.
+    pub fn add(&mut self, cores: &str, directives: &[&str], options: &Options) -> Result<(), Failure> {
+        let dir = TempDir::new()?;
+        let mut place = Place::new(dir.to_path_buf())?;
+        let mut directives: Vec<String> = directives.iter().map(ToString::to_string).collect();
+        directives.extend(["--copies".into(), self.copies.to_string()]);
+        if let Some(seed) = self.nodes.first() {
+            directives.extend(["--join".into(), seed.addr().to_string()]);
+        }
+        let space = self.network.as_ref().map(|network| {
+            place.addr.set_ip(network.node(self.nodes.len()).into());
+            directives
+                .extend(["--protected-mode", "no", "--cluster-secret", "a benchmark"].map(String::from));
+            network.space(self.nodes.len())
+        });
+        let (binary, cores) = (options.shoal.clone(), cores.to_string());
+        let mut node = Node { binary, directives, cores, space, place, server: None, _dir: dir };
+        node.start()?;
         self.nodes.push(node);
         Ok(())
     }

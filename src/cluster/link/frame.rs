@@ -33,6 +33,8 @@ pub const FIRST_OWN_KIND: u8 = 0xf0;
 pub(super) const PING: u8 = 0xf0;
 /// Shows that this side is alive.
 pub(super) const PONG: u8 = 0xf1;
+/// This side has received the first `id` bytes of the link's frames: see [`resume`](super::resume).
+pub(super) const RECEIVED: u8 = 0xf2;
 /// The outcome of the request `id` is unknown, and will stay so.
 pub(super) const LOST: u8 = 0xfd;
 /// The request `id` was refused; the payload says why.

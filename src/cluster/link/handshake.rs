@@ -25,7 +25,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 /// The first and the last version of the protocol between nodes that this program speaks.
-pub const VERSIONS: (u16, u16) = (4, 4);
+pub const VERSIONS: (u16, u16) = (4, 5);
 
 /// Ends in a line break, so that a server of another protocol answers with an error at once.
 pub(super) const MAGIC: [u8; 8] = *b"SHOAL1\r\n";
@@ -114,6 +114,11 @@ pub(super) fn hello(me: &Identity, nonce: &[u8; 32]) -> [u8; HELLO] {
     out.identity(me);
     out.put(nonce);
     out.bytes
+}
+
+/// The name of the connection that began with `hello`: a part of its nonce.
+pub(super) fn name(hello: &[u8; HELLO]) -> u64 {
+    Reader { bytes: &hello[HELLO - 8..] }.u64()
 }
 
 /// The answer to a peer that does not meet `requirement`.

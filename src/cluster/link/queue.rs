@@ -403,12 +403,17 @@ impl Shared {
         }
     }
 
+    /// The number of bytes of all frames so far.
+    pub(super) fn appended(&self) -> u64 {
+        self.state.lock().appended
+    }
+
     /// Appends one of the link's own frames. Called from the link's task, which need not be woken.
-    pub(super) fn append_own(&self, kind: u8) {
+    pub(super) fn append_own(&self, kind: u8, id: u64) {
         let mut state = self.state.lock();
         let task = state.task.take();
         // A frame without payload is never too large.
-        let _ = state.append(kind, 0, |_| {});
+        let _ = state.append(kind, id, |_| {});
         state.task = task;
     }
 

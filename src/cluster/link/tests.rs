@@ -1,9 +1,13 @@
+mod resumed;
+
+use super::handshake::{HELLO, MAGIC};
 use super::*;
 use std::cell::RefCell;
 use std::rc::Rc;
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpListener;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, spawn_local, yield_now};
+use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(5);
 const ECHO: u8 = 1;
@@ -18,11 +22,18 @@ impl Link {
         limits: Limits,
         limit: Duration,
     ) -> Result<Link, LinkError> {
-        let shake = async {
-            let stream = TcpStream::connect(address).await?;
-            Link::begin(stream, me, limits, limit).await
-        };
-        timeout(limit, shake).await.unwrap_or(Err(LinkError::Timeout))
+        let stream = TcpStream::connect(address).await?;
+        Ok(Link::new(Connection::open(stream, me, limit).await?, limits))
+    }
+
+    /// Completes the handshake as the listening side within `limit`.
+    pub async fn accept(
+        stream: TcpStream,
+        me: &Identity,
+        limits: Limits,
+        limit: Duration,
+    ) -> Result<Link, LinkError> {
+        Ok(Link::new(Connection::accept(stream, me, limit).await?, limits))
     }
 }
 
@@ -47,33 +58,26 @@ fn run<T>(test: impl Future<Output = T>) -> T {
     runtime.block_on(local.run_until(async { timeout(Duration::from_secs(60), test).await.unwrap() }))
 }
 
-/// A connected pair of links.
-async fn pair(limits: Limits) -> (Link, Link) {
+/// Both ends of a connection.
+async fn connection() -> (Connection, Connection) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let accepted = async {
-        let stream = listener.accept().await.unwrap().0;
-        Link::accept(stream, &identity(2), limits, SOON).await.unwrap()
-    };
-    let me = identity(1);
-    let (connected, accepted) = tokio::join!(Link::connect(address, &me, limits, SOON), accepted);
-    (connected.unwrap(), accepted)
+    let open =
+        async { Connection::open(TcpStream::connect(address).await.unwrap(), &identity(1), SOON).await };
+    let accept = async { Connection::accept(listener.accept().await.unwrap().0, &identity(2), SOON).await };
+    tokio::try_join!(open, accept).unwrap()
+}
+
+/// A connected pair of links.
+async fn pair(limits: Limits) -> (Link, Link) {
+    let (opened, accepted) = connection().await;
+    (Link::new(opened, limits), Link::new(accepted, limits))
 }
 
 /// A link, and the raw connection at its other end.
 async fn half(limits: Limits) -> (Wire, Link) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let connect = async {
-        let mut stream = Wire::Plain(TcpStream::connect(address).await.unwrap());
-        introduce(&mut stream, &identity(1)).await.unwrap();
-        stream
-    };
-    let accept = async {
-        let stream = listener.accept().await.unwrap().0;
-        Link::accept(stream, &identity(2), limits, SOON).await.unwrap()
-    };
-    tokio::join!(connect, accept)
+    let (opened, accepted) = connection().await;
+    (opened.wire, Link::new(accepted, limits))
 }
 
 /// Echoes some kinds of requests, and holds others back.

@@ -3,7 +3,7 @@
 use std::io;
 use std::mem;
 use std::net::Ipv4Addr;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -50,6 +50,31 @@ impl Wire {
     /// For how long the peer's machine has confirmed nothing, although it was sent something; zero if nothing is
     /// unconfirmed. A machine confirms what it receives even if the process that should read it is stopped.
     pub fn unconfirmed_for(&self) -> Duration {
+        let info = self.info();
+        // While this machine has no way to the peer, data stay here although the peer has room for them. If it has no
+        // room, probes ask whether that is still so.
+        let is_held_back = info.tcpi_notsent_bytes > 0 && info.tcpi_snd_wnd >= info.tcpi_snd_mss;
+        let is_unconfirmed = info.tcpi_unacked > 0 || is_held_back || info.tcpi_probes > 1;
+        Duration::from_millis(if is_unconfirmed { info.tcpi_last_ack_recv.into() } else { 0 })
+    }
+
+    /// The shortest recent round trip.
+    pub(super) fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.info().tcpi_min_rtt.into())
+    }
+
+    /// Has the present thread's runtime watch the socket, in place of the one that has opened or accepted it.
+    pub(super) fn adopt(&mut self) -> io::Result<()> {
+        let stream = match self {
+            Wire::Plain(stream) => stream,
+            Wire::Tls(stream) => stream.get_mut().0,
+        };
+        *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+        Ok(())
+    }
+
+    /// What the kernel knows of the connection; zeros where it does not tell.
+    fn info(&self) -> libc::tcp_info {
         let stream = match self {
             Wire::Plain(stream) => stream,
             Wire::Tls(stream) => stream.get_ref().0,
@@ -58,7 +83,7 @@ impl Wire {
         let mut info: libc::tcp_info = unsafe { mem::zeroed() };
         let mut length = mem::size_of_val(&info) as libc::socklen_t;
         // SAFETY: the kernel writes at most `length` bytes to `info`.
-        let failed = unsafe {
+        unsafe {
             libc::getsockopt(
                 stream.as_raw_fd(),
                 libc::IPPROTO_TCP,
@@ -67,10 +92,7 @@ impl Wire {
                 &raw mut length,
             )
         };
-        // Probes ask whether the peer's buffer is still full. They are also sent while this machine has no way to the
-        // peer, as nothing is on its way then.
-        let is_unconfirmed = failed == 0 && (info.tcpi_unacked > 0 || info.tcpi_probes > 1);
-        Duration::from_millis(if is_unconfirmed { info.tcpi_last_ack_recv.into() } else { 0 })
+        info
     }
 }
 

@@ -88,6 +88,9 @@ fn troubles(cluster: &Cluster, map: &Metadata, unreached: &BTreeMap<NodeId, Fail
             failure.why
         );
     }
+    for node in cluster.contact.relayed(cluster.now_ns()).into_iter().filter(|node| map.is_up(*node)) {
+        *text += &format!("reached only through another node: node {}\n", map.name(node));
+    }
 }
 
 fn address(map: &Metadata, node: NodeId) -> String {

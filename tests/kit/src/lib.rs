@@ -5,6 +5,7 @@
 
 pub mod memcache;
 pub mod memcache_binary;
+pub mod network;
 pub mod notation;
 pub mod resp;
 pub mod server;
