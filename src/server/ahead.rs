@@ -45,6 +45,15 @@ struct Found {
     db: usize,
 }
 
+impl Found {
+    /// A request of which only the key is known, if that.
+    #[inline]
+    fn of_key(db: usize, key: Option<&[u8]>) -> Found {
+        let foreseen = Foreseen { row: None, key: key.map(Located::new) };
+        Found { at: 0, end: 0, spans: (0, 0), foreseen, after_key: 0, db }
+    }
+}
+
 const _: () = assert!(SPANS <= u8::MAX as usize);
 
 /// The input of one connection, as a part of some bytes.
@@ -137,22 +146,27 @@ impl<'a> Ahead<'a> {
                 (at, db) = (inputs.first()?.range.start, inputs[0].db);
             }
             let bytes = &self.bytes[..inputs[0].range.end];
-            let (row, key, after_key, count, end) = match inputs[0].protocol {
+            let found = match inputs[0].protocol {
                 Protocol::Resp => {
                     let (count, end) = plain(bytes, at, &mut self.spans[first..])?;
                     let args = Args::new(bytes, &self.spans[first..first + count]);
-                    let row = table::find(args).ok();
-                    let key = row.and_then(|row| row.first_key(args));
-                    (row, key.and_then(|key| args.get(key)), key.map_or(0, |key| count - key - 1), count, end)
+                    let (row, key) = row_and_key(args);
+                    Found {
+                        at,
+                        end,
+                        spans: (first as u8, (first + count) as u8),
+                        foreseen: Foreseen { row, key: key.map(|key| Located::new(&args[key])) },
+                        after_key: key.map_or(0, |key| count - key - 1) as u8,
+                        db,
+                    }
                 }
                 Protocol::Memcache => {
-                    memcache::peek(&bytes[at..]).map(|(key, len)| (None, Some(key), 0, 0, at + len))?
+                    let (key, len) = memcache::peek(&bytes[at..])?;
+                    Found { at, end: at + len, ..Found::of_key(db, Some(key)) }
                 }
             };
-            let (spans, foreseen) =
-                ((first as u8, (first + count) as u8), Foreseen { row, key: key.map(Located::new) });
-            self.found.push(Found { at, end, spans, foreseen, after_key: after_key as u8, db });
-            (at, first) = (end, first + count);
+            (at, first) = (found.end, first.max(found.spans.1.into()));
+            self.found.push(found);
         }
         Some(())
     }
@@ -172,15 +186,7 @@ impl Expected {
     #[inline]
     pub fn add(&mut self, state: &State, key: Option<(usize, &[u8])>) {
         let (db, key) = key.filter(|(db, _)| *db < state.keyspace.databases()).unzip();
-        let (db, key) = (db.unwrap_or_default(), key.map(Located::new));
-        self.requests.push(Found {
-            at: 0,
-            end: 0,
-            spans: (0, 0),
-            foreseen: Foreseen { row: None, key },
-            after_key: 0,
-            db,
-        });
+        self.requests.push(Found::of_key(db.unwrap_or_default(), key));
     }
 
     /// Call this before each request runs. It prefetches only for the next few: the processor would forget the
@@ -206,9 +212,15 @@ impl Expected {
 pub fn peek_resp(bytes: &[u8]) -> Option<&[u8]> {
     let mut spans = [Span::default(); 8];
     let (count, _) = plain(bytes, 0, &mut spans)?;
-    let args = Args::new(bytes, &spans[..count]);
-    let key = spans.get(table::find(args).ok()?.first_key(args)?)?;
+    let key = spans[row_and_key(Args::new(bytes, &spans[..count])).1?];
     Some(&bytes[key.start..][..key.len])
+}
+
+/// The row of a request's command, and which of the arguments is its first key.
+#[inline]
+fn row_and_key(args: Args) -> (Option<&'static table::Row>, Option<usize>) {
+    let row = table::find(args).ok();
+    (row, row.and_then(|row| row.first_key(args)).filter(|key| *key < args.len()))
 }
 
 /// Prefetches the entries of up to [`AHEAD`] requests, whose arguments are `spans` of `bytes`.

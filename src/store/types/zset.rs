@@ -138,7 +138,7 @@ impl Clone for ZSet {
     fn clone(&self) -> Self {
         let form = match &self.form {
             Form::Small(small) => Form::Small(small.clone()),
-            Form::Large(large) => Form::Large(Box::new(large.copy())),
+            Form::Large(_) => Form::Large(Large::of(self.iter())),
         };
         ZSet { form }
     }
@@ -576,15 +576,6 @@ impl Large {
             large.add(member.as_bytes(&mut text), score, AddOptions::default());
         }
         large
-    }
-
-    fn copy(&self) -> Self {
-        let mut copy = Large::new();
-        for entry in self.order.iter(0..self.order.len()) {
-            let member = entry.member.bytes();
-            copy.insert(hash(member), member, entry.score);
-        }
-        copy
     }
 
     fn add(&mut self, member: &[u8], score: f64, options: AddOptions) -> Added {

@@ -43,11 +43,11 @@ impl Draft {
     }
 
     /// Appends a name and its value, unless there is already a pair with this name; returns whether it did.
-    pub fn push_pair<'a>(&mut self, name: &[u8], second: impl Into<Element<'a>>) -> bool {
+    pub fn push_pair(&mut self, name: &[u8], value: &[u8]) -> bool {
         let is_new = walk::find(&self.bytes, HEADER, &Needle::new(name), 1).is_none();
         if is_new {
             self.push(name);
-            self.push(second);
+            self.push(value);
         }
         is_new
     }
