@@ -2,7 +2,7 @@
 //! with quorums; `state/hints.rs` describes the whole).
 //!
 //! The metadata name the keepers. A primary may answer its clients without a replica if enough keepers, counting
-//! itself, have the entry ([`suffices`]): a majority, and as many as a partition has copies. Whoever takes over for a
+//! itself, have the entry ([`suffices`]): a majority, which must be as many as a partition has copies. Whoever takes over for a
 //! failed primary first asks the keepers, until those that are left could not have been a majority ([`may_lack`]).
 //!
 //! Invariants: at any time, the primary and its successor know sets of keepers that differ by one member at most; and
@@ -29,7 +29,7 @@ fn quorum(count: usize) -> usize {
 
 /// Whether an entry is as safe as in `copies` copies if `holders`, including its primary, have it.
 pub fn suffices(keepers: &BTreeSet<NodeId>, holders: &BTreeSet<NodeId>, copies: usize) -> bool {
-    keepers.intersection(holders).count() >= quorum(keepers.len()).max(copies)
+    keepers.len() >= needed(copies) && keepers.intersection(holders).count() >= quorum(keepers.len())
 }
 
 /// Whether the keepers that have not told what they have, including the failed primary, may have been enough to
@@ -41,7 +41,7 @@ pub fn may_lack(keepers: &BTreeSet<NodeId>, silent: &BTreeSet<NodeId>) -> bool {
 }
 
 /// The next change towards living keepers, if one is needed. `is_informed` tells of each member whether it knows of
-/// the last change of keepers and primaries and has no client's answer resting on keepers.
+/// the last change of keepers, primaries and the number of copies, and has no client's answer resting on keepers.
 pub fn step(map: &Metadata, is_informed: impl Fn(NodeId) -> bool) -> Option<Change> {
     let living = || map.members.values().filter(|member| member.standing == Standing::Up);
     // With too few keepers, failures that the copies outlive could take a majority of them along, and successors would
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn an_entry_is_kept_as_often_as_a_partition_and_outlives_as_many_failures() {
-        assert!(!suffices(&BTreeSet::from([1, 2, 3]), &BTreeSet::from([1, 3]), 3));
+        assert!(!suffices(&BTreeSet::from([1, 2, 3, 4]), &BTreeSet::from([1, 3, 4]), 3));
         for copies in 2..=4 {
             let keepers: BTreeSet<NodeId> = (1..=needed(copies) as NodeId).collect();
             for some in subsets(&keepers) {

@@ -66,7 +66,8 @@ pub struct Leader {
     heard: BTreeMap<NodeId, Asker>,
     /// Members that are too far away to get a lease.
     far: BTreeSet<NodeId>,
-    /// The members' processes, the keepers and the partitions' epochs, and the version since which they are so.
+    /// The members' processes, the keepers, the partitions' epochs and the number of copies, and the version since which
+    /// they are so.
     order: (Vec<u64>, u64),
     /// See [`Leader::note_processes`].
     running: BTreeSet<NodeId>,
@@ -296,7 +297,8 @@ impl Leader {
     fn next_keeper(&mut self, map: &Metadata) -> Option<Change> {
         let processes = map.members.values().map(|member| member.incarnation);
         let epochs = map.partitions.iter().map(|assignment| assignment.epoch);
-        let order = processes.chain(map.keepers.values().copied()).chain(epochs).collect();
+        let order =
+            processes.chain(map.keepers.values().copied()).chain(epochs).chain([map.copies as u64]).collect();
         if self.order.0 != order {
             self.order = (order, map.version);
         }

@@ -14,8 +14,9 @@
 //! would wait until the silence limit ends the link. So heavy traffic needs one link per direction, with
 //! requests flowing from the side that connected.
 //!
-//! A link outlives its [`Connection`] if it is given another one in time ([`Steering`]): neither its handlers nor its
-//! senders notice. So it can lead through a third node while the network between its own two is cut.
+//! A link can be given another [`Connection`] ([`Steering`]), which neither its handlers nor its senders notice. So it
+//! can lead through a third node while the network between its own two is cut. If its present connection is closed,
+//! also by such a node, the link ends.
 //!
 //! This module does not know what frames mean. Invariant: every request ends with an answer or an error, as
 //! long as the link's task runs or is dropped.
@@ -85,6 +86,8 @@ impl<F: FnMut(&Sender, Frame)> Handler for F {
 pub struct Link {
     sender: Sender,
     stream: Wire,
+    /// When the handshake of the present connection began.
+    since: Instant,
     /// See [`Connection::name`].
     name: u64,
     /// `None` if the peer's version cannot resume links.
@@ -115,6 +118,7 @@ impl Link {
     pub fn new(connection: Connection, limits: Limits) -> Link {
         Link {
             sender: Sender::new(connection.peer, limits),
+            since: connection.since,
             name: connection.name,
             resume: (connection.peer.version >= resume::SINCE_VERSION).then(Resume::default),
             retired: Vec::new(),
@@ -198,8 +202,11 @@ impl Link {
         let is_detour = connection.is_ours && connection.is_relayed;
         if let Some(resume) = &mut self.resume
             && (is_stalled || !is_detour)
+            // A slow relay may deliver a connection that the peer has replaced already.
+            && connection.since > self.since
             && connection.wire.adopt().is_ok()
         {
+            self.since = connection.since;
             resume.begin(connection.is_ours.then_some(self.name));
             (route, self.probe) = (route_of(&connection), probe_for(&connection));
             self.retired.push(std::mem::replace(&mut self.stream, connection.wire));
@@ -214,6 +221,7 @@ impl Link {
         while !resume.again.is_empty() {
             let written = ready!(write_some(&mut self.stream, cx, resume.again.as_slices().0))?;
             resume.again.drain(..written);
+            self.probe.iter_mut().for_each(|probe| probe.wrote = true);
             self.wrote = true;
         }
         if resume.awaited() > 0 {
@@ -254,9 +262,7 @@ impl Link {
             if let Some(resume) = &mut self.resume {
                 resume.note_written(&left[..written]);
             }
-            if let Some(probe) = &mut self.probe {
-                probe.wrote = true;
-            }
+            self.probe.iter_mut().for_each(|probe| probe.wrote = true);
             self.output_at += written;
             self.sender.shared().note_written(written, &self.fetched, written == left.len());
             (moved, self.wrote) = (true, true);
@@ -272,7 +278,7 @@ impl Link {
             if resume.awaited() == 0 {
                 self.retired.clear();
             }
-            self.heard = true;
+            self.note_heard();
             return Ok(true);
         }
         if self.clogged() {
@@ -290,13 +296,15 @@ impl Link {
         if let Some(resume) = &mut self.resume {
             resume.note_read(count);
         }
-        if let Some(probe) = &mut self.probe {
-            probe.heard = true;
-        }
-        self.heard = true;
+        self.note_heard();
         self.sender.shared().awake();
         handler.begin(frame::peek(&self.input));
         self.handle_all(handler).map(|()| true)
+    }
+
+    fn note_heard(&mut self) {
+        self.heard = true;
+        self.probe.iter_mut().for_each(|probe| probe.heard = true);
     }
 
     /// Handles the frames that have arrived, until the peer has too many unread answers: a few bytes may ask for

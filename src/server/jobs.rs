@@ -24,8 +24,8 @@ const CLIENTS_PER_TURN: usize = 4;
 pub(super) enum Job {
     /// A client has connected.
     Client(Arrival, Seat),
-    /// Another node has connected.
-    Peer(TcpStream),
+    /// Another node has connected, directly or through a third one.
+    Peer { stream: TcpStream, is_relayed: bool },
     /// Another node asks for a link to be relayed.
     Relay(TcpStream),
     /// Send this replication stream.
@@ -92,7 +92,9 @@ pub(super) async fn work(cohorts: Rc<Cohorts>, listeners: Arc<Listeners>, mut jo
     while let Some(job) = jobs.recv().await {
         match job {
             Job::Client(arrival, seat) => listen::receive(&cohorts, &listeners, arrival, seat),
-            Job::Peer(stream) => drop(spawn_local(peer::serve(Rc::clone(worker), stream))),
+            Job::Peer { stream, is_relayed } => {
+                drop(spawn_local(peer::serve(Rc::clone(worker), stream, is_relayed)))
+            }
             Job::Relay(stream) => drop(spawn_local(relay::serve(Arc::clone(&worker.state), stream))),
             Job::Replicate(stream) => drop(spawn_local(replication_sender::run(Rc::clone(worker), stream))),
         }

@@ -7,20 +7,21 @@ use crate::config::id;
 use crate::state::State;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long the handshake with a peer may take.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long opening a data link may take.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A node whose machine has not accepted a connection after this time is also tried through others, as in "Happy
-/// Eyeballs" (RFC 8305).
-const DIRECT_TIMEOUT: Duration = Duration::from_millis(30);
+/// A node is also tried through others, as in "Happy Eyeballs" (RFC 8305), if its machine has not accepted a connection
+/// after the first of these times, or its process has not completed the handshake after both.
+const ACCEPT_DELAY: Duration = Duration::from_millis(30);
+const HANDSHAKE_DELAY: Duration = Duration::from_millis(220);
 
 /// What a link is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,18 +97,29 @@ pub(super) async fn connect(
         let connection = open(TcpStream::connect(address).await, begin(false), me).await?;
         return Ok(Link::new(connection, purpose.limits(state)));
     };
-    let mut direct = pin!(TcpStream::connect(address));
-    let relayed = relay::connect(state, node, begin(true), me);
-    let connection = match timeout(DIRECT_TIMEOUT, &mut direct).await {
-        // Only a machine that can be reached refuses connections.
-        Ok(Err(error)) if error.kind() != io::ErrorKind::ConnectionRefused => {
-            relayed.await.ok_or(LinkError::Io(error))?
+    let is_accepted = AtomicBool::new(false);
+    let direct = async {
+        let stream = TcpStream::connect(address).await;
+        is_accepted.store(true, Ordering::Relaxed);
+        open(stream, begin(false), me).await
+    };
+    let relayed = || relay::connect(state, node, begin(true), me);
+    let late = async {
+        sleep(ACCEPT_DELAY).await;
+        if is_accepted.load(Ordering::Relaxed) {
+            sleep(HANDSHAKE_DELAY).await;
         }
-        Ok(stream) => open(stream, begin(false), me).await?,
-        Err(_) => tokio::select! {
-            stream = &mut direct => open(stream, begin(false), me).await?,
-            Some(connection) = relayed => connection,
+        relayed().await
+    };
+    let connection = tokio::select! {
+        opened = direct => match opened {
+            // Only a machine that can be reached refuses connections.
+            Err(LinkError::Io(error)) if error.kind() != io::ErrorKind::ConnectionRefused => {
+                relayed().await.ok_or(LinkError::Io(error))?
+            }
+            opened => opened?,
         },
+        Some(connection) = late => connection,
     };
     let link = Link::new(expect(connection, node)?, purpose.limits(state));
     if let Some(steering) = link.steering() {

@@ -342,9 +342,9 @@ impl Membership {
                 let Ok(stream) = stream.into_std() else { return };
                 self.jobs.hand_out(Job::Relay(stream));
             }
-            Some(Begin::Link { purpose: Purpose::Data, .. }) => {
+            Some(Begin::Link { purpose: Purpose::Data, is_relayed }) => {
                 let Ok(stream) = stream.into_std() else { return };
-                self.jobs.hand_out(Job::Peer(stream));
+                self.jobs.hand_out(Job::Peer { stream, is_relayed });
             }
             Some(Begin::Link { purpose: Purpose::Control, is_relayed }) => {
                 let local = stream.local_addr().ok();

@@ -49,10 +49,10 @@ const TRIES: usize = 64;
 const NOT_BEFORE: &str = "what came before it was not run";
 
 /// Serves a data link that a peer has opened.
-pub(super) async fn serve(worker: Rc<Worker>, stream: std::net::TcpStream) {
+pub(super) async fn serve(worker: Rc<Worker>, stream: std::net::TcpStream, is_relayed: bool) {
     let Ok(stream) = TcpStream::from_std(stream) else { return };
     let Ok(from) = stream.peer_addr() else { return };
-    let link = match admit(&worker.state, stream, false).await {
+    let link = match admit(&worker.state, stream, is_relayed).await {
         Ok(connection) => accept(&worker.state, connection, Purpose::Data),
         Err(error) => return log_refused_link(&worker.state, from, &error),
     };

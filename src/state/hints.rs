@@ -10,8 +10,8 @@
 //! A keeper that has answered a successor refuses what earlier primaries send it later. So for each entry, either the
 //! successor learns of it, or its primary learns that it was deposed and answers no client.
 //!
-//! Keepers hold entries in memory only and never apply them. They are of no use to a replica that is in a full sync, so
-//! replies wait for such a replica, if it counts as in sync.
+//! Keepers hold entries in memory only and never apply them. They are of no use to an in-sync replica that lacks a part of
+//! a full sync or the first entry of the epoch, so replies wait for such a replica itself.
 
 mod sending;
 
@@ -100,31 +100,18 @@ impl Hints {
         self.0.lock().periods.retain(|_, kept| now_ns.saturating_sub(kept.since_ns) < KEPT_NS);
     }
 
-    /// The entries of a partition that follow `last` without a gap, for its primary of `epoch`.
+    /// The entries of a partition that follow `last` without a gap, for its primary of `epoch`. Only those of the same
+    /// epoch count: see [`begin_to_serve`](super::replication::Replication::begin_to_serve).
     pub fn recall(&self, partition: u8, epoch: u64, last: EntryId) -> Vec<LogEntry> {
         let mut inner = self.0.lock();
         let promised = inner.promised.entry(partition).or_default();
         *promised = epoch.max(*promised);
-        let mut following = BTreeMap::new();
-        let range = (partition, EntryId { epoch: last.epoch, sequence: 0 })
-            ..=(partition, EntryId { epoch: u64::MAX, sequence: u64::MAX });
-        for ((_, id), effects) in inner.periods.values().flat_map(|kept| kept.entries.range(range.clone())) {
-            // An entry of an earlier primary that a later one has replaced never counted.
-            let known = following.entry(id.sequence).or_insert((id.epoch, effects));
-            if known.0 < id.epoch {
-                *known = (id.epoch, effects);
-            }
-        }
-        let mut end = last;
-        let mut found = Vec::new();
-        for (sequence, (epoch, effects)) in following.range(last.sequence + 1..) {
-            if *sequence != end.sequence + 1 || *epoch < end.epoch {
-                break;
-            }
-            end = EntryId { epoch: *epoch, sequence: *sequence };
-            found.push(LogEntry { id: end, effects: (*effects).clone() });
-        }
-        found
+        let kept = |sequence| {
+            let id = EntryId { sequence, ..last };
+            let effects = inner.periods.values().find_map(|kept| kept.entries.get(&(partition, id)))?;
+            Some(LogEntry { id, effects: effects.clone() })
+        };
+        (last.sequence + 1..).map_while(kept).collect()
     }
 }
 
@@ -158,7 +145,7 @@ mod tests {
     fn message(epoch: u64) -> Vec<u8> {
         let stream = ReplicationStream::new(2, 7);
         stream.append(
-            &Record::Entry(Head { partition: 3, epoch, sequence: 8, stream: 7, version: 0 }),
+            &Record::Entry(Head { partition: 3, epoch, sequence: 8, stream: 7, origin: 0 }),
             b"effect",
         );
         let records = stream.frame_after(0).expect("it was appended").records;
@@ -185,20 +172,20 @@ mod tests {
         let hints = Hints::default();
         hints.add((1, 1), vec![entry(4, 8), entry(4, 9), entry(4, 11)], 0);
         assert_eq!(found(&hints, 4, 7), [(4, 8), (4, 9)]);
-        assert_eq!(found(&hints, 3, 8), [(4, 9)]);
+        assert_eq!(found(&hints, 3, 8), []);
         assert_eq!(found(&hints, 4, 9), []);
         assert_eq!(found(&hints, 5, 7), []);
         assert!(hints.recall(4, 0, EntryId { epoch: 4, sequence: 7 }).is_empty());
         // Node 2 became primary without the eighth entry, and wrote its own.
-        hints.add((2, 1), vec![entry(5, 8)], 0);
-        assert_eq!(found(&hints, 4, 7), [(5, 8)]);
-        assert_eq!(hints.sizes(), BTreeMap::from([(1, 3), (2, 1)]));
+        hints.add((2, 1), vec![entry(5, 8), entry(5, 9)], 0);
+        assert_eq!(found(&hints, 4, 7), [(4, 8), (4, 9)]);
+        assert_eq!(hints.sizes(), BTreeMap::from([(1, 3), (2, 2)]));
         // What belongs to the next period outlasts the end of the last one.
         let end = |period: u64| [1, period].map(u64::to_le_bytes).concat();
         assert!(hints.take(2, &end(1), &Metadata::default(), 0));
-        assert_eq!(found(&hints, 4, 7), [(5, 8)]);
+        assert_eq!(found(&hints, 5, 8), [(5, 9)]);
         assert!(hints.take(2, &end(0), &Metadata::default(), 0));
-        assert_eq!(found(&hints, 4, 7), [(4, 8), (4, 9)]);
+        assert_eq!(found(&hints, 5, 8), []);
         hints.expire(KEPT_NS);
         assert_eq!(found(&hints, 4, 7), []);
     }

@@ -257,7 +257,7 @@ impl Partition {
                 epoch,
                 sequence,
                 stream: replica.stream.number,
-                version: full_sync.version,
+                origin: full_sync.version,
             };
             let mut part = Vec::with_capacity(size + size / 4);
             let is_all = self.next_part(&mut full_sync, size, &mut part);

@@ -206,7 +206,7 @@ impl Replication {
                 epoch: self.epoch,
                 sequence: self.sequence,
                 stream: replica.stream.number,
-                version: 0,
+                origin: 0,
             };
             replica.last = replica.stream.append(&Record::Entry(head), &self.effects);
         }
@@ -248,7 +248,8 @@ impl Replication {
         let Some(lacking) = self.recent.between(last, self.last_entry()) else { return false };
         let mut last = 0;
         for entry in lacking {
-            let head = Head { partition, epoch, sequence: entry.id.sequence, stream: number, version: 0 };
+            let EntryId { epoch: origin, sequence } = entry.id;
+            let head = Head { partition, epoch, sequence, stream: number, origin };
             last = stream.append(&Record::Entry(head), &entry.effects);
         }
         self.attach(Arc::clone(stream), begun);
@@ -262,12 +263,16 @@ impl Replication {
     /// Ends a promotion. The first entry of an epoch is an empty one, as in Raft: changes that are made while there is no
     /// replica are no entries, and an entry that an earlier primary left with a keeper must not fit after them.
     ///
-    /// If a replica `was_behind`, such an entry also makes all copies end at the same one. The replica has recorded the
-    /// missing entries as written in this epoch.
-    pub fn begin_to_serve(&mut self, partition: u8, was_behind: bool) {
+    /// Nothing is answered before all replicas have this entry themselves. So whatever a replica lacks of what clients
+    /// were told belongs to the epoch in which its copy ends.
+    pub fn begin_to_serve(&mut self, partition: u8) {
         self.role = Role::Primary;
-        if was_behind || self.made_in != self.epoch {
+        if self.made_in != self.epoch {
             self.send(partition);
+        }
+        for replica in &mut self.replicas {
+            replica.in_sync = true;
+            replica.stream.require(replica.last);
         }
     }
 
@@ -283,7 +288,7 @@ impl Replication {
         version: u64,
     ) {
         self.detach(stream.node);
-        let head = Head { partition, epoch: self.epoch, sequence: 0, stream: stream.number, version };
+        let head = Head { partition, epoch: self.epoch, sequence: 0, stream: stream.number, origin: version };
         let last = stream.append(&Record::Begin(head), ledger);
         self.replicas.push(ReplicaLink {
             stream,
@@ -375,6 +380,7 @@ impl ReplicaLink {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::recent::LogEntry;
     use std::task::{Context, Poll, Waker};
 
     fn poll(waits: &mut Waits) -> Poll<bool> {
@@ -415,6 +421,41 @@ mod tests {
         assert_eq!(poll(&mut waits), Poll::Ready(false));
         stream.release();
         assert_eq!(poll(&mut waits), Poll::Ready(true));
+    }
+
+    /// A new primary that has an entry which its replica lacks, and the stream to that replica.
+    fn promoted() -> (Replication, Arc<ReplicationStream>) {
+        let (mut own, stream) = (Replication::new(Role::Promoting, 2), ReplicationStream::new(2, 1));
+        let [theirs, id] = [10, 11].map(|sequence| EntryId { epoch: 1, sequence });
+        own.recent.push(theirs, LogEntry { id, effects: vec![1] });
+        (own.made_in, own.sequence) = (id.epoch, id.sequence);
+        assert!(own.attach_behind(0, &stream, 0, theirs));
+        own.begin_to_serve(0);
+        (own, stream)
+    }
+
+    /// Otherwise the replica, if it took over in turn, might get another entry of the earlier primary from one keeper,
+    /// after which those of this one would not fit.
+    #[test]
+    fn keepers_stand_in_only_for_a_replica_that_knows_the_epoch() {
+        let (mut own, stream) = promoted();
+        own.effects().extend(b"one");
+        own.commit(0);
+        let mut waits = Waits::default();
+        own.add_waits(&mut waits, false);
+        stream.keep(3);
+        stream.ack(1);
+        assert_eq!(poll(&mut waits), Poll::Pending);
+        stream.ack(2);
+        assert_eq!(poll(&mut waits), Poll::Ready(true));
+    }
+
+    /// Otherwise a replica that got only some of them could not ask keepers for the rest.
+    #[test]
+    fn entries_that_are_passed_on_keep_their_epoch() {
+        let frame = promoted().1.frame_after(0).expect("two records");
+        let first = Record::read(&mut &frame.records[..]).map(|(record, _)| record);
+        assert!(matches!(first, Some(Record::Entry(Head { epoch: 2, sequence: 11, origin: 1, .. }))));
     }
 
     #[test]

@@ -62,7 +62,8 @@ fn strike(w: &mut World) {
         76..82 if w.nodes.len() < MAX_NODES => node::join(w),
         82..88 => leave(w, at),
         88..94 => drain(w, at),
-        94.. => {
+        94..95 => propose(w, &Change::Copies(3)),
+        95.. => {
             w.note(|| format!("all is slow for {} ms", duration / MS));
             w.net.slow_until = w.now + duration;
         }
@@ -119,8 +120,13 @@ fn drain(w: &mut World, at: usize) {
         return;
     }
     w.nodes[at].is_drained = drain;
+    propose(w, &Change::Drain { node: id, drain });
+}
+
+/// Asks for a change as an administrator does.
+fn propose(w: &mut World, change: &Change) {
     for leader in 0..w.nodes.len() {
-        let change = Change::Drain { node: id, drain };
+        let change = change.clone();
         w.on_node(leader, 0, move |w| consensus::propose(w, leader, Entry::Change(change), |_, _| {}));
     }
 }
@@ -148,9 +154,6 @@ pub fn end(w: &mut World) {
 pub fn settle(w: &mut World) {
     let map = Arc::clone(w.group.last());
     for node in map.draining.iter().copied().filter(|node| map.is_draining(*node)) {
-        for leader in 0..w.nodes.len() {
-            let change = Change::Drain { node, drain: false };
-            w.on_node(leader, 0, move |w| consensus::propose(w, leader, Entry::Change(change), |_, _| {}));
-        }
+        propose(w, &Change::Drain { node, drain: false });
     }
 }

@@ -53,8 +53,9 @@ const MOVES: &[Move] = &[
         ..JOIN
     },
     Move { name: "moving: second joins", nodes: 1, copies: 1, ..JOIN },
+    Move { name: "moving: second, full", nodes: 1, every: Duration::ZERO, ..JOIN },
     JOIN,
-    Move { name: "moving: at full load", every: Duration::ZERO, ..JOIN },
+    Move { name: "moving: third, full", every: Duration::ZERO, ..JOIN },
     Move { name: "moving: drain", nodes: 3, begin: drain_node, ..JOIN },
     Move { name: "moving: rebuild", nodes: 3, begin: kill_node, ..JOIN },
 ];

@@ -5,7 +5,7 @@ use super::{Identity, LinkError, Peer, Wire, wire};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// A connection after its handshake. It begins a [`Link`](super::Link), or [continues](super::Steering) one.
 pub struct Connection {
@@ -19,6 +19,8 @@ pub struct Connection {
     pub is_relayed: bool,
     /// Whether this side has opened it.
     pub(super) is_ours: bool,
+    /// When its handshake began.
+    pub(super) since: Instant,
 }
 
 impl Connection {
@@ -81,7 +83,7 @@ async fn within(
 
 /// The handshake of the connecting side.
 async fn introduce(mut stream: Wire, me: &Identity) -> Result<Connection, LinkError> {
-    let hello = handshake::hello(me, &handshake::nonce()?);
+    let (since, hello) = (Instant::now(), handshake::hello(me, &handshake::nonce()?));
     stream.write_all(&hello).await?;
     let mut answer = [0; ANSWER];
     // A server of another protocol sends a shorter answer.
@@ -102,6 +104,7 @@ async fn introduce(mut stream: Wire, me: &Identity) -> Result<Connection, LinkEr
                 name: handshake::name(&hello),
                 is_relayed: false,
                 is_ours: true,
+                since,
             })
         }
         Err(error) => {
@@ -123,7 +126,7 @@ async fn turn_away(mut stream: TcpStream, requirement: Requirement) {
 
 /// The handshake of the listening side.
 async fn examine(mut stream: Wire, me: &Identity) -> Result<Connection, LinkError> {
-    let mut hello = [0; HELLO];
+    let (since, mut hello) = (Instant::now(), [0; HELLO]);
     stream.read_exact(&mut hello[..MAGIC.len()]).await?;
     if !hello.starts_with(&MAGIC) {
         return Err(LinkError::NotShoal);
@@ -151,5 +154,12 @@ async fn examine(mut stream: Wire, me: &Identity) -> Result<Connection, LinkErro
         }
         Verdict::Itself => return Err(LinkError::Itself),
     }
-    Ok(Connection { wire: stream, peer, name: handshake::name(&hello), is_relayed: false, is_ours: false })
+    Ok(Connection {
+        wire: stream,
+        peer,
+        name: handshake::name(&hello),
+        is_relayed: false,
+        is_ours: false,
+        since,
+    })
 }

@@ -41,7 +41,7 @@ impl Steering {
         (!self.has_ended()).then_some(route)
     }
 
-    /// Has the link go on over `connection`, and returns its route afterwards. On the connecting side, a relayed
+    /// Has the link go on over `connection`, and returns its next route. On the connecting side, a relayed
     /// connection is dropped unless the link is still stalled. On the listening side, the name of the link must have
     /// been read.
     pub async fn offer(&mut self, connection: Connection) -> Option<Route> {

@@ -47,7 +47,7 @@ impl Follower {
         let is_syncing = !matches!(record, Record::Entry(_));
         // Under an older map, this node may have a copy that is about to be given up, together with what was
         // synced into it.
-        if is_syncing && state.cluster.version() < head.version {
+        if is_syncing && state.cluster.version() < head.origin {
             return Verdict::Early;
         }
         let mut guard = state.keyspace.enter(head.partition);
@@ -68,6 +68,10 @@ impl Follower {
             Some(_) => {}
         }
         let map = state.cluster.map();
+        // Partitions get their roles before the map is published.
+        if map.partitions[usize::from(head.partition)].epoch < head.epoch {
+            return Verdict::Early;
+        }
         if map.primary(head.partition) != Some(self.node) {
             return Verdict::Wrong;
         }
@@ -79,12 +83,8 @@ impl Follower {
                 own.stream = head.stream;
                 // Whether there are in-sync replicas besides the primary and this node.
                 let are_others = map.partitions[usize::from(head.partition)].in_sync.len() > 2;
-                note_applied(
-                    own,
-                    EntryId { epoch: head.epoch, sequence: head.sequence },
-                    effects,
-                    are_others,
-                );
+                let epoch = if head.origin == 0 { head.epoch } else { head.origin };
+                note_applied(own, EntryId { epoch, sequence: head.sequence }, effects, are_others);
                 self.replay(state, guard, head.partition, effects)
             }
             Record::Begin(_) => {

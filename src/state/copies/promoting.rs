@@ -8,7 +8,7 @@ use crate::cluster::metadata::{Change, Metadata, NodeId};
 use crate::state::State;
 use crate::state::partition::Partition;
 use crate::state::recent::EntryId;
-use crate::state::replication::{ReplicaLink, Role};
+use crate::state::replication::Role;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -177,10 +177,7 @@ impl Copies {
             return;
         }
         if let Some(own) = &mut partition.replication {
-            own.replicas.iter_mut().for_each(ReplicaLink::count_in_sync);
-            let was_behind = |theirs: EntryId| theirs != last && own.recent.between(theirs, last).is_some();
-            let was_behind = positions.iter().filter_map(|(_, theirs)| *theirs).any(was_behind);
-            own.begin_to_serve(number, was_behind);
+            own.begin_to_serve(number);
         }
         drop(partition);
         self.promoting.remove(&number);

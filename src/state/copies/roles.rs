@@ -190,7 +190,7 @@ impl Copies {
         own.replicas.clear();
         let promotion = Promotion::new(own.epoch, own.last_entry(), now_ns, keepers);
         if assignment.replicas().is_empty() && !promotion.may_lack(self.me, now_ns) {
-            own.begin_to_serve(number, false);
+            own.begin_to_serve(number);
             self.promoting.remove(&number);
         } else {
             own.role = Role::Promoting;

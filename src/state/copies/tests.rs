@@ -478,7 +478,8 @@ fn what_a_replica_lacks_is_kept_when_another_partition_is_lost() {
     let mut one = Fixture::new();
     [3, 4].into_iter().for_each(|partition| one.copy(partition));
     let written = one.state.keyspace.enter(3).replication.as_mut().map(|own| {
-        own.begin_to_serve(3, true);
+        own.effects().push(1);
+        own.commit(3);
         own.last_entry()
     });
     let written = written.expect("it is a member");

@@ -159,7 +159,7 @@ mod tests {
         let stream = ReplicationStream::new(2, 7);
         let mut sender = HintSender::new(1, Arc::clone(&stream));
         let write = |sequence| {
-            let head = Head { partition: 0, epoch: 1, sequence, stream: 7, version: 0 };
+            let head = Head { partition: 0, epoch: 1, sequence, stream: 7, origin: 0 };
             stream.append(&Record::Entry(head), b"effect")
         };
         let first = write(1);

@@ -2,7 +2,8 @@
 //!
 //! A new primary makes all in-sync replicas equal to itself: a replica with other entries gets a full sync.
 //! The replica still counts as in sync, or is about to, so it may be promoted before the last part has arrived. Its
-//! previous copy is complete and has every acknowledged write, since replies wait for that last part.
+//! previous copy is complete and has every acknowledged write, since replies wait for that last part, and no
+//! keeper stands in for it.
 
 use super::{Dbs, Partition};
 use crate::state::lazyfree::{Garbage, Lazyfree};

@@ -22,8 +22,9 @@ pub struct Head {
     pub sequence: u64,
     /// The number of the stream that carries the record.
     pub stream: u64,
-    /// In a full sync: the version of the map by which it was started.
-    pub version: u64,
+    /// In a full sync: the version of the map by which it was started. In an entry that an earlier primary has written:
+    /// the epoch of that one. Otherwise 0.
+    pub origin: u64,
 }
 
 /// A record of a replication stream.
@@ -40,7 +41,7 @@ pub enum Record {
     Begin(Head),
 }
 
-/// The size of a record's header, in bytes: kind, partition, epoch, sequence, stream, version, length.
+/// The size of a record's header, in bytes: kind, partition, epoch, sequence, stream, origin, length.
 const RECORD_HEAD: usize = 1 + 1 + 8 + 8 + 8 + 8 + 8;
 
 impl Record {
@@ -56,7 +57,7 @@ impl Record {
         out.extend_from_slice(&head.epoch.to_le_bytes());
         out.extend_from_slice(&head.sequence.to_le_bytes());
         out.extend_from_slice(&head.stream.to_le_bytes());
-        out.extend_from_slice(&head.version.to_le_bytes());
+        out.extend_from_slice(&head.origin.to_le_bytes());
         out.extend_from_slice(&(effects.len() as u64).to_le_bytes());
         out.extend_from_slice(effects);
     }
@@ -70,7 +71,7 @@ impl Record {
             epoch: number(2)?,
             sequence: number(10)?,
             stream: number(18)?,
-            version: number(26)?,
+            origin: number(26)?,
         };
         let len = number(34)? as usize;
         let record = match fixed[0] {
@@ -422,7 +423,7 @@ mod tests {
 
     #[test]
     fn records_are_read_as_they_were_written() {
-        let head = Head { partition: 200, epoch: 7, sequence: 1 << 40, stream: 3, version: 9 };
+        let head = Head { partition: 200, epoch: 7, sequence: 1 << 40, stream: 3, origin: 9 };
         let mut bytes = Vec::new();
         for (record, effects) in
             [(Record::Entry(head), &b"abc"[..]), (Record::Part(head), b""), (Record::Last(head), b"z")]
@@ -444,7 +445,7 @@ mod tests {
     /// again and again.
     #[test]
     fn a_record_may_be_longer_than_32_bits_can_count() {
-        let head = Head { partition: 0, epoch: 1, sequence: 1, stream: 1, version: 1 };
+        let head = Head { partition: 0, epoch: 1, sequence: 1, stream: 1, origin: 1 };
         let mut bytes = Vec::new();
         Record::Entry(head).write(b"abc", &mut bytes);
         let length = RECORD_HEAD - 8..RECORD_HEAD;

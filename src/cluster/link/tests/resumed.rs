@@ -65,6 +65,22 @@ fn a_link_that_works_takes_no_detour() {
 }
 
 #[test]
+fn a_connection_that_arrives_after_its_successor_is_ignored() {
+    run(async {
+        let (client, server) = pair(Limits::default()).await;
+        let (sender, mut steering) =
+            (client.sender(), (client.steering().unwrap(), server.steering().unwrap()));
+        spawn_local(client.run(|_, _| {}));
+        spawn_local(server.run(echo(Rc::default())));
+        let (opened, late) = connection().await;
+        steering.0.offer(opened).await;
+        resume(&mut steering.0, &mut steering.1).await;
+        steering.1.offer(late).await;
+        assert_eq!(sender.request(ECHO, b"still").await.unwrap(), "still");
+    });
+}
+
+#[test]
 fn a_link_ends_if_the_peer_does_not_know_it_any_more() {
     run(async {
         let (client, _server) = pair(Limits::default()).await;

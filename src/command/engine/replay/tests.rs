@@ -443,7 +443,7 @@ fn full_sync_includes_prepared_and_decided_transactions() {
 fn a_copy_is_taken_only_under_the_map_by_which_it_was_sent() {
     let replica = node(Role::Replica, None);
     let version = replica.cluster.version() + 1;
-    let head = Head { partition: 7, epoch: 1, sequence: 1, stream: 1, version };
+    let head = Head { partition: 7, epoch: 1, sequence: 1, stream: 1, origin: version };
     let mut follower = Follower::new(&replica, 1);
     let epoch = 1u64.to_le_bytes();
     assert_eq!(follower.apply(&replica, Record::Begin(head), b""), Verdict::Early);
@@ -453,6 +453,23 @@ fn a_copy_is_taken_only_under_the_map_by_which_it_was_sent() {
     assert_eq!(follower.apply(&replica, Record::Begin(head), b""), Verdict::Applied);
     assert_eq!(follower.apply(&replica, Record::Last(head), &epoch), Verdict::Applied);
     assert!(replica.keyspace.enter(7).replication.as_ref().is_some_and(|own| own.is_whole));
+}
+
+/// A replica refused the first entry of a new primary, whose epoch the partition knew already, but not yet the map. It
+/// was cut off just after a failover, and all its copies were made anew.
+#[test]
+fn a_record_waits_for_the_map_that_names_its_primary() {
+    let replica = node(Role::Replica, None);
+    if let Some(own) = &mut replica.keyspace.enter(7).replication {
+        (own.epoch, own.is_whole) = (2, true);
+    }
+    let entry = Record::Entry(Head { partition: 7, epoch: 2, sequence: 1, stream: 1, origin: 0 });
+    let mut follower = Follower::new(&replica, 2);
+    assert_eq!(follower.apply(&replica, entry, b""), Verdict::Early);
+    let mut map = Metadata::clone(&replica.cluster.map());
+    (map.partitions[7].epoch, map.partitions[7].in_sync) = (2, vec![2, 1]);
+    replica.cluster.publish(Arc::new(map));
+    assert_eq!(follower.apply(&replica, entry, b""), Verdict::Applied);
 }
 
 /// One of three replicas was being synced from a new primary when that one died as well. The replica counted
@@ -470,12 +487,12 @@ fn a_replica_promoted_while_it_is_refilled_has_what_it_had() {
         effects
     };
     let (mut follower, epoch) = (Follower::new(&replica, 2), map.partitions[7].epoch);
-    let head = |stream, sequence| Head { partition: 7, epoch, sequence, stream, version: map.version };
+    let head = |stream, sequence| Head { partition: 7, epoch, sequence, stream, origin: map.version };
     let records = [
         (Record::Begin(head(1, 0)), vec![]),
         (Record::Part(head(1, 0)), put(b"old")),
         (Record::Last(head(1, 4)), epoch.to_le_bytes().to_vec()),
-        (Record::Entry(head(1, 5)), put(b"acknowledged")),
+        (Record::Entry(Head { origin: 0, ..head(1, 5) }), put(b"acknowledged")),
         (Record::Begin(head(2, 0)), vec![]),
         (Record::Part(head(2, 0)), put(b"half")),
     ];
@@ -568,7 +585,7 @@ fn replicas_give_each_other_what_they_lack() {
             let key = format!("k{sequence}");
             let entry = Entry::new(key.as_bytes(), Payload::string(b"v"), Extras::default());
             effect::write_put(&mut effects, 0, &entry);
-            let head = Head { partition: 7, epoch, sequence, stream: 1, version: 0 };
+            let head = Head { partition: 7, epoch, sequence, stream: 1, origin: 0 };
             assert_eq!(follower.apply(&state, Record::Entry(head), &effects), Verdict::Applied);
         }
         (state, copies)
