@@ -3,15 +3,21 @@
 # Programs on this machine reach them on ports 6379 to 6381, other containers by name (first:6379). Before anyone else
 # can reach them, change the secret and set the same requirepass on all.
 #
-# The volumes hold cluster metadata. Nodes announce their names, as a container's address may change.
+# The volumes hold cluster metadata. Nodes announce their names, as a container's address may change: so
+# clients for Redis Cluster or Sentinel, which follow these names, must run in containers, too.
+name: shoal
+
 x-node: &node
-  build: ..
   image: shoal
+  pull_policy: never
   restart: unless-stopped
+  # Longer than shutdown-timeout, within which a node hands over its keys.
+  stop_grace_period: 20s
 
 services:
   first:
     <<: *node
+    build: ..
     command: ["--cluster-secret", "change-me", "--cluster-announce-ip", "first", "--join", "first:6379 second:6379 third:6379"]
     ports: ["127.0.0.1:6379:6379", "127.0.0.1:11211:11211"]
     volumes: ["first:/data"]

@@ -18,6 +18,9 @@ use tokio::time::{sleep, timeout};
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long opening a data link may take.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a thread that stops waits for its lookups of host names. They cannot be cancelled, and take many seconds if
+/// the name server does not answer.
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node is also tried through others, as in "Happy Eyeballs" (RFC 8305), if its machine has not accepted a connection
 /// after the first of these times, or its process has not completed the handshake after both.
 const ACCEPT_DELAY: Duration = Duration::from_millis(30);

@@ -14,7 +14,7 @@ mod news;
 
 use super::control_links::{ControlLinks, Incoming};
 use super::jobs::{Job, Jobs};
-use super::links::{self, Begin, HANDSHAKE_TIMEOUT, Purpose, log_refused_link};
+use super::links::{self, Begin, HANDSHAKE_TIMEOUT, LOOKUP_TIMEOUT, Purpose, log_refused_link};
 use super::listeners::{self, Listeners, Unavailable};
 use crate::cluster::consensus::{self, Consensus, Owner, StoreError};
 use crate::cluster::joining::{Vigil, address_of};
@@ -168,6 +168,8 @@ pub(super) fn run(state: &Arc<State>, setup: Setup, clients: &Listeners, jobs: A
             let _ = timeout(Duration::from_secs(1), consensus.shutdown()).await;
         }
     });
+    drop(local);
+    runtime.shutdown_timeout(LOOKUP_TIMEOUT);
 }
 
 /// Closes all client connections, each after its pending requests are answered; otherwise clients would miss

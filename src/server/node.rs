@@ -3,6 +3,7 @@
 use super::codec::Protocol;
 use super::connection::Cohorts;
 use super::jobs::{self, Job, Jobs};
+use super::links::LOOKUP_TIMEOUT;
 use super::listen::Arrival;
 use super::listeners::{Listeners, Unavailable, note_open};
 use super::{
@@ -345,4 +346,5 @@ fn run_worker(
         // A client that is hung up on must not be able to connect to another worker, which is about to stop.
         listeners.close();
     });
+    runtime.shutdown_timeout(LOOKUP_TIMEOUT);
 }

@@ -21,7 +21,7 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, split};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The number of nodes that are asked to relay a link.
 const RELAYS: usize = 4;
@@ -36,10 +36,20 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Keeps a link that this node has opened to `node` on a route that works, the direct one if possible, until it ends.
 pub(super) async fn steer(state: Arc<State>, node: NodeId, mut link: Steering) {
     let cluster = &state.cluster;
+    let mut stalled: Option<Instant> = None;
     while let Some(route) = link.trouble().await {
         let Some(me) = links::identity(&state) else { return };
         if route == Route::Stalled {
-            let connecting = connect(&state, node, Begin::Resume { is_relayed: true }, &me);
+            // After a lost packet, a new direct connection is faster, and depends on no third node. But some networks
+            // carry handshakes and lose larger packets.
+            let is_first = stalled.replace(Instant::now()).is_none_or(|at| at.elapsed() > DIRECT_INTERVAL);
+            let connecting = async {
+                tokio::select! {
+                    Some(direct) = connect_directly(&state, node, &me), if is_first => Some(direct),
+                    Some(relayed) = connect(&state, node, Begin::Resume { is_relayed: true }, &me) => Some(relayed),
+                    else => None,
+                }
+            };
             match timeout(CONNECT_TIMEOUT, connecting).await {
                 Ok(Some(connection)) => drop(link.offer(connection).await),
                 _ => sleep(RELAY_INTERVAL).await,
@@ -60,7 +70,7 @@ pub(super) async fn steer(state: Arc<State>, node: NodeId, mut link: Steering) {
     }
 }
 
-/// Opens a direct connection for a relayed link.
+/// Opens a direct connection for a link to go on over.
 async fn connect_directly(state: &State, node: NodeId, me: &Identity) -> Option<Connection> {
     let stream = TcpStream::connect(address_of(&state.cluster.map(), node)?).await;
     links::expect(links::open(stream, Begin::Resume { is_relayed: false }, me).await.ok()?, node).ok()
