@@ -12,6 +12,7 @@ use super::contact::Contact;
 use super::event_count::EventCount;
 use super::keyspace::Held;
 use super::mailbox::Mailbox;
+use super::replication::ReplicationStream;
 use super::two_phase::queue::Queue;
 use crate::cluster::link::{Identity, Steering, Tls};
 use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome, Settings};
@@ -20,8 +21,8 @@ use atomic_waker::AtomicWaker;
 use lease::Lease;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 /// How long a node with a lease may lack a newer map, in ns.
@@ -67,9 +68,10 @@ pub struct Cluster {
     pub admin_proposals: Mailbox<AdminProposal>,
     /// Every task that works on a distributed transaction coordinated here holds a clone.
     coordinating: Arc<()>,
-    /// Every stream of this node with entries that keepers have in a replica's place holds a clone, and every
-    /// partition that asks keepers before it is served.
+    /// Whatever sends entries to keepers holds a clone, and every partition that asks keepers before it is served.
     relying: Arc<()>,
+    /// The streams of this node. Also after one has broken, its replica may lack what only keepers have.
+    streams: Mutex<Vec<Weak<ReplicationStream>>>,
     /// Whether this node starts no further distributed transactions.
     is_closing: AtomicBool,
     /// What this node observes of its contact with other members.
@@ -231,7 +233,17 @@ impl Cluster {
 
     /// Whether answers to clients may rest on what keepers have.
     pub fn relies_on_keepers(&self) -> bool {
+        let lacks = |stream: Arc<ReplicationStream>| !stream.is_over() && !stream.has_all_kept();
         Arc::strong_count(&self.relying) > 1
+            || self.streams.lock().iter().filter_map(Weak::upgrade).any(lacks)
+    }
+
+    /// Begins a stream to `node`; `number` is greater than that of earlier ones.
+    pub fn begin_stream(&self, node: NodeId, number: u64) -> Arc<ReplicationStream> {
+        let (stream, mut streams) = (ReplicationStream::new(node, number), self.streams.lock());
+        streams.retain(|stream| stream.strong_count() > 0);
+        streams.push(Arc::downgrade(&stream));
+        stream
     }
 
     /// Prevents further distributed transactions from starting here.

@@ -21,6 +21,7 @@ mod tests;
 pub use pace::Pace;
 pub use promoting::positions;
 
+use super::State;
 use super::recent::{EntryId, LogEntry};
 use super::replication::ReplicationStream;
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Period};
@@ -221,10 +222,10 @@ impl Copies {
     }
 
     /// The stream to `node`, which is created if there is none.
-    fn stream(&mut self, node: NodeId, now_ns: u64) -> Arc<ReplicationStream> {
+    fn stream(&mut self, state: &State, node: NodeId, now_ns: u64) -> Arc<ReplicationStream> {
         let (actions, pace) = (&mut self.actions, &self.pace);
         let progress = self.streams.entry(node).or_insert_with(|| {
-            let stream = ReplicationStream::new(node, now_ns);
+            let stream = state.cluster.begin_stream(node, now_ns);
             actions.push(Action::Send(Arc::clone(&stream)));
             StreamProgress { stream, acked: 0, since_ns: now_ns, pace: pace.clone() }
         });

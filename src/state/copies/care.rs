@@ -143,7 +143,7 @@ impl Copies {
             if self.streams.get(node).is_some_and(|progress| progress.stream.is_broken()) {
                 continue;
             }
-            let stream = self.stream(*node, now_ns);
+            let stream = self.stream(state, *node, now_ns);
             // A script may hold the partition for long, and this thread must not wait: it also renews leases.
             let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { continue };
             let Some(own) = &mut partition.replication else { continue };

@@ -163,7 +163,7 @@ impl Copies {
         }
         let last = own.last_entry();
         for (node, theirs) in &positions {
-            let stream = self.stream(*node, now_ns);
+            let stream = self.stream(state, *node, now_ns);
             let Some(own) = &mut partition.replication else { return };
             if own.is_copied_to(*node) {
                 // The replica is in a full sync.

@@ -2,7 +2,6 @@ use super::*;
 use crate::cluster::lead::{CUT_OFF_TIMEOUT_NS, LOST_TIMEOUT_NS};
 use crate::cluster::metadata::{self, Member};
 use crate::config::Config;
-use crate::state::State;
 use crate::state::acl::catalogue::Catalogue;
 use crate::state::replication::Role;
 use crate::state::two_phase::TransactionId;
@@ -406,7 +405,7 @@ fn a_replica_is_filled_little_by_little_before_its_partition_is_served() {
     let told =
         [Position { last: Some(EntryId { epoch: 0, sequence: 11 }), further: vec![], recall: Recall::All }];
     drop(one.copies.told_positions(&one.state, 2, &asked, Some(&told), one.now_ns));
-    let stream = one.copies.stream(2, one.now_ns);
+    let stream = one.copies.stream(&one.state, 2, one.now_ns);
     let mut turns = 0;
     while one.role(3) == Some(Role::Promoting) {
         assert!(stream.unsent_bytes() < 3 << 20);

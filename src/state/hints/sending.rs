@@ -177,6 +177,20 @@ mod tests {
         assert!(!stream.is_safe(second));
     }
 
+    /// The link to a silent replica ended, and cutting it off took long. Meanwhile the keepers were changed, and when the
+    /// replica took over, it did not ask those that had its entries.
+    #[test]
+    fn keepers_are_relied_on_until_the_replica_is_cut_off() {
+        let cluster = Cluster::default();
+        let stream = cluster.begin_stream(2, 7);
+        assert!(!cluster.relies_on_keepers());
+        stream.keep(1);
+        stream.break_off();
+        assert!(cluster.relies_on_keepers());
+        stream.release();
+        assert!(!cluster.relies_on_keepers());
+    }
+
     /// Keepers get no parts of a full sync, so what they keep would not fit the copy that the replica had before.
     #[test]
     fn nothing_rests_on_keepers_while_an_in_sync_replica_is_filled() {

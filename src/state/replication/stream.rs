@@ -289,9 +289,9 @@ impl ReplicationStream {
                 && self.has(self.required.load(Ordering::Acquire))
     }
 
-    /// Whether the replica has applied everything that was kept for it.
+    /// Whether the replica has applied everything that was kept for it, under this primary or an earlier one.
     pub fn has_all_kept(&self) -> bool {
-        self.has(self.kept.load(Ordering::Acquire))
+        self.has(self.kept.load(Ordering::Acquire)) && self.has(self.required.load(Ordering::Acquire))
     }
 
     /// Records that enough keepers have all entries up to `position`.
