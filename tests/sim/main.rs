@@ -112,6 +112,8 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
         "not all is served: {:?}",
         clients::open(&w)
     );
+    // A node may have started again meanwhile, and entries may be on their way.
+    settle(&mut w, SETTLES_MS);
     checks::copies_are_alike(&w);
     checks::histories(&w);
     let trace = trace.borrow();
