@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 mod tests;
 
 /// How often a leader proves its leadership, in ns.
-const PROOF_INTERVAL_NS: u64 = 75_000_000;
+const PROOF_INTERVAL_NS: u64 = 50_000_000;
 /// A member that was heard from within this time is marked up again, in ns.
 const RECENT_NS: u64 = 200_000_000;
 /// A leader without proof of its leadership for this long was paused or isolated, and has not heard from its

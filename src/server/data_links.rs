@@ -6,7 +6,7 @@
 use super::links::{self, CONNECT_TIMEOUT, Purpose};
 use crate::cluster::joining::address_of;
 use crate::cluster::link::{Link, Sender};
-use crate::cluster::metadata::NodeId;
+use crate::cluster::metadata::{Metadata, NodeId};
 use crate::worker::Worker;
 use std::rc::Rc;
 use std::time::Instant;
@@ -69,7 +69,8 @@ pub(super) async fn link(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
     }
     let made = tokio::select! {
         link = connect(worker, node) => link,
-        () = serves_no_more(worker, node) => None,
+        // A witness serves nothing, but may be a keeper.
+        () = until(worker, |map| !map.is_up(node)) => None,
     };
     *failed = made.is_none().then(Instant::now);
     let link = made?;
@@ -89,10 +90,15 @@ pub(super) fn tell_all(worker: &Worker, kind: u8, payload: &[u8]) {
 
 /// Ready once `node` is known to serve nothing.
 pub(super) async fn serves_no_more(worker: &Worker, node: NodeId) {
+    until(worker, |map| !map.serves(node)).await;
+}
+
+/// Ready once the map is such that `holds`.
+async fn until(worker: &Worker, holds: impl Fn(&Metadata) -> bool) {
     let cluster = &worker.state.cluster;
     loop {
         let seen = cluster.version();
-        if !cluster.map().serves(node) {
+        if holds(&cluster.map()) {
             return;
         }
         cluster.newer(seen).await;

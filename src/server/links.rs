@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
 /// How long the handshake with a peer may take.
@@ -25,6 +25,8 @@ pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// after the first of these times, or its process has not completed the handshake after both.
 const ACCEPT_DELAY: Duration = Duration::from_millis(30);
 const HANDSHAKE_DELAY: Duration = Duration::from_millis(220);
+/// How often a machine that does not answer is tried again.
+const DIAL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What a link is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -97,12 +99,12 @@ pub(super) async fn connect(
 ) -> Result<Link, LinkError> {
     let begin = |is_relayed| Begin::Link { purpose, is_relayed };
     let Some(node) = meant else {
-        let connection = open(TcpStream::connect(address).await, begin(false), me).await?;
+        let connection = open(dial(address).await, begin(false), me).await?;
         return Ok(Link::new(connection, purpose.limits(state)));
     };
     let is_accepted = AtomicBool::new(false);
     let direct = async {
-        let stream = TcpStream::connect(address).await;
+        let stream = dial(address).await;
         is_accepted.store(true, Ordering::Relaxed);
         open(stream, begin(false), me).await
     };
@@ -129,6 +131,24 @@ pub(super) async fn connect(
         tokio::spawn(relay::steer(Arc::clone(state), node, steering));
     }
     Ok(link)
+}
+
+/// Connects to another node's machine. The kernel repeats a lost attempt only after a second, although the network may
+/// be back long before; so further attempts are made beside the first.
+pub(super) async fn dial(address: &str) -> io::Result<TcpStream> {
+    let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
+    let again = async {
+        sleep(DIAL_INTERVAL).await;
+        loop {
+            if let Ok(done) = timeout(DIAL_INTERVAL, TcpStream::connect(&addresses[..])).await {
+                return done;
+            }
+        }
+    };
+    tokio::select! {
+        done = TcpStream::connect(&addresses[..]) => done,
+        done = again => done,
+    }
 }
 
 /// Says what a connection that this node has tried to open is for, and performs the handshake.

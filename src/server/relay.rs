@@ -72,7 +72,7 @@ pub(super) async fn steer(state: Arc<State>, node: NodeId, mut link: Steering) {
 
 /// Opens a direct connection for a link to go on over.
 async fn connect_directly(state: &State, node: NodeId, me: &Identity) -> Option<Connection> {
-    let stream = TcpStream::connect(address_of(&state.cluster.map(), node)?).await;
+    let stream = links::dial(&address_of(&state.cluster.map(), node)?).await;
     links::expect(links::open(stream, Begin::Resume { is_relayed: false }, me).await.ok()?, node).ok()
 }
 
@@ -107,7 +107,7 @@ async fn connect_through(
     me: &Identity,
 ) -> Result<Connection, LinkError> {
     let address = address_of(&state.cluster.map(), relay).ok_or(LinkError::Closed)?;
-    let relay = links::open(TcpStream::connect(address).await, Begin::Relay, me).await?;
+    let relay = links::open(links::dial(&address).await, Begin::Relay, me).await?;
     let mut request = [begin.byte(); REQUEST];
     request[1..].copy_from_slice(&node.to_le_bytes());
     links::expect(relay.extend(&request, me, HANDSHAKE_TIMEOUT).await?, node)
@@ -142,7 +142,7 @@ async fn reach(state: &State, asking: &mut Wire, me: &Identity) -> io::Result<Wi
     let begin = asking.read_u8().await?;
     let node = asking.read_u64_le().await?;
     let address = address_of(&state.cluster.map(), node).ok_or(io::ErrorKind::NotFound)?;
-    let mut stream = TcpStream::connect(address).await?;
+    let mut stream = links::dial(&address).await?;
     stream.set_nodelay(true)?;
     end_if_silent(&stream);
     stream.write_all(&[begin]).await?;

@@ -123,16 +123,29 @@ fn lone_survivor_reports_outage_and_recovers() {
 #[test]
 fn writes_without_a_silent_replica_outlive_their_primary() {
     // On a busy machine the replica may be cut off, and the primary left with the only copy, before it is killed.
-    let mut tries = 0..20;
-    while !outlives_its_primary() {
-        tries.next().expect("the replica's lease ends too early each time");
-    }
+    assert!(
+        (0..20).any(|_| outlives_its_primary(Cluster::start(3))),
+        "the replica's lease ends too early each time"
+    );
 }
 
-/// Pauses one of three nodes, writes to another one, kills that, and looks for the writes. False if the replica's
+/// No link was opened to a node that serves no keys, so replies waited for the end of the replica's lease.
+#[test]
+fn a_witness_keeps_writes_for_a_silent_replica() {
+    let with_witness = || {
+        let mut cluster = Cluster::start(2);
+        cluster.nodes.insert(0, member_with(Some(&cluster.nodes[0]), &["--witness", "yes"]));
+        cluster
+    };
+    assert!(
+        (0..20).any(|_| outlives_its_primary(with_witness())),
+        "the replica's lease ends too early each time"
+    );
+}
+
+/// Pauses the third of three nodes, writes to the second, kills that, and looks for the writes. False if the replica's
 /// lease may have ended meanwhile.
-fn outlives_its_primary() -> bool {
-    let mut cluster = Cluster::start(3);
+fn outlives_its_primary(mut cluster: Cluster) -> bool {
     harness::eventually("all keep hints", || cluster.status().contains("a silent replica misses: 3"));
     let victim = cluster.nodes.remove(1);
     let keys: Vec<String> = (0..300).map(|i| format!("k{i}")).filter(|key| serves(&victim, key)).collect();

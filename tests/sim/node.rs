@@ -17,7 +17,7 @@ use shoal::state::copies::{self, Action, Copies, Pace, Question, Reason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-const BEAT: u64 = 75 * MS;
+const BEAT: u64 = 50 * MS;
 const LOOK: u64 = 50 * MS;
 const PATIENCE: u64 = 5000 * MS;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{interval, timeout};
 
 /// How often a node requests a lease.
-pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(75);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// How soon it asks again if it got none: a new leader grants them a moment after it is known, and what is left of the
 /// last lease is short by then.
 const RETRY_DELAY: Duration = Duration::from_millis(15);
