@@ -358,7 +358,14 @@ impl<T: Transport> Watchman<T> {
     /// Whether a quorum of the voters approves the election of this member.
     async fn approved(&self, now: &RaftMetrics<NodeId, BasicNode>) -> bool {
         let Ok(question) = encode(&PreVote { last_log: self.electorate.log.last() }) else { return false };
-        self.electorate.agrees(now, PRE_VOTE, question).await
+        // If a voter refuses, the silent leader's answer is awaited. That voter may be elected meanwhile, and this member
+        // must publish that at once: its lease is about to end.
+        let mut metrics = self.electorate.raft.metrics();
+        let is_overtaken = async { metrics.wait_for(|later| later.vote != now.vote).await.is_ok() };
+        tokio::select! {
+            agrees = self.electorate.agrees(now, PRE_VOTE, question) => agrees,
+            true = is_overtaken => false,
+        }
     }
 }
 
