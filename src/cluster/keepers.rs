@@ -2,8 +2,9 @@
 //! with quorums; `state/hints.rs` describes the whole).
 //!
 //! The metadata name the keepers. A primary may answer its clients without a replica if enough keepers, counting
-//! itself, have the entry ([`suffices`]): a majority, which must be as many as a partition has copies. Whoever takes over for a
-//! failed primary first asks the keepers, until those that are left could not have been a majority ([`may_lack`]).
+//! itself, have the entry ([`suffices`]): a majority, which must be as many as a partition has copies. Whoever takes
+//! over for a failed primary first asks the keepers, until those that are left could not have been a majority
+//! ([`may_lack`]).
 //!
 //! Invariants: at any time, the primary and its successor know sets of keepers that differ by one member at most; and
 //! the process that the metadata name for a keeper has everything that was ever sent to that keeper and may still be
