@@ -14,6 +14,8 @@ const RESYNC_INTERVAL_NS: u64 = 100_000_000;
 /// How long the counter is trusted without a reading of the system's clock, in ns. It may have jumped, if a
 /// virtual machine was moved or the counters of two processors differ.
 const BELIEF_TIMEOUT_NS: u64 = 2 * RESYNC_INTERVAL_NS;
+/// Reading the system's clocks takes less than this unless the thread is interrupted, in ns.
+const SETTING_NS: u64 = 20_000;
 
 /// A worker's clock: a reading of the monotonic clock, and the Unix time that goes with it.
 pub struct Clock {
@@ -34,7 +36,10 @@ pub struct Clock {
 impl Clock {
     /// A clock set to the system's time.
     pub fn new() -> Clock {
-        let ((now_ns, base_ticks), moved_ns, base_unix_ns) = (both(), moved_ns(), unix_ns());
+        let read = || (both(), moved_ns(), unix_ns());
+        // If the thread is interrupted between the readings, this clock would be ahead of the others by that time.
+        let undisturbed = (0..4).map(|_| read()).find(|((now_ns, _), ..)| uptime_ns() - now_ns < SETTING_NS);
+        let ((now_ns, base_ticks), moved_ns, base_unix_ns) = undisturbed.unwrap_or_else(read);
         let unix_ms = base_unix_ns / 1_000_000;
         Clock { unix_ms, now_ns, base_ns: now_ns, base_unix_ns, moved_ns, base_ticks, tick: 0 }
     }
@@ -184,18 +189,10 @@ mod tests {
     /// that one worker gave 100 s had 100,001 ms to live for another.
     #[test]
     fn clocks_set_at_different_moments_agree() {
-        // A clock whose thread was interrupted while it was set is off by that time.
-        let undisturbed = || loop {
-            let begun_ns = uptime_ns();
-            let clock = Clock::new();
-            if uptime_ns() - begun_ns < 20_000 {
-                return clock;
-            }
-        };
         let mut clocks: Vec<Clock> = Vec::new();
         let mut apart = 0;
         for _ in 0..50 {
-            clocks.push(undisturbed());
+            clocks.push(Clock::new());
             while clocks[0].lap() < 37_000 {}
             let now_ns = uptime_ns();
             let (first, last) = (clocks[0].unix_ms_at(now_ns), clocks[clocks.len() - 1].unix_ms_at(now_ns));
