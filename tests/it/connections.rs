@@ -432,11 +432,15 @@ fn who_is_unblocked_or_killed_takes_nothing_more() {
         let mut waiting = clients.remove(0);
         let mut admin = node.connect();
         let id = waiting.line("CLIENT ID").expect("a reply").int().expect("a number");
-        waiting.send(&["BLPOP", "queue", "0"]).expect("sent");
-        harness::eventually("it waits", || {
+        let mut are_blocked = |count: u8| {
             let info = admin.line("INFO clients").expect("a reply");
-            String::from_utf8_lossy(info.text().unwrap_or_default()).contains("blocked_clients:1")
-        });
+            let info = String::from_utf8_lossy(info.text().unwrap_or_default());
+            info.contains(&format!("\nblocked_clients:{count}"))
+        };
+        // A client that was killed counts until its worker has closed the connection.
+        harness::eventually("the last one has gone", || are_blocked(0));
+        waiting.send(&["BLPOP", "queue", "0"]).expect("sent");
+        harness::eventually("it waits", || are_blocked(1));
         let end = if turn % 2 == 0 { "CLIENT UNBLOCK" } else { "CLIENT KILL ID" };
         admin.send_raw(format!("{end} {id}\r\nRPUSH queue x\r\nLPOP queue\r\n").as_bytes()).expect("sent");
         let replies = [(); 3].map(|()| admin.recv().expect("a reply").to_string());
