@@ -4,7 +4,8 @@
 //! else depends on them.
 
 use parking_lot::Mutex;
-use std::io;
+use std::io::{self, BufRead, BufReader};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -122,6 +123,29 @@ pub fn adjust_oom_score(mode: &str, value: i32) -> io::Result<()> {
     Ok(())
 }
 
+/// The addresses at which any process of this network namespace listens on the TCP port `port`.
+pub(crate) fn listening(port: u16) -> Vec<SocketAddr> {
+    /// The local address in a line of the kernel's table, if the socket listens.
+    fn listener(line: &str) -> Option<SocketAddr> {
+        const LISTEN: &str = "0A";
+        let mut fields = line.split_ascii_whitespace();
+        let (ip, port) = fields.nth(1)?.split_once(':')?;
+        fields.nth(1).filter(|state| *state == LISTEN)?;
+        // The address is printed in words of 32 bits, in the machine's byte order.
+        let word = |at| Some(u32::from_str_radix(ip.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+        let bytes = (0..ip.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
+        let ip = match <[u8; 4]>::try_from(bytes) {
+            Ok(four) => IpAddr::from(four),
+            Err(bytes) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
+        };
+        Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
+    }
+    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].map(std::fs::File::open).into_iter().flatten();
+    // Listening sockets come first, so the connections, which may be many, are not read.
+    let listeners = |table| BufReader::new(table).lines().skip(1).map_while(|line| listener(&line.ok()?));
+    tables.flat_map(listeners).filter(|address| address.port() == port).collect()
+}
+
 /// A system setting, by its `sysconf` number.
 fn setting(name: libc::c_int) -> usize {
     // SAFETY: the call takes a number and returns a number.
@@ -140,6 +164,15 @@ mod tests {
         let (_, of_thread) = cpu_times(CpuOf::Thread);
         assert!(cpu_times(CpuOf::Process).1 >= of_thread);
         assert!(raise_descriptor_limit(16) >= 16);
+    }
+
+    #[test]
+    fn listening_sockets_are_found_by_their_port() {
+        // Not every machine has IPv6.
+        for socket in ["127.0.0.2:0", "[::1]:0"].map(std::net::TcpListener::bind).into_iter().flatten() {
+            let address = socket.local_addr().expect("bound");
+            assert!(listening(address.port()).contains(&address), "{address}");
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use super::jobs::Jobs;
 use super::listen;
 use crate::config::table::Id;
 use crate::config::{Config, id};
+use crate::process;
 use crate::state::memcache::Listener;
 use crate::state::{State, unix_ms};
 use atomic_waker::AtomicWaker;
@@ -219,10 +220,21 @@ fn open_one(
         host => host,
     };
     let at = (host, port).to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable)?;
-    // If this node already uses the port at some address, no other process does.
-    let is_own = own.iter().any(|own| own.port() == port);
+    // Only sockets that share their port can overlap this node's own, and the kernel would let them share it
+    // with another process as well.
+    let is_own = own.iter().any(|own| overlap(*own, at));
+    let is_foreign = |other: &SocketAddr| !own.iter().any(|own| own.ip() == other.ip());
+    if is_own && process::listening(port).iter().any(|other| overlap(*other, at) && is_foreign(other)) {
+        return Err(io::Error::from_raw_os_error(libc::EADDRINUSE));
+    }
     for (index, worker) in sockets.iter_mut().enumerate() {
         worker.push(listen::bind(at, backlog, is_own || index > 0)?);
     }
     Ok(at)
+}
+
+/// Whether sockets at both addresses could accept the same connection.
+fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    let is_any = a.ip().is_unspecified() || b.ip().is_unspecified();
+    a.port() == b.port() && a.is_ipv4() == b.is_ipv4() && (is_any || a.ip() == b.ip())
 }

@@ -4,10 +4,14 @@ use crate::config::{Config, id};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{UnixListener, UnixStream};
 
-/// Listens at `path`. Replaces a socket left behind by an earlier node, or an empty placeholder file.
+/// Listens at `path`. Replaces a socket left behind by an earlier node, or an empty placeholder file, but
+/// not the socket of a process that runs.
 pub fn listen(config: &Config, path: &str) -> io::Result<UnixListener> {
+    if UnixStream::connect(path).is_ok() {
+        return Err(io::Error::from_raw_os_error(libc::EADDRINUSE));
+    }
     if fs::symlink_metadata(path)
         .is_ok_and(|found| found.file_type().is_socket() || found.is_file() && found.len() == 0)
     {
@@ -56,6 +60,10 @@ mod tests {
             let mode = fs::metadata(&socket).expect("is there").permissions().mode();
             assert_eq!(mode & 0o777, 0o600);
         }
+        let running = listen(&config, &socket.to_string_lossy()).expect("listens");
+        let refused = listen(&config, &socket.to_string_lossy()).expect_err("it is in use");
+        assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
+        drop(running);
         fs::write(&file, "").expect("writes");
         listen(&config, &file.to_string_lossy()).expect("listens");
         fs::remove_file(&file).expect("goes");
