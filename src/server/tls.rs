@@ -3,24 +3,25 @@
 //! Everything is read and checked before any of it is used, so a bad file changes nothing. Existing
 //! connections keep their setup.
 
+mod verify;
+
 use crate::cluster::link;
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id};
 use crate::error::Error;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs};
+use rustls::client::Resumption;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoClientAuth, NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::{NoClientAuth, NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, InconsistentKeys, RootCertStore, ServerConfig, SignatureScheme,
-    SupportedCipherSuite, SupportedProtocolVersion, version,
+    ClientConfig, InconsistentKeys, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion, version,
 };
 use std::path::Path;
 use std::sync::Arc;
+use verify::{Authorities, ClientVerifier, NodeVerifier};
 
 /// The TLS setup, as far as TLS is configured.
 #[derive(Default)]
@@ -65,15 +66,17 @@ pub fn load(config: &Config) -> Result<Tls, Error> {
     let versions = versions(config)?;
     let key = key(config, id::TLS_CERT_FILE, id::TLS_KEY_FILE, &provider)?;
     let wanted = config.choice(id::TLS_AUTH_CLIENTS);
-    let authorities = if for_links || wanted != "no" {
-        Arc::new(authorities(config)?)
-    } else {
-        Arc::new(RootCertStore::empty())
-    };
+    let authorities =
+        Arc::new(if for_links || wanted != "no" { authorities(config)? } else { Authorities::none() });
     let verifier = |is_optional| {
-        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), provider.clone());
+        let builder = WebPkiClientVerifier::builder_with_provider(
+            Arc::new(authorities.roots.clone()),
+            provider.clone(),
+        );
         let builder = if is_optional { builder.allow_unauthenticated() } else { builder };
-        builder.build().map_err(|error| bad(id::TLS_CA_CERT_FILE, error))
+        let signed = builder.build().map_err(|error| bad(id::TLS_CA_CERT_FILE, error))?;
+        let verifier = ClientVerifier { authorities: Arc::clone(&authorities), signed };
+        Ok::<Arc<dyn ClientCertVerifier>, Error>(Arc::new(verifier))
     };
     let server = |verifier: Arc<dyn ClientCertVerifier>| {
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions);
@@ -102,7 +105,7 @@ pub fn load(config: &Config) -> Result<Tls, Error> {
             None => key.clone(),
         };
         let algorithms = provider.signature_verification_algorithms;
-        let signed = SignedByAuthority { authorities: Arc::clone(&authorities), algorithms };
+        let signed = NodeVerifier { authorities: Arc::clone(&authorities), algorithms };
         let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions);
         let builder = builder.map_err(|error| bad(id::TLS_PROTOCOLS, error))?.dangerous();
         let mut client = builder
@@ -129,18 +132,31 @@ fn bad_file(directive: Id, path: &Path, reason: impl std::fmt::Display) -> Error
 /// Reads the file that `directive` names; also returns its path.
 fn read(config: &Config, directive: Id) -> Result<(std::path::PathBuf, Vec<u8>), Error> {
     let path = config.path(directive).ok_or_else(|| bad(directive, "TLS is wanted, and this is not set"))?;
+    if config.text(directive).contains("-----BEGIN") {
+        return Err(bad(directive, "this takes the name of a file, not its contents"));
+    }
     let bytes = std::fs::read(&path).map_err(|error| bad_file(directive, &path, error))?;
     Ok((path, bytes))
+}
+
+/// The certificates, at least one, in the file at `path` that `directive` names.
+fn certificates(directive: Id, path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
+    match CertificateDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>() {
+        Ok(all) if all.is_empty() => Err(bad_file(directive, path, "there is no certificate (PEM) in it")),
+        Ok(all) => Ok(all),
+        // The library's error quotes the line, which may be a key.
+        Err(_) => Err(bad_file(
+            directive,
+            path,
+            "it is not valid PEM: a line is damaged, or an END line is missing",
+        )),
+    }
 }
 
 /// Reads a certificate chain and its private key.
 fn key(config: &Config, cert: Id, key: Id, provider: &CryptoProvider) -> Result<CertifiedKey, Error> {
     let (path, bytes) = read(config, cert)?;
-    let chain: Result<Vec<CertificateDer>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let chain = chain.map_err(|error| bad_file(cert, &path, error))?;
-    if chain.is_empty() {
-        return Err(bad_file(cert, &path, "there is no certificate (PEM) in it"));
-    }
+    let chain = certificates(cert, &path, &bytes)?;
     let (key_path, bytes) = read(config, key)?;
     let private = PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| {
         let is_locked = bytes.windows(9).any(|window| window == b"ENCRYPTED");
@@ -173,31 +189,28 @@ fn key(config: &Config, cert: Id, key: Id, provider: &CryptoProvider) -> Result<
 }
 
 /// Reads the trusted authorities.
-fn authorities(config: &Config) -> Result<RootCertStore, Error> {
-    let mut authorities = RootCertStore::empty();
+fn authorities(config: &Config) -> Result<Authorities, Error> {
+    let mut authorities = Authorities::none();
     if config.path(id::TLS_CA_CERT_FILE).is_some() {
         let (path, bytes) = read(config, id::TLS_CA_CERT_FILE)?;
-        for certificate in CertificateDer::pem_slice_iter(&bytes) {
-            let added = certificate.map_err(|error| error.to_string());
-            let added = added.and_then(|one| authorities.add(one).map_err(|error| error.to_string()));
-            added.map_err(|error| bad_file(id::TLS_CA_CERT_FILE, &path, error))?;
-        }
-        if authorities.is_empty() {
-            return Err(bad_file(id::TLS_CA_CERT_FILE, &path, "there is no certificate (PEM) in it"));
+        for certificate in certificates(id::TLS_CA_CERT_FILE, &path, &bytes)? {
+            authorities.add(certificate).map_err(|error| bad_file(id::TLS_CA_CERT_FILE, &path, error))?;
         }
     }
     if let Some(path) = config.path(id::TLS_CA_CERT_DIR) {
-        let before = authorities.len();
+        let before = authorities.roots.len();
         let files = std::fs::read_dir(&path).map_err(|error| bad_file(id::TLS_CA_CERT_DIR, &path, error))?;
         // The directory may contain other files.
         for bytes in files.flatten().filter_map(|file| std::fs::read(file.path()).ok()) {
-            authorities.add_parsable_certificates(CertificateDer::pem_slice_iter(&bytes).flatten());
+            for certificate in CertificateDer::pem_slice_iter(&bytes).flatten() {
+                let _ = authorities.add(certificate);
+            }
         }
-        if authorities.len() == before {
+        if authorities.roots.len() == before {
             return Err(bad_file(id::TLS_CA_CERT_DIR, &path, "there is no certificate (PEM) in its files"));
         }
     }
-    if authorities.is_empty() {
+    if authorities.roots.is_empty() {
         Err(bad(
             id::TLS_CA_CERT_FILE,
             "neither this nor tls-ca-cert-dir is set, by which certificates of clients and nodes are checked; for clients \
@@ -240,50 +253,4 @@ fn provider(config: &Config) -> Result<CryptoProvider, Error> {
     provider.cipher_suites = text.split(':').map(find).collect::<Result<_, _>>()?;
     provider.cipher_suites.extend(older);
     Ok(provider)
-}
-
-/// Accepts any certificate signed by a trusted authority, whatever its name: nodes prove their identity in
-/// the handshake of links.
-#[derive(Debug)]
-struct SignedByAuthority {
-    authorities: Arc<RootCertStore>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for SignedByAuthority {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let certificate = ParsedCertificate::try_from(certificate)?;
-        let (authorities, algorithms) = (&self.authorities, self.algorithms.all);
-        verify_server_cert_signed_by_trust_anchor(&certificate, authorities, between, now, algorithms)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }

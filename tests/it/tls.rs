@@ -435,3 +435,30 @@ fn a_cluster_speaks_tls_among_its_nodes() {
         status.contains("tls-cluster is yes at the peer, and no here")
     });
 }
+
+/// `openssl req -x509` makes a certificate that is its own authority. Redis accepts it from a client.
+#[test]
+fn the_certificate_of_an_authority_is_accepted_while_it_is_valid() {
+    let authority = Authority::new("ours");
+    let self_signed = |name: &str, last_year: i32| {
+        let mut params = CertificateParams::new(Vec::new()).expect("no names");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+        params.distinguished_name.push(rcgen::DnType::CommonName, "self");
+        let key = KeyPair::generate().expect("a key");
+        let certificate = params.self_signed(&key).expect("a certificate").pem();
+        fs::write(authority.path(&format!("{name}.crt")), &certificate).expect("written");
+        fs::write(authority.path(&format!("{name}.key")), key.serialize_pem()).expect("written");
+        certificate
+    };
+    let trusted = self_signed("trusted", 3000) + &self_signed("expired", 2001);
+    self_signed("stranger", 3000);
+    let all = authority.path("all.crt");
+    fs::write(&all, trusted).expect("written");
+    let (_node, addr) = authority.node(&["--tls-ca-cert-file", &all]);
+    for (name, is_accepted) in [("trusted", true), ("expired", false), ("stranger", false)] {
+        let connected = connect(addr, &authority.client(Some((&authority, name))));
+        assert_eq!(connected.is_ok(), is_accepted, "{name}");
+    }
+    assert!(connect(addr, &authority.client(None)).is_err());
+}
