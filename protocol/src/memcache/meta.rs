@@ -9,7 +9,7 @@
 use super::fault::Fault;
 use super::key::{MAX_KEY, WireKey};
 use super::text::{Head, Line, Request, Verb, block_len};
-use super::token::{Tokens, parse_i64, parse_u32, parse_u64};
+use super::token::{Tokens, parse_exptime, parse_u32, parse_u64};
 
 /// Maximum number of flags of a request.
 pub const MAX_FLAGS: usize = 18;
@@ -65,19 +65,19 @@ impl<'a> Meta<'a> {
     /// `T`: the new expiration time.
     #[inline]
     pub fn exptime(&self) -> Option<i64> {
-        self.token(b'T').and_then(parse_i64)
+        self.token(b'T').and_then(parse_exptime)
     }
 
     /// `N`: on a miss, creates the item with this expiration time.
     #[inline]
     pub fn vivify(&self) -> Option<i64> {
-        self.token(b'N').and_then(parse_i64)
+        self.token(b'N').and_then(parse_exptime)
     }
 
     /// `R`: if the remaining TTL is below this, tells one client to refresh the item.
     #[inline]
     pub fn recache(&self) -> Option<i64> {
-        self.token(b'R').and_then(parse_i64)
+        self.token(b'R').and_then(parse_exptime)
     }
 
     /// `F`: the client flags, returned with the value; 0 by default.
@@ -164,7 +164,7 @@ fn check(flag: &[u8]) -> Result<(), Fault> {
     let token = &flag[1..];
     let (is_right, fault) = match flag[0] {
         b'O' => (flag.len() <= MAX_OPAQUE, Fault::OpaqueTooLong),
-        b'T' | b'N' | b'R' => (parse_i64(token).is_some(), Fault::BadToken),
+        b'T' | b'N' | b'R' => (parse_exptime(token).is_some(), Fault::BadToken),
         b'C' | b'E' => (parse_u64(token).is_some(), Fault::BadToken),
         b'F' => (parse_u32(token).is_some(), Fault::BadFormat),
         b'J' => (parse_u64(token).is_some(), Fault::InvalidInitial),

@@ -10,7 +10,7 @@ use super::admin;
 use super::fault::Fault;
 use super::key::{KeyScratch, MAX_KEY, WireKey};
 use super::meta::{self, Meta};
-use super::token::{Tokens, last_token, parse_i64, parse_u32, parse_u64};
+use super::token::{Tokens, last_token, parse_exptime, parse_i64, parse_u32, parse_u64};
 
 /// A client request that borrows from the connection's read buffer.
 ///
@@ -432,7 +432,7 @@ fn gat(mut tokens: Tokens<'_>, with_cas: bool) -> Line<'_> {
     if tokens.is_empty() || !keys_fit(tokens) {
         return Line::refused(Fault::BadFormat);
     }
-    let Some(exptime) = parse_i64(exptime) else {
+    let Some(exptime) = parse_exptime(exptime) else {
         return Line::refused(Fault::InvalidExptime);
     };
     Line::Request(Request::Gat { exptime, keys: tokens, with_cas })
@@ -460,7 +460,7 @@ fn store(mut tokens: Tokens<'_>, verb: Verb, with_cas: bool) -> Line<'_> {
     let len = block_len(bytes);
     let refused = Line::Refused { fault: Fault::BadFormat, noreply, block: len };
 
-    let (Some(flags), Some(exptime), Some(len)) = (parse_u32(flags), parse_i64(exptime), len) else {
+    let (Some(flags), Some(exptime), Some(len)) = (parse_u32(flags), parse_exptime(exptime), len) else {
         return refused;
     };
     let cas = unique.and_then(parse_u64);
@@ -493,7 +493,7 @@ fn touch(tokens: Tokens<'_>) -> Line<'_> {
     if key.len() > MAX_KEY {
         return Line::refused_unless(noreply, Fault::BadFormat);
     }
-    match parse_i64(exptime) {
+    match parse_exptime(exptime) {
         Some(exptime) => Line::Request(Request::Touch { key, exptime, noreply }),
         None => Line::refused_unless(noreply, Fault::InvalidExptime),
     }
@@ -551,7 +551,7 @@ fn flush_all(mut tokens: Tokens<'_>) -> Line<'_> {
     let delay = match (first, second) {
         (None, _) => Some(0),
         (Some(_), None) if noreply => Some(0),
-        (Some(delay), _) => parse_i64(delay),
+        (Some(delay), _) => parse_exptime(delay),
     };
     match delay {
         Some(delay) => Line::Request(Request::FlushAll { delay, noreply }),

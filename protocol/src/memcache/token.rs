@@ -2,7 +2,8 @@
 //!
 //! Tokens are separated by spaces only; all other bytes, including control characters, belong to a token.
 //! Numbers are parsed like C's `strtol` family parses decimal digits with an optional sign. A number too
-//! large for its field is rejected, while memcached silently keeps its lower 32 bits.
+//! large for its field is rejected, while memcached silently keeps its lower 32 bits. Expiration times are
+//! the exception, as clients rely on that.
 
 use std::iter::FusedIterator;
 
@@ -119,6 +120,13 @@ pub(super) fn parse_i64(token: &[u8]) -> Option<i64> {
         }
         Some(_) => None,
     }
+}
+
+/// Parses an expiration time: a signed 32-bit number. Of a larger one only the lower 32 bits count, so
+/// 4294967295, as libmemcached writes -1, is in the past.
+#[inline]
+pub(super) fn parse_exptime(token: &[u8]) -> Option<i64> {
+    parse_i64(token).map(|value| i64::from(value as i32))
 }
 
 /// Parses a decimal fraction, as used by the tuning commands.

@@ -197,7 +197,8 @@ fn gat_takes_a_time_before_its_keys() {
     check("gat x a\r\n", &["! CLIENT_ERROR invalid exptime argument"]);
     check(format!("gat 0 {}\r\n", long_key()), &[BAD_FORMAT]);
     // memcached keeps only the lower 32 bits.
-    check("gat 99999999999 a\r\n", &["gat 99999999999 [a]"]);
+    check("gat 99999999999 a\r\n", &["gat 1215752191 [a]"]);
+    check("gat 4294967295 a\r\ngat 2147483647 a\r\n", &["gat -1 [a]", "gat 2147483647 [a]"]);
 }
 
 #[test]
@@ -453,7 +454,7 @@ proptest! {
     fn a_store_is_read_as_it_was_written(
         key in "[!-~]{1,250}",
         flags in any::<u32>(),
-        exptime in any::<i64>(),
+        exptime in any::<i32>().prop_map(i64::from),
         cas in any::<Option<u64>>(),
         noreply in any::<bool>(),
         data in prop::collection::vec(any::<u8>(), 0..600),
