@@ -511,7 +511,7 @@ impl<'a> Keys<'a> {
     pub fn version(&mut self, key: &[u8]) -> Option<u64> {
         let (db, state) = (self.db, self.state);
         let (partition, h) = self.enter(key);
-        partition.dbs[db].version(h, key, || state.versions.next())
+        partition.dbs[db].version(h, key, || state.versions.next(key))
     }
 
     /// Whether `key` of database `db` is present but expired.

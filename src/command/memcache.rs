@@ -11,6 +11,7 @@
 
 mod admin;
 mod binary;
+mod disabled;
 mod dump;
 mod forward;
 mod item;
@@ -81,6 +82,10 @@ pub fn call(site: &mut Site, request: &Request, raw: &[u8], progress: &mut Progr
             return Flow::Next;
         }
     }
+    if disabled::text(site, request) {
+        say(site.out, request.noreply(), Fault::Forbidden.line());
+        return Flow::Next;
+    }
     // The intermediate state of a script must not be visible.
     if site.state.scripts.is_busy() && !matches!(request, Request::Ignored | Request::Quit) {
         say(site.out, request.noreply(), Fault::Busy.line());
@@ -119,6 +124,10 @@ pub fn call_binary(site: &mut Site, frame: &Frame, raw: &[u8], progress: &mut Pr
     // permissions.
     if !site.client.is_free() && !binary::is_free(&frame.request) && !permission::is_unlimited(site) {
         binary::refuse(site, frame, Status::AuthFailure);
+        return Flow::Next;
+    }
+    if disabled::binary(site, &frame.request) {
+        binary::decline(site, frame, Status::AuthFailure);
         return Flow::Next;
     }
     if site.state.scripts.is_busy() && !binary::is_free(&frame.request) {

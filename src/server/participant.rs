@@ -623,7 +623,7 @@ impl<'w> Participant<'w> {
             }
         }
         let table = &mut partition.dbs[db];
-        let mut see = |key: &Vec<u8>| match table.version(hash(key), key, || state.versions.next()) {
+        let mut see = |key: &Vec<u8>| match table.version(hash(key), key, || state.versions.next(key)) {
             Some(version) => Seen::Version { epoch, version },
             None => Seen::Absent { epoch, removals: table.count_removals(hash(key)) },
         };

@@ -2,6 +2,7 @@
 //! and watchers.
 
 pub mod logins;
+pub(crate) mod tombstones;
 pub mod watchers;
 
 use super::stats::Counter;
@@ -39,9 +40,10 @@ pub enum Count {
     AuthCmds,
     AuthErrors,
     TotalItems,
+    GetFlushed,
 }
 
-const COUNTS: usize = Count::TotalItems as usize + 1;
+const COUNTS: usize = Count::GetFlushed as usize + 1;
 
 /// The memcached counters of one worker.
 #[derive(Default)]
@@ -89,6 +91,8 @@ pub struct Memcache {
     pub verbosity: AtomicU32,
     /// When the TLS files were last reloaded, as Unix time in ms; 0 if not since the node started.
     pub certificates_ms: AtomicI64,
+    /// Items that have just been flushed or expired.
+    pub(crate) tombstones: tombstones::Tombstones,
     /// Databases to flush, with the Unix time in ms at which to do so.
     flushes: Mutex<BTreeMap<usize, i64>>,
 }

@@ -358,7 +358,6 @@ fn every_key_is_listed_once() {
     both.redis("RPUSH list a", ":1");
     both.memcached("set gone 0 -1 1\nx", "STORED");
     let all: BTreeSet<String> = (0..5000).map(|i| format!("key:{i}")).collect();
-    // memcached's documentation has an OK before the items, but no release sends it.
     let dump = both.memcached.line("lru_crawler metadump all").expect("an answer");
     let found: Vec<String> = dump
         .lines()
@@ -366,7 +365,7 @@ fn every_key_is_listed_once() {
         .map(|key| key.replace("%3A", ":"))
         .collect();
     assert_eq!((found.len(), found.into_iter().collect::<BTreeSet<_>>()), (5000, all.clone()));
-    assert!(dump.starts_with("key=") && dump.ends_with("END\r\n"));
+    assert!(dump.starts_with("OK\r\nkey=") && dump.ends_with("END\r\n"));
     both.memcached(
         "mg none\nlru_crawler metadump all",
         "EN\nERROR cannot pipeline other commands before metadump",
@@ -376,8 +375,8 @@ fn every_key_is_listed_once() {
         dump.lines().filter_map(|line| line.strip_prefix("mg ")).map(String::from).collect();
     assert_eq!(found, all);
     // All items are in class 1.
-    both.memcached("lru_crawler mgdump 2,3", "EN");
-    both.memcached("lru_crawler metadump 2", "END");
+    both.memcached("lru_crawler mgdump 2,3", "OK\nEN");
+    both.memcached("lru_crawler metadump 2", "OK\nEND");
     let some = both.memcached.line("stats cachedump 1 10").expect("an answer");
     assert_eq!(some.lines().filter(|line| line.starts_with("ITEM key:")).count(), 10);
     let sizes = both.memcached.line("stats sizes").expect("an answer");

@@ -126,6 +126,7 @@ impl Replayer {
                 }
                 PUT_TEXT | PUT_RAW | PUT_OBJECT => {
                     let (db, entry) = read_put(state, &mut reader, kind)?;
+                    state.versions.observe(held[0].0, entry.cas());
                     let table = &mut held[0].1.dbs[db];
                     let old = table.remove(hash(entry.key()), entry.key());
                     table.insert(entry, clock.unix_ms);

@@ -9,10 +9,13 @@ use crate::command::{connection, debug};
 use crate::config::{Caller, id};
 use crate::state::keyspace::Held;
 use crate::state::memcache::Count;
+use crate::state::memcache::tombstones::MAX_TOMBSTONES;
 use crate::state::memcache::watchers::Topics;
+use crate::state::partition::PARTITIONS;
 use crate::state::replication::Waits;
 use crate::state::stats::WorkerStats;
 use crate::state::{self, State, unix_ms};
+use crate::store::table::Keyed;
 use shoal_protocol::memcache::{Crawler, Fault, Request, Tokens, Verb, write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -182,18 +185,30 @@ pub(super) fn flush_all(site: &mut Site, delay: i64) {
         if let Some(cover) = site.client.cover {
             keys.cover(cover, site.client.known);
         }
-        keys.flush(db..db + 1, true);
+        flush(&mut keys);
         site.client.refused |= keys.is_uncovered();
         call::settle(site, &mut keys);
     }
 }
 
-/// Flushes the databases whose delayed `flush_all` is due.
+/// Removes all items of the database of `keys`.
+fn flush(keys: &mut Keys) {
+    let (db, now_ms, tombstones) = (keys.db, keys.now_ms, &keys.state().memcache.tombstones);
+    keys.each_partition(|_, partition| {
+        for entry in partition.dbs[db].iter().take(MAX_TOMBSTONES / PARTITIONS) {
+            tombstones.add(db, entry.key(), Count::GetFlushed, now_ms);
+        }
+    });
+    keys.flush(db..db + 1, true);
+}
+
+/// Flushes the databases whose delayed `flush_all` is due, and forgets earlier flushes.
 pub fn flush_due(state: &State, stats: &WorkerStats) {
     let now_ms = unix_ms();
+    state.memcache.tombstones.sweep(now_ms);
     while let Some(db) = state.memcache.due_flush(now_ms) {
         let mut keys = Keys::new(state, stats, Held::new(), Routed::new(), db, now_ms);
-        keys.flush(db..db + 1, true);
+        flush(&mut keys);
         let _nobody = keys.leave(&mut Waits::default());
     }
 }

@@ -91,6 +91,7 @@ pub(super) fn keys(site: &mut Site, format: DumpFormat, has_items: bool, progres
             site.out.raw(fault.line());
             return Flow::Next;
         }
+        site.out.raw(write::OK);
     }
     let (clock, now_ms) = (AccessClock::of(&site.state.config), site.clock.unix_ms);
     let write = |site: &mut Site, entry: &Entry| match format {

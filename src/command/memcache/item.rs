@@ -8,12 +8,16 @@ use crate::command::keys::{Keys, Longs, text};
 use crate::config::{id, notify};
 use crate::state::memcache::watchers::Topic;
 use crate::state::memcache::{Count, PrefixCounts};
+use crate::state::partition::partition_of;
 use crate::state::stats::WorkerStats;
 use crate::state::{State, evict};
 use crate::store::entry::{Entry, Extras, Mark, Marks, Payload, ValueRef};
 use shoal_protocol::memcache::{Fault, Limits, Verb, expires_at};
 use shoal_protocol::resp::Output;
 use std::sync::Arc;
+
+/// A larger value is not sent to replicas again only for its CAS version, which then ends with its primary.
+const MAX_RESENT_BYTES: usize = 1 << 20;
 
 /// When a changed item gets its new CAS version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -126,13 +130,13 @@ pub(super) fn read(
     send: impl FnOnce(Found),
 ) -> Result<bool, Fault> {
     let expired = keys.stats().expired.get();
-    let cas = if with_cas { keys.version(key).unwrap_or(0) } else { 0 };
+    let cas = if with_cas { shown_version(keys, key) } else { 0 };
     note_prefix(keys, key, |counts| counts.get += 1);
     let (clock, now_ms, counts) = (keys.clock(), keys.now_ms, &keys.stats().memcache);
     counts.add(if touches { Count::CmdTouch } else { Count::CmdGet });
     let Some(entry) = keys.read_untouched(key) else {
         counts.add(if touches { Count::TouchMisses } else { Count::GetMisses });
-        note_expired(keys.stats(), expired);
+        note_miss(keys, key, expired);
         return Ok(false);
     };
     let client_flags = entry.client_flags();
@@ -150,10 +154,28 @@ pub(super) fn read(
     Ok(true)
 }
 
-/// Counts a miss because the item had expired: the number of expired keys was `before` when the read began.
-pub(super) fn note_expired(stats: &WorkerStats, before: u64) {
-    if stats.expired.get() != before {
+/// The CAS version of the item at `key` for a client that reads it; 0 if there is no item. A new version is
+/// sent to the replicas with its value, so that it stays valid if one of them takes over.
+pub(super) fn shown_version(keys: &mut Keys, key: &[u8]) -> u64 {
+    let is_new =
+        |entry: &Entry| entry.cas() == 0 && text(entry).is_ok_and(|mut text| text.len() <= MAX_RESENT_BYTES);
+    if keys.state().cluster.is_on() && keys.peek(key).is_some_and(is_new) {
+        let db = keys.db;
+        keys.with_partition(partition_of(key), |partition| {
+            partition.replication.iter_mut().for_each(|replication| replication.note(db, key));
+        });
+    }
+    keys.version(key).unwrap_or(0)
+}
+
+/// Counts the cause of a miss, if the item had expired or was flushed. The number of expired keys was
+/// `expired_before` when the read began.
+pub(super) fn note_miss(keys: &Keys, key: &[u8], expired_before: u64) {
+    let stats = keys.stats();
+    if stats.expired.get() != expired_before {
         stats.memcache.add(Count::GetExpired);
+    } else if let Some(cause) = keys.state().memcache.tombstones.take(keys.db, key) {
+        stats.memcache.add(cause);
     }
 }
 
@@ -267,7 +289,7 @@ fn store_here(keys: &mut Keys, key: &[u8], storing: &Storing) -> Result<Stored, 
             let (expires_at, won) = (old.expires_at(), old.is_marked(Mark::Won));
             // A value without a CAS version is newer than all existing versions.
             let is_older =
-                given != 0 && given < if version == 0 { keys.state().versions.next() } else { version };
+                given != 0 && given < if version == 0 { keys.state().versions.next(key) } else { version };
             if !(storing.invalidate && is_older) {
                 counts.add(Count::CasBadval);
                 return not(Outcome::Exists);
@@ -294,12 +316,12 @@ fn store_here(keys: &mut Keys, key: &[u8], storing: &Storing) -> Result<Stored, 
 fn put(keys: &mut Keys, key: &[u8], storing: &Storing, expires_at: Option<i64>) -> Stored {
     let version = match storing.version {
         Version::Later => 0,
-        Version::Now => keys.state().versions.next(),
+        Version::Now => keys.state().versions.next(key),
         Version::Is(version) => version,
     };
     let stored = Stored { outcome: Outcome::Stored, version, len: storing.data.len() };
     if expires_at.is_some_and(|at_ms| at_ms <= keys.now_ms) {
-        discard(keys, key);
+        discard_expired(keys, key);
         return stored;
     }
     let extras = Extras { expires_at, client_flags: storing.client_flags, cas: version };
@@ -430,7 +452,7 @@ pub(super) fn touch(keys: &mut Keys, key: &[u8], exptime: i64) -> bool {
 /// Sets or removes the expiry of an existing item.
 pub(super) fn expire(keys: &mut Keys, key: &[u8], expires_at: Option<i64>) {
     if expires_at.is_some_and(|at_ms| at_ms <= keys.now_ms) {
-        discard(keys, key);
+        discard_expired(keys, key);
     } else if keys.set_expiry(key, expires_at) {
         let event = if expires_at.is_some() { "expire" } else { "persist" };
         keys.announce(notify::GENERIC, event, key);
@@ -441,7 +463,7 @@ pub(super) fn expire(keys: &mut Keys, key: &[u8], expires_at: Option<i64>) {
 pub(super) fn create(keys: &mut Keys, key: &[u8], payload: Payload, version: Version) {
     let cas = match version {
         Version::Later => 0,
-        Version::Now => keys.state().versions.next(),
+        Version::Now => keys.state().versions.next(key),
         Version::Is(cas) => cas,
     };
     keys.put(key, payload, Extras { cas, ..Extras::default() });
@@ -481,6 +503,12 @@ pub(super) fn discard(keys: &mut Keys, key: &[u8]) -> bool {
         keys.modified(notify::GENERIC, "del", key);
     }
     removed
+}
+
+/// Removes an item whose expiration time a client has set to the past.
+fn discard_expired(keys: &mut Keys, key: &[u8]) {
+    discard(keys, key);
+    keys.state().memcache.tombstones.add(keys.db, key, Count::GetExpired, keys.now_ms);
 }
 
 /// Updates the statistics of the key's prefix, if they are enabled.

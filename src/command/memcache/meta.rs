@@ -69,7 +69,7 @@ fn get_here(keys: &mut Keys, out: &mut Output, key: &[u8], meta: &Meta, has_room
     let expired = keys.stats().expired.get();
     let touches = meta.has(b'T');
     if meta.has(b'c') {
-        keys.version(key);
+        item::shown_version(keys, key);
     }
     let (fetched, created) = match keys.read_untouched(key) {
         Some(entry) => (answer_hit(out, meta, entry, false, now_ms, clock)?, false),
@@ -80,7 +80,7 @@ fn get_here(keys: &mut Keys, out: &mut Output, key: &[u8], meta: &Meta, has_room
         }
         None => {
             [Count::CmdGet, Count::GetMisses].into_iter().for_each(|count| counts.add(count));
-            item::note_expired(keys.stats(), expired);
+            item::note_miss(keys, key, expired);
             if !meta.quiet() {
                 let mut line = MetaLine::new(out, Code::En);
                 line.echo_all(meta);
@@ -341,7 +341,7 @@ pub(super) fn debug(site: &mut Site, wire: &WireKey) -> Flow {
     let mut scratch = KeyScratch::default();
     let key = wire.decode(&mut scratch);
     on_key(site, key, |keys, out| {
-        keys.version(key);
+        item::shown_version(keys, key);
         // memcached counts only this one of the meta commands.
         keys.stats().memcache.add(Count::CmdMeta);
         let (clock, now_ms) = (keys.clock(), keys.now_ms);

@@ -193,9 +193,7 @@ fn general(site: &mut Site, form: Form) {
         ("get_hits", Count::GetHits),
         ("get_misses", Count::GetMisses),
         ("get_expired", Count::GetExpired),
-    ]);
-    w.number("get_flushed", 0);
-    w.counts([
+        ("get_flushed", Count::GetFlushed),
         ("delete_misses", Count::DeleteMisses),
         ("delete_hits", Count::DeleteHits),
         ("incr_misses", Count::IncrMisses),

@@ -3,17 +3,15 @@
 use super::promoting::Promotion;
 use super::{Action, Copies};
 use crate::cluster::metadata::{Assignment, Metadata, NodeId};
+use crate::state::State;
 use crate::state::partition::Partition;
 use crate::state::replication::{ReplicaLink, Replication, Role};
-use crate::state::{State, unix_ms};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Copies {
     /// Gives each partition its role under `map`, then publishes the map.
     pub fn adopt(&mut self, state: &State, map: Arc<Metadata>, now_ns: u64) -> Vec<Action> {
-        // This must precede serving any partition that is taken over.
-        state.versions.pass(unix_ms());
         let (mut was_deposed, mut receivers) = (false, BTreeSet::new());
         let before = state.cluster.map();
         for (number, assignment) in map.numbered() {
@@ -78,6 +76,7 @@ impl Copies {
         now_ns: u64,
     ) -> bool {
         let assignment = &map.partitions[usize::from(number)];
+        state.versions.enter_epoch(number, assignment.epoch);
         if !assignment.involves(self.me) {
             partition.drop_fallback(&state.lazyfree);
         } else if partition.replication.as_ref().is_some_and(|own| own.epoch != assignment.epoch) {
