@@ -18,6 +18,7 @@ mod item;
 mod meta;
 mod permission;
 mod stats;
+mod unconfirmed;
 
 use super::engine::call::{self, Flow, Site};
 use super::engine::forward::is_late;
@@ -37,6 +38,7 @@ use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens, WireKey, writ
 use shoal_protocol::resp::Output;
 use stats::Form;
 use std::iter;
+pub(crate) use unconfirmed::{footprints_of_bytes, read_again};
 
 /// The memcached version whose behaviour clients may expect.
 pub const MEMCACHED_VERSION: &str = "1.6.45";
@@ -111,7 +113,11 @@ pub fn call(site: &mut Site, request: &Request, raw: &[u8], progress: &mut Progr
     if site.client.is_owed {
         return Flow::Contended;
     }
-    let flow = run(site, request, progress);
+    let flow = if needs_confirmation(site) {
+        unconfirmed::text(site, request, raw, progress, |site, progress| run(site, request, progress))
+    } else {
+        run(site, request, progress)
+    };
     ran(site, flow)
 }
 
@@ -152,8 +158,18 @@ pub fn call_binary(site: &mut Site, frame: &Frame, raw: &[u8], progress: &mut Pr
     if site.client.is_owed {
         return Flow::Contended;
     }
-    let flow = binary::run(site, frame, progress);
+    let flow = if needs_confirmation(site) {
+        unconfirmed::binary(site, frame, raw, |site| binary::run(site, frame, progress))
+    } else {
+        binary::run(site, frame, progress)
+    };
     ran(site, flow)
+}
+
+/// Whether the connection's replies may have to wait for replicas.
+#[inline]
+fn needs_confirmation(site: &Site) -> bool {
+    site.state.cluster.is_on() && !site.client.is_proxy
 }
 
 /// Whether to send the output before writing more. The reply to a forwarded request is always sent as a

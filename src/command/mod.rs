@@ -360,6 +360,8 @@ pub enum Merge {
     Scan(usize),
     /// Concatenates memcached items, with a single `END`.
     Items,
+    /// Like [`Merge::Items`], but without the `END`: further items follow.
+    MoreItems,
 }
 
 /// Command flags as listed by COMMAND INFO, and some internal ones at the end.

@@ -17,19 +17,20 @@ use super::data_links::{kind, tell_all};
 use super::request_header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
 use crate::cluster::link::{CallError, Reply, Sender};
 use crate::cluster::metadata::{Metadata, NodeId};
-use crate::command::Merge;
 use crate::command::engine::client::{Client, Ending};
+use crate::command::engine::distributed::Distributed;
+use crate::command::engine::footprint::{self, Footprint};
 use crate::command::engine::forward::{Form, Forwarded, Part, Target, by_primary};
 use crate::command::engine::recall::Again;
-use crate::command::script;
+use crate::command::engine::unconfirmed::Answered;
 use crate::command::tracking::remember_elsewhere;
+use crate::command::{Merge, flag, script};
 use crate::config::id;
 use crate::state::State;
 use crate::state::clients::{ClientShared, Unblock};
 use crate::state::completions::{Attempt, number};
 use crate::worker::Worker;
 use bytes::Bytes;
-use merge::merge;
 use shoal_protocol::resp::{Limits, Mark, Output, Proto};
 use smallvec::SmallVec;
 use std::future::poll_fn;
@@ -86,9 +87,14 @@ impl Run {
     }
 }
 
-/// Gets answers to everything that `client` forwarded and inserts them in their places in `out`. Requests
-/// whose keys no node serves wait up to `until`. Time that a node took to answer extends `until`.
-pub(super) async fn answer(worker: &Rc<Worker>, client: &mut Client, out: &mut Output, until: &mut Instant) {
+/// Has everything that `client` forwarded `answered`. Requests whose keys no node serves wait up to `until`. Time that
+/// a node took to answer extends `until`.
+pub(super) async fn answer(
+    worker: &Rc<Worker>,
+    client: &mut Client,
+    answered: &mut Answered,
+    until: &mut Instant,
+) {
     let mut forwarded = std::mem::take(&mut client.forwarded);
     client.is_owed = false;
     if !super::settings::known(worker, client, *until).await {
@@ -144,21 +150,21 @@ pub(super) async fn answer(worker: &Rc<Worker>, client: &mut Client, out: &mut O
         }
         let began = Instant::now();
         let distributed = request.distributed.take();
+        let waits = client.conditions.waits.additions();
+        if let Some(distributed) = distributed.as_ref().filter(|_| client.unconfirmed.has_reads()) {
+            note_changes(distributed, &mut answered.footprints);
+        }
         let mut pending = PendingRequest { worker, client, request, later: rest, until: *until };
-        if let Some(distributed) = distributed {
-            let answer = pending.distribute(*distributed).await;
-            extend_deadline(until, began, &answer);
-            inserts.push((request.mark, if request.is_silent { Bytes::new() } else { answer.into() }));
-            continue;
-        }
-        let mut answers = Vec::with_capacity(request.parts.len());
-        for (part, asked) in request.parts.iter().zip(own) {
-            answers.push(pending.resolve(part, asked.take()).await);
-        }
-        let answer = match request.merge {
-            Merge::Scan(wanted) => pending.scan_on(wanted, answers).await,
-            _ => merge(request, request.proto, answers),
+        let answer = match distributed {
+            Some(distributed) => pending.distribute(*distributed).await,
+            None => pending.resolve_parts(own).await,
         };
+        // This node may have answered parts of it.
+        let has_lapsed = !client.conditions.lease.end(&worker.state.cluster);
+        if has_lapsed || client.conditions.waits.additions() != waits {
+            answered.has_lapsed |= has_lapsed;
+            answered.unconfirmed.push(inserts.len());
+        }
         extend_deadline(until, began, &answer);
         let answer = if request.is_silent { Bytes::new() } else { answer.into() };
         inserts.push((request.mark, answer));
@@ -167,14 +173,39 @@ pub(super) async fn answer(worker: &Rc<Worker>, client: &mut Client, out: &mut O
     client.answer_bytes = (bytes / inserts.len().max(1)).max(client.answer_bytes / 2).max(64);
     if inserts.iter().any(|(_, answer)| is_error(answer, b"-UNKNOWN ")) && closes_unknown(worker) {
         client.ending = Ending::Now;
+    }
+    (answered.requests, answered.answers) = (forwarded, inserts);
+}
+
+/// Appends what a distributed transaction may change.
+fn note_changes(distributed: &Distributed, all: &mut Vec<Footprint>) {
+    for (row, args) in distributed.requests.iter().filter(|(row, _)| !footprint::only_reads(row.command)) {
+        if row.command.flags.has(flag::SCRIPT) {
+            all.push(Footprint::All);
+        } else {
+            footprint::of_request(row.command, args.as_args(), all);
+        }
+    }
+}
+
+/// Puts the answers in their places among the replies.
+pub(super) fn insert(answered: Answered, client: &mut Client, out: &mut Output) {
+    let Answered { requests: mut forwarded, answers, .. } = answered;
+    if forwarded.is_empty() {
         return;
     }
-    out.splice(&inserts);
+    out.splice(&answers);
     // The next batch is likely to be as long.
     if forwarded.capacity() <= MAX_KEPT_REQUESTS && client.forwarded.is_empty() {
         forwarded.clear();
         client.forwarded = forwarded;
     }
+}
+
+/// Whether requests with the deadline `until` have been held for long enough. The time for which this node stood still
+/// does not count.
+pub(super) fn is_overdue(worker: &Worker, until: Instant) -> bool {
+    Instant::now() > until && !worker.state.cluster.has_stood_still_within(REQUEST_TIMEOUT)
 }
 
 /// Whether the client's connection is closed instead of answering UNKNOWN.

@@ -3,6 +3,7 @@
 use crate::command::engine::blocking;
 use crate::command::engine::client::{Client, Ending};
 use crate::command::engine::record::{self, Cost};
+use crate::command::engine::unconfirmed::Unconfirmed;
 use crate::command::table;
 use crate::state::State;
 use crate::state::clients::{Mail, Unblock};
@@ -30,8 +31,13 @@ pub(super) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
                     let before = client.blocked.as_ref().map_or(0, |blocked| blocked.waiter.pushes_before());
                     let earlier = held.partition_point(|(number, _)| *number <= before);
                     held.drain(..earlier).for_each(|(_, bytes)| out.raw(&bytes));
+                    let start = out.len();
                     if !is_silent {
                         out.raw(&reply);
+                    }
+                    if let Some(blocked) = client.blocked.as_ref().filter(|_| !waits.is_empty()) {
+                        let waiter = Arc::clone(&blocked.waiter);
+                        Unconfirmed::served(client, &waiter, start..out.len());
                     }
                     client.conditions.waits.append(waits);
                     client.commands += 1;

@@ -4,6 +4,7 @@ use super::ahead::{Ahead, Next};
 use super::codec::Turn;
 use super::mail;
 use crate::command::engine::call::{self, Flow, Foreseen, Site};
+use crate::command::engine::unconfirmed::Before;
 use crate::config::id;
 use shoal_protocol::resp::{Limits, Mark, Output, ParseError, RequestParser};
 
@@ -33,7 +34,12 @@ pub(super) fn run(site: &mut Site, parser: &mut RequestParser, ahead: &mut Ahead
             },
         };
         let reply = site.out.mark();
-        match call::call(site, request.args, request.foreseen) {
+        let flow = if site.state.cluster.is_on() {
+            call_in_cluster(site, &request, &bytes[consumed..request.end])
+        } else {
+            call::call(site, request.args, request.foreseen)
+        };
+        match flow {
             Flow::Next => {}
             unfinished => return (consumed, unfinished.into()),
         }
@@ -57,6 +63,15 @@ pub(super) fn run(site: &mut Site, parser: &mut RequestParser, ahead: &mut Ahead
     (consumed, Turn::Done)
 }
 
+/// Runs a request, whose bytes are `raw`, and notes whether its reply has to be confirmed.
+#[inline(never)]
+fn call_in_cluster(site: &mut Site, request: &Next, raw: &[u8]) -> Flow {
+    let before = Before::command(site, request.args);
+    let flow = call::call(site, request.args, request.foreseen);
+    before.ran_command(site, request.foreseen.row, request.args, raw);
+    flow
+}
+
 /// Handles the client's mail after a request whose reply begins at `reply`. A push to the client itself directly
 /// follows the reply of the command that caused it.
 fn open_mail(site: &mut Site, reply: Mark) {
@@ -66,6 +81,7 @@ fn open_mail(site: &mut Site, reply: Mark) {
     // Once it has unsubscribed, the client takes whatever comes for the reply to its next request.
     let mut earlier = Output::new(site.out.proto);
     mail::open(site.state, site.stats, site.client, &mut earlier);
+    site.client.unconfirmed.shift(site.out.len() - site.out.len_since(reply), earlier.len());
     site.out.splice(&[(reply, earlier.take_bytes())]);
 }
 

@@ -23,6 +23,7 @@ mod memcache_admin;
 mod memcache_details;
 mod migrate;
 mod outage;
+mod paused;
 mod reach;
 mod tls;
 mod transactions;

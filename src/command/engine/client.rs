@@ -4,6 +4,7 @@
 
 use super::blocking::{Nothing, Timeout};
 use super::forward::Forwarded;
+use super::unconfirmed::Unconfirmed;
 use crate::command::dump::Migration;
 use crate::command::table::Row;
 use crate::command::tracking::Tracked;
@@ -291,6 +292,8 @@ pub struct Client {
     pub refused: bool,
     /// What must hold before the replies written so far may be sent.
     pub conditions: Conditions,
+    /// Which replies these are.
+    pub(crate) unconfirmed: Unconfirmed,
     /// The author of the changes its commands make.
     pub author: Author,
     /// Set if the next request reads this node's copies.
@@ -346,6 +349,7 @@ impl Client {
             cover: None,
             refused: false,
             conditions: Conditions::default(),
+            unconfirmed: Unconfirmed::default(),
             author: Author { node: 0, client: shared.id },
             reads_copy: false,
             written: PartitionSet::default(),

@@ -74,7 +74,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    fn of(client: &Client) -> Caller {
+    pub(super) fn of(client: &Client) -> Caller {
         let tracked = client.tracking.as_ref().filter(|tracked| tracked.is_wanted());
         Caller {
             client: client.shared.id,

@@ -161,7 +161,7 @@ fn flush_all(site: &mut Site, delay: i64, raw: &[u8]) -> bool {
     true
 }
 
-fn part(target: Target, raw: &[u8], is_repeatable: bool) -> Part {
+pub(super) fn part(target: Target, raw: &[u8], is_repeatable: bool) -> Part {
     let requests = smallvec![OwnedArgs::from_iter([raw])];
     Part { target, requests, form: Form::Memcached, is_repeatable, is_recorded: false, places: Vec::new() }
 }

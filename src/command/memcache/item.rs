@@ -101,7 +101,7 @@ pub fn limits(site: &Site) -> Limits {
     configured_limits(site.state)
 }
 
-fn configured_limits(state: &State) -> Limits {
+pub(super) fn configured_limits(state: &State) -> Limits {
     Limits { max_item: state.config.size(id::MEMCACHED_MAX_ITEM_SIZE), ..Limits::default() }
 }
 

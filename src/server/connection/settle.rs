@@ -2,7 +2,10 @@
 //! replicas, and for what all nodes must know.
 
 use super::{Connection, MAX_IDLE_BUFFER_BYTES, note_too_much};
+use crate::command::Merge;
 use crate::command::engine::client::{Conditions, Ending};
+use crate::command::engine::forward::Forwarded;
+use crate::command::engine::unconfirmed::{Answered, Revised};
 use crate::config::id;
 use crate::server::codec::Turn;
 use crate::server::stream::Stream;
@@ -19,34 +22,17 @@ use tokio::time::timeout_at;
 impl Connection {
     /// Waits for other nodes, sends the output and continues according to how the turn ended.
     pub(super) async fn settle(&mut self) -> Turn {
-        let was_in_time = self.client.conditions.lease.end(&self.worker.state.cluster);
         let mut until = Instant::now() + forward::REQUEST_TIMEOUT;
-        if !self.client.forwarded.is_empty() && !self.fetch_answers(&mut until).await {
-            return self.kill();
-        }
-        // Output limits also apply to other nodes' answers.
-        if self.client.ending == Ending::Now || self.is_over_output_limit(unix_ms()) {
-            return self.kill();
-        }
-        // Parts that this node answered in place of others were read later.
-        let in_time = was_in_time && self.client.conditions.lease.end(&self.worker.state.cluster);
-        let Conditions { mut waits, asked, interest, .. } = std::mem::take(&mut self.client.conditions);
-        let agreed = asked.is_empty() || settings::agreed(&self.worker, asked).await;
-        if let Some(version) = interest {
-            remote_subscribers::told(&self.worker, version).await;
-        }
-        // A replica that does not keep up is cut off long before, unless a majority of voters is gone.
-        let arriving = timeout_at(until.into(), poll_fn(|task| waits.poll(task)));
-        let arrived = if agreed { arriving.await.ok() } else { None };
-        if arrived != Some(true) || !in_time {
-            if forward::closes_unknown(&self.worker) {
+        // Reads that this node cannot confirm are forwarded in a further round.
+        loop {
+            self.confirm(&mut until).await;
+            // Output limits also apply to other nodes' answers.
+            if self.client.ending == Ending::Now || self.is_over_output_limit(unix_ms()) {
                 return self.kill();
             }
-            // Earlier replies stay: one of them may be half sent.
-            self.output.truncate(self.confirmed);
-            let error = if arrived.is_none() { forward::UNCONFIRMED } else { forward::UNKNOWN };
-            self.output.raw(&self.codec.error(error));
-            self.client.close();
+            if self.client.forwarded.is_empty() {
+                break;
+            }
         }
         let after = std::mem::replace(&mut self.after, Turn::Done);
         let flushed = self.send_on();
@@ -60,15 +46,110 @@ impl Connection {
         }
     }
 
-    /// Waits for the answers to forwarded requests and puts them in their places among the replies. Returns false
-    /// if the client has gone meanwhile. `until` is the deadline, which a request that blocks puts off.
-    async fn fetch_answers(&mut self, until: &mut Instant) -> bool {
+    /// Waits for the answers to forwarded requests and for all that the replies depend on, and completes the output.
+    async fn confirm(&mut self, until: &mut Instant) {
+        let was_in_time = self.client.conditions.lease.end(&self.worker.state.cluster);
+        let mut answered = Answered::default();
+        if !self.client.forwarded.is_empty() && !self.fetch_answers(&mut answered, until).await {
+            self.kill();
+        }
+        if self.client.ending == Ending::Now {
+            return;
+        }
+        let Conditions { mut waits, asked, interest, .. } = std::mem::take(&mut self.client.conditions);
+        if !asked.is_empty() && !settings::agreed(&self.worker, asked).await {
+            // Earlier replies stay: one of them may be half sent.
+            self.output.truncate(self.confirmed);
+            self.answer_unknown(forward::UNCONFIRMED, true);
+            return;
+        }
+        if let Some(version) = interest {
+            remote_subscribers::told(&self.worker, version).await;
+        }
+        // A replica that does not keep up is cut off long before, unless a majority of voters is gone.
+        let arrived = timeout_at((*until).into(), poll_fn(|task| waits.poll(task))).await.ok();
+        if arrived == Some(true) && was_in_time && !answered.has_lapsed {
+            self.client.unconfirmed.clear();
+            return forward::insert(answered, &mut self.client, &mut self.output);
+        }
+        let may_ask = !forward::is_overdue(&self.worker, *until);
+        if may_ask && arrived.is_none() {
+            *until = Instant::now() + forward::REQUEST_TIMEOUT;
+        }
+        self.revise(
+            answered,
+            if arrived.is_none() { forward::UNCONFIRMED } else { forward::UNKNOWN },
+            may_ask,
+        );
+    }
+
+    /// Replaces the replies that could not be confirmed: changes get the error `unknown`, and reads are forwarded if
+    /// there is still time to ask.
+    #[cold]
+    fn revise(&mut self, answered: Answered, unknown: &[u8], may_ask: bool) {
+        let unconfirmed = std::mem::take(&mut self.client.unconfirmed);
+        let revised = unconfirmed.revise(&self.worker.state, &self.output, answered);
+        let written = self.output.take_bytes();
+        // No reply that is half sent may be cut off.
+        let sent = revised.first().map_or(0, |(place, _)| place.start);
+        self.output.raw(&written[..sent]);
+        self.confirmed = self.output.mark();
+        let mut done = sent;
+        for (place, revised) in revised {
+            self.output.raw(&written[done..place.start]);
+            done = place.end;
+            let is_last = match revised {
+                Revised::Reply(reply) => {
+                    self.output.raw(&reply);
+                    false
+                }
+                Revised::Again(request) if may_ask => {
+                    self.client.forwarded.push(Forwarded { mark: self.output.mark(), ..*request });
+                    false
+                }
+                Revised::Again(request) => {
+                    let error = forward::unserved_error(&self.worker, &[]);
+                    self.answer_error(&error, request.merge == Merge::MoreItems)
+                }
+                Revised::Unknown { is_partial } => self.answer_unknown(unknown, is_partial),
+            };
+            if is_last {
+                return;
+            }
+        }
+        self.output.raw(&written[done..]);
+    }
+
+    /// [`Connection::answer_error`] for an unknown outcome, unless the connection is to be closed instead.
+    fn answer_unknown(&mut self, error: &[u8], is_last: bool) -> bool {
+        if forward::closes_unknown(&self.worker) {
+            self.kill();
+            return true;
+        }
+        self.answer_error(error, is_last)
+    }
+
+    /// Writes an error in the connection's protocol. Closes the connection, and returns true, if no reply may follow.
+    fn answer_error(&mut self, error: &[u8], is_last: bool) -> bool {
+        let error = self.codec.error(error);
+        self.output.raw(&error);
+        // Clients may tell replies by their order alone, so none may follow one that is missing.
+        let is_last = is_last || error.is_empty();
+        if is_last {
+            self.client.close();
+        }
+        is_last
+    }
+
+    /// Waits until the forwarded requests are `answered`. Returns false if the client has gone meanwhile. `until` is the
+    /// deadline, which a request that blocks puts off.
+    async fn fetch_answers(&mut self, answered: &mut Answered, until: &mut Instant) -> bool {
         let parts = self.client.forwarded.iter().flat_map(|request| &request.parts);
         let tokens: Vec<u64> = parts.filter_map(|part| part.form.token()).collect();
         let mut distributed = self.client.forwarded.iter().filter_map(|request| request.distributed.as_ref());
         let may_wait = distributed.any(|distributed| distributed.may_wait());
         let shared = Arc::clone(&self.client.shared);
-        let answered = forward::answer(&self.worker, &mut self.client, &mut self.output, until);
+        let answered = forward::answer(&self.worker, &mut self.client, answered, until);
         if tokens.is_empty() && !may_wait {
             answered.await;
             return true;

@@ -180,6 +180,7 @@ impl Connection {
             self.after = turn;
             return Turn::Settle;
         }
+        self.client.unconfirmed.clear();
         let is_short = |replies: &&[u8]| (1..=MAX_HELD_BYTES).contains(&replies.len());
         if let Some(held) = held.filter(|_| turn == Turn::Done && !self.client.is_closing())
             && let Some(replies) = self.output.contiguous().filter(is_short)
@@ -243,6 +244,7 @@ impl Connection {
         if !self.is_settled() {
             return Turn::Settle;
         }
+        self.client.unconfirmed.clear();
         while !self.output.is_empty()
             && let sent @ 1.. = self.write(self.output.len(), Stream::try_write_output)
         {

@@ -138,7 +138,8 @@ pub(in crate::server) async fn run_on_stack(
         let flow = run_all(&mut site, is_transaction, &requests);
         (client, out, flow)
     };
-    on_stack::run(worker, work).await
+    // A coroutine takes at most 1 KB with it, and a client is about that large.
+    on_stack::run(worker, Box::new(work)).await
 }
 
 /// Runs the requests of a part.

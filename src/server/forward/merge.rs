@@ -17,7 +17,7 @@ pub(super) fn take_error(answers: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
 /// Merges the answers to all parts. Empty answers are ignored.
 pub(super) fn merge(request: &Forwarded, proto: Proto, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
     let merge_frames: Option<fn(&mut Output, &Forwarded, &[OwnedFrame])> = match request.merge {
-        Merge::Only | Merge::Scan(_) => return answers.pop().unwrap_or_default(),
+        Merge::Only | Merge::Scan(_) | Merge::MoreItems => return answers.pop().unwrap_or_default(),
         Merge::Items => return multiget::merge(&request.parts, &answers),
         Merge::Success | Merge::Same => None,
         Merge::Sum => Some(|out, _, frames| out.int(frames.iter().filter_map(as_int).sum())),

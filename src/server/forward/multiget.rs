@@ -9,7 +9,7 @@ use shoal_protocol::memcache::Fault;
 use shoal_protocol::resp::OwnedArgs;
 use smallvec::smallvec;
 
-const END: &[u8] = b"END\r\n";
+pub(super) const END: &[u8] = b"END\r\n";
 
 /// Splits a part with a `get`, `gets`, `gat` or `gats` into one part per key.
 pub(super) fn split_by_key(part: &Part) -> Vec<Part> {

@@ -5,13 +5,14 @@ use super::here::run_here;
 use super::merge::{bulk, merge, scanned, take_error};
 use super::{
     ANSWERED, Asked, FIRST_RETRY_DELAY, MEMCACHED_ERROR, REQUEST_TIMEOUT, RETRY_DELAY, Run, SENT_ON, UNKNOWN,
-    limits, multiget, node_of, own_script, proto, send, unserved_error,
+    is_overdue, limits, multiget, node_of, own_script, proto, send, unserved_error,
 };
 use crate::cluster::link::{CallError, LinkError};
 use crate::cluster::metadata::NodeId;
 use crate::command::Merge;
 use crate::command::engine::client::{Client, Ending, Watching};
 use crate::command::engine::distributed::Distributed;
+use crate::command::engine::footprint::{self, Footprints, part_only_reads};
 use crate::command::engine::forward::{Form, Forwarded, Part, Target, by_primary};
 use crate::command::{script, table};
 use crate::server::data_links::{FORGOTTEN, NOT_UNDERSTOOD, link};
@@ -66,6 +67,27 @@ impl PendingRequest<'_> {
     pub fn again_until(&mut self, until: Instant) -> PendingRequest<'_> {
         let PendingRequest { worker, request, later, .. } = *self;
         PendingRequest { worker, client: self.client, request, later, until }
+    }
+
+    /// Gets the answers to all parts, as far as they were `asked` already, and makes one reply of them.
+    pub(super) async fn resolve_parts(&mut self, asked: &mut [Option<Asked>]) -> Vec<u8> {
+        let request = self.request;
+        let mut answers = Vec::with_capacity(request.parts.len());
+        for (part, asked) in request.parts.iter().zip(asked) {
+            answers.push(self.resolve(part, asked.take()).await);
+        }
+        if let Merge::Scan(wanted) = request.merge {
+            return self.scan_on(wanted, answers).await;
+        }
+        let mut answer = merge(request, request.proto, answers);
+        if request.merge == Merge::MoreItems {
+            match answer.strip_suffix(multiget::END) {
+                Some(items) => answer.truncate(items.len()),
+                // The items that follow an error would be taken for the next reply.
+                None => self.client.ending = Ending::Now,
+            }
+        }
+        answer
     }
 
     /// Gets the answer to a part from whichever node serves it in the end. If that node does not know the
@@ -167,7 +189,7 @@ impl PendingRequest<'_> {
                 After::Answer(answer) => return answer,
                 After::Fail(error) => return self.fail(part, error),
             }
-            if Instant::now() > self.until {
+            if is_overdue(worker, self.until) {
                 let unserved = || unserved_error(worker, &part.target.partitions());
                 let error = if run.attempt.before > 0 { UNKNOWN.to_vec() } else { unserved() };
                 return self.fail(part, &error);
@@ -201,7 +223,11 @@ impl PendingRequest<'_> {
             // Its keys may now be served by several nodes.
             CallError::Refused(_) if part.places.len() > 1 && !may_have_run => After::Each,
             error if error.is_harmless() => After::Again,
-            _ if part.is_repeatable && !is_followed_by_change(part, self.later) => After::Again,
+            _ if part_only_reads(part) && !is_followed_by_change(&self.worker.state, part, self.later) => {
+                After::Again
+            }
+            // A script that is run again would see these changes, too.
+            _ if part_only_reads(part) && !matches!(part.target, Target::Node(_)) => After::Fail(UNKNOWN),
             _ if part.is_recorded && run.attempt.before < u8::MAX => After::Recall,
             _ if !matches!(part.target, Target::Node(_)) => After::Fail(UNKNOWN),
             // A message for the subscribers there. Whoever still is one may have heard it, and nobody waits for their
@@ -277,7 +303,7 @@ impl PendingRequest<'_> {
     }
 
     /// Continues a SCAN on further nodes when the first has no more keys, until `wanted` keys are found.
-    pub(super) async fn scan_on(&mut self, wanted: usize, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
+    async fn scan_on(&mut self, wanted: usize, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
         let mut answer = answers.pop().unwrap_or_default();
         let mut keys: Vec<OwnedFrame> = Vec::new();
         for step in 1.. {
@@ -326,12 +352,23 @@ fn serving_node(worker: &Worker, part: &Part) -> Option<NodeId> {
     node_of(&worker.state.cluster.map(), part)
 }
 
-/// Whether the client has already sent changes to the same partitions after this part. If the part's answer is lost,
-/// these may have run, and a read that is sent again would return what was written after it.
-fn is_followed_by_change(part: &Part, later: &[Forwarded]) -> bool {
-    let read = part.target.partitions();
-    let mut changes = later.iter().flat_map(|request| &request.parts).filter(|part| !part.is_repeatable);
-    changes.any(|change| change.target.partitions().iter().any(|partition| read.contains(partition)))
+/// Whether the client has already sent changes to the same keys after this part. If the part's answer is lost, these may
+/// have run, and a read that is sent again would return what was written after it.
+fn is_followed_by_change(state: &State, part: &Part, later: &[Forwarded]) -> bool {
+    let (mut read, mut footprints) = (Footprints::default(), Vec::new());
+    footprint::of_part(state, part, &mut footprints);
+    read.add(&footprints);
+    // Every read of a pipeline comes here, so most changes are dismissed without a look at their keys.
+    let is_apart = |change: &Part| {
+        let is_in_one = change.is_recorded && change.places.len() <= 1;
+        is_in_one && matches!(change.target, Target::Partition(partition) if !read.reach(partition))
+    };
+    let parts = later.iter().flat_map(|request| &request.parts);
+    parts.filter(|part| !is_apart(part) && !part_only_reads(part)).any(|change| {
+        footprints.clear();
+        footprint::of_part(state, change, &mut footprints);
+        read.meet(&footprints)
+    })
 }
 
 /// Parses a request in the format used on links.
@@ -436,13 +473,12 @@ mod tests {
     /// both, and the LINDEX, sent again to the next node, returned the x.
     #[test]
     fn reads_are_not_sent_again_after_a_later_change() {
-        let part = |partition, is_repeatable| Part {
-            target: Target::Partition(partition),
-            requests: smallvec![],
-            form: Form::Single,
-            is_repeatable,
-            is_recorded: false,
-            places: Vec::new(),
+        let state = State::new(Config::default(), 1, Default::default());
+        let part = |line: &str| {
+            let args: OwnedArgs = line.split(' ').collect();
+            let (args, row) = (args.as_args(), table::find(args.as_args()).expect("a command"));
+            let part = Part::new(Target::Partition(partition_of(&args[1])), row.command, args);
+            Part { is_recorded: !part.is_repeatable, ..part }
         };
         let forwarded = |part| Forwarded {
             mark: Output::new(Proto::Resp2).mark(),
@@ -454,9 +490,13 @@ mod tests {
             distributed: None,
             caller: Default::default(),
         };
-        let (read, change) = (part(1, true), forwarded(part(1, false)));
-        assert!(!is_followed_by_change(&read, &[forwarded(part(1, true)), forwarded(part(2, false))]));
-        assert!(is_followed_by_change(&read, &[forwarded(part(1, true)), change]));
+        let follows = |read: &str, later: &[&str]| {
+            let later: Vec<Forwarded> = later.iter().map(|line| forwarded(part(line))).collect();
+            is_followed_by_change(&state, &part(read), &later)
+        };
+        assert!(!follows("lindex {a}1 -1", &["llen {a}1", "rpush {a}2 x", "rpush b x"]));
+        assert!(follows("lindex {a}1 -1", &["llen {a}1", "rpush {a}1 x"]));
+        assert!(follows("sinter a b", &["sadd b x"]));
     }
 
     /// The node that served the key once refused requests longer than 512 MB, whatever the limit for clients

@@ -28,6 +28,7 @@ impl Membership {
         let mut late = LateAnswers::default();
         loop {
             beat.tick().await;
+            self.state.cluster.note_running();
             let Some(consensus) = self.consensus() else { continue };
             if self.is_leaving.get() {
                 return;

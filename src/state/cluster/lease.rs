@@ -3,6 +3,10 @@
 use super::Cluster;
 use crate::process::uptime_ns;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// A node that is not seen to run for this long has stood still, in ns.
+const STANDSTILL_NS: u64 = 2_000_000_000;
 
 /// This node's lease.
 #[derive(Default)]
@@ -12,6 +16,10 @@ pub(super) struct Lease {
     /// How often this node was granted a lease while it had none.
     epoch: AtomicU64,
     clock: Clock,
+    /// When the node was last seen to run; 0 if it has not been yet.
+    running_ns: AtomicU64,
+    /// When it last went on after it had stood still; 0 if it never has.
+    resumed_ns: AtomicU64,
 }
 
 /// A node's clock for leases, in ns. Readings are only compared within one process, so it may start anywhere.
@@ -94,6 +102,29 @@ impl Cluster {
         self.lease.epoch.fetch_add(1, Ordering::AcqRel);
     }
 
+    /// Notes that this node runs. Call this several times a second.
+    pub(crate) fn note_running(&self) {
+        let now_ns = self.now_ns();
+        if self.stands_still(now_ns) {
+            self.lease.resumed_ns.store(now_ns, Ordering::Release);
+        }
+        self.lease.running_ns.store(now_ns, Ordering::Release);
+    }
+
+    fn stands_still(&self, now_ns: u64) -> bool {
+        let running_ns = self.lease.running_ns.load(Ordering::Acquire);
+        running_ns != 0 && now_ns.saturating_sub(running_ns) > STANDSTILL_NS
+    }
+
+    /// Whether this node's process or machine was stopped for seconds, and went on less than `span` ago.
+    pub(crate) fn has_stood_still_within(&self, span: Duration) -> bool {
+        let now_ns = self.now_ns();
+        self.stands_still(now_ns) || {
+            let resumed_ns = self.lease.resumed_ns.load(Ordering::Acquire);
+            resumed_ns != 0 && Duration::from_nanos(now_ns.saturating_sub(resumed_ns)) < span
+        }
+    }
+
     /// The remaining time of the lease, in ms.
     pub fn lease_left_ms(&self) -> u64 {
         self.lease.until_ns.load(Ordering::Acquire).saturating_sub(self.now_ns()) / 1_000_000
@@ -148,6 +179,19 @@ impl LeaseCheck {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_standstill_is_known_at_once_and_remembered() {
+        let (cluster, second) = (Cluster::with_clock_by_hand(), 1_000_000_000);
+        let at = |now_s: u64| {
+            cluster.set_clock(now_s * second);
+            let before = cluster.has_stood_still_within(Duration::from_secs(2));
+            cluster.note_running();
+            assert_eq!(cluster.has_stood_still_within(Duration::from_secs(2)), before);
+            before
+        };
+        assert_eq!([50, 51, 70, 71, 72].map(at), [false, false, true, true, false]);
+    }
 
     /// A node that had just started said that it had been without a lease since the machine started.
     #[test]

@@ -384,7 +384,7 @@ impl ReplicationStream {
 
 /// The positions that must be acknowledged before a client gets its reply.
 #[derive(Default)]
-pub struct Waits(SmallVec<[(Arc<ReplicationStream>, u64); 2]>);
+pub struct Waits(SmallVec<[(Arc<ReplicationStream>, u64); 2]>, u32);
 
 impl Waits {
     /// Whether there is nothing to wait for.
@@ -393,7 +393,14 @@ impl Waits {
         self.0.is_empty()
     }
 
+    /// A number that changes whenever a position is added, even one that is already awaited.
+    #[inline]
+    pub(crate) fn additions(&self) -> u32 {
+        self.1
+    }
+
     pub(super) fn add(&mut self, stream: &Arc<ReplicationStream>, position: u64) {
+        self.1 = self.1.wrapping_add(1);
         match self.0.iter_mut().find(|(other, _)| Arc::ptr_eq(other, stream)) {
             Some((_, at)) => *at = position.max(*at),
             None => self.0.push((Arc::clone(stream), position)),
