@@ -20,14 +20,19 @@ use parking_lot::RwLock;
 
 pub mod acl_file;
 mod command_line;
+mod complaint;
+mod encoding;
 mod file;
 pub mod id;
+mod memcached;
 pub mod notify;
 mod rewrite;
+mod substitute;
 pub mod table;
 mod value;
 
 pub use command_line::{Startup, parse_command_line};
+pub(crate) use encoding::{plain, to_bytes};
 pub use value::{ClientClass, OutputLimit};
 
 use crate::error::{Error, Place};
@@ -51,6 +56,12 @@ pub struct Config {
     /// The arguments of the `cache` lines.
     caches: Vec<Vec<String>>,
     renamed: Vec<(String, String)>,
+    /// Which directives were set at start-up, by index in the table. Some defaults depend on other directives.
+    named: [bool; COUNT],
+    /// What was given without effect, besides directives that have none.
+    ignored: Vec<String>,
+    /// The options of memcached, if there are any, until everything is read.
+    memcached: Option<memcached::Pending>,
 }
 
 /// The arguments of a `user` line: the name, then ACL rules.
@@ -108,6 +119,9 @@ impl Default for Config {
             users: Vec::new(),
             caches: Vec::new(),
             renamed: Vec::new(),
+            named: [false; COUNT],
+            ignored: Vec::new(),
+            memcached: None,
         };
         let mut texts = config.texts.write();
         for id in Id::all() {
@@ -156,7 +170,8 @@ impl Config {
         }
     }
 
-    /// The value of a text, or of several words separated by spaces.
+    /// The value of a text, or of several words separated by spaces. A byte that is not UTF-8 appears as a
+    /// character for private use.
     pub fn text(&self, id: Id) -> Arc<str> {
         debug_assert!(!id.row().kind.is_number(), "{id:?} is a number");
         self.texts.read()[id.place()].clone()
@@ -165,7 +180,7 @@ impl Config {
     /// The path in a text value, relative to `dir`; `None` if the text is empty.
     pub fn path(&self, id: Id) -> Option<PathBuf> {
         let path = self.text(id);
-        (!path.is_empty()).then(|| Path::new(&*self.text(id::DIR)).join(&*path))
+        (!path.is_empty()).then(|| encoding::to_path(&self.text(id::DIR)).join(encoding::to_path(&path)))
     }
 
     /// The value in the format of CONFIG GET.
@@ -247,6 +262,7 @@ impl Config {
         if !self.caches.is_empty() {
             vain.push("cache");
         }
+        vain.extend(self.ignored.iter().map(String::as_str));
         (!vain.is_empty()).then(|| vain.join(", "))
     }
 
@@ -282,10 +298,10 @@ impl Config {
         found
     }
 
-    /// Whether the value of this directive is a secret that must not appear in MONITOR and logs.
+    /// Whether the value of this directive is a secret that must not appear in MONITOR and logs. A mistyped
+    /// name counts, too.
     pub fn is_sensitive(name: &[u8]) -> bool {
-        let id = std::str::from_utf8(name).ok().and_then(Id::find);
-        id.is_some_and(|id| id.row().sensitive)
+        std::str::from_utf8(name).is_ok_and(complaint::may_be_secret)
     }
 
     fn value(&self, texts: &[Arc<str>], id: Id) -> Value {
@@ -318,6 +334,14 @@ impl Config {
                 self.store(&mut texts, id, value);
                 before.push((id, old));
             }
+        }
+        // A port that nobody has asked for closes with `port`. It opens again only at a start.
+        if self.int(id::MEMCACHED_PORT) != 0
+            && !self.is_named(id::MEMCACHED_PORT)
+            && self.avoids_plain_tcp(&texts)
+        {
+            before.push((id::MEMCACHED_PORT, self.value(&texts, id::MEMCACHED_PORT)));
+            self.store(&mut texts, id::MEMCACHED_PORT, Value::Number(0));
         }
         Ok(ConfigChange { before })
     }
@@ -375,6 +399,20 @@ impl Config {
         }
     }
 
+    /// Whether a directive was set at start-up.
+    fn is_named(&self, id: Id) -> bool {
+        self.named[id.place()]
+    }
+
+    /// Whether `port` is off in favour of TLS or a Unix socket. Whoever configures that does not expect another
+    /// port that is open to all.
+    fn avoids_plain_tcp(&self, texts: &[Arc<str>]) -> bool {
+        let has_tls = [id::TLS_PORT, id::MEMCACHED_TLS_PORT].into_iter().any(|port| self.int(port) != 0);
+        let has_socket =
+            [id::UNIXSOCKET, id::MEMCACHED_UNIXSOCKET].iter().any(|path| !texts[path.place()].is_empty());
+        self.int(id::PORT) == 0 && (has_tls || has_socket)
+    }
+
     fn has_value(&self, texts: &[Arc<str>], id: Id, given: &[u8]) -> bool {
         parse_given(id, given, &texts[id.place()]).is_ok_and(|value| value == self.value(texts, id))
     }
@@ -404,6 +442,7 @@ impl Config {
     pub fn load(path: impl AsRef<Path>) -> Result<Config, Error> {
         let mut config = Config::default();
         file::load(&mut config, path.as_ref())?;
+        memcached::finish(&mut config)?;
         config.check()?;
         Ok(config)
     }
@@ -411,7 +450,7 @@ impl Config {
     /// Sets one directive like a line in a file: `set("save", "900 1")`. For embedding and tests. Any
     /// directive may be set; call [`Config::check`] afterwards.
     pub fn set(&mut self, name: &str, value: &str) -> Result<&mut Config, Error> {
-        file::apply(self, &Place::Program, &[name.to_string(), value.to_string()], 0)?;
+        file::apply(self, &Place::Program, &[name.to_string(), encoding::to_text(value.as_bytes())], 0)?;
         Ok(self)
     }
 
@@ -444,10 +483,20 @@ impl Config {
 
     /// Parses and stores the words of a directive.
     fn assign(&mut self, id: Id, words: &[&str]) -> Result<(), Reason> {
-        let mut texts = self.texts.write();
-        let value = value::parse(id.row(), words, &texts[id.place()])?;
-        self.store(&mut texts, id, value);
+        let value = value::parse(id.row(), words, &self.texts.read()[id.place()])?;
+        self.store(&mut self.texts.write(), id, value);
+        self.named[id.place()] = true;
+        let is_closed = self.avoids_plain_tcp(&self.texts.read());
+        self.preset(id::MEMCACHED_PORT, if is_closed { "0" } else { id::MEMCACHED_PORT.row().default });
         Ok(())
+    }
+
+    /// Gives a directive another default: the `value` applies unless the directive is named.
+    fn preset(&self, id: Id, value: &str) {
+        if !self.is_named(id) {
+            let value = parse_given(id, &to_bytes(value), "").expect("a default is valid");
+            self.store(&mut self.texts.write(), id, value);
+        }
     }
 }
 
@@ -501,7 +550,7 @@ fn refused(argument: &str, reason: impl Into<Reason>) -> SetError {
 /// Parses a value given to CONFIG SET: a single argument, which is split at blanks if the directive takes
 /// several words.
 fn parse_given(id: Id, given: &[u8], current: &str) -> Result<Value, Reason> {
-    let given = std::str::from_utf8(given).map_err(|_| "argument must be valid UTF-8")?;
+    let given = &*encoding::to_text(given);
     let words: Vec<&str> = match id.row().kind.takes_words() {
         true if given.is_empty() => Vec::new(),
         true => given.split(' ').collect(),

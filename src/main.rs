@@ -42,6 +42,7 @@ fn run() -> Result<(), Error> {
     let background = service::detach(&config)?;
     shoal::server::log::start(&config)?;
     introduce(&config);
+    service::switch_user(&config)?;
     let signals = Signals::catch()?;
     let node = Node::start(config)?;
     let _pid_file = PidFile::write(&node.state().config);
@@ -56,11 +57,14 @@ fn run() -> Result<(), Error> {
     state.failure().map_or(Ok(()), |why| Err(Error::Failed(why.to_string())))
 }
 
-/// Logs the version, and the configured directives that have no effect.
+/// Logs the version, the memory limit, and the configured directives that have no effect.
 fn introduce(config: &Config) {
     let file = config.file().map_or("none".into(), |file| file.display().to_string());
     let (version, pid) = (env!("CARGO_PKG_VERSION"), std::process::id());
     tracing::info!("Shoal {version}, PID: {pid}, configuration file: {file}");
+    if let limit @ 1.. = config.size(id::MAXMEMORY) {
+        tracing::info!("memory limit: {limit} bytes, policy: {}", config.choice(id::MAXMEMORY_POLICY));
+    }
     if let Some(vain) = config.set_in_vain() {
         tracing::warn!("directives that have no effect here: {vain}");
     }

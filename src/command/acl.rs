@@ -230,7 +230,7 @@ fn forget_void_password(state: &State, user: &Arc<User>) {
     let is_default = Arc::ptr_eq(user, state.acl.default_user());
     if is_default
         && !password.is_empty()
-        && (user.rules().no_password || !user.rules().admits(password.as_bytes()))
+        && (user.rules().no_password || !user.rules().admits(&crate::config::to_bytes(&password)))
     {
         tracing::warn!(
             "requirepass of this node no longer applies: its cluster has another password, or none"
@@ -547,8 +547,9 @@ fn parse_file(state: &State, text: &[u8]) -> Result<BTreeMap<Box<[u8]>, Rules>, 
     for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
         let mut wrong = |what: String| errors.push_str(&what);
         let place = format!("{file}:{}", number + 1);
-        let mut words = line.trim_ascii().split(|byte| *byte == b' ').filter(|word| !word.is_empty());
-        let Some(first) = words.next() else { continue };
+        let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+        // Later in a line, `#` begins the digest of a password.
+        let Some(first) = words.next().filter(|first| !first.starts_with(b"#")) else { continue };
         let Some(name) = words.next().filter(|_| first == b"user") else {
             wrong(format!("{place} should start with user keyword followed by the username. "));
             continue;

@@ -3,7 +3,7 @@
 use super::engine::settings;
 use super::error::{self, CmdError};
 use super::{Command, Cx, Flags, Group, command, flag, flags};
-use crate::config::{Caller, SetError, acl_file, id};
+use crate::config::{Caller, SetError, acl_file, id, to_bytes};
 use crate::error::Error;
 use crate::state::{State, limits};
 use shoal_protocol::resp::Args;
@@ -56,7 +56,7 @@ fn get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     cx.out.map(found.len());
     for (name, value) in found {
         cx.out.bulk(name.as_bytes());
-        cx.out.bulk(value.as_bytes());
+        cx.out.bulk(&to_bytes(&value));
     }
     Ok(())
 }

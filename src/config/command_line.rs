@@ -1,23 +1,29 @@
-//! Parses the command line: the configuration file to read, and directives that override it.
+//! Parses the command line: the configuration files to read, and directives that override them.
 //!
 //! `--name word...` has the same effect as a line `name word...` in a file that is read last. Every directive
-//! therefore works in both places, and the command line takes precedence.
+//! therefore works in both places, and the command line takes precedence. Options of memcached may stand among
+//! the directives.
 
 use std::ffi::OsString;
 use std::io::Read;
-use std::path::Path;
 
-use super::{Config, file};
+use super::complaint::name_in;
+use super::encoding::{to_bytes, to_path, to_text};
+use super::table::Id;
+use super::{Config, file, id, memcached};
 use crate::error::{Error, Place};
 
 const USAGE: &str = "\
-Usage: shoal [FILE] [-] [--DIRECTIVE VALUE...]...
+Usage: shoal [FILE]... [-] [--DIRECTIVE VALUE... | -OPTION [VALUE]]...
 
-  FILE                  read this configuration file (conf/shoal.conf lists all directives)
+  FILE                  read this configuration file: Shoal's, a redis.conf or a memcached.conf
+                        (conf/shoal.conf lists all directives)
   -                     read more lines from the standard input
   --DIRECTIVE VALUE...  set a directive, over what the file says; or --DIRECTIVE=VALUE
+  -OPTION [VALUE]       an option of memcached, such as -m -p -l -c -I -t -M -u -d -P. The node then
+                        evicts when it is full, and serves Redis clients only with --port
   --check-config        as the first or last argument: check the configuration and exit
-  -v, --version         print the version and exit
+  -V, --version         print the version and exit; so does -v on its own
   -h, --help            print this and exit
 
 Examples:
@@ -25,7 +31,11 @@ Examples:
   shoal /etc/shoal.conf --port 7000
   shoal --bind '* -::*' --maxmemory 4gb --maxmemory-policy allkeys-lru
   shoal --port 7001 --memcached-port 0 --join 10.0.0.1:6379
+  shoal -m 1024 -p 11211 -l 127.0.0.1
 ";
+
+/// Servers whose name may precede the arguments, as in the command of a container. It is skipped.
+const PROGRAMS: [&str; 4] = ["shoal", "redis-server", "valkey-server", "memcached"];
 
 /// The action that the command line requests.
 #[derive(Debug)]
@@ -36,19 +46,18 @@ pub enum Startup {
     Print(String),
 }
 
-/// Parses the arguments after the program's name, and reads the file or standard input they refer to.
+/// An item of the command line.
+enum Item {
+    /// The name of a directive without its dashes, then its words.
+    Directive(Vec<String>),
+    /// An option of memcached.
+    Option(memcached::Given),
+}
+
+/// Parses the arguments after the program's name, and reads the files or standard input they refer to.
 pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<Startup, Error> {
-    let text = |arg: OsString| {
-        let wrong = |arg: OsString| Error::CommandLine(format!("argument {arg:?} is not valid UTF-8"));
-        arg.into_string().map_err(wrong)
-    };
-    let args = args.into_iter().map(text).collect::<Result<Vec<String>, Error>>()?;
+    let args: Vec<String> = args.into_iter().map(|arg| to_text(arg.as_encoded_bytes())).collect();
     let mut args = args.as_slice();
-    match args.first().map(String::as_str) {
-        Some("-v" | "--version") => return Ok(Startup::Print(version())),
-        Some("-h" | "--help") => return Ok(Startup::Print(USAGE.into())),
-        _ => {}
-    }
     let mut only_check = skip(&mut args, |arg| arg == "--check-config").is_some();
     if let [others @ .., last] = args
         && last == "--check-config"
@@ -56,8 +65,21 @@ pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<St
         (args, only_check) = (others, true);
     }
     let mut config = Config::default();
-    if let Some(path) = skip(&mut args, |arg| !arg.starts_with('-')) {
-        file::load(&mut config, Path::new(path))?;
+    let mut is_memcached = false;
+    while let Some(arg) = skip(&mut args, |arg| is_file_or_program(arg, config.file.is_none())) {
+        match program(arg) {
+            Some(name) => is_memcached |= name == "memcached",
+            None => file::load(&mut config, &to_path(arg))?,
+        }
+    }
+    if is_memcached {
+        config.memcached.get_or_insert_default();
+    }
+    match args.first().map(String::as_str) {
+        Some("-v") if args.len() == 1 && config.memcached.is_none() => return Ok(Startup::Print(version())),
+        Some("-V" | "--version") => return Ok(Startup::Print(version())),
+        Some("-h" | "--help") => return Ok(Startup::Print(USAGE.into())),
+        _ => {}
     }
     if skip(&mut args, |arg| arg == "-").is_some() {
         let mut text = Vec::new();
@@ -65,15 +87,64 @@ pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<St
         read.map_err(|source| Error::Read { path: "the standard input".into(), source })?;
         file::load_standard_input(&mut config, &text)?;
     }
-    for words in directives(args)? {
-        file::apply(&mut config, &Place::CommandLine, &words, 0)?;
-    }
+    apply(&mut config, args, is_memcached)?;
+    memcached::finish(&mut config)?;
     config.check()?;
     if !only_check {
         return Ok(Startup::Serve(Box::new(config)));
     }
     let vain = config.set_in_vain().map(|vain| format!("Directives that have no effect here: {vain}\n"));
     Ok(Startup::Print(format!("The configuration is correct.\n{}", vain.unwrap_or_default())))
+}
+
+/// Whether an argument before the first dash names a file or a program, and is no directive without its dashes.
+fn is_file_or_program(arg: &str, is_first: bool) -> bool {
+    let is_line = arg.split_once(['=', ' ']).is_some_and(|(name, _)| {
+        // Word processors make a longer dash of two.
+        file::is_directive(name.trim_start_matches(|char: char| !char.is_ascii()))
+    });
+    !arg.starts_with('-') && !is_line && (is_first || !file::is_directive(arg))
+}
+
+/// The name of the server that `arg` would start.
+fn program(arg: &str) -> Option<&str> {
+    let name = arg.rsplit_once("bin/").map_or(arg, |(_, name)| name);
+    PROGRAMS.contains(&name).then_some(name)
+}
+
+/// Applies the directives and options in `args`. `is_memcached`: whether they follow that program's name.
+fn apply(config: &mut Config, args: &[String], is_memcached: bool) -> Result<(), Error> {
+    let items = items(args)?;
+    let has_options =
+        is_memcached || items.iter().any(|item| matches!(item, Item::Option((letter, _)) if *letter != 'v'));
+    if has_options && config.memcached.is_none() && config.choice(id::MAXMEMORY_POLICY) == "noeviction" {
+        // The command line overrides the file, and memcached evicts unless told otherwise.
+        config.named[id::MAXMEMORY_POLICY.place()] = false;
+    }
+    // memcached has `--port` and `--user`, too. The first is its own among its long options.
+    let is_long =
+        |arg: &String| arg.strip_prefix("--").is_some_and(|name| memcached::is_long_option(name_in(name)));
+    let names_port = |item: &Item| match item {
+        Item::Directive(words) => Id::find(&words[0]) == Some(id::MEMCACHED_PORT),
+        Item::Option((letter, _)) => *letter == 'p',
+    };
+    let takes_port =
+        has_options && (is_memcached || args.iter().any(is_long)) && !items.iter().any(names_port);
+    for item in items {
+        let option = match item {
+            Item::Option(given) => given,
+            Item::Directive(words) => match words.as_slice() {
+                [name, port] if takes_port && name == "port" => ('p', port.clone()),
+                [name, user] if has_options && name == "user" => ('u', user.clone()),
+                _ => {
+                    file::apply(config, &Place::CommandLine, &words, 0)?;
+                    continue;
+                }
+            },
+        };
+        memcached::apply(config, &Place::CommandLine, &option)?;
+    }
+    Ok(())
 }
 
 /// Removes and returns the first argument if `is_such` accepts it.
@@ -83,34 +154,59 @@ fn skip<'a>(args: &mut &'a [String], is_such: impl Fn(&str) -> bool) -> Option<&
     Some(first)
 }
 
-/// Splits arguments into directives: the name without its dashes, then its words.
+/// Splits arguments into directives and options.
 ///
 /// An argument with two dashes is a name, but right after a name it is a value, as a password may begin with
 /// dashes. Only `--save` may lack its value, as in `--save --port 7000`. The first name may lack the dashes.
-fn directives(args: &[String]) -> Result<Vec<Vec<String>>, Error> {
-    let mut all: Vec<Vec<String>> = Vec::new();
-    for arg in args {
-        let name = arg.strip_prefix("--").filter(|name| !name.is_empty());
+fn items(mut args: &[String]) -> Result<Vec<Item>, Error> {
+    let mut all = Vec::new();
+    while let Some((arg, rest)) = args.split_first() {
+        let bare = Some(arg.as_str()).filter(|arg| all.is_empty() && file::is_directive(name_in(arg)));
+        let name = arg.strip_prefix("--").filter(|name| !name.is_empty()).or(bare);
         match (name, all.last_mut()) {
-            (_, Some(last)) if last.len() == 1 && !last[0].eq_ignore_ascii_case("save") => {
+            (_, Some(Item::Directive(last))) if last.len() == 1 && !last[0].eq_ignore_ascii_case("save") => {
                 last.push(arg.clone())
             }
-            (Some(line), _) if let Some((name, value)) = assigned(line) => {
-                all.push(vec![name.into(), value.into()]);
+            (Some(line), _) if !memcached::is_long_option(name_in(line)) => {
+                all.push(Item::Directive(words(line)?))
             }
-            // A single argument such as `"--maxmemory 1gb"` is a complete line.
-            (Some(line), _) if line.contains(' ') => {
-                all.push(file::words_of(&Place::CommandLine, line.as_bytes())?)
-            }
-            (Some(name), _) => all.push(vec![name.into()]),
-            (None, Some(last)) => last.push(arg.clone()),
-            (None, None) if file::is_directive(arg) => all.push(vec![arg.clone()]),
-            (None, None) => {
-                return Err(Error::CommandLine(format!("what is {arg:?}? Try shoal --help")));
+            (None, Some(Item::Directive(last))) if continues(&last[0], arg) => last.push(arg.clone()),
+            _ => {
+                all.extend(
+                    memcached::take(&mut args).map_err(Error::CommandLine)?.into_iter().map(Item::Option),
+                );
+                continue;
             }
         }
+        args = rest;
     }
     Ok(all)
+}
+
+/// The words of an argument that begins with the name of a directive.
+fn words(line: &str) -> Result<Vec<String>, Error> {
+    match assigned(line) {
+        Some((name, value)) => Ok(vec![name.into(), value.into()]),
+        // A single argument such as `"--maxmemory 1gb"` is a complete line.
+        None if line.trim_ascii().contains(' ') => file::words_of(&Place::CommandLine, &to_bytes(line)),
+        None => Ok(vec![line.into()]),
+    }
+}
+
+/// Whether `arg` is a further word of the directive `name`, and not an option. Optional addresses and ACL rules
+/// begin with a dash.
+fn continues(name: &str, arg: &str) -> bool {
+    let Some(letters) =
+        arg.strip_prefix('-').filter(|rest| rest.starts_with(|char: char| char.is_ascii_alphabetic()))
+    else {
+        return true;
+    };
+    let has_dashed_words = match Id::find(name) {
+        // The rest of a password with a space must not pass for an option.
+        Some(id) => id.row().sensitive || id == id::BIND && !file::is_directive(name_in(letters)),
+        None => true,
+    };
+    has_dashed_words && !memcached::is_plain_option(arg)
 }
 
 /// Splits `name=value` if there is such a directive.

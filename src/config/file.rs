@@ -4,18 +4,20 @@
 //! an earlier one, except that `save` and `client-output-buffer-limit` accumulate. `include` reads another
 //! file at that point. The first invalid line ends the parsing with an error that shows its position, its
 //! text and what was expected. The directives on the command line are passed to [`apply`] as well, one per
-//! line.
+//! line. A line that begins with a dash holds options of memcached.
 //!
 //! This file refers to directives by name only if they have no row in the table, because they have no value
 //! to get or set.
 
 use std::path::{Path, PathBuf};
 
+use super::complaint::{self, bad};
+use super::encoding::{self, to_bytes, to_path, to_text};
 use super::table::Id;
-use super::{Config, UserLine, id};
-use crate::error::{BadDirective, Error, Place};
+use super::{Config, id, memcached, substitute};
+use crate::error::{Error, Place};
 use crate::text::glob::glob_match;
-use crate::text::words::{self, quote};
+use crate::text::words;
 
 /// A greater nesting depth of includes indicates a cycle.
 const MAX_INCLUDE_DEPTH: usize = 16;
@@ -54,18 +56,17 @@ fn load_lines(
     depth: usize,
     place: impl Fn(usize) -> Place,
 ) -> Result<(), Error> {
-    for (number, line) in text.split(|&b| b == b'\n').enumerate() {
+    for (number, line) in encoding::plain(text).split(|&b| b == b'\n').enumerate() {
         let line = line.trim_ascii();
         if line.is_empty() || line[0] == b'#' {
             continue;
         }
         let place = place(number + 1);
-        if let Some(user) = user_of(line) {
-            config.users.push(user);
-            continue;
+        if line[0] == b'-' {
+            memcached::apply_line(config, &place, &to_text(line))?;
+        } else {
+            apply(config, &place, &words_of(&place, line)?, depth)?;
         }
-        let words = words_of(&place, line)?;
-        apply(config, &place, &words, depth)?;
     }
     Ok(())
 }
@@ -84,7 +85,7 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
     let refuse = |reason: &str, expected: &str| Err(bad(place, words, reason, expected));
     match name.to_ascii_lowercase().as_str() {
         "user" if !given.is_empty() => {
-            config.users.push(given.iter().map(|word| word.clone().into_bytes()).collect());
+            config.users.push(given.iter().map(|word| to_bytes(word)).collect());
         }
         "cache" if !given.is_empty() => config.caches.push(given.to_vec()),
         "rename-command" if given.len() == 2 => {
@@ -112,7 +113,7 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
             );
         }
         ignored if IGNORED.contains(&ignored) && given.len() == 1 => {}
-        unknown => return refuse("no such directive", &nearest(unknown)),
+        _ => return Err(complaint::unknown(place, words)),
     }
     Ok(())
 }
@@ -122,28 +123,13 @@ pub(super) fn is_directive(name: &str) -> bool {
     Id::find(name).is_some() || NOT_ROWS.iter().chain(&IGNORED).any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// Joins the words of a directive into a line, quoted so that it is parsed into the same words.
-pub(super) fn join(words: &[String]) -> String {
-    words.iter().map(|word| quote(word.as_bytes())).collect::<Vec<_>>().join(" ")
-}
-
-/// The arguments of a `user` line. Names and patterns may be arbitrary bytes, unlike everything else in a
-/// file.
-fn user_of(line: &[u8]) -> Option<UserLine> {
-    let mut words = words::split(line)?;
-    let is_user = words.len() > 1 && words[0].eq_ignore_ascii_case(b"user");
-    is_user.then(|| words.split_off(1))
-}
-
 /// Splits a line into words, as text.
 pub(super) fn words_of(place: &Place, line: &[u8]) -> Result<Vec<String>, Error> {
-    let shown = || -> Vec<String> {
-        String::from_utf8_lossy(line).split_ascii_whitespace().map(String::from).collect()
+    let Some(words) = words::split(line) else {
+        let shown: Vec<String> = to_text(line).split_ascii_whitespace().map(String::from).collect();
+        return Err(bad(place, &shown, "unbalanced quotes in configuration line", ""));
     };
-    let words = words::split(line)
-        .ok_or_else(|| bad(place, &shown(), "unbalanced quotes in configuration line", ""))?;
-    let text = words.into_iter().map(String::from_utf8).collect::<Result<Vec<_>, _>>();
-    text.map_err(|_| bad(place, &shown(), "the line is not valid UTF-8", ""))
+    Ok(words.iter().map(|word| to_text(word)).collect())
 }
 
 /// Sets a directive to the words of a line.
@@ -154,8 +140,8 @@ fn assign(config: &mut Config, id: Id, given: &[String]) -> Result<(), super::Re
     let mut words = match given {
         // `save "900 1"` is the same as `save 900 1`, so that a single shell argument can contain all words.
         [one] if id.row().kind.takes_words() && !one.is_empty() => {
-            let split = words::split(one.as_bytes()).ok_or("unbalanced quotes in configuration line")?;
-            split.into_iter().map(|word| String::from_utf8_lossy(&word).into_owned()).collect()
+            let split = words::split(&to_bytes(one)).ok_or("unbalanced quotes in configuration line")?;
+            split.iter().map(|word| to_text(word)).collect()
         }
         _ => given.to_vec(),
     };
@@ -164,19 +150,25 @@ fn assign(config: &mut Config, id: Id, given: &[String]) -> Result<(), super::Re
         words.splice(0..0, so_far.split_ascii_whitespace().map(String::from));
     }
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    config.assign(id, &words)
+    config.assign(id, &words).or_else(|reason| {
+        let given = words.join(" ");
+        let nearest = substitute::nearest(id, &given).ok_or(reason)?;
+        config.assign(id, &[&nearest])?;
+        config.ignored.push(format!("{} {given} (taken as {nearest:?})", id.name()));
+        Ok(())
+    })
 }
 
 /// The files that an `include` refers to: without wildcards, the named file, whether it exists or not; with
 /// wildcards, all matching files in sorted order, possibly none.
 fn included(pattern: &str) -> Vec<PathBuf> {
     if !pattern.contains(['*', '?', '[']) {
-        return vec![pattern.into()];
+        return vec![to_path(pattern)];
     }
     let mut paths = vec![PathBuf::from(if pattern.starts_with('/') { "/" } else { "" })];
     for part in pattern.split('/').filter(|part| !part.is_empty()) {
         if !part.contains(['*', '?', '[']) {
-            paths.iter_mut().for_each(|path| path.push(part));
+            paths.iter_mut().for_each(|path| path.push(to_path(part)));
             continue;
         }
         let mut matches = Vec::new();
@@ -186,7 +178,7 @@ fn included(pattern: &str) -> Vec<PathBuf> {
             for entry in std::fs::read_dir(here).into_iter().flatten().flatten() {
                 let name = entry.file_name();
                 let bytes = name.as_encoded_bytes();
-                if glob_match(part.as_bytes(), bytes, false)
+                if glob_match(&to_bytes(part), bytes, false)
                     && (!bytes.starts_with(b".") || part.starts_with('.'))
                 {
                     matches.push(path.join(&name));
@@ -198,65 +190,4 @@ fn included(pattern: &str) -> Vec<PathBuf> {
     }
     paths.retain(|path| path.exists());
     paths
-}
-
-fn bad(place: &Place, words: &[String], reason: impl Into<String>, expected: &str) -> Error {
-    let name = words.first().map(String::as_str).unwrap_or_default();
-    Error::Directive(Box::new(BadDirective {
-        place: place.clone(),
-        name: name.into(),
-        reason: reason.into(),
-        expected: expected.into(),
-        line: if may_be_secret(name) { format!("{name} <hidden>") } else { join(words) },
-    }))
-}
-
-/// Whether the arguments after this name may be a secret: the name is that of a sensitive directive, or
-/// similar to one.
-fn may_be_secret(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    let telling = ["pass", "auth", "user", "secret", "key", "token", "rename"];
-    match Id::find(&name) {
-        Some(id) => id.row().sensitive,
-        None => {
-            telling.iter().any(|part| name.contains(part))
-                || closest(&name).is_some_and(|id| id.row().sensitive)
-        }
-    }
-}
-
-/// A suggestion for an unknown name.
-fn nearest(name: &str) -> String {
-    closest(name).map(|id| format!("perhaps {}", id.name())).unwrap_or_default()
-}
-
-/// The directive with the most similar name, if the difference looks like a typing error: at most half of the
-/// letters, and no more than three.
-fn closest(name: &str) -> Option<Id> {
-    let most = (name.len() / 2).min(3);
-    let to = |id: Id| {
-        let row = id.row();
-        let alias = if row.has_alias() { distance(name, row.alias) } else { usize::MAX };
-        distance(name, row.name).min(alias)
-    };
-    Id::all()
-        .map(|id| (to(id), id))
-        .min_by_key(|(slips, _)| *slips)
-        .filter(|(slips, _)| *slips <= most)
-        .map(|(_, id)| id)
-}
-
-/// The edit distance of two names: the number of letters to insert, remove or replace.
-fn distance(from: &str, to: &str) -> usize {
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (i, a) in from.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in to.bytes().enumerate() {
-            let replaced = diagonal + usize::from(a != b);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[to.len()]
 }

@@ -40,6 +40,7 @@ pub const DATABASES: Id = Id::of("databases");
 pub const DIR: Id = Id::of("dir");
 pub const PIDFILE: Id = Id::of("pidfile");
 pub const DAEMONIZE: Id = Id::of("daemonize");
+pub const RUN_AS_USER: Id = Id::of("run-as-user");
 pub const SUPERVISED: Id = Id::of("supervised");
 pub const SHUTDOWN_TIMEOUT: Id = Id::of("shutdown-timeout");
 pub const HZ: Id = Id::of("hz");

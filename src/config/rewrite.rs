@@ -13,10 +13,11 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use super::encoding::{plain, to_bytes};
 use super::file::load_text;
 use super::table::{Id, Kind};
 use super::value::{self, OutputLimits};
-use super::{Config, UserLine, id};
+use super::{Config, UserLine, id, memcached};
 use crate::error::Error;
 use crate::text::words::{self, quote};
 
@@ -32,7 +33,7 @@ impl Config {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.map_err(|source| Error::Read { path: path.into(), source })?,
         };
-        let new = self.rewritten(path, &old, users)?;
+        let new = self.rewritten(path, &plain(&old), users)?;
         replace(path, &new).map_err(|source| Error::Write { path: path.into(), source })
     }
 
@@ -98,7 +99,7 @@ impl Config {
     pub(super) fn lines(&self, id: Id) -> Vec<Vec<u8>> {
         let (name, value) = (id.name(), self.print(id));
         let words = |value: &str| {
-            value.split_ascii_whitespace().map(|word| quote(word.as_bytes())).collect::<Vec<_>>().join(" ")
+            value.split_ascii_whitespace().map(|word| quote(&to_bytes(word))).collect::<Vec<_>>().join(" ")
         };
         let given = match id.row().kind {
             Kind::OutputLimits => {
@@ -110,7 +111,7 @@ impl Config {
             }
             Kind::Words(_) if id == id::REPLICAOF && value.is_empty() => "no one".into(),
             Kind::Words(_) | Kind::ShutdownWords if !value.is_empty() => words(&value),
-            _ => quote(value.as_bytes()),
+            _ => quote(&to_bytes(&value)),
         };
         vec![format!("{name} {given}").into_bytes()]
     }
@@ -156,6 +157,7 @@ fn read(path: &Path, text: &[u8]) -> Result<Config, Error> {
     let is_dir = |line: &&[u8]| matches!(subject(line), Subject::Directive(id::DIR));
     let lines = text.split(|&b| b == b'\n').map(|line| if is_dir(&line) { b"" } else { line });
     load_text(&mut config, path, &lines.collect::<Vec<_>>().join(&b'\n'), 0)?;
+    memcached::finish(&mut config)?;
     Ok(config)
 }
 

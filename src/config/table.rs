@@ -3,7 +3,7 @@
 //!
 //! A directive consists of a name, a kind (with its range and validation), a default in the format of a
 //! configuration file, a rule for changes, and a short description. To add a directive, add a row; there is
-//! no other list of directives. Directives of Redis 7.2 and Valkey 8 without a meaning here are marked as
+//! no other list of directives. Directives of Redis 8.8 and Valkey 9.1 without a meaning here are marked as
 //! [`Row::inert`]: they are validated, stored and returned, so that existing files and tools work.
 //!
 //! This file knows nothing of how values are stored, read from a file, or used.

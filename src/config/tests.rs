@@ -10,6 +10,8 @@ use shoal_testkit::TempDir;
 
 use super::*;
 
+mod brought;
+
 /// The replies of redis-server 7.0 to `CONFIG SET <name> <value>`; "" stands for OK.
 const SET_REPLIES: &[(&str, &str, &str)] = &[
     ("appendonly", "maybe", "argument must be 'yes' or 'no'"),
@@ -373,32 +375,13 @@ fn a_wrong_line_says_where_what_and_why() {
         ("maxmemory-policy", "wrong number of arguments; expected one of volatile-lru, volatile-lfu"),
         ("maxmemory-policy lru", "allkeys-random, noeviction\n>>> maxmemory-policy lru"),
         ("dir /there/is/no/such", "an existing directory"),
-        ("activedefrag yes", "Active defragmentation cannot be enabled"),
+        ("notify-keyspace-events KEq", "Invalid event class"),
+        ("maxmemory=1gb", "maxmemory: a plain space must separate the name from its value"),
         ("join 10.0.0.1", "host:port"),
     ] {
         let complaint = complaint(line);
         assert!(complaint.contains(part), "{line}: {complaint}");
     }
-}
-
-#[test]
-fn no_complaint_shows_a_secret() {
-    for line in [
-        "requirepass s3cret and more",
-        "requirepass \"s3cret",
-        "requirepas s3cret",
-        "masterauth s3cret x",
-        "requirepass_file s3cret",
-        "rename-command CONFIG s3cret x",
-        "tls-key-file-pass s3cret x",
-        "user \"s3cret",
-    ] {
-        let complaint = complaint(line);
-        assert!(!complaint.contains("s3cret") && complaint.contains("<hidden>"), "{complaint}");
-    }
-    let mut config = Config::default();
-    config.set("requirepass", "s3cret").expect("correct").set("port", "1").expect("correct");
-    assert_eq!(format!("{config:?}"), "{port: \"1\", requirepass: \"<hidden>\"}");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use super::encoding::{to_bytes, to_path, to_text};
 use super::notify;
 use super::table::{Kind, Row};
 use crate::text::number::{parse_i64, parse_memory, parse_yes_no};
@@ -169,14 +170,11 @@ fn directory(word: &str) -> Result<Value, Reason> {
     if word.is_empty() {
         return Err("dir can't be empty".into());
     }
-    let path = std::fs::canonicalize(word).map_err(|error| Reason::from(error.to_string()))?;
+    let path = std::fs::canonicalize(to_path(word)).map_err(|error| Reason::from(error.to_string()))?;
     if !path.is_dir() {
         return Err("Not a directory".into());
     }
-    match path.to_str() {
-        Some(path) => Ok(Value::Text(path.into())),
-        None => Err("the path is not valid UTF-8".into()),
-    }
+    Ok(Value::Text(to_text(path.as_os_str().as_encoded_bytes()).into()))
 }
 
 /// The reason why Multipath TCP cannot be enabled.
@@ -186,6 +184,11 @@ pub(super) const NO_MPTCP: &str = "MPTCP is not supported on this platform";
 
 pub(super) fn any_text(_: &str) -> Result<(), &'static str> {
     Ok(())
+}
+
+/// Validates the path of a Unix socket, which clients are shown as text.
+pub(super) fn socket_path(path: &str) -> Result<(), &'static str> {
+    if to_bytes(path) == path.as_bytes() { Ok(()) } else { Err("the path of a socket must be valid UTF-8") }
 }
 
 pub(super) fn db_file_name(name: &str) -> Result<(), &'static str> {

@@ -175,8 +175,9 @@ impl consensus::Transport for ControlLinks {
 pub(super) async fn nodes(seed: &str, password: &str, tls: Option<&Tls>) -> io::Result<String> {
     let mut stream = Wire::connect(TcpStream::connect(seed).await?, tls).await?;
     if !password.is_empty() {
-        let login = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len());
-        stream.write_all(login.as_bytes()).await?;
+        let password = crate::config::to_bytes(password);
+        let head = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n", password.len());
+        stream.write_all(&[head.as_bytes(), &password, b"\r\n"].concat()).await?;
     }
     stream.write_all(b"CLUSTER NODES\r\nQUIT\r\n").await?;
     let mut reply = String::new();

@@ -34,11 +34,13 @@ pub fn start(config: &Config) -> Result<(), Error> {
     let writer = match path {
         None => BoxMakeWriter::new(io::stdout),
         Some(path) => {
-            append(&path).map_err(|source| Error::Write { path: path.clone(), source })?;
+            let first = append(&path).map_err(|source| Error::Write { path: path.clone(), source })?;
             IN_A_FILE.store(true, Ordering::Relaxed);
             BoxMakeWriter::new(move || -> Box<dyn Write> {
+                // The user of `run-as-user` may lack the right to open the file.
+                let file = append(&path).or_else(|_| first.try_clone());
                 // A full disk must not stop the node.
-                append(&path).map_or_else(|_| Box::new(io::sink()) as Box<dyn Write>, |file| Box::new(file))
+                file.map_or_else(|_| Box::new(io::sink()) as Box<dyn Write>, |file| Box::new(file))
             })
         }
     };

@@ -1,8 +1,9 @@
-//! What init scripts and service managers expect of a server: it can run in the background, writes a pid
-//! file, and reports when it is ready.
+//! What init scripts and service managers expect of a server: it can run in the background and as another
+//! user, writes a pid file, and reports when it is ready.
 
-use crate::config::{Config, id};
+use crate::config::{Config, id, to_bytes};
 use crate::error::Error;
+use std::ffi::CString;
 use std::fs;
 use std::io::{self, PipeWriter, Read, Write};
 use std::os::fd::AsRawFd;
@@ -20,7 +21,7 @@ pub struct Background {
 ///
 /// Only the child returns. The parent exits with code 0 once the child is ready, or with 1 if it fails.
 pub fn detach(config: &Config) -> Result<Option<Background>, Error> {
-    if !config.flag(id::DAEMONIZE) || config.choice(id::SUPERVISED) != "no" {
+    if !config.flag(id::DAEMONIZE) || is_supervised(config) {
         return Ok(None);
     }
     let fail = |source| Error::Thread { source };
@@ -41,6 +42,44 @@ pub fn detach(config: &Config) -> Result<Option<Background>, Error> {
             std::process::exit(i32::from(!is_ready));
         }
     }
+}
+
+/// Whether a service manager that `supervised` allows has started this process.
+fn is_supervised(config: &Config) -> bool {
+    let is_set = |variable| std::env::var_os(variable).is_some();
+    let (systemd, upstart) = (is_set("NOTIFY_SOCKET"), is_set("UPSTART_JOB"));
+    match config.choice(id::SUPERVISED) {
+        "systemd" => systemd,
+        "upstart" => upstart,
+        "auto" => systemd || upstart,
+        _ => false,
+    }
+}
+
+/// Becomes the user that `run-as-user` names, with that user's group and no other, if this process is root's.
+/// Call this before starting threads.
+pub fn switch_user(config: &Config) -> Result<(), Error> {
+    let name = config.text(id::RUN_AS_USER);
+    // SAFETY: the call has no arguments and cannot fail.
+    if name.is_empty() || unsafe { libc::geteuid() } != 0 {
+        return Ok(());
+    }
+    let fail = |why: &dyn std::fmt::Display| Error::Conflict(format!("cannot run as the user {name}: {why}"));
+    let wanted = CString::new(to_bytes(&name)).map_err(|error| fail(&error))?;
+    // SAFETY: `wanted` ends with a NUL. The result is null or valid until the next such call, which no other
+    // thread makes.
+    let found = unsafe { libc::getpwnam(wanted.as_ptr()).as_ref() }.map(|user| (user.pw_uid, user.pw_gid));
+    let (user, group) = found.ok_or_else(|| fail(&"there is no such user"))?;
+    if user == 0 {
+        return Ok(());
+    }
+    // Only root may raise the hard limit. The node reports it if that was not enough.
+    let _ = super::reconfigure::reserve_descriptors(config);
+    // SAFETY: the calls take numbers, and a list of no groups.
+    let is_done = unsafe {
+        libc::setgroups(0, std::ptr::null()) == 0 && libc::setgid(group) == 0 && libc::setuid(user) == 0
+    };
+    if is_done { Ok(()) } else { Err(fail(&io::Error::last_os_error())) }
 }
 
 impl Background {

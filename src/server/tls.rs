@@ -7,7 +7,7 @@ mod verify;
 
 use crate::cluster::link;
 use crate::config::table::Id;
-use crate::config::{Config, ConfigChange, id};
+use crate::config::{Config, ConfigChange, id, plain};
 use crate::error::Error;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
@@ -136,7 +136,7 @@ fn read(config: &Config, directive: Id) -> Result<(std::path::PathBuf, Vec<u8>),
         return Err(bad(directive, "this takes the name of a file, not its contents"));
     }
     let bytes = std::fs::read(&path).map_err(|error| bad_file(directive, &path, error))?;
-    Ok((path, bytes))
+    Ok((path, plain(&bytes)))
 }
 
 /// The certificates, at least one, in the file at `path` that `directive` names.

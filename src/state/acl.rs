@@ -220,7 +220,7 @@ impl Acl {
     pub fn set_default_password(&self, password: &str) {
         let words = match password {
             "" => vec![b"nopass".to_vec()],
-            password => vec![b"resetpass".to_vec(), [b">", password.as_bytes()].concat()],
+            password => vec![b"resetpass".to_vec(), [&b">"[..], &crate::config::to_bytes(password)].concat()],
         };
         let set = self.set_user(DEFAULT, words.iter().map(Vec::as_slice), false);
         debug_assert!(set.is_ok(), "passwords are rules");

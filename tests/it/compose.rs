@@ -21,11 +21,11 @@ fn services() -> Vec<(&'static str, Vec<&'static str>)> {
 }
 
 /// The configuration file of the image.
-fn configuration() -> String {
+pub fn configuration() -> String {
     let mut lines = include_str!("../../Dockerfile").lines();
     let added =
         lines.find_map(|line| line.strip_prefix("RUN printf '")?.strip_suffix("' >> /etc/shoal.conf"));
-    include_str!("../../conf/shoal.conf").to_owned() + &added.expect("added directives").replace("\\n", "\n")
+    added.expect("added directives").replace("\\n", "\n")
 }
 
 /// Starts the services, with their volumes in `dir`: the first in the namespace `first`, the others in the next ones.

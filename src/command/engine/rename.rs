@@ -5,14 +5,22 @@
 
 use crate::command::error::CmdError;
 use crate::command::table;
-use crate::config::Config;
+use crate::config::{Config, to_bytes};
 use crate::error::Error;
 use shoal_protocol::resp::{Args, OwnedArgs};
 
 /// The request with the command's original name; `None` if it already uses that.
 pub fn resolve(config: &Config, args: Args) -> Result<Option<OwnedArgs>, CmdError> {
     let Some(name) = args.get(0) else { return Ok(None) };
-    let is = |other: &str| !other.is_empty() && name.eq_ignore_ascii_case(other.as_bytes());
+    let is = |other: &str| {
+        !other.is_empty() && {
+            if other.is_ascii() {
+                name.eq_ignore_ascii_case(other.as_bytes())
+            } else {
+                name.eq_ignore_ascii_case(&to_bytes(other))
+            }
+        }
+    };
     if let Some((own, _)) = config.renamed().iter().rfind(|(_, new)| is(new)) {
         return Ok(Some(OwnedArgs::from_iter(std::iter::once(own.as_bytes()).chain(args.iter().skip(1)))));
     }

@@ -183,6 +183,11 @@ pub(super) const CLUSTER: Group = Group {
             "Bytes that may still be missing when a slot changes hands; -1 sets no limit.",
         )
         .inert(),
+        row("cluster-compatibility-sample-ratio", Kind::Int { min: 0, max: 100 }, "0", "Percentage of commands checked for use in a cluster.").inert(),
+        row("cluster-slot-migration-handoff-max-lag-bytes", BYTES, "1mb", "Bytes a moving slot may lag before writes pause.").inert(),
+        row("cluster-slot-migration-write-pause-timeout", COUNT63, "10000", "Milliseconds they may pause.").inert(),
+        row("cluster-slot-migration-sync-buffer-drain-timeout", COUNT63, "60000", "Milliseconds to apply the rest.").hidden().inert(),
+        row("cluster-slot-migration-max-archived-tasks", ONE31, "32", "Finished moves that are kept.").hidden().inert(),
         row("cluster-blacklist-ttl", COUNT63, "60", "Seconds a forgotten node is not let in again.").inert(),
         row(
             "cluster-message-gossip-perc",
@@ -291,6 +296,14 @@ pub(super) const REPLICATION: Group = Group {
         )
         .change(Mutability::NotWhileLoading)
         .inert(),
+        row(
+            "replica-full-sync-buffer-limit",
+            BYTES,
+            "0",
+            "Bytes of writes a copy buffers during a full sync.",
+        )
+        .inert(),
+        row("repl-rdb-channel", BOOL, "yes", "Send a snapshot on a link of its own.").hidden().inert(),
         row("dual-channel-replication-enabled", BOOL, "no", "Send snapshot and writes side by side.").inert(),
         row(
             "propagation-error-behavior",

@@ -39,9 +39,10 @@ pub(super) const MEMORY: Group = Group {
             "How eagerly expired keys nobody asks for are removed, from 1 to 10.",
         )
         .inert(),
+        row("key-memory-histograms", BOOL, "no", "Keep histograms of the memory that keys take.").inert(),
+        row("lazyexpire-nested-arbitrary-keys", BOOL, "yes", "Let SCAN and RANDOMKEY expire keys in transactions.").hidden().inert(),
         row("activerehashing", BOOL, "yes", "Grow tables in idle moments too.").inert(),
-        row("import-mode", BOOL, "no", "Do not expire or evict keys while another server's data comes in.").shared()
-            .inert(),
+        row("import-mode", BOOL, "no", "Do not expire or evict keys while another server's data comes in.").shared(),
     ],
 };
 
@@ -161,6 +162,43 @@ pub(super) const ENCODINGS: Group = Group {
             .alias("zset-max-ziplist-value"),
         row("hll-sparse-max-bytes", BYTES, "3000", "Bytes a HyperLogLog may have in its sparse form.")
             .shared(),
+        row(
+            "array-slice-size",
+            Kind::Int { min: 256, max: 65536 },
+            "4096",
+            "Indexes in a slice of an array.",
+        )
+        .inert(),
+        row(
+            "array-sparse-kmax",
+            Kind::Int { min: 0, max: 256 },
+            "10",
+            "Elements above which a slice becomes dense.",
+        )
+        .inert(),
+        row(
+            "array-sparse-kmin",
+            Kind::Int { min: 0, max: 256 },
+            "5",
+            "Elements below which a slice becomes sparse.",
+        )
+        .inert(),
+        row("vset-force-single-threaded-execution", BOOL, "no", "Search vector sets without threads.")
+            .inert(),
+        row(
+            "stream-idmp-duration",
+            Kind::Int { min: 1, max: 86_400 },
+            "100",
+            "Seconds a stream remembers a message; XCFGSET sets it.",
+        )
+        .inert(),
+        row(
+            "stream-idmp-maxsize",
+            Kind::Int { min: 1, max: 10_000 },
+            "100",
+            "Messages a stream remembers per producer.",
+        )
+        .inert(),
         row("stream-node-max-bytes", BYTES, "4096", "Bytes a stream node may have; 0 sets no limit.")
             .shared(),
         row("stream-node-max-entries", COUNT63, "100", "Entries a stream node may have; 0 sets no limit.")
@@ -178,6 +216,7 @@ pub(super) const SCRIPTS_AND_EVENTS: Group = Group {
             "Milliseconds after which a running script makes other clients get BUSY; 0 never does.",
         )
         .alias("lua-time-limit"),
+        row("lua-enable-insecure-api", BOOL, "no", "Offer getfenv, setfenv and newproxy to scripts.").alias("lua-enable-deprecated-api").hidden().inert(),
         row(
             "slowlog-log-slower-than",
             OR_NEVER,
@@ -187,6 +226,8 @@ pub(super) const SCRIPTS_AND_EVENTS: Group = Group {
         .alias("commandlog-execution-slower-than"),
         row("slowlog-max-len", COUNT63, "128", "Slow commands kept.")
             .alias("commandlog-slow-execution-max-len"),
+        row("slowlog-entry-max-argc", Kind::Int { min: 2, max: i32::MAX as i64 }, "32", "Arguments kept of a slow command.").inert(),
+        row("slowlog-entry-max-string-len", Kind::Int { min: 1, max: i64::MAX }, "128", "Bytes kept of each.").inert(),
         row(
             "commandlog-request-larger-than",
             OR_NEVER,
@@ -318,6 +359,8 @@ pub(super) const APPEND_ONLY_FILE: Group = Group {
         .inert(),
         row("auto-aof-rewrite-min-size", BYTES, "64mb", "Size below which none starts.").inert(),
         row("aof-load-truncated", BOOL, "yes", "Start from a file that ends in the middle of a command.")
+            .inert(),
+        row("aof-load-corrupt-tail-max-size", COUNT63, "0", "Damaged bytes at its end that may be cut off.")
             .inert(),
         row("aof-use-rdb-preamble", BOOL, "yes", "Begin a rewritten file with a snapshot.").inert(),
         row("aof-rewrite-incremental-fsync", BOOL, "yes", "Flush a rewritten file as it is written.").inert(),

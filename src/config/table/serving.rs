@@ -16,11 +16,12 @@ pub(super) const NETWORK: Group = Group {
              this machine; '*' stands for all IPv4 and '::*' for all IPv6 addresses.",
         ),
         row("port", PORT, "6379", "TCP port of the Redis protocol; 0 turns it off."),
-        row("memcached-port", PORT, "11211", "TCP port of the memcached protocol; 0 turns it off.")
+        row("memcached-port", PORT, "11211", "TCP port of the memcached protocol; 0 turns it off. Unless it is set, it is also off if port is 0 \
+             and there is a TLS port or a Unix socket.")
             .change(Mutability::Startup),
         row(
             "memcached-unixsocket",
-            TEXT,
+            Kind::Text(value::socket_path),
             "",
             "Path of a Unix socket for the memcached protocol; unixsocketperm and unixsocketgroup apply \
              to it, too.",
@@ -66,7 +67,7 @@ pub(super) const NETWORK: Group = Group {
             "Seconds between keep-alive probes of idle connections; 0 sends none.",
         ),
         row("timeout", COUNT31, "0", "Seconds after which an idle client is disconnected; 0 never does."),
-        row("unixsocket", TEXT, "", "Path of a Unix socket to listen on as well.").immutable(),
+        row("unixsocket", Kind::Text(value::socket_path), "", "Path of a Unix socket to listen on as well.").immutable(),
         row(
             "unixsocketperm",
             Kind::Octal { max: 0o777 },
@@ -249,15 +250,17 @@ pub(super) const PROCESS: Group = Group {
             "daemonize",
             BOOL,
             "no",
-            "Run in the background, unless supervised. The command returns once the node is ready.",
+            "Run in the background, unless the service manager that supervised names has started the node. The command returns once the node is ready.",
         )
         .immutable(),
+        row("run-as-user", TEXT, "", "User to become before any port opens, if started as root.")
+            .change(Mutability::Startup),
         row(
             "supervised",
             Kind::Enum(&["upstart", "systemd", "auto", "no"]),
             "no",
-            "Tell systemd when this node is ready; auto does so if systemd started it. upstart has no \
-             effect.",
+            "Tell systemd when this node is ready; auto does so if systemd started it. upstart only keeps \
+             the node in the foreground.",
         )
         .immutable(),
         row(
@@ -379,6 +382,7 @@ pub(super) const PROCESS: Group = Group {
             "Keys fetched ahead in a batch.",
         )
         .inert(),
+        row("lookahead", ONE31, "16", "Commands of a pipeline that are parsed ahead.").inert(),
         row("watchdog-period", COUNT31, "0", "Milliseconds after which a stuck thread is reported.")
             .hidden()
             .inert(),

@@ -56,17 +56,17 @@ fn the_examples_are_correct() {
 fn reference() -> String {
     let mut text = String::from(REFERENCE_HEAD);
     for Group { title, rows } in GROUPS {
-        text.push_str(&format!("\n######## {title} ########\n"));
-        for row in rows.iter().filter(|row| !row.hidden) {
+        let rows: Vec<&Row> = rows.iter().filter(|row| !row.hidden && !row.inert).collect();
+        if !rows.is_empty() {
+            text.push_str(&format!("\n######## {title} ########\n"));
+        }
+        for row in rows {
             let mut says = row.doc.to_string();
             if let Kind::Enum(words) = row.kind {
                 says.push_str(&format!(" One of: {}.", words.join(", ")));
             }
             if row.has_alias() {
                 says.push_str(&format!(" Also named {}.", row.alias));
-            }
-            if row.inert {
-                says.push_str(" Accepted, without effect.");
             }
             text.push('\n');
             text.push_str(&comment(&says));
@@ -76,16 +76,36 @@ fn reference() -> String {
                 _ => Config::default().lines(id),
             };
             for line in lines {
+                // A line would open this port whatever `port` says.
+                if row.name == "memcached-port" {
+                    text.push_str("# ");
+                }
                 text.push_str(&String::from_utf8(line).expect("lines are text"));
                 text.push('\n');
             }
         }
     }
+    text.push_str(INERT_HEAD);
+    for Group { title, rows } in GROUPS {
+        let names: Vec<&str> =
+            rows.iter().filter(|row| !row.hidden && row.inert).map(|row| row.name).collect();
+        if !names.is_empty() {
+            text.push_str("#\n");
+            text.push_str(&comment(&format!("{title}: {}", names.join(", "))));
+        }
+    }
     text
 }
 
+const INERT_HEAD: &str = "
+######## Accepted, without effect ########
+
+# These directives of Redis and Valkey are checked and stored, so that existing files and tools work.
+# The log, and --check-config, name those that you set.
+";
+
 const REFERENCE_HEAD: &str = "\
-# Every directive of Shoal at its default, made from the table in src/config/table.rs.
+# The directives of Shoal at their defaults, made from the table in src/config/table.rs.
 #
 #   shoal /etc/shoal.conf                 reads a file
 #   shoal /etc/shoal.conf --port 7000     overrides a line of it

@@ -1,0 +1,99 @@
+//! The encodings of what users write: files as editors save them, and values that are not UTF-8.
+//!
+//! As in Redis, a password or a path may hold any bytes. Values are kept as text, so each byte that is not part of
+//! valid UTF-8 is stored as one of the last 128 characters of Unicode, which are for private use.
+//!
+//! Invariant: `to_bytes(&to_text(bytes)) == bytes`.
+
+use std::borrow::Cow;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+
+/// The character that stands for a byte is this plus the byte, which is at least 0x80.
+const ESCAPES: u32 = 0x10_FF00;
+
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// The text that stands for `bytes`.
+pub(crate) fn to_text(bytes: &[u8]) -> String {
+    let escape = |byte: u8| char::from_u32(ESCAPES + u32::from(byte)).expect("it is for private use");
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for char in chunk.valid().chars() {
+            match escaped(char) {
+                Some(_) => text.extend(char.encode_utf8(&mut [0; 4]).bytes().map(escape)),
+                None => text.push(char),
+            }
+        }
+        text.extend(chunk.invalid().iter().copied().map(escape));
+    }
+    text
+}
+
+/// The bytes that the text of a value stands for.
+pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(text.len());
+    for char in text.chars() {
+        match escaped(char) {
+            Some(byte) => bytes.push(byte),
+            None => bytes.extend(char.encode_utf8(&mut [0; 4]).bytes()),
+        }
+    }
+    bytes
+}
+
+/// The path that the text of a value stands for.
+pub(super) fn to_path(text: &str) -> PathBuf {
+    OsString::from_vec(to_bytes(text)).into()
+}
+
+fn escaped(char: char) -> Option<u8> {
+    u8::try_from(u32::from(char).checked_sub(ESCAPES)?).ok().filter(|byte| !byte.is_ascii())
+}
+
+/// The contents of a text file without byte order marks and with line feeds; UTF-16 becomes UTF-8.
+pub(crate) fn plain(file: &[u8]) -> Vec<u8> {
+    let from_utf16 = |units: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = units.as_chunks().0.iter().copied().map(unit).collect();
+        Cow::Owned(String::from_utf16_lossy(&units).into_bytes())
+    };
+    let text = match file {
+        [0xff, 0xfe, units @ ..] => from_utf16(units, u16::from_le_bytes),
+        [0xfe, 0xff, units @ ..] => from_utf16(units, u16::from_be_bytes),
+        _ => Cow::Borrowed(file),
+    };
+    let line_end = if text.contains(&b'\n') { b'\n' } else { b'\r' };
+    // Files that were joined have a mark wherever one of them began.
+    let lines =
+        text.split(|byte| *byte == line_end).map(|line| line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line));
+    lines.collect::<Vec<_>>().join(&b'\n')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_bytes_come_back() {
+        let lookalike = to_text(b"\xe4");
+        for bytes in [&b""[..], "gr\u{fc}n".as_bytes(), b"gr\xfcn", b"\xff\0\xc3", lookalike.as_bytes()] {
+            assert_eq!(to_bytes(&to_text(bytes)), bytes);
+        }
+        assert_eq!(to_text("gr\u{fc}n".as_bytes()), "gr\u{fc}n");
+    }
+
+    #[test]
+    fn files_are_read_as_editors_save_them() {
+        let text = "a \u{e4}\nb\n";
+        let marked = format!("\u{feff}{text}");
+        for file in [
+            text.replace('\n', "\r").into_bytes(),
+            marked.replace('b', "\u{feff}b").into_bytes(),
+            marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        ] {
+            assert_eq!(plain(&file), text.as_bytes(), "{file:?}");
+        }
+    }
+}
