@@ -9,6 +9,8 @@
 //! its queue. Everything queued before the task runs is sent in one write, and all complete frames of one
 //! read are handled before the next write. A request needs no task, timer or allocation of its own.
 //!
+//! Large answers travel in [`parts`] between other frames, and so do large requests whose order does not matter.
+//!
 //! Limits: requests wait when the queue is full ([`Limits`]). While the peer does not read its answers, its
 //! requests are not read either. If both sides of one link sent requests and both waited like that, they
 //! would wait until the silence limit ends the link. So heavy traffic needs one link per direction, with
@@ -25,6 +27,7 @@ mod connection;
 mod error;
 mod frame;
 mod handshake;
+mod parts;
 mod queue;
 mod resume;
 mod route;
@@ -36,6 +39,7 @@ pub use connection::Connection;
 pub use error::LinkError;
 pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
 pub use handshake::{Identity, Peer, VERSIONS};
+pub(crate) use parts::LARGE_BYTES;
 pub use queue::{CallError, Limits, Reply, Sender};
 pub use route::{Route, Steering};
 pub use wire::{Tls, Wire};
@@ -102,6 +106,7 @@ pub struct Link {
     input: BytesMut,
     /// Whether `input` may have complete frames.
     is_left: bool,
+    incoming: parts::Incoming,
     /// The data being written, and how much of it the kernel has accepted.
     output: Vec<u8>,
     output_at: usize,
@@ -128,6 +133,7 @@ impl Link {
             stream: connection.wire,
             input: BytesMut::new(),
             is_left: false,
+            incoming: parts::Incoming::default(),
             output: Vec::new(),
             output_at: 0,
             fetched: Fetched::default(),
@@ -183,8 +189,11 @@ impl Link {
                 break;
             }
         }
-        if self.steer(cx) || moved {
+        if self.steer(cx) {
             cx.waker().wake_by_ref();
+        } else if moved {
+            // Unlike a plain wake-up, this has the runtime look at other sockets first.
+            let _ = pin!(tokio::task::yield_now()).poll(cx);
         }
         // Even while data keeps arriving, this side must send its pings.
         ready!(self.watch(cx));
@@ -266,6 +275,9 @@ impl Link {
             self.output_at += written;
             self.sender.shared().note_written(written, &self.fetched, written == left.len());
             (moved, self.wrote) = (true, true);
+            if self.fetched.has_part {
+                return Ok(true);
+            }
         }
     }
 
@@ -312,7 +324,11 @@ impl Link {
     fn handle_all(&mut self, handler: &mut impl Handler) -> Result<(), LinkError> {
         let shared = self.sender.shared();
         self.is_left = false;
-        while let Some(frame) = frame::take(&mut self.input).map_err(LinkError::TooLarge)? {
+        while let Some(mut frame) = frame::take(&mut self.input).map_err(LinkError::TooLarge)? {
+            if frame.kind == frame::PART {
+                let Some(whole) = self.incoming.take(&frame).map_err(LinkError::TooLarge)? else { continue };
+                frame = whole;
+            }
             match frame.kind {
                 frame::REPLY => shared.complete(frame.id, Ok(frame.payload)),
                 frame::REFUSAL => shared.complete(frame.id, Err(CallError::Refused(frame.payload))),

@@ -35,6 +35,8 @@ pub(super) const PING: u8 = 0xf0;
 pub(super) const PONG: u8 = 0xf1;
 /// This side has received the first `id` bytes of the link's frames: see [`resume`](super::resume).
 pub(super) const RECEIVED: u8 = 0xf2;
+/// A part of the large frame with the number `id`: see [`parts`](super::parts).
+pub(super) const PART: u8 = 0xf3;
 /// The outcome of the request `id` is unknown, and will stay so.
 pub(super) const LOST: u8 = 0xfd;
 /// The request `id` was refused; the payload says why.
@@ -85,9 +87,7 @@ pub fn limit(kind: u8) -> usize {
 /// Appends a frame whose payload `fill` appends. If the frame is too large, nothing is appended.
 pub fn append(out: &mut Vec<u8>, kind: u8, id: u64, fill: impl FnOnce(&mut Vec<u8>)) -> Result<(), TooLarge> {
     let start = out.len();
-    out.extend_from_slice(&[0; 8]);
-    out.push(kind);
-    out.extend_from_slice(&id.to_le_bytes());
+    append_header(out, 0, kind, id);
     fill(out);
     let length = out.len().saturating_sub(start + HEADER);
     if length > limit(kind) {
@@ -96,6 +96,14 @@ pub fn append(out: &mut Vec<u8>, kind: u8, id: u64, fill: impl FnOnce(&mut Vec<u
     }
     out[start..start + 8].copy_from_slice(&(length as u64).to_le_bytes());
     Ok(())
+}
+
+/// Appends the header of a frame whose payload has `length` bytes.
+#[inline]
+pub(super) fn append_header(out: &mut Vec<u8>, length: usize, kind: u8, id: u64) {
+    out.extend_from_slice(&(length as u64).to_le_bytes());
+    out.push(kind);
+    out.extend_from_slice(&id.to_le_bytes());
 }
 
 /// Takes the first frame off `input`; returns `None` while it is incomplete, after reserving space for the
@@ -130,7 +138,7 @@ pub fn peek(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 }
 
 /// The length, kind and id of the frame at the start of `input`.
-fn header(input: &[u8]) -> Option<(usize, u8, u64)> {
+pub(super) fn header(input: &[u8]) -> Option<(usize, u8, u64)> {
     let mut header = input.get(..HEADER)?;
     Some((header.get_u64_le() as usize, header.get_u8(), header.get_u64_le()))
 }

@@ -12,8 +12,9 @@
 //! late answer is ignored.
 
 use super::frame::{self, FIRST_OWN_KIND, LOST, REFUSAL, REPLY, TooLarge};
+use super::parts::{self, LARGE_BYTES, Outgoing, PART_BYTES};
 use super::{LinkError, Peer};
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -99,6 +100,9 @@ pub(super) struct Shared {
 struct State {
     /// Frames that the link's task has not fetched yet.
     out: Vec<u8>,
+    /// Frames that are sent in parts, one with each fetch, and how many of them are answers.
+    large: Outgoing,
+    large_answers: usize,
     /// The stream's length up to the end of `out`.
     appended: u64,
     /// How much of the stream the kernel has accepted.
@@ -117,7 +121,7 @@ struct State {
 struct Slot {
     /// The upper half of the ids of its requests.
     generation: u32,
-    /// The position in the stream at which its request ends.
+    /// The position in the stream at which its request ends; the greatest number while parts of it are missing there.
     end: u64,
     answer: Answer,
 }
@@ -138,6 +142,8 @@ impl Sender {
     pub(super) fn new(peer: Peer, limits: Limits) -> Sender {
         let state = State {
             out: Vec::new(),
+            large: Outgoing::default(),
+            large_answers: 0,
             appended: 0,
             written: 0,
             answers: 0,
@@ -175,6 +181,34 @@ impl Sender {
         size: usize,
         fill: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Reply, CallError> {
+        self.begin_request(kind, size, |state, id| Ok((state.append(kind, id, fill)?, state.appended)))
+    }
+
+    /// Queues a request like [`Sender::try_request`]. A large one is sent in parts if the peer knows these, and later
+    /// frames may overtake it.
+    pub(crate) fn try_request_in_parts(&self, kind: u8, payload: Bytes) -> Result<Reply, CallError> {
+        if !self.sends_in_parts(payload.len()) || payload.len() > frame::limit(kind) {
+            return self.try_request(kind, &payload);
+        }
+        self.begin_request(kind, 0, |state, id| {
+            state.large.push(kind, id, Box::new(payload));
+            Ok((state.task.take(), u64::MAX))
+        })
+    }
+
+    fn sends_in_parts(&self, size: usize) -> bool {
+        size >= LARGE_BYTES && self.peer().version >= parts::SINCE_VERSION
+    }
+
+    /// Takes a slot for a request that needs `size` bytes of the queue. `append` is given its id, and returns the waker
+    /// of the link's task and where the request ends.
+    #[inline]
+    fn begin_request(
+        &self,
+        kind: u8,
+        size: usize,
+        append: impl FnOnce(&mut State, u64) -> Result<(Option<Waker>, u64), CallError>,
+    ) -> Result<Reply, CallError> {
         debug_assert!(kind < FIRST_OWN_KIND, "kind {kind} belongs to the link");
         let mut state = self.shared.state.lock();
         self.shared.check_room(&state, size, true)?;
@@ -182,8 +216,8 @@ impl Sender {
         let generation = state.slots.get(slot as usize).map_or(0, |slot| slot.generation);
         // Never 0, which means that no answer is wanted.
         let id = u64::from(generation) << 32 | (u64::from(slot) + 1);
-        let wake = state.append(kind, id, fill)?;
-        let taken = Slot { generation, end: state.appended, answer: Answer::Awaited(None) };
+        let (wake, end) = append(&mut state, id)?;
+        let taken = Slot { generation, end, answer: Answer::Awaited(None) };
         match state.free.pop() {
             Some(_) => state.slots[slot as usize] = taken,
             None => state.slots.push(taken),
@@ -229,7 +263,25 @@ impl Sender {
     /// unread answers pile up, no more of the peer's requests are read. An answer that is too large for a
     /// frame is reported as lost, as by [`Sender::lose`].
     pub fn reply(&self, id: u64, payload: &[u8]) {
+        if self.sends_in_parts(payload.len()) {
+            return self.reply_from(id, Bytes::copy_from_slice(payload));
+        }
         self.reply_with(id, |out| out.extend_from_slice(payload));
+    }
+
+    /// Answers like [`Sender::reply`], without copying a large payload all at once.
+    pub(crate) fn reply_from(&self, id: u64, payload: impl Buf + Send + 'static) {
+        if !self.sends_in_parts(payload.remaining()) {
+            return self.reply_with(id, |out| out.put(payload));
+        }
+        let mut state = self.shared.state.lock();
+        if id != 0 && state.closed.is_none() {
+            state.large.push(REPLY, id, Box::new(payload));
+            state.large_answers += 1;
+            let wake = state.task.take();
+            drop(state);
+            wake_up(wake);
+        }
     }
 
     /// Answers like [`Sender::reply`], with a payload that `fill` appends to the output. `fill` must only
@@ -321,6 +373,19 @@ impl State {
         Ok(self.task.take())
     }
 
+    /// Appends the next part of a large frame.
+    fn append_part(&mut self) {
+        let before = self.out.len();
+        let completed = self.large.append_part(&mut self.out);
+        self.appended += (self.out.len() - before) as u64;
+        let end = self.appended;
+        match completed {
+            Some((REPLY, _)) => self.large_answers -= 1,
+            Some((_, id)) => self.awaiting(id).into_iter().for_each(|slot| slot.end = end),
+            None => {}
+        }
+    }
+
     fn backlog(&self) -> usize {
         (self.appended - self.written) as usize
     }
@@ -361,11 +426,15 @@ impl Shared {
         if let Some(why) = &state.closed {
             return Err(Arc::clone(why));
         }
+        let has_part = !state.large.is_empty();
+        if has_part {
+            state.append_part();
+        }
         std::mem::swap(&mut state.out, sent);
         if sent.is_empty() && !state.task.as_ref().is_some_and(|task| task.will_wake(waker)) {
             state.task = Some(waker.clone());
         }
-        Ok(Fetched { answers: state.answers })
+        Ok(Fetched { answers: state.answers, has_part })
     }
 
     /// Records that the kernel has accepted another `bytes` bytes; if that was the `whole` buffer, all
@@ -386,10 +455,11 @@ impl Shared {
         }
     }
 
-    /// The number of answer bytes that the peer has not accepted yet.
+    /// The number of answer bytes that the peer has not accepted yet. A large answer counts as one part, so
+    /// that a few of them hold up no requests.
     pub(super) fn answers_waiting(&self) -> usize {
         let state = self.state.lock();
-        (state.answers - state.answers_written) as usize
+        (state.answers - state.answers_written) as usize + state.large_answers * PART_BYTES
     }
 
     /// Delivers an answer to the task that awaits it.
@@ -425,7 +495,7 @@ impl Shared {
         }
         let why = Arc::new(why);
         state.closed = Some(Arc::clone(&why));
-        state.out = Vec::new();
+        (state.out, state.large) = Default::default();
         let written = state.written;
         let mut wakers = Vec::from_iter(state.task.take());
         for slot in &mut state.slots {
@@ -449,6 +519,8 @@ impl Shared {
 pub(super) struct Fetched {
     /// The number of answer bytes appended up to the end of the fetched data.
     answers: u64,
+    /// Whether it ends with a part of a large frame.
+    pub(super) has_part: bool,
 }
 
 impl Future for Reply {

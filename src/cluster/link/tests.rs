@@ -160,6 +160,47 @@ fn many_requests_at_once_and_large_ones() {
 }
 
 #[test]
+fn others_overtake_a_large_request_and_a_large_answer() {
+    run(async {
+        let (client, server) = pair(Limits::default()).await;
+        let (sender, large) = (client.sender(), bytes::Bytes::from(vec![7; 16 * LARGE_BYTES]));
+        let (begun, mut has_begun) = tokio::sync::mpsc::unbounded_channel();
+        spawn_local(client.run(|_, _| {}));
+        spawn_local(server.run(move |sender, frame| {
+            let _ = begun.send(frame.payload.len());
+            sender.reply_from(frame.id, frame.payload);
+        }));
+        let mut reply = sender.try_request_in_parts(frame::FIRST_BULK_KIND, large.clone()).unwrap();
+        for _ in ["the request", "the answer"] {
+            assert_eq!(sender.request(ECHO, b"small").await.unwrap(), "small");
+            assert!(
+                Pin::new(&mut reply).poll(&mut Context::from_waker(std::task::Waker::noop())).is_pending()
+            );
+            assert_eq!(has_begun.recv().await, Some(5));
+            if let Some(len) =
+                tokio::select! { biased; len = has_begun.recv() => len, _ = &mut reply => None }
+            {
+                assert_eq!(len, large.len());
+            }
+        }
+        assert!(reply.await.unwrap() == large);
+    });
+}
+
+#[test]
+fn a_request_of_which_parts_are_missing_was_not_sent() {
+    run(async {
+        let (wire, link) = half(Limits::default()).await;
+        let reply =
+            link.sender().try_request_in_parts(frame::FIRST_BULK_KIND, vec![7; 32 * LARGE_BYTES].into());
+        spawn_local(link.run(|_, _| {}));
+        tokio::task::yield_now().await;
+        drop(wire);
+        assert!(matches!(reply.unwrap().await, Err(CallError::NotSent(_))));
+    });
+}
+
+#[test]
 fn both_sides_may_ask() {
     run(async {
         let (one, other) = pair(Limits::default()).await;

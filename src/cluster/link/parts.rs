@@ -1,0 +1,156 @@
+//! Large frames, which travel in parts between other frames.
+//!
+//! Each part is a frame of kind [`PART`], whose id numbers the large frame. Together, the payloads of the parts are the
+//! large frame with its header. Several large frames take turns, so a smaller one may overtake a larger one.
+//!
+//! Everything here is pure. Invariant: no step copies more than one part.
+
+use super::frame::{self, Frame, HEADER, PART, TooLarge};
+use bytes::{Buf, BufMut};
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+
+/// The first version of the protocol that has parts.
+pub(super) const SINCE_VERSION: u16 = 6;
+
+/// Payloads from this size on are worth sending in parts.
+pub(crate) const LARGE_BYTES: usize = 1 << 20;
+
+/// The size of a part, in bytes.
+pub(super) const PART_BYTES: usize = 256 << 10;
+
+/// How many large frames take turns. The receiver holds memory for each of them.
+const AT_ONCE: usize = 8;
+
+/// The large frames that wait to be sent.
+#[derive(Default)]
+pub(super) struct Outgoing {
+    frames: VecDeque<Unsent>,
+    last_number: u64,
+}
+
+struct Unsent {
+    number: u64,
+    kind: u8,
+    id: u64,
+    is_begun: bool,
+    payload: Box<dyn Buf + Send>,
+}
+
+impl Outgoing {
+    /// Queues a frame.
+    pub(super) fn push(&mut self, kind: u8, id: u64, payload: Box<dyn Buf + Send>) {
+        self.last_number += 1;
+        self.frames.push_back(Unsent { number: self.last_number, kind, id, is_begun: false, payload });
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.frames.is_empty()
+    }
+
+    /// Appends the next part to `out`, if there is one. Returns the kind and the id of the frame that it completes.
+    pub(super) fn append_part(&mut self, out: &mut Vec<u8>) -> Option<(u8, u64)> {
+        let mut next = self.frames.pop_front()?;
+        let appended = frame::append(out, PART, next.number, |out| {
+            if !std::mem::replace(&mut next.is_begun, true) {
+                frame::append_header(out, next.payload.remaining(), next.kind, next.id);
+            }
+            out.put((&mut next.payload).take(PART_BYTES));
+        });
+        appended.expect("a part fits into a frame");
+        if !next.payload.has_remaining() {
+            return Some((next.kind, next.id));
+        }
+        self.frames.insert(self.frames.len().min(AT_ONCE - 1), next);
+        None
+    }
+}
+
+/// The large frames of which parts have arrived, by number.
+#[derive(Default)]
+pub(super) struct Incoming(HashMap<u64, Partial>);
+
+struct Partial {
+    length: usize,
+    kind: u8,
+    id: u64,
+    payload: Vec<u8>,
+}
+
+impl Incoming {
+    /// Takes a part; returns the frame that it completes. Fails if that is larger than it may be, than it was announced,
+    /// or than memory allows.
+    pub(super) fn take(&mut self, part: &Frame) -> Result<Option<Frame>, TooLarge> {
+        let (mut bytes, has_room) = (&part.payload[..], self.0.len() < AT_ONCE);
+        let mut partial = match self.0.entry(part.id) {
+            Entry::Occupied(partial) => partial,
+            Entry::Vacant(place) => {
+                let header = frame::header(bytes).filter(|_| has_room);
+                let (length, kind, id) = header.ok_or(TooLarge { kind: PART, length: bytes.len() })?;
+                let mut payload = Vec::new();
+                if length > frame::limit(kind) || payload.try_reserve_exact(length).is_err() {
+                    return Err(TooLarge { kind, length });
+                }
+                bytes.advance(HEADER);
+                place.insert_entry(Partial { length, kind, id, payload })
+            }
+        };
+        let Partial { length, kind, payload, .. } = partial.get_mut();
+        if payload.len() + bytes.len() > *length {
+            return Err(TooLarge { kind: *kind, length: payload.len() + bytes.len() });
+        }
+        payload.extend_from_slice(bytes);
+        if payload.len() < *length {
+            return Ok(None);
+        }
+        let Partial { kind, id, payload, .. } = partial.remove();
+        Ok(Some(Frame { kind, id, payload: payload.into() }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::{Bytes, BytesMut};
+
+    #[test]
+    fn frames_take_turns_and_arrive_whole() {
+        let frame = |id: u64| {
+            let length = if id == 0 { 40 * PART_BYTES } else { id as usize * PART_BYTES / 4 };
+            Frame { kind: 200, id, payload: vec![id as u8; length].into() }
+        };
+        let (mut outgoing, mut incoming, mut arrived) =
+            (Outgoing::default(), Incoming::default(), Vec::new());
+        (0..20).for_each(|id| outgoing.push(200, id, Box::new(frame(id).payload)));
+        while !outgoing.is_empty() {
+            let mut out = Vec::new();
+            let completed = outgoing.append_part(&mut out);
+            assert!(out.len() <= PART_BYTES + 2 * HEADER);
+            let part = frame::take(&mut BytesMut::from(&out[..])).unwrap().unwrap();
+            let whole = incoming.take(&part).unwrap();
+            assert_eq!(completed, whole.as_ref().map(|whole| (whole.kind, whole.id)));
+            arrived.extend(whole);
+        }
+        assert_eq!((arrived.len(), arrived[19].id), (20, 0));
+        assert!(arrived.iter().all(|whole| *whole == frame(whole.id)));
+    }
+
+    #[test]
+    fn parts_that_make_no_frame_are_refused() {
+        let part = |length, kind, more| {
+            let mut payload = Vec::new();
+            frame::append_header(&mut payload, length, kind, 1);
+            payload.resize(HEADER + more, 0);
+            Frame { kind: PART, id: 1, payload: payload.into() }
+        };
+        let cut_off = Frame { payload: Bytes::from_static(b"short"), ..part(0, 0, 0) };
+        for wrong in
+            [cut_off, part(3, 200, 4), part(frame::CONTROL_LIMIT + 1, 1, 0), part(usize::MAX, 200, 0)]
+        {
+            assert!(Incoming::default().take(&wrong).is_err(), "{wrong:?}");
+        }
+        let mut incoming = Incoming::default();
+        let begun = (0..100).take_while(|id| incoming.take(&Frame { id: *id, ..part(2, 200, 1) }).is_ok());
+        assert_eq!(begun.count(), AT_ONCE);
+    }
+}
