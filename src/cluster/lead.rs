@@ -180,7 +180,9 @@ impl Leader {
         match map.members.get(&node) {
             None => Err("not a member"),
             Some(member) if member.incarnation != incarnation => Err("another process"),
-            Some(_) if is_behind => Err("it hears of no changes: its disk may hang"),
+            Some(_) if is_behind => {
+                Err("it applies no changes of the map: a long command holds it up, or its disk")
+            }
             // Its keys would be served by nobody while it counts as alive.
             Some(_) if is_far => Err("answers take too long to reach it"),
             // The request marks the member as alive, so that it is marked up again, but its partitions have

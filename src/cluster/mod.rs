@@ -5,6 +5,7 @@
 //! [`lead`] is how a leader treats its members. Only [`link`] and [`consensus`] use sockets, files and
 //! clocks; `server/member.rs` drives it all.
 
+pub(crate) mod capacity;
 pub mod consensus;
 pub mod joining;
 pub mod keepers;

@@ -1,13 +1,14 @@
 //! The changes that the leader of a cluster proposes: copies where they are missing, with primaries and
-//! copies spread evenly.
+//! copies spread in proportion to the nodes' memory.
 //!
 //! [`plan`] looks only at the metadata and returns the next few changes towards the desired state; once those
 //! are made, it is called again. It is safe to stop, to continue under another leader, or to be late at any
 //! point, because each change is safe by itself (see [`metadata`](super::metadata)).
 //!
-//! Partitions placed by hand go to their node first, and stay there; all others are spread evenly around
-//! them.
+//! Partitions placed by hand go to their node first, and stay there; all others are spread around them. No
+//! node is given a copy for which it has had no room ([`Shortage`]).
 
+use super::capacity::{self, Capacity, Shortage};
 use super::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Refusal};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,8 @@ const MOVES: usize = 8;
 /// The changes to propose now. `lost` are members that have been silent for so long that data held only by
 /// them is given up.
 pub fn plan(metadata: &Metadata, lost: &BTreeSet<NodeId>) -> Vec<Change> {
-    let mut planner = Planner { next: metadata.clone(), changes: Vec::new() };
+    let mut planner =
+        Planner { next: metadata.clone(), changes: Vec::new(), shortages: Shortage::all(metadata) };
     planner.restart_lost(lost);
     planner.add_copies();
     planner.copy_to_pinned();
@@ -78,8 +80,8 @@ impl Outlook {
     pub fn left(&mut self, now: &Metadata, now_ns: u64) -> Movement {
         let holds = |(then, at_ns): &(Metadata, u64)| {
             now_ns.saturating_sub(*at_ns) < Outlook::LIFE_NS
-                && (&now.members, now.copies, &now.pins, &now.draining)
-                    == (&then.members, then.copies, &then.pins, &then.draining)
+                && (&now.members, now.copies, &now.pins, &now.draining, &now.settings)
+                    == (&then.members, then.copies, &then.pins, &then.draining, &then.settings)
                 && now.partitions.iter().any(Assignment::is_moving)
         };
         let last = self.last.take().filter(holds).unwrap_or_else(|| (completed(now.clone()), now_ns));
@@ -135,6 +137,7 @@ struct Planner {
     /// The metadata with all planned changes applied.
     next: Metadata,
     changes: Vec<Change>,
+    shortages: BTreeMap<u8, Shortage>,
 }
 
 /// How many partitions or copies each node has.
@@ -167,9 +170,24 @@ impl Planner {
         nodes.iter().map(|node| (*node, count(*node))).collect()
     }
 
-    /// The fair share of each of `nodes`, in partitions, if each partition has `copies` copies.
-    fn share(&self, nodes: &[NodeId], copies: usize) -> usize {
-        (self.next.partitions.len() * copies.min(nodes.len())).div_ceil(nodes.len().max(1))
+    /// The load of `nodes` and their fair share, if each partition `counts` at `copies` of them. A node whose share is
+    /// smaller than the greatest counts as loaded with the difference, so that all have the same share.
+    fn weighed(
+        &self,
+        nodes: &[NodeId],
+        copies: usize,
+        counts: impl Fn(&Assignment, NodeId) -> bool,
+    ) -> (Load, usize) {
+        let partitions = self.next.partitions.len();
+        let shares = capacity::shares(&self.next, nodes, partitions * copies.min(nodes.len()), partitions);
+        let (mut load, greatest) = (self.load(nodes, counts), shares.values().copied().max().unwrap_or(0));
+        load.iter_mut().for_each(|(node, load)| *load += greatest - shares[node]);
+        (load, greatest)
+    }
+
+    /// Whether `node` may have room for a copy of `partition`.
+    fn may_fit(&self, partition: u8, node: NodeId) -> bool {
+        self.shortages.get(&partition).is_none_or(|shortage| !shortage.nodes.contains_key(&node))
     }
 
     /// The number of copies in progress to each node. Copies whose primary does not serve make no progress,
@@ -200,7 +218,7 @@ impl Planner {
     /// Restarts partitions whose every copy was on lost members.
     fn restart_lost(&mut self, lost: &BTreeSet<NodeId>) {
         let nodes = self.nodes();
-        let mut load = self.load(&nodes, |assignment, node| assignment.primary() == Some(node));
+        let (mut load, _) = self.weighed(&nodes, 1, |assignment, node| assignment.primary() == Some(node));
         for partition in self.numbers() {
             let assignment = &self.next.partitions[usize::from(partition)];
             let is_lost = assignment.in_sync.iter().all(|node| lost.contains(node));
@@ -215,7 +233,8 @@ impl Planner {
     fn add_copies(&mut self) {
         let nodes = self.nodes();
         let wanted = self.next.copies.min(nodes.len());
-        let mut load = self.load(&nodes, Assignment::involves);
+        let (mut load, share) = self.weighed(&nodes, wanted, Assignment::involves);
+        let is_limited = Capacity::is_any_limited(&self.next, nodes.iter().copied());
         let mut joining = self.under_way(&nodes);
         // Partitions with the fewest copies come first, as they are most at risk. Copies on nodes being
         // drained do not count.
@@ -227,7 +246,12 @@ impl Planner {
                     continue;
                 }
                 let room = |node: &NodeId| joining.get(node).is_some_and(|n| *n < JOINING_PER_NODE);
-                let Some(node) = self.node_for(partition, &nodes, &load, room) else { continue };
+                let Some(node) = self.node_for(partition, &load, share, room) else { continue };
+                // A node with a limit would evict keys for a copy beyond its share, so a better one is waited for.
+                let best = || self.node_for(partition, &load, share, |_| true);
+                if is_limited && load[&node] >= share && best().is_some_and(|best| load[&best] < share) {
+                    continue;
+                }
                 self.change(Change::AddCopy { partition, epoch: self.epoch(partition), node });
                 add(&mut load, node);
                 add(&mut joining, node);
@@ -243,7 +267,7 @@ impl Planner {
             let Some(node) = self.pinned(partition) else { continue };
             let assignment = &self.next.partitions[usize::from(partition)];
             let is_wanted = self.next.is_served(assignment) && !assignment.involves(node);
-            if is_wanted && joining[&node] < JOINING_PER_NODE {
+            if is_wanted && joining[&node] < JOINING_PER_NODE && self.may_fit(partition, node) {
                 self.change(Change::AddCopy { partition, epoch: self.epoch(partition), node });
                 add(&mut joining, node);
             }
@@ -254,15 +278,15 @@ impl Planner {
     fn node_for(
         &self,
         partition: u8,
-        nodes: &[NodeId],
         load: &Load,
+        share: usize,
         room: impl Fn(&NodeId) -> bool,
     ) -> Option<NodeId> {
         let assignment = &self.next.partitions[usize::from(partition)];
-        let free = nodes.iter().copied().filter(|node| !assignment.involves(*node) && room(node));
+        let free = load.keys().copied().filter(|node| !assignment.involves(*node) && room(node));
+        let free = free.filter(|node| self.may_fit(partition, *node));
         // Of the nodes below their share, the first is taken, so that neighbouring partitions end up
         // together.
-        let share = self.share(nodes, self.next.copies);
         free.min_by_key(|node| {
             (self.shares_zone(assignment, *node), load.get(node).map(|load| share.max(*load)))
         })
@@ -277,8 +301,7 @@ impl Planner {
     fn drop_copies(&mut self) {
         let nodes = self.nodes();
         let wanted = self.next.copies.min(nodes.len()).max(1);
-        let share = self.share(&nodes, wanted);
-        let mut load = self.load(&nodes, Assignment::involves);
+        let (mut load, share) = self.weighed(&nodes, wanted, Assignment::involves);
         for partition in self.numbers() {
             let assignment = &self.next.partitions[usize::from(partition)];
             let staying = assignment.in_sync.iter().filter(|node| nodes.contains(node)).count();
@@ -330,14 +353,16 @@ impl Planner {
     fn spread_copies(&mut self) {
         let nodes = self.nodes();
         let wanted = self.next.copies.min(nodes.len());
-        let share = self.share(&nodes, wanted);
-        let mut load = self.load(&nodes, Assignment::involves);
+        let (mut load, share) = self.weighed(&nodes, wanted, Assignment::involves);
         let mut joining = self.under_way(&nodes);
         let moving = |a: &Assignment| a.in_sync.len() + a.joining.len() > wanted;
         let mut moves = self.next.partitions.iter().filter(|assignment| moving(assignment)).count();
+        // Nodes that have too few copies, and no room for more.
+        let mut passed = BTreeSet::new();
         // A copy that is being moved still counts at the node that it moves from.
         while moves < MOVES * nodes.len() {
-            let Some(to) = least(&load).filter(|to| joining[to] < JOINING_PER_NODE) else { return };
+            let to = load.iter().filter(|(node, _)| !passed.contains(*node)).min_by_key(|(_, count)| **count);
+            let Some(to) = to.map(|(to, _)| *to).filter(|to| joining[to] < JOINING_PER_NODE) else { return };
             // All partitions of an overloaded node may have been placed by hand: then the next node is tried.
             let mut from: Vec<NodeId> = nodes.iter().copied().filter(|n| load[n] >= load[&to] + 2).collect();
             // Nodes above their share give copies one after the other, so that few nodes send copies at the
@@ -349,6 +374,7 @@ impl Planner {
                 let fits = |(number, a): &(u8, &Assignment)| {
                     a.in_sync.contains(&from)
                         && !a.involves(to)
+                        && self.may_fit(*number, to)
                         && !moving(a)
                         && a.hand_over.is_none()
                         && self.pinned(*number) != Some(from)
@@ -359,7 +385,13 @@ impl Planner {
                 let cost = |(_, a): &(u8, &Assignment)| (self.shares_zone(a, to), a.primary() == Some(from));
                 self.next.numbered().filter(fits).min_by_key(cost).map(|found| (from, found))
             });
-            let Some((from, (partition, assignment))) = found else { return };
+            let Some((from, (partition, assignment))) = found else {
+                if self.numbers().all(|partition| self.may_fit(partition, to)) {
+                    return;
+                }
+                passed.insert(to);
+                continue;
+            };
             let epoch = assignment.epoch;
             self.change(Change::AddCopy { partition, epoch, node: to });
             add(&mut load, to);
@@ -377,10 +409,9 @@ impl Planner {
         let will_lead = |assignment: &Assignment, node: NodeId| {
             assignment.hand_over.or(assignment.primary()) == Some(node)
         };
-        let mut load = self.load(&nodes, will_lead);
         // While copies are in progress, only nodes above their share hand over: the node with the fewest may
         // yet get some from another.
-        let share = self.share(&nodes, 1);
+        let (mut load, share) = self.weighed(&nodes, 1, will_lead);
         let is_calm = self.next.partitions.iter().all(|assignment| assignment.joining.is_empty());
         let mut pending = Load::new();
         for assignment in &self.next.partitions {

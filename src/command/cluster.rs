@@ -6,6 +6,7 @@
 //! with one member.
 
 mod admin;
+mod memory;
 mod slots;
 mod status;
 pub mod view;

@@ -15,7 +15,8 @@ use std::time::Instant;
 pub(super) mod kind {
     /// A request to be answered by the node that serves its keys.
     pub const FORWARD: u8 = 0x80;
-    /// Entries of a replication stream; answered once they are applied.
+    /// Entries of a replication stream; answered once they are applied, with the room that a node with a limit has
+    /// left for copies.
     pub const REPLICATION: u8 = 0x81;
     /// Entries of a replication stream to another node, which does not answer; answered once they are kept. See
     /// [`Hint`](crate::state::hints::Hint).

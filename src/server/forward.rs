@@ -7,6 +7,7 @@
 //! changes nothing, or if its partition would know that it has run (`state/completions.rs`).
 
 pub(super) mod here;
+mod large;
 mod merge;
 mod multiget;
 mod pending;
@@ -288,6 +289,9 @@ fn ask_now(
     run: Run,
     follows: bool,
 ) -> Option<Asked> {
+    if large::is_large(part) {
+        return None;
+    }
     let links = worker.links.borrow();
     let reply = send(worker, links.get(&node)?, request, part, run, follows).ok()?;
     Some(Asked { node, reply, run })
@@ -301,37 +305,9 @@ fn send(
     run: Run,
     follows: bool,
 ) -> Result<Reply, CallError> {
-    let caller = &request.caller;
-    let user = caller.user.as_ref().map_or(&b""[..], |user| &*user.name);
-    if user.len() > usize::from(u16::MAX) {
-        return Err(CallError::Full);
-    }
-    let flags = [
-        (caller.tracker.is_some(), TRACKS),
-        (caller.no_touch, NO_TOUCH),
-        (caller.imports, IMPORTS),
-        (follows, FOLLOWS),
-    ];
-    let header = RequestHeader {
-        db: request.db as u32,
-        known: worker.state.cluster.version(),
-        proto: proto(request),
-        kind: match part.form {
-            Form::Single | Form::Blocking(_) => Kind::Single,
-            Form::Transaction => Kind::Transaction,
-            Form::Memcached => Kind::Memcached,
-        },
-        flags: flags.into_iter().filter(|(has, _)| *has).map(|(_, flag)| flag).sum(),
-        client: caller.client,
-        attempt: run.attempt,
-        again: again(part, run),
-        user,
-        cover: match part.target {
-            Target::Partitions(partitions) => Some(partitions),
-            Target::Partition(_) | Target::Node(_) => None,
-        },
-    };
-    let size = user.len() + part.requests.iter().map(|args| args.as_args().extent() + 64).sum::<usize>();
+    let header = header(worker, request, part, run, if follows { FOLLOWS } else { 0 })?;
+    let size =
+        header.user.len() + part.requests.iter().map(|args| args.as_args().extent() + 64).sum::<usize>();
     let token = part.form.token();
     let kind = if token.is_some() { kind::BLOCKING } else { kind::FORWARD };
     sender.try_request_with(kind, 8 + RequestHeader::LEN + size, |out| {
@@ -341,6 +317,42 @@ fn send(
             [raw] if part.form == Form::Memcached => out.extend_from_slice(&raw.as_args()[0]),
             requests => requests.iter().for_each(|args| args.as_args().write_request(out)),
         }
+    })
+}
+
+/// The header for a part, with `more` flags besides those of its client.
+#[inline]
+fn header<'r>(
+    worker: &Worker,
+    request: &'r Forwarded,
+    part: &Part,
+    run: Run,
+    more: u8,
+) -> Result<RequestHeader<'r>, CallError> {
+    let caller = &request.caller;
+    let user = caller.user.as_ref().map_or(&b""[..], |user| &*user.name);
+    if user.len() > usize::from(u16::MAX) {
+        return Err(CallError::Full);
+    }
+    let flags = [(caller.tracker.is_some(), TRACKS), (caller.no_touch, NO_TOUCH), (caller.imports, IMPORTS)];
+    Ok(RequestHeader {
+        db: request.db as u32,
+        known: worker.state.cluster.version(),
+        proto: proto(request),
+        kind: match part.form {
+            Form::Single | Form::Blocking(_) => Kind::Single,
+            Form::Transaction => Kind::Transaction,
+            Form::Memcached => Kind::Memcached,
+        },
+        flags: flags.into_iter().filter(|(has, _)| *has).map(|(_, flag)| flag).sum::<u8>() | more,
+        client: caller.client,
+        attempt: run.attempt,
+        again: again(part, run),
+        user,
+        cover: match part.target {
+            Target::Partitions(partitions) => Some(partitions),
+            Target::Partition(_) | Target::Node(_) => None,
+        },
     })
 }
 

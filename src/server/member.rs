@@ -681,7 +681,9 @@ impl Membership {
         let until_ns = self.now_ns() + POSITION_TIMEOUT.as_nanos() as u64 / 2;
         loop {
             let seen = cluster.version();
-            match copies::positions(&self.state, &asked) {
+            // A command may hold a partition for long, and this thread renews leases.
+            let (state, asked) = (Arc::clone(&self.state), asked.clone());
+            match tokio::task::spawn_blocking(move || copies::positions(&state, &asked)).await? {
                 Ok(positions) => return encode(&positions),
                 Err(why) if self.now_ns() > until_ns => return Err(why.into()),
                 Err(_) => {}

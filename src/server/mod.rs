@@ -30,6 +30,7 @@ mod run_memcache;
 mod run_resp;
 pub mod service;
 mod settings;
+mod staging;
 mod strays;
 mod stream;
 mod switch_master;

@@ -6,6 +6,7 @@
 //! then, or soon will.
 
 mod applier;
+mod large;
 
 use super::ahead::{Expected, peek_resp};
 use super::data_links::{FORGOTTEN, NOT_UNDERSTOOD, kind};
@@ -14,7 +15,7 @@ use super::links::{Purpose, accept, admit, log_refused_link};
 use super::proxy::{Waited, proxy_client, wait};
 use super::request_header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
 use super::{participant, pressure, remote_subscribers, run_memcache, settings, strays};
-use crate::cluster::link::{Frame, Handler, Sender};
+use crate::cluster::link::{Frame, Handler, LARGE_BYTES, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::command::engine::blocking;
 use crate::command::engine::call::{self, Flow, Foreseen, Site};
@@ -29,6 +30,7 @@ use crate::state::replication::Waits;
 use crate::state::tracking::Author;
 use crate::worker::Worker;
 use applier::Applier;
+use bytes::Buf;
 use shoal_protocol::memcache;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
 use std::cell::RefCell;
@@ -89,6 +91,9 @@ impl Handler for Receiver {
             // These must not queue behind requests that wait for what they may release.
             kind::TWO_PHASE => {
                 tokio::task::spawn_local(take_part(Rc::clone(&self.worker), sender.clone(), frame));
+            }
+            kind::FORWARD if RequestHeader::is_alone(&frame.payload) => {
+                tokio::task::spawn_local(large::take(Rc::clone(&self.peer), sender.clone(), frame));
             }
             kind::FORWARD => {
                 self.expected.begin_next(&self.worker.state);
@@ -560,7 +565,9 @@ impl Peer {
                 Waited::Lost => sender.lose(id),
                 // The answer counts only if this node still holds its lease.
                 Waited::Answered if !worker.state.cluster.has_lease() => sender.lose(id),
-                Waited::Answered => sender.reply(id, &[&[forward::ANSWERED], &*out.take_bytes()].concat()),
+                Waited::Answered => {
+                    sender.reply_from(id, (&[forward::ANSWERED][..]).chain(large::Answer(out)))
+                }
                 Waited::SentOn(request) => {
                     let mut bytes = vec![forward::SENT_ON];
                     request.as_args().write_request(&mut bytes);
@@ -633,15 +640,15 @@ fn conclude(
     let asked = std::mem::take(&mut client.conditions.asked);
     if waits.is_empty()
         && asked.is_empty()
-        && let Some(reply) = out.contiguous()
+        && let Some(reply) = out.contiguous().filter(|reply| reply.len() < LARGE_BYTES)
     {
         sender.reply(id, reply);
         out.clear();
         return true;
     }
-    let reply = out.take_bytes();
+    let reply = large::Answer(std::mem::replace(out, Output::new(out.proto)));
     if waits.is_empty() && asked.is_empty() {
-        sender.reply(id, &reply);
+        sender.reply_from(id, reply);
         return true;
     }
     let (sender, worker) = (sender.clone(), Rc::clone(worker));
@@ -649,7 +656,7 @@ fn conclude(
         let agreed = asked.is_empty() || settings::agreed(&worker, asked).await;
         let arriving = tokio::time::timeout(forward::REQUEST_TIMEOUT, poll_fn(|task| waits.poll(task)));
         let arrived = agreed && arriving.await.unwrap_or(false);
-        if arrived { sender.reply(id, &reply) } else { sender.lose(id) }
+        if arrived { sender.reply_from(id, reply) } else { sender.lose(id) }
     });
     true
 }

@@ -6,7 +6,7 @@
 //! stream starts with a full sync.
 
 use super::data_links::{connect, kind, link};
-use crate::cluster::link::{CallError, Reply, Sender};
+use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::state::hints::{Hint, HintSender};
 use crate::state::replication::ReplicationStream;
@@ -40,6 +40,7 @@ pub(super) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
         tokio::time::sleep(RETRY_DELAY).await;
     }
     let Some(link) = link else { return break_off(&worker, &stream) };
+    stream.note_version(link.peer().version);
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut sending = Sending {
@@ -47,6 +48,7 @@ pub(super) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
         sender: link.sender(),
         under_way: VecDeque::new(),
         sent: 0,
+        in_parts: 0,
         hints: HintSender::new(worker.state.cluster.me(), Arc::clone(&stream)),
         hinted: Vec::new(),
         checks,
@@ -79,6 +81,8 @@ struct Sending {
     under_way: VecDeque<(u64, Reply)>,
     /// The position up to which frames were sent.
     sent: u64,
+    /// The position after the last frame that was sent in parts. Later frames would overtake it.
+    in_parts: u64,
     hints: HintSender,
     /// Unanswered messages to keepers, with their numbers.
     hinted: Vec<(NodeId, u64, Reply)>,
@@ -92,7 +96,11 @@ impl Sending {
             while let Some((position, reply)) = self.under_way.front_mut() {
                 match Pin::new(reply).poll(task) {
                     Poll::Pending => break,
-                    Poll::Ready(Ok(_)) => self.stream.ack(*position),
+                    Poll::Ready(Ok(room)) => {
+                        self.stream
+                            .note_room(room.first_chunk().map_or(u64::MAX, |room| u64::from_le_bytes(*room)));
+                        self.stream.ack(*position);
+                    }
                     Poll::Ready(Err(error)) => {
                         tracing::warn!("node {} does not follow: {error}", self.to);
                         return Poll::Ready(());
@@ -118,12 +126,22 @@ impl Sending {
 
     /// Sends the next frame; returns false if there is none, or no room for it.
     fn send(&mut self, task: &mut Context<'_>) -> Result<bool, CallError> {
-        if self.under_way.len() >= UNDER_WAY {
+        if self.under_way.len() >= UNDER_WAY || !self.stream.has(self.in_parts) {
             return Ok(false);
         }
         let Poll::Ready(frame) = self.stream.poll_frame(self.sent, task) else { return Ok(false) };
-        match self.sender.try_request(kind::REPLICATION, &frame.records) {
+        // Frames of small records end a little after `LARGE_BYTES`.
+        let is_large = frame.records.len() > 4 * LARGE_BYTES;
+        let sent = if is_large {
+            self.sender.try_request_in_parts(kind::REPLICATION, frame.records)
+        } else {
+            self.sender.try_request(kind::REPLICATION, &frame.records)
+        };
+        match sent {
             Ok(reply) => {
+                if is_large {
+                    self.in_parts = frame.end;
+                }
                 self.under_way.push_back((frame.end, reply));
                 self.sent = frame.end;
                 Ok(true)

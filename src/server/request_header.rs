@@ -13,6 +13,8 @@ pub(super) const NO_TOUCH: u8 = 2;
 pub(super) const IMPORTS: u8 = 4;
 /// Flag: the request was sent after another one of the same connection, and may run only if that one did.
 pub(super) const FOLLOWS: u8 = 8;
+/// Flag: no other request of the same connection is on its way, so this one may wait while later frames are handled.
+pub(super) const ALONE: u8 = 128;
 
 /// The kind of a forwarded request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -119,6 +121,11 @@ impl<'h> RequestHeader<'h> {
             cover,
         };
         Some((header, bytes))
+    }
+
+    /// Whether a forwarded request has the flag [`ALONE`], without reading the rest.
+    pub fn is_alone(bytes: &[u8]) -> bool {
+        bytes.get(Self::CLIENT_AT - 1).is_some_and(|flags| flags & ALONE != 0)
     }
 
     /// The id of the client that sent a forwarded request, without reading the rest; 0 if the request is too

@@ -15,9 +15,11 @@ mod leaving;
 mod pace;
 mod promoting;
 mod roles;
+mod room;
 #[cfg(test)]
 mod tests;
 
+pub(super) use pace::PART_BYTES;
 pub use pace::Pace;
 pub use promoting::positions;
 
@@ -129,6 +131,7 @@ pub struct Copies {
     is_overtaken: bool,
     /// Whether the node is being stopped. What it has not copied in time is lost, so delaying clients is the lesser evil.
     is_leaving: bool,
+    room: room::Room,
     actions: Vec<Action>,
 }
 
@@ -182,6 +185,7 @@ impl Copies {
             wishes: VecDeque::new(),
             is_overtaken: false,
             is_leaving: false,
+            room: room::Room::default(),
             actions: Vec::new(),
         }
     }

@@ -13,7 +13,7 @@ use crate::store::entry::{Entry, ValueRef};
 use crate::store::rdb;
 use crate::store::table::Keyed;
 
-/// The kinds of effects, stored in their first byte.
+/// The kinds of effects, stored in their first byte. Those from 32 on belong to `staging.rs`.
 pub mod kind {
     /// Run a command.
     pub const COMMAND: u8 = 0;
@@ -161,7 +161,7 @@ fn transaction(out: &mut Vec<u8>, id: TransactionId) {
 }
 
 /// Writes a number in as few bytes as it needs (LEB128).
-fn number(out: &mut Vec<u8>, mut value: u64) {
+pub(super) fn number(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -169,7 +169,7 @@ fn number(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-fn bytes(out: &mut Vec<u8>, value: &[u8]) {
+pub(super) fn bytes(out: &mut Vec<u8>, value: &[u8]) {
     number(out, value.len() as u64);
     out.extend_from_slice(value);
 }

@@ -76,6 +76,8 @@ pub struct Eviction {
     foreign: AtomicUsize,
     /// The number of bytes that other nodes must evict but have not been told of yet.
     owed: AtomicUsize,
+    /// The share of all entries that may be evicted, in thousandths.
+    evictable: AtomicUsize,
 }
 
 impl Eviction {
@@ -309,14 +311,16 @@ pub fn shares(state: &State) -> Vec<(NodeId, usize)> {
     let eviction = &state.eviction;
     let Some((volatile, _)) = policy(state.config.choice(id::MAXMEMORY_POLICY)) else {
         eviction.foreign.store(0, Relaxed);
+        eviction.evictable.store(0, Relaxed);
         return Vec::new();
     };
     let (map, me) = (state.cluster.map(), state.cluster.me());
-    let (mut own, mut copies) = (0, BTreeMap::<NodeId, usize>::new());
+    let (mut all, mut own, mut copies) = (0, 0, BTreeMap::<NodeId, usize>::new());
     for number in 0..=u8::MAX {
         // A script may hold the partition for long, and one of many makes little difference.
         let Some(partition) = state.keyspace.try_enter(number) else { continue };
         let entries: usize = partition.dbs.iter().map(|db| evictable(db, volatile)).sum();
+        all += partition.dbs.iter().map(Db::len).sum::<usize>();
         match map.primary(number).filter(|node| *node != me) {
             Some(node) if !partition.is_led() => *copies.entry(node).or_default() += entries,
             _ => own += entries,
@@ -324,9 +328,19 @@ pub fn shares(state: &State) -> Vec<(NodeId, usize)> {
     }
     let foreign: usize = copies.values().sum();
     eviction.foreign.store((foreign * 1000).checked_div(own + foreign).unwrap_or(0), Relaxed);
+    eviction.evictable.store(((own + foreign) * 1000).checked_div(all).unwrap_or(1000), Relaxed);
     let owed = eviction.owed.swap(0, Relaxed);
     let share = |copied: usize| owed.saturating_mul(copied) / foreign.max(1);
     copies.into_iter().map(|(node, copied)| (node, share(copied))).filter(|(_, bytes)| *bytes > 0).collect()
+}
+
+/// How many bytes new copies may take at this node, including what can be evicted for them; `None` without a limit. A
+/// little is left for clients.
+pub(crate) fn room_for_copies(state: &State) -> Option<u64> {
+    let max = Some(state.config.size(id::MAXMEMORY) as u64).filter(|max| *max != 0)?;
+    let used = crate::memory::used_and_unreported().saturating_sub(state.lazyfree.pending_bytes()) as u64;
+    let kept = used * (1000 - state.eviction.evictable.load(Relaxed) as u64) / 1000;
+    Some((max - max / 32).saturating_sub(kept))
 }
 
 /// The number of entries of a database that may be evicted.

@@ -35,6 +35,7 @@ pub mod recent;
 pub mod remote_subscribers;
 pub mod replication;
 pub mod scripts;
+pub(crate) mod staging;
 pub mod stats;
 pub mod tracking;
 pub mod two_phase;

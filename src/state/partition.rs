@@ -3,7 +3,6 @@
 //! Invariant: a key lies in the partition of its slot, whatever its database.
 
 use super::effect;
-use super::full_sync::FullSync;
 use super::lazyfree::{Garbage, Lazyfree};
 use super::replication::{Head, Record, Replication, ReplicationStream, Role};
 use super::tracking::Reader;
@@ -11,7 +10,6 @@ use super::two_phase::Ledger;
 use super::waiting::Waiter;
 use crate::cluster::metadata::NodeId;
 use crate::store::db::Db;
-use crate::store::table::Keyed;
 use hashbrown::{HashMap, HashSet};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -135,9 +133,11 @@ impl Partition {
     ) {
         let noted = self.replication.as_ref().map(|own| own.noted());
         change(self);
+        let is_lacking =
+            self.replication.as_ref().is_some_and(|own| own.lacks(db, key)) && !self.put_off(db, key);
         if let Some(own) = &mut self.replication
             && own.is_copied()
-            && !own.lacks(db, key)
+            && !is_lacking
             && own.noted() == noted.unwrap_or(0) + 1
         {
             own.retract();
@@ -151,7 +151,7 @@ impl Partition {
         for (db, key) in replication.take_changed() {
             replication.note_told(db, &key);
             match self.dbs[db].find(crate::store::hasher::hash(&key), &key) {
-                Some(entry) => effect::write_put(replication.effects(), db, entry),
+                Some(entry) => replication.write_put(db, entry),
                 None => effect::write_remove(replication.effects(), db, &key),
             }
         }
@@ -239,19 +239,33 @@ impl Partition {
     ) {
         let node = stream.node;
         self.begin_full_sync(number, stream, begun, version);
-        while self.continue_full_sync(number, node, size).is_some() {}
+        // A replica that is not connected yet is sent large values whole.
+        while self.send_part(number, node, size, |stages| stages.or(Some(false))).is_some() {}
         if let Some(replica) = self.replication.as_mut().and_then(|own| own.replica(node)) {
             replica.count_in_sync();
         }
     }
 
     /// Sends the next part of about `size` bytes to `node`, if it is in a full sync; returns the part's end
-    /// in the stream and its length.
+    /// in the stream and its length. Large values wait until the node is connected.
     pub fn continue_full_sync(&mut self, number: u8, node: NodeId, size: usize) -> Option<(u64, usize)> {
+        self.send_part(number, node, size, |stages| stages)
+    }
+
+    /// [`Partition::continue_full_sync`] with `assume` applied to what is known of whether the node stages large values.
+    fn send_part(
+        &mut self,
+        number: u8,
+        node: NodeId,
+        size: usize,
+        assume: fn(Option<bool>) -> Option<bool>,
+    ) -> Option<(u64, usize)> {
         let mut own = self.replication.take()?;
         let (epoch, sequence, made_in) = (own.epoch, own.sequence, own.made_in);
         let sent = own.replica(node).and_then(|replica| {
-            let mut full_sync = replica.full_sync.take()?;
+            let stages = assume(replica.stream.stages());
+            let mut full_sync =
+                replica.full_sync.take_if(|sync| stages.is_some() || !sync.is_at_large_values(&self.dbs))?;
             let head = Head {
                 partition: number,
                 epoch,
@@ -260,7 +274,7 @@ impl Partition {
                 origin: full_sync.version,
             };
             let mut part = Vec::with_capacity(size + size / 4);
-            let is_all = self.next_part(&mut full_sync, size, &mut part);
+            let is_all = full_sync.next_part(&mut self.dbs, size, stages, &mut part);
             replica.last = replica.stream.append(&Record::Part(head), &part);
             if is_all {
                 replica.last = replica.stream.append(&Record::Last(head), &made_in.to_le_bytes());
@@ -271,26 +285,6 @@ impl Partition {
         });
         self.replication = Some(own);
         sent
-    }
-
-    /// Writes the next entries of a full sync to `part`; returns whether they were the last.
-    fn next_part(&self, full_sync: &mut FullSync, size: usize, part: &mut Vec<u8>) -> bool {
-        while let Some(db) = self.dbs.get(full_sync.db) {
-            if part.len() >= size {
-                return false;
-            }
-            let cursor = db.scan_until(full_sync.cursor, |entry| {
-                if !full_sync.is_ahead(full_sync.db, entry.key()) {
-                    effect::write_put(part, full_sync.db, entry);
-                }
-                part.len() >= size
-            });
-            full_sync.cursor = cursor;
-            if cursor == 0 {
-                full_sync.db += 1;
-            }
-        }
-        true
     }
 
     /// Takes all entries out of `db`, and notifies their watchers.

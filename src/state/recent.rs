@@ -38,6 +38,11 @@ pub struct Recent {
 }
 
 impl Recent {
+    /// Whether an entry with these effects can be kept.
+    pub(crate) fn keeps(effects: &[u8]) -> bool {
+        effects.len() <= KEPT && !super::staging::refers(effects)
+    }
+
     /// Adds the entry that was applied after `before`.
     pub fn push(&mut self, before: EntryId, entry: LogEntry) {
         if self.last() != before {

@@ -19,8 +19,9 @@ use super::effect;
 use super::full_sync::FullSync;
 use super::partition::DbKey;
 use super::recent::{EntryId, Recent};
+use super::staging::{self, Argument, Staged};
 use crate::cluster::metadata::NodeId;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// The number of unacknowledged records beyond which replies wait for a replica even where writes are
 /// acknowledged at once.
@@ -73,6 +74,10 @@ pub struct Replication {
     touched: Option<Vec<(usize, Vec<u8>)>>,
     /// Effects of the command that holds the partition's lock.
     effects: Vec<u8>,
+    /// The staged arguments that these effects refer to.
+    pub(super) referred: Vec<Arc<Argument>>,
+    /// At a replica: large values that are on their way.
+    pub(crate) staged: Staged,
 }
 
 /// A replica, as its primary sees it.
@@ -88,6 +93,11 @@ pub struct ReplicaLink {
     pub(super) full_sync: Option<FullSync>,
     /// The position in the stream of this partition's last record.
     pub(super) last: u64,
+    /// The position in the stream at which the full sync began, and the most room that the node has had since.
+    pub(super) first: u64,
+    pub(super) most_room: u64,
+    /// The arguments of requests that are staged at this replica.
+    pub(super) staged: Vec<Weak<Argument>>,
 }
 
 impl Replication {
@@ -108,19 +118,15 @@ impl Replication {
             changed: Vec::new(),
             touched: None,
             effects: Vec::new(),
+            referred: Vec::new(),
+            staged: Staged::default(),
         }
     }
 
     /// The state of a scratch copy: nothing is sent, but changes are recorded.
     pub fn scratch() -> Replication {
         let mut own = Replication::new(Role::Primary, 0);
-        own.replicas.push(ReplicaLink {
-            stream: ReplicationStream::new(0, 0),
-            in_sync: false,
-            begun: 0,
-            full_sync: None,
-            last: 0,
-        });
+        own.replicas.push(ReplicaLink::new(ReplicationStream::new(0, 0), 0));
         own.touched = Some(Vec::new());
         own
     }
@@ -157,6 +163,11 @@ impl Replication {
     /// Takes the keys that changed since the last call.
     pub fn take_changed(&mut self) -> Vec<DbKey> {
         each_once(std::mem::take(&mut self.changed))
+    }
+
+    /// The keys that changed since [`Replication::take_changed`], some of them more than once.
+    pub(super) fn changed(&self) -> &[DbKey] {
+        &self.changed
     }
 
     /// The number of recorded key changes.
@@ -200,6 +211,10 @@ impl Replication {
     fn send(&mut self, partition: u8) {
         self.sequence += 1;
         self.made_in = self.epoch;
+        let refers = !self.referred.is_empty();
+        if refers {
+            self.effects.insert(0, staging::kind::REFERS);
+        }
         for replica in &mut self.replicas {
             let head = Head {
                 partition,
@@ -210,6 +225,7 @@ impl Replication {
             };
             replica.last = replica.stream.append(&Record::Entry(head), &self.effects);
         }
+        self.referred.clear();
         self.effects.clear();
         if self.effects.capacity() > 1 << 16 {
             self.effects = Vec::new();
@@ -232,7 +248,7 @@ impl Replication {
     /// had been given up when this one was started.
     pub fn attach(&mut self, stream: Arc<ReplicationStream>, begun: u64) {
         self.detach(stream.node);
-        self.replicas.push(ReplicaLink { stream, in_sync: true, begun, full_sync: None, last: 0 });
+        self.replicas.push(ReplicaLink { in_sync: true, ..ReplicaLink::new(stream, begun) });
     }
 
     /// Attaches a replica like [`Replication::attach`], whose copy ends at `last`, and sends it the missing
@@ -290,13 +306,8 @@ impl Replication {
         self.detach(stream.node);
         let head = Head { partition, epoch: self.epoch, sequence: 0, stream: stream.number, origin: version };
         let last = stream.append(&Record::Begin(head), ledger);
-        self.replicas.push(ReplicaLink {
-            stream,
-            in_sync: false,
-            begun,
-            full_sync: Some(FullSync::new(version)),
-            last,
-        });
+        let full_sync = Some(FullSync::new(version));
+        self.replicas.push(ReplicaLink { full_sync, first: last, last, ..ReplicaLink::new(stream, begun) });
     }
 
     /// Whether any replica is in a full sync.
@@ -358,6 +369,19 @@ fn each_once<K: Ord>(mut keys: Vec<K>) -> Vec<K> {
 }
 
 impl ReplicaLink {
+    fn new(stream: Arc<ReplicationStream>, begun: u64) -> ReplicaLink {
+        ReplicaLink {
+            stream,
+            in_sync: false,
+            begun,
+            full_sync: None,
+            last: 0,
+            first: 0,
+            most_room: 0,
+            staged: Vec::new(),
+        }
+    }
+
     /// Makes replies wait for this replica. Keepers have nothing of its full sync, so they stand in for it only once
     /// it has acknowledged that.
     pub fn count_in_sync(&mut self) {

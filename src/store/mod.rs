@@ -5,6 +5,7 @@ pub mod digest;
 pub mod entry;
 pub mod excerpt;
 pub mod hasher;
+pub(crate) mod journal;
 pub mod prefetch;
 pub mod rdb;
 pub mod table;

@@ -384,6 +384,11 @@ impl<T: Keyed> Table<T> {
         self.segments.get(at).map(|segment| &*segment.items)
     }
 
+    /// The keys of the items of [segment](Table::segment) `at`.
+    pub(crate) fn keys_in(&self, at: usize) -> Option<Vec<Box<[u8]>>> {
+        Some(self.segment(at)?.iter().map(|item| item.key().into()).collect())
+    }
+
     /// Removes and returns all items.
     pub fn drain(&mut self) -> impl Iterator<Item = T> + use<T> {
         std::mem::take(self).segments.into_iter().flat_map(|segment| segment.items)

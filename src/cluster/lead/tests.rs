@@ -242,7 +242,7 @@ fn member_that_stops_receiving_changes_gets_no_lease() {
             map.apply(Change::Copies(3));
         }
     }
-    assert_eq!(outcome, Err("it hears of no changes: its disk may hang"));
+    assert_eq!(outcome, Err("it applies no changes of the map: a long command holds it up, or its disk"));
     assert!(leader.wants(&map, 9000 * MS).contains(&Change::Down(2)));
 }
 

@@ -270,3 +270,65 @@ fn plans_end_however_long_each_copy_takes() {
         }
     }
 }
+
+/// How many copies, and how many primaries, each node has.
+fn holdings(metadata: &Metadata) -> Vec<(usize, usize)> {
+    let count = |is: &dyn Fn(&Assignment) -> bool| metadata.partitions.iter().filter(|a| is(a)).count();
+    let of = |node: &NodeId| (count(&|a| a.involves(*node)), count(&|a| a.primary() == Some(*node)));
+    metadata.members.keys().map(of).collect()
+}
+
+/// One small node made the large ones evict half of their keys.
+#[test]
+fn partitions_are_placed_in_proportion_to_memory() {
+    let cases: [(usize, &[u64], &[usize]); 5] = [
+        (2, &[64, 64, 16], &[228, 228, 57]),
+        (1, &[10, 30], &[64, 192]),
+        (2, &[1000, 10, 30], &[256, 64, 192]),
+        (3, &[40, 40, 20, 20, 8], &[240, 240, 120, 120, 48]),
+        // A node that has not told counts as the largest.
+        (2, &[0, 40, 20], &[205, 205, 103]),
+    ];
+    for (copies, limits, shares) in cases {
+        for is_known_early in [false, true] {
+            let mut metadata = cluster(limits.len() as u64, copies);
+            if !is_known_early {
+                settle(&mut metadata);
+            }
+            for (node, bytes) in (1..).zip(limits).filter(|(_, bytes)| **bytes > 0) {
+                metadata.apply(Change::Set(vec![Capacity { bytes: *bytes, is_limit: true }.setting(node)]));
+            }
+            settle(&mut metadata);
+            let holdings = holdings(&metadata);
+            let is_near = |((held, _), share): (&(usize, usize), &usize)| held.abs_diff(*share) <= 2;
+            assert!(holdings.iter().zip(shares).all(is_near), "{limits:?}: {holdings:?}");
+            assert!(holdings.iter().all(|(_, served)| *served > 0), "{limits:?}: {holdings:?}");
+        }
+    }
+}
+
+#[test]
+fn machines_of_different_sizes_matter_only_beside_a_limit() {
+    let mut metadata = cluster(3, 2);
+    let told = (1..=3).map(|node| Capacity { bytes: node << 30, is_limit: false }.setting(node));
+    metadata.apply(Change::Set(told.collect()));
+    settle(&mut metadata);
+    assert_even(&metadata, &[1, 2, 3]);
+}
+
+#[test]
+fn copies_go_where_there_is_room() {
+    let mut metadata = cluster(3, 2);
+    settle(&mut metadata);
+    let short = |nodes: &[NodeId]| {
+        let shortage = Shortage { size: 1, nodes: nodes.iter().map(|node| (*node, 0)).collect() };
+        Change::Set((0..=u8::MAX).map(|partition| shortage.setting(partition)).collect())
+    };
+    metadata.apply(short(&[4]));
+    (4..=5).for_each(|node| _ = metadata::tests::admit(&mut metadata, member(node, "")));
+    settle(&mut metadata);
+    assert_even(&metadata, &[1, 2, 3, 5]);
+    metadata.apply(short(&[]));
+    settle(&mut metadata);
+    assert_even(&metadata, &[1, 2, 3, 4, 5]);
+}

@@ -52,6 +52,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         partitions(&map, &mut text);
         left(&map, cluster.outlook.lock().left(&map, cluster.now_ns()), &mut text);
         keepers(&map, &cx.state.hints.sizes(), &mut text);
+        super::memory::describe(&map, &mut text);
         placed(&map, &mut text);
         drained(&map, &mut text);
         gone(&map, &mut text);

@@ -10,8 +10,9 @@ use crate::command::table;
 use crate::state::State;
 use crate::state::copies::{Position, Question};
 use crate::state::keyspace::Guard;
-use crate::state::recent::{EntryId, LogEntry};
+use crate::state::recent::{EntryId, LogEntry, Recent};
 use crate::state::replication::{Record, Replication, Role};
+use crate::state::staging;
 use crate::state::stats::Stats;
 
 /// The result of applying a record.
@@ -77,6 +78,7 @@ impl Follower {
         }
         let is_counted = || map.partitions[usize::from(head.partition)].in_sync.contains(&state.cluster.me());
         let Some(own) = &mut guard.replication else { return Verdict::Early };
+        own.staged.follow(head.stream, &state.lazyfree);
         let is_synced = !own.is_whole && own.stream == head.stream;
         match record {
             Record::Entry(_) if own.is_whole && own.sequence + 1 == head.sequence => {
@@ -91,11 +93,15 @@ impl Follower {
                 guard.begin_resync(&state.lazyfree);
                 if let Some(own) = &mut guard.replication {
                     (own.is_whole, own.stream) = (false, head.stream);
+                    own.staged.clear(&state.lazyfree);
                     own.completions.restart(state.cluster.now_ns());
                 }
                 self.replay(state, guard, head.partition, effects)
             }
             Record::Entry(_) | Record::Part(_) if is_synced => {
+                self.replay(state, guard, head.partition, effects)
+            }
+            Record::Part(_) if own.is_whole && staging::refers(effects) => {
                 self.replay(state, guard, head.partition, effects)
             }
             Record::Last(_) if is_synced => {
@@ -150,7 +156,7 @@ pub fn take_over(state: &State, node: NodeId, asked: &[Question], told: &[Positi
 
 /// Records the last entry of a copy. Also keeps the entry itself if other replicas may lack it later.
 fn note_applied(own: &mut Replication, id: EntryId, effects: &[u8], are_others: bool) {
-    if are_others {
+    if are_others && Recent::keeps(effects) {
         own.recent.push(own.last_entry(), LogEntry { id, effects: effects.to_vec() });
     } else {
         own.recent.clear();

@@ -29,6 +29,7 @@ use crate::state::cluster::{Cluster, Route};
 use crate::state::keyspace::Held;
 use crate::state::partition::{Partition, PartitionSet, SLOTS, SLOTS_PER_PARTITION, partition_of, slot};
 use crate::state::replication::{Replication, Role};
+use crate::state::staging::is_worth_staging;
 use crate::state::tracking::Tracker;
 use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto};
 use smallvec::{SmallVec, smallvec};
@@ -264,6 +265,11 @@ fn decide(site: &mut Site, row: &'static Row, args: Args, held: &Held<'_>) -> Op
         Route::Here | Route::At(_) if several && site.state.cluster.is_any_copied(held) => {
             push_distributed(site, Distributed::single(row, args));
         }
+        Route::Here if is_staged(site, command, args, held) => {
+            let mut part = Part::new(Target::Partition(held[0].0), command, args);
+            part.is_recorded = is_recorded(command);
+            push(site, smallvec![part], Merge::Only);
+        }
         Route::Here => return None,
         Route::Reserved => return Some(Flow::Reserved),
         _ if site.client.is_proxy => site.client.refused = true,
@@ -303,6 +309,19 @@ fn decide(site: &mut Site, row: &'static Row, args: Args, held: &Held<'_>) -> Op
         Route::Scattered => push_distributed(site, Distributed::single(row, args)),
     }
     Some(Flow::Next)
+}
+
+/// Whether a client's request for the `held` partitions of this node has arguments that are first staged at their replicas.
+/// That happens on the way of a forwarded request.
+#[inline]
+fn is_staged(site: &Site, command: &Command, args: Args, held: &Held<'_>) -> bool {
+    is_worth_staging(args.extent())
+        && args.iter().any(|arg| is_worth_staging(arg.len()))
+        && !site.client.is_proxy
+        && command.flags.any(flag::WRITE.or(flag::SCRIPT))
+        && !command.flags.has(flag::BLOCKING)
+        && held.len() == 1
+        && site.state.cluster.is_any_copied(held)
 }
 
 /// Whether a request has keys and other nodes serve all of them.
@@ -433,9 +452,11 @@ pub fn forward_transaction(site: &mut Site, multi: &Multi, held: &Held<'_>) -> O
     let sent = stays
         && watching.keys.is_empty()
         && !multi.queue.iter().any(|(row, _)| is_about_the_asker(row.command));
+    let stages =
+        sent && multi.queue.iter().any(|(row, args)| is_staged(site, row.command, args.as_args(), held));
     match route {
         Route::Reserved => return Some(Flow::Reserved),
-        Route::Here if stays => return site.client.is_owed.then_some(Flow::Contended),
+        Route::Here if stays && !stages => return site.client.is_owed.then_some(Flow::Contended),
         _ if site.client.is_proxy => site.client.refused = true,
         _ if !watches && multi.queue.iter().all(|(row, _)| tells_of_this_node(row.command)) => {
             return site.client.is_owed.then_some(Flow::Contended);
@@ -444,7 +465,9 @@ pub fn forward_transaction(site: &mut Site, multi: &Multi, held: &Held<'_>) -> O
             site.out.array(answers.len());
             answers.into_iter().for_each(|(parts, merge)| push(site, parts, merge));
         }
-        Route::At(_) | Route::Nowhere if sent && (route != Route::Nowhere || held.len() == 1) => {
+        Route::Here | Route::At(_) | Route::Nowhere
+            if sent && (route != Route::Nowhere || held.len() == 1) =>
+        {
             let part = Part {
                 target: Target::Partition(held[0].0),
                 requests: multi.queue.iter().map(|(_, args)| args.clone()).collect(),

@@ -26,6 +26,7 @@ use crate::store::table::Keyed;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::sync::Arc;
 
+mod staged;
 #[cfg(test)]
 mod tests;
 
@@ -178,7 +179,7 @@ impl Replayer {
                     let id = reader.transaction()?;
                     held[0].1.with_ledger(|ledger| ledger.forget(id));
                 }
-                _ => return None,
+                _ => held = self.apply_staged(state, stats, held, &mut clock, kind, &mut reader)?,
             }
         }
         Some(held)

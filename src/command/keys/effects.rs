@@ -4,10 +4,9 @@ use super::Keys;
 use crate::command::Command;
 use crate::command::engine::replay;
 use crate::state::completions::MAX_ANSWER_BYTES;
-use crate::state::effect;
 use crate::state::keyspace::Held;
 use crate::state::partition::{DbKey, partition_of};
-use crate::state::replication::{Replication, Waits};
+use crate::state::replication::Waits;
 use shoal_protocol::resp::{Args, Output};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -37,12 +36,8 @@ impl<'a> Keys<'a> {
     /// other partitions, if that has changed anything. `key` must be the command's key.
     pub fn replay_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
         let (db, now_ms) = (self.db, self.now_ms);
-        let at = self.held_at(key).map(|(at, _)| at);
-        let found = at.and_then(|at| self.held[at].1.replication.as_mut());
-        if let Some(replication) = found.filter(|own| own.is_copied() && !own.lacks(db, key))
-            && !replication.take_changed().is_empty()
-        {
-            effect::write_command(replication.effects(), db, now_ms, args);
+        if let Some((at, _)) = self.held_at(key) {
+            self.held[at].1.note_command(db, now_ms, args, || Some(vec![(db, key.into())]));
         }
     }
 
@@ -54,12 +49,9 @@ impl<'a> Keys<'a> {
     fn write_effects(&mut self, replayed: Option<(u8, &Command)>, args: Args) {
         let (db, now_ms) = (self.db, self.now_ms);
         for (number, partition) in &mut self.held {
-            let Some(replication) = &mut partition.replication else { continue };
             match replayed {
-                Some((at, command)) if at == *number && !is_lacking(replication, db, command, args) => {
-                    if !replication.take_changed().is_empty() {
-                        effect::write_command(replication.effects(), db, now_ms, args.iter());
-                    }
+                Some((at, command)) if at == *number => {
+                    partition.note_command(db, now_ms, args.iter(), || keys_of(db, command, args));
                 }
                 _ => partition.note_states(),
             }
@@ -133,9 +125,9 @@ impl<'a> Keys<'a> {
     }
 }
 
-/// Whether a replica in full sync lacks any key of a command.
-fn is_lacking(replication: &Replication, db: usize, command: &Command, args: Args) -> bool {
-    let mut lacks = false;
-    let mut look = |at: usize| lacks |= replication.lacks(db, &args[at]);
-    replication.is_syncing() && (!command.keys.iter().all(|spec| spec.visit(args, &mut look)) || lacks)
+/// The keys of a command on database `db`; `None` if it does not name them all.
+fn keys_of(db: usize, command: &Command, args: Args) -> Option<Vec<DbKey>> {
+    let mut keys = Vec::new();
+    let mut add = |at: usize| keys.push((db, args[at].into()));
+    command.keys.iter().all(|spec| spec.visit(args, &mut add)).then_some(keys)
 }

@@ -9,6 +9,7 @@ use crate::command::Merge;
 use crate::command::engine::call::Site;
 use crate::command::engine::forward::{Caller, Form, Forwarded, Part, Parts, Target, by_primary, owes};
 use crate::state::partition::{PartitionSet, partition_of};
+use crate::state::staging::is_worth_staging;
 use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens};
 use shoal_protocol::resp::{OwnedArgs, Proto};
@@ -85,7 +86,8 @@ fn is_served(site: &Site, partition: u8) -> bool {
 /// Forwards a request for one key, which may change it if `writes` is set.
 fn one(site: &mut Site, key: &[u8], raw: &[u8], writes: bool) -> bool {
     let partition = partition_of(key);
-    let elsewhere = !is_served(site, partition);
+    // A large value is staged at the replicas on the way of a forwarded request.
+    let elsewhere = !is_served(site, partition) || is_worth_staging(raw.len());
     if elsewhere {
         let part = Part { is_recorded: writes, ..part(Target::Partition(partition), raw, !writes) };
         push(site, smallvec![part], Merge::Only);

@@ -5,9 +5,9 @@ use super::here::run_here;
 use super::merge::{bulk, merge, scanned, take_error};
 use super::{
     ANSWERED, Asked, FIRST_RETRY_DELAY, MEMCACHED_ERROR, REQUEST_TIMEOUT, RETRY_DELAY, Run, SENT_ON, UNKNOWN,
-    is_overdue, limits, multiget, node_of, own_script, proto, send, unserved_error,
+    is_overdue, large, limits, multiget, node_of, own_script, proto, send, unserved_error,
 };
-use crate::cluster::link::{CallError, LinkError};
+use crate::cluster::link::{CallError, LARGE_BYTES, LinkError};
 use crate::cluster::metadata::NodeId;
 use crate::command::Merge;
 use crate::command::engine::client::{Client, Ending, Watching};
@@ -158,6 +158,11 @@ impl PendingRequest<'_> {
                 Some(asked) => await_reply(worker, part, asked, seen).await,
                 None => match serving_node(worker, part) {
                     Some(node) if node == cluster.me() => {
+                        let _staged = if large::is_large(part) {
+                            Box::pin(large::stage(worker, part)).await
+                        } else {
+                            Vec::new()
+                        };
                         match run_here(worker, self.client, self.request, part, run).await {
                             Ok(answer) => return answer,
                             Err(error) => Err(error),
@@ -174,6 +179,8 @@ impl PendingRequest<'_> {
             }
             let error = match answer {
                 Ok(bytes) if part.form.token().is_some() => return self.finish_blocking(part, &bytes).await,
+                // An answer that came in parts has memory of its own, which is taken over.
+                Ok(bytes) if bytes.len() >= LARGE_BYTES => return bytes.into(),
                 Ok(bytes) => return bytes.to_vec(),
                 Err(error) => error,
             };
@@ -241,7 +248,11 @@ impl PendingRequest<'_> {
     /// Sends a part to `node` and waits for the answer. `seen` is the version of the map that names the node.
     async fn ask_once(&self, node: NodeId, part: &Part, run: Run, seen: u64) -> Result<Bytes, CallError> {
         let sender = link(self.worker, node).await.ok_or(CallError::Full)?;
-        let reply = send(self.worker, &sender, self.request, part, run, false)?;
+        let reply = if large::is_large(part) {
+            Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?
+        } else {
+            send(self.worker, &sender, self.request, part, run, false)?
+        };
         await_reply(self.worker, part, Asked { node, reply, run }, seen).await
     }
 

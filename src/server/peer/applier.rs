@@ -3,8 +3,8 @@
 use crate::cluster::link::{Frame, Sender};
 use crate::command::engine::follow::{Follower, Verdict};
 use crate::server::ahead::Expected;
-use crate::state::effect;
 use crate::state::replication::Record;
+use crate::state::{effect, evict};
 use crate::worker::Worker;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -38,7 +38,8 @@ impl Applier {
         loop {
             let Some((sender, frame)) = this.queue.borrow().front().cloned() else { return };
             if !this.has_refused.get() && this.apply(&frame.payload).await {
-                sender.reply(frame.id, &[]);
+                let room = evict::room_for_copies(&this.worker.state);
+                sender.reply_with(frame.id, |out| out.extend(room.into_iter().flat_map(u64::to_le_bytes)));
             } else {
                 this.has_refused.set(true);
                 sender.refuse(frame.id, "a record that does not follow what is here");

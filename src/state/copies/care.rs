@@ -33,6 +33,7 @@ impl Copies {
             let stuck = self.cut_stuck(&map, now_ns);
             wishes.extend(stuck.into_iter().filter(|cut| !wishes.contains(cut)).collect::<Vec<_>>());
             let (mut handed_over, finished) = (Vec::new(), std::mem::take(&mut self.finished));
+            self.forget_refused();
             self.syncing.retain(|node, number| {
                 let Some(mut partition) = state.keyspace.enter_unless_scripted(*number) else { return true };
                 let replica = partition.replication.as_mut().and_then(|own| own.replica(*node));
@@ -56,6 +57,7 @@ impl Copies {
             }
             if self.wishes.is_empty() {
                 wishes.extend(self.report(now_ns));
+                wishes.extend(self.mind_memory(state, &map, now_ns));
             }
             let asked = std::mem::take(&mut self.questions).into_iter();
             self.actions.extend(asked.map(|(node, questions)| Action::AskPositions { node, questions }));
@@ -146,6 +148,9 @@ impl Copies {
             let stream = self.stream(state, *node, now_ns);
             // A script may hold the partition for long, and this thread must not wait: it also renews leases.
             let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { continue };
+            if self.is_short(&mut partition, number, *node) {
+                continue;
+            }
             let Some(own) = &mut partition.replication else { continue };
             if own.role != Role::Primary || own.epoch != assignment.epoch {
                 continue;
@@ -182,9 +187,14 @@ impl Copies {
         let Some(progress) = self.streams.get_mut(&node) else { return };
         while progress.pace.has_room(now_ns) {
             let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { return };
+            if partition.lacks_room(node).is_some() {
+                return;
+            }
             let Some((end, bytes)) = partition.continue_full_sync(number, node, progress.pace.part()) else {
                 // The next partition may be synced, if this was the one.
-                if self.syncing.get(&node) == Some(&number) {
+                let replica = partition.replication.as_mut().and_then(|own| own.replica(node));
+                let waits = replica.is_some_and(|replica| replica.is_syncing());
+                if !waits && self.syncing.get(&node) == Some(&number) {
                     self.syncing.remove(&node);
                 }
                 return;

@@ -14,6 +14,8 @@
 
 use std::collections::VecDeque;
 
+/// The usual size of a part, in bytes.
+pub(in crate::state) const PART_BYTES: usize = 8 << 10;
 /// How much longer than the quickest recent part a part may take before the window shrinks, in ns.
 const TARGET_DELAY_NS: u64 = 200_000;
 /// The pause between parts if even the smallest window makes clients wait, in ns.
@@ -58,7 +60,7 @@ struct Part {
 
 impl Default for Pace {
     fn default() -> Pace {
-        Pace::new(8 << 10)
+        Pace::new(PART_BYTES)
     }
 }
 

@@ -95,6 +95,9 @@ impl Copies {
             self.promoting.remove(&number);
             partition.send_waiters_on();
         }
+        if own.epoch != assignment.epoch || !assignment.involves(self.me) {
+            own.staged.clear(&state.lazyfree);
+        }
         if own.epoch != assignment.epoch {
             own.since = map.version;
         }

@@ -1,6 +1,7 @@
 //! The stream of records from one node to another, and what has been acknowledged of it.
 
 use super::super::recent::{EntryId, LogEntry};
+use super::super::staging;
 use crate::cluster::metadata::NodeId;
 use atomic_waker::AtomicWaker;
 use bytes::Bytes;
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 /// The header of a record.
@@ -32,7 +33,7 @@ pub struct Head {
 pub enum Record {
     /// The effects of a command.
     Entry(Head),
-    /// A part of the partition's contents, as effects.
+    /// A part of the partition's contents, or of a staged argument, as effects.
     Part(Head),
     /// The end of a full sync: the copy is now complete. Instead of effects it carries the epoch in which the
     /// last entry was written, as 8 bytes in little-endian order.
@@ -87,22 +88,24 @@ impl Record {
     }
 }
 
-/// The entries among `records`, each with its partition.
+/// The entries among `records` that others can keep, each with its partition.
 pub fn entries(mut records: &[u8]) -> impl Iterator<Item = (u8, LogEntry)> {
     std::iter::from_fn(move || Record::read(&mut records)).filter_map(|(record, effects)| match record {
-        Record::Entry(Head { partition, epoch, sequence, .. }) => {
+        Record::Entry(Head { partition, epoch, sequence, .. }) if !staging::refers(effects) => {
             Some((partition, LogEntry { id: EntryId { epoch, sequence }, effects: effects.to_vec() }))
         }
         _ => None,
     })
 }
 
-/// Appends those of the `records` to `out` that are entries.
+/// Appends those of the `records` to `out` that are entries which others can keep.
 pub fn append_entries(mut records: &[u8], out: &mut Vec<u8>) {
     loop {
         let before = records;
         match Record::read(&mut records) {
-            Some((Record::Entry(_), _)) => out.extend_from_slice(&before[..before.len() - records.len()]),
+            Some((Record::Entry(_), effects)) if !staging::refers(effects) => {
+                out.extend_from_slice(&before[..before.len() - records.len()]);
+            }
             Some(_) => {}
             None => return,
         }
@@ -123,6 +126,10 @@ pub struct ReplicationStream {
     kept: AtomicU64,
     /// The position up to which keepers cannot stand in for the node.
     required: AtomicU64,
+    /// The version of the protocol that the node speaks; 0 until it is connected.
+    version: AtomicU16,
+    /// How many bytes of memory the node had left when it last acknowledged anything.
+    room: AtomicU64,
     lost: AtomicBool,
     broken: AtomicBool,
     waiters: Mutex<Vec<(u64, Waker)>>,
@@ -190,11 +197,34 @@ impl ReplicationStream {
             acked: AtomicU64::new(0),
             kept: AtomicU64::new(0),
             required: AtomicU64::new(0),
+            version: AtomicU16::new(0),
+            room: AtomicU64::new(u64::MAX),
             lost: AtomicBool::new(false),
             broken: AtomicBool::new(false),
             waiters: Mutex::default(),
             sender: AtomicWaker::new(),
         })
+    }
+
+    /// Records the version of the protocol that the node speaks.
+    pub fn note_version(&self, version: u16) {
+        self.version.store(version, Ordering::Release);
+    }
+
+    /// Whether the node can stage large values; `None` while that is unknown.
+    pub(crate) fn stages(&self) -> Option<bool> {
+        let version = self.version.load(Ordering::Acquire);
+        (version > 0).then_some(version >= staging::SINCE_VERSION)
+    }
+
+    /// Records how many bytes of memory the node has left for copies.
+    pub(crate) fn note_room(&self, bytes: u64) {
+        self.room.store(bytes, Ordering::Release);
+    }
+
+    /// How many bytes of memory the node has left for copies; the greatest number if it has no limit, or does not tell.
+    pub(crate) fn room(&self) -> u64 {
+        self.room.load(Ordering::Acquire)
     }
 
     /// Appends a record and returns its position.
@@ -204,6 +234,10 @@ impl ReplicationStream {
         record.write(effects, &mut queue.bytes);
         queue.appended += 1;
         let position = queue.appended;
+        if staging::refers(effects) && matches!(record, Record::Entry(_)) {
+            // Under the lock, so that keepers are sent nothing from behind this entry before.
+            self.require(position);
+        }
         if effects.len() > LARGE_RECORD_BYTES {
             queue.large.push_back((position, effects.len()));
         }
@@ -355,7 +389,7 @@ impl ReplicationStream {
 
     /// Ready once the record at `position` has been acknowledged; yields false if the stream is lost and this
     /// can no longer be known.
-    pub(in crate::state) fn poll_has(&self, position: u64, task: &mut Context<'_>) -> Poll<bool> {
+    pub(crate) fn poll_has(&self, position: u64, task: &mut Context<'_>) -> Poll<bool> {
         self.poll_until(|| self.has(position), position, task)
     }
 

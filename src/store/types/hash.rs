@@ -18,6 +18,7 @@ mod fields;
 mod tests;
 
 use super::listpack::{self, Draft, Element, Listpack};
+use crate::store::journal::{Journal, Name};
 use crate::store::table::Step;
 use field::Field;
 use fields::Fields;
@@ -361,6 +362,24 @@ impl Hash {
             Form::Listpack(listpack) => find(listpack, field).map(|_| None),
             Form::Table(fields) => fields.find(field).map(Field::expiry_ms),
         }
+    }
+
+    /// The journal of a large hash.
+    pub(crate) fn journal(&mut self) -> Option<&mut Journal> {
+        let Form::Table(fields) = &mut self.form else { return None };
+        Some(&mut fields.journal)
+    }
+
+    /// The names in one segment of a large hash: see [`Table::segment`](crate::store::table::Table::segment).
+    pub(crate) fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
+        let Form::Table(fields) = &self.form else { return None };
+        fields.table().keys_in(segment)
+    }
+
+    /// The value and the expiry of a field of a large hash, even if it is hidden.
+    pub(crate) fn stored(&self, field: &[u8]) -> Option<(&[u8], Option<u64>)> {
+        let Form::Table(fields) = &self.form else { return None };
+        fields.table().find(field).map(|field| (field.value(), field.expiry_ms()))
     }
 
     /// [`Hash::expiry`] of any field, including hidden ones.

@@ -150,6 +150,12 @@ impl List {
         (0..).map_while(|nth| self.listpack(nth))
     }
 
+    /// The [stamp](crate::store::journal::Stamp) of the `nth` listpack of a quicklist.
+    pub(crate) fn stamp(&mut self, nth: usize) -> Option<u64> {
+        let Form::Quicklist(quicklist) = &mut self.form else { return None };
+        quicklist.stamp(nth)
+    }
+
     /// The listpack of a small list; `None` for a quicklist.
     pub fn as_listpack(&self) -> Option<&Listpack> {
         match &self.form {
@@ -389,7 +395,7 @@ impl List {
         }
     }
 
-    fn listpack(&self, nth: usize) -> Option<&Listpack> {
+    pub(crate) fn listpack(&self, nth: usize) -> Option<&Listpack> {
         match &self.form {
             Form::Listpack(only) => (nth == 0).then_some(&only.listpack),
             Form::Quicklist(quicklist) => quicklist.listpack(nth),

@@ -15,6 +15,7 @@ use super::intset::IntSet;
 use super::listpack::{Element, Listpack};
 use super::member::Member;
 use crate::store::hasher::hash;
+use crate::store::journal::{Journal, Name};
 use crate::store::table::{Step, Table};
 use crate::text::number::parse_i64;
 use std::collections::HashSet;
@@ -58,6 +59,7 @@ struct Members {
     table: Table<Member<()>>,
     /// Total size of the members' allocations.
     bytes: usize,
+    journal: Journal,
 }
 
 impl Default for Set {
@@ -259,6 +261,18 @@ impl Set {
         }
     }
 
+    /// The journal of a large set.
+    pub(crate) fn journal(&mut self) -> Option<&mut Journal> {
+        let Form::Table(members) = &mut self.form else { return None };
+        Some(&mut members.journal)
+    }
+
+    /// The names in one segment of a large set: see [`Table::segment`](crate::store::table::Table::segment).
+    pub(crate) fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
+        let Form::Table(members) = &self.form else { return None };
+        members.table.keys_in(segment)
+    }
+
     // Random members.
 
     /// A uniformly random member.
@@ -433,6 +447,7 @@ impl Members {
         if self.table.find_hashed(h, member).is_some() {
             return false;
         }
+        self.journal.note(member);
         let member = Member::new((), member);
         self.bytes += member.allocated_bytes();
         self.table.insert_new(h, member);
@@ -440,6 +455,7 @@ impl Members {
     }
 
     fn remove(&mut self, member: &[u8]) -> bool {
+        self.journal.note(member);
         let gone = self.table.remove(member);
         self.bytes -= gone.as_ref().map_or(0, Member::allocated_bytes);
         gone.is_some()

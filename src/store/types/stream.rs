@@ -7,13 +7,16 @@
 //! has at least one live entry, and `len` counts them.
 
 mod group;
+mod loose;
 mod node;
 mod producers;
 mod progress;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use group::LoosePending;
 pub use group::{Consumer, Group, Pending};
+pub(crate) use loose::LooseNode;
 pub use node::Pairs;
 pub use producers::Producers;
 

@@ -27,6 +27,7 @@ use super::index_range;
 use super::listpack::{Element, Listpack};
 use super::member::Member;
 use crate::store::hasher::hash;
+use crate::store::journal::{Journal, Name};
 use crate::store::table::{Step, Table};
 use crate::text::number::parse_f64;
 use small::Small;
@@ -126,6 +127,7 @@ struct Large {
     order: ScoreTree,
     /// Total size of the members' allocations.
     member_bytes: usize,
+    journal: Journal,
 }
 
 impl Default for ZSet {
@@ -416,8 +418,9 @@ impl ZSet {
         match &mut self.form {
             Form::Small(small) => small.remove_ranks(ranks.clone()),
             Form::Large(large) => {
-                let Large { members, order, member_bytes } = &mut **large;
+                let Large { members, order, member_bytes, journal } = &mut **large;
                 order.remove(ranks.clone(), &mut |entry| {
+                    journal.note(entry.member.bytes());
                     let gone = members.remove(entry.member.bytes()).expect("table and tree agree");
                     *member_bytes -= gone.allocated_bytes();
                 });
@@ -504,6 +507,18 @@ impl ZSet {
         }
     }
 
+    /// The journal of a large set.
+    pub(crate) fn journal(&mut self) -> Option<&mut Journal> {
+        let Form::Large(large) = &mut self.form else { return None };
+        Some(&mut large.journal)
+    }
+
+    /// The names in one segment of a large set: see [`Table::segment`](crate::store::table::Table::segment).
+    pub(crate) fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
+        let Form::Large(large) = &self.form else { return None };
+        large.members.keys_in(segment)
+    }
+
     // Encodings.
 
     /// Converts to the large encoding.
@@ -565,7 +580,7 @@ impl ExactSizeIterator for Iter<'_> {}
 
 impl Large {
     fn new() -> Self {
-        Large { members: Table::new(), order: ScoreTree::new(), member_bytes: 0 }
+        Large { members: Table::new(), order: ScoreTree::new(), member_bytes: 0, journal: Journal::default() }
     }
 
     fn of<'a>(members: impl Iterator<Item = (Element<'a>, f64)>) -> Box<Self> {
@@ -579,6 +594,7 @@ impl Large {
     }
 
     fn add(&mut self, member: &[u8], score: f64, options: AddOptions) -> Added {
+        self.journal.note(member);
         let h = hash(member);
         let Some(found) = self.members.find_hashed_mut(h, member) else {
             if options.touch == Touch::Present {
@@ -610,6 +626,7 @@ impl Large {
 
     /// Removes a member from the table after its entry was removed from the tree.
     fn forget(&mut self, member: &[u8]) {
+        self.journal.note(member);
         let gone = self.members.remove(member).expect("table and tree agree");
         self.member_bytes -= gone.allocated_bytes();
     }

@@ -1,3 +1,5 @@
+mod large;
+
 use super::*;
 use crate::cluster::metadata::tests::member;
 use crate::cluster::metadata::{self, Change, Metadata};

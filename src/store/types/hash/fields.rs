@@ -13,6 +13,7 @@
 
 use super::field::Field;
 use crate::store::hasher::hash;
+use crate::store::journal::Journal;
 use crate::store::table::Table;
 use std::collections::BTreeSet;
 
@@ -29,6 +30,7 @@ pub(super) struct Fields {
     expiring: usize,
     /// Fields with this expiry or an earlier one are hidden.
     hidden_ms: u64,
+    pub(super) journal: Journal,
 }
 
 impl Fields {
@@ -67,6 +69,7 @@ impl Fields {
 
     /// Stores a field and returns whether it is new. An existing field keeps its expiry only if requested.
     pub(super) fn set(&mut self, name: &[u8], value: &[u8], keep_expiry: bool) -> bool {
+        self.journal.note(name);
         let h = hash(name);
         if self.hides_any() && self.find(name).is_none() {
             self.take(name);
@@ -93,6 +96,7 @@ impl Fields {
     }
 
     fn take(&mut self, name: &[u8]) -> bool {
+        self.journal.note(name);
         let h = hash(name);
         let Some(field) = self.table.remove_hashed(h, name) else { return false };
         self.bytes -= field.allocated_bytes();
@@ -104,6 +108,7 @@ impl Fields {
 
     /// Sets or removes the expiry of a field; returns false if the field does not exist.
     pub(super) fn set_expiry(&mut self, name: &[u8], expiry_ms: Option<u64>) -> bool {
+        self.journal.note(name);
         let h = hash(name);
         let Some(field) = self.table.find_hashed_mut(h, name) else { return false };
         let old = field.expiry_ms();
@@ -148,6 +153,7 @@ impl Fields {
             let field = self.table.remove_if(h, is_due).expect("a pair is there while a field has it");
             self.bytes -= field.allocated_bytes();
             self.forget(expiry_ms, h);
+            self.journal.note(field.name());
             gone(field.name());
             removed += 1;
         }

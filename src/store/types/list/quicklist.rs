@@ -7,6 +7,7 @@
 //! Invariant: no listpack is empty; `len` and `bytes` are the sums over all listpacks.
 
 use super::{End, ListLimits, pop, push, remove};
+use crate::store::journal::Stamp;
 use crate::store::types::listpack::{Listpack, Needle};
 use std::collections::VecDeque;
 
@@ -26,6 +27,7 @@ struct Node {
     listpack: Listpack,
     /// `listpack.len()`.
     count: usize,
+    stamp: Stamp,
 }
 
 impl From<Listpack> for Quicklist {
@@ -49,6 +51,10 @@ impl Quicklist {
 
     pub(super) fn listpack(&self, nth: usize) -> Option<&Listpack> {
         self.nodes.get(nth).map(|node| &node.listpack)
+    }
+
+    pub(super) fn stamp(&mut self, nth: usize) -> Option<u64> {
+        self.nodes.get_mut(nth).map(|node| node.stamp.number())
     }
 
     /// The listpack, if there is exactly one.
@@ -166,7 +172,11 @@ impl Quicklist {
                 break;
             }
             let nth = if end == End::Front { step } else { last - step };
-            left -= self.edit_in_place(nth, |listpack| remove(listpack, end, left, needle));
+            let stamp = self.nodes[nth].stamp;
+            match self.edit_in_place(nth, |listpack| remove(listpack, end, left, needle)) {
+                0 => self.nodes[nth].stamp = stamp,
+                removed => left -= removed,
+            }
         }
         let before = self.nodes.len();
         self.nodes.retain(|node| node.count > 0);
@@ -238,7 +248,7 @@ impl Quicklist {
         let node = &mut self.nodes[nth];
         let (bytes, count) = (node.listpack.byte_len(), node.count);
         let result = change(&mut node.listpack);
-        node.count = node.listpack.len();
+        (node.count, node.stamp) = (node.listpack.len(), Stamp::default());
         self.len = self.len - count + node.count;
         self.bytes = self.bytes - bytes + node.listpack.byte_len();
         result
@@ -248,7 +258,7 @@ impl Quicklist {
         let count = listpack.len();
         self.len += count;
         self.bytes += listpack.byte_len();
-        self.nodes.insert(nth, Node { listpack, count });
+        self.nodes.insert(nth, Node { listpack, count, stamp: Stamp::default() });
     }
 
     fn take_listpack(&mut self, nth: usize) -> Listpack {

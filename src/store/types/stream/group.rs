@@ -5,6 +5,7 @@
 //! when they are first needed, and agree with `pending` from then on: a group that only reads and acknowledges needs none.
 
 use super::StreamId;
+use crate::store::journal::Journal;
 use crate::store::prefetch::{prefetch, prefetch_lines};
 use crate::store::table::Step;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,6 +62,40 @@ pub struct Group {
     by_consumer: OnceLock<BTreeMap<Arc<[u8]>, BTreeSet<StreamId>>>,
     /// The pending entries by time of delivery, for groups whose idle entries have been asked for or given back.
     by_time: Option<BTreeSet<(i64, StreamId)>>,
+    journal: Journal,
+}
+
+/// Pending entries that belong to no group yet.
+#[derive(Default)]
+pub(crate) struct LoosePending {
+    entries: BTreeMap<StreamId, Pending>,
+    /// How many of them each consumer has.
+    counts: BTreeMap<Arc<[u8]>, usize>,
+}
+
+impl LoosePending {
+    /// Adds an entry that is not pending yet.
+    pub(crate) fn insert(
+        &mut self,
+        id: StreamId,
+        consumer: Option<&[u8]>,
+        delivered_ms: i64,
+        deliveries: u64,
+    ) {
+        let known = |name| self.counts.get_key_value(name).map(|(name, _)| Arc::clone(name));
+        let consumer = consumer.map(|name| known(name).unwrap_or_else(|| name.into()));
+        if let Some(name) = &consumer {
+            *self.counts.entry(Arc::clone(name)).or_default() += 1;
+        }
+        self.entries.insert(id, Pending { consumer, delivered_ms, deliveries });
+    }
+
+    pub(crate) fn remove(&mut self, id: StreamId) {
+        let consumer = self.entries.remove(&id).and_then(|pending| pending.consumer);
+        if let Some(count) = consumer.and_then(|name| self.counts.get_mut(&name)) {
+            *count -= 1;
+        }
+    }
 }
 
 impl Group {
@@ -122,7 +157,20 @@ impl Group {
         let idle = |consumer: &Consumer| Consumer { pending: 0, ..*consumer };
         let consumers =
             self.consumers.iter().map(|(name, consumer)| (name.clone(), idle(consumer))).collect();
-        Group { pending: BTreeMap::new(), consumers, by_consumer: OnceLock::new(), by_time: None, ..*self }
+        Group { consumers, ..Group::new(self.last_id, self.entries_read) }
+    }
+
+    /// Gives a copy [without pending entries](Group::without_pending) those of its original.
+    pub(crate) fn set_pending(&mut self, LoosePending { entries, counts }: LoosePending) {
+        (self.pending, self.by_consumer, self.by_time) = (entries, OnceLock::new(), None);
+        for (name, consumer) in &mut self.consumers {
+            consumer.pending = counts.get(name).copied().unwrap_or(0);
+        }
+    }
+
+    /// The journal of the pending entries.
+    pub(crate) fn journal(&mut self) -> &mut Journal {
+        &mut self.journal
     }
 
     /// The consumers by name.
@@ -175,6 +223,7 @@ impl Group {
         if let (Some(by_consumer), Some(name)) = (self.by_consumer.get_mut(), &pending.consumer) {
             by_consumer.entry(Arc::clone(name)).or_default().insert(id);
         }
+        self.journal.note(&id.name());
         self.pending.insert(id, pending);
     }
 
@@ -204,6 +253,7 @@ impl Group {
 
     fn remove(&mut self, id: StreamId) -> Option<Pending> {
         let pending = self.pending.remove(&id)?;
+        self.journal.note(&id.name());
         if let Some(by_time) = &mut self.by_time {
             by_time.remove(&(pending.delivered_ms, id));
         }

@@ -13,6 +13,7 @@
 //! backwards. Trailers are added for a dump.
 
 use super::{Entry, StreamId, StreamLimits};
+use crate::store::journal::Stamp;
 use crate::store::types::listpack::{Draft, Element, Iter, Listpack};
 use smallvec::SmallVec;
 
@@ -30,6 +31,7 @@ pub(super) struct Node {
     /// The bytes that trailers would take. They count for the size of a node, so that nodes end where those of Redis
     /// do: an approximate trim shows that.
     trailers: usize,
+    pub stamp: Stamp,
 }
 
 /// The decoded master entry.
@@ -90,7 +92,7 @@ impl Node {
         let zero = [Element::Int(0), Element::Int(0), Element::Int(pairs.clone().count() as i64)];
         let names = pairs.map(|(field, _)| Element::from(field));
         let listpack = Listpack::of(zero.into_iter().chain(names).chain([Element::Int(0)]));
-        Node { first, listpack, trailers: 0 }
+        Node { first, listpack, trailers: 0, stamp: Stamp::default() }
     }
 
     /// Number of entries that are not deleted.
@@ -119,6 +121,7 @@ impl Node {
 
     /// Adds an entry behind all others.
     pub fn push<'a>(&mut self, id: StreamId, pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) {
+        self.stamp = Stamp::default();
         let master = self.master();
         let fields = pairs.clone().count();
         let same = master.fields == fields && {
@@ -175,6 +178,7 @@ impl Node {
 
     /// Marks entries as deleted.
     pub fn delete(&mut self, slots: &[Slot]) {
+        self.stamp = Stamp::default();
         // Entries are marked from last to first, and the counts at the front are updated at the end, because a
         // change of length moves everything after it.
         for slot in slots.iter().rev() {
@@ -231,7 +235,8 @@ impl Node {
         }
         let listpack = draft.finish();
         let trailers = dump.byte_len() - listpack.byte_len();
-        (living == count && dead == deleted).then_some((Node { first, listpack, trailers }, last))
+        (living == count && dead == deleted)
+            .then_some((Node { first, listpack, trailers, stamp: Stamp::default() }, last))
     }
 
     fn master(&self) -> Master {

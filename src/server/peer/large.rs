@@ -1,0 +1,77 @@
+//! Large requests of other nodes, and large answers to them.
+
+use super::Peer;
+use crate::cluster::link::{Frame, Sender};
+use crate::server::request_header::{Kind, RequestHeader};
+use crate::server::{forward, staging};
+use crate::state::State;
+use crate::state::staging::Argument;
+use bytes::{Buf, Bytes};
+use shoal_protocol::resp::{Output, RequestParser};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// The payload of a request, and its arguments at the replicas, which stay there as long as the request may have to run.
+struct Request {
+    payload: Bytes,
+    _staged: Vec<Arc<Argument>>,
+}
+
+impl AsRef<[u8]> for Request {
+    fn as_ref(&self) -> &[u8] {
+        &self.payload
+    }
+}
+
+/// Stages the large arguments of a request that its connection has sent alone, then runs it.
+pub(super) async fn take(peer: Rc<RefCell<Peer>>, sender: Sender, frame: Frame) {
+    let worker = Rc::clone(&peer.borrow().worker);
+    let mut staged = Vec::new();
+    for (partition, bytes) in arguments(&worker.state, &frame.payload) {
+        staged.extend(staging::stage(&worker, partition, frame.payload.slice_ref(bytes)).await);
+    }
+    // Without a link, the peer is about to send the request again.
+    if sender.closed().is_none() {
+        let payload = Bytes::from_owner(Request { payload: frame.payload, _staged: staged });
+        Peer::take(&peer, &sender, Frame { payload, ..frame });
+        peer.borrow_mut().settle(&sender);
+    }
+}
+
+/// The large arguments of a forwarded request, each with its partition.
+fn arguments<'p>(state: &State, payload: &'p [u8]) -> Vec<(u8, &'p [u8])> {
+    let Some((header, mut rest)) = RequestHeader::read(payload) else { return Vec::new() };
+    if header.kind == Kind::Memcached {
+        return Vec::from_iter(staging::of_memcached(rest));
+    }
+    let (mut parser, limits, mut found) = (RequestParser::new(), forward::limits(state), Vec::new());
+    while let Ok(Some(parsed)) = parser.parse(rest, &limits) {
+        for (partition, arg) in staging::of_request(parser.args(rest)) {
+            // The same bytes, without the borrow of the parser.
+            let offset = arg.as_ptr().addr().wrapping_sub(rest.as_ptr().addr());
+            found.extend(
+                rest.get(offset..).and_then(|rest| rest.get(..arg.len())).map(|arg| (partition, arg)),
+            );
+        }
+        rest = &rest[parsed.consumed..];
+    }
+    found
+}
+
+/// An answer that a link sends in parts, without a copy of the values that it shares with entries.
+pub(super) struct Answer(pub(super) Output);
+
+impl Buf for Answer {
+    fn remaining(&self) -> usize {
+        self.0.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        self.0.chunks().find(|chunk| !chunk.is_empty()).unwrap_or_default()
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.0.advance(count);
+    }
+}

@@ -1,0 +1,77 @@
+//! Large values in a cluster: they travel in parts, and arrive whole.
+
+use crate::harness::cluster::{Cluster, key_at, member};
+use shoal_testkit::resp::Client;
+
+/// A value of several parts, no two of which are alike.
+fn value(seed: u32) -> Vec<u8> {
+    (0..800_000_u32).flat_map(|n| (n ^ seed).to_le_bytes()).collect()
+}
+
+#[test]
+fn large_arguments_and_replies_pass_through_any_node_and_outlive_their_primary() {
+    let mut cluster = Cluster::start_with(3, &["--memcached-max-item-size", "8mb"]);
+    let key = |name: &str| key_at(&cluster.nodes[2], name).into_bytes();
+    let mut reads: Vec<(Vec<Vec<u8>>, Vec<u8>)> = Vec::new();
+    // The first node forwards, the last one serves.
+    for at in [0, 2] {
+        let (mut client, value) = (cluster.nodes[at].connect(), value(at as u32));
+        let [text, list, queued, scripted, item] =
+            ["t", "l", "q", "s", "i"].map(|name| key(&format!("{name}{at}:")));
+        let pipeline: [&[&[u8]]; 8] = [
+            &[b"SET", &text, b"earlier"],
+            &[b"SET", &text, &value],
+            &[b"APPEND", &text, b"later"],
+            &[b"RPUSH", &list, b"first", &value],
+            &[b"EVAL", b"return redis.call('SET', KEYS[1], ARGV[1])", b"1", &scripted, &value],
+            &[b"MULTI"],
+            &[b"HSET", &queued, b"field", &value],
+            &[b"EXEC"],
+        ];
+        pipeline.iter().for_each(|request| client.send(request).unwrap());
+        let replies: Vec<_> = pipeline.iter().map(|_| client.recv().unwrap()).collect();
+        assert!(replies.iter().all(|reply| !reply.is_error()), "{replies:?}");
+        assert_eq!(replies[2].int(), Some(value.len() as i64 + 5));
+        let mut memcached = Client::connect(cluster.nodes[at].memcached_addr()).unwrap();
+        let head = format!("set {} 0 0 {} noreply\r\n", item.escape_ascii(), value.len());
+        memcached.send_raw(&[head.as_bytes(), &value, b"\r\n"].concat()).unwrap();
+        cluster.await_that("the item is set", || client.call(&[b"EXISTS", &*item]).unwrap().int() == Some(1));
+        reads.push((vec![b"GET".into(), text], [&value[..], b"later"].concat()));
+        reads.push((vec![b"LINDEX".into(), list, b"1".into()], value.clone()));
+        reads.push((vec![b"HGET".into(), queued, b"field".into()], value.clone()));
+        reads.extend([scripted, item].map(|key| (vec![b"GET".into(), key], value.clone())));
+    }
+    assert!(!cluster.logs().contains("does not belong here"), "{}", cluster.logs());
+    let mut client = cluster.nodes[1].connect();
+    for is_gone in [false, true] {
+        cluster.nodes.truncate(if is_gone { 2 } else { 3 });
+        for (request, value) in &reads {
+            assert!(client.call(request).unwrap().text() == Some(value), "{}", request[1].escape_ascii());
+        }
+    }
+}
+
+#[test]
+fn a_large_set_is_copied_while_it_changes() {
+    let mut cluster = Cluster { nodes: vec![member(None)] };
+    let mut client = cluster.nodes[0].connect();
+    let members: String = (0..30_000).map(|n| format!(" {n}")).collect();
+    assert_eq!(client.line(&format!("SADD set{members}")).unwrap().int(), Some(30_000));
+    let second = member(Some(&cluster.nodes[0]));
+    cluster.nodes.push(second);
+    let mut moved = 0;
+    cluster.await_that("the second node has all copies", || {
+        assert_eq!(client.line(&format!("SREM set {moved}")).unwrap().int(), Some(1));
+        assert_eq!(client.line(&format!("SADD set new{moved}")).unwrap().int(), Some(1));
+        moved += 1;
+        cluster.is_spread(2)
+    });
+    for node in &cluster.nodes {
+        let mut reader = node.connect();
+        reader.line("READONLY").unwrap();
+        assert_eq!(reader.line("SCARD set").unwrap().int(), Some(30_000));
+        let new: String = (0..moved).map(|n| format!(" new{n}")).collect();
+        let found = reader.line(&format!("SMISMEMBER set{new}")).unwrap();
+        assert!(found.items().iter().all(|is| is.int() == Some(1)), "{found}");
+    }
+}
