@@ -187,7 +187,8 @@ impl Node {
     }
 }
 
-/// SIGTERM and SIGINT. While this exists they ask the node to stop; before, they end the process.
+/// SIGTERM, SIGINT and SIGHUP. While this exists, the first two ask the node to stop, and SIGHUP, which log rotation
+/// sends, leaves it running. Before, they end the process.
 pub struct Signals {
     runtime: Runtime,
     terminate: Signal,
@@ -195,13 +196,20 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Starts to catch both signals. Call this before the node becomes visible to others.
+    /// Starts to catch the signals. Call this before the node becomes visible to others.
     pub fn catch() -> Result<Signals, Error> {
         let thread = |source| Error::Thread { source };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(thread)?;
         let within = runtime.enter();
         let terminate = signal(SignalKind::terminate()).map_err(thread)?;
         let interrupt = signal(SignalKind::interrupt()).map_err(thread)?;
+        let mut hangup = signal(SignalKind::hangup()).map_err(thread)?;
+        runtime.spawn(async move {
+            // The log file is opened for each line, so this one creates it anew.
+            while hangup.recv().await.is_some() {
+                tracing::info!("SIGHUP: the log is reopened");
+            }
+        });
         drop(within);
         Ok(Signals { runtime, terminate, interrupt })
     }
