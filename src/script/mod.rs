@@ -14,6 +14,7 @@ mod cmsgpack;
 mod convert;
 pub mod eval;
 mod host;
+mod intern;
 pub mod library;
 mod number;
 pub mod shebang;

@@ -1,0 +1,6 @@
+//! Has the linker replace Lua's function that interns strings: see `src/script/intern.rs`.
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rustc-link-arg=-Wl,--wrap=luaS_newlstr");
+}
