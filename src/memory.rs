@@ -4,6 +4,13 @@
 //! memory really taken, including rounding to size classes. Each thread counts separately and adds to the
 //! common sum in steps, so the count costs no contention and is exact to [`STEP`] bytes per thread.
 
+mod aside;
+mod limit;
+
+pub(crate) use aside::{Aside, aside, bytes_aside};
+pub use limit::has_room;
+pub(crate) use limit::{Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies};
+
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::sync::OnceLock;
@@ -35,6 +42,14 @@ pub fn used() -> usize {
     usize::try_from(USED.load(Ordering::Relaxed)).unwrap_or(0)
 }
 
+/// Bytes that count against `maxmemory`: those in use that are not [set aside](aside()).
+#[inline]
+pub(crate) fn counted() -> usize {
+    // Another thread may allocate or free a buffer between two of these readings.
+    let (before, used) = (bytes_aside(), used_and_unreported());
+    used.saturating_sub(before.max(bytes_aside()))
+}
+
 /// Bytes allocated by the process, including what this thread has not reported yet.
 #[inline]
 pub fn used_and_unreported() -> usize {
@@ -58,20 +73,6 @@ fn add(bytes: i64) {
 pub fn of_thread() -> i64 {
     let reported = REPORTED.try_with(Cell::get).unwrap_or(0);
     reported.wrapping_add(UNREPORTED.try_with(Cell::get).unwrap_or(0))
-}
-
-/// Whether a value of `bytes` can be allocated. Clients may ask for more than there is if an administrator
-/// allows longer values than usual, and a failed allocation would end the process.
-pub fn has_room(bytes: usize) -> bool {
-    const USUAL: usize = 512 << 20;
-    if bytes <= USUAL {
-        return true;
-    }
-    let mut room = Vec::<u8>::new();
-    let fits = room.try_reserve_exact(bytes).is_ok();
-    // Otherwise the compiler may leave out the allocation, as nobody uses it.
-    std::hint::black_box(&room);
-    fits
 }
 
 /// Sets the function by which the allocator returns the calling thread's free memory to the system. Only the first
@@ -143,41 +144,66 @@ fn count(bytes: i64) {
     });
 }
 
-/// The memory that an allocation of `size` bytes takes: mimalloc has four size classes per doubling above 64
-/// bytes.
+/// The memory that an allocation of `size` bytes takes. mimalloc has size classes in steps of 16 bytes up to 64, then
+/// four for each doubling up to 64 KB. A larger block takes whole pages.
 #[inline]
 pub const fn taken(size: usize) -> usize {
-    if size <= 64 {
-        return (size + 7) & !7;
-    }
-    let step = 1usize << (size - 1).ilog2() >> 2;
+    let step = match size {
+        0..=8 => 8,
+        9..=64 => 16,
+        65..=0x1_0000 => 1usize << (size - 1).ilog2() >> 2,
+        _ => 4096,
+    };
     (size + step - 1) & !(step - 1)
+}
+
+/// Counts a new `block` of `size` bytes unless it is null, and returns it.
+#[inline]
+fn count_new(block: *mut u8, size: usize, is_aside: impl FnOnce() -> bool) -> *mut u8 {
+    if !block.is_null() {
+        if size >= aside::MIN_BYTES && is_aside() {
+            aside::mark(block, taken(size));
+        }
+        count(taken(size) as i64);
+    }
+    block
+}
+
+/// Removes the mark of a block that is about to be freed or moved.
+#[inline]
+fn unmark(block: *mut u8, size: usize) -> Option<Aside> {
+    if size >= aside::MIN_BYTES { aside::unmark(block, taken(size)) } else { None }
 }
 
 // SAFETY: every call is passed to `A` unchanged; counting neither allocates nor panics.
 unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(taken(layout.size()) as i64);
         // SAFETY: the caller upholds the contract of `A`.
-        unsafe { self.0.alloc(layout) }
+        count_new(unsafe { self.0.alloc(layout) }, layout.size(), aside::is_marking)
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
+        let mark = unmark(at, layout.size());
         count(-(taken(layout.size()) as i64));
+        drop(mark);
         // SAFETY: the caller upholds the contract of `A`.
         unsafe { self.0.dealloc(at, layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        count(taken(layout.size()) as i64);
         // SAFETY: the caller upholds the contract of `A`.
-        unsafe { self.0.alloc_zeroed(layout) }
+        count_new(unsafe { self.0.alloc_zeroed(layout) }, layout.size(), aside::is_marking)
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count(taken(size) as i64 - taken(layout.size()) as i64);
+        let mark = unmark(at, layout.size());
         // SAFETY: the caller upholds the contract of `A`.
-        unsafe { self.0.realloc(at, layout, size) }
+        let moved = unsafe { self.0.realloc(at, layout, size) };
+        count(-(taken(layout.size()) as i64));
+        if moved.is_null() {
+            count_new(at, layout.size(), || mark.is_some());
+        }
+        count_new(moved, size, || mark.is_some() || aside::is_marking())
     }
 }
 
@@ -186,13 +212,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_rounded_to_their_class() {
-        for (size, class) in
-            [(0, 0), (1, 8), (8, 8), (64, 64), (65, 80), (88, 96), (96, 96), (97, 112), (129, 160)]
+    fn sizes_are_rounded_as_mimalloc_rounds_them() {
+        for size in (1..70_000).chain((17..30).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (1 << bits) + 1]))
         {
-            assert_eq!(taken(size), class, "{size}");
+            // SAFETY: the call takes a number and returns a number.
+            let class = unsafe { libmimalloc_sys::mi_good_size(size) };
+            // Some machines have larger pages.
+            assert!(
+                taken(size) == class || size > 0x1_0000 && crate::process::page_bytes() != 4096,
+                "{size}"
+            );
         }
-        assert_eq!(taken(1024), 1024);
-        assert_eq!(taken(1025), 1280);
+        assert_eq!(taken(0), 0);
+    }
+
+    /// A request for a petabyte was refused, but stayed counted, and all keys were evicted for it.
+    #[test]
+    fn an_allocation_that_fails_is_not_counted() {
+        let allocator = Counting(std::alloc::System);
+        let (small, huge) = (Layout::new::<[u8; 64]>(), Layout::array::<u8>(1 << 60).unwrap());
+        let before = of_thread();
+        // SAFETY: no size is zero, and the one block is freed with its layout.
+        unsafe {
+            assert!(allocator.alloc(huge).is_null() && allocator.alloc_zeroed(huge).is_null());
+            let block = allocator.alloc(small);
+            assert!(allocator.realloc(block, small, huge.size()).is_null());
+            assert_eq!(of_thread() - before, 64);
+            allocator.dealloc(block, small);
+        }
+        assert_eq!(of_thread(), before);
     }
 }

@@ -1,11 +1,11 @@
 //! What the system reports about this process: memory, CPU time, descriptors.
 //!
-//! If the system reports nothing, the value is 0: these figures are for people and dashboards, and nothing
-//! else depends on them.
+//! If the system reports nothing, a figure is 0, and a limit is absent.
 
 use parking_lot::Mutex;
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -24,12 +24,53 @@ pub fn uptime_ns() -> u64 {
 pub fn resident() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: usize = statm.split(' ').nth(1).and_then(|word| word.parse().ok()).unwrap_or(0);
-    pages * setting(libc::_SC_PAGESIZE)
+    pages * page_bytes()
+}
+
+/// The size of a page of memory.
+pub(crate) fn page_bytes() -> usize {
+    setting(libc::_SC_PAGESIZE)
 }
 
 /// The machine's memory, in bytes.
 pub fn machine_memory() -> usize {
-    setting(libc::_SC_PHYS_PAGES) * setting(libc::_SC_PAGESIZE)
+    setting(libc::_SC_PHYS_PAGES) * page_bytes()
+}
+
+/// The memory that the process may use, in bytes: the machine's with its swap space, unless a control group or a
+/// resource limit allows less.
+pub(crate) fn allowed_memory() -> usize {
+    // SAFETY: all zeros is a value of this plain struct of integers.
+    let mut machine: libc::sysinfo = unsafe { std::mem::zeroed() };
+    // SAFETY: `machine` is a struct of the type the call fills in.
+    unsafe { libc::sysinfo(&mut machine) };
+    let machine = (machine.totalram + machine.totalswap) as usize * machine.mem_unit as usize;
+    let resources = [libc::RLIMIT_DATA, libc::RLIMIT_AS].map(|resource| {
+        let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: 0 };
+        // SAFETY: `limit` is a struct of the type the call fills in.
+        unsafe { libc::getrlimit(resource, &mut limit) };
+        // These count what is mapped: also stacks, and the allocator's segments of 32 MB however little they hold.
+        usize::try_from(limit.rlim_cur).map_or(0, |bytes| (bytes / 4 * 3).saturating_sub(64 << 20).max(1))
+    });
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let files = group_limit_files(&groups);
+    let of_groups = files.iter().filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
+    of_groups.chain(resources).chain([machine]).filter(|bytes| *bytes > 0).min().unwrap_or(usize::MAX)
+}
+
+/// The files that may limit the memory of a process whose control groups are `listed`: those of its group and of all
+/// groups above it, in either version of control groups.
+fn group_limit_files(listed: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for (controllers, group) in listed.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/")) {
+        let (root, name) = match controllers {
+            "" => ("/sys/fs/cgroup", "memory.max"),
+            "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+            _ => continue,
+        };
+        files.extend(Path::new(group).ancestors().map(|group| Path::new(root).join(group).join(name)));
+    }
+    files
 }
 
 /// The system's name, release and machine, as `uname` prints them.
@@ -173,6 +214,19 @@ mod tests {
             let address = socket.local_addr().expect("bound");
             assert!(listening(address.port()).contains(&address), "{address}");
         }
+    }
+
+    #[test]
+    fn the_groups_above_a_process_limit_it_too() {
+        let files = group_limit_files("5:cpu:/other\n4:memory:/\n0::/system.slice/shoal.service\n");
+        let expected = [
+            "memory/memory.limit_in_bytes",
+            "system.slice/shoal.service/memory.max",
+            "system.slice/memory.max",
+            "memory.max",
+        ];
+        assert_eq!(files, expected.map(|file| Path::new("/sys/fs/cgroup").join(file)));
+        assert!(allowed_memory() > resident());
     }
 
     #[test]

@@ -300,7 +300,7 @@ impl Link {
             return self.handle_all(handler).map(|()| true);
         }
         if self.input.capacity() - self.input.len() < LEAST_READ {
-            self.input.reserve(READ);
+            crate::memory::aside(|| self.input.reserve(READ));
         }
         let Poll::Ready(count) = read_some(cx, self.stream.read_buf(&mut self.input))? else {
             return Ok(false);

@@ -122,6 +122,12 @@ pub const SAME_OBJECT: CmdError = CmdError::new("ERR source and destination obje
 pub const BAD_DB: CmdError = CmdError::new("ERR DB index is out of range");
 /// The memory limit is reached and nothing can be evicted.
 pub const OOM: CmdError = CmdError::new("OOM command not allowed when used memory > 'maxmemory'.");
+/// A reply does not fit into the memory that a request may take.
+pub(crate) const REPLY_TOO_LARGE: CmdError =
+    CmdError::new("OOM the command has run, but its reply needs more memory than a request may take");
+/// A command, or the transaction before it, takes more memory than a request may.
+pub(crate) const TAKES_TOO_MUCH: CmdError =
+    CmdError::new("OOM the command was not run, as it needs more memory than a request may take");
 /// Too few replicas are in sync; see `min-replicas-to-write`.
 pub const FEW_COPIES: CmdError = CmdError::new("NOREPLICAS Not enough good replicas to write.");
 /// A node that has just started may not know the users and settings of its cluster yet.

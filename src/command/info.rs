@@ -230,6 +230,7 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     bytes(text, "used_memory_scripts", figure(&figures.scripts_memory) + figure(&figures.functions_memory));
     bytes(text, "maxmemory", config.size(id::MAXMEMORY));
     line(text, "maxmemory_policy", config.choice(id::MAXMEMORY_POLICY));
+    bytes(text, "request_memory_limit", crate::memory::request_limit(0));
     line(text, "allocator_frag_ratio", "1.00");
     line(text, "allocator_frag_bytes", 0);
     line(text, "allocator_rss_ratio", format_args!("{:.2}", usage.fragmentation()));
@@ -238,7 +239,7 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "rss_overhead_bytes", 0);
     line(text, "mem_fragmentation_ratio", format_args!("{:.2}", usage.fragmentation()));
     line(text, "mem_fragmentation_bytes", lost);
-    line(text, "mem_not_counted_for_evict", 0);
+    line(text, "mem_not_counted_for_evict", crate::memory::bytes_aside());
     line(text, "mem_replication_backlog", 0);
     line(text, "mem_total_replication_buffers", 0);
     line(text, "mem_clients_slaves", 0);

@@ -2,9 +2,10 @@
 
 use super::Cx;
 use super::error::{self, CmdError};
+use crate::memory;
 use crate::state::limits;
 use crate::store::types::listpack::Element;
-use shoal_protocol::resp::Output;
+use shoal_protocol::resp::{Args, Output};
 
 /// Writes an element of a collection as a bulk string.
 #[inline]
@@ -12,6 +13,20 @@ pub fn element(out: &mut Output, element: Element<'_>) {
     match element {
         Element::Str(text) => out.bulk(text),
         Element::Int(number) => out.bulk_int(number),
+    }
+}
+
+/// Runs the command of `cx`. A reply for which there is no memory becomes an error.
+#[inline(always)]
+pub(super) fn run_bounded(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    cx.out.bound();
+    let result = (cx.command.run)(cx, args);
+    // Large values are sent from where they are stored, unless the reply goes to a script or through the cluster.
+    let is_copied = |cx: &Cx| cx.client.is_proxy || cx.client.in_script || cx.keys.is_copy();
+    if cx.out.unbound() && (memory::may_copy(cx.out.len()) || !is_copied(cx)) {
+        result
+    } else {
+        Err(error::REPLY_TOO_LARGE)
     }
 }
 
@@ -47,7 +62,7 @@ impl Bound {
     /// Whether the reply may still grow.
     #[inline]
     pub fn has_room(&self, out: &Output) -> bool {
-        out.len() < Bound::MAX_BYTES.min(self.closing.unwrap_or(usize::MAX))
+        !out.is_cut() && out.len() < Bound::MAX_BYTES.min(self.closing.unwrap_or(usize::MAX))
     }
 
     /// Completes the reply; returns an error if it was cut off. If the connection is closed for exceeding its

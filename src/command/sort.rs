@@ -9,6 +9,7 @@ use super::keys::Keys;
 use super::parse::{self, is, operand};
 use super::{Command, Cx, Group, category, command, flag, flags, spec, table};
 use crate::config::notify;
+use crate::memory::Growth;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::types::list::{End, List};
 use crate::store::value::{Object, Stored};
@@ -226,6 +227,8 @@ impl Elements {
     /// Determines the weight of each element.
     fn weigh(&mut self, keys: &mut Keys, options: &Options) -> Result<(), CmdError> {
         let Elements { bytes, items } = self;
+        // Many elements may have the same large weight.
+        let growth = Growth::from_now();
         for item in items {
             let (start, end) = item.element;
             let Some(by) = &options.by else {
@@ -236,6 +239,9 @@ impl Elements {
             };
             if options.alpha {
                 let found = by.value(keys, &bytes[start..end], |value| value.map(<[u8]>::to_vec));
+                if growth.exceeded_limit().is_some() {
+                    return Err(error::TAKES_TOO_MUCH);
+                }
                 let from = bytes.len();
                 item.weight = found.map(|value| {
                     bytes.extend_from_slice(&value);
@@ -320,6 +326,9 @@ fn reply(cx: &mut Cx, elements: &Elements, wanted: Range<usize>, gets: &[Pattern
     let Cx { keys, out, .. } = cx;
     out.array(wanted.len() * gets.len().max(1));
     for item in &elements.items[wanted] {
+        if out.is_cut() {
+            return;
+        }
         let element = elements.text(item.element);
         if gets.is_empty() {
             out.bulk(element);
@@ -341,7 +350,7 @@ fn store(
     destination: &[u8],
 ) -> Result<(), CmdError> {
     let limits = super::list::limits(cx.state);
-    let (mut list, mut too_long) = (List::new(), false);
+    let (mut list, mut too_long, growth) = (List::new(), false, Growth::from_now());
     let mut push = |element: &[u8]| {
         if element.len() > List::MAX_ELEMENT_BYTES {
             too_long = true;
@@ -356,6 +365,9 @@ fn store(
         }
         for get in gets {
             get.value(cx.keys, element, |value| push(value.unwrap_or(b"")));
+            if growth.exceeded_limit().is_some() {
+                return Err(error::TAKES_TOO_MUCH);
+            }
         }
     }
     if too_long {

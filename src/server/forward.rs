@@ -11,6 +11,7 @@ mod large;
 mod merge;
 mod multiget;
 mod pending;
+mod size;
 
 pub(super) use pending::PendingRequest;
 
@@ -141,12 +142,12 @@ pub(super) async fn answer(
     }
     let mut asked = &mut asked[..];
     let mut inserts: Vec<(Mark, Bytes)> = Vec::with_capacity(forwarded.len());
-    let mut rest = &mut forwarded[..];
+    let (mut rest, mut bytes) = (&mut forwarded[..], 0);
     while let Some((request, later)) = std::mem::take(&mut rest).split_first_mut() {
         rest = later;
         let own = asked.split_off_mut(..request.parts.len()).expect("each part has its place");
         if let Some(answer) = ready_answer(request, own) {
-            inserts.push((request.mark, answer));
+            inserts.push((request.mark, size::keep(client, request, answer, &mut bytes)));
             continue;
         }
         let began = Instant::now();
@@ -168,9 +169,8 @@ pub(super) async fn answer(
         }
         extend_deadline(until, began, &answer);
         let answer = if request.is_silent { Bytes::new() } else { answer.into() };
-        inserts.push((request.mark, answer));
+        inserts.push((request.mark, size::keep(client, request, answer, &mut bytes)));
     }
-    let bytes: usize = inserts.iter().map(|(_, answer)| answer.len()).sum();
     client.answer_bytes = (bytes / inserts.len().max(1)).max(client.answer_bytes / 2).max(64);
     if inserts.iter().any(|(_, answer)| is_error(answer, b"-UNKNOWN ")) && closes_unknown(worker) {
         client.ending = Ending::Now;

@@ -68,8 +68,18 @@ pub(super) fn run(site: &mut Site, reader: &mut Reader, ahead: &mut Ahead) -> (u
 /// the start later.
 pub(super) fn run_one(site: &mut Site, bytes: &[u8]) -> Flow {
     let input = [Input { range: 0..bytes.len(), protocol: Protocol::Memcache, db: site.client.db }];
-    match run(site, &mut Reader::default(), &mut Ahead::new(bytes, &input)) {
-        (_, Turn::Done | Turn::Close) => Flow::Next,
+    // Only a `get` of the text protocol names many items.
+    let (start, is_text) = (site.out.mark(), bytes.first() != Some(&binary::MAGIC));
+    if is_text {
+        site.out.bound();
+    }
+    let (_, turn) = run(site, &mut Reader::default(), &mut Ahead::new(bytes, &input));
+    if is_text && !(site.out.unbound() && crate::memory::may_copy(site.out.len())) {
+        site.out.truncate(start);
+        site.out.raw(b"SERVER_ERROR out of memory writing get response\r\n");
+    }
+    match turn {
+        Turn::Done | Turn::Close => Flow::Next,
         _ => Flow::Contended,
     }
 }

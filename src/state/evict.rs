@@ -119,17 +119,17 @@ fn policy(name: &str) -> Option<(bool, Order)> {
     Some((scope == "volatile", order))
 }
 
-/// Whether memory usage exceeds `maxmemory`.
+/// Whether memory usage exceeds `maxmemory`. Replies and scripts do not count: evicting keys would not free them.
 #[inline]
 pub fn is_over(state: &State) -> bool {
     let max = state.config.size(id::MAXMEMORY);
-    max != 0 && crate::memory::used_and_unreported() > max
+    max != 0 && crate::memory::counted() > max
 }
 
 /// By how many bytes memory usage exceeds `maxmemory`, not counting memory that is about to be freed.
 fn excess(state: &State) -> usize {
     crate::memory::report();
-    let used = crate::memory::used().saturating_sub(state.lazyfree.pending_bytes());
+    let used = crate::memory::counted().saturating_sub(state.lazyfree.pending_bytes());
     used.saturating_sub(state.config.size(id::MAXMEMORY))
 }
 
@@ -338,7 +338,7 @@ pub fn shares(state: &State) -> Vec<(NodeId, usize)> {
 /// little is left for clients.
 pub(crate) fn room_for_copies(state: &State) -> Option<u64> {
     let max = Some(state.config.size(id::MAXMEMORY) as u64).filter(|max| *max != 0)?;
-    let used = crate::memory::used_and_unreported().saturating_sub(state.lazyfree.pending_bytes()) as u64;
+    let used = crate::memory::counted().saturating_sub(state.lazyfree.pending_bytes()) as u64;
     let kept = used * (1000 - state.eviction.evictable.load(Relaxed) as u64) / 1000;
     Some((max - max / 32).saturating_sub(kept))
 }

@@ -59,6 +59,28 @@ pub fn account(state: &State, stats: &WorkerStats, client: &ClientShared, bytes:
     if bytes > before && client_limit(state).is_some_and(|limit| total_memory(state) > limit) {
         evict_clients(state, stats);
     }
+    if bytes > before.max(FREE_BYTES) && crate::memory::is_crowded() {
+        close_slowest_reader(state, stats);
+    }
+}
+
+/// Closes the connection with the most unread replies. These do not count against `maxmemory`, so without
+/// `maxmemory-clients` nothing else keeps them from using up the memory of the machine.
+#[cold]
+fn close_slowest_reader(state: &State, stats: &WorkerStats) {
+    let clients = state.clients.all().into_iter().filter(|client| !client.has_flag(client_flag::NO_EVICT));
+    let unread = clients.map(|client| (client.figures.output.load(Relaxed), client));
+    if let Some((bytes, client)) =
+        unread.max_by_key(|(bytes, _)| *bytes).filter(|(bytes, _)| *bytes > FREE_BYTES)
+    {
+        stats.evicted_clients.add(1);
+        tracing::warn!(
+            "evicting client {} ({}): memory runs out, and it has {bytes} bytes unread",
+            client.id,
+            client.addr
+        );
+        state.clients.kill(&client);
+    }
 }
 
 /// The memory of all connections together, in bytes. The sum may be below zero for a moment, when a connection

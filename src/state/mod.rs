@@ -137,6 +137,7 @@ impl State {
         acl.set_default_password(&config.text(id::REQUIREPASS));
         let cluster = cluster::Cluster::default();
         cluster.acknowledge_at_once(config.acknowledged_at_once());
+        shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
         State {
             acl,
             keyspace: keyspace::Keyspace::new(databases),

@@ -41,6 +41,9 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
             state.keyspace.catch_up();
             take_figures(state);
             ticks += 1;
+            if ticks.is_multiple_of(TICKS_PER_SECOND) {
+                crate::memory::refresh_allowed();
+            }
             if !resting && ticks.is_multiple_of(TICKS_PER_SECOND) {
                 limits::sweep(state, worker.stats(), unix_ms());
             }

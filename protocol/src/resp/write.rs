@@ -9,6 +9,11 @@
 //! Invariant: `shared` is sorted by `at`, with `sent <= at <= buf.len()` for each element, and `shared_left`
 //! is the total number of their unsent bytes.
 
+mod growth;
+
+pub use growth::reserve_with;
+
+use growth::{Growth, buffer};
 use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -46,6 +51,7 @@ pub struct Output {
     /// Number of bytes already sent of the first value in `shared`.
     shared_sent: usize,
     shared_left: usize,
+    growth: Growth,
 }
 
 /// A position to which [`Output::truncate`] can return. The default is the start of an empty output.
@@ -92,7 +98,7 @@ impl Output {
     /// Writes `+OK`.
     #[inline]
     pub fn ok(&mut self) {
-        self.buf.extend_from_slice(b"+OK\r\n");
+        self.raw(b"+OK\r\n");
     }
 
     /// Writes an error: a code, a space and the message. Line ends in it are replaced with spaces, trailing
@@ -134,17 +140,17 @@ impl Output {
     /// Writes a bulk string of any length, reserving capacity if necessary.
     #[cold]
     fn any_bulk(&mut self, value: &[u8]) {
-        self.buf.reserve(value.len() + 2 * LINE_MAX);
+        self.reserve(value.len() + 2 * LINE_MAX);
         self.count(b'$', value.len());
-        self.buf.extend_from_slice(value);
-        self.buf.extend_from_slice(b"\r\n");
+        self.raw(value);
+        self.raw(b"\r\n");
     }
 
     /// Writes a bulk string without copying it if it is long.
     pub fn bulk_shared(&mut self, value: &Arc<Vec<u8>>) {
         self.count(b'$', value.len());
         self.raw_shared(value);
-        self.buf.extend_from_slice(b"\r\n");
+        self.raw(b"\r\n");
     }
 
     /// Writes an integer as a bulk string.
@@ -156,7 +162,7 @@ impl Output {
     /// Writes a null.
     #[inline]
     pub fn null(&mut self) {
-        self.buf.extend_from_slice(match self.proto {
+        self.raw(match self.proto {
             Proto::Resp2 => b"$-1\r\n",
             Proto::Resp3 => b"_\r\n",
         });
@@ -165,7 +171,7 @@ impl Output {
     /// Writes a null in place of an array.
     #[inline]
     pub fn null_array(&mut self) {
-        self.buf.extend_from_slice(match self.proto {
+        self.raw(match self.proto {
             Proto::Resp2 => b"*-1\r\n",
             Proto::Resp3 => b"_\r\n",
         });
@@ -243,7 +249,7 @@ impl Output {
     pub fn bool(&mut self, value: bool) {
         match self.proto {
             Proto::Resp2 => self.int(value.into()),
-            Proto::Resp3 => self.buf.extend_from_slice(if value { b"#t\r\n" } else { b"#f\r\n" }),
+            Proto::Resp3 => self.raw(if value { b"#t\r\n" } else { b"#f\r\n" }),
         }
     }
 
@@ -261,10 +267,10 @@ impl Output {
             Proto::Resp2 => self.bulk(text),
             Proto::Resp3 => {
                 self.count(b'=', text.len() + 4);
-                self.buf.extend_from_slice(&format);
-                self.buf.push(b':');
-                self.buf.extend_from_slice(text);
-                self.buf.extend_from_slice(b"\r\n");
+                self.raw(&format);
+                self.raw(b":");
+                self.raw(text);
+                self.raw(b"\r\n");
             }
         }
     }
@@ -272,13 +278,15 @@ impl Output {
     /// Writes encoded bytes, which need not be complete replies.
     #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
-        self.buf.extend_from_slice(bytes);
+        if self.reserve(bytes.len()) {
+            self.buf.extend_from_slice(bytes);
+        }
     }
 
     /// Writes encoded bytes without copying them if they are many, for example a message to many connections.
     pub fn raw_shared(&mut self, bytes: &Arc<Vec<u8>>) {
         if bytes.len() < Self::SHARE_MIN {
-            self.buf.extend_from_slice(bytes);
+            self.raw(bytes);
         } else {
             self.shared_left += bytes.len();
             self.shared.push_back(Shared { at: self.buf.len(), data: Arc::clone(bytes) });
@@ -365,7 +373,7 @@ impl Output {
             return self.raw(&bytes);
         }
         let base = self.buf.len();
-        self.buf.extend_from_slice(&other.buf[other.sent..]);
+        self.raw(&other.buf[other.sent..]);
         self.shared_left += other.shared_left;
         let sent = other.sent;
         self.shared.extend(
@@ -378,16 +386,16 @@ impl Output {
     /// [`advance`](Self::advance).
     pub fn splice(&mut self, inserts: &[(Mark, impl AsRef<[u8]>)]) {
         let more: usize = inserts.iter().map(|(_, bytes)| bytes.as_ref().len()).sum();
-        let new = Vec::with_capacity(self.buf.len() + more);
+        let new = buffer(self.buf.len() + more);
         let old = std::mem::replace(&mut self.buf, new);
         let (mut done, mut shared_done, mut shift) = (0, 0, 0);
         for (mark, bytes) in inserts {
-            self.buf.extend_from_slice(&old[done..mark.buf]);
+            self.raw(&old[done..mark.buf]);
             self.shared.range_mut(shared_done..mark.shared).for_each(|shared| shared.at += shift);
-            self.buf.extend_from_slice(bytes.as_ref());
+            self.raw(bytes.as_ref());
             (done, shared_done, shift) = (mark.buf, mark.shared, shift + bytes.as_ref().len());
         }
-        self.buf.extend_from_slice(&old[done..]);
+        self.raw(&old[done..]);
         self.shared.range_mut(shared_done..).for_each(|shared| shared.at += shift);
     }
 
@@ -486,7 +494,7 @@ impl Output {
         let bytes = if self.sent == 0 && self.shared.is_empty() {
             std::mem::take(&mut self.buf)
         } else {
-            let mut bytes = Vec::with_capacity(self.len());
+            let mut bytes = buffer(self.len());
             self.chunks().for_each(|chunk| bytes.extend_from_slice(chunk));
             bytes
         };
@@ -547,16 +555,16 @@ impl Output {
 
     #[cold]
     fn long_header(&mut self, kind: u8, number: i64) {
-        self.buf.push(kind);
-        self.buf.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-        self.buf.extend_from_slice(b"\r\n");
+        self.raw(&[kind]);
+        self.raw(itoa::Buffer::new().format(number).as_bytes());
+        self.raw(b"\r\n");
     }
 
     fn line(&mut self, kind: u8, text: &[u8]) {
-        self.buf.reserve(text.len() + 3);
-        self.buf.push(kind);
+        self.reserve(text.len() + 3);
+        self.raw(&[kind]);
         let start = self.buf.len();
-        self.buf.extend_from_slice(text);
+        self.raw(text);
         if memchr::memchr2(b'\r', b'\n', text).is_some() {
             for byte in &mut self.buf[start..] {
                 if matches!(byte, b'\r' | b'\n') {
@@ -564,15 +572,19 @@ impl Output {
                 }
             }
         }
-        self.buf.extend_from_slice(b"\r\n");
+        self.raw(b"\r\n");
     }
 
     fn number(&mut self, value: f64, format: fn(f64, &mut Vec<u8>)) {
+        // More than the 309 digits of the largest number, its decimals and what encloses them.
+        if !self.reserve(400) {
+            return;
+        }
         match self.proto {
             Proto::Resp3 => {
-                self.buf.push(b',');
+                self.raw(b",");
                 format(value, &mut self.buf);
-                self.buf.extend_from_slice(b"\r\n");
+                self.raw(b"\r\n");
             }
             Proto::Resp2 => {
                 let start = self.buf.len();
@@ -580,7 +592,7 @@ impl Output {
                 let len = self.buf.len() - start;
                 self.count(b'$', len);
                 self.buf[start..].rotate_left(len);
-                self.buf.extend_from_slice(b"\r\n");
+                self.raw(b"\r\n");
             }
         }
     }

@@ -4,6 +4,7 @@
 //! node reserve more memory than its kind of frame may carry. The functions are pure: bytes in, frames out.
 //! Invariant: a decoded frame is removed from the input entirely; an incomplete one stays there entirely.
 
+use crate::memory::aside;
 use bytes::{Buf, Bytes, BytesMut};
 
 /// The size of a frame's header, in bytes.
@@ -87,8 +88,10 @@ pub fn limit(kind: u8) -> usize {
 /// Appends a frame whose payload `fill` appends. If the frame is too large, nothing is appended.
 pub fn append(out: &mut Vec<u8>, kind: u8, id: u64, fill: impl FnOnce(&mut Vec<u8>)) -> Result<(), TooLarge> {
     let start = out.len();
-    append_header(out, 0, kind, id);
-    fill(out);
+    aside(|| {
+        append_header(out, 0, kind, id);
+        fill(out);
+    });
     let length = out.len().saturating_sub(start + HEADER);
     if length > limit(kind) {
         out.truncate(start);
@@ -115,7 +118,7 @@ pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, TooLarge> {
     }
     let whole = HEADER + length;
     if input.len() < whole {
-        input.reserve((whole - input.len()).min(ROOM));
+        aside(|| input.reserve((whole - input.len()).min(ROOM)));
         return Ok(None);
     }
     let mut frame = input.split_to(whole);

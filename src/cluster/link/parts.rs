@@ -6,6 +6,7 @@
 //! Everything here is pure. Invariant: no step copies more than one part.
 
 use super::frame::{self, Frame, HEADER, PART, TooLarge};
+use crate::memory::aside;
 use bytes::{Buf, BufMut};
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -88,7 +89,11 @@ impl Incoming {
                 let header = frame::header(bytes).filter(|_| has_room);
                 let (length, kind, id) = header.ok_or(TooLarge { kind: PART, length: bytes.len() })?;
                 let mut payload = Vec::new();
-                if length > frame::limit(kind) || payload.try_reserve_exact(length).is_err() {
+                // A request may become a value, but an answer is passed on.
+                let mut reserve = || payload.try_reserve_exact(length).is_ok();
+                if length > frame::limit(kind)
+                    || !(if kind == frame::REPLY { aside(reserve) } else { reserve() })
+                {
                     return Err(TooLarge { kind, length });
                 }
                 bytes.advance(HEADER);

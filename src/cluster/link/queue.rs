@@ -264,7 +264,7 @@ impl Sender {
     /// frame is reported as lost, as by [`Sender::lose`].
     pub fn reply(&self, id: u64, payload: &[u8]) {
         if self.sends_in_parts(payload.len()) {
-            return self.reply_from(id, Bytes::copy_from_slice(payload));
+            return self.reply_from(id, crate::memory::aside(|| Bytes::copy_from_slice(payload)));
         }
         self.reply_with(id, |out| out.extend_from_slice(payload));
     }

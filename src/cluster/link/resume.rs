@@ -43,7 +43,7 @@ pub(super) struct Resume {
 impl Resume {
     /// Records that a connection has accepted these bytes of frames for the first time.
     pub(super) fn note_written(&mut self, bytes: &[u8]) {
-        self.kept.extend(bytes);
+        crate::memory::aside(|| self.kept.extend(bytes));
         self.drop_first(self.kept.len().saturating_sub(MAX_KEPT));
     }
 

@@ -303,7 +303,7 @@ fn serve_one(site: &mut Site, waiter: &Arc<Waiter>) -> Vec<DbKey> {
     let counts = &stats.commands[row.id];
     let admitted = permission::admit_waiting(state, cx.client, row, args);
     let is_admitted = admitted.is_ok();
-    let result = admitted.and_then(|()| (row.command.run)(&mut cx, args));
+    let result = admitted.and_then(|()| crate::command::reply::run_bounded(&mut cx, args));
     keys.note_effects(row.command, args);
     let mut waits = Waits::default();
     let waits_on = || result == Err(error::WRONG_TYPE) && !row.command.flags.has(flag::NEEDS_KEY);

@@ -444,7 +444,7 @@ pub fn run<'s>(site: &mut Site<'s, '_>, row: &'static Row, args: Args, keys: &mu
     let (client, out, clock) = (&mut *site.client, &mut *site.out, &mut *site.clock);
     let pause = site.pause;
     let mut cx = Cx { state, stats, client, keys: &mut *keys, out, clock, pause, command };
-    let result = (command.run)(&mut cx, args);
+    let result = crate::command::reply::run_bounded(&mut cx, args);
     keys.note_effects(command, args);
     if let Some(tracked) = &site.client.tracking {
         crate::command::tracking::remember(keys, tracked, command, args);
@@ -604,10 +604,14 @@ pub(in crate::command) fn run_queue<'s>(
 ) {
     site.client.waiting = Waiting::Denied;
     site.out.array(queue.len());
+    let growth = crate::memory::Growth::from_now();
     for (row, args) in queue {
         let args = args.as_args();
         keys.forget_routed();
         match super::permission::admit_queued(site, row, args) {
+            Ok(()) if row.command.flags.has(flag::DENYOOM) && growth.exceeded_limit().is_some() => {
+                site.answer_error(&error::TAKES_TOO_MUCH);
+            }
             Ok(()) => super::excerpt::run(site, row, args, keys),
             Err(error) => {
                 site.stats.commands[row.id].rejected.add(1);

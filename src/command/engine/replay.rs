@@ -207,7 +207,7 @@ impl Replayer {
         let mut cx =
             Cx { state, stats, client, keys: &mut keys, out, clock, pause: None, command: row.command };
         // A command that fails here failed on the primary, too.
-        let _ = (row.command.run)(&mut cx, args);
+        let _ = crate::command::reply::run_bounded(&mut cx, args);
         let held = keys.into_held();
         self.out.clear();
         Some(held)

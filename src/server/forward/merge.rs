@@ -1,12 +1,16 @@
 //! Merges the answers of several nodes into one reply. Pure.
 
 use super::UNSERVED;
-use super::multiget;
+use super::{multiget, size};
 use crate::command::Merge;
 use crate::command::engine::forward::{Form, Forwarded};
+use crate::memory;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::{OwnedFrame, Resp2Frame};
 use shoal_protocol::resp::{Output, Proto};
+
+/// While answers up to this size are merged, their elements count against `maxmemory`.
+const MAX_COUNTED_BYTES: usize = 64 << 10;
 
 /// The first answer that is an error, which is then the reply.
 pub(super) fn take_error(answers: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
@@ -15,7 +19,18 @@ pub(super) fn take_error(answers: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
 }
 
 /// Merges the answers to all parts. Empty answers are ignored.
-pub(super) fn merge(request: &Forwarded, proto: Proto, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
+pub(super) fn merge(request: &Forwarded, proto: Proto, answers: Vec<Vec<u8>>) -> Vec<u8> {
+    let bytes = answers.iter().map(Vec::len).sum();
+    if answers.len() > 1 && !memory::may_copy(bytes) {
+        return size::too_large(request);
+    }
+    // For the elements that are decoded, which are mostly too small to be set aside one by one.
+    let elements = memory::Aside::default();
+    elements.set(if bytes > MAX_COUNTED_BYTES { 2 * bytes } else { 0 });
+    memory::aside(|| combine(request, proto, answers))
+}
+
+fn combine(request: &Forwarded, proto: Proto, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
     let merge_frames: Option<fn(&mut Output, &Forwarded, &[OwnedFrame])> = match request.merge {
         Merge::Only | Merge::Scan(_) | Merge::MoreItems => return answers.pop().unwrap_or_default(),
         Merge::Items => return multiget::merge(&request.parts, &answers),

@@ -23,7 +23,7 @@ use crate::worker::Worker;
 use bytes::Bytes;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::OwnedFrame;
-use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
+use shoal_protocol::resp::{Output, OwnedArgs, Proto, RequestParser};
 use smallvec::smallvec;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -33,6 +33,9 @@ use std::time::Instant;
 const SCAN_STEPS: usize = 2 * PARTITIONS;
 /// The client's reply to a request that was refused as [`NOT_UNDERSTOOD`].
 const UNREADABLE: &[u8] = b"-ERR the node that serves these keys cannot read the request\r\n";
+
+/// The push that invalidates all keys.
+const FLUSHED: &[u8; 24] = b">2\r\n$10\r\ninvalidate\r\n_\r\n";
 
 /// A forwarded request whose answer is awaited.
 pub(in crate::server) struct PendingRequest<'a> {
@@ -80,6 +83,11 @@ impl PendingRequest<'_> {
             return self.scan_on(wanted, answers).await;
         }
         let mut answer = merge(request, request.proto, answers);
+        if answer == b"+OK\r\n" && request.proto == Proto::Resp3 && is_flush(request) && self.tracks_itself()
+        {
+            // Each node's invalidation follows. A client that has the reply must already have emptied its own cache.
+            answer.splice(..0, *FLUSHED);
+        }
         if request.merge == Merge::MoreItems {
             match answer.strip_suffix(multiget::END) {
                 Some(items) => answer.truncate(items.len()),
@@ -88,6 +96,11 @@ impl PendingRequest<'_> {
             }
         }
         answer
+    }
+
+    /// Whether invalidations go to the client's own connection.
+    fn tracks_itself(&self) -> bool {
+        self.client.tracking.as_ref().is_some_and(|tracked| tracked.tracker.redirect.is_none())
     }
 
     /// Gets the answer to a part from whichever node serves it in the end. If that node does not know the
@@ -181,7 +194,7 @@ impl PendingRequest<'_> {
                 Ok(bytes) if part.form.token().is_some() => return self.finish_blocking(part, &bytes).await,
                 // An answer that came in parts has memory of its own, which is taken over.
                 Ok(bytes) if bytes.len() >= LARGE_BYTES => return bytes.into(),
-                Ok(bytes) => return bytes.to_vec(),
+                Ok(bytes) => return crate::memory::aside(|| bytes.to_vec()),
                 Err(error) => error,
             };
             match self.after(part, run, &error) {
@@ -356,6 +369,13 @@ impl PendingRequest<'_> {
         }
         [MEMCACHED_ERROR, &error[1..]].concat()
     }
+}
+
+/// Whether a request is a FLUSHALL or a FLUSHDB.
+fn is_flush(request: &Forwarded) -> bool {
+    let name =
+        || table::find(request.parts.first()?.requests.first()?.as_args()).ok().map(|row| row.command.name);
+    request.merge == Merge::Same && matches!(name(), Some("flushall" | "flushdb"))
 }
 
 /// The node that serves the part under the current map.

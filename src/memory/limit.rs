@@ -1,0 +1,114 @@
+//! How much memory one request may take, so that it fails before the process does.
+//!
+//! The limit follows from what the system allows the process and what the process uses, so it needs no setting
+//! and grows with the data. `docs/limits.md` states it for users.
+
+use super::{aside, bytes_aside, counted, used};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// A request may always take this many bytes.
+pub(crate) const ALWAYS_ALLOWED: usize = 8 << 20;
+/// A request may take this many bytes and twice the size of the data, if there is that much.
+const BEYOND_DATA: usize = 1 << 30;
+
+/// The memory that the system allows the process, in bytes; 0 before it is first needed.
+static ALLOWED: AtomicUsize = AtomicUsize::new(0);
+
+/// Asks the system how much memory it allows the process, which may change, and returns that.
+pub(crate) fn refresh_allowed() -> usize {
+    let allowed = crate::process::allowed_memory();
+    ALLOWED.store(allowed, Relaxed);
+    allowed
+}
+
+/// What the system still allows the process, if the `held` bytes that it uses were free.
+fn spare(held: usize) -> usize {
+    let allowed = Some(ALLOWED.load(Relaxed)).filter(|allowed| *allowed > 0).unwrap_or_else(refresh_allowed);
+    allowed.saturating_sub(used().saturating_sub(held))
+}
+
+/// The bytes that a reply or a script may take in all, of which it has `held` so far.
+pub(crate) fn request_limit(held: usize) -> usize {
+    limit(spare(held), counted())
+}
+
+fn limit(spare: usize, data: usize) -> usize {
+    // A buffer that grows is there twice for a moment, and then copied to where it is needed.
+    (spare / 3).min(BEYOND_DATA.saturating_add(data.saturating_mul(2))).max(ALWAYS_ALLOWED)
+}
+
+/// Whether a reply of `bytes` may be copied on its way to a script or through another node.
+#[inline]
+pub(crate) fn may_copy(bytes: usize) -> bool {
+    bytes <= ALWAYS_ALLOWED || bytes <= request_limit(bytes) * 2 / 3
+}
+
+/// Whether what is set aside takes more than is left.
+pub(crate) fn is_crowded() -> bool {
+    bytes_aside() > spare(0).max(ALWAYS_ALLOWED)
+}
+
+/// Whether a value of `bytes` can be allocated. A short request may ask for more than there is, and a failed
+/// allocation would end the process.
+#[inline]
+pub fn has_room(bytes: usize) -> bool {
+    bytes <= ALWAYS_ALLOWED || bytes <= spare(0) / 4 * 3
+}
+
+/// Makes room for `more` bytes in a buffer of replies. If it `may_refuse`, returns false instead of exceeding the
+/// [`request_limit`].
+pub(crate) fn reserve_replies(buffer: &mut Vec<u8>, more: usize, may_refuse: bool) -> bool {
+    let needed = buffer.len().saturating_add(more);
+    if needed <= ALWAYS_ALLOWED {
+        aside(|| buffer.reserve(more));
+        return true;
+    }
+    let capacity = needed.max(buffer.capacity() / 2 * 3);
+    if !may_refuse {
+        aside(|| buffer.reserve_exact(capacity - buffer.len()));
+        return true;
+    }
+    let limit = request_limit(buffer.capacity());
+    needed <= limit && aside(|| buffer.try_reserve_exact(capacity.min(limit) - buffer.len())).is_ok()
+}
+
+/// Watches how much the data grows during a request of many commands, which `maxmemory` does not interrupt.
+#[derive(Clone, Copy)]
+pub(crate) struct Growth {
+    before: usize,
+}
+
+impl Growth {
+    /// Begins to watch.
+    #[inline]
+    pub fn from_now() -> Growth {
+        Growth { before: counted() }
+    }
+
+    /// The limit in bytes, if the data has grown by more.
+    #[inline]
+    pub fn exceeded_limit(self) -> Option<usize> {
+        let grown = counted().saturating_sub(self.before);
+        (grown > ALWAYS_ALLOWED).then(|| limit(spare(grown), self.before)).filter(|limit| grown > *limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_grows_with_the_data_as_far_as_there_is_memory() {
+        const GB: usize = 1 << 30;
+        assert_eq!(limit(60 * GB, 0), GB);
+        assert_eq!(limit(60 * GB, 4 * GB), 9 * GB);
+        assert_eq!(limit(60 * GB, 40 * GB), 20 * GB);
+        assert_eq!(limit(0, 40 * GB), ALWAYS_ALLOWED);
+    }
+
+    #[test]
+    fn a_value_larger_than_the_machine_has_no_room() {
+        assert!(has_room(2 * ALWAYS_ALLOWED) && !has_room(1 << 50));
+    }
+}
