@@ -5,6 +5,7 @@
 //! whole scan is therefore returned exactly once, even if tables grow meanwhile. If a pattern can match only
 //! keys of one slot, only the partition of that slot is searched.
 
+use super::engine::client::Waiting;
 use super::error::{self, CmdError};
 use super::keys::matches;
 use super::parse::{self, is, operand};
@@ -117,6 +118,11 @@ fn flush(cx: &mut Cx, args: Args, dbs: Range<usize>) -> Result<(), CmdError> {
         _ => return Err(error::SYNTAX),
     };
     cx.keys.flush(dbs, in_thread);
+    // As in Redis 8, a client that has the reply has also been told to empty its own cache.
+    let is_awaited = !args.get(1).is_some_and(|word| is(word, "async"));
+    if is_awaited && cx.client.waiting == Waiting::Allowed && !cx.client.is_proxy {
+        cx.client.hear_less();
+    }
     cx.out.ok();
     Ok(())
 }

@@ -413,8 +413,8 @@ impl Client {
         }
     }
 
-    /// Records that the running command has ended subscriptions: messages that were sent before precede its
-    /// reply.
+    /// Records that the running command has ended subscriptions or flushed keys: messages that were sent before
+    /// precede its reply.
     pub fn hear_less(&mut self) {
         self.hears_less = self.shared.has_mail();
     }
