@@ -5,34 +5,44 @@
 //! are used where scripts spend little time.
 //!
 //! Invariant: where Lua may raise an error, which leaves a frame without running destructors, the frame owns
-//! nothing. Memory is not limited, so only [`redis_call`] raises errors intentionally.
+//! nothing. Any allocation may raise one, so buffers belong to the machine.
 
+use super::meter::{self, Meter, Stop};
 use super::{convert, host};
 use mlua::{Function, Lua, Result, Table, Value, ffi};
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
-use std::any::Any;
-use std::cell::{Cell, RefCell};
-use std::ffi::{c_char, c_int};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::ffi::{CStr, c_char, c_int};
+use std::panic::resume_unwind;
 
 /// Stack space per level of a nested reply, with a small reserve.
 pub(super) const ROOM: c_int = 6;
 
-/// Buffers for a command's arguments and reply, reused for the next command.
+/// Maximum size of a buffer that is kept for reuse.
+const MAX_IDLE_BUFFER_BYTES: usize = 64 * 1024;
+
+/// Buffers that are reused for the next call.
 #[derive(Default)]
-struct Scratch {
+pub(super) struct Scratch {
+    /// A command's arguments and its reply.
     args: OwnedArgs,
     out: Output,
+    /// Bytes that are about to become Lua values.
+    pub bytes: Vec<u8>,
 }
 
-thread_local! {
-    static SCRATCH: RefCell<Scratch> = RefCell::default();
-    /// The panic of a function that Lua has called, to be resumed outside Lua.
-    static PANIC: Cell<Option<Box<dyn Any + Send>>> = const { Cell::new(None) };
+impl Scratch {
+    /// Frees the buffers that are large.
+    pub fn release(&mut self) {
+        self.out.clear();
+        self.out.free_above(MAX_IDLE_BUFFER_BYTES);
+        if self.args.memory() > MAX_IDLE_BUFFER_BYTES {
+            self.args = OwnedArgs::new();
+        }
+        if self.bytes.capacity() > MAX_IDLE_BUFFER_BYTES {
+            self.bytes = Vec::new();
+        }
+    }
 }
-
-/// Maximum size of the reply buffer that is kept for reuse.
-const MAX_IDLE_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Adds `call` and `pcall` to the table of `redis.*`.
 pub fn define_calls(lua: &Lua, api: &Table) -> Result<()> {
@@ -49,40 +59,6 @@ pub fn define_calls(lua: &Lua, api: &Table) -> Result<()> {
     Ok(())
 }
 
-/// Replaces `unpack`, whose count of results overflows for ranges as wide as its integer type.
-pub fn define_unpack(lua: &Lua, globals: &Table) -> Result<()> {
-    // SAFETY: the closure takes nothing, and is the one result.
-    let function: Function = unsafe { lua.exec_raw((), |state| ffi::lua_pushcclosure(state, unpack, 0))? };
-    globals.raw_set("unpack", function)
-}
-
-/// `unpack(list, first, last)`
-unsafe extern "C-unwind" fn unpack(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: Lua passes a valid state; stack space for the results is reserved before they are pushed. This
-    // frame owns nothing.
-    unsafe {
-        ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
-        let first = ffi::luaL_optinteger(state, 2, 1) as i64;
-        let last = match ffi::lua_type(state, 3) {
-            ffi::LUA_TNONE | ffi::LUA_TNIL => ffi::lua_objlen(state, 1) as i64,
-            _ => ffi::luaL_checkinteger(state, 3) as i64,
-        };
-        if first > last {
-            return 0;
-        }
-        let count = last.saturating_sub(first).saturating_add(1);
-        let fits = i32::try_from(first).is_ok() && i32::try_from(last).is_ok();
-        let count = i32::try_from(count).ok().filter(|count| fits && ffi::lua_checkstack(state, *count) != 0);
-        let Some(count) = count else {
-            return ffi::luaL_error(state, c"too many results to unpack".as_ptr());
-        };
-        for at in first..=last {
-            ffi::lua_rawgeti(state, 1, at as ffi::lua_Integer);
-        }
-        count
-    }
-}
-
 /// The result that a command left on the stack.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Answer {
@@ -97,11 +73,15 @@ unsafe extern "C-unwind" fn redis_call(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: Lua passes a valid state; the upvalue is the one set by `define_calls`. This frame owns
     // nothing.
     unsafe {
-        let answer = answer(state);
+        let meter = Meter::of(state);
+        // A coroutine may run a few instructions after its run was stopped, but no command.
+        meter::step(state, 1);
+        let answer = answer(state, meter);
+        meter.check_growth();
         if host::with_script(|host| host.is_due()) == Some(true) {
-            // Makes the hook that checks the time run at the next instruction.
-            ffi::lua_sethook(state, ffi::lua_gethook(state), ffi::lua_gethookmask(state), 1);
+            meter.ask(state);
         }
+        meter::step(state, 0);
         match answer {
             Answer::Reply => 1,
             Answer::Error if ffi::lua_toboolean(state, ffi::lua_upvalueindex(1)) == 0 => 1,
@@ -110,59 +90,71 @@ unsafe extern "C-unwind" fn redis_call(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// Runs what Lua has called; `None` if it panics. The panic must not unwind through Lua: [`call`] resumes it.
-pub(super) fn contain<R>(run: impl FnOnce() -> R) -> Option<R> {
-    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| PANIC.set(Some(panic))).ok()
-}
-
 /// Runs the command whose arguments are on the stack and pushes its reply.
 ///
 /// # Safety
-/// `state` must be valid and at the start of a call.
-unsafe fn answer(state: *mut ffi::lua_State) -> Answer {
+/// `state` must be valid and at the start of a call, and `meter` its meter.
+unsafe fn answer(state: *mut ffi::lua_State, meter: &Meter) -> Answer {
     // SAFETY: guaranteed by the caller; a call has stack space for 20 values.
     unsafe {
         if ffi::lua_gettop(state) == 0 {
             push_error(state, b"ERR Please specify at least one argument for this call", false);
             return Answer::Error;
         }
-        SCRATCH.with_borrow_mut(|Scratch { args, out }| {
-            args.clear();
-            if !read_args(state, args) {
-                let text = b"ERR Command arguments must be strings or integers";
-                push_error(state, text, false);
+        if !meter.has_room(string_bytes(state)) {
+            meter::raise_stop(state);
+        }
+        let scratch = &mut *meter.scratch.get();
+        let Scratch { args, out, bytes } = scratch;
+        args.clear();
+        if !read_args(state, args) {
+            let text = b"ERR Command arguments must be strings or integers";
+            push_error(state, text, false);
+            return Answer::Error;
+        }
+        // The arguments may occupy all of the stack space.
+        ffi::lua_settop(state, 0);
+        out.clear();
+        let ran = meter.contain(|| {
+            host::with_script(|host| {
+                out.proto = host.proto();
+                host.call(args.as_args(), out)
+            })
+        });
+        let ran = ran.unwrap_or_else(|| Some(Err("ERR The command failed".to_string())));
+        match ran {
+            Some(Ok(())) => {}
+            Some(Err(text)) => {
+                push_error(state, text.as_bytes(), true);
                 return Answer::Error;
             }
-            // The arguments may occupy all of the stack space.
-            ffi::lua_settop(state, 0);
-            out.clear();
-            let ran = contain(|| {
-                host::with_script(|host| {
-                    out.proto = host.proto();
-                    host.call(args.as_args(), out)
-                })
-            });
-            let ran = ran.unwrap_or_else(|| Some(Err("ERR The command failed".to_string())));
-            match ran {
-                Some(Ok(())) => {}
-                Some(Err(text)) => {
-                    push_error(state, text.as_bytes(), true);
-                    return Answer::Error;
-                }
-                None => {
-                    let text = b"ERR redis.call/pcall can only be called inside a script invocation";
-                    push_error(state, text, false);
-                    return Answer::Raised;
-                }
+            None => {
+                let text = b"ERR redis.call/pcall can only be called inside a script invocation";
+                push_error(state, text, false);
+                return Answer::Raised;
             }
-            let answer = match out.contiguous() {
-                Some(mut bytes) => push_answer(state, &mut bytes),
-                None => push_answer(state, &mut &out.take_bytes()[..]),
-            };
-            out.clear();
-            out.free_above(MAX_IDLE_BUFFER_BYTES);
-            answer
-        })
+        }
+        let answer = match out.contiguous() {
+            Some(mut bytes) => push_answer(state, &mut bytes),
+            None => {
+                *bytes = out.take_bytes();
+                push_answer(state, &mut &bytes[..])
+            }
+        };
+        scratch.release();
+        answer
+    }
+}
+
+/// The length of all strings on the stack together. One string may be there thousands of times.
+///
+/// # Safety
+/// `state` must be valid.
+pub(super) unsafe fn string_bytes(state: *mut ffi::lua_State) -> usize {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let strings = (1..=ffi::lua_gettop(state)).filter(|at| ffi::lua_type(state, *at) == ffi::LUA_TSTRING);
+        strings.map(|at| ffi::lua_objlen(state, at)).sum()
     }
 }
 
@@ -359,6 +351,8 @@ pub enum Ended {
     Failed(Value),
     /// The function raised this error, as converted by the error handler.
     Raised(Value),
+    /// The function was stopped.
+    Stopped(Stop),
 }
 
 /// How a function receives its keys and arguments.
@@ -389,45 +383,100 @@ pub fn call(
     args: Args<'_>,
     out: &mut Output,
 ) -> Result<Ended> {
-    let (mut status, mut written) = (0, false);
-    // SAFETY: handler, globals and function are at 1, 2 and 3, and everything above them is removed again.
-    // The closure owns nothing.
-    let value: Value = unsafe {
-        lua.exec_raw((frame.handler, frame.globals, function), |state| {
+    // SAFETY: the globals and the function are at 2 and 3. The closures own nothing.
+    unsafe {
+        let push_call = |state| {
             ffi::lua_pushvalue(state, 3);
-            let count = match frame.style {
-                Style::Script => {
-                    for (name, values) in [(&b"KEYS"[..], keys), (b"ARGV", args)] {
-                        push_string(state, name);
-                        push_strings(state, values);
-                        ffi::lua_rawset(state, 2);
-                    }
-                    0
-                }
-                Style::Function => {
-                    push_strings(state, keys);
-                    push_strings(state, args);
-                    2
-                }
-            };
-            status = ffi::lua_pcall(state, count, 1, 1);
-            if status == ffi::LUA_OK && !is_error(state) {
+            if frame.style == Style::Function {
+                push_strings(state, keys);
+                push_strings(state, args);
+                return 2;
+            }
+            for (name, values) in [(&b"KEYS"[..], keys), (b"ARGV", args)] {
+                push_string(state, name);
+                push_strings(state, values);
+                ffi::lua_rawset(state, 2);
+            }
+            0
+        };
+        let write = |state| {
+            let is_reply = !is_error(state);
+            if is_reply {
                 let proto = host::with(|host| host.proto()).unwrap_or_default();
                 convert::write_reply(state, proto, out, 0);
-                written = true;
+            }
+            is_reply
+        };
+        run(lua, frame, function, push_call, write)
+    }
+}
+
+/// Calls the body of a library, and ignores its result.
+pub fn load(lua: &Lua, frame: &Frame, body: &Function) -> Result<Ended> {
+    // SAFETY: the function is at 3. The closures own nothing.
+    unsafe {
+        let push_call = |state| {
+            ffi::lua_pushvalue(state, 3);
+            0
+        };
+        run(lua, frame, body, push_call, |_| true)
+    }
+}
+
+/// Makes one run, with the handler, the globals and the function at 1, 2 and 3 of the stack. `push_call` pushes the
+/// function and its arguments and returns their number. `write` finds the result on top, and returns false if that
+/// is an error.
+///
+/// # Safety
+/// The closures must own nothing.
+unsafe fn run(
+    lua: &Lua,
+    frame: &Frame,
+    function: &Function,
+    push_call: impl FnOnce(*mut ffi::lua_State) -> c_int,
+    write: impl FnOnce(*mut ffi::lua_State) -> bool,
+) -> Result<Ended> {
+    let (mut status, mut written, mut stop, mut panic) = (0, false, None, None);
+    // SAFETY: everything above the first value is removed again. The closure owns nothing.
+    let value: Value = unsafe {
+        lua.exec_raw((frame.handler, frame.globals, function), |state| {
+            let (meter, count) = (Meter::of(state), push_call(state));
+            status = meter.begin(|| ffi::lua_pcall(state, count, 1, 1));
+            written = status == ffi::LUA_OK && write(state);
+            if written {
                 ffi::lua_pushnil(state);
             }
             ffi::lua_replace(state, 1);
             ffi::lua_settop(state, 1);
+            (stop, panic) = (meter.end(state), meter.panic.take());
         })?
     };
-    if let Some(panic) = PANIC.take() {
+    if let Some(panic) = panic {
         resume_unwind(panic);
     }
-    Ok(match (status, written) {
-        (ffi::LUA_OK, true) => Ended::Written,
-        (ffi::LUA_OK, false) => Ended::Failed(value),
+    Ok(match (stop, status, written) {
+        (Some(stop), ..) => Ended::Stopped(stop),
+        (None, ffi::LUA_OK, true) => Ended::Written,
+        (None, ffi::LUA_OK, false) => Ended::Failed(value),
         _ => Ended::Raised(value),
+    })
+}
+
+/// Compiles `source` under the limit of memory; an error is the compiler's message.
+pub fn compile(lua: &Lua, source: &[u8], name: &CStr) -> Result<std::result::Result<Function, String>> {
+    let mut stop = None;
+    // SAFETY: the compiler catches its errors, and pushes the one result. The closure owns nothing.
+    let compiled: Value = unsafe {
+        lua.exec_raw((), |state| {
+            let meter = Meter::of(state);
+            meter.begin(|| ffi::luaL_loadbuffer(state, source.as_ptr().cast(), source.len(), name.as_ptr()));
+            stop = meter.end(state);
+        })?
+    };
+    Ok(match (stop, compiled) {
+        (Some(stop), _) => Err(stop.text),
+        (None, Value::Function(function)) => Ok(function),
+        (None, message) => Err(String::from_utf8_lossy(&convert::text(&message).unwrap_or_default()).into()),
     })
 }
 

@@ -8,8 +8,9 @@ use mlua::{Lua, Result, Table, Value};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
-/// The settings that scripts can change.
-struct Settings {
+/// The settings that a script can change until it ends.
+#[derive(Default)]
+pub struct Settings {
     sparse_convert: AtomicBool,
     sparse_ratio: AtomicI64,
     sparse_safe: AtomicI64,
@@ -23,25 +24,25 @@ struct Settings {
 }
 
 impl Settings {
-    fn new() -> Settings {
-        Settings {
-            sparse_convert: AtomicBool::new(false),
-            sparse_ratio: AtomicI64::new(2),
-            sparse_safe: AtomicI64::new(10),
-            encode_depth: AtomicI64::new(1000),
-            decode_depth: AtomicI64::new(1000),
-            precision: AtomicI64::new(14),
-            keep_buffer: AtomicBool::new(true),
-            encode_invalid: AtomicI64::new(0),
-            decode_invalid: AtomicBool::new(true),
-        }
+    /// Restores the defaults.
+    pub fn reset(&self) {
+        self.sparse_convert.store(false, Relaxed);
+        self.sparse_ratio.store(2, Relaxed);
+        self.sparse_safe.store(10, Relaxed);
+        self.encode_depth.store(1000, Relaxed);
+        self.decode_depth.store(1000, Relaxed);
+        self.precision.store(14, Relaxed);
+        self.keep_buffer.store(true, Relaxed);
+        self.encode_invalid.store(0, Relaxed);
+        self.decode_invalid.store(true, Relaxed);
     }
 }
 
-/// Creates the table `cjson`.
-pub fn table(lua: &Lua) -> Result<Table> {
+/// Creates the table `cjson`, and its settings.
+pub fn table(lua: &Lua) -> Result<(Table, Arc<Settings>)> {
     let json = lua.create_table()?;
-    let settings = Arc::new(Settings::new());
+    let settings = Arc::new(Settings::default());
+    settings.reset();
     let with = Arc::clone(&settings);
     define_plain(lua, &json, "encode", move |stack| {
         check_single(stack, "encode")?;
@@ -53,7 +54,7 @@ pub fn table(lua: &Lua) -> Result<Table> {
     let with = Arc::clone(&settings);
     define_plain(lua, &json, "decode", move |stack| {
         check_single(stack, "decode")?;
-        let text = stack.text(1, "decode")?.to_vec();
+        let text = stack.copy_text(1, "decode")?;
         if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
             return Err("JSON parser does not support UTF-16 or UTF-32".to_string());
         }
@@ -67,11 +68,11 @@ pub fn table(lua: &Lua) -> Result<Table> {
         }
     })?;
     limits(lua, &json, &settings)?;
-    define(lua, &json, "new", |lua, _| Ok(table(lua)?))?;
+    define(lua, &json, "new", |lua, _| Ok(table(lua)?.0))?;
     json.raw_set("null", Value::NULL)?;
     json.raw_set("_NAME", "cjson")?;
     json.raw_set("_VERSION", "2.1.0")?;
-    Ok(json)
+    Ok((json, settings))
 }
 
 /// Defines the functions that read and change limits.
@@ -174,11 +175,12 @@ fn check_single(stack: &Stack, function: &str) -> Outcome<()> {
 
 /// Encodes the value on top of the stack.
 fn encode(settings: &Settings, stack: &mut Stack, depth: i64, out: &mut Vec<u8>) -> Outcome<()> {
+    stack.grow(out, 0)?;
     match stack.get(-1) {
         Plain::Nil | Plain::Null => out.extend_from_slice(b"null"),
         Plain::Boolean(yes) => out.extend_from_slice(if yes { b"true" } else { b"false" }),
         Plain::Number(number) => encode_number(settings, number, out)?,
-        Plain::Text(text) => encode_text(text, out),
+        Plain::Text(text) => encode_text(stack, text, out)?,
         Plain::Table => {
             let depth = depth + 1;
             if depth > settings.encode_depth.load(Relaxed) {
@@ -216,22 +218,29 @@ fn encode_word(word: &[u8], out: &mut Vec<u8>) -> Outcome<()> {
     Ok(())
 }
 
-fn encode_text(text: &[u8], out: &mut Vec<u8>) {
-    out.reserve(text.len() + 2);
+fn encode_text(stack: &Stack, text: &[u8], out: &mut Vec<u8>) -> Outcome<()> {
+    const PIECE: usize = 4096;
     out.push(b'"');
-    for &byte in text {
-        match byte {
-            b'"' | b'\\' | b'/' => out.extend_from_slice(&[b'\\', byte]),
-            0x08 => out.extend_from_slice(b"\\b"),
-            0x0c => out.extend_from_slice(b"\\f"),
-            b'\n' => out.extend_from_slice(b"\\n"),
-            b'\r' => out.extend_from_slice(b"\\r"),
-            b'\t' => out.extend_from_slice(b"\\t"),
-            0..0x20 | 0x7f => out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
-            _ => out.push(byte),
-        }
+    for piece in text.chunks(PIECE) {
+        stack.grow(out, piece.len() * "\\u0000".len())?;
+        piece.iter().for_each(|byte| encode_byte(*byte, out));
     }
     out.push(b'"');
+    Ok(())
+}
+
+#[inline]
+fn encode_byte(byte: u8, out: &mut Vec<u8>) {
+    match byte {
+        b'"' | b'\\' | b'/' => out.extend_from_slice(&[b'\\', byte]),
+        0x08 => out.extend_from_slice(b"\\b"),
+        0x0c => out.extend_from_slice(b"\\f"),
+        b'\n' => out.extend_from_slice(b"\\n"),
+        b'\r' => out.extend_from_slice(b"\\r"),
+        b'\t' => out.extend_from_slice(b"\\t"),
+        0..0x20 | 0x7f => out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
+        _ => out.push(byte),
+    }
 }
 
 /// The length of the table on top of the stack if it is an array; `None` if it is an object.
@@ -286,7 +295,7 @@ fn encode_object(settings: &Settings, stack: &mut Stack, depth: i64, out: &mut V
             out.push(b',');
         }
         match stack.get(-2) {
-            Plain::Text(text) => encode_text(text, out),
+            Plain::Text(text) => encode_text(stack, text, out)?,
             Plain::Number(number) => {
                 out.push(b'"');
                 encode_number(settings, number, out)?;

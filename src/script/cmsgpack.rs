@@ -50,8 +50,10 @@ fn integer(stack: &Stack, at: c_int, function: &str, default: Option<i64>) -> Ou
 
 /// Packs the value on top of the stack.
 fn pack(stack: &mut Stack, level: usize, out: &mut Vec<u8>) -> Outcome<()> {
+    stack.grow(out, 0)?;
     match stack.get(-1) {
         Plain::Text(text) => {
+            stack.grow(out, text.len())?;
             match text.len() {
                 len @ 0..32 => out.push(0xa0 | len as u8),
                 len @ 32..=0xff => out.extend_from_slice(&[0xd9, len as u8]),
@@ -163,7 +165,7 @@ fn pack_table(stack: &mut Stack, level: usize, out: &mut Vec<u8>) -> Outcome<()>
 /// Unpacks up to `limit` values starting at `offset` of the first argument and returns the end offset before
 /// them; if both are 0, unpacks all values.
 fn unpack_some(stack: &mut Stack, function: &str, limit: i64, offset: i64) -> Outcome<c_int> {
-    let text = stack.text(1, function)?.to_vec();
+    let text = stack.copy_text(1, function)?;
     if offset < 0 || limit < 0 {
         let text = format!("Invalid request to unpack with offset of {offset} and limit of {}.", text.len());
         return Err(text);

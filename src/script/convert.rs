@@ -6,6 +6,7 @@
 
 use super::call::{ROOM, push_string, string_at};
 use super::host;
+use super::meter::Meter;
 use mlua::{Lua, Result, Table, Value, ffi};
 use shoal_protocol::resp::{Output, Proto};
 use std::ffi::c_int;
@@ -48,6 +49,8 @@ pub unsafe fn write_reply(state: *mut ffi::lua_State, proto: Proto, out: &mut Ou
                 (Proto::Resp2, true) => out.int(1),
                 (Proto::Resp2, false) => out.null(),
             },
+            // A table that contains itself twice would take for ever. The caller discards the reply.
+            ffi::LUA_TTABLE if out.is_cut() || !Meter::of(state).spend(state, 1) => {}
             ffi::LUA_TTABLE if depth >= MAX_DEPTH || ffi::lua_checkstack(state, ROOM) == 0 => {
                 out.error("ERR reached lua stack limit");
             }

@@ -1,6 +1,6 @@
 //! Function libraries: loaded once, their functions called by name.
 
-use super::host::{self, Host};
+use super::host::Host;
 use super::shebang::{ScriptFlags, is_name, library_name};
 use super::shim::{Raise, define};
 use super::{Vm, api, convert, keep};
@@ -69,27 +69,9 @@ impl Libraries {
             .compile(&source[start..], "@user_function")
             .map_err(|error| format!("ERR Error compiling function: {error}"))?;
         self.vm.lua.set_app_data(Loading::default());
-        let ended: mlua::Result<(bool, Value)> = host::enter(host, || {
-            self.vm.load_only.call::<()>(true)?;
-            let ended = self.vm.run.call(function);
-            self.vm.load_only.call::<()>(false)?;
-            ended
-        });
+        let ended = self.vm.load(host, &function);
         let Loading(functions) = self.vm.lua.remove_app_data::<Loading>().unwrap_or_default();
-        let problem = match ended {
-            Ok((true, _)) => None,
-            Ok((false, error)) => Some(
-                error
-                    .as_table()
-                    .and_then(|error| error.raw_get::<Value>("err").ok())
-                    .map_or_else(String::new, |text| {
-                        String::from_utf8_lossy(&convert::text(&text).unwrap_or_default()).into_owned()
-                    }),
-            ),
-            Err(error) => Some(error.to_string()),
-        };
-        if let Some(problem) = problem {
-            self.vm.reset_watch();
+        if let Err(problem) = ended {
             return Err(format!("ERR Error registering functions: {problem}"));
         }
         if functions.is_empty() {

@@ -8,6 +8,7 @@
 
 mod api;
 mod bit;
+mod builtins;
 mod call;
 mod cjson;
 mod cmsgpack;
@@ -16,10 +17,13 @@ pub mod eval;
 mod host;
 mod intern;
 pub mod library;
+mod meter;
 mod number;
+mod pattern;
 pub mod shebang;
 mod shim;
 mod stack;
+mod strings;
 mod structs;
 
 pub use api::{REDIS_VERSION, VALKEY_VERSION};
@@ -27,11 +31,11 @@ pub use call::Style;
 pub use host::{Host, Verdict};
 
 use call::{Ended, Frame};
-use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, Result, StdLib, Table, Value, VmState};
+use meter::Stop;
+use mlua::{Function, Lua, LuaOptions, MultiValue, RegistryKey, Result, StdLib, Table, Value};
 use shoal_protocol::resp::{Args, Output};
-
-/// Number of instructions between two time checks.
-const INTERVAL: u32 = 100_000;
+use std::ffi::CString;
+use std::sync::Arc;
 
 /// The name of the prelude in stack frames.
 const PRELUDE: &str = "=prelude";
@@ -52,11 +56,13 @@ pub struct Vm {
     globals: Table,
     /// Converts errors to tables.
     handler: Function,
-    /// Runs a function and returns an error it raises as a table.
-    run: Function,
     /// Restricts the visible functions to those that a library may use while it is loaded, or removes the
     /// restriction.
     load_only: Function,
+    /// What a script can change in its libraries.
+    json: Arc<cjson::Settings>,
+    random: Arc<number::Rand48>,
+    _meter: meter::Installed,
 }
 
 impl Vm {
@@ -68,23 +74,25 @@ impl Vm {
     fn set_up(extend: impl FnOnce(&Lua, &Table) -> Result<()>) -> Result<Vm> {
         let libs = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(libs, LuaOptions::new().catch_rust_panics(false))?;
+        let meter = meter::install(&lua)?;
         let globals = lua.globals();
         let api = api::table(&lua)?;
         extend(&lua, &api)?;
         globals.raw_set("redis", api)?;
-        globals.raw_set("cjson", cjson::table(&lua)?)?;
+        let (cjson, json) = cjson::table(&lua)?;
+        globals.raw_set("cjson", cjson)?;
         globals.raw_set("cmsgpack", cmsgpack::table(&lua)?)?;
         globals.raw_set("bit", bit::table(&lua)?)?;
         globals.raw_set("struct", structs::table(&lua)?)?;
         let math: Table = globals.raw_get("math")?;
-        number::define_random(&lua, &math)?;
-        call::define_unpack(&lua, &globals)?;
-        let handler = lua.create_function(handle_error)?;
+        let random = number::define_random(&lua, &math)?;
+        builtins::define(&lua, &globals)?;
+        strings::define(&lua, &globals.raw_get("string")?)?;
+        let handler = shim::create(&lua, |lua, args| Ok(handle_error(lua, args)?))?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name(PRELUDE);
-        let (front, globals, run, load_only): (Table, Table, Function, Function) = prelude.call(&handler)?;
+        let (front, globals, load_only): (Table, Table, Function) = prelude.call(())?;
         lua.set_globals(front)?;
-        watch(&lua, HookTriggers::new().every_nth_instruction(INTERVAL))?;
-        Ok(Vm { lua, globals, handler, run, load_only })
+        Ok(Vm { lua, globals, handler, load_only, json, random, _meter: meter })
     }
 
     /// Compiles `source`; an error is the compiler's message.
@@ -92,11 +100,8 @@ impl Vm {
         if source.first() == Some(&0x1b) {
             return Err(format!("{}:1: unexpected symbol near 'char(27)'", name.trim_start_matches('@')));
         }
-        let chunk = self.lua.load(source).set_name(name).set_mode(mlua::chunk::ChunkMode::Text);
-        chunk.into_function().map_err(|error| match error {
-            mlua::Error::SyntaxError { message, .. } => message,
-            other => other.to_string(),
-        })
+        let name = CString::new(name).map_err(|error| error.to_string())?;
+        call::compile(&self.lua, source, &name).map_err(|error| error.to_string())?
     }
 
     /// Stores a function in the virtual machine for later use. A [`Function`] would occupy one of only 8,000
@@ -118,13 +123,21 @@ impl Vm {
         (keys, args): (Args<'_>, Args<'_>),
         out: &mut Output,
     ) -> std::result::Result<(), Failure> {
+        self.json.reset();
+        self.random.reset();
+        let start = out.mark();
         host::enter(host, || {
             let frame = Frame { handler: &self.handler, globals: &self.globals, style };
             let function = self.lua.registry_value(function)?;
             match call::call(&self.lua, &frame, &function, keys, args, out)? {
                 Ended::Written => Ok(Ok(())),
                 Ended::Failed(value) => Ok(Err(returned_error(&value)?)),
-                Ended::Raised(error) => Ok(Err(self.failure(name, error)?)),
+                Ended::Raised(error) => Ok(Err(raised_error(name, &error)?)),
+                Ended::Stopped(Stop { text, place }) => {
+                    out.truncate(start);
+                    let place = place.map(|(source, line)| (source.into(), line.to_string().into()));
+                    Ok(Err(Failure { text: located(text.into(), name, place), counted: false }))
+                }
             }
         })
         .unwrap_or_else(|error: mlua::Error| {
@@ -132,25 +145,22 @@ impl Vm {
         })
     }
 
-    /// Converts an error of the script `name` to an error for the client.
-    fn failure(&self, name: &str, error: Value) -> Result<Failure> {
-        self.reset_watch();
-        let Some(error) = error.as_table() else {
-            return Ok(Failure { text: b"ERR unknown error".into(), counted: false });
-        };
-        let field = |name: &str| -> Result<Option<Vec<u8>>> { Ok(convert::text(&error.raw_get(name)?)) };
-        let mut text = field("err")?.unwrap_or_else(|| b"ERR unknown error".into());
-        text.extend_from_slice(format!(" script: {name}").as_bytes());
-        if let (Some(source), Some(line)) = (field("source")?, field("line")?) {
-            text.extend_from_slice(&[b", on ", &*source, b":", &*line, b"."].concat());
+    /// Runs the body of a library, which finds only what registers functions; an error is its message.
+    fn load(&self, host: &mut dyn Host, body: &Function) -> std::result::Result<(), String> {
+        let frame = Frame { handler: &self.handler, globals: &self.globals, style: Style::Function };
+        let ended = self.load_only.call::<()>(true).and_then(|()| {
+            let ended = host::enter(host, || call::load(&self.lua, &frame, body));
+            self.load_only.call::<()>(false)?;
+            ended
+        });
+        match ended.map_err(|error| error.to_string())? {
+            Ended::Written => Ok(()),
+            Ended::Stopped(stop) => Err(stop.text),
+            Ended::Failed(error) | Ended::Raised(error) => {
+                let failure = returned_error(&error).map_err(|error| error.to_string())?;
+                Err(String::from_utf8_lossy(&failure.text).into_owned())
+            }
         }
-        let counted = !error.raw_get::<Value>("ignore_error_stats_update")?.is_nil();
-        Ok(Failure { text, counted })
-    }
-
-    /// Restores the normal interval of time checks after a script was killed.
-    fn reset_watch(&self) {
-        let _ = watch(&self.lua, HookTriggers::new().every_nth_instruction(INTERVAL));
     }
 
     /// Memory used by the virtual machine in bytes.
@@ -173,28 +183,46 @@ fn returned_error(value: &Value) -> Result<Failure> {
     Ok(Failure { text, counted: !field("ignore_error_stats_update")?.is_nil() })
 }
 
+/// Converts an error that the script `name` has raised to an error for the client.
+fn raised_error(name: &str, error: &Value) -> Result<Failure> {
+    let Some(error) = error.as_table() else {
+        return Ok(Failure { text: b"ERR unknown error".into(), counted: false });
+    };
+    let field = |name: &str| -> Result<Option<Vec<u8>>> { Ok(convert::text(&error.raw_get(name)?)) };
+    let text = field("err")?.unwrap_or_else(|| b"ERR unknown error".into());
+    let counted = !error.raw_get::<Value>("ignore_error_stats_update")?.is_nil();
+    Ok(Failure { text: located(text, name, field("source")?.zip(field("line")?)), counted })
+}
+
+/// Appends the `name` of a script to the `text` of its error, and the source and the line if they are known.
+fn located(mut text: Vec<u8>, name: &str, place: Option<(Vec<u8>, Vec<u8>)>) -> Vec<u8> {
+    text.extend_from_slice(format!(" script: {name}").as_bytes());
+    if let Some((source, line)) = place {
+        text.extend_from_slice(&[b", on ", &*source, b":", &*line, b"."].concat());
+    }
+    text
+}
+
 /// Converts an error to a table that includes the line of the script that raised it.
-fn handle_error(lua: &Lua, error: Value) -> Result<Table> {
-    let table = match error {
-        Value::Table(table) => table,
+fn handle_error(lua: &Lua, mut args: MultiValue) -> Result<Table> {
+    let table = match args.pop_front().unwrap_or(Value::Nil) {
+        // What a script raises may be a read-only table.
+        Value::Table(raised) => {
+            let copy = lua.create_table_with_capacity(0, 4)?;
+            for name in ["err", "ignore_error_stats_update", "source", "line"] {
+                copy.raw_set(name, raised.raw_get::<Value>(name)?)?;
+            }
+            copy
+        }
         Value::Error(error) => convert::error_table(lua, format!("ERR {}", message(&error)).as_bytes())?,
         other => convert::error_table(lua, format!("ERR {}", shown(&other)).as_bytes())?,
     };
-    for level in 1.. {
-        let place = lua.inspect_stack(level, |debug| {
-            let line = debug.current_line()?;
-            let source = debug.source().source?.into_owned();
-            (!source.starts_with('=')).then_some((source, line))
-        });
-        match place {
-            None => break,
-            Some(None) => {}
-            Some(Some((source, line))) => {
-                table.raw_set("source", source)?;
-                table.raw_set("line", line)?;
-                break;
-            }
-        }
+    let mut place = None;
+    // SAFETY: the closure only reads the call stack.
+    unsafe { lua.exec_raw::<()>((), |state| place = meter::place(state))? };
+    if let Some((source, line)) = place {
+        table.raw_set("source", source)?;
+        table.raw_set("line", line)?;
     }
     Ok(table)
 }
@@ -213,22 +241,4 @@ fn shown(value: &Value) -> String {
         Some(text) => String::from_utf8_lossy(&text).into_owned(),
         None => value.to_string().unwrap_or_else(|_| value.type_name().to_string()),
     }
-}
-
-/// Checks the time periodically, at the latest after `triggers`; a slow command triggers a check immediately.
-/// A script that must be killed is interrupted at every line, so that it cannot catch the error.
-fn watch(lua: &Lua, triggers: HookTriggers) -> Result<()> {
-    lua.set_global_hook(triggers, |lua, debug| match host::with(|host| host.interrupt()) {
-        None => Ok(VmState::Continue),
-        Some(Verdict::Continue) => {
-            watch(lua, HookTriggers::new().every_nth_instruction(INTERVAL))?;
-            Ok(VmState::Continue)
-        }
-        // The prelude must be able to catch the error.
-        Some(Verdict::Kill(_)) if debug.source().source.as_deref() == Some(PRELUDE) => Ok(VmState::Continue),
-        Some(Verdict::Kill(text)) => {
-            watch(lua, HookTriggers::new().every_nth_instruction(1).every_line())?;
-            Err(mlua::Error::RuntimeError(text.to_string()))
-        }
-    })
 }

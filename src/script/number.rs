@@ -4,31 +4,43 @@ use super::convert::{to_number, truncate, type_name};
 use super::shim::define;
 use mlua::{Lua, Result, Table};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The 48-bit generator of POSIX (`lrand48`). As with Redis, a script that seeds it gets the same numbers on
 /// every machine.
-struct Rand48(AtomicU64);
+pub struct Rand48 {
+    state: AtomicU64,
+    is_seeded: AtomicBool,
+}
 
 impl Rand48 {
     fn seed(&self, seed: u32) {
-        self.0.store((u64::from(seed) << 16) | 0x330e, Relaxed);
+        self.state.store((u64::from(seed) << 16) | 0x330e, Relaxed);
+        self.is_seeded.store(true, Relaxed);
+    }
+
+    /// Forgets the seed of a script, whose author would know the numbers of the next.
+    pub fn reset(&self) {
+        if self.is_seeded.load(Relaxed) {
+            self.state.store(fastrand::u64(..), Relaxed);
+            self.is_seeded.store(false, Relaxed);
+        }
     }
 
     /// A number from 0 to below 1. Only one script runs at a time, so the steps need not be one.
     fn fraction(&self) -> f64 {
         const MOST: u64 = i32::MAX as u64;
-        let next = self.0.load(Relaxed).wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & ((1 << 48) - 1);
-        self.0.store(next, Relaxed);
+        let next = self.state.load(Relaxed).wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & ((1 << 48) - 1);
+        self.state.store(next, Relaxed);
         ((next >> 17) % MOST) as f64 / MOST as f64
     }
 }
 
 /// Replaces the random functions of `math`: those of the C library are of poor quality and share one state
 /// between all threads.
-pub fn define_random(lua: &Lua, math: &Table) -> Result<()> {
-    let random = Arc::new(Rand48(AtomicU64::new(fastrand::u64(..))));
-    let seeded = Arc::clone(&random);
+pub fn define_random(lua: &Lua, math: &Table) -> Result<Arc<Rand48>> {
+    let generator = Arc::new(Rand48 { state: AtomicU64::new(fastrand::u64(..)), is_seeded: false.into() });
+    let (random, seeded) = (Arc::clone(&generator), Arc::clone(&generator));
     define(lua, math, "randomseed", move |_, args| {
         let wanted = args.front().and_then(to_number);
         let wanted = wanted.ok_or("bad argument #1 to 'randomseed' (number expected, got no value)")?;
@@ -62,7 +74,8 @@ pub fn define_random(lua: &Lua, math: &Table) -> Result<()> {
             }
             _ => Err("wrong number of arguments".into()),
         }
-    })
+    })?;
+    Ok(generator)
 }
 
 /// The number at the start of `text` and its length in bytes, which is 0 if there is none.

@@ -1,10 +1,11 @@
 -- What every script sees: the globals that are allowed, all of them read-only.
 --
 -- A protected table is shown through an empty one (a "front") that finds everything in it and refuses what would change it. The
--- builtins that look at tables directly are replaced by ones that know fronts. Run once per virtual machine, with the error
--- handler of runs as its argument; answers the globals scripts get and the function that runs them.
-local handler = ...
-local error, type, tostring, rawequal = error, type, tostring, rawequal
+-- builtins that look at tables directly are replaced by ones that know fronts. Run once per virtual machine; answers the
+-- globals that scripts get, the table behind them, and the function that restricts them for a library.
+--
+-- Invariant: no function returns a table that is behind a front, and a front holds nothing itself.
+local error, type, tostring = error, type, tostring
 local real = _G
 local getmetatable, setmetatable, pairs = getmetatable, setmetatable, pairs
 local READONLY = "Attempt to modify a readonly table"
@@ -28,19 +29,26 @@ local function refuse()
 end
 
 local function protect(t)
-  local front = setmetatable({}, { __index = t, __newindex = refuse })
+  -- table.insert looks for __readonly. The other functions of `table` change nothing in an empty list.
+  local front = setmetatable({}, { __index = t, __newindex = refuse, __readonly = READONLY })
   behind[front] = t
   return front
 end
+
+for _, name in ipairs { "string", "table", "math", "os", "coroutine", "bit", "cjson", "cmsgpack", "struct", "redis" } do
+  real[name] = protect(real[name])
+end
+real.server = real.redis
 
 do
   local next, pairs, rawget, rawset = next, pairs, rawget, rawset
   local globals_meta
 
-  function real.next(t, key) return next(behind[t] or t, key) end
+  local function next_behind(t, key) return next(behind[t] or t, key) end
+  real.next = next_behind
   function real.pairs(t)
-    if t == nil then return pairs(t) end
-    return pairs(behind[t] or t)
+    if behind[t] then return next_behind, t, nil end
+    return pairs(t)
   end
   function real.rawget(t, key) return rawget(behind[t] or t, key) end
   function real.rawset(t, key, value)
@@ -51,7 +59,7 @@ do
     if t ~= nil and behind[t] then error(READONLY, 0) end
     return setmetatable(t, meta)
   end
-  local strings = protect(getmetatable(""))
+  local strings = protect({ __index = real.string })
   function real.getmetatable(object)
     if object == nil then return getmetatable(object) end
     if behind[object] then
@@ -97,11 +105,6 @@ do
   globals_meta = protect({ __index = function() end })
 end
 
-for _, name in ipairs { "string", "table", "math", "os", "coroutine", "bit", "cjson", "cmsgpack", "struct", "redis" } do
-  real[name] = protect(real[name])
-end
-real.server = real.redis
-
 setmetatable(real, {
   __index = function(_, name)
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
@@ -127,8 +130,4 @@ local function load_only(on)
   front_meta.__index = on and loading or real
 end
 
-local xpcall = xpcall
-local function run(f)
-  return xpcall(f, handler)
-end
-return front, real, run, load_only
+return front, real, load_only

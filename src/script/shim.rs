@@ -5,6 +5,8 @@
 //! error to raise, and a small function written against Lua's C API raises it. This function also appears as
 //! a C function in the call stack, so the reported line is that of the caller.
 
+use super::call::string_bytes;
+use super::meter::{self, Meter};
 use mlua::{Function, IntoLua, IntoLuaMulti, Lua, MultiValue, Result, Table, Value, ffi};
 use std::ffi::c_int;
 
@@ -49,6 +51,14 @@ pub fn define<R: IntoLuaMulti>(
     name: &str,
     function: impl Fn(&Lua, MultiValue) -> std::result::Result<R, Raise> + Send + Sync + 'static,
 ) -> Result<()> {
+    table.raw_set(name, create(lua, function)?)
+}
+
+/// Creates a function.
+pub fn create<R: IntoLuaMulti>(
+    lua: &Lua,
+    function: impl Fn(&Lua, MultiValue) -> std::result::Result<R, Raise> + Send + Sync + 'static,
+) -> Result<Function> {
     let inner = lua.create_function(move |lua, args: MultiValue| match function(lua, args) {
         Ok(results) => {
             let mut results = results.into_lua_multi(lua)?;
@@ -64,8 +74,7 @@ pub fn define<R: IntoLuaMulti>(
         }
     })?;
     // SAFETY: the only argument is on the stack; the closure consumes it and is the only result.
-    let outer: Function = unsafe { lua.exec_raw(inner, |state| ffi::lua_pushcclosure(state, call, 1))? };
-    table.raw_set(name, outer)
+    unsafe { lua.exec_raw(inner, |state| ffi::lua_pushcclosure(state, call, 1)) }
 }
 
 /// Calls the function in its upvalue and raises the error it returns, if any.
@@ -73,9 +82,14 @@ unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: Lua passes a valid state with stack space for 20 values beyond the arguments. Nothing here owns
     // memory, so a raised error may leave this frame in any way.
     unsafe {
+        // These functions copy their arguments.
+        let (meter, bytes) = (Meter::of(state), string_bytes(state));
+        if !meter.has_room(bytes) || !meter.spend(state, 1 + bytes / 64) {
+            meter::raise_stop(state);
+        }
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
         ffi::lua_insert(state, 1);
-        ffi::lua_call(state, ffi::lua_gettop(state) - 1, ffi::LUA_MULTRET);
+        meter.leniently(|| ffi::lua_call(state, ffi::lua_gettop(state) - 1, ffi::LUA_MULTRET));
         if ffi::lua_toboolean(state, 1) != 0 {
             return ffi::lua_gettop(state) - 1;
         }

@@ -3,10 +3,11 @@
 //! The safe wrappers create a guard for each value, and an error needs a second call ([`shim`](super::shim)).
 //! Both take more time than most of these functions. Here a function reads and pushes [`Plain`] values.
 //!
-//! Invariant: a function owns memory while it uses the stack, so nothing here may raise an error, except for
-//! memory, which is not limited. Errors are returned and raised once all memory is freed.
+//! Invariant: a function owns memory while it uses the stack, so nothing here may raise an error. Errors, also
+//! that for the limit of memory, are returned and raised once all memory is freed.
 
-use super::call::{contain, push_string, string_at};
+use super::call::{push_string, string_at};
+use super::meter::{self, Meter};
 use mlua::{Function, LightUserData, Lua, Result, Table, ffi};
 use std::ffi::{c_int, c_void};
 use std::fmt::Display;
@@ -103,6 +104,12 @@ impl Stack {
         }
     }
 
+    /// A copy of [`Stack::text`], to read while values are pushed.
+    pub fn copy_text(&self, at: c_int, function: &str) -> Outcome<Vec<u8>> {
+        let text = self.text(at, function)?;
+        Ok(crate::memory::aside(|| text.to_vec()))
+    }
+
     /// The message for an argument of the wrong type.
     fn unexpected(&self, at: c_int, function: &str, expected: &str) -> String {
         let got = if at > self.len() { "no value" } else { self.get(at).type_name() };
@@ -118,8 +125,33 @@ impl Stack {
         }
     }
 
+    /// Counts a step of work, and fails if the run is stopped or may not take `bytes` more.
+    fn step(&self, bytes: usize) -> Outcome<()> {
+        // SAFETY: the state is the running thread.
+        let goes_on = unsafe {
+            let meter = Meter::of(self.0);
+            meter.has_room(bytes) && meter.spend(self.0, 1)
+        };
+        // The reason is in the meter.
+        if goes_on { Ok(()) } else { Err(String::new()) }
+    }
+
+    /// Makes room for `more` bytes in a buffer that is to become a string; fails if the run may not take that much.
+    #[inline]
+    pub fn grow(&self, buffer: &mut Vec<u8>, more: usize) -> Outcome<()> {
+        // Enough for a number, or for what encloses a string.
+        const SPARE: usize = 64;
+        if buffer.capacity() - buffer.len() < more + SPARE {
+            let capacity = (buffer.len() + more + 2 * SPARE).max(buffer.capacity() * 3 / 2);
+            self.step(capacity + buffer.len() + more)?;
+            crate::memory::aside(|| buffer.reserve_exact(capacity - buffer.len()));
+        }
+        Ok(())
+    }
+
     /// Pushes a value.
     pub fn push(&mut self, value: Plain<'_>) -> Outcome<()> {
+        self.step(if let Plain::Text(text) = value { text.len() } else { 0 })?;
         self.reserve(1)?;
         // SAFETY: the state is valid, and there is space for the value.
         unsafe {
@@ -175,6 +207,7 @@ impl Stack {
         self.push(Plain::Nil)?;
         // SAFETY: the table is at its index, and the last key on top, with space for the value.
         while unsafe { ffi::lua_next(self.0, table) } != 0 {
+            self.step(0)?;
             visit(self)?;
             assert_eq!(self.len(), table + 2);
             self.pop(1);
@@ -218,15 +251,19 @@ unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
     // The message is freed before the error is raised.
     unsafe {
         let handler = ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Handler>();
-        let outcome = contain(|| (*handler)(&mut Stack(state)));
+        let meter = Meter::of(state);
+        let outcome = meter.leniently(|| meter.contain(|| (*handler)(&mut Stack(state))));
         match outcome.unwrap_or_else(|| Err("The function failed".to_string())) {
             Ok(results) => return results,
             Err(message) => {
                 ffi::lua_settop(state, 0);
-                ffi::luaL_where(state, 1);
-                push_string(state, message.as_bytes());
+                meter.leniently(|| {
+                    ffi::luaL_where(state, 1);
+                    push_string(state, message.as_bytes());
+                });
             }
         }
+        meter::step(state, 0);
         ffi::lua_concat(state, 2);
         ffi::lua_error(state)
     }

@@ -117,19 +117,17 @@ impl<'a> Layout<'a> {
     }
 }
 
-/// What was packed; mostly too little to need an allocation.
-type Packed = SmallVec<[u8; 64]>;
-
 /// Packs the arguments after the first, which is the format.
-fn pack(stack: &mut Stack) -> Outcome<Packed> {
+fn pack(stack: &mut Stack) -> Outcome<Vec<u8>> {
     stack.text(1, "pack")?;
     // The library marks the end of the arguments, which error messages reveal.
     stack.push(Plain::Nil)?;
     let mut layout = Layout::new(stack.text(1, "pack")?, "pack");
-    let mut out = Packed::new();
+    let mut out = Vec::new();
     let mut at = 2;
     while let Some((option, size)) = layout.next()? {
         let padding = layout.padding(out.len(), option, size);
+        stack.grow(&mut out, padding)?;
         out.resize(out.len() + padding, 0);
         match option {
             b'x' => out.push(0),
@@ -149,6 +147,7 @@ fn pack(stack: &mut Stack) -> Outcome<Packed> {
                 if text.len() < size {
                     return Err(bad_argument(at + 1, "pack", "string too short"));
                 }
+                stack.grow(&mut out, size)?;
                 out.extend_from_slice(&text[..size]);
                 if option == b's' {
                     out.push(0);
@@ -168,7 +167,7 @@ fn pack(stack: &mut Stack) -> Outcome<Packed> {
     Ok(out)
 }
 
-fn append(out: &mut Packed, little_endian: &[u8], little: bool) {
+fn append(out: &mut Vec<u8>, little_endian: &[u8], little: bool) {
     if little {
         out.extend_from_slice(little_endian);
     } else {
