@@ -19,10 +19,10 @@ use parking_lot::Mutex;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, Read};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -36,6 +36,9 @@ const CACHE: usize = 1 << 20;
 /// How many bytes of disk space are reserved for the file. As old entries are purged, it may never need that
 /// many.
 const ROOM: u64 = 8 << 20;
+
+/// The file's mode: it holds the key that members prove to each other, and the digests of passwords.
+const PRIVATE: u32 = 0o600;
 
 /// The number of writes in one transaction.
 const BATCH: usize = 64;
@@ -287,7 +290,18 @@ fn is_begun(path: &Path) -> bool {
 
 /// Opens or creates the file; if it is already open, the error names the process.
 fn open_file(path: &Path) -> io::Result<Database> {
-    builder().create(path).map_err(|error| match error {
+    let file =
+        File::options().read(true).write(true).create(true).truncate(false).mode(PRIVATE).open(path)?;
+    // Only a file's owner may change its mode, and some file systems have none.
+    if file.metadata()?.mode() & 0o077 != 0
+        && let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE))
+    {
+        tracing::warn!(
+            "other users may be able to read the cluster's secrets in {}: {error}",
+            path.display()
+        );
+    }
+    builder().create_file(file).map_err(|error| match error {
         redb::DatabaseError::DatabaseAlreadyOpen => {
             let who =
                 holder(path).map_or_else(|| "another node".into(), |process| format!("process {process}"));

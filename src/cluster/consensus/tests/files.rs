@@ -75,6 +75,21 @@ fn the_log_is_purged_once_the_disk_has_the_snapshot_that_replaces_it() {
 }
 
 #[test]
+fn only_its_owner_can_read_a_new_file_and_one_that_all_could_read() {
+    use std::os::unix::fs::PermissionsExt;
+    run(async {
+        let (cluster, _nodes) = Cluster::new().found(1).await;
+        cluster.kill(1).await;
+        let path = file_in(&cluster.directory(1));
+        let mode = || std::fs::metadata(&path).unwrap().permissions().mode() & 0o777;
+        assert_eq!(mode(), 0o600);
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o664)).unwrap();
+        assert!(owner(&cluster.directory(1)).unwrap().is_some());
+        assert_eq!(mode(), 0o600);
+    });
+}
+
+#[test]
 fn a_file_of_another_is_refused() {
     run(async {
         let (cluster, nodes) = Cluster::new().found(1).await;
