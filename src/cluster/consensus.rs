@@ -28,6 +28,7 @@ mod machine;
 mod network;
 #[cfg(test)]
 mod tests;
+mod voters;
 mod wire;
 
 pub use disk::{FILE_NAME, Owner, file_in};
@@ -187,6 +188,8 @@ struct Inner {
     config: Config,
     raft: Raft<Types>,
     log: Log,
+    /// The last entry of an earlier process, if this one leads on in its term.
+    inherited: Option<openraft::LogId<NodeId>>,
     disk: Disk,
     pulse: Pulse,
     metadata: watch::Receiver<Arc<Metadata>>,
@@ -232,14 +235,16 @@ impl Consensus {
         transport: impl Transport,
     ) -> Result<Consensus, StoreError> {
         // The library would let a restarted leader lead on in its term. But its last entries may have been committed
-        // without it knowing, or even before its own disk had them: it has to be elected again.
+        // without it knowing: it has to be elected again, if it can be.
         let led = contents.vote.filter(|vote| vote.committed && vote.leader_id().voted_for() == Some(me));
-        if let Some(vote) = led {
+        let leads_on = led.is_some() && is_giving_up_vote(&contents, me);
+        if let Some(vote) = led.filter(|_| !leads_on) {
             contents.vote = Some(openraft::Vote::new(vote.leader_id().term, me));
         }
         let machine = Machine::new(disk.clone(), &mut contents);
         let machine = machine.map_err(|error| StoreError::at(&disk::file_in(directory), &error))?;
         let log = Log::new(disk.clone(), &mut contents, machine.kept());
+        let inherited = log.last().filter(|_| leads_on);
         let metadata = machine.watch();
         let pause = Duration::from_millis(config.heartbeat_ms);
         let network = Network { transport: transport.clone(), pause };
@@ -260,8 +265,20 @@ impl Consensus {
         let watchman = Watchman { electorate, pulse: pulse.clone(), config: config.clone(), status: told };
         let watchman = tokio::spawn(watchman.run()).abort_handle();
         let changing = tokio::sync::Mutex::new(());
-        let inner =
-            Inner { me, config, raft, log, disk, pulse, metadata, status, changing, watchman, confirm };
+        let inner = Inner {
+            me,
+            config,
+            raft,
+            log,
+            inherited,
+            disk,
+            pulse,
+            metadata,
+            status,
+            changing,
+            watchman,
+            confirm,
+        };
         Ok(Consensus { inner: Arc::new(inner) })
     }
 
@@ -329,6 +346,7 @@ impl Consensus {
             let confirmed = tokio::time::timeout_at(limit, self.inner.raft.ensure_linearizable()).await;
             let began = Instant::now();
             match confirmed {
+                Ok(Ok(_)) if self.inner.raft.metrics().borrow().last_applied < self.inner.inherited => {}
                 Ok(Ok(_)) => return Ok(()),
                 Err(_) => return Err(ConfirmError::NoQuorum),
                 Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to)))) => {
@@ -381,10 +399,9 @@ impl Consensus {
     /// Removes `node`, a voter or a learner, from the group. Its identifier must not be used again. Only on
     /// the leader. A leader that removes itself ends up as a learner, and the next leader must remove it.
     pub async fn remove(&self, node: NodeId) -> Result<(), ProposeError> {
-        let status = self.inner.status.borrow().clone();
-        if status.voters.contains(&node) {
-            let rest = status.voters.iter().copied().filter(|other| *other != node).collect();
-            self.set_voters(rest).await?;
+        let stored = self.inner.raft.metrics().borrow().membership_config.clone();
+        if stored.voter_ids().any(|voter| voter == node) {
+            self.change(ChangeMembers::RemoveVoters(BTreeSet::from([node]))).await?;
         }
         match self.node(node) {
             Some(_) => self.change(ChangeMembers::RemoveNodes(BTreeSet::from([node]))).await,
@@ -490,13 +507,31 @@ impl Consensus {
     }
 
     async fn change(&self, change: ChangeMembers<NodeId, BasicNode>) -> Result<(), ProposeError> {
-        let _one = self.inner.changing.lock().await;
+        self.change_alone(&self.inner.changing.lock().await, change).await
+    }
+
+    async fn change_alone(
+        &self,
+        _changing: &tokio::sync::MutexGuard<'_, ()>,
+        change: ChangeMembers<NodeId, BasicNode>,
+    ) -> Result<(), ProposeError> {
         match timeout(self.propose_timeout(), self.inner.raft.change_membership(change, true)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(refusal(error)),
             Err(_) => Err(ProposeError::Unknown("no answer in time".into())),
         }
     }
+}
+
+/// Whether the log takes the vote of `me` away, and the others may not know that yet. They then need its vote, which
+/// their shorter logs do not get, and the library lets no member without a vote be a candidate.
+fn is_giving_up_vote(contents: &disk::Contents, me: NodeId) -> bool {
+    let mut open = contents.log.values().rev().take_while(|entry| Some(entry.log_id) > contents.committed);
+    let last = open.find_map(|entry| match &entry.payload {
+        openraft::EntryPayload::Membership(group) => Some(group),
+        _ => None,
+    });
+    last.is_some_and(|group| group.voter_ids().all(|voter| voter != me))
 }
 
 fn refusal(error: RaftError<NodeId, ClientWriteError<NodeId, BasicNode>>) -> ProposeError {

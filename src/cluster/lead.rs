@@ -18,6 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[cfg(test)]
 mod tests;
+mod voters;
+
+pub use voters::choose_voters;
+pub(crate) use voters::choose_voters_as;
 
 /// How often a leader proves its leadership, in ns.
 const PROOF_INTERVAL_NS: u64 = 50_000_000;
@@ -35,8 +39,6 @@ pub const CUT_OFF_TIMEOUT_NS: u64 = 600_000_000_000;
 const BEHIND_TIMEOUT_NS: u64 = 2_000_000_000;
 /// How long a node may take from entering the Raft group to becoming a member, in ns.
 const STRANGER_TIMEOUT_NS: u64 = 60_000_000_000;
-/// The maximum number of voters in a cluster.
-const VOTERS: usize = 5;
 /// A leader that has not answered so many requests in a row in time is too far away. The member has no lease by then.
 const TOO_FAR: u32 = 3;
 
@@ -318,30 +320,4 @@ fn is_replaced(map: &Metadata, node: NodeId) -> bool {
     let mut living = map.members.values().filter(|other| other.standing != Standing::Down);
     living.any(|other| other.cluster_address() == place)
         && !map.partitions.iter().any(|a| a.in_sync == [node])
-}
-
-/// Returns the voters that should replace the current ones, if a change is needed: an odd number of living
-/// members. `voters` vote now; `learners` have the log. Only those that are reachable at this moment are chosen: the new
-/// voters must agree to the change, and if most of them have just died, nothing can be agreed on any more.
-///
-/// Dead voters are replaced even if fewer voters remain: each unreplaced death brings the cluster closer to
-/// losing its quorum. But three or more voters are never reduced to one, whose death would lose everything
-/// that was agreed on.
-pub fn choose_voters(
-    map: &Metadata,
-    voters: &BTreeSet<NodeId>,
-    learners: &BTreeSet<NodeId>,
-    is_there: impl Fn(NodeId) -> bool,
-) -> Option<BTreeSet<NodeId>> {
-    let living = |node: &NodeId| map.is_up(*node);
-    let most = map.members.keys().filter(|node| living(node)).count().min(VOTERS);
-    let wanted = if most.is_multiple_of(2) { most.saturating_sub(1) } else { most }.max(1);
-    if voters.len() == wanted && voters.iter().all(living) || wanted < 3 && voters.len() >= 3 {
-        return None;
-    }
-    let can_vote = |node: &NodeId| (voters.contains(node) || learners.contains(node)) && is_there(*node);
-    let mut order: Vec<NodeId> = map.members.keys().copied().filter(can_vote).collect();
-    order.sort_by_key(|node| (!living(node), !voters.contains(node), *node));
-    let chosen: BTreeSet<NodeId> = order.into_iter().take(wanted).collect();
-    (chosen.len() == wanted && chosen.iter().all(living) && chosen != *voters).then_some(chosen)
 }

@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet};
 mod files;
 mod links;
 mod membership;
+mod resizing;
 
 const CLUSTER: u64 = 77;
 
@@ -25,6 +26,8 @@ struct NetState {
     cut: HashSet<(NodeId, NodeId)>,
     /// The percentage of messages that are lost.
     lost: u32,
+    /// Entries after this one are not delivered.
+    last_index: Option<u64>,
 }
 
 #[derive(Clone)]
@@ -62,6 +65,12 @@ impl Transport for Wire {
             let node = state.nodes.get(&to).filter(|_| !state.killed.contains(&self.from));
             node.cloned().ok_or(io::ErrorKind::ConnectionRefused)?
         };
+        if let (APPEND, Some(last)) = (kind, self.net.state.lock().last_index) {
+            let request: openraft::raft::AppendEntriesRequest<Types> = decode(&payload)?;
+            if request.entries.iter().any(|entry| entry.log_id.index > last) {
+                return Err(io::ErrorKind::ConnectionReset.into());
+            }
+        }
         if !self.net.passes(self.from, to) {
             return std::future::pending().await;
         }

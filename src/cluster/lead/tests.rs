@@ -344,3 +344,32 @@ fn member_that_is_too_far_away_is_marked_down() {
     assert!(!run(&map, &[3], 6000, 8000).iter().any(is_up));
     assert!(run(&map, &[], 8000, 8100).iter().any(is_up));
 }
+
+#[test]
+fn members_that_stay_have_a_majority_without_the_drained() {
+    let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
+    let after = |size, drained: &[NodeId], voters: &[NodeId]| {
+        let mut map = cluster(size);
+        for node in drained {
+            map.apply(Change::Drain { node: *node, drain: true });
+        }
+        choose_voters(&map, &set(voters), &(1..=size).collect(), |_| true)
+    };
+    // Any one of three may still fail while one is being drained.
+    assert_eq!(after(3, &[1], &[1, 2, 3]), None);
+    assert_eq!(after(3, &[1, 2], &[1, 2, 3]), Some(set(&[3])));
+    assert_eq!(after(2, &[1], &[1]), Some(set(&[2])));
+    assert_eq!(after(4, &[1], &[1, 2, 3]), Some(set(&[2, 3, 4])));
+    assert_eq!(after(7, &[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5]), Some(set(&[1, 6, 7])));
+    assert_eq!(after(3, &[], &[3]), Some(set(&[1, 2, 3])));
+}
+
+#[test]
+fn the_leader_keeps_the_last_vote_when_the_third_member_is_forgotten() {
+    let (mut map, voters) = (cluster(3), BTreeSet::from([1, 2, 3]));
+    let chosen = |map: &Metadata| choose_voters_as(Some(2), map, &voters, &BTreeSet::new(), |_| true);
+    map.apply(Change::Down(3));
+    assert_eq!(chosen(&map), None);
+    map.apply(Change::Leave(3));
+    assert_eq!(chosen(&map), Some(BTreeSet::from([2])));
+}

@@ -2,9 +2,9 @@
 
 use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus::{self, Consensus};
-use crate::cluster::lead::{Asker, LateAnswers, choose_voters};
+use crate::cluster::lead::{Asker, LateAnswers};
 use crate::cluster::link::Peer;
-use crate::cluster::metadata::{Change, Metadata, Standing};
+use crate::cluster::metadata::{Change, Standing};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{interval, timeout};
@@ -180,37 +180,20 @@ impl Membership {
         {
             return tracing::debug!("a change was not made: {error}");
         }
-        self.mind_voters(consensus, &map).await;
+        match consensus.adjust_voters(|node| self.leader.borrow().has_heard_of(node, self.now_ns())).await {
+            Ok(Some(voters)) => {
+                let names: Vec<String> = voters.iter().map(|node| map.name(*node)).collect();
+                tracing::info!("the voters are: {}", names.join(", "));
+            }
+            Ok(None) => {}
+            Err(error) => tracing::debug!("the voters were not changed: {error}"),
+        }
         let learners = consensus.status().borrow().learners.clone();
         let stranger = self.leader.borrow_mut().stranger(&map, &learners, self.now_ns());
         if let Some(node) = stranger
             && let Err(error) = consensus.remove(node).await
         {
             tracing::debug!("node {node:016x} was not removed from the group: {error}");
-        }
-    }
-
-    /// Changes the set of voters if necessary.
-    pub(super) async fn mind_voters(&self, consensus: &Consensus, map: &Metadata) {
-        let status = consensus.status().borrow().clone();
-        let now_ns = self.now_ns();
-        let voters = choose_voters(map, &status.voters, &status.learners, |node| {
-            self.leader.borrow().has_heard_of(node, now_ns)
-        });
-        let Some(voters) = voters else {
-            // The leader that started a change of voters may have died or given up halfway. Until the change
-            // is completed, a quorum of the old voters is still needed.
-            if status.is_joint
-                && let Err(error) = consensus.settle_voters().await
-            {
-                tracing::debug!("a change of the voters was not ended: {error}");
-            }
-            return;
-        };
-        let count = voters.len();
-        match consensus.set_voters(voters).await {
-            Ok(()) => tracing::info!("{count} members vote"),
-            Err(error) => tracing::debug!("the voters were not changed: {error}"),
         }
     }
 }

@@ -44,14 +44,17 @@ impl Membership {
 
     /// Tells the others that this node goes, and waits until they need nothing of it.
     async fn deregister(&self) {
-        if let Err(error) = self.propose(Change::Down(self.id())).await {
+        let told = self.propose(Change::Down(self.id())).await;
+        if let Err(error) = &told {
             tracing::debug!("the others have to find out that this node goes: {error}");
         }
         let Some(consensus) = self.consensus() else { return };
+        // Of two nodes only one votes. If it is this one, nothing could be agreed on until it is back.
+        if told.is_ok() {
+            consensus.hand_over_vote().await;
+        }
         // Followers learn from a leader's next message what it has committed.
         if consensus.confirm_quorum().await.is_ok() {
-            // Of two nodes only one votes. If it is this one, nothing could be agreed on until it is back.
-            self.mind_voters(&consensus, &self.map()).await;
             sleep(POLL_INTERVAL).await;
         }
         // Until the primaries have cut off the copies here, they wait for this node's acknowledgements.

@@ -1,0 +1,58 @@
+//! Keeps the voters of the group in line with the members in the metadata, as
+//! [`choose_voters`](crate::cluster::lead::choose_voters) decides.
+//!
+//! The library lets a leader lead on without a vote. So a member that is about to stop cannot tell from its role whether
+//! the others need it: it [waits](Consensus::hand_over_vote) until they do not.
+
+use super::{Consensus, ProposeError};
+use crate::cluster::lead::{choose_voters, choose_voters_as};
+use crate::cluster::metadata::NodeId;
+use openraft::ChangeMembers;
+use std::collections::BTreeSet;
+
+impl Consensus {
+    /// Changes the voters if necessary, on a leader that knows all that was committed. `is_there` tells which members
+    /// are reachable. Returns the new voters.
+    pub(crate) async fn adjust_voters(
+        &self,
+        is_there: impl Fn(NodeId) -> bool,
+    ) -> Result<Option<BTreeSet<NodeId>>, ProposeError> {
+        // A choice made before another change has ended might name members that have stopped since.
+        let alone = self.inner.changing.lock().await;
+        let stored = self.inner.raft.metrics().borrow().membership_config.clone();
+        let (group, map) = (stored.membership(), self.inner.metadata.borrow().clone());
+        let (voters, learners) = (group.voter_ids().collect(), group.learner_ids().collect());
+        let chosen = choose_voters_as(Some(self.me()), &map, &voters, &learners, is_there);
+        // The leader that started a change of voters may have died or given up halfway. Until the change is
+        // completed, a quorum of the old voters is still needed.
+        let begun = group.get_joint_config().get(1).cloned();
+        let Some(next) = chosen.or(begun) else { return Ok(None) };
+        self.change_alone(&alone, ChangeMembers::ReplaceAllVoters(next.clone())).await?;
+        Ok(Some(next))
+    }
+
+    /// Waits until this member, which has been marked down, has lost its vote, unless no other member can have it.
+    pub(crate) async fn hand_over_vote(&self) {
+        let (mut metadata, mut metrics) = (self.metadata(), self.inner.raft.metrics());
+        loop {
+            let (map, now) = (metadata.borrow_and_update().clone(), metrics.borrow_and_update().clone());
+            let group = now.membership_config.membership();
+            let is_changing =
+                group.get_joint_config().len() > 1 || now.last_applied < *now.membership_config.log_id();
+            let (voters, learners): (BTreeSet<NodeId>, _) =
+                (group.voter_ids().collect(), group.learner_ids().collect());
+            let is_replaceable =
+                voters.contains(&self.me()) && choose_voters(&map, &voters, &learners, |_| true).is_some();
+            if !map.is_up(self.me()) && !is_changing && !is_replaceable {
+                return;
+            }
+            let changed = tokio::select! {
+                changed = metadata.changed() => changed,
+                changed = metrics.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+}
