@@ -38,6 +38,7 @@ mod wire;
 pub use connection::Connection;
 pub use error::LinkError;
 pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
+pub(crate) use handshake::CONNECTING_PROVES_FIRST;
 pub use handshake::{Identity, Peer, VERSIONS};
 pub(crate) use parts::LARGE_BYTES;
 pub use queue::{CallError, Limits, Reply, Sender};

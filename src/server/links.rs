@@ -1,6 +1,6 @@
 //! Opens links to other nodes and accepts theirs, of both kinds.
 
-use super::relay;
+use super::{admission, relay};
 use crate::cluster::link::{Connection, Identity, Limits, Link, LinkError};
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
@@ -100,7 +100,7 @@ pub(super) async fn connect(
     let begin = |is_relayed| Begin::Link { purpose, is_relayed };
     let Some(node) = meant else {
         let connection = open(dial(address).await, begin(false), me).await?;
-        return Ok(Link::new(connection, purpose.limits(state)));
+        return Ok(begin_link(state, connection, purpose));
     };
     let is_accepted = AtomicBool::new(false);
     let direct = async {
@@ -126,11 +126,16 @@ pub(super) async fn connect(
         },
         Some(connection) = late => connection,
     };
-    let link = Link::new(expect(connection, node)?, purpose.limits(state));
+    let link = begin_link(state, expect(connection, node)?, purpose);
     if let Some(steering) = link.steering() {
         tokio::spawn(relay::steer(Arc::clone(state), node, steering));
     }
     Ok(link)
+}
+
+fn begin_link(state: &State, connection: Connection, purpose: Purpose) -> Link {
+    state.cluster.contact.note_peer(connection.peer);
+    Link::new(connection, purpose.limits(state))
 }
 
 /// Connects to another node's machine. The kernel repeats a lost attempt only after a second, although the network may
@@ -174,8 +179,9 @@ pub(super) async fn admit(
     stream: TcpStream,
     is_relayed: bool,
 ) -> Result<Connection, LinkError> {
-    let identity = identity(state).ok_or(LinkError::Closed)?;
-    let mut connection = Connection::accept(stream, &identity, HANDSHAKE_TIMEOUT).await?;
+    let identity = admission::identity(state).ok_or(LinkError::Closed)?;
+    let trusts = |claimed| admission::is_being_upgraded(state, claimed);
+    let mut connection = Connection::accept_warily(stream, &identity, HANDSHAKE_TIMEOUT, trusts).await?;
     connection.is_relayed = is_relayed;
     Ok(connection)
 }
@@ -183,7 +189,7 @@ pub(super) async fn admit(
 /// Begins a link with a connection that was admitted.
 pub(super) fn accept(state: &State, connection: Connection, purpose: Purpose) -> Link {
     let name = (connection.peer.node, connection.name);
-    let link = Link::new(connection, purpose.limits(state));
+    let link = begin_link(state, connection, purpose);
     let mut accepted = state.cluster.accepted_links.lock();
     accepted.retain(|_, steering| !steering.has_ended());
     accepted.extend(link.steering().map(|steering| (name, steering)));
@@ -199,17 +205,12 @@ pub(super) async fn resume(state: &State, mut connection: Connection) {
     }
 }
 
-/// This node's identity, with what its present users say about nodes that have yet to join.
+/// This node's identity for the links that it opens, with the password of its default user.
 pub(super) fn identity(state: &State) -> Option<Identity> {
-    let identity = state.cluster.identity()?;
-    // A member may not know the users of its cluster yet.
-    let knows_users = identity.cluster == 0 || !state.cluster.is_learning();
-    let anybody = state.acl.default_user();
-    let is_open = knows_users && anybody.is_open() && anybody.is_free();
-    let rules = anybody.rules();
-    let password = rules.passwords.first().filter(|_| knows_users && !rules.no_password);
+    let rules = state.acl.default_user().rules();
+    let password = rules.passwords.first().filter(|_| !rules.no_password);
     let password = password.map_or_else(Vec::new, |digest| digest.as_bytes().to_vec());
-    Some(Identity { is_open, password, ..identity })
+    Some(Identity { password, ..state.cluster.identity()? })
 }
 
 /// Logs why a link was refused, but not too often.

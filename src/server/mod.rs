@@ -1,5 +1,6 @@
 //! Sockets: listeners, connections, the node as a whole.
 
+mod admission;
 mod ahead;
 mod codec;
 mod connection;

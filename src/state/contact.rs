@@ -5,8 +5,8 @@
 //! node itself has found out, which the members never agree on. Commands also use it: they send no client to a node
 //! that is probably gone.
 
-use crate::cluster::link::LinkError;
-use crate::cluster::metadata::NodeId;
+use crate::cluster::link::{LinkError, Peer};
+use crate::cluster::metadata::{Metadata, NodeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::mem::{self, Discriminant};
@@ -30,6 +30,8 @@ struct Noticed {
     failures: BTreeMap<NodeId, Failure>,
     /// Nodes to which a link leads through another one, and when that was last observed.
     relayed: BTreeMap<NodeId, u64>,
+    /// Each node's process on the latest link with it.
+    peers: BTreeMap<NodeId, Peer>,
     joining: Option<Joining>,
     /// From where links were refused, for which kind of reason, and when that was last logged.
     refused_links: HashMap<(IpAddr, Discriminant<LinkError>), u64>,
@@ -71,6 +73,21 @@ impl Contact {
     /// Records that `node` was reached.
     pub fn reached(&self, node: NodeId) {
         self.0.lock().failures.remove(&node);
+    }
+
+    /// Records a link with an authenticated `peer`.
+    pub(crate) fn note_peer(&self, peer: Peer) {
+        self.0.lock().peers.insert(peer.node, peer);
+    }
+
+    /// The version of the protocol that each node speaks, as far as this one has been linked with the process that `map`
+    /// names; with any process, if there is no map yet.
+    pub(crate) fn versions(&self, map: &Metadata) -> BTreeMap<NodeId, u16> {
+        let is_named = |peer: &&Peer| {
+            let member = map.members.get(&peer.node);
+            !map.is_founded() || member.is_some_and(|member| member.incarnation == peer.incarnation)
+        };
+        self.0.lock().peers.values().filter(is_named).map(|peer| (peer.node, peer.version)).collect()
     }
 
     /// Records that `node` could not be reached.

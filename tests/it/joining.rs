@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use shoal::cluster::link::{Connection, Identity};
+use shoal::cluster::link::{Connection, Identity, LinkError};
 use shoal_testkit::Server;
 use shoal_testkit::server::{Place, free_port};
 
@@ -114,8 +114,12 @@ fn a_node_that_cannot_be_reached_is_told_so() {
 /// Whether a program of this machine that knows nothing of a cluster but what a node tells everybody can open a
 /// link to `node`.
 fn admits_anybody(node: &Server, cluster: u64) -> bool {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let me = Identity {
+    link(node, &stranger(cluster)).is_ok()
+}
+
+/// A node that knows no secret.
+pub fn stranger(cluster: u64) -> Identity {
+    Identity {
         cluster,
         node: 1,
         incarnation: 1,
@@ -125,13 +129,18 @@ fn admits_anybody(node: &Server, cluster: u64) -> bool {
         password: Vec::new(),
         versions: shoal::cluster::link::VERSIONS,
         tls: None,
-    };
+    }
+}
+
+/// Performs the handshake with `node` as `me`.
+pub fn link(node: &Server, me: &Identity) -> Result<(), LinkError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let address = SocketAddr::new(node.resp_addr().ip(), cluster_port(node));
     harness::eventually("it listens for nodes", || TcpStream::connect(address).is_ok());
     runtime.block_on(async {
         let mut stream = tokio::net::TcpStream::connect(address).await.expect("it listens");
         stream.write_all(b"D").await.expect("sent");
-        Connection::open(stream, &me, ENDS).await.is_ok()
+        Connection::open(stream, me, ENDS).await.map(drop)
     })
 }
 

@@ -1,5 +1,6 @@
 //! Tests of Shoal's behaviour as seen by clients, with the built binary, real sockets and every command.
 
+mod admission;
 mod cluster;
 mod cluster_admin;
 mod commands;

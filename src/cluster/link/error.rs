@@ -3,6 +3,9 @@
 use super::TooLarge;
 use std::io;
 
+const WITHOUT_SECRET: &str = "only nodes of the same machine with the same requirepass are accepted, and none if the \
+    default user lacks a right or clients need more than its password";
+
 /// Why a link could not be established, or ended.
 #[derive(Debug)]
 pub enum LinkError {
@@ -26,8 +29,8 @@ pub enum LinkError {
         /// The peer's versions.
         theirs: (u16, u16),
     },
-    /// The listening side has no secret, so it accepts only nodes of its own machine that know the password of its
-    /// clients.
+    /// The listening side has no secret, so it accepts only nodes of its own machine that have what a client with all
+    /// rights needs.
     NoSecret {
         /// Whether this side is the one without a secret.
         ours: bool,
@@ -89,14 +92,16 @@ impl std::fmt::Display for LinkError {
                 "no common version of the protocol: this node speaks {} to {}, the peer {} to {}",
                 ours.0, ours.1, theirs.0, theirs.1
             ),
-            LinkError::NoSecret { ours: true } => {
-                f.write_str("without a cluster-secret only nodes of this machine are accepted, and only those with the same requirepass")
+            LinkError::NoSecret { ours: true } => write!(f, "without a cluster-secret, {WITHOUT_SECRET}"),
+            LinkError::NoSecret { ours: false } => {
+                write!(
+                    f,
+                    "the peer has no cluster-secret, so {WITHOUT_SECRET}: set one cluster-secret at all nodes"
+                )
             }
-            LinkError::NoSecret { ours: false } => f.write_str(
-                "the peer has no cluster-secret, so it accepts only nodes of its own machine, and only those with the same requirepass: \
-                 set one cluster-secret at all nodes",
-            ),
-            LinkError::WrongSecret => f.write_str("the peer has another cluster-secret, or is a member of another cluster"),
+            LinkError::WrongSecret => {
+                f.write_str("the peer has another cluster-secret, or is a member of another cluster")
+            }
             LinkError::OtherCluster { ours, theirs } => {
                 write!(f, "the peer is a member of the cluster {theirs:016x}, this node of {ours:016x}")
             }

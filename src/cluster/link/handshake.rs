@@ -3,13 +3,17 @@
 //! ```text
 //! connecting                                             listening
 //! magic, versions, cluster, node, incarnation, nonce  ->
-//!                  <-  magic, status, version, cluster, node, incarnation, nonce, proof
+//!                                                     <-  magic, status, version, nonce
 //! proof                                               ->
-//!                                                     <-  verdict
+//!                                                     <-  verdict, cluster, node, incarnation, proof
 //! ```
 //!
+//! The listening side, which anybody can reach, sends nothing that depends on the secret before the peer has proved
+//! that it knows it: a proof lets its receiver try secrets at leisure. Before [`CONNECTING_PROVES_FIRST`] the listening
+//! side's identity and proof are in its first message, where later versions have zeros, and the verdict comes alone.
+//!
 //! A proof is an HMAC-SHA256 under the cluster's secret over a label for its side and everything said before:
-//! both nonces, both identities, the versions offered and the one chosen. So neither side can answer with the
+//! both nonces, the identities, the versions offered and the one chosen. So neither side can answer with the
 //! other's proof, a proof cannot be replayed, and a man in the middle cannot lower the version. The secret
 //! itself is never sent.
 //!
@@ -27,11 +31,20 @@ use sha2::Sha256;
 /// The first and the last version of the protocol between nodes that this program speaks.
 pub const VERSIONS: (u16, u16) = (4, 6);
 
+/// The first version in which the listening side proves itself last.
+pub(crate) const CONNECTING_PROVES_FIRST: u16 = 6;
+
 /// Ends in a line break, so that a server of another protocol answers with an error at once.
 pub(super) const MAGIC: [u8; 8] = *b"SHOAL1\r\n";
 pub(super) const HELLO: usize = 8 + 4 + 24 + 32;
 pub(super) const ANSWER: usize = 8 + 1 + 4 + 24 + 32 + PROOF;
 pub(super) const PROOF: usize = 32;
+/// What follows a verdict, unless the peer's proof was wrong.
+pub(super) const CREDENTIALS: usize = 24 + PROOF;
+
+/// The labels of the two proofs.
+const LISTENING: &[u8] = b"shoal: the listening side";
+const CONNECTING: &[u8] = b"shoal: the connecting side";
 
 const ANSWERED: u8 = 0;
 const NO_COMMON_VERSION: u8 = 1;
@@ -121,6 +134,15 @@ pub(super) fn name(hello: &[u8; HELLO]) -> u64 {
     Reader { bytes: &hello[HELLO - 8..] }.u64()
 }
 
+/// Who the connecting side says it is, if the version that it speaks would have this side prove itself first, with a
+/// secret that people have chosen and others might guess.
+pub(super) fn wants_proof_first(me: &Identity, hello: &[u8; HELLO]) -> Option<Peer> {
+    let mut input = Reader { bytes: &hello[MAGIC.len() + 2..] };
+    let version = input.u16();
+    let is_guessable = !me.secret.is_empty() || wants_password(me, hello);
+    (is_guessable && version < CONNECTING_PROVES_FIRST).then(|| input.peer(version))
+}
+
 /// The answer to a peer that does not meet `requirement`.
 pub(super) fn turned_away(requirement: Requirement) -> [u8; ANSWER] {
     let mut out = Writer { bytes: [0; ANSWER], at: 0 };
@@ -150,19 +172,24 @@ pub(super) fn answer(
     out.put(&[ANSWERED]);
     out.put(&version.to_le_bytes());
     out.put(&u16::from(wants_password(me, hello)).to_le_bytes());
-    out.identity(me);
-    out.put(nonce);
-    let proof = prove(me, b"shoal: the listening side", hello, &out.bytes[..ANSWER - PROOF]);
-    out.put(&proof.finalize().into_bytes());
+    if version >= CONNECTING_PROVES_FIRST {
+        out.put(&[0; 24]);
+        out.put(nonce);
+    } else {
+        out.identity(me);
+        out.put(nonce);
+        let proof = prove(me, LISTENING, hello, &out.bytes[..ANSWER - PROOF]);
+        out.put(&proof.finalize().into_bytes());
+    }
     (out.bytes, Ok(input.peer(version)))
 }
 
-/// Checks the answer on the connecting side; returns the peer and this side's proof.
+/// Checks the answer on the connecting side; returns the peer, if it has proved itself already, and this side's proof.
 pub(super) fn judge(
     me: &Identity,
     hello: &[u8; HELLO],
     answer: &[u8; ANSWER],
-) -> Result<(Peer, [u8; PROOF]), LinkError> {
+) -> Result<(Option<Peer>, [u8; PROOF]), LinkError> {
     let (said, proof) = answer.split_at(ANSWER - PROOF);
     let mut input = Reader { bytes: &said[MAGIC.len()..] };
     let status = input.take::<1>()[0];
@@ -179,14 +206,41 @@ pub(super) fn judge(
     if status != ANSWERED || version < me.versions.0 || version > me.versions.1 {
         return Err(LinkError::NotShoal);
     }
-    let peer = input.peer(version);
-    let expected = prove(me, b"shoal: the listening side", hello, said);
-    let is_for_password = me.secret.is_empty() && proves_password(said);
-    expected.verify_slice(proof).map_err(|_| {
-        if is_for_password { LinkError::NoSecret { ours: false } } else { LinkError::WrongSecret }
-    })?;
-    let mine = prove(me, b"shoal: the connecting side", hello, answer);
-    Ok((peer, mine.finalize().into_bytes().into()))
+    let mut peer = None;
+    if version < CONNECTING_PROVES_FIRST {
+        prove(me, LISTENING, hello, said).verify_slice(proof).map_err(|_| wrong_secret(me, answer))?;
+        peer = Some(input.peer(version));
+    }
+    Ok((peer, prove(me, CONNECTING, hello, answer).finalize().into_bytes().into()))
+}
+
+/// The error of a connecting side that has another secret than the side that gave `answer`.
+pub(super) fn wrong_secret(me: &Identity, answer: &[u8; ANSWER]) -> LinkError {
+    let is_for_password = me.secret.is_empty() && proves_password(answer);
+    if is_for_password { LinkError::NoSecret { ours: false } } else { LinkError::WrongSecret }
+}
+
+/// The listening side's identity and proof, for a peer that has proved itself.
+pub(super) fn credentials(me: &Identity, hello: &[u8; HELLO], answer: &[u8; ANSWER]) -> [u8; CREDENTIALS] {
+    let mut out = Writer { bytes: [0; CREDENTIALS], at: 0 };
+    out.identity(me);
+    let proof = prove(me, LISTENING, hello, answer).chain_update(&out.bytes[..CREDENTIALS - PROOF]);
+    out.put(&proof.finalize().into_bytes());
+    out.bytes
+}
+
+/// Checks the listening side's `credentials` on the connecting side.
+pub(super) fn judge_credentials(
+    me: &Identity,
+    hello: &[u8; HELLO],
+    answer: &[u8; ANSWER],
+    credentials: &[u8; CREDENTIALS],
+) -> Result<Peer, LinkError> {
+    let (identity, proof) = credentials.split_at(CREDENTIALS - PROOF);
+    let expected = prove(me, LISTENING, hello, answer).chain_update(identity);
+    expected.verify_slice(proof).map_err(|_| wrong_secret(me, answer))?;
+    let version = Reader { bytes: &answer[MAGIC.len() + 1..] }.u16();
+    Ok(Reader { bytes: identity }.peer(version))
 }
 
 /// Checks the proof of `peer` on the listening side.
@@ -197,7 +251,7 @@ pub(super) fn verdict(
     answer: &[u8; ANSWER],
     proof: &[u8; PROOF],
 ) -> Verdict {
-    let expected = prove(me, b"shoal: the connecting side", hello, answer);
+    let expected = prove(me, CONNECTING, hello, answer);
     if expected.verify_slice(proof).is_err() {
         return Verdict::WrongSecret;
     }
@@ -313,132 +367,4 @@ impl Reader<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn identity(node: u64, secret: &str) -> Identity {
-        Identity {
-            cluster: 5,
-            node,
-            incarnation: 100 + node,
-            secret: secret.into(),
-            key: 0,
-            is_open: true,
-            password: Vec::new(),
-            versions: VERSIONS,
-            tls: None,
-        }
-    }
-
-    /// The result of a handshake on both sides.
-    fn meet(a: &Identity, b: &Identity) -> (Result<Peer, LinkError>, Verdict) {
-        let hello = hello(a, &[1; 32]);
-        let (answer, peer) = answer(b, &[2; 32], &hello);
-        let peer = peer.unwrap();
-        match judge(a, &hello, &answer) {
-            Ok((other, proof)) => {
-                let verdict = verdict(b, &peer, &hello, &answer, &proof);
-                (read_verdict(verdict as u8, a, &other).map(|()| other), verdict)
-            }
-            Err(error) => (Err(error), verdict(b, &peer, &hello, &answer, &[0; PROOF])),
-        }
-    }
-
-    #[test]
-    fn equal_secrets_meet_and_others_do_not() {
-        for secret in ["", "s", &"long".repeat(100)] {
-            let (peer, verdict) = meet(&identity(1, secret), &identity(2, secret));
-            assert_eq!(peer.unwrap(), Peer { cluster: 5, node: 2, incarnation: 102, version: VERSIONS.1 });
-            assert_eq!(verdict, Verdict::Welcome);
-        }
-        for (one, other) in [("a", "b"), ("", "b"), ("a", ""), ("a", "A")] {
-            let (peer, verdict) = meet(&identity(1, one), &identity(2, other));
-            assert!(matches!(peer, Err(LinkError::WrongSecret)), "{peer:?}");
-            assert_eq!(verdict, Verdict::WrongSecret);
-        }
-    }
-
-    /// Without a configured secret any program of the machine could act as a node, whatever password clients need.
-    #[test]
-    fn members_know_each_other_without_a_secret() {
-        let member = |node, key| Identity { key, is_open: false, ..identity(node, "") };
-        let newcomer = |cluster| Identity { cluster, ..member(1, 0) };
-        let lacks = |one, other| lacks_secret(&other, &hello(&one, &[1; 32]));
-        assert!(meet(&member(1, 7), &member(2, 7)).0.is_ok() && !lacks(member(1, 7), member(2, 7)));
-        assert_eq!(meet(&member(1, 7), &member(2, 8)).1, Verdict::WrongSecret);
-        assert!(lacks(newcomer(0), member(2, 7)) && lacks(newcomer(0), newcomer(0)));
-        // Who only says that it is a member does not get further.
-        assert_eq!(meet(&newcomer(5), &member(2, 7)).1, Verdict::WrongSecret);
-        assert!(lacks(newcomer(5), newcomer(0)));
-        let with = |identity: Identity, password: &str| Identity { password: password.into(), ..identity };
-        assert!(meet(&with(newcomer(0), "p"), &with(member(2, 7), "p")).0.is_ok());
-        assert!(meet(&with(newcomer(0), "p"), &with(Identity { node: 2, ..newcomer(0) }, "p")).0.is_ok());
-        assert_eq!(meet(&with(newcomer(0), "q"), &with(member(2, 7), "p")).1, Verdict::WrongSecret);
-        assert_eq!(meet(&newcomer(0), &with(member(2, 7), "p")).1, Verdict::WrongSecret);
-        let open = Identity { is_open: true, ..member(2, 7) };
-        assert!(meet(&newcomer(0), &open).0.is_ok() && !lacks(newcomer(0), open));
-    }
-
-    #[test]
-    fn clusters_do_not_mix_and_a_newcomer_fits_any() {
-        let (a, mut b) = (identity(1, "s"), identity(2, "s"));
-        b.cluster = 6;
-        let (peer, verdict) = meet(&a, &b);
-        assert!(matches!(peer, Err(LinkError::OtherCluster { ours: 5, theirs: 6 })), "{peer:?}");
-        assert_eq!(verdict, Verdict::OtherCluster);
-        b.cluster = 0;
-        assert!(meet(&a, &b).0.is_ok() && meet(&b, &a).0.is_ok());
-        let (peer, verdict) = meet(&a, &a);
-        assert!(matches!(peer, Err(LinkError::Itself)) && verdict == Verdict::Itself);
-    }
-
-    #[test]
-    fn the_highest_common_version_is_spoken() {
-        let speaks = |versions| Identity { versions, ..identity(versions.0 as u64 * 100, "s") };
-        let at = |a, b| meet(&speaks(a), &Identity { node: 9, ..speaks(b) }).0.unwrap().version;
-        assert_eq!((at((1, 4), (2, 3)), at((2, 3), (1, 4)), at((1, 1), (1, 9))), (3, 3, 1));
-        let hello = hello(&speaks((1, 2)), &[0; 32]);
-        let (answer, seen) = answer(&speaks((3, 5)), &[0; 32], &hello);
-        assert!(matches!(seen, Err(LinkError::Version { ours: (3, 5), theirs: (1, 2) })));
-        let told = judge(&speaks((1, 2)), &hello, &answer);
-        assert!(matches!(told, Err(LinkError::Version { ours: (1, 2), theirs: (3, 5) })));
-    }
-
-    /// A proof covers every byte that was sent: none can be changed in transit, and the other side's proof is
-    /// not accepted.
-    #[test]
-    fn no_byte_can_be_changed_on_the_way() {
-        let (a, b) = (identity(1, "s"), Identity { versions: (1, 3), ..identity(2, "s") });
-        let a = Identity { versions: (1, 3), ..a };
-        let sent = hello(&a, &[1; 32]);
-        for at in MAGIC.len()..HELLO {
-            let mut changed = sent;
-            changed[at] ^= 1;
-            let (answer, _) = answer(&b, &[2; 32], &changed);
-            assert!(judge(&a, &sent, &answer).is_err(), "byte {at} of the hello");
-        }
-        let (answered, peer) = answer(&b, &[2; 32], &sent);
-        for at in MAGIC.len()..ANSWER {
-            let mut changed = answered;
-            changed[at] ^= 1;
-            // The field after the version is not read, but it is covered by the proof.
-            assert!(judge(&a, &sent, &changed).is_err(), "byte {at} of the answer");
-        }
-        let reflected: [u8; PROOF] = answered[ANSWER - PROOF..].try_into().unwrap();
-        assert_eq!(verdict(&b, &peer.unwrap(), &sent, &answered, &reflected), Verdict::WrongSecret);
-    }
-
-    #[test]
-    fn random_messages_never_panic() {
-        let mut random = fastrand::Rng::with_seed(43);
-        let me = identity(1, "s");
-        for _ in 0..2000 {
-            let (mut hello, mut answered) = ([0; HELLO], [0; ANSWER]);
-            random.fill(&mut hello);
-            random.fill(&mut answered);
-            answered[8] = random.u8(..3);
-            let _ = answer(&me, &[0; 32], &hello);
-            assert!(judge(&me, &hello, &answered).is_err());
-        }
-    }
-}
+mod tests;

@@ -23,7 +23,8 @@ pub(super) const CLUSTER: Group = Group {
             TEXT,
             "",
             "Secret that a node needs to join: the same on all nodes. Without one, only nodes on the \
-             same machine with the same requirepass can join.",
+             same machine with the same requirepass can join, and only if that password is all that a \
+             client needs to have all rights.",
         )
         .change(Mutability::Startup)
         .sensitive(),
