@@ -28,12 +28,15 @@ mod machine;
 mod network;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 mod voters;
 mod wire;
 
 pub use disk::{FILE_NAME, Owner, file_in};
 pub use error::{ConfirmError, ProposeError, StoreError};
 pub use network::Transport;
+pub(crate) use timeouts::transfer_time;
+pub(crate) use voters::Voters;
 
 use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome};
 use disk::{Disk, Write};
@@ -41,7 +44,7 @@ use election::{Electorate, Pulse, Watchman};
 use log::Log;
 use machine::Machine;
 use network::Network;
-use openraft::error::{CheckIsLeaderError, ClientWriteError, InitializeError, RaftError};
+use openraft::error::{ChangeMembershipError, CheckIsLeaderError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Raft, RaftMetrics, ServerState, Snapshot, SnapshotPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -49,24 +52,24 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+use timeouts::Timeouts;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use wire::{
     APPEND, Install, Mark, PRE_VOTE, PROOF, PreVote, Proposal, SNAPSHOT, Types, VOTE, decode, encode,
 };
 
-/// Timeouts and limits of the group, the same on all members.
+/// Timeouts and limits of the group, the same on all members. Those of elections grow with the length of leases.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// A leader sends a message at least every one and a half of these intervals. Also how long it waits for
-    /// an answer.
+    /// A leader sends a message at least every one and a half of these intervals.
     pub heartbeat_ms: u64,
     /// A member that hears from no leader for this long asks for an election once it is its turn, at the latest
     /// after [`Config::election_max_ms`]. Must be more than twice the heartbeat.
     pub election_min_ms: u64,
     /// See [`Config::election_min_ms`].
     pub election_max_ms: u64,
-    /// How long to wait for a proposal or a membership change.
+    /// How long to wait for a proposal or a membership change, besides the time that it travels.
     pub propose_ms: u64,
     /// A snapshot is made after this many entries, each of which may have a few hundred kilobytes. A fourth as
     /// many older ones are kept for members that lag behind.
@@ -127,7 +130,8 @@ pub struct Status {
 }
 
 impl Status {
-    fn of(now: &RaftMetrics<NodeId, BasicNode>, config: &Config) -> Status {
+    /// `followed` tells whether a quorum has recently followed this member.
+    fn of(now: &RaftMetrics<NodeId, BasicNode>, followed: bool, log: &Log) -> Status {
         let membership = now.membership_config.membership();
         let role = match now.state {
             ServerState::Learner => Role::Learner,
@@ -136,10 +140,9 @@ impl Status {
             ServerState::Leader => Role::Leader,
             ServerState::Shutdown => Role::Stopped,
         };
-        let followed = now.millis_since_quorum_ack.is_some_and(|ms| ms <= config.election_max_ms);
         let failure = match &now.running_state {
             Ok(()) | Err(openraft::error::Fatal::Stopped) => None,
-            Err(fatal) => Some(fatal.to_string()),
+            Err(fatal) => Some(log.explain(fatal)),
         };
         Status {
             role,
@@ -160,6 +163,11 @@ impl Status {
 /// Whether frames of this kind are meant for [`Consensus::handle`].
 pub fn is_own_kind(kind: u8) -> bool {
     matches!(kind, PRE_VOTE | VOTE | PROOF | APPEND | SNAPSHOT)
+}
+
+/// Whether frames of this kind ask for an election.
+pub(crate) fn is_candidacy(kind: u8) -> bool {
+    matches!(kind, PRE_VOTE | VOTE)
 }
 
 /// The member that owns the file in `directory`; `None` if there is no file. The file must not be open.
@@ -185,7 +193,7 @@ pub struct Consensus {
 
 struct Inner {
     me: NodeId,
-    config: Config,
+    timeouts: Timeouts,
     raft: Raft<Types>,
     log: Log,
     /// The last entry of an earlier process, if this one leads on in its term.
@@ -246,28 +254,34 @@ impl Consensus {
         let log = Log::new(disk.clone(), &mut contents, machine.kept());
         let inherited = log.last().filter(|_| leads_on);
         let metadata = machine.watch();
-        let pause = Duration::from_millis(config.heartbeat_ms);
-        let network = Network { transport: transport.clone(), pause };
+        let timeouts = Timeouts::new(config);
+        let network = Network { transport: transport.clone(), timeouts: timeouts.clone() };
         let raft = Raft::new(me, Arc::new(settings), network, log.clone(), machine).await;
         let raft = raft.map_err(|error| StoreError::Raft(error.to_string()))?;
         let pulse = Pulse::new();
         if led.is_some() {
             pulse.stop();
         }
-        let (told, status) = watch::channel(Status::of(&raft.metrics().borrow().clone(), &config));
-        let timeout = Duration::from_millis(config.election_min_ms);
-        let electorate = Electorate { me, raft: raft.clone(), log: log.clone(), timeout, transport };
+        let (told, status) = watch::channel(Status::of(&raft.metrics().borrow().clone(), false, &log));
+        let electorate = Electorate {
+            me,
+            raft: raft.clone(),
+            log: log.clone(),
+            timeouts: timeouts.clone(),
+            proofs: Arc::default(),
+            transport,
+        };
         let asked = electorate.clone();
         let confirm = Box::new(move || -> Confirming {
             let asked = asked.clone();
             Box::pin(async move { asked.confirm().await })
         });
-        let watchman = Watchman { electorate, pulse: pulse.clone(), config: config.clone(), status: told };
+        let watchman = Watchman { electorate, pulse: pulse.clone(), status: told };
         let watchman = tokio::spawn(watchman.run()).abort_handle();
         let changing = tokio::sync::Mutex::new(());
         let inner = Inner {
             me,
-            config,
+            timeouts,
             raft,
             log,
             inherited,
@@ -287,6 +301,11 @@ impl Consensus {
         self.inner.me
     }
 
+    /// Adapts the timeouts to leases of `lease_ms`.
+    pub(crate) fn fit_timeouts(&self, lease_ms: u64) {
+        self.inner.timeouts.fit(lease_ms);
+    }
+
     /// Watches the metadata, as far as this node knows it.
     pub fn metadata(&self) -> watch::Receiver<Arc<Metadata>> {
         self.inner.metadata.clone()
@@ -303,10 +322,10 @@ impl Consensus {
         let members = BTreeMap::from([(self.inner.me, BasicNode::new(address))]);
         match self.inner.raft.initialize(members).await {
             Ok(()) => Ok(()),
-            Err(RaftError::APIError(error @ InitializeError::NotAllowed(_))) => {
-                Err(ProposeError::Refused(error.to_string()))
+            Err(RaftError::APIError(_)) => {
+                Err(ProposeError::Refused("this node is in a cluster already".into()))
             }
-            Err(error) => Err(ProposeError::Stopped(error.to_string())),
+            Err(RaftError::Fatal(fatal)) => Err(ProposeError::Stopped(self.inner.log.explain(&fatal))),
         }
     }
 
@@ -318,9 +337,9 @@ impl Consensus {
 
     /// Proposes a change, on the leader; returns its outcome once it is committed.
     pub async fn propose(&self, change: Change) -> Result<Outcome, ProposeError> {
-        let mark = Mark::new();
+        let (mark, limit) = (Mark::new(), self.inner.timeouts.agreement(change.size()));
         let proposal = Proposal { change, mark: mark.clone() };
-        let written = timeout(self.propose_timeout(), self.inner.raft.client_write(proposal)).await;
+        let written = timeout(limit, self.inner.raft.client_write(proposal)).await;
         let error = match written {
             Ok(Ok(written)) => {
                 let nothing = || ProposeError::Unknown("committed without an outcome".into());
@@ -331,17 +350,20 @@ impl Consensus {
         };
         // The library returns the same error for a proposal it never accepted and for one that a new leader
         // truncated from this node's log; the latter may survive on other nodes.
-        if mark.is_set() {
-            return Err(ProposeError::Unknown(error.to_string()));
-        }
-        Err(refusal(error))
+        Err(match refusal(error, &self.inner.log) {
+            ProposeError::NotLeader { .. } if mark.is_set() => {
+                ProposeError::Unknown("another node has become the leader".into())
+            }
+            error if mark.is_set() => ProposeError::Unknown(error.to_string()),
+            error => error,
+        })
     }
 
     /// Proves that this node leads: if this returns `Ok`, the node was the leader, followed by a quorum, at
     /// some moment after the call, and everything committed before that moment is in its metadata. Takes at
     /// most [`Config::election_min_ms`].
     pub async fn confirm_quorum(&self) -> Result<(), ConfirmError> {
-        let limit = Instant::now() + Duration::from_millis(self.inner.config.election_min_ms);
+        let limit = Instant::now() + self.inner.timeouts.silence();
         loop {
             let confirmed = tokio::time::timeout_at(limit, self.inner.raft.ensure_linearizable()).await;
             let began = Instant::now();
@@ -356,7 +378,7 @@ impl Consensus {
                 Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) => {}
             }
             // An unreachable peer fails at once.
-            let pause = Duration::from_millis(self.inner.config.heartbeat_ms / 5);
+            let pause = Duration::from_millis(self.inner.timeouts.config.heartbeat_ms / 5);
             if began + pause >= limit {
                 return Err(ConfirmError::NoQuorum);
             }
@@ -429,13 +451,13 @@ impl Consensus {
             PRE_VOTE => {
                 let question: PreVote = decode(payload)?;
                 let now = raft.metrics().borrow().clone();
-                let Inner { log, pulse, config, .. } = &*self.inner;
-                encode(&election::approves(&question, &now, log, pulse, config))
+                let Inner { log, pulse, timeouts, .. } = &*self.inner;
+                encode(&election::approves(&question, &now, log, pulse, timeouts))
             }
             VOTE => {
                 let request: openraft::raft::VoteRequest<NodeId> = decode(payload)?;
                 let known = raft.metrics().borrow().vote;
-                let silence = Duration::from_millis(self.inner.config.election_min_ms);
+                let silence = self.inner.timeouts.silence();
                 let is_good = request.vote > known && request.last_log_id >= self.inner.log.last();
                 if is_good && known.is_committed() && self.inner.pulse.is_to_stand(silence) {
                     // Otherwise the library would keep refusing for a while: see [`election`].
@@ -496,10 +518,6 @@ impl Consensus {
         self.inner.disk.stop().await;
     }
 
-    fn propose_timeout(&self) -> Duration {
-        Duration::from_millis(self.inner.config.propose_ms)
-    }
-
     /// The group's record of a member.
     fn node(&self, node: NodeId) -> Option<BasicNode> {
         let now = self.inner.raft.metrics().borrow().membership_config.clone();
@@ -515,9 +533,10 @@ impl Consensus {
         _changing: &tokio::sync::MutexGuard<'_, ()>,
         change: ChangeMembers<NodeId, BasicNode>,
     ) -> Result<(), ProposeError> {
-        match timeout(self.propose_timeout(), self.inner.raft.change_membership(change, true)).await {
+        match timeout(self.inner.timeouts.agreement(0), self.inner.raft.change_membership(change, true)).await
+        {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(refusal(error)),
+            Ok(Err(error)) => Err(refusal(error, &self.inner.log)),
             Err(_) => Err(ProposeError::Unknown("no answer in time".into())),
         }
     }
@@ -534,23 +553,29 @@ fn is_giving_up_vote(contents: &disk::Contents, me: NodeId) -> bool {
     last.is_some_and(|group| group.voter_ids().all(|voter| voter != me))
 }
 
-fn refusal(error: RaftError<NodeId, ClientWriteError<NodeId, BasicNode>>) -> ProposeError {
+fn refusal(error: RaftError<NodeId, ClientWriteError<NodeId, BasicNode>>, log: &Log) -> ProposeError {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => {
             ProposeError::NotLeader { leader: to.leader_id }
         }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
-            ProposeError::Refused(error.to_string())
+            let why = match error {
+                ChangeMembershipError::InProgress(_) => "another change of the members is under way",
+                ChangeMembershipError::EmptyMembership(_) => "no voter would be left",
+                ChangeMembershipError::LearnerNotFound(_) => "a voter would not be a member",
+            };
+            ProposeError::Refused(why.into())
         }
-        RaftError::Fatal(fatal) => ProposeError::Stopped(fatal.to_string()),
+        RaftError::Fatal(fatal) => ProposeError::Stopped(log.explain(&fatal)),
     }
 }
 
 /// The library's settings. Its own elections are off. Its lease, during which a voter refuses other
-/// candidates, is as long as the time it waits for votes: see [`election`].
+/// candidates, is as long as the time it waits for votes: see [`election`]. Its heartbeats are off, too: it takes
+/// their interval for the time that an answer may take, and that must cover the longest round trip.
 fn settings(config: &Config) -> Result<openraft::Config, StoreError> {
     if config.election_min_ms <= 2 * config.heartbeat_ms
-        || election::VOTE_TIMEOUT_MS <= config.heartbeat_ms + 1
+        || config.heartbeat_ms == 0
         || config.election_max_ms < config.election_min_ms
     {
         return Err(StoreError::Config(format!(
@@ -560,11 +585,11 @@ fn settings(config: &Config) -> Result<openraft::Config, StoreError> {
     }
     let settings = openraft::Config {
         cluster_name: "shoal".into(),
-        heartbeat_interval: config.heartbeat_ms,
+        heartbeat_interval: election::VOTE_TIMEOUT_MS - 2,
         election_timeout_min: election::VOTE_TIMEOUT_MS - 1,
         election_timeout_max: election::VOTE_TIMEOUT_MS,
         enable_elect: false,
-        install_snapshot_timeout: config.propose_ms,
+        enable_heartbeat: false,
         max_payload_entries: 64,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_after.max(1)),
         replication_lag_threshold: config.snapshot_after.max(1) * 2,

@@ -10,7 +10,7 @@
 //! have taken over.
 
 use super::keepers;
-use super::lease::Leases;
+use super::lease::{LEASE_MS, Leases};
 use super::metadata::{Change, Member, Metadata, NodeId, Standing};
 use super::plan::plan;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,8 @@ pub(crate) use voters::choose_voters_as;
 
 /// How often a leader proves its leadership, in ns.
 const PROOF_INTERVAL_NS: u64 = 50_000_000;
-/// A member that was heard from within this time is marked up again, in ns.
+/// A member that was heard from within this time is marked up again, in ns. This, [`AWAY_TIMEOUT_NS`] and
+/// [`BEHIND_TIMEOUT_NS`] grow with the length of leases.
 const RECENT_NS: u64 = 200_000_000;
 /// A leader without proof of its leadership for this long was paused or isolated, and has not heard from its
 /// members, in ns.
@@ -53,6 +54,8 @@ pub struct Leader {
     /// The leases it has granted; `None` until it has proved its leadership.
     leases: Option<Leases>,
     confirmed_ns: u64,
+    /// See [`Leader::want_leases_of`].
+    wanted_ms: Option<u64>,
     /// The term in which it leads.
     term: u64,
     /// The version of the metadata when it first proved its leadership in this term.
@@ -140,6 +143,22 @@ impl Leader {
         }
     }
 
+    /// Sets how long leases should be in this term, in ms.
+    pub(crate) fn want_leases_of(&mut self, wanted_ms: u64) {
+        self.wanted_ms = Some(wanted_ms);
+    }
+
+    /// Gives leases the length that `map` allows.
+    fn follow(&mut self, map: &Metadata, now_ns: u64) {
+        if let Some(leases) = &mut self.leases {
+            leases.follow(map, self.wanted_ms.unwrap_or(LEASE_MS), now_ns);
+        }
+    }
+
+    fn stretched(&self, usual_ns: u64) -> u64 {
+        self.leases.as_ref().map_or(usual_ns, |leases| leases.stretched(usual_ns))
+    }
+
     /// Whether it is time to prove its leadership, which it does repeatedly, even while changes are pending.
     pub fn is_to_prove(&self, now_ns: u64) -> bool {
         self.leases.is_none() || now_ns - self.confirmed_ns >= PROOF_INTERVAL_NS
@@ -152,7 +171,7 @@ impl Leader {
     }
 
     /// Records the proof that it led in `term` at some moment after `asked_ns`. At the first proof in a term,
-    /// `map` contains everything committed before.
+    /// `map` contains everything committed before. Later ones may arrive in any order.
     pub fn proved(&mut self, term: u64, asked_ns: u64, map: &Metadata, now_ns: u64) {
         if self.term != term {
             return;
@@ -161,16 +180,17 @@ impl Leader {
             self.since = map.version;
         }
         let leases = self.leases.get_or_insert_with(|| Leases::new(now_ns));
-        if asked_ns - self.confirmed_ns > AWAY_TIMEOUT_NS {
+        if asked_ns.saturating_sub(self.confirmed_ns) > leases.stretched(AWAY_TIMEOUT_NS) {
             leases.excuse(now_ns);
         }
         leases.confirm(asked_ns);
-        self.confirmed_ns = asked_ns;
+        self.confirmed_ns = self.confirmed_ns.max(asked_ns);
     }
 
     /// Grants a member a lease of this many ns from its request, or returns the reason for refusing.
     pub fn grant(&mut self, map: &Metadata, asker: Asker, now_ns: u64) -> Result<u64, &'static str> {
         let Asker { node, incarnation, version, .. } = asker;
+        self.follow(map, now_ns);
         let is_behind = self.is_behind(version, map.version, now_ns);
         if asker.is_too_far {
             self.far.insert(node);
@@ -219,7 +239,7 @@ impl Leader {
 
     /// Whether a member that uses `version` of the metadata should know a later one. A new process uses none yet.
     fn is_behind(&mut self, version: u64, newest: u64, now_ns: u64) -> bool {
-        if now_ns.saturating_sub(self.due.1) > BEHIND_TIMEOUT_NS {
+        if now_ns.saturating_sub(self.due.1) > self.stretched(BEHIND_TIMEOUT_NS) {
             (self.overdue, self.due) = (self.due.0, (newest, now_ns));
         }
         version != 0 && version < self.overdue
@@ -227,7 +247,9 @@ impl Leader {
 
     /// Whether a member is alive, as far as this node can know at this moment.
     pub fn has_heard_of(&self, node: NodeId, now_ns: u64) -> bool {
-        self.leases.as_ref().is_some_and(|leases| leases.heard_within(node, RECENT_NS, now_ns))
+        self.leases
+            .as_ref()
+            .is_some_and(|leases| leases.heard_within(node, leases.stretched(RECENT_NS), now_ns))
     }
 
     /// Sets which members' processes are known to run, whether they request leases or not, and which are known
@@ -248,11 +270,14 @@ impl Leader {
 
     /// The changes to propose now; none while it is not sure of its leadership.
     pub fn wants(&mut self, map: &Metadata, now_ns: u64) -> Vec<Change> {
-        if !map.is_founded() || now_ns.saturating_sub(self.confirmed_ns) > AWAY_TIMEOUT_NS {
+        self.follow(map, now_ns);
+        if !map.is_founded() || now_ns.saturating_sub(self.confirmed_ns) > self.stretched(AWAY_TIMEOUT_NS) {
             return Vec::new();
         }
+        let recent_ns = self.stretched(RECENT_NS);
         let (mut changes, mut lost, mut is_clear) = (Vec::new(), BTreeSet::new(), true);
         if let Some(leases) = &mut self.leases {
+            changes.extend(leases.next_bound(now_ns));
             for (node, member) in &map.members {
                 leases.meet(*node, member.incarnation, now_ns);
                 let (over, silent_ns) = (leases.is_over(*node, now_ns), leases.silent_ns(*node, now_ns));
@@ -269,7 +294,7 @@ impl Leader {
                         self.condemned.insert(*node);
                         changes.push(Change::Down(*node));
                     }
-                    Standing::Down if is_heard && silent_ns < RECENT_NS => {
+                    Standing::Down if is_heard && silent_ns < recent_ns => {
                         changes.push(Change::Up { node: *node, incarnation: member.incarnation });
                     }
                     Standing::Down if !self.running.contains(node) => {
@@ -279,7 +304,7 @@ impl Leader {
                     }
                     // The member may be about to be marked down, and would be given copies until then.
                     Standing::Up => {
-                        is_clear &= leases.heard_within(*node, RECENT_NS, now_ns);
+                        is_clear &= leases.heard_within(*node, recent_ns, now_ns);
                     }
                     Standing::Down => {}
                 }

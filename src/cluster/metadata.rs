@@ -14,6 +14,7 @@
 //! primaries never share one.
 
 mod change;
+pub(super) mod raw;
 
 pub use change::{Change, Outcome, Refusal, size_of_settings};
 
@@ -176,6 +177,7 @@ pub struct Metadata {
     pub copies: usize,
     /// Settings that all nodes share. `None` marks a setting as removed, whatever a node's own configuration
     /// says.
+    #[serde(serialize_with = "raw::write_map", deserialize_with = "raw::read_settings")]
     pub settings: BTreeMap<Setting, Option<Vec<u8>>>,
     /// Partitions placed by hand, with the node that serves them whenever it can.
     pub pins: BTreeMap<u8, NodeId>,

@@ -105,6 +105,7 @@ pub const CLUSTER_VIEW: Id = Id::of("cluster-view");
 pub const ACK: Id = Id::of("ack");
 pub const WITNESS: Id = Id::of("witness");
 pub const CLUSTER_SECRET: Id = Id::of("cluster-secret");
+pub const CLUSTER_LEASE_TIME: Id = Id::of("cluster-lease-time");
 pub const CLUSTER_PORT: Id = Id::of("cluster-port");
 pub const CLUSTER_ENABLED: Id = Id::of("cluster-enabled");
 pub const CLUSTER_ANNOUNCE_IP: Id = Id::of("cluster-announce-ip");

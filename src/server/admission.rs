@@ -57,6 +57,7 @@ pub(super) async fn is_being_upgraded(state: &State, claimed: Peer) -> bool {
     }
     // The member proves itself first if this node is the one that connects.
     let Some(address) = address_of(&map, claimed.node) else { return false };
-    let opened = links::open(links::dial(&address).await, Begin::Resume { is_relayed: false }, &me).await;
+    let opened =
+        links::open(state, links::dial(&address).await, Begin::Resume { is_relayed: false }, &me).await;
     opened.is_ok_and(|connection| connection.peer.version < CONNECTING_PROVES_FIRST)
 }

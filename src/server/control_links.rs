@@ -2,21 +2,25 @@
 //!
 //! A node is identified by its name, never by its address alone, at which another node may listen by now.
 
+mod paced;
+
 use super::links::{self, HANDSHAKE_TIMEOUT, Purpose, connect};
 use super::member::ANSWER_TIMEOUT;
 use crate::cluster::consensus;
 use crate::cluster::link::{Frame, Link, LinkError, Peer, Sender, Tls, Wire};
 use crate::cluster::metadata::{Member, NodeId};
 use crate::state::State;
+use paced::{Assembly, PART, Parts};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// Maximum length of an answer to CLUSTER NODES that a joining node reads.
 const NODES_MAX: u64 = 1 << 20;
@@ -89,6 +93,11 @@ impl ControlLinks {
         }
     }
 
+    /// Has a link to `member` opened, unless there is one.
+    pub(super) fn prepare(&self, member: &Member) {
+        self.opening(&member.cluster_address(), Some(member.id));
+    }
+
     /// The link that is open or being opened, which begins here if there is none. That takes a task of its own,
     /// as callers may wait for less time than a slow network needs.
     fn opening(&self, address: &str, meant: Option<NodeId>) -> Opening {
@@ -107,7 +116,10 @@ impl ControlLinks {
         tokio::spawn(async move {
             let Some(identity) = links::identity(&this.state) else { return };
             let connecting = connect(&this.state, &address, meant, Purpose::Control, &identity);
-            match timeout(HANDSHAKE_TIMEOUT, connecting).await.unwrap_or(Err(LinkError::Timeout)) {
+            match timeout(this.state.cluster.stretched(HANDSHAKE_TIMEOUT), connecting)
+                .await
+                .unwrap_or(Err(LinkError::Timeout))
+            {
                 Ok(link) => {
                     told.send_replace(Some(Ok(link.sender())));
                     this.carry(link).await;
@@ -136,8 +148,20 @@ impl ControlLinks {
                 }
             })?,
         };
-        let answer = timeout(ANSWER_TIMEOUT, sender.request(kind, payload)).await?;
-        answer.map(|bytes| bytes.to_vec()).map_err(|error| io::Error::other(error.to_string()))
+        // The receiver may have to pass as much on before it answers.
+        let limit = ANSWER_TIMEOUT + consensus::transfer_time(payload.len());
+        if !paced::is_needed(&sender, payload) {
+            return request(&sender, kind, payload, limit).await;
+        }
+        let mut parts = Parts::of(kind, payload);
+        loop {
+            let ((part, is_last), began) = (parts.take(), Instant::now());
+            if is_last {
+                return request(&sender, PART, &part, limit).await;
+            }
+            request(&sender, PART, &part, ANSWER_TIMEOUT).await?;
+            parts.note(began.elapsed());
+        }
     }
 
     /// Serves a link until it ends.
@@ -147,7 +171,15 @@ impl ControlLinks {
         let incoming = self.incoming.clone();
         let sender = link.sender();
         self.open.lock().entry(node).or_default().push(sender.clone());
-        let asked = move |sender: &Sender, frame| drop(incoming.send(Incoming::Asked(sender.clone(), frame)));
+        let mut assembly = Assembly::default();
+        let asked = move |sender: &Sender, frame: Frame| {
+            let id = frame.id;
+            match if frame.kind == PART { assembly.add(&frame) } else { Ok(Some(frame)) } {
+                Ok(Some(whole)) => drop(incoming.send(Incoming::Asked(sender.clone(), whole))),
+                Ok(None) => sender.reply(id, &[]),
+                Err(why) => sender.refuse(id, why),
+            }
+        };
         let end = link.run(asked).await;
         tracing::debug!("a link with node {node:016x} has ended: {end}");
         let mut open = self.open.lock();
@@ -162,6 +194,12 @@ impl ControlLinks {
             let _ = self.incoming.send(Incoming::Gone(node));
         }
     }
+}
+
+async fn request(sender: &Sender, kind: u8, payload: &[u8], limit: Duration) -> io::Result<Vec<u8>> {
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+    let answer = timeout(limit, sender.request(kind, payload)).await.map_err(late)?;
+    answer.map(|bytes| bytes.to_vec()).map_err(|error| io::Error::other(error.to_string()))
 }
 
 impl consensus::Transport for ControlLinks {

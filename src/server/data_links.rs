@@ -111,7 +111,7 @@ pub(super) async fn connect(worker: &Worker, node: NodeId) -> Option<Link> {
     let address = address_of(&worker.state.cluster.map(), node)?;
     let identity = worker.state.cluster.identity()?;
     let connecting = links::connect(&worker.state, &address, Some(node), Purpose::Data, &identity);
-    match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
+    match tokio::time::timeout(worker.state.cluster.stretched(CONNECT_TIMEOUT), connecting).await {
         Ok(Ok(link)) => Some(link),
         Ok(Err(why)) => {
             tracing::debug!("no link to {address}: {why}");

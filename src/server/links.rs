@@ -14,10 +14,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
-/// How long the handshake with a peer may take.
+/// How long the handshake with a peer may take. This and the next timeout grow with the length of leases.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long opening a data link may take.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long opening a data link may take: four round trips, with TLS.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a thread that stops waits for its lookups of host names. They cannot be cancelled, and take many seconds if
 /// the name server does not answer.
 pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -83,7 +83,7 @@ impl Purpose {
             // They are never told.
             (Purpose::Data, _) => Duration::MAX,
         };
-        Limits { silence, ..usual }
+        Limits { silence: silence.max(2 * state.cluster.lease_time()), ..usual }
     }
 }
 
@@ -99,14 +99,14 @@ pub(super) async fn connect(
 ) -> Result<Link, LinkError> {
     let begin = |is_relayed| Begin::Link { purpose, is_relayed };
     let Some(node) = meant else {
-        let connection = open(dial(address).await, begin(false), me).await?;
+        let connection = open(state, dial(address).await, begin(false), me).await?;
         return Ok(begin_link(state, connection, purpose));
     };
     let is_accepted = AtomicBool::new(false);
     let direct = async {
         let stream = dial(address).await;
         is_accepted.store(true, Ordering::Relaxed);
-        open(stream, begin(false), me).await
+        open(state, stream, begin(false), me).await
     };
     let relayed = || relay::connect(state, node, begin(true), me);
     let late = async {
@@ -158,13 +158,14 @@ pub(super) async fn dial(address: &str) -> io::Result<TcpStream> {
 
 /// Says what a connection that this node has tried to open is for, and performs the handshake.
 pub(super) async fn open(
+    state: &State,
     stream: io::Result<TcpStream>,
     begin: Begin,
     me: &Identity,
 ) -> Result<Connection, LinkError> {
     let mut stream = stream.map_err(LinkError::Io)?;
     stream.write_all(&[begin.byte()]).await.map_err(LinkError::Io)?;
-    Connection::open(stream, me, HANDSHAKE_TIMEOUT).await
+    Connection::open(stream, me, state.cluster.stretched(HANDSHAKE_TIMEOUT)).await
 }
 
 /// Refuses a connection that leads to another node than `meant`.
@@ -181,7 +182,8 @@ pub(super) async fn admit(
 ) -> Result<Connection, LinkError> {
     let identity = admission::identity(state).ok_or(LinkError::Closed)?;
     let trusts = |claimed| admission::is_being_upgraded(state, claimed);
-    let mut connection = Connection::accept_warily(stream, &identity, HANDSHAKE_TIMEOUT, trusts).await?;
+    let limit = state.cluster.stretched(HANDSHAKE_TIMEOUT);
+    let mut connection = Connection::accept_warily(stream, &identity, limit, trusts).await?;
     connection.is_relayed = is_relayed;
     Ok(connection)
 }
@@ -198,7 +200,11 @@ pub(super) fn accept(state: &State, connection: Connection, purpose: Purpose) ->
 
 /// Gives a connection that was admitted to the link that it names. If that has ended, so does the connection.
 pub(super) async fn resume(state: &State, mut connection: Connection) {
-    let Ok(Ok(name)) = timeout(HANDSHAKE_TIMEOUT, connection.wire.read_u64_le()).await else { return };
+    let Ok(Ok(name)) =
+        timeout(state.cluster.stretched(HANDSHAKE_TIMEOUT), connection.wire.read_u64_le()).await
+    else {
+        return;
+    };
     let steering = state.cluster.accepted_links.lock().get(&(connection.peer.node, name)).cloned();
     if let Some(mut steering) = steering {
         steering.offer(connection).await;

@@ -11,6 +11,7 @@ mod joining;
 mod leading;
 mod leaving;
 mod news;
+mod watching;
 
 use super::control_links::{ControlLinks, Incoming};
 use super::jobs::{Job, Jobs};
@@ -19,6 +20,7 @@ use super::listeners::{self, Listeners, Unavailable};
 use crate::cluster::consensus::{self, Consensus, Owner, StoreError};
 use crate::cluster::joining::{Vigil, address_of};
 use crate::cluster::lead::Leader;
+use crate::cluster::lease::{self, LEASE_MS};
 use crate::cluster::link::{Frame, Identity, LinkError, Peer, Sender, VERSIONS};
 use crate::cluster::metadata::{self, Change, Member, Metadata, NodeId, Outcome, Standing};
 use crate::command::engine::follow;
@@ -43,7 +45,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-/// The kinds of frames on control links, besides those of the Raft group.
+/// The kinds of frames on control links, besides those of the Raft group and the parts of large requests.
 mod kind {
     /// Asks for the cluster's name; the receiver founds a cluster if it has none.
     pub const PREPARE: u8 = 0x10;
@@ -124,6 +126,7 @@ pub(super) fn set_up(state: &State) -> Result<Setup, Error> {
         announced => announced as u16,
     };
     state.cluster.announce_port(port);
+    state.cluster.note_lease_time(config.int(id::CLUSTER_LEASE_TIME) as u64);
     let node = owner.map_or_else(|| fastrand::u64(1..), |owner| owner.node);
     if owner.is_some() || !join.is_empty() {
         match owner {
@@ -272,7 +275,7 @@ impl Membership {
         for listener in setup.listeners {
             match TcpListener::from_std(listener) {
                 Ok(listener) => drop(spawn_local(Rc::clone(&self).listen(listener))),
-                Err(error) => tracing::error!(%error, "cannot listen for other nodes"),
+                Err(error) => tracing::error!("cannot listen for other nodes: {error}"),
             }
         }
         if let Some(owner) = setup.owner
@@ -329,7 +332,7 @@ impl Membership {
             match listener.accept().await {
                 Ok((stream, from)) => drop(spawn_local(Rc::clone(&self).accept_link(stream, from))),
                 Err(error) => {
-                    tracing::debug!(%error, "cannot accept a link");
+                    tracing::debug!("cannot accept a link: {error}");
                     sleep(Duration::from_millis(10)).await;
                 }
             }
@@ -377,6 +380,9 @@ impl Membership {
     async fn answer(self: Rc<Self>, sender: Sender, frame: Frame) {
         let (id, payload) = (frame.id, frame.payload);
         let answer: Result<Vec<u8>, Failure> = match frame.kind {
+            kind if consensus::is_candidacy(kind) && !self.respects_leases(sender.peer()) => {
+                Err("its version would not wait for leases as long as cluster-lease-time".into())
+            }
             kind if consensus::is_own_kind(kind) => match self.consensus() {
                 Some(consensus) => consensus.handle(kind, &payload).await.map_err(Into::into),
                 None => Err("not a member".into()),
@@ -400,6 +406,11 @@ impl Membership {
             Ok(bytes) => sender.reply(id, &bytes),
             Err(why) => sender.refuse(id, &why.to_string()),
         }
+    }
+
+    /// Whether `peer`, as the leader, would wait for all leases to end.
+    fn respects_leases(&self, peer: &Peer) -> bool {
+        peer.version >= lease::BOUND_SINCE_VERSION || lease::bound_ms(&self.map()) == LEASE_MS
     }
 
     fn is_replaced(&self, peer: &Peer) -> bool {
@@ -444,6 +455,7 @@ impl Membership {
         *self.consensus.borrow_mut() = Some(consensus);
         spawn_local(Rc::clone(self).apply_maps());
         spawn_local(Rc::clone(self).renew_leases());
+        spawn_local(Rc::clone(self).watch_members());
         spawn_local(Rc::clone(self).confirm_leadership());
         spawn_local(Rc::clone(self).propose_plan());
         spawn_local(Rc::clone(self).maintain_replicas());
@@ -472,11 +484,13 @@ impl Membership {
                 let until_ns = since_ns + ANSWER_TIMEOUT.as_nanos() as u64;
                 let (node, number) = (self.id(), fastrand::u64(..));
                 let change = Change::Once { node, number, change: Box::new(Change::Set(settings)) };
+                // To the leader, and from there to the others.
+                let travel = 2 * consensus::transfer_time(size);
                 // Retry while there is no leader.
                 let outcome = loop {
                     let left =
                         Duration::from_nanos(until_ns.saturating_sub(self.now_ns())).max(HEARTBEAT_INTERVAL);
-                    match timeout(left, self.propose(change.clone())).await {
+                    match timeout(left + travel, self.propose(change.clone())).await {
                         Ok(Ok(outcome)) => break Some(outcome),
                         _ if self.now_ns() > until_ns => break None,
                         _ => sleep(HEARTBEAT_INTERVAL).await,
@@ -634,8 +648,11 @@ impl Membership {
         if let (Change::Cut { replica, .. }, Ok(outcome)) = (&change, &outcome) {
             let name = self.map().name(*replica);
             match outcome {
-                // The partitions have another primary by now, or the replica is cut off already.
-                Outcome::Refused(why) => tracing::debug!("node {name} cannot be cut off: {why:?}"),
+                Outcome::Refused(_) => {
+                    tracing::debug!(
+                        "node {name} is not cut off: this node is no longer the primary of its copies"
+                    )
+                }
                 _ => {
                     tracing::warn!(
                         "node {name} is down or does not answer: its copies no longer count as in sync"
@@ -669,8 +686,12 @@ impl Membership {
     }
 
     async fn told_positions(&self, node: NodeId, asked: &[Question]) -> Result<Vec<Position>, Failure> {
-        let answer = timeout(POSITION_TIMEOUT, self.ask(node, kind::POSITIONS, &encode(&asked)?)).await??;
-        decode(&answer)
+        let (limit, asked) = (self.state.cluster.stretched(POSITION_TIMEOUT), encode(&asked)?);
+        decode(
+            &timeout(limit, self.ask(node, kind::POSITIONS, &asked))
+                .await
+                .map_err(|_| "no answer in time")??,
+        )
     }
 
     /// Answers which entries this node has as a replica, once it has the map version of the question.

@@ -50,7 +50,7 @@ pub(super) async fn steer(state: Arc<State>, node: NodeId, mut link: Steering) {
                     else => None,
                 }
             };
-            match timeout(CONNECT_TIMEOUT, connecting).await {
+            match timeout(state.cluster.stretched(CONNECT_TIMEOUT), connecting).await {
                 Ok(Some(connection)) => drop(link.offer(connection).await),
                 _ => sleep(RELAY_INTERVAL).await,
             }
@@ -61,7 +61,8 @@ pub(super) async fn steer(state: Arc<State>, node: NodeId, mut link: Steering) {
             tracing::warn!("node {name} answers only through another one: the network between may be cut");
         }
         sleep(DIRECT_INTERVAL).await;
-        if let Ok(Some(connection)) = timeout(CONNECT_TIMEOUT, connect_directly(&state, node, &me)).await
+        if let Ok(Some(connection)) =
+            timeout(state.cluster.stretched(CONNECT_TIMEOUT), connect_directly(&state, node, &me)).await
             && link.offer(connection).await == Some(Route::Direct)
             && cluster.contact.note_direct(node)
         {
@@ -73,7 +74,7 @@ pub(super) async fn steer(state: Arc<State>, node: NodeId, mut link: Steering) {
 /// Opens a direct connection for a link to go on over.
 async fn connect_directly(state: &State, node: NodeId, me: &Identity) -> Option<Connection> {
     let stream = links::dial(&address_of(&state.cluster.map(), node)?).await;
-    links::expect(links::open(stream, Begin::Resume { is_relayed: false }, me).await.ok()?, node).ok()
+    links::expect(links::open(state, stream, Begin::Resume { is_relayed: false }, me).await.ok()?, node).ok()
 }
 
 /// Opens a connection to `node` through another member; `None` if none reaches it.
@@ -107,10 +108,10 @@ async fn connect_through(
     me: &Identity,
 ) -> Result<Connection, LinkError> {
     let address = address_of(&state.cluster.map(), relay).ok_or(LinkError::Closed)?;
-    let relay = links::open(links::dial(&address).await, Begin::Relay, me).await?;
+    let relay = links::open(state, links::dial(&address).await, Begin::Relay, me).await?;
     let mut request = [begin.byte(); REQUEST];
     request[1..].copy_from_slice(&node.to_le_bytes());
-    links::expect(relay.extend(&request, me, HANDSHAKE_TIMEOUT).await?, node)
+    links::expect(relay.extend(&request, me, state.cluster.stretched(HANDSHAKE_TIMEOUT)).await?, node)
 }
 
 /// Relays a link for the node that has opened `stream`.
@@ -125,7 +126,7 @@ pub(super) async fn serve(state: Arc<State>, stream: std::net::TcpStream) {
         Ok(_) => return,
         Err(error) => return log_refused_link(&state, from, &error),
     };
-    let reaching = timeout(CONNECT_TIMEOUT, reach(&state, &mut asking, &me)).await;
+    let reaching = timeout(state.cluster.stretched(CONNECT_TIMEOUT), reach(&state, &mut asking, &me)).await;
     let Ok(Ok(asked)) = reaching else { return };
     let (mut from_asking, mut to_asking) = split(asking);
     let (mut from_asked, mut to_asked) = split(asked);

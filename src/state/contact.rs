@@ -5,6 +5,7 @@
 //! node itself has found out, which the members never agree on. Commands also use it: they send no client to a node
 //! that is probably gone.
 
+use crate::cluster::consensus::Voters;
 use crate::cluster::link::{LinkError, Peer};
 use crate::cluster::metadata::{Metadata, NodeId};
 use parking_lot::Mutex;
@@ -32,6 +33,7 @@ struct Noticed {
     relayed: BTreeMap<NodeId, u64>,
     /// Each node's process on the latest link with it.
     peers: BTreeMap<NodeId, Peer>,
+    voters: Voters,
     joining: Option<Joining>,
     /// From where links were refused, for which kind of reason, and when that was last logged.
     refused_links: HashMap<(IpAddr, Discriminant<LinkError>), u64>,
@@ -73,6 +75,16 @@ impl Contact {
     /// Records that `node` was reached.
     pub fn reached(&self, node: NodeId) {
         self.0.lock().failures.remove(&node);
+    }
+
+    /// Records who votes, according to this node's log.
+    pub(crate) fn note_voters(&self, voters: Voters) {
+        self.0.lock().voters = voters;
+    }
+
+    /// Who votes, according to this node's log.
+    pub(crate) fn voters(&self) -> Voters {
+        self.0.lock().voters.clone()
     }
 
     /// Records a link with an authenticated `peer`.

@@ -10,6 +10,7 @@ use shoal_testkit::{Server, Value};
 
 pub mod cluster;
 pub mod network;
+pub mod slow_way;
 
 /// The path of the binary.
 pub const BINARY: &str = env!("CARGO_BIN_EXE_shoal");

@@ -1,10 +1,7 @@
 //! Tests of how nodes join a cluster and come back to it: whom it lets in, and at which addresses.
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, mpsc};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 use shoal::cluster::link::{Connection, Identity, LinkError};
 use shoal_testkit::Server;
@@ -14,6 +11,7 @@ use tokio::io::AsyncWriteExt;
 
 use crate::harness;
 use crate::harness::cluster::{Cluster, cluster_port, member, member_with, signal};
+use crate::harness::slow_way::{SlowWay, Speed};
 
 /// Maximum time for a node to end.
 const ENDS: Duration = Duration::from_secs(60);
@@ -168,63 +166,11 @@ fn a_password_keeps_other_programs_of_the_machine_out() {
     }
 }
 
-/// A way to a port of this machine that takes `DELAY` in each direction.
-struct SlowWay {
-    port: u16,
-    /// The connections that have been passed on.
-    open: Arc<Mutex<Vec<TcpStream>>>,
-}
-
-impl SlowWay {
-    const DELAY: Duration = Duration::from_millis(20);
-
-    fn to(port: u16) -> SlowWay {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let way = SlowWay { port: listener.local_addr().expect("it is bound").port(), open: Arc::default() };
-        let open = Arc::clone(&way.open);
-        thread::spawn(move || {
-            for near in listener.incoming().flatten() {
-                let Ok(far) = TcpStream::connect(("127.0.0.1", port)) else { continue };
-                for (from, to) in [(&near, &far), (&far, &near)] {
-                    let clone = |stream: &TcpStream| stream.try_clone().expect("descriptors");
-                    SlowWay::carry(clone(from), clone(to));
-                }
-                open.lock().expect("no thread panics").push(near);
-            }
-        });
-        way
-    }
-
-    fn carry(mut from: TcpStream, mut to: TcpStream) {
-        let (sent, arrives) = mpsc::channel::<(Instant, Vec<u8>)>();
-        thread::spawn(move || {
-            let mut buffer = vec![0; 1 << 16];
-            while let Ok(read @ 1..) = from.read(&mut buffer) {
-                let _ = sent.send((Instant::now() + SlowWay::DELAY, buffer[..read].to_vec()));
-            }
-        });
-        thread::spawn(move || {
-            for (at, bytes) in arrives {
-                thread::sleep(at.saturating_duration_since(Instant::now()));
-                let _ = to.write_all(&bytes);
-            }
-            let _ = to.shutdown(Shutdown::Both);
-        });
-    }
-
-    /// Ends all connections.
-    fn cut(&self) {
-        for stream in self.open.lock().expect("no thread panics").drain(..) {
-            let _ = stream.shutdown(Shutdown::Both);
-        }
-    }
-}
-
 /// The leader gave up each connection before its handshake was done, and began the next one.
 #[test]
 fn a_slow_network_is_no_obstacle() {
     let port = free_port().expect("a free port");
-    let way = SlowWay::to(port);
+    let way = SlowWay::to(port, &Speed::new(Duration::from_millis(20)));
     let founder = member(None);
     let (port, announced) = (port.to_string(), way.port.to_string());
     let node = harness::node(&[

@@ -12,7 +12,7 @@
 
 use super::StoreError;
 use super::wire::{Types, decode, encode};
-use crate::cluster::metadata::NodeId;
+use crate::cluster::metadata::{NodeId, raw};
 use openraft::storage::LogFlushed;
 use openraft::{BasicNode, Entry, LogId, SnapshotMeta, Vote};
 use parking_lot::Mutex;
@@ -72,6 +72,7 @@ impl Owner {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Stored {
     pub(super) meta: SnapshotMeta<NodeId, BasicNode>,
+    #[serde(serialize_with = "raw::write_bytes", deserialize_with = "raw::read_bytes")]
     pub(super) data: Vec<u8>,
 }
 
@@ -154,8 +155,16 @@ pub(super) struct Disk {
     writing: Writing,
 }
 
-/// When the current write began, if there is one.
-type Writing = Arc<Mutex<Option<Instant>>>;
+/// What the thread is doing.
+type Writing = Arc<Mutex<Progress>>;
+
+#[derive(Default)]
+struct Progress {
+    /// When the current write began, if there is one.
+    since: Option<Instant>,
+    /// Why a write has failed.
+    failure: Option<String>,
+}
 
 /// Opens the database; only tests do this other than by path.
 type Open = Box<dyn FnOnce() -> io::Result<Database> + Send>;
@@ -235,7 +244,12 @@ impl Disk {
 
     /// Whether the current write has taken too long.
     pub(super) fn is_stuck(&self) -> bool {
-        self.writing.lock().is_some_and(|since| since.elapsed() > WRITE_TIMEOUT)
+        self.writing.lock().since.is_some_and(|since| since.elapsed() > WRITE_TIMEOUT)
+    }
+
+    /// Why a write has failed, if one has.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.writing.lock().failure.clone()
     }
 
     /// Closes the file after all earlier writes.
@@ -483,10 +497,10 @@ fn serve(
             }
         }
         if failure.is_none() && !writes.is_empty() {
-            *writing.lock() = Some(Instant::now());
+            writing.lock().since = Some(Instant::now());
             failure = guarded(|| write(database, &writes)).err();
             room.refill();
-            *writing.lock() = None;
+            *writing.lock() = Progress { since: None, failure: failure.as_ref().map(io::Error::to_string) };
         }
         for whom in done {
             whom.tell(failure.as_ref().map_or(Ok(()), |error| Err(again(error))));

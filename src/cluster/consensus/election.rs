@@ -15,12 +15,16 @@
 //! A leader whose answers reach a member too late for leases is missed, too, though it is heard from: the
 //! member can serve nothing under it.
 //!
+//! The library sends a member one message at a time, which may take long. So a leader that asks for no
+//! [proofs](Electorate::confirm) otherwise asks for them as its heartbeat.
+//!
 //! Invariant: a member approves no election if it leads, has stopped, or has recently heard from a leader
 //! that is near enough, and whose links have not been closed since.
 
 use super::network::Transport;
+use super::timeouts::Timeouts;
 use super::wire::{PRE_VOTE, PROOF, PreVote, Types, decode, encode};
-use super::{Config, Role, Status, log::Log};
+use super::{Role, Status, log::Log};
 use crate::cluster::metadata::NodeId;
 use openraft::error::Fatal;
 use openraft::{BasicNode, Raft, RaftMetrics, ServerState};
@@ -181,10 +185,10 @@ pub(super) fn approves(
     metrics: &RaftMetrics<NodeId, BasicNode>,
     log: &Log,
     pulse: &Pulse,
-    config: &Config,
+    timeouts: &Timeouts,
 ) -> bool {
     let votes = !matches!(metrics.state, ServerState::Leader | ServerState::Shutdown);
-    let missed = pulse.is_missed(Duration::from_millis(config.election_min_ms));
+    let missed = pulse.is_missed(timeouts.silence());
     let approves = votes && missed && question.last_log >= log.last();
     if approves {
         pulse.approve();
@@ -198,9 +202,16 @@ pub(super) struct Electorate<T> {
     pub(super) me: NodeId,
     pub(super) raft: Raft<Types>,
     pub(super) log: Log,
-    /// How long to wait for an answer.
-    pub(super) timeout: Duration,
+    pub(super) timeouts: Timeouts,
+    pub(super) proofs: Arc<Mutex<Proofs>>,
     pub(super) transport: T,
+}
+
+/// When a member last asked the voters whether it leads, and when they last confirmed it.
+#[derive(Default)]
+pub(super) struct Proofs {
+    asked: Option<Instant>,
+    confirmed: Option<Instant>,
 }
 
 impl<T: Transport> Electorate<T> {
@@ -220,7 +231,38 @@ impl<T: Transport> Electorate<T> {
             return None;
         }
         let question = encode(&now.vote).ok()?;
-        self.agrees(&now, PROOF, question).await.then_some(now.vote.leader_id().term)
+        self.proofs.lock().asked = Some(Instant::now());
+        if !self.agrees(&now, PROOF, question).await {
+            return None;
+        }
+        self.proofs.lock().confirmed = Some(Instant::now());
+        Some(now.vote.leader_id().term)
+    }
+
+    /// Whether a quorum has recently followed this member.
+    fn is_followed(&self, now: &RaftMetrics<NodeId, BasicNode>) -> bool {
+        let proved = self.proofs.lock().confirmed.map(|at| at.elapsed());
+        let acknowledged = now.millis_since_quorum_ack.map(Duration::from_millis);
+        proved.into_iter().chain(acknowledged).any(|age| age <= self.timeouts.longest_silence())
+    }
+
+    /// Sends heartbeats whenever this member leads.
+    async fn beat(&self) {
+        let heartbeat = Duration::from_millis(self.timeouts.config.heartbeat_ms);
+        let mut asking = JoinSet::new();
+        loop {
+            tokio::time::sleep(heartbeat * 3 / 2).await;
+            while asking.try_join_next().is_some() {}
+            if self.raft.metrics().borrow().state != ServerState::Leader {
+                continue;
+            }
+            // This tells members what is committed. An error means that the library has stopped.
+            let _: Result<(), Fatal<NodeId>> = self.raft.trigger().heartbeat().await;
+            if self.proofs.lock().asked.is_none_or(|at| at.elapsed() >= heartbeat) {
+                let this = self.clone();
+                asking.spawn(async move { this.confirm().await });
+            }
+        }
     }
 
     /// Whether a quorum of the voters, including this member, answers a question with yes.
@@ -235,7 +277,7 @@ impl<T: Transport> Electorate<T> {
             if *id == self.me || !configs.iter().any(|config| config.contains(id)) {
                 continue;
             }
-            let (id, address, limit) = (*id, node.addr.clone(), self.timeout);
+            let (id, address, limit) = (*id, node.addr.clone(), self.timeouts.silence());
             let (transport, question) = (self.transport.clone(), question.clone());
             asked.spawn(async move {
                 let answer = timeout(limit, transport.call(id, &address, kind, question)).await;
@@ -257,16 +299,23 @@ impl<T: Transport> Electorate<T> {
 pub(super) struct Watchman<T> {
     pub(super) electorate: Electorate<T>,
     pub(super) pulse: Pulse,
-    pub(super) config: Config,
     pub(super) status: watch::Sender<Status>,
 }
 
 impl<T: Transport> Watchman<T> {
-    /// Publishes the state of the group and asks for elections, until the library stops.
+    /// Publishes the state of the group, sends heartbeats and asks for elections, until the library stops.
     pub(super) async fn run(self) {
-        let (me, raft) = (self.electorate.me, &self.electorate.raft);
+        tokio::select! {
+            () = self.watch() => {}
+            () = self.electorate.beat() => {}
+        }
+    }
+
+    async fn watch(&self) {
+        let Electorate { raft, log, timeouts, .. } = &self.electorate;
+        let (me, config) = (self.electorate.me, &timeouts.config);
         let mut metrics = raft.metrics();
-        let mut tick = interval(Duration::from_millis((self.config.heartbeat_ms / 2).max(1)));
+        let mut tick = interval(Duration::from_millis((config.heartbeat_ms / 2).max(1)));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut election_timeout = self.election_timeout(&metrics.borrow());
         let mut not_before = Instant::now();
@@ -291,7 +340,7 @@ impl<T: Transport> Watchman<T> {
                 }
             }
             let now = metrics.borrow_and_update().clone();
-            self.publish(|status| *status = Status::of(&now, &self.config));
+            self.publish(|status| *status = Status::of(&now, self.electorate.is_followed(&now), log));
             if now.state == ServerState::Shutdown {
                 return;
             }
@@ -310,14 +359,14 @@ impl<T: Transport> Watchman<T> {
                 // A leader that is known to be gone does not return in the meantime.
                 let is_gone = self.pulse.is_gone();
                 let wait_ms = if self.stand(&now, election_timeout).await {
-                    let first_ms = if is_gone { CANDIDATE_TIMEOUT_MS } else { self.config.election_min_ms };
-                    (first_ms << self.pulse.stand().min(8)).min(VOTE_TIMEOUT_MS)
+                    let first_ms = if is_gone { CANDIDATE_TIMEOUT_MS } else { config.election_min_ms };
+                    (timeouts.stretched_ms(first_ms) << self.pulse.stand().min(8)).min(VOTE_TIMEOUT_MS)
                 } else if is_gone {
                     // The others may be about to notice it, too.
                     pause_ms = (2 * pause_ms).min(2 * CANDIDATE_TIMEOUT_MS);
                     pause_ms / 2
                 } else {
-                    self.config.election_min_ms / 8
+                    config.election_min_ms / 8
                 };
                 not_before = Instant::now() + drawn(wait_ms);
             }
@@ -350,9 +399,8 @@ impl<T: Transport> Watchman<T> {
     }
 
     fn election_timeout(&self, now: &RaftMetrics<NodeId, BasicNode>) -> Duration {
-        let [least, most] =
-            [self.config.election_min_ms, self.config.election_max_ms].map(Duration::from_millis);
-        most.min(least + turn(self.electorate.me, now))
+        let timeouts = &self.electorate.timeouts;
+        timeouts.longest_silence().min(timeouts.silence() + turn(self.electorate.me, now))
     }
 
     /// Whether a quorum of the voters approves the election of this member.

@@ -9,6 +9,7 @@ use super::disk::{Contents, Disk, Stored, Write};
 use super::machine::last_of;
 use super::wire::Types;
 use crate::cluster::metadata::NodeId;
+use openraft::error::Fatal;
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{Entry, EntryPayload, LogId, OptionalSend, RaftLogReader, StorageError, StorageIOError, Vote};
 use parking_lot::Mutex;
@@ -69,6 +70,15 @@ impl Log {
     pub(super) fn is_stuck(&self) -> bool {
         self.disk.is_stuck()
     }
+
+    /// Why the library has stopped, without the names of its types.
+    pub(super) fn explain(&self, fatal: &Fatal<NodeId>) -> String {
+        match (self.disk.failure(), fatal) {
+            (Some(failure), _) => format!("it cannot write to its file: {failure}"),
+            (None, Fatal::Stopped) => "this node is shutting down".into(),
+            (None, fatal) => fatal.to_string(),
+        }
+    }
 }
 
 fn failed(error: &io::Error) -> StorageError<NodeId> {
@@ -86,8 +96,7 @@ impl RaftLogReader<Types> for Log {
         Ok(state.entries.range((from, to)).map(|(_, entry)| entry.clone()).collect())
     }
 
-    /// Returns only as many entries as can be sent, stored and answered in the short time that the library gives
-    /// each message. A member that lacks many large ones would never catch up otherwise.
+    /// Returns few entries at a time, so that little is sent again if a link ends.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry<Types>>> {
         let (state, mut size) = (self.state.lock(), 0);
         let fits = |entry: &&Entry<Types>| {

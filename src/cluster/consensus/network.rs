@@ -1,5 +1,9 @@
 //! Carries Raft's messages over a [`Transport`].
+//!
+//! The library gives all entries the same time to be sent and answered, and then begins again. Large ones may need
+//! longer, so they go on in a task of their own, whose answer the next attempt takes.
 
+use super::timeouts::{Timeouts, transfer_time};
 use super::wire::{APPEND, Install, SNAPSHOT, Types, VOTE, decode, encode};
 use crate::cluster::metadata::NodeId;
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
@@ -7,11 +11,17 @@ use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{BasicNode, OptionalSend, Snapshot, Vote};
-use serde::Serialize;
+use openraft::{BasicNode, LogId, OptionalSend, Snapshot, Vote};
 use serde::de::DeserializeOwned;
 use std::io;
 use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+/// Messages of more bytes may take longer than the library waits.
+const LARGE: usize = 16 << 10;
+/// How often the time for an answer is doubled at most.
+const MAX_DOUBLINGS: u32 = 3;
 
 /// Carries messages to other members: over links or, in tests, within the process.
 pub trait Transport: Clone + Send + Sync + 'static {
@@ -30,29 +40,89 @@ pub trait Transport: Clone + Send + Sync + 'static {
 
 pub(super) struct Network<T> {
     pub(super) transport: T,
-    /// How long to wait before trying an unreachable member again.
-    pub(super) pause: Duration,
+    pub(super) timeouts: Timeouts,
 }
 
 pub(super) struct Route<T> {
     to: NodeId,
     address: String,
     transport: T,
-    pause: Duration,
+    timeouts: Timeouts,
+    /// How often the time for an answer is doubled, as answers were late.
+    doublings: u32,
+    sending: Option<Sending>,
+}
+
+type Appended = AppendEntriesResponse<NodeId>;
+
+/// Large entries on their way.
+struct Sending {
+    /// The leader's vote, and the entry that they follow.
+    after: (Vote<NodeId>, Option<LogId<NodeId>>),
+    last: Option<LogId<NodeId>>,
+    /// One task, which ends when this is dropped.
+    task: JoinSet<io::Result<Appended>>,
 }
 
 impl<T: Transport> RaftNetworkFactory<Types> for Network<T> {
     type Network = Route<T>;
 
     async fn new_client(&mut self, to: NodeId, node: &BasicNode) -> Route<T> {
-        Route { to, address: node.addr.clone(), transport: self.transport.clone(), pause: self.pause }
+        let (transport, timeouts) = (self.transport.clone(), self.timeouts.clone());
+        Route { to, address: node.addr.clone(), transport, timeouts, doublings: 0, sending: None }
     }
 }
 
 impl<T: Transport> Route<T> {
-    async fn call<A: DeserializeOwned>(&self, kind: u8, message: &impl Serialize) -> io::Result<A> {
-        let answer = self.transport.call(self.to, &self.address, kind, encode(message)?).await?;
-        decode(&answer)
+    fn call<A: DeserializeOwned>(
+        &self,
+        kind: u8,
+        payload: Vec<u8>,
+        limit: Duration,
+    ) -> impl Future<Output = io::Result<A>> + Send + use<T, A> {
+        let (to, address, transport) = (self.to, self.address.clone(), self.transport.clone());
+        async move { decode(&timeout(limit, transport.call(to, &address, kind, payload)).await??) }
+    }
+
+    /// Sends a small message. It is soon given up, as it may be lost, unless the member has proved to be slow.
+    async fn append_small(&mut self, payload: Vec<u8>) -> io::Result<Appended> {
+        let (began, usual) = (Instant::now(), self.timeouts.silence() + transfer_time(payload.len()));
+        let answer = self.call(APPEND, payload, usual * (1 << self.doublings)).await;
+        if began.elapsed() < usual {
+            self.doublings = 0;
+        } else if answer.is_err() {
+            self.doublings = MAX_DOUBLINGS.min(self.doublings + 1);
+        }
+        answer
+    }
+
+    async fn append(&mut self, request: AppendEntriesRequest<Types>) -> io::Result<Appended> {
+        let (after, last) =
+            ((request.vote, request.prev_log_id), request.entries.last().map(|entry| entry.log_id));
+        let sending = match &mut self.sending {
+            Some(sending) if sending.after == after && last.is_some() => sending,
+            _ => {
+                let payload = encode(&request)?;
+                if payload.len() <= LARGE {
+                    return self.append_small(payload).await;
+                }
+                // A member that would refuse the entries says so before they are sent.
+                let probe = AppendEntriesRequest::<Types> { entries: Vec::new(), ..request };
+                let answer = self.append_small(encode(&probe)?).await?;
+                if !answer.is_success() {
+                    return Ok(answer);
+                }
+                let (limit, mut task) = (self.timeouts.agreement(payload.len()), JoinSet::new());
+                task.spawn(self.call(APPEND, payload, limit));
+                self.sending.insert(Sending { after, last, task })
+            }
+        };
+        let (answer, sent) = (sending.task.join_next().await, sending.last);
+        self.sending = None;
+        match answer.ok_or(io::ErrorKind::Interrupted)??? {
+            AppendEntriesResponse::Success if sent < last => Ok(AppendEntriesResponse::PartialSuccess(sent)),
+            answer => Ok(answer),
+        }
     }
 }
 
@@ -68,15 +138,16 @@ impl<T: Transport> RaftNetwork<Types> for Route<T> {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, CallError> {
-        self.call(APPEND, &request).await.map_err(|error| unreachable(&error).into())
+        self.append(request).await.map_err(|error| unreachable(&error).into())
     }
 
     async fn vote(
         &mut self,
         request: VoteRequest<NodeId>,
-        _: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<NodeId>, CallError> {
-        self.call(VOTE, &request).await.map_err(|error| unreachable(&error).into())
+        let payload = encode(&request).map_err(|error| unreachable(&error))?;
+        self.call(VOTE, payload, option.hard_ttl()).await.map_err(|error| unreachable(&error).into())
     }
 
     async fn full_snapshot(
@@ -84,20 +155,19 @@ impl<T: Transport> RaftNetwork<Types> for Route<T> {
         vote: Vote<NodeId>,
         snapshot: Snapshot<Types>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<SnapshotResponse<NodeId>, StreamingError<Types, Fatal<NodeId>>> {
+        let failed = |error| StreamingError::Unreachable(unreachable(&error));
         let install = Install { vote, meta: snapshot.meta, data: *snapshot.snapshot };
-        let call = tokio::time::timeout(option.hard_ttl(), self.call(SNAPSHOT, &install));
+        let payload = encode(&install).map_err(failed)?;
+        let limit = self.timeouts.agreement(payload.len());
         tokio::select! {
-            answered = call => {
-                let answered = answered.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-                answered.map_err(|error| StreamingError::Unreachable(unreachable(&error)))
-            }
+            answered = self.call(SNAPSHOT, payload, limit) => answered.map_err(failed),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.pause))
+        Backoff::new(std::iter::repeat(Duration::from_millis(self.timeouts.config.heartbeat_ms)))
     }
 }

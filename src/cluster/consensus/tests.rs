@@ -9,6 +9,7 @@ mod files;
 mod links;
 mod membership;
 mod resizing;
+mod slow;
 
 const CLUSTER: u64 = 77;
 
@@ -28,6 +29,11 @@ struct NetState {
     lost: u32,
     /// Entries after this one are not delivered.
     last_index: Option<u64>,
+    /// How long a message takes in each direction, and how much longer for each byte.
+    delay: Duration,
+    delay_per_byte: Duration,
+    /// The bytes of all requests.
+    sent: usize,
 }
 
 #[derive(Clone)]
@@ -58,7 +64,12 @@ impl Net {
 
 impl Transport for Wire {
     async fn call(&self, to: NodeId, _: &str, kind: u8, payload: Vec<u8>) -> io::Result<Vec<u8>> {
-        tokio::time::sleep(Duration::from_micros(200)).await;
+        let (delay, per_byte) = {
+            let mut state = self.net.state.lock();
+            state.sent += payload.len();
+            (state.delay, state.delay_per_byte)
+        };
+        tokio::time::sleep(Duration::from_micros(200) + delay + per_byte * payload.len() as u32).await;
         let node = {
             let state = self.net.state.lock();
             // Messages of a killed node arrive before its end is noticed, or never.
@@ -75,6 +86,9 @@ impl Transport for Wire {
             return std::future::pending().await;
         }
         let answer = node.handle(kind, &payload).await;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
         if !self.net.passes(to, self.from) {
             return std::future::pending().await;
         }

@@ -10,7 +10,33 @@ use crate::cluster::metadata::NodeId;
 use openraft::ChangeMembers;
 use std::collections::BTreeSet;
 
+/// The voters, as far as a member knows.
+#[derive(Clone, Default)]
+pub(crate) struct Voters {
+    pub(crate) nodes: BTreeSet<NodeId>,
+    /// Whether a change is under way, so that earlier voters may be needed as well.
+    pub(crate) is_changing: bool,
+}
+
+impl Voters {
+    /// Whether most voters are among those that `counts`.
+    pub(crate) fn has_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        2 * self.nodes.iter().filter(|node| counts(**node)).count() > self.nodes.len()
+    }
+}
+
 impl Consensus {
+    /// The voters, as far as this member knows.
+    pub(crate) fn voters(&self) -> Voters {
+        let metrics = self.inner.raft.metrics();
+        let now = metrics.borrow();
+        let is_joint = now.membership_config.membership().get_joint_config().len() > 1;
+        Voters {
+            nodes: now.membership_config.voter_ids().collect(),
+            is_changing: is_joint || now.last_applied < *now.membership_config.log_id(),
+        }
+    }
+
     /// Changes the voters if necessary, on a leader that knows all that was committed. `is_there` tells which members
     /// are reachable. Returns the new voters.
     pub(crate) async fn adjust_voters(
@@ -35,12 +61,9 @@ impl Consensus {
     pub(crate) async fn hand_over_vote(&self) {
         let (mut metadata, mut metrics) = (self.metadata(), self.inner.raft.metrics());
         loop {
-            let (map, now) = (metadata.borrow_and_update().clone(), metrics.borrow_and_update().clone());
-            let group = now.membership_config.membership();
-            let is_changing =
-                group.get_joint_config().len() > 1 || now.last_applied < *now.membership_config.log_id();
-            let (voters, learners): (BTreeSet<NodeId>, _) =
-                (group.voter_ids().collect(), group.learner_ids().collect());
+            let map = metadata.borrow_and_update().clone();
+            let learners = metrics.borrow_and_update().membership_config.membership().learner_ids().collect();
+            let Voters { nodes: voters, is_changing } = self.voters();
             let is_replaceable =
                 voters.contains(&self.me()) && choose_voters(&map, &voters, &learners, |_| true).is_some();
             if !map.is_up(self.me()) && !is_changing && !is_replaceable {

@@ -3,7 +3,7 @@
 //!
 //! Invariant: unreadable data yields an error, never a panic or a wrong value.
 
-use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome, PARTITIONS};
+use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome, PARTITIONS, raw};
 use openraft::{BasicNode, LogId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -73,13 +73,13 @@ pub(super) struct PreVote {
 pub(super) struct Install {
     pub(super) vote: openraft::Vote<NodeId>,
     pub(super) meta: openraft::SnapshotMeta<NodeId, BasicNode>,
+    #[serde(serialize_with = "raw::write_bytes", deserialize_with = "raw::read_bytes")]
     pub(super) data: Vec<u8>,
 }
 
 /// Encodes `value` for sending and storing.
 pub(super) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    postcard::to_extend(value, vec![FORMAT])
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    postcard::to_stdvec(&(FORMAT, value)).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// Decodes a value that [`encode`] has written.

@@ -1,6 +1,6 @@
 //! The changes of the metadata, and what each of them does.
 
-use super::{Assignment, Member, Metadata, NodeId, Period, Setting, Settings, Standing};
+use super::{Assignment, Member, Metadata, NodeId, Period, Setting, Settings, Standing, raw};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::cell::Cell;
@@ -115,7 +115,7 @@ pub enum Change {
     /// Apply all of these changes in order, each if it is possible.
     Several(#[serde(deserialize_with = "nested")] Vec<Change>),
     /// Change settings that all nodes share.
-    Set(Settings),
+    Set(#[serde(serialize_with = "raw::write_list", deserialize_with = "raw::read_settings")] Settings),
     /// Place partitions by hand.
     Pin {
         /// The partitions.

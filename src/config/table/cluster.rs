@@ -29,6 +29,14 @@ pub(super) const CLUSTER: Group = Group {
         .change(Mutability::Startup)
         .sensitive(),
         row(
+            "cluster-lease-time",
+            Kind::Int { min: 500, max: 5000 },
+            "500",
+            "Milliseconds for which a node serves its keys without hearing from the leader. Raise it for distant \
+             or starved machines, to three round trips or more; a failover takes that much longer.",
+        )
+        .shared(),
+        row(
             "copies",
             ONE31,
             "2",

@@ -200,7 +200,8 @@ impl Membership {
         }
         let password = self.state.config.text(id::REQUIREPASS);
         let tls = self.state.cluster.identity().and_then(|identity| identity.tls);
-        let nodes = timeout(links::HANDSHAKE_TIMEOUT, control_links::nodes(seed, &password, tls.as_ref()));
+        let limit = self.state.cluster.stretched(links::HANDSHAKE_TIMEOUT);
+        let nodes = timeout(limit, control_links::nodes(seed, &password, tls.as_ref()));
         let hint = match nodes.await {
             Ok(Ok(answer)) if let Some(address) = told(seed, &answer) => return Ok((address, String::new())),
             Ok(Ok(answer)) if answer.contains("-NOAUTH") || answer.contains("-WRONGPASS") => {

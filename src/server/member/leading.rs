@@ -1,85 +1,152 @@
 //! Leases: requests them, and grants them if this node leads.
+//!
+//! A lease is as much shorter as the leader's proof and the member's request are old. So neither waits for the previous
+//! one: over a long distance, several are under way.
 
 use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus::{self, Consensus};
 use crate::cluster::lead::{Asker, LateAnswers};
+use crate::cluster::lease;
 use crate::cluster::link::Peer;
-use crate::cluster::metadata::{Change, Standing};
+use crate::cluster::metadata::{Change, NodeId, Standing};
+use crate::config::id;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::time::{interval, timeout};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, interval, sleep_until, timeout};
 
 /// How often a node requests a lease.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// How soon it asks again if it got none: a new leader grants them a moment after it is known, and what is left of the
 /// last lease is short by then.
 const RETRY_DELAY: Duration = Duration::from_millis(15);
+/// How soon a request or a proof follows one that has no answer yet. This and the next time grow with the length of
+/// leases.
+const OVERLAP_DELAY: Duration = Duration::from_millis(25);
 /// How long a node waits for a lease.
 const LEASE_TIMEOUT: Duration = Duration::from_millis(225);
 /// How often a leader checks its members.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
+/// The outcome of a request for a lease.
+struct Renewal {
+    asked_ns: u64,
+    is_in_time: bool,
+    /// The length of the lease in ns, counted from the request.
+    granted: Result<u64, Failure>,
+}
+
 impl Membership {
     /// Requests leases regularly.
     pub(super) async fn renew_leases(self: Rc<Self>) {
-        let mut beat = interval(HEARTBEAT_INTERVAL);
-        beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let Some(consensus) = self.consensus() else { return };
+        let cluster = &self.state.cluster;
+        let (mut asking, mut asked, mut next) = (JoinSet::new(), Instant::now(), Instant::now());
+        let (mut late, mut counted_ns) = (LateAnswers::default(), 0);
         let mut has_lease = false;
-        let mut late = LateAnswers::default();
         loop {
-            beat.tick().await;
-            self.state.cluster.note_running();
-            let Some(consensus) = self.consensus() else { continue };
+            let renewal = tokio::select! {
+                biased;
+                Some(Ok(renewal)) = asking.join_next() => Some(renewal),
+                () = sleep_until(next) => None,
+            };
+            cluster.note_running();
             if self.is_leaving.get() {
                 return;
             }
-            let (node, incarnation) = (self.id(), self.me.borrow().incarnation);
-            let version = self.state.cluster.version();
-            let asked_ns = self.now_ns();
-            let (role, leader) = {
-                let status = consensus.status();
-                let status = status.borrow();
-                (status.role, status.leader)
+            let Some(Renewal { asked_ns, is_in_time, granted }) = renewal else {
+                let leader = self.observe(&consensus);
+                let is_too_far = late.is_too_far(leader);
+                if let Some(leader) = leader {
+                    consensus.note_distance(leader, is_too_far);
+                }
+                asking.spawn_local(Rc::clone(&self).request_lease(consensus.clone(), is_too_far));
+                asked = Instant::now();
+                next = asked + cluster.stretched(OVERLAP_DELAY);
+                continue;
             };
-            self.state.cluster.note_leader(leader);
-            let relies_on_keepers = self.state.cluster.relies_on_keepers();
-            let is_too_far = late.is_too_far(leader);
-            if let Some(leader) = leader {
-                consensus.note_distance(leader, is_too_far);
+            // Requests that overlap are late for the same reason, and count once.
+            if is_in_time || asked_ns >= counted_ns {
+                late.note(is_in_time);
+                counted_ns = if is_in_time { 0 } else { self.now_ns() };
             }
-            let asker = Asker { node, incarnation, version, relies_on_keepers, is_too_far };
-            let Ok(payload) = encode(&asker) else { continue };
-            // With a slow disk, a leader may not appear as one in its own status. What it has proved counts.
-            let granted = if role == consensus::Role::Leader {
-                self.grant(&payload)
-            } else {
-                let answer = timeout(LEASE_TIMEOUT, self.ask_leader(kind::LEASE, &payload)).await;
-                late.note(answer.is_ok());
-                answer.unwrap_or_else(|_| Err("the leader does not answer".into()))
-            };
-            match granted.and_then(|bytes| decode::<u64>(&bytes)) {
-                Ok(left_ns) if !self.is_leaving.get() => {
-                    if self.state.cluster.extend_lease(asked_ns + left_ns) && has_lease {
+            if asking.is_empty() {
+                next =
+                    if granted.is_ok() { asked + HEARTBEAT_INTERVAL } else { Instant::now() + RETRY_DELAY };
+            }
+            match granted {
+                Ok(left_ns) if asked_ns + left_ns <= self.now_ns() => {
+                    cluster.contact.refused("leases end before they arrive: see cluster-lease-time".into());
+                }
+                Ok(left_ns) => {
+                    if cluster.extend_lease(asked_ns + left_ns) && has_lease {
                         tracing::warn!(
                             "this node served nothing for a moment: its lease lapsed before it could renew it"
                         );
                     }
                 }
-                Ok(_) => {}
-                Err(why) => {
-                    self.state.cluster.contact.refused(why.to_string());
-                    beat.reset_after(RETRY_DELAY);
-                }
+                Err(why) => cluster.contact.refused(why.to_string()),
             }
-            if has_lease != self.state.cluster.has_lease() {
+            if has_lease != cluster.has_lease() {
                 has_lease = !has_lease;
                 if has_lease {
                     tracing::info!("this node may serve its keys");
                 } else {
-                    let why = self.state.cluster.contact.refusal();
-                    tracing::warn!("this node has no lease and serves no keys: {why}");
+                    tracing::warn!(
+                        "this node has no lease and serves no keys: {}",
+                        cluster.contact.refusal()
+                    );
                 }
             }
+        }
+    }
+
+    /// Publishes the state of the group, and has timeouts follow the length of leases. Returns the leader.
+    fn observe(&self, consensus: &Consensus) -> Option<NodeId> {
+        let (cluster, leader) = (&self.state.cluster, consensus.status().borrow().leader);
+        cluster.note_leader(leader);
+        cluster.contact.note_voters(consensus.voters());
+        let lease_ms = self.configured_lease_ms().max(lease::bound_ms(&self.map()));
+        cluster.note_lease_time(lease_ms);
+        consensus.fit_timeouts(lease_ms);
+        leader
+    }
+
+    fn configured_lease_ms(&self) -> u64 {
+        self.state.config.int(id::CLUSTER_LEASE_TIME) as u64
+    }
+
+    /// How long this node, as the leader, wants leases to be, in ms.
+    fn wanted_lease_ms(&self) -> u64 {
+        let map = self.map();
+        let versions = self.state.cluster.contact.versions(&map);
+        let others = map.members.keys().filter(|node| **node != self.id());
+        self.configured_lease_ms()
+            .min(lease::respected_ms(&map, others.map(|node| versions.get(node).copied())))
+    }
+
+    async fn request_lease(self: Rc<Self>, consensus: Consensus, is_too_far: bool) -> Renewal {
+        let cluster = &self.state.cluster;
+        let (node, incarnation) = (self.id(), self.me.borrow().incarnation);
+        let (version, asked_ns) = (cluster.version(), self.now_ns());
+        let asker =
+            Asker { node, incarnation, version, relies_on_keepers: cluster.relies_on_keepers(), is_too_far };
+        // With a slow disk, a leader may not appear as one in its own status. What it has proved counts.
+        let leads = consensus.status().borrow().role == consensus::Role::Leader;
+        let ask = async {
+            let payload = encode(&asker)?;
+            decode(&if leads {
+                self.grant(&payload)?
+            } else {
+                self.ask_leader(kind::LEASE, &payload).await?
+            })
+        };
+        let answer = timeout(cluster.stretched(LEASE_TIMEOUT), ask).await;
+        let is_in_time = answer.is_ok();
+        Renewal {
+            asked_ns,
+            is_in_time,
+            granted: answer.unwrap_or_else(|_| Err("the leader does not answer".into())),
         }
     }
 
@@ -96,7 +163,7 @@ impl Membership {
         let mut statuses = consensus.status();
         let mut look = interval(CHECK_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut led = 0;
+        let (mut led, mut proving, mut latest_ns) = (0, JoinSet::new(), 0);
         loop {
             // Leases that earlier leaders granted may still be valid. They count from the moment when this
             // node knows that it leads.
@@ -121,19 +188,28 @@ impl Membership {
             }
             led = status.term;
             self.leader.borrow_mut().lead(led);
+            self.leader.borrow_mut().want_leases_of(self.wanted_lease_ms());
+            while proving.try_join_next().is_some() {}
             let asked_ns = self.now_ns();
-            if !self.leader.borrow().is_to_prove(asked_ns) {
+            // Ticks are up to a millisecond early or late.
+            let pause = self.state.cluster.stretched(OVERLAP_DELAY) - CHECK_INTERVAL / 2;
+            let is_soon = !proving.is_empty() && Duration::from_nanos(asked_ns - latest_ns) < pause;
+            if is_soon || !self.leader.borrow().is_to_prove(asked_ns) {
                 continue;
             }
-            let has_proved = self.leader.borrow().has_proved();
-            let term = if has_proved {
-                consensus.confirm_term().await
-            } else {
+            latest_ns = asked_ns;
+            if self.leader.borrow().has_proved() {
+                let (this, consensus) = (Rc::clone(&self), consensus.clone());
+                proving.spawn_local(async move {
+                    // Such a proof does not show what earlier leaders have committed, so it is never a term's first.
+                    if consensus.confirm_term().await == Some(led) {
+                        this.leader.borrow_mut().proved(led, asked_ns, &this.map(), this.now_ns());
+                    }
+                });
+            } else if consensus.confirm_quorum().await.is_ok() {
                 // First, this node must know what was agreed on under earlier leaders. It may have lost one
                 // election and won another meanwhile.
-                consensus.confirm_quorum().await.ok().map(|()| consensus.status().borrow().term)
-            };
-            if let Some(term) = term {
+                let term = consensus.status().borrow().term;
                 self.leader.borrow_mut().proved(term, asked_ns, &self.map(), self.now_ns());
             }
         }
@@ -182,7 +258,7 @@ impl Membership {
         }
         match consensus.adjust_voters(|node| self.leader.borrow().has_heard_of(node, self.now_ns())).await {
             Ok(Some(voters)) => {
-                let names: Vec<String> = voters.iter().map(|node| map.name(*node)).collect();
+                let names: Vec<String> = voters.iter().map(|node| self.map().name(*node)).collect();
                 tracing::info!("the voters are: {}", names.join(", "));
             }
             Ok(None) => {}

@@ -1,5 +1,6 @@
 //! Logs for administrators what changed with a new map.
 
+use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Metadata, NodeId};
 
 /// Logs what administrators must know about a new map: partitions that are not served, lost data, and
@@ -20,6 +21,9 @@ pub(super) fn tell(old: &Metadata, new: &Metadata) {
         );
     } else if now == 0 && before > 0 {
         tracing::info!("all partitions are served again");
+    }
+    if bound_ms(old) != bound_ms(new) {
+        tracing::info!("leases last {} ms", bound_ms(new));
     }
     let serving_nodes = new.serving_nodes().count();
     if old.copies != new.copies && new.copies > serving_nodes {

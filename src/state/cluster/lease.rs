@@ -1,6 +1,7 @@
 //! This node's lease: until when it may serve the partitions that it is the primary of.
 
 use super::Cluster;
+use crate::cluster::lease::{LEASE_MS, stretch};
 use crate::process::uptime_ns;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,6 +16,8 @@ pub(super) struct Lease {
     until_ns: AtomicU64,
     /// How often this node was granted a lease while it had none.
     epoch: AtomicU64,
+    /// See [`Cluster::lease_time`]; 0 for the usual length.
+    length_ms: AtomicU64,
     clock: Clock,
     /// When the node was last seen to run; 0 if it has not been yet.
     running_ns: AtomicU64,
@@ -53,6 +56,26 @@ impl Cluster {
             Clock::Running => uptime_ns(),
             Clock::ByHand(clock) => clock.load(Ordering::Relaxed),
         }
+    }
+
+    /// How long leases are, or are about to be. Timeouts between nodes follow this; what is safe does not.
+    pub(crate) fn lease_time(&self) -> Duration {
+        Duration::from_millis(self.lease.length_ms.load(Ordering::Relaxed).max(LEASE_MS))
+    }
+
+    /// Sets [`Cluster::lease_time`].
+    pub(crate) fn note_lease_time(&self, length_ms: u64) {
+        self.lease.length_ms.store(length_ms, Ordering::Relaxed);
+    }
+
+    /// What corresponds to `usual`, a timeout for leases of the usual length, at their present length.
+    pub(crate) fn stretched(&self, usual: Duration) -> Duration {
+        Duration::from_nanos(self.stretched_ns(usual.as_nanos() as u64))
+    }
+
+    /// [`Cluster::stretched`] in ns.
+    pub(crate) fn stretched_ns(&self, usual_ns: u64) -> u64 {
+        stretch(usual_ns, self.lease_time().as_millis() as u64)
     }
 
     /// Lets this node serve until `until_ns`; returns whether it had no lease before.

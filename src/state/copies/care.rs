@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 const REPORT_DELAY_NS: u64 = 1_000_000_000;
 
 /// How long the node of `stream` may take to acknowledge anything.
-fn ack_timeout_ns(stream: &ReplicationStream) -> u64 {
-    ACK_TIMEOUT_NS + stream.awaited_bytes() as u64 * ACK_TIMEOUT_NS_PER_BYTE
+fn ack_timeout_ns(state: &State, stream: &ReplicationStream) -> u64 {
+    state.cluster.stretched_ns(ACK_TIMEOUT_NS) + stream.awaited_bytes() as u64 * ACK_TIMEOUT_NS_PER_BYTE
 }
 
 impl Copies {
@@ -30,7 +30,7 @@ impl Copies {
                 (self.calls, self.served_ns) = (calls, Some(now_ns));
             }
             let mut wishes = if map.serves(self.me) { self.cut_down(&map) } else { Vec::new() };
-            let stuck = self.cut_stuck(&map, now_ns);
+            let stuck = self.cut_stuck(state, &map, now_ns);
             wishes.extend(stuck.into_iter().filter(|cut| !wishes.contains(cut)).collect::<Vec<_>>());
             let (mut handed_over, finished) = (Vec::new(), std::mem::take(&mut self.finished));
             self.forget_refused();
@@ -82,7 +82,7 @@ impl Copies {
     }
 
     /// Marks streams that make no progress as broken; returns the changes that cut off their nodes.
-    fn cut_stuck(&mut self, map: &Metadata, now_ns: u64) -> Vec<Change> {
+    fn cut_stuck(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Vec<Change> {
         let (me, incarnation) = (self.me, self.incarnation);
         let serves = !self.is_leaving
             && self.served_ns.is_some_and(|served_ns| now_ns - served_ns < SERVING_TIMEOUT_NS);
@@ -92,7 +92,7 @@ impl Copies {
             progress.pace.arrived(acked, now_ns, serves);
             if acked != progress.acked || acked >= progress.stream.end() {
                 (progress.acked, progress.since_ns) = (acked, now_ns);
-            } else if now_ns - progress.since_ns > ack_timeout_ns(&progress.stream)
+            } else if now_ns - progress.since_ns > ack_timeout_ns(state, &progress.stream)
                 && !progress.stream.is_broken()
             {
                 tracing::warn!("node {} no longer acknowledges replication", map.name(*node));

@@ -128,7 +128,7 @@ impl Copies {
                     promotion.told.remove(&node);
                 }
                 self.begin(state, *number, *epoch, now_ns);
-            } else if is_up && now_ns - promotion.since_ns > ACK_TIMEOUT_NS {
+            } else if is_up && now_ns - promotion.since_ns > state.cluster.stretched_ns(ACK_TIMEOUT_NS) {
                 is_silent = true;
             } else {
                 promotion.forget(node);

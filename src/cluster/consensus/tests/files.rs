@@ -234,8 +234,8 @@ fn a_full_disk_stops_the_group_on_that_node_and_says_so() {
         assert!(matches!(error, ProposeError::Unknown(_)), "{error}");
         let mut status = node.status();
         let stopped = status.wait_for(|status| status.role == Role::Stopped).await.unwrap().clone();
-        println!("{:?}", stopped.failure);
-        assert!(stopped.failure.is_some());
+        let why = stopped.failure.unwrap();
+        assert!(why.starts_with("it cannot write to its file: ") && !why.contains("::"), "{why}");
         let error = node.propose(Change::Copies(5)).await.unwrap_err();
         assert!(matches!(error, ProposeError::Stopped(_)), "{error}");
         assert_eq!(node.confirm_quorum().await, Err(ConfirmError::Stopped));
