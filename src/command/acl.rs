@@ -212,8 +212,12 @@ pub fn adopt(state: &State, name: &[u8], rules: Option<&[u8]>) {
                 }
                 Err(error) => {
                     let name = String::from_utf8_lossy(name);
+                    let why = match error {
+                        SetError::Rule(_, why) => why.text(),
+                        SetError::OpenSelector(_) => "a parenthesis is not closed",
+                    };
                     return tracing::warn!(
-                        "the cluster's rules of the user {name} cannot be this node's: {error:?}"
+                        "the cluster's rules of the user {name} cannot be this node's: {why}"
                     );
                 }
             }

@@ -6,6 +6,7 @@
 //! with one member.
 
 mod admin;
+pub(super) mod health;
 mod memory;
 mod slots;
 mod status;

@@ -7,7 +7,7 @@ use super::client_filter::{ClientKind, kind_of};
 use super::error::CmdError;
 use super::memory::Usage;
 use super::{Command, Cx, Group, category, command, flag, flags, table};
-use crate::cluster::metadata::{Assignment, Standing};
+use crate::cluster::metadata::Assignment;
 use crate::config::id;
 use crate::process::{self, CpuOf};
 use crate::script::{REDIS_VERSION, VALKEY_VERSION};
@@ -480,29 +480,23 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     if !cluster.is_on() {
         return;
     }
-    let map = cluster.map();
+    let health = super::cluster::health::Health::of(cluster);
+    let map = &health.map;
     let count = |counts: &dyn Fn(&Assignment) -> bool| map.partitions.iter().filter(|a| counts(a)).count();
     let me = cluster.me();
     line(text, "shoal_cluster_version", map.version);
     line(text, "shoal_cluster_nodes", map.members.len());
-    line(
-        text,
-        "shoal_cluster_nodes_up",
-        map.members.values().filter(|m| m.standing != Standing::Down).count(),
-    );
-    line(
-        text,
-        "shoal_cluster_leader",
-        cluster.leader().map_or_else(String::new, super::cluster::view::name_of),
-    );
+    line(text, "shoal_cluster_nodes_up", map.members.keys().filter(|node| health.is_up(**node)).count());
+    line(text, "shoal_cluster_leader", health.leader.map_or_else(String::new, super::cluster::view::name_of));
+    line(text, "shoal_lease_time_ms", crate::cluster::lease::bound_ms(map));
     line(text, "shoal_lease_left_ms", cluster.lease_left_ms());
     line(text, "shoal_without_lease_ms", cluster.unleased_ms().unwrap_or(0));
     line(text, "shoal_cluster_nodes_unreached", cluster.contact.unreached(cluster.now_ns()).len());
-    line(text, "shoal_partitions_served", count(&|a| a.primary() == Some(me)));
+    line(text, "shoal_partitions_served", count(&|a| health.server(a) == Some(me)));
     line(text, "shoal_partitions_copied", count(&|a| a.replicas().contains(&me)));
     line(text, "shoal_partitions_moving", map.moving());
-    line(text, "shoal_partitions_degraded", count(&|a| a.in_sync.len() < map.copies));
-    line(text, "shoal_partitions_unserved", (0..=u8::MAX).filter(|p| map.is_unserved(*p)).count());
+    line(text, "shoal_partitions_degraded", health.degraded());
+    line(text, "shoal_partitions_unserved", health.unserved());
 }
 
 fn keyspace(cx: &mut Cx, text: &mut Vec<u8>) {

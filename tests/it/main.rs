@@ -21,6 +21,7 @@ mod large_values;
 mod lifecycle;
 mod limits;
 mod machine;
+mod membership;
 mod memcache;
 mod memcache_admin;
 mod memcache_details;

@@ -146,7 +146,7 @@ fn a_witness_keeps_writes_for_a_silent_replica() {
 /// Pauses the third of three nodes, writes to the second, kills that, and looks for the writes. False if the replica's
 /// lease may have ended meanwhile.
 fn outlives_its_primary(mut cluster: Cluster) -> bool {
-    harness::eventually("all keep hints", || cluster.status().contains("a silent replica misses: 3"));
+    harness::eventually("all keep hints", || cluster.status().contains("hint holders: 3"));
     let victim = cluster.nodes.remove(1);
     let keys: Vec<String> = (0..300).map(|i| format!("k{i}")).filter(|key| serves(&victim, key)).collect();
     let mut client = victim.connect();

@@ -3,13 +3,16 @@
 //! The reply is based only on what this node knows. If most voters are unreachable, the information may be
 //! outdated; the reply then says so first and adds what the node has observed since.
 
+use super::health::Health;
 use super::view::slots_text;
 use crate::cluster::consensus::FILE_NAME;
+use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Assignment, Member, Metadata, NodeId, Standing};
 use crate::cluster::plan::Movement;
 use crate::command::Cx;
 use crate::command::error::CmdError;
 use crate::command::replication::{Follower, followers};
+use crate::config::id;
 use crate::state::cluster::Cluster;
 use crate::state::contact::Failure;
 use shoal_protocol::resp::Args;
@@ -22,10 +25,11 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         cx.out.verbatim(*b"txt", b"alone: no other node has joined this one; it serves all 256 partitions\n");
         return Ok(());
     }
-    let (map, me, leader) = (cluster.map(), cluster.me(), cluster.leader());
+    let health = Health::of(cluster);
+    let (map, me, leader) = (&*health.map, cluster.me(), health.leader);
     let mut text = String::new();
     if map.is_founded() {
-        let leader = leader.map_or_else(|| "nobody at present".to_string(), |leader| address(&map, leader));
+        let leader = leader.map_or_else(|| "nobody at present".to_string(), |leader| address(map, leader));
         text +=
             &format!("cluster {:016x}, version {} of its map, led by {leader}; ", map.cluster, map.version);
     }
@@ -36,26 +40,25 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     text.push('\n');
     let mut unreached = cluster.contact.unreached(cluster.now_ns());
     unreached.retain(|node, _| map.members.contains_key(node));
-    troubles(cluster, &map, &unreached, &mut text);
+    troubles(cluster, map, &unreached, &mut text);
     if map.is_founded() {
         let doubted = cluster.doubted();
         let followers = followers(cx);
         text.push('\n');
-        members(&map, &followers, |node| doubted.contains(&node), &mut text);
-        if let (2, Some(leader)) = (map.members.len(), leader) {
-            text += &format!(
-                "with two nodes, only {} votes: if it dies, the other one serves nothing until it is back. \
-                 A third node, or one with `witness yes`, prevents that\n",
-                address(&map, leader)
-            );
+        members(&health, &followers, |node| doubted.contains(&node), &mut text);
+        voters(&health, &mut text);
+        lease_time(map, cx.state.config.int(id::CLUSTER_LEASE_TIME) as u64, &mut text);
+        partitions(&health, &mut text);
+        if health.is_stalled {
+            text += "left to do: unknown until a majority of the voters has a leader\n";
+        } else {
+            left(map, cluster.outlook.lock().left(&health.map, cluster.now_ns()), &mut text);
         }
-        partitions(&map, &mut text);
-        left(&map, cluster.outlook.lock().left(&map, cluster.now_ns()), &mut text);
-        keepers(&map, &cx.state.hints.sizes(), &mut text);
-        super::memory::describe(&map, &mut text);
-        placed(&map, &mut text);
-        drained(&map, &mut text);
-        gone(&map, &mut text);
+        keepers(map, &cx.state.hints.sizes(), &mut text);
+        super::memory::describe(map, &mut text);
+        placed(map, &mut text);
+        drained(&health, &mut text);
+        gone(map, &mut text);
     }
     cx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
@@ -76,7 +79,7 @@ fn troubles(cluster: &Cluster, map: &Metadata, unreached: &BTreeMap<NodeId, Fail
             "\nNO LEASE for {:.1} s: this node serves nothing, as it cannot reach a leader with a quorum ({}).\n\
              It goes on by itself once most of them can be reached: start those again that ended, with the same dir. If most have lost theirs, \
              the cluster is lost: stop the others too, remove {FILE_NAME} from their dirs, and start all with `join`. \
-             What is below is how things stood.\n",
+             The table shows the last map that this node knows.\n",
             ms as f64 / 1e3,
             cluster.contact.refusal(),
         );
@@ -105,7 +108,8 @@ fn count(map: &Metadata, counts: impl Fn(&Assignment) -> bool) -> usize {
 }
 
 /// Writes a line per member. The number of unacknowledged records is known only for replicas of this node.
-fn members(map: &Metadata, followers: &[Follower], is_doubted: impl Fn(NodeId) -> bool, text: &mut String) {
+fn members(health: &Health, followers: &[Follower], is_doubted: impl Fn(NodeId) -> bool, text: &mut String) {
+    let map = &*health.map;
     *text += "node              address                memcached  zone        standing   serves  copies  joining  unacknowledged records\n";
     for member in map.members.values() {
         let standing = match member.standing {
@@ -123,7 +127,7 @@ fn members(map: &Metadata, followers: &[Follower], is_doubted: impl Fn(NodeId) -
             if member.memcached_port == 0 { "-".to_string() } else { member.memcached_port.to_string() },
             if member.zone.is_empty() { "-" } else { &member.zone },
             standing,
-            count(map, |a| a.primary() == Some(member.id)),
+            count(map, |a| health.server(a) == Some(member.id)),
             count(map, |a| a.replicas().contains(&member.id)),
             count(map, |a| a.joining.contains(&member.id)),
             behind.map_or_else(|| "-".to_string(), |follower| follower.stream.behind().to_string()),
@@ -131,17 +135,55 @@ fn members(map: &Metadata, followers: &[Follower], is_doubted: impl Fn(NodeId) -
     }
 }
 
-fn partitions(map: &Metadata, text: &mut String) {
-    let serving_nodes = map.serving_nodes().count();
+fn voters(health: &Health, text: &mut String) {
+    let (map, voters) = (&*health.map, &health.voters.nodes);
+    let names: Vec<String> = voters.iter().map(|node| address(map, *node)).collect();
+    *text += &match &names[..] {
+        [] => return,
+        [only] if map.members.len() == 2 => format!(
+            "with two nodes, only {only} votes: if it dies, the other one serves nothing until it is back. \
+             A third node, or one with `witness yes`, prevents that\n"
+        ),
+        _ => format!(
+            "voters: {}; {} up, {} needed\n",
+            names.join(", "),
+            voters.iter().filter(|node| health.is_up(**node)).count(),
+            voters.len() / 2 + 1
+        ),
+    };
+}
+
+/// Writes the length of leases, if it is not the configured one.
+fn lease_time(map: &Metadata, configured_ms: u64, text: &mut String) {
+    let agreed_ms = bound_ms(map);
+    if agreed_ms != configured_ms {
+        let condition = if agreed_ms < configured_ms {
+            "the leader has reached all members, and none runs an older version"
+        } else {
+            "the longer ones have ended"
+        };
+        *text += &format!(
+            "leases last {agreed_ms} ms: cluster-lease-time {configured_ms} applies once {condition}\n"
+        );
+    }
+}
+
+fn partitions(health: &Health, text: &mut String) {
+    let map = &*health.map;
+    let serving_nodes = map.serving_nodes().filter(|node| health.is_up(*node)).count();
     *text += &format!(
         "\npartitions: 256, of {} copies each ({} possible now); {} with fewer, {} moving or being copied, \
          {} that nobody serves\n",
         map.copies,
         map.copies.min(serving_nodes.max(1)),
-        count(map, |a| a.in_sync.len() < map.copies),
+        health.degraded(),
         map.moving(),
-        (0..=u8::MAX).filter(|partition| map.is_unserved(*partition)).count(),
+        health.unserved(),
     );
+    if health.is_stalled {
+        *text +=
+            "no key is served through this node; if it is cut off, a majority elsewhere may serve them all\n";
+    }
     if map.copies > serving_nodes {
         *text += &format!(
             "{} copies are wanted of each partition, but only {serving_nodes} of the nodes can hold any: {} are missing until more nodes join, or come back\n",
@@ -187,9 +229,12 @@ fn left(map: &Metadata, Movement { copies, hand_overs, drops }: Movement, text: 
 
 /// Writes how many nodes can keep what a silent replica lacks, and how much this node keeps at present.
 fn keepers(map: &Metadata, sizes: &BTreeMap<NodeId, usize>, text: &mut String) {
-    *text += &format!("nodes that keep what a silent replica misses: {}", map.keepers.len());
+    *text += &format!(
+        "hint holders: {} (nodes that keep writes for a replica while it does not answer)",
+        map.keepers.len()
+    );
     for (node, bytes) in sizes {
-        *text += &format!("; {bytes} bytes written at {} are kept here", address(map, *node));
+        *text += &format!("; this node keeps {bytes} bytes from {}", address(map, *node));
     }
     text.push('\n');
 }
@@ -222,12 +267,15 @@ fn gone(map: &Metadata, text: &mut String) {
     }
 }
 
-fn drained(map: &Metadata, text: &mut String) {
+fn drained(health: &Health, text: &mut String) {
+    let map = &*health.map;
     for member in map.members.values().filter(|member| map.is_draining(member.id)) {
         let serves = count(map, |a| a.primary() == Some(member.id));
         let holds = count(map, |a| a.involves(member.id)) - serves;
         let address = address(map, member.id);
-        *text += &if serves + holds == 0 {
+        *text += &if serves + holds == 0 && health.needs_vote_of(member.id) {
+            format!("draining: {address} holds nothing any more, but the others still need its vote\n")
+        } else if serves + holds == 0 {
             format!("drained: {address} holds nothing any more and may be stopped\n")
         } else {
             format!(

@@ -73,7 +73,9 @@ impl Applier {
                     Verdict::Applied => break,
                     Verdict::Wrong => {
                         let name = state.cluster.map().name(self.node);
-                        tracing::warn!("node {name} sent a record that does not belong here: {record:?}");
+                        tracing::warn!(
+                            "node {name} sent a change that does not fit this node's copy of its partition"
+                        );
                         return false;
                     }
                     Verdict::Early => state.cluster.newer(seen).await,

@@ -1,0 +1,78 @@
+//! What works in the cluster, as far as this node can tell, for CLUSTER STATUS and INFO.
+//!
+//! A node with a lease knows the map, give or take a moment. Without a majority the map stands still, whatever dies, so
+//! a node without a lease corrects it by whom it reaches.
+
+use crate::cluster::consensus::Voters;
+use crate::cluster::metadata::{Assignment, Metadata, NodeId};
+use crate::state::cluster::Cluster;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The first version of the protocol whose leaders take the vote of a member that is being drained.
+const DRAINS_VOTES_SINCE_VERSION: u16 = 6;
+
+/// The map, corrected by this node's observations.
+pub(crate) struct Health {
+    pub(crate) map: Arc<Metadata>,
+    pub(crate) voters: Voters,
+    /// The leader, unless this node knows none or does not reach it.
+    pub(crate) leader: Option<NodeId>,
+    /// Whether this node finds no majority with a leader, so that no key is served through it.
+    pub(crate) is_stalled: bool,
+    /// Members that are up according to the map, but serve nothing through this node.
+    silent: BTreeSet<NodeId>,
+    /// This node, if it has been without a lease for longer than an election takes.
+    unleased: Option<NodeId>,
+    has_older_leader: bool,
+}
+
+impl Health {
+    pub(crate) fn of(cluster: &Cluster) -> Health {
+        let (map, voters, unleased_ms) = (cluster.map(), cluster.contact.voters(), cluster.unleased_ms());
+        let silent = unleased_ms.map_or_else(BTreeSet::new, |_| cluster.doubted());
+        let leader = cluster.leader().filter(|leader| !silent.contains(leader));
+        let is_long = unleased_ms.is_some_and(|ms| u128::from(ms) > 2 * cluster.lease_time().as_millis());
+        let lacks_majority = unleased_ms.is_some() && !voters.has_majority(|node| !silent.contains(&node));
+        let version = leader.and_then(|leader| cluster.contact.versions(&map).remove(&leader));
+        Health {
+            is_stalled: lacks_majority || is_long && leader.is_none(),
+            unleased: is_long.then(|| cluster.me()),
+            has_older_leader: version.is_some_and(|version| version < DRAINS_VOTES_SINCE_VERSION),
+            map,
+            voters,
+            leader,
+            silent,
+        }
+    }
+
+    /// Whether `node` is a member that is believed to run.
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        self.map.is_up(node) && !self.silent.contains(&node)
+    }
+
+    /// The node that serves a partition at present.
+    pub(crate) fn server(&self, assignment: &Assignment) -> Option<NodeId> {
+        let serves = |node: &NodeId| self.is_up(*node) && Some(*node) != self.unleased;
+        assignment.primary().filter(|node| !self.is_stalled && self.map.is_served(assignment) && serves(node))
+    }
+
+    /// The number of partitions that nobody serves.
+    pub(crate) fn unserved(&self) -> usize {
+        self.map.partitions.iter().filter(|assignment| self.server(assignment).is_none()).count()
+    }
+
+    /// The number of partitions that have fewer copies than they should.
+    pub(crate) fn degraded(&self) -> usize {
+        let copies = |a: &Assignment| a.in_sync.iter().filter(|node| !self.silent.contains(node)).count();
+        self.map.partitions.iter().filter(|assignment| copies(assignment) < self.map.copies).count()
+    }
+
+    /// Whether the members that stay might lose their majority if `node`, which is being drained, were stopped. Under an
+    /// older leader it keeps its vote until then, so there is nothing to wait for.
+    pub(crate) fn needs_vote_of(&self, node: NodeId) -> bool {
+        let stays = |voter| self.is_up(voter) && !self.map.is_draining(voter);
+        let is_needed = self.voters.nodes.contains(&node) && !self.voters.has_majority(stays);
+        (self.voters.is_changing || is_needed) && !self.has_older_leader
+    }
+}
