@@ -4,6 +4,7 @@
 //! Redis have the same names.
 
 use super::client_filter::{ClientKind, kind_of};
+use super::engine::forward::redirects;
 use super::error::CmdError;
 use super::memory::Usage;
 use super::{Command, Cx, Group, category, command, flag, flags, table};
@@ -13,6 +14,7 @@ use crate::process::{self, CpuOf};
 use crate::script::{REDIS_VERSION, VALKEY_VERSION};
 use crate::state::acl::log::Reason;
 use crate::state::clients::ClientShared;
+use crate::state::key_counts::{Counts, PartitionCount};
 use crate::state::pause::Paused;
 use crate::state::pubsub::Kind;
 use crate::state::stats::WorkerStats;
@@ -497,6 +499,10 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "shoal_partitions_moving", map.moving());
     line(text, "shoal_partitions_degraded", health.degraded());
     line(text, "shoal_partitions_unserved", health.unserved());
+    let mut keys = 0;
+    cx.keys.look_at_each(|partition| keys += partition.dbs.iter().map(|db| db.len()).sum::<usize>());
+    line(text, "shoal_keys_served", keys);
+    line(text, "shoal_requests_served_for_others", cx.state.stats.sum(|worker| &worker.reported));
 }
 
 fn keyspace(cx: &mut Cx, text: &mut Vec<u8>) {
@@ -538,21 +544,22 @@ struct DbFigures {
     left_ms: u64,
 }
 
+/// The statistics of each database: of the keys that DBSIZE counts.
 fn databases(cx: &mut Cx) -> Vec<DbFigures> {
-    let now_ms = cx.keys.now_ms;
-    let mut rng = fastrand::Rng::new();
+    let is_whole = cx.state.cluster.is_on() && !redirects(cx.state);
+    let mut counts = if is_whole { cx.state.key_counts.all() } else { Counts::new() };
+    cx.keys.look_at_numbered(|number, partition| drop(counts.insert(number, PartitionCount::of(partition))));
     let mut all = vec![DbFigures::default(); cx.state.keyspace.databases()];
-    cx.keys.look_at_each(|partition| {
-        for (figures, db) in all.iter_mut().zip(partition.dbs.iter_mut()) {
-            figures.keys += db.len();
-            figures.volatile += db.volatile_len();
-            figures.fielded += db.fielded_len();
-            let sample = if db.volatile_len() > 0 { db.random_volatile(&mut rng) } else { None };
-            if let Some(at) = sample.and_then(|entry| entry.expires_at()) {
-                figures.samples += 1;
-                figures.left_ms += u64::try_from(at - now_ms).unwrap_or(0);
-            }
+    for count in counts.values().flat_map(|partition| &partition.dbs) {
+        let Some(figures) = all.get_mut(count.db) else { continue };
+        figures.keys += count.keys;
+        figures.volatile += count.volatile;
+        figures.fielded += count.fielded;
+        if let Some(at) = count.sample_ms {
+            figures.samples += 1;
+            figures.left_ms =
+                figures.left_ms.saturating_add(u64::try_from(at.saturating_sub(cx.keys.now_ms)).unwrap_or(0));
         }
-    });
+    }
     all
 }

@@ -22,8 +22,10 @@ mod unconfirmed;
 
 use super::engine::call::{self, Flow, Site};
 use super::engine::forward::is_late;
+use super::engine::record;
 use super::keys::{Keys, Located, Routed};
 use super::replication::{have_few_copies, wants_copies};
+use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::memcache::Count;
 use crate::state::memcache::watchers::Topic;
@@ -33,9 +35,9 @@ pub use admin::flush_due;
 pub use binary::words;
 pub use item::limits;
 use item::{Outcome, Storing, Value, Version};
-use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status};
+use shoal_protocol::memcache::binary::{Frame, MAGIC, Request as BinaryRequest, RequestParser, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens, WireKey, write};
-use shoal_protocol::resp::Output;
+use shoal_protocol::resp::{Output, OwnedArgs};
 use stats::Form;
 use std::iter;
 pub(crate) use unconfirmed::{footprints_of_bytes, read_again};
@@ -107,6 +109,10 @@ pub fn call(site: &mut Site, request: &Request, raw: &[u8], progress: &mut Progr
         say(site.out, request.noreply(), Fault::FewCopies.line());
         return Flow::Next;
     }
+    // The counters include forwarded requests once these are answered.
+    if !site.client.forwarded.is_empty() && matches!(request, Request::Stats(_)) {
+        return Flow::Contended;
+    }
     if forward::text(site, request, raw, progress) {
         return Flow::Next;
     }
@@ -152,6 +158,9 @@ pub fn call_binary(site: &mut Site, frame: &Frame, raw: &[u8], progress: &mut Pr
         binary::decline(site, frame, Status::FewCopies);
         return Flow::Next;
     }
+    if !site.client.forwarded.is_empty() && matches!(frame.request, BinaryRequest::Stats { .. }) {
+        return Flow::Contended;
+    }
     if forward::binary(site, frame, raw) {
         return Flow::Next;
     }
@@ -164,6 +173,15 @@ pub fn call_binary(site: &mut Site, frame: &Frame, raw: &[u8], progress: &mut Pr
         binary::run(site, frame, progress)
     };
     ran(site, flow)
+}
+
+/// The words of the request of either protocol that is in `raw`, for display to administrators.
+pub(crate) fn words_of_bytes(state: &State, raw: &[u8]) -> OwnedArgs {
+    if raw.first() != Some(&MAGIC) {
+        return record::text_words(raw);
+    }
+    let parsed = RequestParser::new().parse(raw, &item::configured_limits(state)).ok().flatten();
+    parsed.map_or_else(OwnedArgs::new, |(frame, _)| words(&frame.request))
 }
 
 /// Whether the connection's replies may have to wait for replicas.

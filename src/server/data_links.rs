@@ -28,6 +28,8 @@ pub(super) mod kind {
     /// The blocking request with this token must stop waiting, as an
     /// [`Unblock`](crate::state::clients::Unblock) says.
     pub const UNBLOCK: u8 = 0x46;
+    /// How many keys the sender's partitions have.
+    pub const KEY_COUNTS: u8 = 0x9a;
     /// Asks how many replicas have everything of some partitions.
     pub const COUNT: u8 = 0x4f;
     /// What the clients of a node are interested in; answered once the receiver has recorded it.

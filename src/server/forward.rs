@@ -16,7 +16,9 @@ mod size;
 pub(super) use pending::PendingRequest;
 
 use super::data_links::{kind, tell_all};
-use super::request_header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
+use super::request_header::{
+    FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, REPORTS_SINCE_VERSION, RequestHeader, TRACKS,
+};
 use crate::cluster::link::{CallError, Reply, Sender};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::engine::client::{Client, Ending};
@@ -24,6 +26,7 @@ use crate::command::engine::distributed::Distributed;
 use crate::command::engine::footprint::{self, Footprint};
 use crate::command::engine::forward::{Form, Forwarded, Part, Target, by_primary};
 use crate::command::engine::recall::Again;
+use crate::command::engine::report::{self, Detail, Report};
 use crate::command::engine::unconfirmed::Answered;
 use crate::command::tracking::remember_elsewhere;
 use crate::command::{Merge, flag, script};
@@ -33,8 +36,9 @@ use crate::state::clients::{ClientShared, Unblock};
 use crate::state::completions::{Attempt, number};
 use crate::worker::Worker;
 use bytes::Bytes;
-use shoal_protocol::resp::{Limits, Mark, Output, Proto};
+use shoal_protocol::resp::{Limits, Mark, Output, OwnedArgs, Proto};
 use smallvec::SmallVec;
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -70,7 +74,20 @@ pub(super) struct Asked {
     /// The node it was sent to.
     node: NodeId,
     reply: Reply,
+    /// Whether the answer ends with a report.
+    has_report: bool,
     run: Run,
+}
+
+impl Asked {
+    fn new(sender: &Sender, reply: Reply, run: Run) -> Asked {
+        Asked { node: sender.peer().node, reply, has_report: sends_reports(sender), run }
+    }
+}
+
+/// Whether the node at the other end of a link can report what a request did.
+fn sends_reports(sender: &Sender) -> bool {
+    sender.peer().version >= REPORTS_SINCE_VERSION
 }
 
 /// The attempts to have a part run.
@@ -103,8 +120,15 @@ pub(super) async fn answer(
         client.ending = Ending::Now;
         return;
     }
-    for part in forwarded.iter_mut().flat_map(|request| &mut request.parts) {
-        take_scripts_along(worker, part).await;
+    // The transactions that are sent otherwise than the client has queued them, by index.
+    let mut queues = BTreeMap::new();
+    for (at, request) in forwarded.iter_mut().enumerate() {
+        if let [part @ Part { form: Form::Transaction, .. }] = &mut *request.parts
+            && part.requests.iter().any(|args| script::digest(args.as_args()).is_some())
+        {
+            queues.insert(at, part.requests.clone());
+            take_scripts_along(worker, part).await;
+        }
     }
     for request in &forwarded {
         if let Some(tracker) = &request.caller.tracker {
@@ -146,7 +170,9 @@ pub(super) async fn answer(
     while let Some((request, later)) = std::mem::take(&mut rest).split_first_mut() {
         rest = later;
         let own = asked.split_off_mut(..request.parts.len()).expect("each part has its place");
-        if let Some(answer) = ready_answer(request, own) {
+        let queue = queues.remove(&inserts.len());
+        if let Some(answer) = ready_answer(request, own, &mut client.report) {
+            count(worker, client, request, queue.as_deref(), &answer);
             inserts.push((request.mark, size::keep(client, request, answer, &mut bytes)));
             continue;
         }
@@ -167,6 +193,7 @@ pub(super) async fn answer(
             answered.has_lapsed |= has_lapsed;
             answered.unconfirmed.push(inserts.len());
         }
+        count(worker, client, request, queue.as_deref(), &answer);
         extend_deadline(until, began, &answer);
         let answer = if request.is_silent { Bytes::new() } else { answer.into() };
         inserts.push((request.mark, size::keep(client, request, answer, &mut bytes)));
@@ -176,6 +203,20 @@ pub(super) async fn answer(
         client.ending = Ending::Now;
     }
     (answered.requests, answered.answers) = (forwarded, inserts);
+}
+
+/// Counts a request that has got its `answer`. `queue` is what the client has queued, if that is not what was sent.
+fn count(
+    worker: &Worker,
+    client: &mut Client,
+    request: &Forwarded,
+    queue: Option<&[OwnedArgs]>,
+    answer: &[u8],
+) {
+    let sent =
+        request.parts.first().filter(|part| part.form == Form::Transaction).map(|part| &*part.requests);
+    let queue = queue.or(sent).unwrap_or_default();
+    report::answered(&worker.state, worker.stats(), client, request, queue, answer);
 }
 
 /// Appends what a distributed transaction may change.
@@ -229,17 +270,29 @@ fn is_error(answer: &[u8], error: &[u8]) -> bool {
 
 /// The answer to a request that was forwarded unmodified, if it has already arrived. After the first answer
 /// of a batch, that is nearly always so.
-fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>]) -> Option<Bytes> {
-    let ([part], [Some(Asked { reply, .. })], Merge::Only) = (&*request.parts, asked, request.merge) else {
+fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut Report) -> Option<Bytes> {
+    let ([part], [Some(Asked { reply, has_report, .. })], Merge::Only) =
+        (&*request.parts, asked, request.merge)
+    else {
         return None;
     };
     if request.is_silent || part.form.token().is_some() {
         return None;
     }
     match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(Ok(answer)) if !answer.starts_with(b"-NOSCRIPT ") => Some(answer),
+        Poll::Ready(Ok(answer)) if !answer.starts_with(b"-NOSCRIPT ") => {
+            Some(without_report(answer, *has_report, report))
+        }
         _ => None,
     }
+}
+
+/// Moves the report at the end of an answer, if it has one, into `report`.
+fn without_report(mut answer: Bytes, has_report: bool, report: &mut Report) -> Bytes {
+    if has_report {
+        answer.truncate(report.read(&answer));
+    }
+    answer
 }
 
 /// Tells the other nodes that the client no longer waits for these blocking requests.
@@ -293,8 +346,7 @@ fn ask_now(
         return None;
     }
     let links = worker.links.borrow();
-    let reply = send(worker, links.get(&node)?, request, part, run, follows).ok()?;
-    Some(Asked { node, reply, run })
+    send(worker, links.get(&node)?, request, part, run, follows).ok()
 }
 
 fn send(
@@ -304,26 +356,28 @@ fn send(
     part: &Part,
     run: Run,
     follows: bool,
-) -> Result<Reply, CallError> {
-    let header = header(worker, request, part, run, if follows { FOLLOWS } else { 0 })?;
+) -> Result<Asked, CallError> {
+    let header = header(worker, sender, request, part, run, if follows { FOLLOWS } else { 0 })?;
     let size =
         header.user.len() + part.requests.iter().map(|args| args.as_args().extent() + 64).sum::<usize>();
     let token = part.form.token();
     let kind = if token.is_some() { kind::BLOCKING } else { kind::FORWARD };
-    sender.try_request_with(kind, 8 + RequestHeader::LEN + size, |out| {
+    let reply = sender.try_request_with(kind, 8 + RequestHeader::LEN + size, |out| {
         out.extend(token.into_iter().flat_map(u64::to_le_bytes));
         header.write(out);
         match &*part.requests {
             [raw] if part.form == Form::Memcached => out.extend_from_slice(&raw.as_args()[0]),
             requests => requests.iter().for_each(|args| args.as_args().write_request(out)),
         }
-    })
+    })?;
+    Ok(Asked::new(sender, reply, run))
 }
 
 /// The header for a part, with `more` flags besides those of its client.
 #[inline]
 fn header<'r>(
     worker: &Worker,
+    sender: &Sender,
     request: &'r Forwarded,
     part: &Part,
     run: Run,
@@ -334,7 +388,8 @@ fn header<'r>(
     if user.len() > usize::from(u16::MAX) {
         return Err(CallError::Full);
     }
-    let flags = [(caller.tracker.is_some(), TRACKS), (caller.no_touch, NO_TOUCH), (caller.imports, IMPORTS)];
+    let has_report = sends_reports(sender);
+    let flags = [(has_report, REPORTS), (has_report && Detail::wanted(&worker.state) == Detail::Commands, REPORTS_COMMANDS), (caller.tracker.is_some(), TRACKS), (caller.no_touch, NO_TOUCH), (caller.imports, IMPORTS)];
     Ok(RequestHeader {
         db: request.db as u32,
         known: worker.state.cluster.version(),
@@ -379,7 +434,7 @@ pub(super) async fn own_script(worker: &Rc<Worker>, digest: &[u8]) -> Option<Vec
 /// Replaces the digests in a transaction by the sources that this node knows: once the transaction runs, an
 /// unknown script can no longer be fetched.
 async fn take_scripts_along(worker: &Rc<Worker>, part: &mut Part) {
-    for args in part.requests.iter_mut().filter(|_| part.form == Form::Transaction) {
+    for args in &mut part.requests {
         if let Some(digest) = script::digest(args.as_args())
             && let Some(source) = own_script(worker, digest).await
         {

@@ -4,7 +4,7 @@ use crate::command::engine::blocking;
 use crate::command::engine::client::{Client, Ending};
 use crate::command::engine::record::{self, Cost};
 use crate::command::engine::unconfirmed::Unconfirmed;
-use crate::command::table;
+use crate::command::{error, table};
 use crate::state::State;
 use crate::state::clients::{Mail, Unblock};
 use crate::state::replication::Waits;
@@ -49,6 +49,13 @@ pub(super) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
                     let Some(blocked) = &client.blocked else { continue };
                     let (nothing, row, is_silent) = (blocked.nothing, blocked.waiter.row, blocked.is_silent);
                     blocking::leave(state, client);
+                    if client.report.is_on() {
+                        match how {
+                            Unblock::TimeUp => nothing.reply(out),
+                            Unblock::Error => out.error(error::UNBLOCKED.text()),
+                        }
+                        continue;
+                    }
                     stats.note_calls(row, 1, 0);
                     let mark = out.mark();
                     blocking::answer_unblocked(state, stats, how, nothing, out);

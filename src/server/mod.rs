@@ -9,6 +9,7 @@ mod coordinator;
 mod data_links;
 mod forward;
 mod jobs;
+mod key_counts;
 mod links;
 mod listen;
 mod listeners;

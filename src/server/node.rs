@@ -336,6 +336,7 @@ fn run_worker(
         if index == 0 {
             tokio::task::spawn_local(settings::follow(worker.clone()));
             tokio::task::spawn_local(remote_subscribers::follow(worker.clone()));
+            tokio::task::spawn_local(super::key_counts::follow(worker.clone()));
             tokio::task::spawn_local(pressure::follow(worker.clone()));
             tokio::task::spawn_local(strays::follow(worker.clone()));
             tokio::task::spawn_local(switch_master::follow(worker.clone()));

@@ -21,9 +21,10 @@ use crate::command::engine::blocking;
 use crate::command::engine::call::{self, Flow, Foreseen, Site};
 use crate::command::engine::client::Client;
 use crate::command::engine::recall::{Forgotten, recall};
+use crate::command::engine::report::{self, Report};
 use crate::command::tracking::Tracked;
 use crate::state::State;
-use crate::state::clients::Unblock;
+use crate::state::clients::{Unblock, client_flag};
 use crate::state::cluster::LeaseCheck;
 use crate::state::remote_subscribers::RemoteSubscriber;
 use crate::state::replication::Waits;
@@ -87,6 +88,7 @@ impl Handler for Receiver {
     fn handle(&mut self, sender: &Sender, frame: Frame) {
         match frame.kind {
             kind::REPLICATION => Applier::take(&self.applier, sender, frame),
+            kind::KEY_COUNTS => super::key_counts::learn(&self.worker.state, &frame.payload),
             kind::HINT => keep(&self.worker.state, self.node, sender, &frame),
             // These must not queue behind requests that wait for what they may release.
             kind::TWO_PHASE => {
@@ -134,10 +136,11 @@ enum Refused {
 }
 
 impl Refused {
-    fn answer(self, sender: &Sender, id: u64) {
+    fn answer(self, sender: &Sender, id: u64, start: &[u8], report: &Report) {
         match self {
             Refused::User => {
-                sender.reply(id, b"-NOPERM the user is not known to the node that serves these keys\r\n");
+                let error = b"-NOPERM the user is not known to the node that serves these keys\r\n";
+                reply(sender, id, &[start, error], report);
             }
             Refused::Unheard => sender.refuse(id, "nobody listens"),
         }
@@ -362,7 +365,7 @@ impl Peer {
         }
         if let Err(refused) = take_on(&self.worker.state, self.node, &mut self.client, &asked.header) {
             self.note_refused(asked.header.client);
-            refused.answer(sender, frame.id);
+            refused.answer(sender, frame.id, &[], &self.client.report);
             return true;
         }
         self.out.proto = asked.header.proto;
@@ -382,6 +385,7 @@ impl Peer {
             Kind::Transaction => forward::here::run_all(site, true, &asked.requests),
             Kind::Single => call::call(site, parser.args(asked.bytes), &Foreseen::default()),
         };
+        let run = |site: &mut Site| report::capture(site, asked.header.kind == Kind::Memcached, run);
         let flow = if begins {
             worker.with_site(client, out, run)
         } else {
@@ -527,9 +531,10 @@ impl Peer {
         }
         let mut client = proxy_client(&self.worker.state);
         if let Err(refused) = take_on(&self.worker.state, self.node, &mut client, &asked.header) {
-            refused.answer(sender, frame.id);
+            refused.answer(sender, frame.id, &[forward::ANSWERED], &client.report);
             return true;
         }
+        client.shared.set_flag(client_flag::REPORTS, client.report.is_on());
         let mut out = Output::new(asked.header.proto);
         let parser = &self.parser;
         let again = asked.header.again;
@@ -537,7 +542,7 @@ impl Peer {
             Ok(Some(flow)) => flow,
             Ok(None) => {
                 let run = |site: &mut Site| call::call(site, parser.args(asked.bytes), &Foreseen::default());
-                self.worker.with_site(&mut client, &mut out, run)
+                self.worker.with_site(&mut client, &mut out, |site| report::capture(site, false, run))
             }
             Err(Forgotten) => {
                 sender.refuse(frame.id, FORGOTTEN);
@@ -566,12 +571,14 @@ impl Peer {
                 // The answer counts only if this node still holds its lease.
                 Waited::Answered if !worker.state.cluster.has_lease() => sender.lose(id),
                 Waited::Answered => {
+                    worker.stats().reported.add(1);
+                    client.report.write(|bytes| out.raw(bytes));
                     sender.reply_from(id, (&[forward::ANSWERED][..]).chain(large::Answer(out)))
                 }
                 Waited::SentOn(request) => {
                     let mut bytes = vec![forward::SENT_ON];
                     request.as_args().write_request(&mut bytes);
-                    sender.reply(id, &bytes);
+                    reply(&sender, id, &[&bytes], &client.report);
                 }
                 Waited::Cancelled => sender.refuse(id, "cancelled"),
             }
@@ -598,6 +605,7 @@ fn is_about(frame: &Frame, other: &Frame) -> bool {
 
 /// Makes `client` act for the client that sent the request.
 fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHeader) -> Result<(), Refused> {
+    client.report.begin(asked.detail());
     client.db = (asked.db as usize).min(state.keyspace.databases() - 1);
     client.author = Author { node, client: asked.client };
     client.user = match asked.user {
@@ -615,6 +623,14 @@ fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHead
         client.tracking = Some(Tracked { tracker, caching: false });
     }
     Ok(())
+}
+
+/// Sends an answer that consists of `pieces`, with its report.
+fn reply(sender: &Sender, id: u64, pieces: &[&[u8]], report: &Report) {
+    sender.reply_with(id, |out| {
+        pieces.iter().for_each(|piece| out.extend_from_slice(piece));
+        report.write(|bytes| out.extend_from_slice(bytes));
+    });
 }
 
 /// Sends the answer to a request that ran for `client`; false if the request must be tried again.
@@ -636,16 +652,18 @@ fn conclude(
         out.clear();
         return false;
     }
+    worker.stats().reported.add(1);
     let mut waits = std::mem::take(&mut client.conditions.waits);
     let asked = std::mem::take(&mut client.conditions.asked);
     if waits.is_empty()
         && asked.is_empty()
-        && let Some(reply) = out.contiguous().filter(|reply| reply.len() < LARGE_BYTES)
+        && let Some(answer) = out.contiguous().filter(|answer| answer.len() < LARGE_BYTES)
     {
-        sender.reply(id, reply);
+        reply(sender, id, &[answer], &client.report);
         out.clear();
         return true;
     }
+    client.report.write(|bytes| out.raw(bytes));
     let reply = large::Answer(std::mem::replace(out, Output::new(out.proto)));
     if waits.is_empty() && asked.is_empty() {
         sender.reply_from(id, reply);

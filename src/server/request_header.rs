@@ -1,6 +1,7 @@
 //! The header of a request that is forwarded to another node. The request itself follows it.
 
 use crate::command::engine::recall::Again;
+use crate::command::engine::report::Detail;
 use crate::state::completions::Attempt;
 use crate::state::partition::PartitionSet;
 use shoal_protocol::resp::Proto;
@@ -15,6 +16,12 @@ pub(super) const IMPORTS: u8 = 4;
 pub(super) const FOLLOWS: u8 = 8;
 /// Flag: no other request of the same connection is on its way, so this one may wait while later frames are handled.
 pub(super) const ALONE: u8 = 128;
+/// Flag: the request is counted at its client's node, and its answer ends with a report for that.
+pub(super) const REPORTS: u8 = 16;
+/// Flag, with [`REPORTS`]: the report includes the arguments of all commands that a script runs.
+pub(super) const REPORTS_COMMANDS: u8 = 32;
+/// The first version of the protocol between nodes that has [`REPORTS`].
+pub(super) const REPORTS_SINCE_VERSION: u16 = 6;
 
 /// The kind of a forwarded request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,6 +65,15 @@ impl<'h> RequestHeader<'h> {
     pub const LEN: usize = 4 + 8 + 1 + 1 + 1 + 8 + 8 + 1 + 1 + 4 + 2;
     /// Offset of the client's id.
     const CLIENT_AT: usize = 4 + 8 + 1 + 1 + 1;
+
+    /// How much the answer must report.
+    pub fn detail(&self) -> Detail {
+        match (self.flags & REPORTS, self.flags & REPORTS_COMMANDS) {
+            (0, _) => Detail::Off,
+            (_, 0) => Detail::Figures,
+            _ => Detail::Commands,
+        }
+    }
 
     /// Appends the header to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {

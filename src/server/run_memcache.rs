@@ -100,11 +100,13 @@ fn run_text(
                 let raw = &bytes[consumed..consumed + len];
                 let (began_ns, mark) = (site.clock.now_ns(), site.out.mark());
                 // Requests that authenticate contain secrets.
-                let is_known = site.client.authenticated;
+                let (is_known, forwarded) = (site.client.authenticated, site.client.forwarded.len());
                 match memcache::call(site, &request, raw, progress) {
                     Flow::Next => {
                         *progress = Progress::Fresh;
-                        if is_known {
+                        if site.client.forwarded.len() > forwarded {
+                            record::memcached_passed_on(site, || record::text_words(raw));
+                        } else if is_known {
                             let reply = site.out.len_since(mark);
                             record::memcached(site, raw, began_ns, reply);
                         }
@@ -141,11 +143,16 @@ fn run_binary(
             Ok(None) => break,
             Ok(Some((frame, len))) => {
                 let (began_ns, mark) = (site.clock.now_ns(), site.out.mark());
+                let forwarded = site.client.forwarded.len();
                 match memcache::call_binary(site, &frame, &bytes[consumed..consumed + len], progress) {
                     Flow::Next => {
                         *progress = Progress::Fresh;
-                        let reply = site.out.len_since(mark);
-                        record::memcached_as(site, len, began_ns, reply, || memcache::words(&frame.request));
+                        let (reply, words) = (site.out.len_since(mark), || memcache::words(&frame.request));
+                        if site.client.forwarded.len() > forwarded {
+                            record::memcached_passed_on(site, words);
+                        } else {
+                            record::memcached_as(site, len, began_ns, reply, words);
+                        }
                         consumed += len;
                     }
                     unfinished => {

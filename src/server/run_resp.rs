@@ -5,6 +5,7 @@ use super::codec::Turn;
 use super::mail;
 use crate::command::engine::call::{self, Flow, Foreseen, Site};
 use crate::command::engine::unconfirmed::Before;
+use crate::command::{Group, table};
 use crate::config::id;
 use shoal_protocol::resp::{Limits, Mark, Output, ParseError, RequestParser};
 
@@ -66,6 +67,13 @@ pub(super) fn run(site: &mut Site, parser: &mut RequestParser, ahead: &mut Ahead
 /// Runs a request, whose bytes are `raw`, and notes whether its reply has to be confirmed.
 #[inline(never)]
 fn call_in_cluster(site: &mut Site, request: &Next, raw: &[u8]) -> Flow {
+    // INFO, SLOWLOG and the like include forwarded requests once these are answered.
+    if !site.client.forwarded.is_empty() && site.client.multi.is_none() {
+        let row = request.foreseen.row.or_else(|| table::find_any_count(request.args));
+        if row.is_some_and(|row| row.command.group == Group::Server && row.command.keys.is_empty()) {
+            return Flow::Contended;
+        }
+    }
     let before = Before::command(site, request.args);
     let flow = call::call(site, request.args, request.foreseen);
     before.ran_command(site, request.foreseen.row, request.args, raw);

@@ -96,6 +96,8 @@ pub mod client_flag {
     pub const WATCHER: u32 = 1 << 11;
     /// Used by the node itself to carry out another request: hidden from monitors and logs.
     pub const INTERNAL: u32 = 1 << 12;
+    /// Waits for a key on behalf of a client of another node, which counts the request.
+    pub(crate) const REPORTS: u32 = 1 << 20;
 }
 
 /// Figures of a connection, updated by its worker as it goes. Sizes in bytes.

@@ -62,6 +62,11 @@ impl Counts {
         &self.0[count as usize]
     }
 
+    /// All counters, in the order of [`Count`]. Nodes name them to each other by their indexes.
+    pub(crate) fn all(&self) -> &[Counter] {
+        &self.0
+    }
+
     /// Resets all counters to 0.
     pub fn reset(&self) {
         self.0.iter().for_each(Counter::reset);

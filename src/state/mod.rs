@@ -19,6 +19,7 @@ pub mod expiry;
 pub mod full_sync;
 pub mod hints;
 pub mod histogram;
+pub(crate) mod key_counts;
 pub mod keyspace;
 pub mod latency;
 pub mod lazyfree;
@@ -62,6 +63,8 @@ pub struct State {
     pub acl: acl::Acl,
     /// All entries, by partition.
     pub keyspace: keyspace::Keyspace,
+    /// How many keys the partitions of all nodes have.
+    pub(crate) key_counts: key_counts::KeyCounts,
     /// Candidates for eviction, and its progress.
     pub eviction: evict::Eviction,
     /// Large values that are being freed.
@@ -141,6 +144,7 @@ impl State {
         State {
             acl,
             keyspace: keyspace::Keyspace::new(databases),
+            key_counts: key_counts::KeyCounts::default(),
             eviction: evict::Eviction::default(),
             lazyfree: lazyfree::Lazyfree::default(),
             active_expire: AtomicBool::new(true),

@@ -31,6 +31,16 @@ impl Counter {
         self.0.store(self.0.load(Ordering::Relaxed).max(n), Ordering::Relaxed);
     }
 
+    /// Lowers the value to at most `n`, and returns by how much. Only the owning worker may call this.
+    #[inline]
+    pub(crate) fn lower_to(&self, n: u64) -> u64 {
+        let excess = self.get().saturating_sub(n);
+        if excess > 0 {
+            self.0.store(n, Ordering::Relaxed);
+        }
+        excess
+    }
+
     /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
@@ -102,6 +112,8 @@ pub struct WorkerStats {
     pub memcache: Counts,
     /// Commands that ran.
     pub ran: Counter,
+    /// Forwarded requests, or parts of them, that ran here and are counted at their clients' nodes.
+    pub(crate) reported: Counter,
     /// How the worker's thread spends its time.
     pub rounds: Rounds,
     /// Changes to keys since the start: unlike the others, this counter is never reset.
@@ -221,6 +233,7 @@ impl Stats {
                 &worker.reads,
                 &worker.writes,
                 &worker.ran,
+                &worker.reported,
                 &worker.rounds.count,
                 &worker.rounds.nanos,
                 &worker.rounds.housekeeping_nanos,

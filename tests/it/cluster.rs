@@ -388,7 +388,7 @@ fn a_full_cluster_evicts_on_all_nodes() {
             assert_eq!(client.recv().expect("a reply").to_string(), "+OK", "round {round}");
         }
     }
-    let served = cluster.nodes.iter().map(|node| figure(node, "keyspace", "db0:keys="));
+    let served = cluster.nodes.iter().map(|node| figure(node, "cluster", "shoal_keys_served:"));
     let served: Vec<usize> = served.collect();
     assert!(served.iter().all(|keys| *keys > 1000), "{served:?}");
 }

@@ -283,18 +283,17 @@ fn readonly_connections_are_answered_out_of_copies() {
         }
     }
     let counted = |node: &Server| {
-        let stats = ask(node, "INFO commandstats");
-        let line =
-            stats.lines().find(|line| line.starts_with("cmdstat_get:")).unwrap_or_default().to_string();
-        line.split("calls=").nth(1).and_then(|rest| rest.split(',').next()?.parse::<u64>().ok()).unwrap_or(0)
+        let info = ask(node, "INFO cluster");
+        let count = info.lines().find_map(|line| line.strip_prefix("shoal_requests_served_for_others:"));
+        count.expect("a field").parse::<u64>().expect("a number")
     };
     // Two of three nodes have each key, so only a third of the reads had to be forwarded; without copies it
     // would be two thirds.
-    let before: Vec<u64> = cluster.nodes.iter().map(counted).collect();
+    let before: u64 = cluster.nodes.iter().map(counted).sum();
     for i in 0..300 {
         readers[0].line(&format!("GET k{i}")).expect("a reply");
     }
-    let own = counted(&cluster.nodes[0]) - before[0];
+    let own = 300 - (cluster.nodes.iter().map(counted).sum::<u64>() - before);
     assert!(own > 150, "{own} of 300 were read here\n{}", cluster.status());
     // Writes still go to the primary, and READWRITE ends reading from copies.
     assert_eq!(readers[1].line("INCR n").expect("a reply").int(), Some(1));

@@ -13,7 +13,7 @@ use crate::command::error::{self, CmdError};
 use crate::command::keys::{Keys, Routed};
 use crate::command::{Cx, Group, flag, parse, stream_read, table};
 use crate::state::State;
-use crate::state::clients::{Mail, Unblock};
+use crate::state::clients::{Mail, Unblock, client_flag};
 use crate::state::partition::{DbKey, partition_of};
 use crate::state::replication::Waits;
 use crate::state::stats::WorkerStats;
@@ -312,14 +312,17 @@ fn serve_one(site: &mut Site, waiter: &Arc<Waiter>) -> Vec<DbKey> {
         waiter.wait_on();
         return keys.leave(&mut waits);
     }
+    let is_counted = !waiter.client.has_flag(client_flag::REPORTS);
     if let Err(error) = result {
         out.clear();
         out.error(error.text());
-        state.count_error(stats, error.text());
-        let count = if is_admitted { &counts.failed } else { &counts.rejected };
-        count.add(1);
+        if is_counted {
+            state.count_error(stats, error.text());
+            let count = if is_admitted { &counts.failed } else { &counts.rejected };
+            count.add(1);
+        }
     }
-    if is_admitted {
+    if is_admitted && is_counted {
         site.clock.lap();
         let cost = Cost { nanos: site.clock.now_ns() - began_ns, reply: out.len() };
         stats.note_calls(row.id, 1, cost.nanos);
@@ -378,7 +381,9 @@ pub fn end_due(state: &State, stats: &WorkerStats, client: &mut Client, out: &mu
         ask_again(state, client);
         return true;
     }
-    stats.note_calls(blocked.waiter.row, 1, 0);
+    if !client.report.is_on() {
+        stats.note_calls(blocked.waiter.row, 1, 0);
+    }
     if !blocked.is_silent {
         blocked.nothing.reply(out);
     }

@@ -78,7 +78,7 @@ impl<'s> Site<'s, '_> {
     /// Writes an error reply and counts the error by its code.
     pub fn answer_error(&mut self, error: &CmdError) {
         self.out.error(error.text());
-        self.state.count_error(self.stats, error.text());
+        record::error(self.state, self.stats, self.client, error.text(), false);
     }
 }
 
@@ -316,7 +316,7 @@ fn reject(site: &mut Site, args: Args, error: &CmdError) {
     }
     let row = table::find_any_count(args);
     if let Some(row) = row {
-        site.stats.commands[row.id].rejected.add(1);
+        record::rejected(site.stats, site.client, row);
     }
     let mark = site.out.mark();
     if row.is_some_and(|row| is_exec(row.command)) {
@@ -449,24 +449,15 @@ pub fn run<'s>(site: &mut Site<'s, '_>, row: &'static Row, args: Args, keys: &mu
     if let Some(tracked) = &site.client.tracking {
         crate::command::tracking::remember(keys, tracked, command, args);
     }
-    let counts = &stats.commands[row.id];
     if let Err(error) = result {
         site.out.truncate(mark);
         site.out.error(error.text());
-        match (error.is_counted(), error.is_of_script()) {
-            (true, _) => {}
-            (false, true) => state.count_made_up(stats, error.text()),
-            (false, false) => state.count_error(stats, error.text()),
-        }
-        counts.failed.add(1);
+        record::failed(site, row, &error);
     }
     // Commands run by a script have read the clock in the meantime.
     site.clock.lap();
     let cost = Cost { nanos: site.clock.now_ns() - began_ns, reply: site.out.len_since(mark) };
-    // A blocked request counts once it is served.
-    let ended = u64::from(site.client.blocked.is_none());
-    stats.note_calls(row.id, ended, cost.nanos * ended);
-    site.client.commands += ended;
+    record::count(site, row, cost);
     record::ran(site, row, args, cost);
 }
 
@@ -566,7 +557,7 @@ fn exec(site: &mut Site, row: &'static Row, args: Args) -> Flow {
     site.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
     let nanos = site.clock.now_ns() - began_ns;
     let cost = Cost { nanos, reply: site.out.len_since(mark) };
-    site.stats.note_calls(row.id, 1, nanos);
+    record::count(site, row, cost);
     record::ran(site, row, args, cost);
     settle(site, &mut keys);
     end_caching(site, row);
@@ -614,7 +605,7 @@ pub(in crate::command) fn run_queue<'s>(
             }
             Ok(()) => super::excerpt::run(site, row, args, keys),
             Err(error) => {
-                site.stats.commands[row.id].rejected.add(1);
+                record::rejected(site.stats, site.client, row);
                 site.answer_error(&error);
             }
         }

@@ -4,6 +4,7 @@
 
 use super::blocking::{Nothing, Timeout};
 use super::forward::Forwarded;
+use super::report::Report;
 use super::unconfirmed::Unconfirmed;
 use crate::command::dump::Migration;
 use crate::command::table::Row;
@@ -294,6 +295,8 @@ pub struct Client {
     pub conditions: Conditions,
     /// Which replies these are.
     pub(crate) unconfirmed: Unconfirmed,
+    /// What a forwarded request has done, for its client's node to count.
+    pub(crate) report: Report,
     /// The author of the changes its commands make.
     pub author: Author,
     /// Set if the next request reads this node's copies.
@@ -350,6 +353,7 @@ impl Client {
             refused: false,
             conditions: Conditions::default(),
             unconfirmed: Unconfirmed::default(),
+            report: Report::default(),
             author: Author { node: 0, client: shared.id },
             reads_copy: false,
             written: PartitionSet::default(),

@@ -53,6 +53,8 @@ pub struct Forwarded {
     pub merge: Merge,
     /// Whether the client wants no reply (CLIENT REPLY).
     pub is_silent: bool,
+    /// Whether it counts as a request of the client once it is answered.
+    pub(crate) is_counted: bool,
     /// Instead of parts: a request that runs here on keys that several nodes serve.
     pub distributed: Option<Box<Distributed>>,
     /// The client it is sent for.
@@ -570,6 +572,7 @@ fn push(site: &mut Site, parts: Parts, merge: Merge) {
         parts,
         merge,
         is_silent: false,
+        is_counted: true,
         caller,
         distributed,
     });

@@ -21,6 +21,7 @@ pub mod recall;
 pub mod record;
 pub mod rename;
 pub mod replay;
+pub(crate) mod report;
 pub mod script_run;
 pub mod settings;
 pub(crate) mod unconfirmed;

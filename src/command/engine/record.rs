@@ -2,9 +2,13 @@
 //!
 //! After a command a few numbers are compared with thresholds; only commands that exceed one cost more time.
 //! Secrets never reach a log or a monitor: [`is_secret`] knows their positions.
+//!
+//! A forwarded request is recorded at its client's node: where it runs, these functions write a report (`report.rs`).
 
 use super::call::Site;
 use super::client::Client;
+use super::report;
+use crate::command::error::CmdError;
 use crate::command::table::Row;
 use crate::command::{Command, flag};
 use crate::config::{Config, id};
@@ -14,6 +18,7 @@ use crate::state::command_log::{CommandLog, Logged, shorten};
 use crate::state::histogram::Histogram;
 use crate::state::stats::WorkerStats;
 use shoal_protocol::resp::{Args, OwnedArgs};
+use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// What a command cost.
@@ -25,9 +30,55 @@ pub struct Cost {
     pub reply: usize,
 }
 
-/// Records a command that ran. A blocked command is recorded once it is served, but monitors see it at once.
+/// Counts a call of a command. A blocked command counts once it is served.
+#[inline(always)]
+pub(crate) fn count(site: &mut Site, row: &Row, cost: Cost) {
+    if site.client.blocked.is_none() && !site.client.report.is_on() {
+        site.stats.note_calls(row.id, 1, cost.nanos);
+        site.client.commands += 1;
+    }
+}
+
+/// Counts a command that was refused before it ran, but not its error.
+pub(crate) fn rejected(stats: &WorkerStats, client: &mut Client, row: &Row) {
+    if client.report.is_on() {
+        report::rejected(client, row);
+    } else {
+        stats.commands[row.id].rejected.add(1);
+    }
+}
+
+/// Counts a command that has failed, and its error. Call this before [`ran`].
+#[cold]
+pub(crate) fn failed(site: &mut Site, row: &Row, why: &CmdError) {
+    if !why.is_counted() {
+        error(site.state, site.stats, site.client, why.text(), why.is_of_script());
+    }
+    if site.client.report.is_on() {
+        report::failed(site.client, why.is_counted());
+    } else {
+        site.stats.commands[row.id].failed.add(1);
+    }
+}
+
+/// Counts an error reply, whose code a script may have made up.
+pub(crate) fn error(state: &State, stats: &WorkerStats, client: &mut Client, text: &[u8], is_made_up: bool) {
+    if client.report.is_on() {
+        report::error(client, text, is_made_up);
+    } else if is_made_up {
+        state.count_made_up(stats, text);
+    } else {
+        state.count_error(stats, text);
+    }
+}
+
+/// Records a command that ran, in the logs and for monitors. A blocked command is recorded once it is served, but
+/// monitors see it at once.
 #[inline(always)]
 pub fn ran(site: &mut Site, row: &Row, args: Args, cost: Cost) {
+    if site.client.report.is_on() {
+        return report::ran(site.client, row, args, cost);
+    }
     if site.client.blocked.is_none() {
         served(site.state, site.stats, &site.client.shared, row, args, cost);
     }
@@ -39,6 +90,7 @@ pub fn ran(site: &mut Site, row: &Row, args: Args, cost: Cost) {
 /// Shows a command to the monitors if another node runs it for a client of this node.
 #[inline]
 pub fn passed_on(site: &Site, row: &Row, args: Args) {
+    site.client.shared.command.store(row.id, Ordering::Relaxed);
     // Scripts are hidden where they run, as they are shown before their commands.
     let flags = row.command.flags;
     if site.state.monitors.any() && (!flags.any(HIDDEN_FROM_MONITOR) || flags.has(flag::SCRIPT)) {
@@ -46,7 +98,14 @@ pub fn passed_on(site: &Site, row: &Row, args: Args) {
     }
 }
 
-/// Whether the client's node shows a request. The commands of a script are shown where it runs.
+/// Shows the monitors a command that a script of this node's client ran on another node, if its arguments are known.
+pub(super) fn show_scripted(state: &State, db: usize, command: &Command, args: Args) {
+    if state.monitors.any() && !args.is_empty() && !command.flags.any(HIDDEN_FROM_MONITOR) {
+        tell(state, db, "lua", args, &|index| is_secret(command, args, index));
+    }
+}
+
+/// Whether the client's node shows a request that it gets no report on. It does not know the commands of a script.
 fn is_shown_elsewhere(site: &Site) -> bool {
     site.client.is_proxy && !site.client.in_script
 }
@@ -70,13 +129,42 @@ pub fn memcached_as(
 ) {
     site.clock.lap();
     let cost = Cost { nanos: site.clock.now_ns() - began_ns, reply };
+    if site.client.report.is_on() {
+        return site.client.report.took(cost.nanos);
+    }
     if site.state.monitors.any() || is_notable(&site.state.config, extent, cost) {
-        note_memcached(site, words().as_args(), extent, cost);
+        let words = words();
+        log_memcached(site.state, &site.client.shared, words.as_args(), extent, cost);
+        memcached_passed_on(site, || words);
+    }
+}
+
+/// Shows the monitors a memcached request. If another node runs it, it is logged once it is answered.
+#[inline]
+pub(crate) fn memcached_passed_on(site: &Site, words: impl FnOnce() -> OwnedArgs) {
+    if site.state.monitors.any() {
+        let words = words();
+        if !words.as_args().is_empty() {
+            show(site.state, site.client, words.as_args(), &|_| false);
+        }
+    }
+}
+
+/// Logs a memcached request that other nodes have answered.
+pub(super) fn memcached_answered(
+    state: &State,
+    client: &ClientShared,
+    extent: usize,
+    cost: Cost,
+    words: impl FnOnce() -> OwnedArgs,
+) {
+    if is_notable(&state.config, extent, cost) {
+        log_memcached(state, client, words().as_args(), extent, cost);
     }
 }
 
 /// The words of the first line and the data after it, as arguments.
-fn text_words(bytes: &[u8]) -> OwnedArgs {
+pub(crate) fn text_words(bytes: &[u8]) -> OwnedArgs {
     let end = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |end| end + 1);
     let (line, data) = bytes.split_at(end);
     let mut args: OwnedArgs = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
@@ -87,16 +175,10 @@ fn text_words(bytes: &[u8]) -> OwnedArgs {
 }
 
 #[cold]
-fn note_memcached(site: &Site, args: Args, extent: usize, cost: Cost) {
-    if args.is_empty() {
-        return;
-    }
-    if is_notable(&site.state.config, extent, cost) {
+fn log_memcached(state: &State, client: &ClientShared, args: Args, extent: usize, cost: Cost) {
+    if !args.is_empty() && is_notable(&state.config, extent, cost) {
         let noted = Noted { args, extent, cause: "fast-command", is_logged: true, hidden: &|_| false };
-        note(site.state, &site.client.shared, &noted, cost);
-    }
-    if site.state.monitors.any() {
-        show(site.state, site.client, args, &|_| false);
+        note(state, client, &noted, cost);
     }
 }
 
@@ -122,8 +204,9 @@ fn passes(threshold: i64, unit: u64, value: u64) -> bool {
     value / unit >= threshold as u64
 }
 
+/// Whether a request exceeds the threshold of any log.
 #[inline(always)]
-fn is_notable(config: &Config, extent: usize, cost: Cost) -> bool {
+pub(super) fn is_notable(config: &Config, extent: usize, cost: Cost) -> bool {
     let latency_ms = config.int(id::LATENCY_MONITOR_THRESHOLD);
     passes(config.int(id::SLOWLOG_LOG_SLOWER_THAN), 1000, cost.nanos)
         || latency_ms > 0 && passes(latency_ms, 1_000_000, cost.nanos)
@@ -146,7 +229,8 @@ struct Noted<'a> {
 
 #[cold]
 fn note_command(state: &State, shared: &ClientShared, command: &Command, args: Args, cost: Cost) {
-    if shared.has_flag(client_flag::INTERNAL) {
+    // The arguments of a script's command may not have been reported.
+    if shared.has_flag(client_flag::INTERNAL) || args.is_empty() {
         return;
     }
     let noted = Noted {
@@ -197,10 +281,12 @@ fn show(state: &State, client: &Client, args: Args, hidden: &dyn Fn(usize) -> bo
     if client.shared.has_flag(client_flag::INTERNAL) {
         return;
     }
+    tell(state, client.db, if client.in_script { "lua" } else { &client.shared.addr }, args, hidden);
+}
+
+fn tell(state: &State, db: usize, addr: &str, args: Args, hidden: &dyn Fn(usize) -> bool) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let addr = if client.in_script { "lua" } else { &*client.shared.addr };
-    let mut line =
-        format!("+{}.{:06} [{} {addr}]", now.as_secs(), now.subsec_micros(), client.db).into_bytes();
+    let mut line = format!("+{}.{:06} [{db} {addr}]", now.as_secs(), now.subsec_micros()).into_bytes();
     for (at, arg) in args.iter().enumerate() {
         line.extend_from_slice(b" \"");
         if hidden(at) {

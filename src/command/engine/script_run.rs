@@ -216,9 +216,9 @@ impl Host for Run<'_, '_, '_> {
         };
         let args = own.as_ref().map_or(args, OwnedArgs::as_args);
         let row = self.admit(args).inspect_err(|error| {
-            self.cx.state.count_error(self.cx.stats, error.as_bytes());
+            record::error(self.cx.state, self.cx.stats, self.cx.client, error.as_bytes(), false);
             if let Some(row) = table::find_any_count(args) {
-                self.cx.stats.commands[row.id].rejected.add(1);
+                record::rejected(self.cx.stats, self.cx.client, row);
             }
         })?;
         if self.cx.keys.is_copy()
@@ -277,7 +277,7 @@ impl Host for Run<'_, '_, '_> {
     }
 
     fn count_error(&mut self, text: &[u8]) {
-        self.cx.state.count_made_up(self.cx.stats, text);
+        record::error(self.cx.state, self.cx.stats, self.cx.client, text, true);
     }
 
     fn is_due(&self) -> bool {

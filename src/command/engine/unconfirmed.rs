@@ -399,8 +399,17 @@ impl Later<'_> {
                 let Some(part) = part(self.state, form, &requests[request]) else { return unknown };
                 let merge = if entry.is_partial { Merge::MoreItems } else { Merge::Only };
                 let (mark, parts) = (Mark::default(), smallvec![part]);
-                let again =
-                    Forwarded { mark, db, proto, parts, merge, is_silent: false, distributed: None, caller };
+                let again = Forwarded {
+                    mark,
+                    db,
+                    proto,
+                    parts,
+                    merge,
+                    is_silent: false,
+                    is_counted: false,
+                    distributed: None,
+                    caller,
+                };
                 if self.are_in_the_way(&again) { unknown } else { Revised::Again(Box::new(again)) }
             }
         }
@@ -410,7 +419,7 @@ impl Later<'_> {
         let reads = !request.parts.is_empty() && request.parts.iter().all(part_only_reads);
         let stands = is_confirmed || request.is_silent;
         if reads && !stands && !self.are_in_the_way(&request) {
-            return Revised::Again(Box::new(request));
+            return Revised::Again(Box::new(Forwarded { is_counted: false, ..request }));
         }
         let footprints = self.footprints(&request);
         if reads {

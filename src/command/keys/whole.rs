@@ -36,16 +36,21 @@ impl Keys<'_> {
     /// Looks at every partition that this node serves, for statistics. Answers that reveal no keys do not
     /// wait for replicas, so they work even if replicas are unreachable.
     pub fn look_at_each(&mut self, mut look: impl FnMut(&mut Partition)) {
-        let mut look = |partition: &mut Partition| {
+        self.look_at_numbered(|_, partition| look(partition));
+    }
+
+    /// [`Keys::look_at_each`] with the numbers of the partitions.
+    pub(crate) fn look_at_numbered(&mut self, mut look: impl FnMut(u8, &mut Partition)) {
+        let mut look = |number, partition: &mut Partition| {
             if partition.is_led() {
-                look(partition);
+                look(number, partition);
             }
         };
         let is_copy = self.is_copy();
         for partition in 0..=u8::MAX {
             match self.index_of(partition) {
-                Some(at) if !is_copy => look(&mut self.held[at].1),
-                _ => look(&mut self.state.keyspace.enter(partition)),
+                Some(at) if !is_copy => look(partition, &mut self.held[at].1),
+                _ => look(partition, &mut self.state.keyspace.enter(partition)),
             }
         }
     }

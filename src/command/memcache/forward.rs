@@ -8,6 +8,7 @@ use crate::cluster::metadata::NodeId;
 use crate::command::Merge;
 use crate::command::engine::call::Site;
 use crate::command::engine::forward::{Caller, Form, Forwarded, Part, Parts, Target, by_primary, owes};
+use crate::state::memcache::Count;
 use crate::state::partition::{PartitionSet, partition_of};
 use crate::state::staging::is_worth_staging;
 use shoal_protocol::memcache::binary::{self, Frame, Status};
@@ -37,6 +38,9 @@ fn route(site: &mut Site, request: &Request, raw: &[u8], answered: usize) -> boo
         }
         Request::TooLarge { key, evict, noreply } => {
             let gone = !evict || remove(site, key.decode(&mut scratch));
+            if gone {
+                note_too_large(site);
+            }
             if gone && !noreply {
                 site.out.raw(Fault::TooLarge.line());
             }
@@ -66,12 +70,17 @@ fn route_binary(site: &mut Site, frame: &Frame, raw: &[u8]) -> bool {
         (binary::Request::TooLarge { key, evict: true }, None) => {
             let gone = remove(site, key);
             if gone {
+                note_too_large(site);
                 super::binary::decline(site, frame, Status::TooLarge);
             }
             gone
         }
         _ => false,
     }
+}
+
+fn note_too_large(site: &Site) {
+    [Count::Requests, Count::StoreTooLarge].into_iter().for_each(|count| site.stats.memcache.add(count));
 }
 
 /// Whether this node currently serves the partition.
@@ -105,7 +114,7 @@ fn remove(site: &mut Site, key: &[u8]) -> bool {
     let head = [&DELETE[..], &len.to_be_bytes(), &[0; 4], &u32::from(len).to_be_bytes(), &[0; 12]].concat();
     let elsewhere = one(site, key, &[&head, key].concat(), true);
     if elsewhere && let Some(request) = site.client.forwarded.last_mut() {
-        request.is_silent = true;
+        (request.is_silent, request.is_counted) = (true, false);
     }
     elsewhere
 }
@@ -178,6 +187,7 @@ fn push(site: &mut Site, parts: Parts, merge: Merge) {
         parts,
         merge,
         is_silent: false,
+        is_counted: true,
         caller: Caller { client: site.client.shared.id, ..Caller::default() },
         distributed: None,
     });

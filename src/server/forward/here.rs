@@ -7,6 +7,7 @@ use crate::command::engine::call::{self, Flow, Foreseen, Site};
 use crate::command::engine::client::{Client, Multi};
 use crate::command::engine::forward::{Form, Forwarded, Part, Target};
 use crate::command::engine::recall::{Forgotten, recall};
+use crate::command::engine::report::{self, Detail};
 use crate::command::table;
 use crate::command::tracking::Tracked;
 use crate::server::data_links::FORGOTTEN;
@@ -43,7 +44,9 @@ pub(super) async fn run_here(
     let was_due = client.conditions.lease.is_due;
     let mut is_forgotten = false;
     client.attempt = run.attempt;
+    let mut earlier = std::mem::take(&mut client.report);
     loop {
+        client.report.begin(Detail::wanted(&worker.state));
         // A `get` of many keys may have been partly answered before it met a locked partition.
         out.clear();
         if let Some(tracked) = &mut client.tracking {
@@ -54,9 +57,11 @@ pub(super) async fn run_here(
         let again = again(part, run);
         let flow = match recall(&worker.state, client, &mut out, again) {
             Ok(Some(flow)) => flow,
-            Ok(None) => worker.with_site(client, &mut out, |site| match part.form {
-                Form::Memcached => run_memcache::run_one(site, &part.requests[0].as_args()[0]),
-                form => run_all(site, form == Form::Transaction, &part.requests),
+            Ok(None) => worker.with_site(client, &mut out, |site| {
+                report::capture(site, part.form == Form::Memcached, |site| match part.form {
+                    Form::Memcached => run_memcache::run_one(site, &part.requests[0].as_args()[0]),
+                    form => run_all(site, form == Form::Transaction, &part.requests),
+                })
             }),
             Err(Forgotten) => {
                 is_forgotten = true;
@@ -88,6 +93,10 @@ pub(super) async fn run_here(
     let in_time = client.conditions.lease.passes(&worker.state.cluster);
     client.conditions.lease.is_due = was_due || !in_time && !part.is_repeatable;
     refused |= !in_time && part.is_repeatable;
+    if !refused {
+        earlier.append(&client.report);
+    }
+    client.report = earlier;
     if is_forgotten {
         return Err(CallError::Refused(Bytes::from_static(FORGOTTEN.as_bytes())));
     }
@@ -105,6 +114,7 @@ async fn run_as_proxy(
 ) -> Flow {
     let mut proxy = proxy_client(&worker.state);
     (proxy.db, proxy.known, proxy.author) = (request.db, client.known, client.author);
+    proxy.report.begin(client.report.detail);
     proxy.user = Arc::clone(&client.user);
     (proxy.no_touch, proxy.imports) = (client.no_touch, client.imports);
     proxy.tracking = request.caller.tracker.clone().map(|tracker| {
@@ -118,6 +128,7 @@ async fn run_as_proxy(
         run_on_stack(Rc::clone(worker), proxy, reply, part.form == Form::Transaction, part.requests.to_vec())
             .await;
     client.conditions.append(proxy.conditions);
+    client.report.append(&proxy.report);
     client.refused |= proxy.refused;
     flow
 }
@@ -135,7 +146,7 @@ pub(in crate::server) async fn run_on_stack(
         buffers.clock.sync();
         let (state, stats, clock) = (&*node.state, node.stats(), &mut buffers.clock);
         let mut site = Site { state, stats, client: &mut client, out: &mut out, clock, pause: Some(pause) };
-        let flow = run_all(&mut site, is_transaction, &requests);
+        let flow = report::capture(&mut site, false, |site| run_all(site, is_transaction, &requests));
         (client, out, flow)
     };
     // A coroutine takes at most 1 KB with it, and a client is about that large.

@@ -5,7 +5,7 @@ use super::here::run_here;
 use super::merge::{bulk, merge, scanned, take_error};
 use super::{
     ANSWERED, Asked, FIRST_RETRY_DELAY, MEMCACHED_ERROR, REQUEST_TIMEOUT, RETRY_DELAY, Run, SENT_ON, UNKNOWN,
-    is_overdue, large, limits, multiget, node_of, own_script, proto, send, unserved_error,
+    is_overdue, large, limits, multiget, node_of, own_script, proto, send, unserved_error, without_report,
 };
 use crate::cluster::link::{CallError, LARGE_BYTES, LinkError};
 use crate::cluster::metadata::NodeId;
@@ -14,6 +14,7 @@ use crate::command::engine::client::{Client, Ending, Watching};
 use crate::command::engine::distributed::Distributed;
 use crate::command::engine::footprint::{self, Footprints, part_only_reads};
 use crate::command::engine::forward::{Form, Forwarded, Part, Target, by_primary};
+use crate::command::engine::report::Report;
 use crate::command::{script, table};
 use crate::server::data_links::{FORGOTTEN, NOT_UNDERSTOOD, link};
 use crate::server::links::CONNECT_TIMEOUT;
@@ -160,6 +161,7 @@ impl PendingRequest<'_> {
                     let db = self.client.db;
                     let answer = Box::pin(self.again_until(self.until).distribute(distributed)).await;
                     self.client.select(db);
+                    self.client.report.is_counted = true;
                     return answer;
                 }
                 if part.places.len() > 1 && spans_nodes(worker, part) {
@@ -168,7 +170,7 @@ impl PendingRequest<'_> {
             }
             let seen = cluster.version();
             let answer = match asked.take() {
-                Some(asked) => await_reply(worker, part, asked, seen).await,
+                Some(asked) => await_reply(worker, part, asked, seen, &mut self.client.report).await,
                 None => match serving_node(worker, part) {
                     Some(node) if node == cluster.me() => {
                         let _staged = if large::is_large(part) {
@@ -259,14 +261,15 @@ impl PendingRequest<'_> {
     }
 
     /// Sends a part to `node` and waits for the answer. `seen` is the version of the map that names the node.
-    async fn ask_once(&self, node: NodeId, part: &Part, run: Run, seen: u64) -> Result<Bytes, CallError> {
+    async fn ask_once(&mut self, node: NodeId, part: &Part, run: Run, seen: u64) -> Result<Bytes, CallError> {
         let sender = link(self.worker, node).await.ok_or(CallError::Full)?;
-        let reply = if large::is_large(part) {
-            Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?
+        let asked = if large::is_large(part) {
+            let reply = Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?;
+            Asked::new(&sender, reply, run)
         } else {
             send(self.worker, &sender, self.request, part, run, false)?
         };
-        await_reply(self.worker, part, Asked { node, reply, run }, seen).await
+        await_reply(self.worker, part, asked, seen, &mut self.client.report).await
     }
 
     /// Reads the answer to a request that may block. If its node has stopped waiting, the request goes to the
@@ -474,14 +477,15 @@ fn split_by_partition(part: &Part) -> Vec<Part> {
 async fn await_reply(
     worker: &Worker,
     part: &Part,
-    Asked { node: asked, mut reply, .. }: Asked,
+    Asked { node: asked, mut reply, has_report, .. }: Asked,
     mut seen: u64,
+    report: &mut Report,
 ) -> Result<Bytes, CallError> {
     let cluster = &worker.state.cluster;
     loop {
         tokio::select! {
             biased;
-            answer = &mut reply => return answer,
+            answer = &mut reply => return answer.map(|answer| without_report(answer, has_report, report)),
             () = cluster.newer(seen) => {}
         }
         seen = cluster.version();
@@ -518,6 +522,7 @@ mod tests {
             parts: smallvec![part],
             merge: Merge::Only,
             is_silent: false,
+            is_counted: true,
             distributed: None,
             caller: Default::default(),
         };
