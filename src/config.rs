@@ -464,6 +464,7 @@ impl Config {
             id::TLS_PORT,
             id::MEMCACHED_PORT,
             id::MEMCACHED_TLS_PORT,
+            id::SENTINEL_PORT,
             id::ADMIN_PORT,
             id::CLUSTER_PORT,
         ];

@@ -246,6 +246,14 @@ pub fn mode(state: &State) -> &'static str {
     state.config.choice(id::CLUSTER_VIEW)
 }
 
+/// Fails for a client that would take the node for part of a cluster, although INFO says otherwise.
+fn check_map_is_shown(cx: &Cx) -> Result<(), CmdError> {
+    if !is_shown(cx.state) && super::stackexchange::is_behind(cx.client) {
+        return Err(CmdError::new("ERR This instance has cluster support disabled"));
+    }
+    Ok(())
+}
+
 /// ASKING. Has no effect, because every node accepts requests for all keys.
 fn asking(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     cx.out.ok();
@@ -306,6 +314,7 @@ fn myid(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// CLUSTER NODES
 fn nodes(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    check_map_is_shown(cx)?;
     let view = View::of(cx);
     let mut text = String::new();
     for place in &view.places {
@@ -325,6 +334,7 @@ fn nodes(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 /// CLUSTER SLOTS. Clients that use this command expect a node to be either a primary or a replica, never
 /// both, so replicas are listed only by CLUSTER SHARDS.
 fn slots(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    check_map_is_shown(cx)?;
     let view = View::of(cx);
     let mut served: Vec<(u16, u16, &Place)> = Vec::new();
     for range in &view.ranges {
@@ -352,6 +362,7 @@ fn slots(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// CLUSTER SHARDS
 fn shards(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    check_map_is_shown(cx)?;
     let view = View::of(cx);
     let mut shards: Vec<(&[NodeId], Vec<&Range>)> = Vec::new();
     for range in &view.ranges {

@@ -199,8 +199,8 @@ fn hello(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// The reply to HELLO.
 fn describe(cx: &mut Cx) {
     let zone = cx.state.config.text(id::AVAILABILITY_ZONE);
-    let out = &mut *cx.out;
-    out.map(7 + usize::from(!zone.is_empty()));
+    let (is_sentinel, out) = (super::sentinel::port::is_used_by(cx.client), &mut *cx.out);
+    out.map(6 + usize::from(!is_sentinel) + usize::from(!zone.is_empty()));
     out.bulk(b"server");
     out.bulk(b"redis");
     out.bulk(b"version");
@@ -210,9 +210,13 @@ fn describe(cx: &mut Cx) {
     out.bulk(b"id");
     out.int(cx.client.shared.id as i64);
     out.bulk(b"mode");
-    out.bulk(super::cluster::mode(cx.state).as_bytes());
-    out.bulk(b"role");
-    out.bulk(b"master");
+    if is_sentinel {
+        out.bulk(b"sentinel");
+    } else {
+        out.bulk(super::cluster::mode(cx.state).as_bytes());
+        out.bulk(b"role");
+        out.bulk(b"master");
+    }
     out.bulk(b"modules");
     out.array(0);
     if !zone.is_empty() {

@@ -3,8 +3,9 @@
 //! A section is a row of the table and a function that appends `name:value` lines. Statistics that exist in
 //! Redis have the same names.
 
+mod keyspace;
+
 use super::client_filter::{ClientKind, kind_of};
-use super::engine::forward::redirects;
 use super::error::CmdError;
 use super::memory::Usage;
 use super::{Command, Cx, Group, category, command, flag, flags, table};
@@ -14,7 +15,6 @@ use crate::process::{self, CpuOf};
 use crate::script::{REDIS_VERSION, VALKEY_VERSION};
 use crate::state::acl::log::Reason;
 use crate::state::clients::ClientShared;
-use crate::state::key_counts::{Counts, PartitionCount};
 use crate::state::pause::Paused;
 use crate::state::pubsub::Kind;
 use crate::state::stats::WorkerStats;
@@ -52,7 +52,7 @@ enum Shown {
 }
 
 const SECTIONS: &[Section] = &[
-    section("server", "Server", Shown::Default, server),
+    section("server", "Server", Shown::Default, |cx, text| describe_server(cx, text, false)),
     section("clients", "Clients", Shown::Default, clients),
     section("memory", "Memory", Shown::Default, memory),
     section("persistence", "Persistence", Shown::Default, persistence),
@@ -64,7 +64,7 @@ const SECTIONS: &[Section] = &[
     section("errorstats", "Errorstats", Shown::Default, errorstats),
     section("latencystats", "Latencystats", Shown::All, latencystats),
     section("cluster", "Cluster", Shown::Default, cluster),
-    section("keyspace", "Keyspace", Shown::Default, keyspace),
+    section("keyspace", "Keyspace", Shown::Default, keyspace::keyspace),
     section("debug", "Debug", Shown::Never, debug),
 ];
 
@@ -77,12 +77,38 @@ const fn section(
     Section { name, title, shown, write }
 }
 
+/// The sections on `sentinel-port`.
+const SENTINEL_SECTIONS: &[Section] = &[
+    section("server", "Server", Shown::Default, |cx, text| describe_server(cx, text, true)),
+    section("clients", "Clients", Shown::Default, clients),
+    section("stats", "Stats", Shown::Default, stats),
+    section("cpu", "CPU", Shown::Default, cpu),
+    section("sentinel", "Sentinel", Shown::Default, sentinel),
+];
+
 /// INFO [section [section ...]]
 fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let named = |name: &str| args.from(1).iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
-    let default = args.len() == 1 || named("default");
+    if super::sentinel::port::is_used_by(cx.client) {
+        let text = write_sections(cx, SENTINEL_SECTIONS, args.from(1));
+        cx.out.bulk(&text);
+    } else {
+        let text = write_sections(cx, SECTIONS, args.from(1));
+        cx.out.verbatim(*b"txt", &text);
+    }
+    Ok(())
+}
+
+/// The reply to INFO on the node's usual port.
+pub(super) fn of_master(cx: &mut Cx) -> Vec<u8> {
+    write_sections(cx, SECTIONS, Args::new(&[], &[]))
+}
+
+/// The text of those `sections` that the `names` ask for.
+fn write_sections(cx: &mut Cx, sections: &[Section], names: Args) -> Vec<u8> {
+    let named = |name: &str| names.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+    let default = names.is_empty() || named("default");
     let mut text = Vec::with_capacity(6 * 1024);
-    for section in SECTIONS {
+    for section in sections {
         let shown = match section.shown {
             Shown::Default => default || named("all") || named("everything"),
             Shown::All => named("all") || named("everything"),
@@ -97,8 +123,7 @@ fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             (section.write)(cx, &mut text);
         }
     }
-    cx.out.verbatim(*b"txt", &text);
-    Ok(())
+    text
 }
 
 /// Appends `name:value`.
@@ -121,7 +146,8 @@ fn human(bytes: usize) -> String {
     }
 }
 
-fn server(cx: &mut Cx, text: &mut Vec<u8>) {
+fn describe_server(cx: &mut Cx, text: &mut Vec<u8>, is_sentinel: bool) {
+    let mode = if is_sentinel { "sentinel" } else { super::cluster::mode(cx.state) };
     let (state, config) = (cx.state, &cx.state.config);
     let uptime = state.started.elapsed().as_secs();
     let executable = std::env::current_exe().unwrap_or_default();
@@ -133,8 +159,8 @@ fn server(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "redis_git_sha1", "00000000");
     line(text, "redis_git_dirty", 0);
     line(text, "redis_build_id", "0");
-    line(text, "redis_mode", super::cluster::mode(state));
-    line(text, "server_mode", super::cluster::mode(state));
+    line(text, "redis_mode", mode);
+    line(text, "server_mode", mode);
     line(text, "os", process::system());
     line(text, "arch_bits", usize::BITS);
     line(text, "monotonic_clock", "POSIX clock_gettime");
@@ -143,7 +169,12 @@ fn server(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "process_id", std::process::id());
     line(text, "process_supervised", "no");
     line(text, "run_id", &state.run_id);
-    let ports = [("tcp", config.int(id::PORT)), ("tls", config.int(id::TLS_PORT))];
+    let (port, tls_port) = if is_sentinel {
+        (config.int(id::SENTINEL_PORT), 0)
+    } else {
+        (config.int(id::PORT), config.int(id::TLS_PORT))
+    };
+    let ports = [("tcp", port), ("tls", tls_port)];
     let listeners = || ports.iter().filter(|(_, port)| *port != 0);
     line(text, "tcp_port", listeners().next().map_or(0, |(_, port)| *port));
     line(text, "server_time_usec", crate::state::unix_ms() * 1000);
@@ -505,18 +536,16 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "shoal_requests_served_for_others", cx.state.stats.sum(|worker| &worker.reported));
 }
 
-fn keyspace(cx: &mut Cx, text: &mut Vec<u8>) {
-    for (db, figures) in databases(cx).into_iter().enumerate() {
-        if figures.keys > 0 {
-            let _ = write!(
-                text,
-                "db{db}:keys={},expires={},avg_ttl={},keys_with_volatile_items={}\r\n",
-                figures.keys,
-                figures.volatile,
-                figures.left_ms.checked_div(figures.samples).unwrap_or(0),
-                figures.fielded
-            );
-        }
+fn sentinel(cx: &mut Cx, text: &mut Vec<u8>) {
+    let masters = super::sentinel::summaries(cx);
+    line(text, "sentinel_masters", masters.len());
+    line(text, "sentinel_tilt", 0);
+    line(text, "sentinel_tilt_since_seconds", -1);
+    line(text, "sentinel_running_scripts", 0);
+    line(text, "sentinel_scripts_queue_length", 0);
+    line(text, "sentinel_simulate_failure_flags", 0);
+    for (at, master) in masters.iter().enumerate() {
+        line(text, &format!("master{at}"), master);
     }
 }
 
@@ -528,38 +557,4 @@ fn debug(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "eventloop_cmd_per_cycle_max", stats.greatest(|worker| &worker.rounds.most_commands));
     line(text, "io_threaded_reads_pending", 0);
     line(text, "io_threaded_writes_pending", 0);
-}
-
-/// Statistics of a database.
-#[derive(Clone, Copy, Default)]
-struct DbFigures {
-    keys: usize,
-    /// Number of keys with an expiry.
-    volatile: usize,
-    /// Number of hashes with expiring fields.
-    fielded: usize,
-    /// Number of keys in the sample of TTLs, one per partition.
-    samples: u64,
-    /// Total of the sampled TTLs.
-    left_ms: u64,
-}
-
-/// The statistics of each database: of the keys that DBSIZE counts.
-fn databases(cx: &mut Cx) -> Vec<DbFigures> {
-    let is_whole = cx.state.cluster.is_on() && !redirects(cx.state);
-    let mut counts = if is_whole { cx.state.key_counts.all() } else { Counts::new() };
-    cx.keys.look_at_numbered(|number, partition| drop(counts.insert(number, PartitionCount::of(partition))));
-    let mut all = vec![DbFigures::default(); cx.state.keyspace.databases()];
-    for count in counts.values().flat_map(|partition| &partition.dbs) {
-        let Some(figures) = all.get_mut(count.db) else { continue };
-        figures.keys += count.keys;
-        figures.volatile += count.volatile;
-        figures.fielded += count.fielded;
-        if let Some(at) = count.sample_ms {
-            figures.samples += 1;
-            figures.left_ms =
-                figures.left_ms.saturating_add(u64::try_from(at.saturating_sub(cx.keys.now_ms)).unwrap_or(0));
-        }
-    }
-    all
 }

@@ -1,6 +1,7 @@
 //! COMMAND: information about the command table.
 
 use super::error::{self, CmdError};
+use super::sentinel::port::offers;
 use super::spec::{self, Begin, Find, KeySpec, Usage};
 use super::syntax::{self, Argument, Shape};
 use super::table::{self, Row};
@@ -175,9 +176,14 @@ impl Command {
     }
 }
 
+/// Those of `rows` whose commands the client can use on its port.
+fn offered(cx: &Cx, rows: impl IntoIterator<Item = &'static Row>) -> Vec<&'static Row> {
+    rows.into_iter().filter(|row| offers(cx.client, row)).collect()
+}
+
 /// COMMAND
 fn command_(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    let rows = table::rows();
+    let rows = offered(cx, table::rows());
     cx.out.array(rows.len());
     rows.iter().for_each(|row| describe(cx.out, row));
     Ok(())
@@ -185,7 +191,7 @@ fn command_(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// COMMAND COUNT
 fn count(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    cx.out.int(table::rows().len() as i64);
+    cx.out.int(offered(cx, table::rows()).len() as i64);
     Ok(())
 }
 
@@ -197,7 +203,7 @@ fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     cx.out.array(names.len());
     for name in names {
-        match table::by_name(name) {
+        match table::by_name(name).filter(|row| offers(cx.client, row)) {
             Some(row) => describe(cx.out, row),
             None => cx.out.null(),
         }
@@ -210,16 +216,17 @@ fn list(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if args.len() != 2 && !(args.len() == 5 && args[2].eq_ignore_ascii_case(b"filterby")) {
         return Err(error::SYNTAX);
     }
+    let all = offered(cx, table::all()).into_iter();
     let names: Vec<&str> = match args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
-        None => table::all().map(|row| row.command.name).collect(),
+        None => all.map(|row| row.command.name).collect(),
         Some(b"module") => Vec::new(),
         Some(b"aclcat") => {
             let wanted = String::from_utf8_lossy(&args[4]).to_ascii_lowercase();
-            let rows = table::all().filter(|row| row.command.is_in_category(&wanted));
+            let rows = all.filter(|row| row.command.is_in_category(&wanted));
             rows.map(|row| row.command.name).collect()
         }
         Some(b"pattern") => {
-            let rows = table::all().filter(|row| glob_match(&args[4], row.command.name.as_bytes(), true));
+            let rows = all.filter(|row| glob_match(&args[4], row.command.name.as_bytes(), true));
             rows.map(|row| row.command.name).collect()
         }
         Some(_) => return Err(error::SYNTAX),
@@ -231,7 +238,7 @@ fn list(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// COMMAND GETKEYS command [arg ...]
 fn getkeys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let keys = keys_of(args.from(2))?;
+    let keys = keys_of(cx, args.from(2))?;
     cx.out.array(keys.len());
     keys.iter().for_each(|(at, _)| cx.out.bulk(&args[at + 2]));
     Ok(())
@@ -239,7 +246,7 @@ fn getkeys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// COMMAND GETKEYSANDFLAGS command [arg ...]
 fn getkeysandflags(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let keys = keys_of(args.from(2))?;
+    let keys = keys_of(cx, args.from(2))?;
     cx.out.array(keys.len());
     for (at, usage) in keys {
         cx.out.array(2);
@@ -250,8 +257,10 @@ fn getkeysandflags(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 /// The positions of the keys in a request and the access to each.
-fn keys_of(args: Args) -> Result<Vec<(usize, &'static [Usage])>, CmdError> {
-    let row = table::find_any_count(args).ok_or(CmdError::new("ERR Invalid command specified"))?;
+fn keys_of(cx: &Cx, args: Args) -> Result<Vec<(usize, &'static [Usage])>, CmdError> {
+    let row = table::find_any_count(args)
+        .filter(|row| offers(cx.client, row))
+        .ok_or(CmdError::new("ERR Invalid command specified"))?;
     if row.command.keys.iter().all(|spec| spec.usage == spec::NO_KEY) {
         return Err(CmdError::new("ERR The command has no key arguments"));
     }
@@ -273,9 +282,9 @@ fn keys_of(args: Args) -> Result<Vec<(usize, &'static [Usage])>, CmdError> {
 fn docs(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let names = args.from(2);
     let rows: Vec<&Row> = if names.is_empty() {
-        table::rows().iter().collect()
+        offered(cx, table::rows())
     } else {
-        names.into_iter().filter_map(table::by_name).collect()
+        offered(cx, names.into_iter().filter_map(table::by_name))
     };
     cx.out.map(rows.len());
     rows.into_iter().for_each(|row| document(cx.out, row));

@@ -59,6 +59,7 @@ pub mod sorted_set;
 pub mod sorted_set_combine;
 pub mod sorted_set_pop;
 pub mod sorted_set_range;
+mod stackexchange;
 pub mod stream;
 pub mod stream_claim;
 pub mod stream_group;

@@ -186,6 +186,10 @@ pub fn offset(replicas: &[Replica]) -> u64 {
 
 /// ROLE
 fn role(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    if super::sentinel::port::is_used_by(cx.client) {
+        super::sentinel::write_role(cx);
+        return Ok(());
+    }
     let replicas = replicas(cx);
     cx.out.array(3);
     cx.out.bulk(b"master");

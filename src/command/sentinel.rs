@@ -2,13 +2,18 @@
 //!
 //! Such clients ask a list of sentinels for the address of a master by its name. Here every node acts as a sentinel,
 //! and names itself: it serves all keys. When a node stops serving, the others tell their clients to switch, as a
-//! sentinel does after a failover (`server/switch_master.rs`).
+//! sentinel does after a failover (`server/switch_master.rs`). For clients that insist on a server which is only a
+//! sentinel, there is `sentinel-port` (`sentinel/port.rs`).
+
+mod monitoring;
+pub(crate) mod port;
 
 use super::cluster::view::{Place, View};
 use super::error::CmdError;
 use super::server::container;
-use super::{Command, Cx, Flags, Group, command, flag, flags};
+use super::{Command, Cx, Flags, Group, command, flag, flags, stackexchange, table};
 use crate::cluster::lease::LEASE_MS;
+use crate::cluster::metadata::{Metadata, NodeId, Setting};
 use crate::config::id;
 use crate::state::State;
 use shoal_protocol::resp::{Args, Output};
@@ -20,6 +25,14 @@ const fn sub(name: &'static str, arity: i32, run: super::Run) -> Command {
     command(name, arity, Group::Sentinel, run).flags(FLAGS)
 }
 
+/// A subcommand for administrators.
+const fn admin(name: &'static str, arity: i32, run: super::Run) -> Command {
+    sub(name, arity, run).flags(FLAGS.or(flag::ADMIN))
+}
+
+/// The summary of subcommands that would change what a sentinel monitors.
+const REFUSES: &str = "Refuses: nodes monitor only each other.";
+
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[command("sentinel", -2, Group::Sentinel, container)
     .doc("2.8.4", "", "A container for Redis Sentinel commands.")
@@ -28,6 +41,26 @@ pub const COMMANDS: &[Command] = &[command("sentinel", -2, Group::Sentinel, cont
             "2.8.4",
             "master-name",
             "Checks for a Redis Sentinel quorum.",
+        ),
+        admin("sentinel|config", -3, monitoring::config).doc(
+            "6.2.0",
+            "GET pattern [pattern ...]",
+            "Returns the options of a Sentinel.",
+        ),
+        admin("sentinel|debug", -2, monitoring::unsupported).doc(
+            "7.0.0",
+            "[parameter value [parameter value ...]]",
+            REFUSES,
+        ),
+        admin("sentinel|failover", 3, monitoring::failover).doc(
+            "2.8.4",
+            "master-name",
+            "Refuses: every node is a master already.",
+        ),
+        admin("sentinel|flushconfig", 2, monitoring::flushconfig).doc(
+            "2.8.4",
+            "",
+            "Accepted, as what nodes agree on is saved at once.",
         ),
         sub("sentinel|get-master-addr-by-name", 3, get_master_addr).doc(
             "2.8.4",
@@ -39,22 +72,52 @@ pub const COMMANDS: &[Command] = &[command("sentinel", -2, Group::Sentinel, cont
             "",
             "Returns helpful text about the different subcommands.",
         ),
+        admin("sentinel|info-cache", -3, monitoring::info_cache)
+            .flags(flags([FLAGS, flag::ADMIN, flag::WHOLE]))
+            .doc("3.2.0", "master-name [master-name ...]", "Returns the INFO of masters."),
+        admin("sentinel|is-master-down-by-addr", 6, monitoring::is_master_down).doc(
+            "2.8.4",
+            "ip port current-epoch runid",
+            "Tells whether the node at an address is down.",
+        ),
         sub("sentinel|master", 3, master).doc(
             "2.8.4",
             "master-name",
             "Returns the state of a master Redis instance.",
         ),
         sub("sentinel|masters", 2, masters).doc("2.8.4", "", "Returns a list of monitored Redis masters."),
+        admin("sentinel|monitor", 6, monitoring::unsupported).doc("2.8.4", "name ip port quorum", REFUSES),
         sub("sentinel|myid", 2, myid).doc("6.2.0", "", "Returns the Redis Sentinel instance ID."),
+        admin("sentinel|pending-scripts", 2, monitoring::pending_scripts).doc(
+            "2.8.4",
+            "",
+            "Returns the scripts that wait to be run: none.",
+        ),
+        admin("sentinel|remove", 3, monitoring::unsupported_for_name).doc("2.8.4", "master-name", REFUSES),
         sub("sentinel|replicas", 3, replicas).doc(
             "5.0.0",
             "master-name",
             "Returns a list of the monitored Redis replicas.",
         ),
+        admin("sentinel|reset", 3, monitoring::reset).doc(
+            "2.8.4",
+            "pattern",
+            "Returns the number of master names that match a pattern.",
+        ),
         sub("sentinel|sentinels", 3, sentinels).doc(
             "2.8.4",
             "master-name",
             "Returns a list of Sentinel instances.",
+        ),
+        admin("sentinel|set", -5, monitoring::unsupported_for_name).doc(
+            "2.8.4",
+            "master-name option value [option value ...]",
+            REFUSES,
+        ),
+        admin("sentinel|simulate-failure", -3, monitoring::unsupported).doc(
+            "3.2.0",
+            "mode [mode ...]",
+            REFUSES,
         ),
         sub("sentinel|slaves", 3, replicas).doc(
             "2.8.0",
@@ -74,9 +137,42 @@ fn check_name(cx: &Cx, name: &[u8]) -> Result<(), CmdError> {
     if is_known { Ok(()) } else { Err(NO_SUCH_MASTER) }
 }
 
-/// The other nodes that a client may ask.
-fn others(view: &View) -> Vec<&Place> {
-    view.places.iter().filter(|place| place.id != view.me && place.is_up && !place.is_doubted).collect()
+/// The shared setting by which a node tells the others its `sentinel-port`.
+pub(crate) fn port_setting(node: NodeId) -> Setting {
+    Setting::Directive(format!("sentinel-port@{node:016x}"))
+}
+
+/// The `sentinel-port` of a member, if it has one.
+pub(crate) fn port_of(map: &Metadata, node: NodeId) -> Option<u16> {
+    std::str::from_utf8(map.settings.get(&port_setting(node))?.as_ref()?).ok()?.parse().ok()
+}
+
+/// The other nodes that a client may ask, with ports of the kind that it uses here.
+fn others(cx: &Cx, view: &View) -> Vec<Place> {
+    let map = cx.state.cluster.map();
+    let usable = view.places.iter().filter(|place| place.id != view.me && place.is_up && !place.is_doubted);
+    let port = |place: &Place| {
+        if port::is_used_by(cx.client) { port_of(&map, place.id).map(i64::from) } else { Some(place.port) }
+    };
+    usable.filter_map(|place| Some(Place { port: port(place)?, ..place.clone() })).collect()
+}
+
+/// The lines of INFO for each name: what a sentinel knows of that master.
+pub(super) fn summaries(cx: &Cx) -> Vec<String> {
+    let view = View::of(cx);
+    let (status, sentinels) = (if view.is_leased { "ok" } else { "odown" }, others(cx, &view).len() + 1);
+    let address = view.place(view.me).map_or_else(String::new, |me| format!("{}:{}", me.host, me.port));
+    let line = |name| format!("name={name},status={status},address={address},slaves=0,sentinels={sentinels}");
+    names(cx.state).into_iter().map(line).collect()
+}
+
+/// Writes the reply of a sentinel to ROLE.
+pub(super) fn write_role(cx: &mut Cx) {
+    let names = names(cx.state);
+    cx.out.array(2);
+    cx.out.bulk(b"sentinel");
+    cx.out.array(names.len());
+    names.iter().for_each(|name| cx.out.bulk(name.as_bytes()));
 }
 
 fn get_master_addr(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
@@ -117,7 +213,7 @@ fn instance(out: &mut Output, place: &Place, name: &str, flags: &str, further: &
 
 fn write_master(cx: &mut Cx, view: &View, name: &str) {
     let Some(me) = view.place(view.me) else { return cx.out.null() };
-    let others = others(view).len();
+    let others = others(cx, view).len();
     let further = [
         ("info-refresh", "0".into()),
         ("role-reported", "master".into()),
@@ -139,7 +235,10 @@ fn master(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn masters(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+fn masters(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    if !port::is_used_by(cx.client) && stackexchange::is_behind(cx.client) {
+        return Err(table::unknown(args));
+    }
     let (view, names) = (View::of(cx), names(cx.state));
     cx.out.array(names.len());
     names.iter().for_each(|name| write_master(cx, &view, name));
@@ -156,7 +255,7 @@ fn replicas(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn sentinels(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     check_name(cx, &args[2])?;
     let view = View::of(cx);
-    let others = others(&view);
+    let others = others(cx, &view);
     cx.out.array(others.len());
     for place in others {
         let further = [
@@ -164,7 +263,7 @@ fn sentinels(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             ("voted-leader", "?".into()),
             ("voted-leader-epoch", "0".into()),
         ];
-        instance(cx.out, place, &place.name, "sentinel", &further);
+        instance(cx.out, &place, &place.name, "sentinel", &further);
     }
     Ok(())
 }
@@ -172,7 +271,7 @@ fn sentinels(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn ckquorum(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     check_name(cx, &args[2])?;
     let view = View::of(cx);
-    let usable = others(&view).len() + 1;
+    let usable = others(cx, &view).len() + 1;
     if !view.is_leased {
         let why = "Not enough available Sentinels to reach the specified quorum for this master";
         return Err(CmdError::with(format!("NOQUORUM {usable} usable Sentinels. {why}")));
@@ -195,16 +294,28 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         &[
             "CKQUORUM <master-name>",
             "    Check if this node reaches a quorum.",
+            "CONFIG GET <pattern> [<pattern> ...]",
+            "    Return the options of a sentinel.",
+            "FLUSHCONFIG",
+            "    Accepted; what nodes agree on is saved at once.",
             "GET-MASTER-ADDR-BY-NAME <master-name>",
             "    Return the ip and port number of this node, if it serves.",
+            "INFO-CACHE <master-name> [<master-name> ...]",
+            "    Return the INFO of this node as that of the specified masters.",
+            "IS-MASTER-DOWN-BY-ADDR <ip> <port> <current-epoch> <runid>",
+            "    Check if the node at this address is down.",
             "MASTER <master-name>",
             "    Show the state of this node as that of the specified master.",
             "MASTERS",
             "    Show that state for each name in sentinel-master-names.",
             "MYID",
             "    Return the ID of this node.",
+            "PENDING-SCRIPTS",
+            "    Return an empty list: a node runs no scripts on a failover.",
             "REPLICAS <master-name>",
             "    Return an empty list: every node answers reads and writes alike.",
+            "RESET <pattern>",
+            "    Return the number of master names that match.",
             "SENTINELS <master-name>",
             "    Show a list of the other nodes.",
         ],

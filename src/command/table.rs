@@ -278,7 +278,7 @@ pub(super) fn unknown(args: Args<'_>) -> CmdError {
 }
 
 #[cold]
-fn unknown_subcommand(container: &Row, name: &[u8]) -> CmdError {
+pub(super) fn unknown_subcommand(container: &Row, name: &[u8]) -> CmdError {
     let name = &name[..name.len().min(128)];
     let container = container.command.name.to_ascii_uppercase();
     CmdError::quoting(&[b"ERR unknown subcommand '", name, b"'. Try ", container.as_bytes(), b" HELP."])

@@ -71,6 +71,11 @@ fn mode(
     prefixes: &[Box<[u8]>],
 ) -> Result<Mode, CmdError> {
     let now = client.tracking.as_ref().map(|tracked| tracked.tracker.mode);
+    if broadcast && super::sentinel::port::is_used_by(client) {
+        return Err(CmdError::new(
+            "ERR BCAST is not supported on sentinel-port, which tells nothing of keys",
+        ));
+    }
     if !broadcast && !prefixes.is_empty() {
         return Err(CmdError::new("ERR PREFIX option requires BCAST mode to be enabled"));
     }

@@ -109,6 +109,7 @@ pub const CLUSTER_LEASE_TIME: Id = Id::of("cluster-lease-time");
 pub const CLUSTER_PORT: Id = Id::of("cluster-port");
 pub const CLUSTER_ENABLED: Id = Id::of("cluster-enabled");
 pub const CLUSTER_ANNOUNCE_IP: Id = Id::of("cluster-announce-ip");
+pub const SENTINEL_PORT: Id = Id::of("sentinel-port");
 pub const SENTINEL_MASTER_NAMES: Id = Id::of("sentinel-master-names");
 pub const CLUSTER_ANNOUNCE_PORT: Id = Id::of("cluster-announce-port");
 pub const MAXMEMORY_EVICTION_TENACITY: Id = Id::of("maxmemory-eviction-tenacity");

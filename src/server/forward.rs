@@ -389,7 +389,13 @@ fn header<'r>(
         return Err(CallError::Full);
     }
     let has_report = sends_reports(sender);
-    let flags = [(has_report, REPORTS), (has_report && Detail::wanted(&worker.state) == Detail::Commands, REPORTS_COMMANDS), (caller.tracker.is_some(), TRACKS), (caller.no_touch, NO_TOUCH), (caller.imports, IMPORTS)];
+    let flags = [
+        (has_report, REPORTS),
+        (has_report && Detail::wanted(&worker.state) == Detail::Commands, REPORTS_COMMANDS),
+        (caller.tracker.is_some(), TRACKS),
+        (caller.no_touch, NO_TOUCH),
+        (caller.imports, IMPORTS),
+    ];
     Ok(RequestHeader {
         db: request.db as u32,
         known: worker.state.cluster.version(),

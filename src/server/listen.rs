@@ -42,6 +42,27 @@ pub fn bind(addr: SocketAddr, backlog: i32, shares: bool) -> io::Result<std::net
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// What a TCP port offers.
+#[derive(Clone, Copy)]
+pub(super) struct Service {
+    pub protocol: Protocol,
+    is_encrypted: bool,
+    /// Whether it has only the commands of a Redis Sentinel.
+    is_sentinel: bool,
+}
+
+impl Service {
+    pub const SENTINEL: Service = Service { is_sentinel: true, ..Service::plain(Protocol::Resp) };
+
+    pub const fn plain(protocol: Protocol) -> Service {
+        Service { protocol, is_encrypted: false, is_sentinel: false }
+    }
+
+    pub const fn encrypted(protocol: Protocol) -> Service {
+        Service { is_encrypted: true, ..Service::plain(protocol) }
+    }
+}
+
 /// An accepted connection, on its way to its worker.
 pub(super) struct Arrival {
     protocol: Protocol,
@@ -51,7 +72,7 @@ pub(super) struct Arrival {
 /// How a client has connected.
 enum Way {
     /// By TCP, encrypted or not.
-    Tcp { stream: std::net::TcpStream, peer: SocketAddr, is_encrypted: bool },
+    Tcp { stream: std::net::TcpStream, peer: SocketAddr, service: Service },
     /// By the Unix socket at `path`.
     Unix { stream: std::os::unix::net::UnixStream, path: String },
 }
@@ -65,14 +86,14 @@ impl Arrival {
     }
 }
 
-/// Accepts connections that speak `protocol`, for ever.
-pub(super) async fn accept(jobs: Arc<Jobs>, protocol: Protocol, is_encrypted: bool, listener: TcpListener) {
+/// Accepts connections to a port, for ever.
+pub(super) async fn accept(jobs: Arc<Jobs>, service: Service, listener: TcpListener) {
     loop {
         let accepted = match listener.accept().await {
-            Ok((stream, peer)) => stream.into_std().map(|stream| Way::Tcp { stream, peer, is_encrypted }),
+            Ok((stream, peer)) => stream.into_std().map(|stream| Way::Tcp { stream, peer, service }),
             Err(error) => Err(error),
         };
-        pass_on(&jobs, protocol, accepted).await;
+        pass_on(&jobs, service.protocol, accepted).await;
     }
 }
 
@@ -105,16 +126,17 @@ pub(super) fn receive(cohorts: &Rc<Cohorts>, listeners: &Arc<Listeners>, arrival
                 shared.set_flag(client_flag::UNIX, true);
             }
         }
-        Way::Tcp { stream, peer, is_encrypted } => {
+        Way::Tcp { stream, peer, service } => {
             let Ok(stream) = TcpStream::from_std(stream) else { return };
             let local = stream.local_addr().map_or_else(|_| String::new(), |addr| addr.to_string());
             set_up(&cohorts.worker, &stream);
-            if is_encrypted {
+            if service.is_encrypted {
                 let listeners = Arc::clone(listeners);
                 let arrival = agree(Rc::clone(cohorts), protocol, seat, listeners, stream, peer, local);
                 drop(tokio::task::spawn_local(arrival));
-            } else {
-                admit_tcp(cohorts, protocol, seat, Stream::Tcp(stream), peer, local);
+            } else if let Some(client) = admit_tcp(cohorts, protocol, seat, Stream::Tcp(stream), peer, local)
+            {
+                client.set_flag(client_flag::SENTINEL, service.is_sentinel);
             }
         }
     }

@@ -4,7 +4,7 @@
 
 use super::codec::Protocol;
 use super::jobs::Jobs;
-use super::listen;
+use super::listen::{self, Service};
 use crate::config::table::Id;
 use crate::config::{Config, id};
 use crate::process;
@@ -24,13 +24,14 @@ use std::task::{Context, Poll};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-/// The client ports: the directive of each, its protocol, and whether it is encrypted. They are opened in
-/// this order, so that a client which can connect to `port` can rely on the others, too.
-const PORTS: [(Id, Protocol, bool); 4] = [
-    (id::MEMCACHED_TLS_PORT, Protocol::Memcache, true),
-    (id::MEMCACHED_PORT, Protocol::Memcache, false),
-    (id::TLS_PORT, Protocol::Resp, true),
-    (id::PORT, Protocol::Resp, false),
+/// The client ports: the directive of each, and what it offers. They are opened in this order, so that a client which
+/// can connect to `port` can rely on the others, too.
+const PORTS: [(Id, Service); 5] = [
+    (id::MEMCACHED_TLS_PORT, Service::encrypted(Protocol::Memcache)),
+    (id::MEMCACHED_PORT, Service::plain(Protocol::Memcache)),
+    (id::SENTINEL_PORT, Service::SENTINEL),
+    (id::TLS_PORT, Service::encrypted(Protocol::Resp)),
+    (id::PORT, Service::plain(Protocol::Resp)),
 ];
 
 /// What a worker has to listen on next.
@@ -125,7 +126,7 @@ impl Listeners {
     }
 
     async fn serve_port(self: Arc<Self>, state: Arc<State>, at: usize, worker: usize, jobs: Arc<Jobs>) {
-        let (_, protocol, is_encrypted) = PORTS[at];
+        let (_, service) = PORTS[at];
         let mut tasks: Vec<(i32, JoinHandle<()>)> = Vec::new();
         loop {
             let sockets = poll_fn(|task| self.ports[at].slots[worker].poll_take(task)).await;
@@ -138,9 +139,9 @@ impl Listeners {
                     Ok(listener) => {
                         let fd = listener.as_raw_fd();
                         if let Ok(address) = listener.local_addr() {
-                            note_open(&state, protocol, fd, format!("tcp:{address}"));
+                            note_open(&state, service.protocol, fd, format!("tcp:{address}"));
                         }
-                        let accept = listen::accept(Arc::clone(&jobs), protocol, is_encrypted, listener);
+                        let accept = listen::accept(Arc::clone(&jobs), service, listener);
                         tasks.push((fd, tokio::task::spawn_local(accept)));
                     }
                     Err(error) => tracing::error!(%error, "cannot listen"),

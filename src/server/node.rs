@@ -340,6 +340,7 @@ fn run_worker(
             tokio::task::spawn_local(pressure::follow(worker.clone()));
             tokio::task::spawn_local(strays::follow(worker.clone()));
             tokio::task::spawn_local(switch_master::follow(worker.clone()));
+            tokio::task::spawn_local(switch_master::share_port(worker.clone()));
         }
         let freed = Arc::clone(&state);
         tokio::task::spawn_local(async move { freed.lazyfree.take_back().await });

@@ -41,6 +41,7 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     let moved = [
         (id::PORT, "Unable to listen on this port. Check server logs."),
         (id::TLS_PORT, "Unable to listen on this port. Check server logs."),
+        (id::SENTINEL_PORT, "Unable to listen on this port. Check server logs."),
         (id::BIND, "Failed to bind to specified addresses."),
     ];
     let opened = match moved.into_iter().find(|(directive, _)| change.touches(*directive)) {

@@ -5,7 +5,7 @@ use super::codec::Turn;
 use super::mail;
 use crate::command::engine::call::{self, Flow, Foreseen, Site};
 use crate::command::engine::unconfirmed::Before;
-use crate::command::{Group, table};
+use crate::command::{Group, sentinel, table};
 use crate::config::id;
 use shoal_protocol::resp::{Limits, Mark, Output, ParseError, RequestParser};
 
@@ -15,6 +15,7 @@ const MAX_OUTPUT_BYTES: usize = 16 << 20;
 /// Runs every complete request in the present input of `ahead`; returns how many bytes were consumed.
 pub(super) fn run(site: &mut Site, parser: &mut RequestParser, ahead: &mut Ahead) -> (usize, Turn) {
     let (bytes, mut consumed) = (ahead.input(), 0);
+    let is_sentinel = sentinel::port::is_used_by(site.client);
     while consumed < bytes.len() {
         // Only the full parser enforces the limits for unauthenticated clients, and it must finish a request
         // that it has started.
@@ -35,7 +36,9 @@ pub(super) fn run(site: &mut Site, parser: &mut RequestParser, ahead: &mut Ahead
             },
         };
         let reply = site.out.mark();
-        let flow = if site.state.cluster.is_on() {
+        let flow = if is_sentinel {
+            sentinel::port::call(site, request.args)
+        } else if site.state.cluster.is_on() {
             call_in_cluster(site, &request, &bytes[consumed..request.end])
         } else {
             call::call(site, request.args, request.foreseen)

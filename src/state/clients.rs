@@ -98,6 +98,8 @@ pub mod client_flag {
     pub const INTERNAL: u32 = 1 << 12;
     /// Waits for a key on behalf of a client of another node, which counts the request.
     pub(crate) const REPORTS: u32 = 1 << 20;
+    /// Connected to `sentinel-port`.
+    pub(crate) const SENTINEL: u32 = 1 << 21;
 }
 
 /// Figures of a connection, updated by its worker as it goes. Sizes in bytes.

@@ -4,7 +4,7 @@
 //! Publishing takes only a read lock, so it may be done while partitions are held: the events of one key are
 //! sent in the order they happened.
 
-use super::clients::{ClientShared, Mail};
+use super::clients::{ClientShared, Mail, client_flag};
 use crate::store::hasher::hash;
 use crate::text::glob::glob_match;
 use hashbrown::HashMap;
@@ -63,9 +63,10 @@ struct Message<'a> {
 }
 
 impl Message<'_> {
-    fn send(&mut self, to: &Receivers) -> usize {
+    /// Sends it to those of the receivers that have none of the `excluded` flags.
+    fn send(&mut self, to: &Receivers, excluded: u32) -> usize {
         let mut receivers = 0;
-        for client in to.iter().filter(|client| !client.is_closed()) {
+        for client in to.iter().filter(|client| !client.is_closed() && !client.has_flag(excluded)) {
             receivers += 1;
             let resp3 = client.resp3.load(Ordering::Relaxed);
             let (slot, proto) =
@@ -132,6 +133,16 @@ impl PubSub {
 
     /// Sends `text` to the subscribers of the channel or shard channel `channel`, and returns their number.
     pub fn publish(&self, kind: Kind, channel: &[u8], text: &[u8]) -> usize {
+        self.send(kind, channel, text, client_flag::SENTINEL)
+    }
+
+    /// Publishes an event of a sentinel. The subscribers on `sentinel-port` get nothing else.
+    pub(crate) fn announce(&self, channel: &[u8], text: &[u8]) {
+        self.send(Kind::Channel, channel, text, 0);
+    }
+
+    #[inline]
+    fn send(&self, kind: Kind, channel: &[u8], text: &[u8], excluded: u32) -> usize {
         if self.count.load(Ordering::Relaxed) == 0 {
             return 0;
         }
@@ -140,15 +151,15 @@ impl PubSub {
             let shards = self.shards.read();
             return shards
                 .get(channel)
-                .map_or(0, |clients| message(&[b"smessage", channel, text]).send(clients));
+                .map_or(0, |clients| message(&[b"smessage", channel, text]).send(clients, excluded));
         }
         let mut receivers = 0;
         if let Some(clients) = self.channels.read().get(channel) {
-            receivers += message(&[b"message", channel, text]).send(clients);
+            receivers += message(&[b"message", channel, text]).send(clients, excluded);
         }
         for (pattern, clients) in self.patterns.read().iter() {
             if glob_match(pattern, channel, false) {
-                receivers += message(&[b"pmessage", pattern, channel, text]).send(clients);
+                receivers += message(&[b"pmessage", pattern, channel, text]).send(clients, excluded);
             }
         }
         receivers

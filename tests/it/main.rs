@@ -31,6 +31,7 @@ mod paused;
 mod reach;
 mod room;
 mod sandbox;
+mod sentinel;
 mod statistics;
 mod tls;
 mod transactions;

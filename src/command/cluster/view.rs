@@ -10,6 +10,7 @@ use crate::state::partition::{SLOTS, SLOTS_PER_PARTITION};
 use std::collections::BTreeSet;
 
 /// A node as clients see it.
+#[derive(Clone)]
 pub struct Place {
     /// The node id in the metadata; 0 for a standalone node.
     pub id: NodeId,
@@ -216,6 +217,10 @@ fn own_address(cx: &Cx) -> (String, i64) {
     let is_tls = cx.client.shared.has_flag(client_flag::TLS);
     let announced = if is_tls { id::CLUSTER_ANNOUNCE_TLS_PORT } else { id::CLUSTER_ANNOUNCE_PORT };
     let port = match config.int(announced) {
+        0 if cx.client.shared.has_flag(client_flag::SENTINEL) => match config.int(id::PORT) {
+            0 => config.int(id::TLS_PORT),
+            port => port,
+        },
         0 => port.parse().ok().filter(|port| *port > 0).unwrap_or(config.int(id::PORT)),
         port => port,
     };

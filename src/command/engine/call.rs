@@ -310,7 +310,7 @@ fn refuse_http(site: &mut Site) {
 
 /// Answers a request that does not run, and marks a transaction being queued as aborted.
 #[cold]
-fn reject(site: &mut Site, args: Args, error: &CmdError) {
+pub(in crate::command) fn reject(site: &mut Site, args: Args, error: &CmdError) {
     if let Some(multi) = &mut site.client.multi {
         multi.aborted = true;
     }

@@ -65,9 +65,16 @@ pub(super) const CLUSTER: Group = Group {
             Kind::Words(value::names),
             "mymaster",
             "The names by which clients that are set up for Redis Sentinel find this cluster: every node acts as \
-             a sentinel, on its usual port.",
+             a sentinel, on its usual port and on sentinel-port.",
         )
         .shared(),
+        row(
+            "sentinel-port",
+            PORT,
+            "0",
+            "TCP port on which this node answers as a Redis Sentinel does, and nothing else; 0 turns it off. \
+             StackExchange.Redis needs it for its Sentinel mode.",
+        ),
         row(
             "cluster-view",
             Kind::Enum(&["standalone", "cluster"]),
