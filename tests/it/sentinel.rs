@@ -35,7 +35,7 @@ fn shape(reply: &Value) -> String {
         Value::Map(pairs) => {
             format!("{{{:?}}}", pairs.iter().map(|(name, value)| field(name, value)).collect::<Vec<_>>())
         }
-        Value::Array(items) if items.len() > 4 && items.len() % 2 == 0 => {
+        Value::Array(items) if items.len() > 4 && items.len().is_multiple_of(2) => {
             format!("{:?}", items.chunks(2).map(|pair| field(&pair[0], &pair[1])).collect::<Vec<_>>())
         }
         Value::Array(items) => format!("{:?}", items.iter().map(shape).collect::<Vec<_>>()),
