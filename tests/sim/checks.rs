@@ -38,22 +38,27 @@ impl Checks {
 }
 
 /// Whether a node would serve a request for a partition now.
-fn serves(w: &World, at: usize, number: u8) -> bool {
-    let node = &w.nodes[at];
-    let serves = |own: &replication::Replication| own.role == replication::Role::Primary;
-    node.alive
-        && node.state.cluster.has_lease()
-        && node.state.keyspace.enter(number).replication.as_deref().is_some_and(serves)
+pub fn serves(w: &World, at: usize, number: u8) -> bool {
+    w.nodes[at].alive && leads(w, at, number) && {
+        node::set_clock(w, at);
+        w.nodes[at].state.cluster.has_lease()
+    }
 }
 
-/// Checks that must hold at every moment.
-pub fn after_each(w: &mut World) {
-    for at in 0..w.nodes.len() {
-        node::set_clock(w, at);
+fn leads(w: &World, at: usize, number: u8) -> bool {
+    let partition = w.nodes[at].state.keyspace.enter(number);
+    partition.replication.as_ref().is_some_and(|own| own.role == replication::Role::Primary)
+}
+
+/// Checks what must hold at every moment, after a task of node `at`: only its own tasks make a node serve.
+pub fn after_task(w: &World, at: usize) {
+    let node = &w.nodes[at];
+    if !node.alive || !node.state.cluster.has_lease() {
+        return;
     }
-    for number in 0..w.setting.partitions as u8 {
-        let serving: Vec<usize> = (0..w.nodes.len()).filter(|at| serves(w, *at, number)).collect();
-        assert!(serving.len() < 2, "partition {number} is served by nodes {serving:?} at once");
+    for number in (0..w.setting.partitions as u8).filter(|number| leads(w, at, *number)) {
+        let other = (0..w.nodes.len()).find(|other| *other != at && serves(w, *other, number));
+        assert!(other.is_none(), "partition {number} is served by nodes {at} and {other:?} at once");
     }
 }
 

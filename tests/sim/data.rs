@@ -4,9 +4,10 @@
 
 use crate::network::{self, Answer, Body, ConnId, Heard, Kind, Known, Waiting};
 use crate::node;
-use crate::planted::Fault;
+use crate::planted::{self, Fault};
 use crate::world::{MS, World};
 use bytes::Bytes;
+use shoal::cluster::link::VERSIONS;
 use shoal::cluster::metadata::{Metadata, NodeId};
 use shoal::command::engine::call::{self, Flow, Site};
 use shoal::command::engine::client::Client;
@@ -136,7 +137,7 @@ fn run(w: &mut World, at: usize, request: &[Vec<u8>], as_peer: bool) -> Ran {
     if let Some(mut forwarded) = forwarded {
         return Ran::Elsewhere(forwarded.parts.remove(0));
     }
-    let reply = out.take_bytes();
+    let (reply, waits) = (out.take_bytes(), planted::trust_keepers(w, at, key_of(request), waits));
     crate::checks::after_serving(w, at, key_of(request));
     Ran::Answered(reply, waits)
 }
@@ -334,6 +335,7 @@ fn connect_stream(w: &mut World, at: usize, stream: Arc<ReplicationStream>, trie
             let senders = &mut w.nodes[at].data.senders;
             if let Some(sender) = senders.iter_mut().find(|sender| Arc::ptr_eq(&sender.stream, &stream)) {
                 sender.conn = Some(conn);
+                stream.note_version(VERSIONS.1);
             }
         }
         None if tries > 1 => w.on_node(at, 50 * MS, move |w| connect_stream(w, at, stream, tries - 1)),
@@ -355,22 +357,36 @@ fn send_streams(w: &mut World, at: usize) {
         {
             sender.sent = frame.end;
             sender.under_way += 1;
+            // A frame may end after any record.
+            let mut records = frame.records;
+            while w.net.is_held(at, crate::consensus::place(sender.stream.node))
+                && let Some(first) = split_first(&mut records)
+            {
+                network::request(w, conn, Body::Replication(first), Waiting::new(|_, _| {}));
+            }
             let (stream, position) = (Arc::clone(&sender.stream), sender.sent);
             let waiting = Waiting::new(move |w, heard| acknowledged(w, at, &stream, position, &heard));
-            network::request(w, conn, Body::Replication(frame.records), waiting);
+            network::request(w, conn, Body::Replication(records), waiting);
         }
         true
     });
     // A stream that has broken immediately is removed.
     senders.append(&mut w.nodes[at].data.senders);
     let map = w.nodes[at].state.cluster.map();
-    let due = senders.iter_mut().flat_map(|sender| {
+    let due = senders.iter_mut().filter(|sender| sender.hints.is_on()).flat_map(|sender| {
         let stream = Arc::clone(&sender.stream);
         sender.hints.due(&map, |_| true).into_iter().map(move |hint| (Arc::clone(&stream), hint))
     });
     let due: Vec<_> = due.collect();
     w.nodes[at].data.senders = senders;
     due.into_iter().for_each(|(stream, hint)| send_hint(w, at, &stream, hint));
+}
+
+/// Takes the first of several records.
+fn split_first(records: &mut Bytes) -> Option<Bytes> {
+    let mut rest = &records[..];
+    Record::read(&mut rest).filter(|_| !rest.is_empty())?;
+    Some(records.split_to(records.len() - rest.len()))
 }
 
 /// Finds out regularly whether the replica answers.
@@ -436,7 +452,8 @@ pub fn take_records(w: &mut World, at: usize, conn: ConnId, id: u64, records: By
 
 /// Applies received records.
 fn apply_records(w: &mut World, at: usize) {
-    let conns: Vec<ConnId> = w.nodes[at].data.appliers.keys().copied().collect();
+    let busy = w.nodes[at].data.appliers.iter().filter(|(_, applier)| !applier.queue.is_empty());
+    let conns: Vec<ConnId> = busy.map(|(conn, _)| *conn).collect();
     for conn in conns {
         let Some(mut applier) = w.nodes[at].data.appliers.remove(&conn) else { continue };
         let state = Arc::clone(&w.nodes[at].state);
@@ -449,9 +466,12 @@ fn apply_records(w: &mut World, at: usize) {
             if rest.is_empty() {
                 network::reply(w, conn, id, Some(Answer::Done));
             } else {
-                let (record, effects) = Record::read(&mut rest).expect("a record as it was written");
+                let (mut record, effects) = Record::read(&mut rest).expect("a record as it was written");
                 let mut effects = effects.to_vec();
-                if matches!(record, Record::Entry(_)) {
+                if let Record::Entry(head) = &mut record {
+                    if w.errs(Fault::RelabelsEntries, 100) {
+                        head.origin = 0;
+                    }
                     if w.errs(Fault::AppliesTwice, 5) {
                         effects.extend_from_within(..);
                     }

@@ -1,10 +1,9 @@
-//! Random faults, one after another, until the phase with faults ends.
+//! Random faults and [`stories`], one after another, until the phase with faults ends.
 
 use crate::checks::can_lose;
 use crate::consensus::{self, Entry};
-use crate::network;
-use crate::node;
 use crate::world::{MS, World};
+use crate::{network, node, stories};
 use shoal::cluster::metadata::Change;
 use std::sync::Arc;
 
@@ -15,18 +14,24 @@ pub const SPLIT_MS: u64 = 40_000;
 
 /// Starts causing faults.
 pub fn begin(w: &mut World) {
-    w.after(300 * MS, next);
+    // Stories need a sound cluster, which is likeliest at first.
+    w.after(300 * MS, |w| next(w, 70));
 }
 
-fn next(w: &mut World) {
-    if !w.trouble {
-        return;
+/// Causes the next fault, which is one of the [`stories`] in `percent` of the cases.
+fn next(w: &mut World, percent: u32) {
+    if w.trouble && !(w.chance(percent) && stories::tell(w)) {
+        strike(w);
+        go_on(w);
     }
-    strike(w);
+}
+
+/// Schedules the next fault.
+pub fn go_on(w: &mut World) {
     let pause = w.setting.pause_ms;
     // Occasionally two faults coincide.
     let pause = if w.chance(25) { w.between_ms(0, 20) } else { w.between_ms(pause / 4, pause) };
-    w.after(pause, next);
+    w.after(pause, |w| next(w, 15));
 }
 
 fn strike(w: &mut World) {
@@ -36,7 +41,11 @@ fn strike(w: &mut World) {
     let long = w.between_ms(400, 4500);
     let duration = if w.rng.bool() { short } else { long };
     match w.rng.u32(..100) {
-        0..20 if w.nodes[at].alive && w.nodes[at].paused_until <= w.now => {
+        0..3 => {
+            w.note(|| format!("n{at} applies no maps for {} ms", short / MS));
+            w.nodes[at].lags_until = w.now + short;
+        }
+        3..20 if w.nodes[at].alive && w.nodes[at].paused_until <= w.now => {
             w.note(|| format!("n{at} is paused for {} ms", duration / MS));
             w.nodes[at].paused_until = w.now + duration;
         }
@@ -79,12 +88,18 @@ fn isolate(w: &mut World, at: usize, duration: u64) {
     }
 }
 
-fn crash(w: &mut World, at: usize) {
+/// Ends the process of a node, unless that would lose data or the majority.
+pub fn crash(w: &mut World, at: usize) {
     let with_disk = w.chance(80);
     let is_member = w.group.last().members.contains_key(&w.nodes[at].id);
     if !w.nodes[at].alive || !is_member || !can_lose(w, at, with_disk) {
         return;
     }
+    kill(w, at, with_disk);
+}
+
+/// Ends the process of a node, which starts again if it is left `with_disk`.
+pub fn kill(w: &mut World, at: usize, with_disk: bool) {
     node::stop(w, at);
     if with_disk {
         start_again(w, at);
@@ -124,7 +139,7 @@ fn drain(w: &mut World, at: usize) {
 }
 
 /// Asks for a change as an administrator does.
-fn propose(w: &mut World, change: &Change) {
+pub fn propose(w: &mut World, change: &Change) {
     for leader in 0..w.nodes.len() {
         let change = change.clone();
         w.on_node(leader, 0, move |w| consensus::propose(w, leader, Entry::Change(change), |_, _| {}));

@@ -14,6 +14,7 @@ mod history;
 mod network;
 mod node;
 mod planted;
+mod stories;
 mod world;
 
 use std::cell::RefCell;

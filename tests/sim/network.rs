@@ -12,6 +12,7 @@ use shoal::cluster::metadata::{Change, Member, Outcome};
 use shoal::command::engine::recall::Again;
 use shoal::state::completions::Attempt;
 use shoal::state::copies::{Position, Question};
+use shoal::state::replication::Record;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -127,6 +128,9 @@ pub struct Network {
     conns: Vec<Conn>,
     /// The cuts by direction, with their number and the start of the last one.
     cuts: BTreeMap<(usize, usize), (u32, u64)>,
+    /// Replication from one node to another that stalls, as a single connection may: at the records of which partition,
+    /// and after how many of them.
+    holds: BTreeMap<(usize, usize), (u8, usize)>,
     /// Until this time, all messages take longer.
     pub slow_until: u64,
 }
@@ -134,6 +138,28 @@ pub struct Network {
 impl Network {
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cuts.get(&(from, to)).is_some_and(|(count, _)| *count > 0)
+    }
+
+    /// Whether replication from one node to another is [held](hold).
+    pub fn is_held(&self, from: usize, to: usize) -> bool {
+        self.holds.contains_key(&(from, to))
+    }
+
+    /// Whether the next message in a direction of a connection gets past a [`hold`].
+    fn passes(&mut self, conn: ConnId, direction: usize) -> bool {
+        let Conn { ends, directions, .. } = &self.conns[conn];
+        let hold = self.holds.get_mut(&(ends[0].0, ends[1].0));
+        let (Some(Message::Request(_, Body::Replication(records))), Some((held, left))) =
+            (directions[direction].queue.front(), hold)
+        else {
+            return true;
+        };
+        let Some((Record::Entry(head) | Record::Begin(head) | Record::Part(head) | Record::Last(head), _)) =
+            Record::read(&mut &records[..])
+        else {
+            return true;
+        };
+        head.partition != *held || left.checked_sub(1).map(|less| *left = less).is_some()
     }
 
     /// The node that opened a connection.
@@ -237,7 +263,7 @@ fn deliver(w: &mut World, conn: ConnId, direction: usize) {
     if this.is_broken {
         return;
     }
-    if w.net.is_cut(from.0, to.0) {
+    if w.net.is_cut(from.0, to.0) || !w.net.passes(conn, direction) {
         return w.after(10 * MS, move |w| deliver(w, conn, direction));
     }
     let Some(message) = w.net.conns[conn].directions[direction].queue.pop_front() else { return };
@@ -297,6 +323,16 @@ pub fn cut(w: &mut World, from: usize, to: usize, duration: u64) {
             entry.0 = entry.0.saturating_sub(1);
         }
     });
+}
+
+/// Stalls replication from one node to another after so many further `records` of `partition`.
+pub fn hold(w: &mut World, from: usize, to: usize, partition: u8, records: usize) {
+    w.net.holds.insert((from, to), (partition, records));
+}
+
+/// Ends all holds.
+pub fn release(w: &mut World) {
+    w.net.holds.clear();
 }
 
 /// Ends all cuts.

@@ -27,6 +27,8 @@ pub struct Node {
     pub life: u64,
     pub alive: bool,
     pub paused_until: u64,
+    /// Until this time it applies no maps, as if a long command held a partition.
+    pub lags_until: u64,
     /// The node's clock: its value when the process started, the true time then, and its speed in
     /// thousandths.
     clock: (u64, u64, u64),
@@ -92,6 +94,7 @@ fn process(w: &mut World, id: NodeId, raft: Raft, life: u64) -> Node {
         life,
         alive: true,
         paused_until: 0,
+        lags_until: 0,
         clock: (base, w.now, rate),
         incarnation,
         // Keys are few and small here, so copies are transferred in many small parts.
@@ -417,7 +420,8 @@ fn look_after_members(w: &mut World, at: usize) {
     let ended = map.members.keys().filter(|node| network::refuses(w, at, consensus::place(**node)));
     let ended = ended.copied().collect();
     w.nodes[at].leader.note_processes(BTreeSet::new(), ended);
-    let changes = w.nodes[at].leader.wants(&map, now_ns);
+    let mut changes = w.nodes[at].leader.wants(&map, now_ns);
+    crate::planted::hurry_keepers(w, &map, &mut changes);
     if changes.is_empty() {
         return set_voters(w, at);
     }
@@ -449,6 +453,10 @@ pub fn follow(w: &mut World, at: usize) {
     let knows = map.members.get(&node.id).is_some_and(|me| me.incarnation == node.incarnation);
     if !knows || node.is_stopping || map.version == node.state.cluster.version() {
         return;
+    }
+    if node.lags_until > w.now {
+        let wait = node.lags_until - w.now;
+        return w.on_node(at, wait, move |w| follow(w, at));
     }
     let version = map.version;
     let now_ns = node.state.cluster.now_ns();

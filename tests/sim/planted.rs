@@ -1,10 +1,16 @@
 //! Bugs planted on purpose, to verify that the checks find them. They are implemented here, around the
 //! simulated parts, which do not know of them.
 
-use crate::world::{Setting, Trace};
+use crate::world::{MS, Setting, Trace, World};
+use shoal::cluster::keepers;
+use shoal::cluster::metadata::{Change, Metadata};
+use shoal::state::partition::partition_of;
+use shoal::state::replication::{Record, Replication, ReplicationStream, Role, Waits};
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
 /// A bug that takes effect always or occasionally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,10 +33,18 @@ pub enum Fault {
     WithholdsHints,
     /// A request that is sent again is run without a look at the records.
     RunsTwice,
+    /// Keepers stand in for a replica that lacks the first entry of the epoch.
+    StandsInBeforeTheEpoch,
+    /// Keepers stand in for an in-sync replica that lacks a part of its full sync.
+    StandsInDuringFullSync,
+    /// Entries that a new primary passes on count as written in its own epoch.
+    RelabelsEntries,
+    /// Keepers change before all members know the number of copies.
+    HurriesKeepers,
 }
 
 /// For each bug, the number of seeds within which it must be found, and words of the expected failure.
-const FAULTS: [(Fault, u64, &[&str]); 9] = [
+const FAULTS: [(Fault, u64, &[&str]); 13] = [
     (Fault::AcknowledgesEarly, 60, &["no order explains"]),
     (Fault::OutstaysItsLease, 60, &["at once"]),
     (Fault::PromotesAnyone, 60, &["no order explains"]),
@@ -38,10 +52,82 @@ const FAULTS: [(Fault, u64, &[&str]); 9] = [
     (Fault::AppliesTwice, 60, &["partition", "no order explains"]),
     (Fault::LeavesOut, 60, &["partition", "no order explains"]),
     (Fault::RunsLate, 150, &["is run in epoch"]),
-    // One seed in 55 finds it.
-    (Fault::WithholdsHints, 400, &["no order explains"]),
+    (Fault::WithholdsHints, 200, &["no order explains"]),
     (Fault::RunsTwice, 60, &["no order explains"]),
+    (Fault::StandsInBeforeTheEpoch, 200, &["no order explains"]),
+    (Fault::StandsInDuringFullSync, 200, &["no order explains"]),
+    (Fault::RelabelsEntries, 200, &["no order explains"]),
+    (Fault::HurriesKeepers, 200, &["no order explains"]),
 ];
+
+/// What an answer about `key` waits for in place of `waits`, if keepers stand in where they must not.
+pub fn trust_keepers(w: &mut World, at: usize, key: &[u8], waits: Waits) -> Waits {
+    let during_full_sync = match w.setting.planted {
+        Some(Fault::StandsInBeforeTheEpoch) if !waits.is_empty() => false,
+        Some(Fault::StandsInDuringFullSync) if !waits.is_empty() => true,
+        _ => return waits,
+    };
+    let goals =
+        w.nodes[at].state.keyspace.enter(partition_of(key)).replication.as_ref().map(|own| own.goals());
+    let is_trusted = move || {
+        goals.iter().flatten().all(|(stream, position)| {
+            stream.is_safe(*position)
+                || stream.kept() >= *position && is_in_full_sync(stream) == during_full_sync
+        })
+    };
+    // The answer waits for the only record of a stream that goes nowhere.
+    let (gate, mut gated) = (ReplicationStream::new(0, 0), Waits::default());
+    let mut own = Replication::new(Role::Primary, 0);
+    own.attach(Arc::clone(&gate), 0);
+    own.effects().push(0);
+    own.commit(0);
+    own.add_waits(&mut gated, false);
+    open_gate(w, at, gate, waits, is_trusted);
+    gated
+}
+
+fn open_gate(
+    w: &mut World,
+    at: usize,
+    gate: Arc<ReplicationStream>,
+    mut waits: Waits,
+    is_trusted: impl Fn() -> bool + 'static,
+) {
+    match waits.poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(false) => gate.lose(),
+        Poll::Pending if !is_trusted() => {
+            w.on_node(at, 5 * MS, move |w| open_gate(w, at, gate, waits, is_trusted))
+        }
+        _ => gate.release(),
+    }
+}
+
+/// Whether the node of `stream` has yet to acknowledge a part of a full sync.
+fn is_in_full_sync(stream: &ReplicationStream) -> bool {
+    let frames =
+        std::iter::successors(stream.frame_after(stream.acked()), |frame| stream.frame_after(frame.end));
+    frames.into_iter().any(|frame| {
+        let mut rest = &frame.records[..];
+        std::iter::from_fn(|| Record::read(&mut rest)).any(|(record, _)| !matches!(record, Record::Entry(_)))
+    })
+}
+
+/// Adds to the `changes` that a leader wants, if it does not wait for members to learn the number of copies.
+pub fn hurry_keepers(w: &World, map: &Metadata, changes: &mut Vec<Change>) {
+    if w.setting.planted != Some(Fault::HurriesKeepers)
+        || changes.iter().any(|change| matches!(change, Change::Keeper { .. }))
+        || w.nodes.iter().all(|node| !node.alive || node.state.cluster.map().copies == map.copies)
+    {
+        return;
+    }
+    changes.extend(keepers::step(map, |node| {
+        let cluster = &w.nodes[crate::consensus::place(node)].state.cluster;
+        let known = cluster.map();
+        let epochs =
+            known.partitions.iter().zip(&map.partitions).all(|(known, now)| known.epoch == now.epoch);
+        epochs && known.members == map.members && known.keepers == map.keepers && !cluster.relies_on_keepers()
+    }));
+}
 
 /// The failure found in a run with `fault`, if any.
 fn find(fault: Fault, seed: u64) -> Option<String> {
@@ -67,6 +153,15 @@ fn find(fault: Fault, seed: u64) -> Option<String> {
 
 #[test]
 fn planted_faults_are_found() {
+    // With a name, counts how many of the usual seeds find that bug.
+    if let Ok(name) = std::env::var("SHOAL_SIM_PLANTED") {
+        let (fault, ..) =
+            FAULTS.into_iter().find(|(fault, ..)| format!("{fault:?}") == name).expect("a bug's name");
+        let count = crate::number("SHOAL_SIM_SEEDS").unwrap_or(200);
+        let found: Vec<u64> = (1..=count).filter(|seed| find(fault, *seed).is_some()).collect();
+        println!("{fault:?} is found by {} of {count} seeds: {found:?}", found.len());
+        return assert!(!found.is_empty());
+    }
     for (fault, within, words) in FAULTS {
         let found = (1..=within).find_map(|seed| Some((seed, find(fault, seed)?)));
         let Some((seed, what)) = found else { panic!("{fault:?} is not found by {within} seeds") };

@@ -14,6 +14,7 @@ use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::rc::Rc;
+use std::sync::LazyLock;
 
 /// A millisecond in ns.
 pub const MS: u64 = 1_000_000;
@@ -73,8 +74,8 @@ impl Trace {
             self.digest = (self.digest ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         }
         self.lines += 1;
-        let keep = std::env::var("SHOAL_SIM_TRACE").ok().and_then(|n| n.parse().ok()).unwrap_or(150);
-        if self.tail.len() >= keep {
+        static KEPT: LazyLock<u64> = LazyLock::new(|| crate::number("SHOAL_SIM_TRACE").unwrap_or(150));
+        if self.tail.len() as u64 >= *KEPT {
             self.tail.pop_front();
         }
         self.tail.push_back(line);
@@ -181,7 +182,6 @@ impl World {
             self.now = at;
             let Some((place, life)) = owner else {
                 task(self);
-                crate::checks::after_each(self);
                 continue;
             };
             let node = &self.nodes[place];
@@ -196,7 +196,7 @@ impl World {
             crate::node::set_clock(self, place);
             task(self);
             crate::data::settle(self, place);
-            crate::checks::after_each(self);
+            crate::checks::after_task(self, place);
         }
         self.now = until;
     }

@@ -130,6 +130,7 @@ pub struct ReplicationStream {
     version: AtomicU16,
     /// How many bytes of memory the node had left when it last acknowledged anything.
     room: AtomicU64,
+    turns: AtomicU64,
     lost: AtomicBool,
     broken: AtomicBool,
     waiters: Mutex<Vec<(u64, Waker)>>,
@@ -147,6 +148,8 @@ struct Queue {
     framed: u64,
     /// The positions and sizes of unacknowledged records of more than [`LARGE_RECORD_BYTES`].
     large: VecDeque<(u64, usize)>,
+    /// The size of the arguments that are being staged.
+    staging: usize,
 }
 
 /// Consecutive records of a stream.
@@ -199,6 +202,7 @@ impl ReplicationStream {
             required: AtomicU64::new(0),
             version: AtomicU16::new(0),
             room: AtomicU64::new(u64::MAX),
+            turns: AtomicU64::new(0),
             lost: AtomicBool::new(false),
             broken: AtomicBool::new(false),
             waiters: Mutex::default(),
@@ -288,11 +292,34 @@ impl ReplicationStream {
         self.acked.load(Ordering::Acquire)
     }
 
-    /// The size of the next large record that the node has to acknowledge, in bytes; 0 if there is none.
+    /// The size of the next large record that the node has to acknowledge, and of staged arguments, in bytes; 0 if there is none.
     pub fn awaited_bytes(&self) -> usize {
         let mut queue = self.queue.lock();
         while queue.large.pop_front_if(|(position, _)| self.has(*position)).is_some() {}
-        queue.large.front().map_or(0, |(_, bytes)| *bytes)
+        queue.large.front().map_or(0, |(_, bytes)| *bytes) + queue.staging
+    }
+
+    /// Records that an argument of so many `bytes` is being staged. An entry that refers to it takes as long as a large one.
+    pub(in crate::state) fn begin_staging(&self, bytes: usize) {
+        self.queue.lock().staging += bytes;
+    }
+
+    /// Records that no further entries refer to that argument.
+    pub(in crate::state) fn end_staging(&self, bytes: usize) {
+        let mut queue = self.queue.lock();
+        let end = queue.appended;
+        queue.staging -= bytes;
+        queue.large.push_back((end, bytes));
+    }
+
+    /// Records that the task which sends the stream has had a turn. It does so regularly, unless its thread is held up.
+    pub(crate) fn note_turn(&self) {
+        self.turns.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How often [`ReplicationStream::note_turn`] was called.
+    pub(in crate::state) fn turns(&self) -> u64 {
+        self.turns.load(Ordering::Relaxed)
     }
 
     /// The number of unacknowledged records.
@@ -318,14 +345,17 @@ impl ReplicationStream {
     /// Whether the record at `position` outlives this node: the replica has applied it, or enough keepers have it.
     #[inline]
     pub fn is_safe(&self, position: u64) -> bool {
-        self.has(position)
-            || self.kept.load(Ordering::Acquire) >= position
-                && self.has(self.required.load(Ordering::Acquire))
+        self.has(position) || self.kept() >= position && self.has(self.required.load(Ordering::Acquire))
     }
 
     /// Whether the replica has applied everything that was kept for it, under this primary or an earlier one.
     pub fn has_all_kept(&self) -> bool {
-        self.has(self.kept.load(Ordering::Acquire)) && self.has(self.required.load(Ordering::Acquire))
+        self.has(self.kept()) && self.has(self.required.load(Ordering::Acquire))
+    }
+
+    /// The position up to which enough keepers have all entries.
+    pub fn kept(&self) -> u64 {
+        self.kept.load(Ordering::Acquire)
     }
 
     /// Records that enough keepers have all entries up to `position`.
