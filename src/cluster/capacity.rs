@@ -58,7 +58,8 @@ impl Capacity {
 
     /// Whether any of `nodes` has a `maxmemory`.
     pub(crate) fn is_any_limited(map: &Metadata, mut nodes: impl Iterator<Item = NodeId>) -> bool {
-        nodes.any(|node| Capacity::of(map, node).is_some_and(|capacity| capacity.is_limit))
+        all(map, CAPACITY).next().is_some()
+            && nodes.any(|node| Capacity::of(map, node).is_some_and(|capacity| capacity.is_limit))
     }
 
     /// The settings that remove the capacities of former members.
@@ -91,9 +92,10 @@ impl Shortage {
 /// How many of `total` things each of `nodes` should have, in proportion to their memory, rounded up, and `most` at most.
 /// Without any `maxmemory`, all have the same share. A node that has not told counts as the largest.
 pub(crate) fn shares(map: &Metadata, nodes: &[NodeId], total: usize, most: usize) -> BTreeMap<NodeId, usize> {
-    let is_limited = Capacity::is_any_limited(map, nodes.iter().copied());
-    let bytes =
-        |node: &NodeId| Capacity::of(map, *node).filter(|_| is_limited).map(|capacity| capacity.bytes);
+    if !Capacity::is_any_limited(map, nodes.iter().copied()) {
+        return nodes.iter().map(|node| (*node, total.div_ceil(nodes.len()))).collect();
+    }
+    let bytes = |node: &NodeId| Capacity::of(map, *node).map(|capacity| capacity.bytes);
     let largest = nodes.iter().filter_map(bytes).max().unwrap_or(1);
     let mut weights: Vec<(u128, NodeId)> =
         nodes.iter().map(|node| (bytes(node).unwrap_or(largest).max(1).into(), *node)).collect();

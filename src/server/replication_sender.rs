@@ -155,6 +155,7 @@ impl Sending {
     /// Has keepers keep what the node does not acknowledge.
     fn hint(&mut self, task: &mut Context<'_>) {
         while self.checks.poll_tick(task).is_ready() {
+            self.stream.note_turn();
             let over = self.hints.tick(&self.worker.state.cluster);
             over.iter().for_each(|hint| drop(self.send_hint(hint)));
         }

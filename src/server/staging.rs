@@ -4,8 +4,8 @@
 use crate::command::{flag, table};
 use crate::state::partition::partition_of;
 use crate::state::staging::{Argument, is_worth_staging};
+use crate::store::prepared;
 use crate::worker::Worker;
-use bytes::Bytes;
 use shoal_protocol::memcache::{self, binary};
 use shoal_protocol::resp::Args;
 use std::collections::{BTreeSet, VecDeque};
@@ -51,8 +51,29 @@ pub(super) fn of_memcached(raw: &[u8]) -> Option<(u8, &[u8])> {
     is_worth_staging(value.len()).then(|| (partition_of(key), value))
 }
 
-/// Stages `bytes` at the replicas of `partition`, until the result is dropped.
-pub(super) async fn stage(worker: &Worker, partition: u8, bytes: Bytes) -> Option<Arc<Argument>> {
+/// A large argument that a command can store without copying it, here and at the replicas, until this is dropped.
+pub(super) struct Prepared {
+    text: Arc<Vec<u8>>,
+    _staged: Option<Arc<Argument>>,
+}
+
+impl Drop for Prepared {
+    fn drop(&mut self) {
+        prepared::withdraw(&self.text);
+    }
+}
+
+/// Prepares an argument of a request for `partition`.
+pub(super) async fn prepare(worker: &Worker, partition: u8, bytes: &[u8]) -> Prepared {
+    let mut text = Vec::with_capacity(bytes.len());
+    copy_slowly(bytes, &mut text).await;
+    let text = Arc::new(text);
+    let staged = stage(worker, partition, Arc::clone(&text)).await;
+    prepared::offer(&text);
+    Prepared { text, _staged: staged }
+}
+
+async fn stage(worker: &Worker, partition: u8, bytes: Arc<Vec<u8>>) -> Option<Arc<Argument>> {
     let argument = loop {
         if let Some(mut guard) = worker.state.keyspace.try_enter(partition) {
             break guard.replication.as_mut()?.stage(partition, bytes)?;

@@ -143,6 +143,8 @@ struct StreamProgress {
     stream: Arc<ReplicationStream>,
     acked: u64,
     since_ns: u64,
+    /// How many [turns](ReplicationStream::turns) its sender had had by then.
+    turns: u64,
     /// The pace of full syncs over this stream.
     pace: Pace,
 }
@@ -231,7 +233,7 @@ impl Copies {
         let progress = self.streams.entry(node).or_insert_with(|| {
             let stream = state.cluster.begin_stream(node, now_ns);
             actions.push(Action::Send(Arc::clone(&stream)));
-            StreamProgress { stream, acked: 0, since_ns: now_ns, pace: pace.clone() }
+            StreamProgress { stream, acked: 0, since_ns: now_ns, turns: 0, pace: pace.clone() }
         });
         Arc::clone(&progress.stream)
     }

@@ -113,7 +113,7 @@ impl<'a> Payload<'a> {
         if bytes.len() <= INLINE_MAX {
             Payload::Inline(bytes)
         } else {
-            Payload::Shared(Arc::new(bytes.to_vec()))
+            Payload::Shared(super::prepared::shared(bytes))
         }
     }
 }

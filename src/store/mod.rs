@@ -7,6 +7,7 @@ pub mod excerpt;
 pub mod hasher;
 pub(crate) mod journal;
 pub mod prefetch;
+pub(crate) mod prepared;
 pub mod rdb;
 pub mod table;
 pub mod types;

@@ -6,11 +6,9 @@ use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender};
 use crate::command::engine::forward::{Form, Forwarded, Part};
 use crate::server::data_links::kind;
 use crate::server::request_header::ALONE;
-use crate::server::staging::{self, copy_slowly};
-use crate::state::staging::Argument;
+use crate::server::staging::{self, Prepared, copy_slowly};
 use crate::worker::Worker;
 use bytes::Bytes;
-use std::sync::Arc;
 
 /// Whether `part` is sent alone. One that may block is not, as the message that cancels it must not overtake it.
 #[inline]
@@ -54,7 +52,7 @@ pub(super) async fn send(
 }
 
 /// Stages the large arguments of a part that is about to run here.
-pub(super) async fn stage(worker: &Worker, part: &Part) -> Vec<Arc<Argument>> {
+pub(super) async fn stage(worker: &Worker, part: &Part) -> Vec<Prepared> {
     let mut staged = Vec::new();
     for args in part.requests.iter().map(|args| args.as_args()) {
         let arguments: Vec<_> = match part.form {
@@ -62,9 +60,7 @@ pub(super) async fn stage(worker: &Worker, part: &Part) -> Vec<Arc<Argument>> {
             _ => staging::of_request(args).collect(),
         };
         for (partition, bytes) in arguments {
-            let mut copy = Vec::with_capacity(bytes.len());
-            copy_slowly(bytes, &mut copy).await;
-            staged.extend(staging::stage(worker, partition, copy.into()).await);
+            staged.push(staging::prepare(worker, partition, bytes).await);
         }
     }
     staged

@@ -2,20 +2,19 @@
 
 use super::Peer;
 use crate::cluster::link::{Frame, Sender};
+use crate::server::forward;
 use crate::server::request_header::{Kind, RequestHeader};
-use crate::server::{forward, staging};
+use crate::server::staging::{self, Prepared};
 use crate::state::State;
-use crate::state::staging::Argument;
 use bytes::{Buf, Bytes};
 use shoal_protocol::resp::{Output, RequestParser};
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::Arc;
 
-/// The payload of a request, and its arguments at the replicas, which stay there as long as the request may have to run.
+/// The payload of a request, and its prepared arguments, which last as long as the request may have to run.
 struct Request {
     payload: Bytes,
-    _staged: Vec<Arc<Argument>>,
+    _staged: Vec<Prepared>,
 }
 
 impl AsRef<[u8]> for Request {
@@ -29,7 +28,7 @@ pub(super) async fn take(peer: Rc<RefCell<Peer>>, sender: Sender, frame: Frame) 
     let worker = Rc::clone(&peer.borrow().worker);
     let mut staged = Vec::new();
     for (partition, bytes) in arguments(&worker.state, &frame.payload) {
-        staged.extend(staging::stage(&worker, partition, frame.payload.slice_ref(bytes)).await);
+        staged.push(staging::prepare(&worker, partition, bytes).await);
     }
     // Without a link, the peer is about to send the request again.
     if sender.closed().is_none() {

@@ -12,6 +12,9 @@ use std::collections::BTreeSet;
 /// the copying did.
 const REPORT_DELAY_NS: u64 = 1_000_000_000;
 
+/// A sender that has had fewer turns while nothing was acknowledged was held up itself.
+const FEW_TURNS: u64 = 10;
+
 /// How long the node of `stream` may take to acknowledge anything.
 fn ack_timeout_ns(state: &State, stream: &ReplicationStream) -> u64 {
     state.cluster.stretched_ns(ACK_TIMEOUT_NS) + stream.awaited_bytes() as u64 * ACK_TIMEOUT_NS_PER_BYTE
@@ -91,11 +94,19 @@ impl Copies {
             let acked = progress.stream.acked();
             progress.pace.arrived(acked, now_ns, serves);
             if acked != progress.acked || acked >= progress.stream.end() {
-                (progress.acked, progress.since_ns) = (acked, now_ns);
+                (progress.acked, progress.since_ns, progress.turns) =
+                    (acked, now_ns, progress.stream.turns());
             } else if now_ns - progress.since_ns > ack_timeout_ns(state, &progress.stream)
                 && !progress.stream.is_broken()
             {
-                tracing::warn!("node {} no longer acknowledges replication", map.name(*node));
+                let name = map.name(*node);
+                if progress.stream.turns() - progress.turns < FEW_TURNS {
+                    tracing::warn!(
+                        "a long command or script keeps this node from replicating to node {name}"
+                    );
+                } else {
+                    tracing::warn!("node {name} no longer acknowledges replication");
+                }
                 progress.stream.break_off();
             }
             let involved = |a: &Assignment| a.primary() == Some(me) && a.involves(*node);

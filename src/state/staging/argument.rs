@@ -8,12 +8,10 @@ use crate::state::effect::{self, bytes, number};
 use crate::state::replication::{Head, Record, Replication, ReplicationStream};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::journal::unique_number;
-use bytes::Bytes;
+use crate::store::prepared::MIN_BYTES;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Arguments from this size on are staged.
-const MIN_BYTES: usize = 1 << 20;
 /// The size of a part, in bytes.
 const PART_BYTES: usize = 256 << 10;
 
@@ -26,7 +24,7 @@ pub(crate) fn is_worth_staging(len: usize) -> bool {
 /// An argument that is being staged. The replicas drop it when this is dropped.
 pub(crate) struct Argument {
     number: u64,
-    bytes: Bytes,
+    bytes: Arc<Vec<u8>>,
     /// The streams to the replicas, each with the header for its records.
     streams: Vec<(Arc<ReplicationStream>, Head)>,
     /// Whether all parts are in the streams.
@@ -58,12 +56,13 @@ impl Argument {
 impl Drop for Argument {
     fn drop(&mut self) {
         self.append(|out| write_head(out, kind::RELEASE, self.number));
+        self.streams.iter().for_each(|(stream, _)| stream.end_staging(self.bytes.len()));
     }
 }
 
 impl Replication {
     /// Begins to stage `bytes` at the replicas of this partition; `None` unless there are some, and all of them can.
-    pub(crate) fn stage(&mut self, partition: u8, bytes: Bytes) -> Option<Arc<Argument>> {
+    pub(crate) fn stage(&mut self, partition: u8, bytes: Arc<Vec<u8>>) -> Option<Arc<Argument>> {
         if !self.is_copied() || self.replicas.iter().any(|replica| replica.stream.stages() != Some(true)) {
             return None;
         }
@@ -73,6 +72,7 @@ impl Replication {
         let (number, is_sent) = (unique_number(), AtomicBool::new(false));
         let argument = Arc::new(Argument { number, bytes, streams: streams.collect(), is_sent });
         for replica in &mut self.replicas {
+            replica.stream.begin_staging(argument.bytes.len());
             replica.staged.retain(|earlier| earlier.strong_count() > 0);
             replica.staged.push(Arc::downgrade(&argument));
         }
@@ -95,7 +95,9 @@ impl Replication {
 
     /// The number under which all replicas have `bytes`. They keep them until they have the present entry.
     fn refer_to(&mut self, bytes: &[u8]) -> Option<u64> {
-        let argument = self.staged_of(bytes.len()).find(|argument| argument.bytes == bytes)?;
+        let argument = self
+            .staged_of(bytes.len())
+            .find(|argument| std::ptr::eq(&argument.bytes[..], bytes) || *argument.bytes == bytes)?;
         let number = argument.number;
         self.referred.push(argument);
         Some(number)

@@ -4,7 +4,6 @@ use super::*;
 use crate::state::replication::entries;
 use crate::store::entry::ValueRef;
 use crate::store::value::Object;
-use bytes::Bytes;
 
 /// The size of a part. Collections with more elements than this are large.
 const PART: usize = 200;
@@ -216,7 +215,7 @@ fn entries_refer_to_staged_arguments() {
     let value = "v".repeat((1 << 20) + 1);
     let stage = |pair: &Pair| {
         let mut partition = pair.primary.keyspace.enter(pair.number);
-        partition.replication.as_mut().unwrap().stage(pair.number, Bytes::from(value.clone())).unwrap()
+        partition.replication.as_mut().unwrap().stage(pair.number, Arc::new(value.clone().into())).unwrap()
     };
     let argument = stage(&pair);
     for _ in argument.send() {
