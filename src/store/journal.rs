@@ -84,6 +84,7 @@ impl Stamp {
 
 /// A number above 0 that this process has not returned before.
 pub(crate) fn unique_number() -> u64 {
-    static NEXT: AtomicU64 = AtomicU64::new(1);
+    // All take the same room in effects, so that a simulation cuts its parts alike in every run.
+    static NEXT: AtomicU64 = AtomicU64::new(1 << 42);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }

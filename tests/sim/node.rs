@@ -13,7 +13,7 @@ use shoal::command::engine::follow;
 use shoal::config::Config;
 use shoal::state::State;
 use shoal::state::cluster::Cluster;
-use shoal::state::copies::{self, Action, Copies, Pace, Question, Reason};
+use shoal::state::copies::{self, Action, Copies, Pace, Position, Question, Reason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -505,7 +505,11 @@ fn ask_positions(w: &mut World, at: usize, id: NodeId, questions: Vec<Question>)
     ask(w, at, consensus::place(id), body, 500 * MS, move |w, heard| {
         let told =
             if let Heard::Answer(Answer::Positions(positions)) = heard { Some(positions) } else { None };
-        w.note(|| format!("n{at} hears from n{} of positions {questions:?}: {told:?}", id - 1));
+        // Effects contain the real time, which must stay out of the trace.
+        let ids = |told: &Position| told.further.iter().map(|entry| entry.id).collect::<Vec<_>>();
+        let brief: Option<Vec<_>> =
+            told.as_ref().map(|told| told.iter().map(|one| (one.last, ids(one), one.recall)).collect());
+        w.note(|| format!("n{at} hears from n{} of positions {questions:?}: {brief:?}", id - 1));
         let has_ended = told.is_none() && network::refuses(w, at, consensus::place(id));
         let node = &mut w.nodes[at];
         if has_ended {

@@ -191,7 +191,8 @@ fn large_values_change_while_they_are_synced() {
             .as_mut()
             .unwrap()
             .attach(Arc::clone(&in_sync), 0);
-        while pair.send() {
+        // A command that only marks a consumer as seen is not replicated, so none may follow the last part.
+        while pair.send() && pair.primary.keyspace.enter(pair.number).is_syncing() {
             for _ in 0..rng.usize(..3) {
                 let lines = if seed % 2 == 1 && rng.u8(..40) == 0 { &replacements[..] } else { &changes };
                 let (verb, rest) = lines[rng.usize(..lines.len())].split_once(' ').unwrap();
@@ -201,6 +202,10 @@ fn large_values_change_while_they_are_synced() {
             }
         }
         pair.assert_equal(&format!("seed {seed}"));
+        ["XGROUP DELCONSUMER {t}x g two", "XACK {t}x g 1-400", "RPOP {t}l 300"]
+            .iter()
+            .for_each(|line| pair.run(line));
+        pair.assert_equal(&format!("seed {seed}, afterwards"));
         let largest = entries(&take_sent(&in_sync)).map(|(_, entry)| entry.effects.len()).max();
         assert!(seed % 2 == 1 || largest < Some(1000), "seed {seed}: {largest:?}");
     }
