@@ -9,7 +9,7 @@
 //! its queue. Everything queued before the task runs is sent in one write, and all complete frames of one
 //! read are handled before the next write. A request needs no task, timer or allocation of its own.
 //!
-//! Large answers travel in [`parts`] between other frames, and so do large requests whose order does not matter.
+//! Large answers travel in parts between other frames, and so do large requests whose order does not matter.
 //!
 //! Limits: requests wait when the queue is full ([`Limits`]). While the peer does not read its answers, its
 //! requests are not read either. If both sides of one link sent requests and both waited like that, they

@@ -6,7 +6,7 @@
 //! point, because each change is safe by itself (see [`metadata`](super::metadata)).
 //!
 //! Partitions placed by hand go to their node first, and stay there; all others are spread around them. No
-//! node is given a copy for which it has had no room ([`Shortage`]).
+//! node is given a copy for which it has had no room (see `capacity.rs`).
 
 use super::capacity::{self, Capacity, Shortage};
 use super::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Refusal};

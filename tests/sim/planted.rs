@@ -104,9 +104,9 @@ fn open_gate(
 
 /// Whether the node of `stream` has yet to acknowledge a part of a full sync.
 fn is_in_full_sync(stream: &ReplicationStream) -> bool {
-    let frames =
+    let mut frames =
         std::iter::successors(stream.frame_after(stream.acked()), |frame| stream.frame_after(frame.end));
-    frames.into_iter().any(|frame| {
+    frames.any(|frame| {
         let mut rest = &frame.records[..];
         std::iter::from_fn(|| Record::read(&mut rest)).any(|(record, _)| !matches!(record, Record::Entry(_)))
     })
