@@ -142,6 +142,12 @@ impl Default for Config {
 }
 
 // Reading.
+/// What [`Config::unsharded`] would be with this `value` of `sharded`; `None` if that is invalid.
+pub(crate) fn unsharded_by(value: &[u8]) -> Option<u64> {
+    let words: Vec<&str> = std::str::from_utf8(value).ok()?.split_whitespace().collect();
+    Some(value::databases_with(&value::shardings(&words).ok()?, "no"))
+}
+
 impl Config {
     /// The value of a number, size (bytes), switch (0 or 1), or choice (index in the list of its row).
     #[inline]
@@ -219,7 +225,12 @@ impl Config {
     /// The databases in which writes are acknowledged before replicas have them, one bit each; the last bit
     /// represents all databases from the 64th on.
     pub fn acknowledged_at_once(&self) -> u64 {
-        value::acknowledged_at_once(&self.text(id::ACK))
+        value::databases_with(&self.text(id::ACK), "primary")
+    }
+
+    /// The unsharded databases, one bit each; the last bit stands for all databases from 63 on.
+    pub(crate) fn unsharded(&self) -> u64 {
+        value::databases_with(&self.text(id::SHARDED), "no")
     }
 
     /// The port for other nodes: the configured one, or `port` (`tls-port` if that is disabled) plus 10000.

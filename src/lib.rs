@@ -28,6 +28,8 @@ pub mod server;
 pub mod state;
 pub mod store;
 pub mod text;
+#[doc(hidden)]
+pub mod transaction;
 pub mod worker;
 
 pub use server::node::{Node, Signals};

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// The layers from the lowest to the highest. Each may use those before it.
 const LAYERS: &[&str] =
-    &["text", "cluster", "store", "script", "state", "command", "worker", "server", "main"];
+    &["text", "cluster", "store", "script", "state", "command", "worker", "transaction", "server", "main"];
 
 /// Modules that every layer above `text` may use; they may use `text` and each other.
 const EVERYWHERE: &[&str] = &["config", "error", "memory", "process"];
@@ -20,7 +20,15 @@ const REACH: &[(&str, &[&str])] = &[
     // Waiting for a number needs no async runtime.
     (
         "tokio::",
-        &["cluster/link", "cluster/consensus", "state/event_count.rs", "worker/", "server/", "main.rs"],
+        &[
+            "cluster/link",
+            "cluster/consensus",
+            "state/event_count.rs",
+            "worker/",
+            "transaction/attempt/commit.rs",
+            "server/",
+            "main.rs",
+        ],
     ),
     ("TcpStream", &["cluster/link", "server/"]),
     ("TcpListener", &["cluster/link", "server/"]),
@@ -40,6 +48,7 @@ const REACH: &[(&str, &[&str])] = &[
             "state/mod.rs",
             "state/evict.rs",
             "command/engine/blocking.rs",
+            "transaction/participant.rs",
         ],
     ),
     // TIME returns the clock itself, and log entries contain a timestamp.

@@ -1,5 +1,6 @@
 //! CONFIG: reads and changes the configuration at runtime.
 
+use super::engine::client::Waiting;
 use super::engine::settings;
 use super::error::{self, CmdError};
 use super::{Command, Cx, Flags, Group, command, flag, flags};
@@ -71,6 +72,9 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if settings::are_shared(&pairs) {
         settings::must_be_known(cx.state)?;
     }
+    if sharded_value(args).is_some() && cx.client.waiting == Waiting::Denied {
+        return Err(CmdError::new("ERR sharded cannot be changed in a transaction"));
+    }
     if is_password_of_another_node(cx.state, &pairs) {
         return Err(PASSWORD_ELSEWHERE);
     }
@@ -100,6 +104,12 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     cx.out.ok();
     Ok(())
+}
+
+/// The value that a CONFIG SET request gives `sharded`, if any.
+pub(crate) fn sharded_value(args: Args<'_>) -> Option<&[u8]> {
+    let at = (2..args.len()).step_by(2).find(|at| super::parse::is(&args[*at], id::SHARDED.name()))?;
+    args.get(at + 1)
 }
 
 const PASSWORD_ELSEWHERE: CmdError = CmdError::new(

@@ -11,7 +11,7 @@ use super::keys::matches;
 use super::parse::{self, is, operand};
 use super::{Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags, scan};
 use crate::config::id;
-use crate::state::partition::{PARTITIONS, partition_of};
+use crate::state::partition::{PARTITIONS, Sharding, partition_of};
 use crate::store::table::Keyed;
 use crate::store::types::listpack::Element;
 use crate::text::glob::slot_bytes;
@@ -89,9 +89,6 @@ const fn row(name: &'static str, arity: i32, run: super::Run) -> Command {
 
 /// DBSIZE
 fn dbsize(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    if !cx.keys.lists(b"*") {
-        return Err(AGAIN);
-    }
     let (db, mut len) = (cx.keys.db, 0);
     cx.keys.each_partition(|_, partition| len += partition.dbs[db].len());
     cx.out.int(len as i64);
@@ -138,7 +135,10 @@ fn swapdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let databases = cx.state.keyspace.databases();
     let within = |number: i32| usize::try_from(number).ok().filter(|db| *db < databases);
     let (Some(first), Some(second)) = (within(first), within(second)) else { return Err(error::BAD_DB) };
-    if first != second {
+    let sharding = cx.state.keyspace.sharding();
+    if sharding.home(first) != sharding.home(second) {
+        exchange_keys(cx, first, second);
+    } else if first != second {
         reap_watched(cx, first, second);
         if cx.keys.is_uncovered() {
             // The request will be run again, which would undo a swap made now.
@@ -156,6 +156,34 @@ fn swapdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     cx.keys.dirty += 1;
     cx.out.ok();
     Ok(())
+}
+
+/// Swaps two databases whose keys lie in different partitions, key by key.
+fn exchange_keys(cx: &mut Cx, first: usize, second: usize) {
+    let (own, mut moving) = (cx.keys.db, Vec::new());
+    for (from, to) in [(first, second), (second, first)] {
+        let mut names: Vec<Box<[u8]>> = Vec::new();
+        cx.keys
+            .each_partition(|_, partition| names.extend(partition.dbs[from].iter().map(|e| e.key().into())));
+        cx.keys.db = from;
+        for name in names {
+            moving.extend(cx.keys.take(&name).map(|entry| (to, entry)));
+            cx.keys.modified(0, "", &name);
+        }
+    }
+    for (to, entry) in moving {
+        let name = entry.key().to_vec();
+        cx.keys.db = to;
+        crate::state::silently(|| cx.keys.insert(to, entry));
+        cx.keys.modified(0, "", &name);
+    }
+    cx.keys.db = own;
+}
+
+/// Whether a request swaps two databases whose keys lie in different partitions.
+pub(crate) fn moves_keys(sharding: Sharding, command: &Command, args: Args) -> bool {
+    let homes = |named: &[(usize, usize)]| named.iter().map(|(_, db)| sharding.home(*db)).collect::<Vec<_>>();
+    command.name == "swapdb" && matches!(*homes(&command.named_databases(args, usize::MAX)), [a, b] if a != b)
 }
 
 /// Removes expired keys that are watched in either database, so that a client that watches a key does not get
@@ -176,28 +204,19 @@ fn reap_watched(cx: &mut Cx, first: usize, second: usize) {
     cx.keys.db = own;
 }
 
-/// The partitions that may contain keys matching `pattern`.
-fn partitions(pattern: Option<&[u8]>) -> RangeInclusive<u8> {
+/// The partitions that may contain keys of database `db` that match `pattern`.
+pub(crate) fn partitions(sharding: Sharding, db: usize, pattern: Option<&[u8]>) -> RangeInclusive<u8> {
     match pattern.and_then(slot_bytes) {
-        Some(pinned) => {
-            let partition = partition_of(pinned);
-            partition..=partition
-        }
-        None => 0..=u8::MAX,
+        Some(pinned) if sharding.home(db).is_none() => partition_of(pinned)..=partition_of(pinned),
+        _ => sharding.partitions(db),
     }
 }
 
-/// The error of a request that must be run again together with the keys it lists. It is never sent to a
-/// client.
-const AGAIN: CmdError = CmdError::new("ERR the request is run again with further keys");
-
-/// The pattern of the keys that a request lists, if it needs nothing else from the whole keyspace. Such a
-/// request can be part of an operation that spans nodes.
-pub(super) fn told_of<'a>(command: &Command, args: Args<'a>) -> Option<&'a [u8]> {
+/// The pattern of the keys that a request on the whole keyspace lists, if it has one.
+pub(crate) fn told_of<'a>(command: &Command, args: Args<'a>) -> Option<&'a [u8]> {
     match command.name {
         "keys" => args.get(1),
-        "scan" => Some(scan_pattern(args).unwrap_or(b"*")),
-        "dbsize" | "randomkey" => Some(b"*"),
+        "scan" => scan_pattern(args),
         _ => None,
     }
 }
@@ -208,22 +227,20 @@ fn scan_pattern(args: Args<'_>) -> Option<&[u8]> {
     args.get(at + 1)
 }
 
-/// The partitions to search for a pattern returned by [`told_of`].
+/// The partitions of a sharded database that may contain keys matching `pattern`.
 pub fn partitions_of(pattern: &[u8]) -> RangeInclusive<u8> {
-    partitions(Some(pattern).filter(|pattern| *pattern != b"*"))
+    partitions(Sharding::default(), 0, Some(pattern))
 }
 
 /// KEYS pattern
 fn keys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    if !cx.keys.lists(&args[1]) {
-        return Err(AGAIN);
-    }
     let pattern = Some(&args[1]).filter(|pattern| *pattern != b"*");
     let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
+    let searched = partitions(cx.state.keyspace.sharding(), db, pattern);
     let Cx { keys, out, .. } = cx;
     let array = out.deferred_array();
     let mut len = 0;
-    for partition in partitions(pattern) {
+    for partition in searched {
         keys.visit(partition, |partition| {
             for entry in partition.dbs[db].iter() {
                 let is_told = pattern.is_none_or(|pattern| matches(pattern, entry.key()));
@@ -236,11 +253,6 @@ fn keys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     out.set_deferred(array, len);
     Ok(())
-}
-
-/// The first partition that a SCAN request visits, as far as its options are valid.
-pub(super) fn scan_begins(args: Args) -> u8 {
-    *partitions(scan_pattern(args)).start()
 }
 
 /// Checks the name of a type, in any case.
@@ -262,10 +274,7 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         Ok(known)
     })?;
-    if !cx.keys.lists(options.pattern().unwrap_or(b"*")) {
-        return Err(AGAIN);
-    }
-    let range = partitions(options.pattern());
+    let range = partitions(cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
     let (mut partition, mut cursor) = ((cursor >> 32) as usize, cursor & u64::from(u32::MAX));
     if partition < usize::from(*range.start()) {
         (partition, cursor) = (usize::from(*range.start()), 0);
@@ -278,13 +287,13 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let mut expired: Vec<Box<[u8]>> = Vec::new();
     while left > 0 && partition <= usize::from(*range.end()) {
         let number = partition as u8;
-        if !cx.keys.with_partition(number, |partition| partition.is_led()) {
-            if is_alone {
+        if !cx.keys.may_read(number) {
+            if is_alone && !cx.state.cluster.leads(number) {
                 (partition, cursor) = (partition + 1, 0);
                 continue;
             }
-            // Another node serves this partition and continues from this cursor. If nothing was visited, the
-            // node that forwarded the request must find the right one again.
+            // Another node serves this partition and continues from this cursor, or a transaction is changing it. If
+            // nothing was visited, the node that forwarded the request must ask again.
             cx.client.refused = cx.client.is_proxy && !went_on;
             break;
         }
@@ -311,9 +320,6 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// RANDOMKEY
 fn randomkey(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    if !cx.keys.lists(b"*") {
-        return Err(AGAIN);
-    }
     let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
     let mut rng = fastrand::Rng::new();
     loop {

@@ -11,7 +11,6 @@ use crate::config::id;
 use crate::memory;
 use crate::state::State;
 use crate::state::access::AccessClock;
-use crate::state::partition::partition_of;
 use crate::store::digest::Digest;
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
 use crate::store::hasher::hash;
@@ -202,7 +201,9 @@ fn rewrite(cx: &mut Cx) -> Result<(), CmdError> {
 /// Calls `look` with the entry of `key`, even if it has expired.
 fn with_entry<R>(cx: &mut Cx, key: &[u8], look: impl FnOnce(&Entry) -> R) -> Option<R> {
     let db = cx.keys.db;
-    cx.keys.with_partition(partition_of(key), |partition| partition.dbs[db].find(hash(key), key).map(look))
+    cx.keys.with_partition(cx.keys.partition_of(key), |partition| {
+        partition.dbs[db].find(hash(key), key).map(look)
+    })
 }
 
 /// DEBUG OBJECT key [FAST]
@@ -356,7 +357,7 @@ fn populate(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             value.resize(size, 0);
         }
         let mut is_new = false;
-        cx.keys.visit(partition_of(&key), |partition| {
+        cx.keys.visit(cx.keys.partition_of(&key), |partition| {
             let h = hash(&key);
             is_new = partition.dbs[db].find(h, &key).is_none();
             if is_new {

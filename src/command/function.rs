@@ -4,7 +4,7 @@ use super::engine::clock::Clock;
 use super::engine::script_run::{self, Script, log};
 use super::engine::settings;
 use super::error::CmdError;
-use super::script::{RUN, RUN_READ_ONLY};
+use super::script::{Busy, RUN, RUN_READ_ONLY};
 use super::server::container;
 use super::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags, spec};
 use crate::cluster::metadata::{Setting, Settings};
@@ -12,6 +12,7 @@ use crate::script::library::Libraries;
 use crate::script::shebang::library_name;
 use crate::script::{Host, Style, Verdict};
 use crate::state::State;
+use crate::state::scripts::Machines;
 use crate::store::rdb;
 use crate::text::glob::glob_match;
 use shoal_protocol::resp::{Args, Output, Proto};
@@ -105,8 +106,8 @@ fn fcall_ro(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 fn run(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> {
     script_run::show(cx, args);
-    let state = cx.state;
-    let libraries = state.scripts.functions();
+    let remote = cx.keys.remote();
+    let libraries = script_run::machines(cx.state, &remote).functions.lock();
     let libraries = libraries.as_ref().ok_or(NOT_FOUND)?;
     let name = std::str::from_utf8(&args[1]).map_err(|_| NOT_FOUND)?;
     let function = libraries.find(name).ok_or(NOT_FOUND)?;
@@ -207,17 +208,32 @@ pub fn adopt(state: &State, clock: &mut Clock, wanted: BTreeMap<&str, &[u8]>) ->
     adopted.extend(changed);
     drop(adopted);
     // All libraries are loaded again, because a function may have moved from one to another.
+    *libraries = Some(load_all(clock, wanted));
+    state.scripts.note_functions(libraries.as_ref());
+    true
+}
+
+/// Loads the libraries of the cluster, by name, into a new machine.
+fn load_all<'a>(clock: &mut Clock, codes: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Libraries {
     let mut fresh = Libraries::default();
-    for (name, code) in wanted {
+    for (name, code) in codes {
         clock.look();
         if let Err(error) = load(clock, &mut fresh, code, true) {
             let why = String::from_utf8_lossy(error.text()).into_owned();
             tracing::warn!("the cluster's library {name} cannot be loaded: {why}");
         }
     }
-    *libraries = Some(fresh);
-    state.scripts.note_functions(libraries.as_ref());
-    true
+    fresh
+}
+
+/// Gives `spare` machines the libraries of this node, unless they have them.
+pub(super) fn prepare(state: &State, spare: &Machines) -> Result<(), Busy> {
+    let mut libraries = spare.functions.lock();
+    if libraries.is_none() {
+        let all = state.scripts.try_claim().map(|_claim| codes(&state.scripts.functions())).ok_or(Busy)?;
+        *libraries = Some(load_all(&mut Clock::new(), all.iter().map(|(name, code)| (&**name, &**code))));
+    }
+    Ok(())
 }
 
 /// The libraries of the cluster; empty without a cluster.

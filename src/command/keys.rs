@@ -5,7 +5,7 @@
 //! and publishes keyspace events. Functions that take a key use the connection's current database.
 //!
 //! Invariant: every key accessed lies in a held partition, as the key specifications of the command's row
-//! ensure. For scripts, which may access further keys while they run, missing partitions are locked on the
+//! ensure. A script on a node outside any cluster may access further keys; their partitions are locked on the
 //! way.
 
 mod changes;
@@ -15,6 +15,7 @@ mod fields;
 mod long;
 mod scripted;
 mod text;
+mod undo;
 mod whole;
 
 pub use copied::{Fetched, Needed, matches};
@@ -71,6 +72,12 @@ impl Located {
         }
     }
 
+    /// No key, but a reason to lock `partition`.
+    pub(crate) fn of_partition(partition: u8) -> Located {
+        let (seen, at) = (Place::NOWHERE, NonNull::dangling());
+        Located { partition, hash: 0, held_at: 0, seen, at, len: usize::MAX }
+    }
+
     /// Whether this was made from these very bytes, not from equal bytes elsewhere.
     #[inline]
     pub fn is(&self, key: &[u8]) -> bool {
@@ -107,6 +114,8 @@ pub struct Keys<'a> {
     /// The index of the one accessed last.
     at: usize,
     grows: bool,
+    /// Whether all keys lie in the only partition that is held.
+    is_confined: bool,
     /// The version of the map under which the request was sent.
     known: u64,
     /// State that most commands do not need, kept apart so that it costs them nothing.
@@ -126,6 +135,8 @@ struct Rare {
     waits: Waits,
     /// If the held partitions are scratch copies: the keys they contain.
     fetched: Option<Fetched>,
+    /// What a run that may yet be given up has left to do.
+    tentative: Option<undo::Tentative>,
     /// Removed values that are too large to drop while partitions are locked.
     dead: Vec<Garbage>,
     /// Long strings of the request, copied in advance.
@@ -172,6 +183,7 @@ impl<'a> Keys<'a> {
             routed,
             at: 0,
             grows: false,
+            is_confined: false,
             known: u64::MAX,
             rare: None,
         }
@@ -183,6 +195,18 @@ impl<'a> Keys<'a> {
         debug_assert!(self.held.is_empty() && self.routed.is_empty());
         self.held.push((key.partition, guard));
         self.routed.push(key);
+    }
+
+    /// Takes all keys for those of the only partition that is held. A replica needs no more than that to run a
+    /// command, not even to know yet which databases are sharded.
+    pub(crate) fn confine(&mut self) {
+        debug_assert_eq!(self.held.len(), 1);
+        self.is_confined = true;
+    }
+
+    /// The partition of `key` in the present database.
+    pub(crate) fn partition_of(&self, key: &[u8]) -> u8 {
+        if self.is_confined { self.held[0].0 } else { self.state.keyspace.partition_of(self.db, key) }
     }
 
     /// The partitions that are held.
@@ -416,15 +440,21 @@ impl<'a> Keys<'a> {
     #[inline]
     pub fn put(&mut self, key: &[u8], payload: Payload<'_>, extras: Extras) {
         let (clock, now_ms, db) = (self.clock(), self.now_ms, self.db);
-        let (partition, h) = self.enter(key);
+        let (at, h) = self.enter_at(key);
+        let stand_in =
+            if self.held[at].1.uncommitted.is_some() { self.save_before_put(at, h, key) } else { None };
         let clock = |old| match old {
             Some(old) => clock.next(old, now_ms),
             None => clock.fresh(now_ms),
         };
-        match partition.dbs[db].put(h, key, payload, extras, clock, now_ms) {
-            Met::Nothing => self.event(crate::config::notify::NEW_KEY, "new", key),
-            Met::String => {}
-            Met::Object(old) => {
+        match (self.held[at].1.dbs[db].put(h, key, payload, extras, clock, now_ms), stand_in) {
+            (Met::Nothing, _) => self.event(crate::config::notify::NEW_KEY, "new", key),
+            (Met::String, _) => {}
+            (Met::Object(old), Some(mut entry)) => {
+                entry.assign(Payload::Object(old), entry.extras());
+                self.bury_entry(at, db, entry, self.lazy_server_del());
+            }
+            (Met::Object(old), None) => {
                 let in_thread = self.lazy_server_del();
                 if let Some(dead) = self.state.lazyfree.dispose(old, in_thread) {
                     self.rare().dead.push(dead);
@@ -442,14 +472,19 @@ impl<'a> Keys<'a> {
     /// Inserts an entry taken from elsewhere, under its own key, into database `db`.
     pub fn insert(&mut self, db: usize, entry: Entry) {
         use crate::store::table::Keyed;
-        let (now_ms, state, in_thread) = (self.now_ms, self.state, self.lazy_server_del());
+        let own = std::mem::replace(&mut self.db, db);
+        self.forget_routed();
         let (at, h) = self.enter_at(entry.key());
-        let table = &mut self.held[at].1.dbs[db];
-        let old = table.remove(h, entry.key());
-        state.notify(crate::config::notify::NEW_KEY, "new", db, entry.key());
-        table.insert(entry, now_ms);
-        if let Some(dead) = old.and_then(|old| state.lazyfree.dispose_entry(old, in_thread)) {
-            self.rare().dead.push(dead);
+        self.db = own;
+        let partition = &mut *self.held[at].1;
+        let old = partition.dbs[db].remove(h, entry.key());
+        if let (Some(uncommitted), None) = (&mut partition.uncommitted, &old) {
+            uncommitted.save(db, entry.key(), None);
+        }
+        self.state.notify(crate::config::notify::NEW_KEY, "new", db, entry.key());
+        partition.dbs[db].insert(entry, self.now_ms);
+        if let Some(old) = old {
+            self.bury_entry(at, db, old, self.lazy_server_del());
         }
     }
 
@@ -461,10 +496,8 @@ impl<'a> Keys<'a> {
     /// Removes `key`; false if there is no such key. With `in_thread`, the lazy-free thread drops a large
     /// value.
     pub fn discard(&mut self, key: &[u8], in_thread: bool) -> bool {
-        let Some(entry) = self.take(key) else { return false };
-        if let Some(dead) = self.state.lazyfree.dispose_entry(entry, in_thread) {
-            self.rare().dead.push(dead);
-        }
+        let Some((at, entry)) = self.take_out(key) else { return false };
+        self.bury_entry(at, self.db, entry, in_thread);
         true
     }
 
@@ -488,10 +521,18 @@ impl<'a> Keys<'a> {
 
     /// Removes the entry of `key` and returns it.
     pub fn take(&mut self, key: &[u8]) -> Option<Entry> {
+        let (at, entry) = self.take_out(key)?;
+        if let Some(uncommitted) = &mut self.held[at].1.uncommitted {
+            uncommitted.save_copy(self.db, &entry);
+        }
+        Some(entry)
+    }
+
+    /// Removes the entry of `key`, and returns it with the index of its partition.
+    fn take_out(&mut self, key: &[u8]) -> Option<(usize, Entry)> {
         self.place(key)?;
-        let db = self.db;
-        let (partition, h) = self.enter(key);
-        partition.dbs[db].remove(h, key)
+        let (at, h) = self.enter_at(key);
+        Some((at, self.held[at].1.dbs[self.db].remove(h, key)?))
     }
 
     /// Sets or clears the expiry time of `key`; false if there is no such key.
@@ -509,15 +550,29 @@ impl<'a> Keys<'a> {
 
     /// The version number of `key`, assigned now if it has none; `None` if there is no such key.
     pub fn version(&mut self, key: &[u8]) -> Option<u64> {
-        let (db, state) = (self.db, self.state);
+        let (db, state, number) = (self.db, self.state, self.partition_of(key));
         let (partition, h) = self.enter(key);
-        partition.dbs[db].version(h, key, || state.versions.next(key))
+        partition.dbs[db].version(h, key, || state.versions.next(number))
+    }
+
+    /// A new version number for the value of `key`.
+    pub(crate) fn next_version(&self, key: &[u8]) -> u64 {
+        self.state.versions.next(self.partition_of(key))
+    }
+
+    /// Fixes the time of the commands that follow.
+    pub(crate) fn set_time(&mut self, now_ms: i64) {
+        // A client that imports data sees expired keys.
+        if self.due_ms == self.now_ms {
+            self.due_ms = now_ms;
+        }
+        self.now_ms = now_ms;
     }
 
     /// Whether `key` of database `db` is present but expired.
     pub fn is_expired_in(&self, db: usize, key: &[u8]) -> bool {
-        let Some((at, h)) = self.held_at(key) else { return false };
-        self.held[at].1.dbs[db].find(h, key).is_some_and(|entry| entry.is_expired(self.due_ms))
+        let Some(at) = self.index_of(self.state.keyspace.partition_of(db, key)) else { return false };
+        self.held[at].1.dbs[db].find(hash(key), key).is_some_and(|entry| entry.is_expired(self.due_ms))
     }
 
     /// Whether expired keys may be removed. During a pause nothing may change, and during an import nothing
@@ -584,7 +639,7 @@ impl<'a> Keys<'a> {
     }
 
     fn search(&self, key: &[u8]) -> Option<(usize, u32)> {
-        let partition = partition_of(key);
+        let partition = self.partition_of(key);
         let at = self.held.binary_search_by_key(&partition, |(held, _)| *held);
         if let Some(fetched) = self.fetched() {
             fetched.note(key);

@@ -205,6 +205,8 @@ fn move_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// Runs `act` with `db` as the database of `cx.keys`.
 fn in_db<R>(cx: &mut Cx, db: usize, act: impl FnOnce(&mut Cx) -> R) -> R {
     let own = std::mem::replace(&mut cx.keys.db, db);
+    // The key may lie in another partition there.
+    cx.keys.forget_routed();
     let result = act(cx);
     cx.keys.db = own;
     result

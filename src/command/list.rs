@@ -6,7 +6,6 @@ use super::parse::{self, is, operand};
 use super::{Command, Cx, Flags, Group, Spread, command, flag, flags, reply, spec};
 use crate::config::{id, notify};
 use crate::state::State;
-use crate::state::partition::partition_of;
 use crate::store::types::index_range;
 use crate::store::types::list::{End, List, ListLimits};
 use shoal_protocol::resp::{Args, Output};
@@ -509,7 +508,7 @@ pub fn move_element(
     popped(cx, source, from, empty);
     // A move counts as one change.
     cx.keys.dirty -= 1;
-    if partition_of(source) != partition_of(destination) {
+    if cx.keys.partition_of(source) != cx.keys.partition_of(destination) {
         // Without this, replicas would be sent both lists.
         cx.keys.replay_as([pop_at(from).as_bytes(), source].into_iter(), source);
         cx.keys.replay_as([push_at(to).as_bytes(), destination, &element].into_iter(), destination);

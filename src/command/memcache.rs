@@ -29,7 +29,6 @@ use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::memcache::Count;
 use crate::state::memcache::watchers::Topic;
-use crate::state::partition::partition_of;
 use crate::state::pause::Paused;
 pub use admin::flush_due;
 pub use binary::words;
@@ -217,7 +216,9 @@ fn waits_for_pause(site: &Site, writes: impl FnOnce() -> bool) -> bool {
 /// Whether the item at `key` has too few in-sync replicas; without a key, whether any item has.
 fn has_few_copies(site: &Site, key: Option<&[u8]>) -> bool {
     match key {
-        Some(key) => have_few_copies(site.state, iter::once(partition_of(key))),
+        Some(key) => {
+            have_few_copies(site.state, iter::once(site.state.keyspace.partition_of(site.client.db, key)))
+        }
         None => have_few_copies(site.state, 0..=u8::MAX),
     }
 }
@@ -301,8 +302,12 @@ fn run(site: &mut Site, request: &Request, progress: &mut Progress) -> Flow {
 /// `state/completions.rs`.
 #[inline]
 fn on_key<'s>(site: &mut Site<'s, '_>, key: &[u8], work: impl FnOnce(&mut Keys<'s>, &mut Output)) -> Flow {
-    let located = Located::new(key);
-    let Some(guard) = site.state.keyspace.try_enter(located.partition) else { return Flow::Contended };
+    let (mut located, sharding) = (Located::new(key), site.state.keyspace.sharding());
+    located.partition = sharding.home(site.client.db).unwrap_or(located.partition);
+    let guard = site.state.keyspace.try_enter(located.partition);
+    let Some(guard) = guard.filter(|_| site.state.keyspace.sharding() == sharding) else {
+        return Flow::Contended;
+    };
     let cluster = &site.state.cluster;
     if cluster.is_on() && (!guard.is_led() || is_late(site.client, &guard) || !cluster.has_lease()) {
         site.client.refused = site.client.is_proxy;

@@ -169,7 +169,7 @@ fn spublish(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 fn send(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
     let (channel, text) = (&args[1], &args[2]);
-    let receivers = if cx.keys.is_copy() {
+    let receivers = if cx.keys.is_tentative() {
         // The run may have to be repeated, and a message cannot be taken back.
         cx.keys.defer(Message { kind, channel: channel.into(), text: text.to_vec() });
         cx.state.pubsub.receivers(kind, channel)

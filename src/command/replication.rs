@@ -3,7 +3,7 @@
 //! copies; these commands do not change them.
 
 use super::engine::blocking::{self, Nothing, Timeout};
-use super::engine::call::{self, Needs};
+use super::engine::call::Needs;
 use super::engine::client::{Errand, WaitRequest, Waiting};
 use super::error::{self, CmdError};
 use super::parse;
@@ -64,9 +64,9 @@ pub const COMMANDS: &[Command] = &[
 /// Whether a request would modify partitions with fewer in-sync replicas than `min-replicas-to-write`
 /// requires.
 #[inline]
-pub fn lacks_copies(state: &State, command: &Command, args: Args) -> bool {
+pub fn lacks_copies(state: &State, db: usize, command: &Command, args: Args) -> bool {
     wants_copies(state)
-        && match call::needs(command, args, None) {
+        && match super::engine::needs::needs(state.keyspace.sharding(), db, command, args, None) {
             Needs::Keys(routed) => have_few_copies(state, routed.iter().map(|key| key.partition)),
             Needs::All | Needs::Nothing => have_few_copies(state, 0..=u8::MAX),
         }

@@ -6,10 +6,10 @@ use super::server::container;
 use super::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags, spec};
 use crate::cluster::metadata::Member;
 use crate::script::Style;
-use crate::script::eval::Scripts;
+use crate::script::eval::{self, Scripts};
 use crate::script::shebang::script_flags;
 use crate::state::State;
-use crate::state::scripts::Unkillable;
+use crate::state::scripts::{Machines, Unkillable};
 use shoal_protocol::resp::{Args, OwnedArgs};
 
 /// The flags of commands that run a script or a function.
@@ -138,12 +138,12 @@ fn evalsha_ro(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn run_source(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> {
     script_run::show(cx, args);
     let (keys, rest) = script_run::split(args, &error::NOT_AN_INTEGER)?;
-    let state = cx.state;
-    let mut scripts = state.scripts.eval();
+    let (state, remote) = (cx.state, cx.keys.remote());
+    let mut scripts = script_run::machines(state, &remote).eval.lock();
     let scripts = scripts.get_or_insert_default();
     let known = scripts.len();
     let digest = scripts.add(&args[1], false).map_err(CmdError::with)?;
-    if scripts.len() != known || scripts.evicted > 0 {
+    if remote.is_none() && (scripts.len() != known || scripts.evicted > 0) {
         cx.stats.evicted_scripts.add(std::mem::take(&mut scripts.evicted));
         state.scripts.note_scripts(Some(scripts));
     }
@@ -156,8 +156,8 @@ fn run_digest(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> 
         return Err(NO_SCRIPT);
     }
     let (keys, rest) = script_run::split(args, &error::NOT_AN_INTEGER)?;
-    let state = cx.state;
-    let scripts = state.scripts.eval();
+    let remote = cx.keys.remote();
+    let scripts = script_run::machines(cx.state, &remote).eval.lock();
     let scripts = scripts.as_ref().ok_or(NO_SCRIPT)?;
     run(cx, scripts, &args[1], args, keys, rest, read_only)
 }
@@ -214,6 +214,41 @@ pub fn source(state: &State, digest: &[u8]) -> Result<Option<Vec<u8>>, Busy> {
     let _claim = state.scripts.try_claim().ok_or(Busy)?;
     let scripts = state.scripts.eval();
     Ok(scripts.as_ref().and_then(|scripts| Some(scripts.find(digest)?.1.source().to_vec())))
+}
+
+/// Whether this node knows the script with this digest.
+pub(crate) fn is_known(state: &State, digest: &[u8]) -> Result<bool, Busy> {
+    let _claim = state.scripts.try_claim().ok_or(Busy)?;
+    Ok(state.scripts.eval().as_ref().is_some_and(|scripts| scripts.find(digest).is_some()))
+}
+
+/// Adds a script to those that this node knows, as EVAL does, unless it is invalid.
+pub(crate) fn learn(state: &State, source: &[u8]) -> Result<(), Busy> {
+    let _claim = state.scripts.try_claim().ok_or(Busy)?;
+    let mut scripts = state.scripts.eval();
+    let scripts = scripts.get_or_insert_default();
+    let _invalid = scripts.add(source, false);
+    state.scripts.note_scripts(Some(scripts));
+    Ok(())
+}
+
+/// Gives `spare` machines what they need to run a request, as far as this node has it.
+pub(crate) fn prepare(state: &State, spare: &Machines, command: &Command, args: Args) -> Result<(), Busy> {
+    if command.name.starts_with("fcall") {
+        return super::function::prepare(state, spare);
+    }
+    let mut scripts = spare.eval.lock();
+    let scripts = scripts.get_or_insert_default();
+    if !command.name.starts_with("evalsha") {
+        let is_known = scripts.find(&eval::digest(&args[1])).is_some();
+        return if is_known { Ok(()) } else { learn(state, &args[1]) };
+    }
+    if scripts.find(&args[1]).is_none()
+        && let Some(source) = source(state, &args[1])?
+    {
+        let _valid = scripts.add(&source, false);
+    }
+    Ok(())
 }
 
 /// A script is running.

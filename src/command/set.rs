@@ -301,6 +301,7 @@ fn spop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         let in_thread = cx.state.config.flag(id::LAZYFREE_LAZY_SERVER_DEL);
         cx.keys.dispose(Garbage::Object(old.into_object()), in_thread);
     }
+    cx.keys.save_removed_members(key, &taken);
     cx.keys.modified(notify::SET, "spop", key);
     cx.keys.remove_if_emptied(key, empty);
     if !taken.is_empty() {

@@ -295,7 +295,7 @@ fn sort(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     };
     let mut options = Options::parse(args, cx.command.name == "sort", reads_all)?;
     let mut elements = Elements::default();
-    let (script, mut ranged) = (cx.keys.is_script(), false);
+    let (script, mut ranged) = (cx.client.in_script, false);
     if let Some(entry) = cx.keys.read(&args[1]) {
         if matches!(entry.value(), ValueRef::Object(Object::Set(_))) {
             if options.unsorted && (options.store.is_some() || script) {

@@ -253,22 +253,15 @@ fn window(ranks: Range<usize>, reverse: bool, offset: i64, count: i64) -> Range<
     }
 }
 
-/// The ranks of the members that a request selects by their score, and of those that LIMIT skips; `None` for all
-/// other requests.
-pub fn ranks_by_score(command: &str, args: Args, zset: &ZSet) -> Option<Range<usize>> {
-    let reverse = match command {
-        "zcount" | "zremrangebyscore" => {
-            return Some(Bounds::parse(By::Score, &args[2], &args[3]).ok()?.ranks(zset, false));
-        }
-        "zrangebyscore" => false,
-        "zrevrangebyscore" => true,
+/// The ranks of the members that a request removes by their rank, score or name; `None` for all other requests.
+pub(super) fn ranks_removed(command: &str, args: Args, zset: &ZSet) -> Option<Range<usize>> {
+    let by = match command {
+        "zremrangebyrank" => By::Rank,
+        "zremrangebyscore" => By::Score,
+        "zremrangebylex" => By::Lex,
         _ => return None,
     };
-    let shape = Shape { by: Some(By::Score), reverse: Some(reverse), source: 1, scores: true };
-    let query = Query::parse(args, shape).ok()?;
-    let all = query.bounds.ranks(zset, reverse);
-    let selected = window(all.clone(), reverse, query.offset, query.count);
-    Some(if reverse { selected.start..all.end } else { all.start..selected.end })
+    Some(Bounds::parse(by, &args[2], &args[3]).map_or(0..0, |bounds| bounds.ranks(zset, false)))
 }
 
 /// ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]

@@ -139,6 +139,13 @@ fn min_idle(arg: &[u8]) -> Result<i64, CmdError> {
     }
 }
 
+/// The group of an XREADGROUP request that asks only for new entries.
+pub(super) fn group_reading_on(request: Args<'_>) -> Option<&[u8]> {
+    let read = ReadArgs::parse(request, true).ok()?;
+    let (group, _) = read.group?;
+    (read.claim.is_none() && read.ids.iter().all(|id| id == b">")).then_some(group)
+}
+
 /// The part of `stream`, stored at `key`, that an XREAD or XREADGROUP request reads; `None` if it may need
 /// everything, or there is no request.
 pub fn part_read(stream: &Stream, key: &[u8], request: Args) -> Option<Stream> {

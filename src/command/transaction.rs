@@ -9,7 +9,6 @@ use super::keys::Keys;
 use super::spec;
 use super::{Command, Cx, Group, command, flag, flags};
 use crate::state::State;
-use crate::state::partition::partition_of;
 use shoal_protocol::resp::Args;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -91,7 +90,7 @@ fn watch(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         // An expired key is removed now, so that its removal is not treated as a change.
         cx.keys.exists(key);
         let flag = &watching.changed;
-        cx.keys.with_partition(partition_of(key), |partition| partition.watch(db, key, flag));
+        cx.keys.with_partition(cx.keys.partition_of(key), |partition| partition.watch(db, key, flag));
     }
     cx.out.ok();
     Ok(())
@@ -114,7 +113,8 @@ pub fn leave(state: &State, client: &mut Client) {
 pub fn end_watches(state: &State, watching: Watching) {
     for (db, key) in watching.keys {
         let changed = Arc::clone(&watching.changed);
-        state.keyspace.work_in(partition_of(&key), move |partition| partition.unwatch(db, &key, &changed));
+        let number = state.keyspace.partition_of(db, &key);
+        state.keyspace.work_in(number, move |partition| partition.unwatch(db, &key, &changed));
     }
 }
 

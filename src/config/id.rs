@@ -103,6 +103,7 @@ pub const REDIRECT: Id = Id::of("redirect");
 pub const UNKNOWN_OUTCOME: Id = Id::of("unknown-outcome");
 pub const CLUSTER_VIEW: Id = Id::of("cluster-view");
 pub const ACK: Id = Id::of("ack");
+pub const SHARDED: Id = Id::of("sharded");
 pub const WITNESS: Id = Id::of("witness");
 pub const CLUSTER_SECRET: Id = Id::of("cluster-secret");
 pub const CLUSTER_LEASE_TIME: Id = Id::of("cluster-lease-time");

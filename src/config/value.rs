@@ -317,26 +317,34 @@ pub(super) fn peers(words: &[&str]) -> Result<String, &'static str> {
 /// When to acknowledge writes: `copy` or `primary`, followed by pairs of a database and one of these words.
 /// Stored unchanged.
 pub(super) fn acks(words: &[&str]) -> Result<String, &'static str> {
-    let pairs = words.get(1..).unwrap_or_default().chunks(2);
-    let is_known = |word: &str| word == "copy" || word == "primary";
-    let is_pair = |pair: &[&str]| matches!(pair, [db, ack] if db.parse::<u32>().is_ok_and(|db| db < 63) && is_known(ack));
-    if words.first().is_some_and(|word| is_known(word)) && pairs.clone().all(is_pair) {
-        Ok(words.join(" "))
-    } else {
-        Err("must be copy or primary, which pairs of a database from 0 to 62 and one of these may follow")
-    }
+    by_database(words, ["copy", "primary"])
+        .ok_or("must be copy or primary, which pairs of a database from 0 to 62 and one of these may follow")
 }
 
-/// The databases in which writes are acknowledged immediately, one bit each; the last bit represents all
+/// Whether databases are sharded: a choice for all, then pairs of a database and its own.
+pub(super) fn shardings(words: &[&str]) -> Result<String, &'static str> {
+    by_database(words, ["yes", "no"])
+        .ok_or("must be yes or no, which pairs of a database from 0 to 62 and one of these may follow")
+}
+
+/// One of two `choices` for all databases, then pairs of a database and its own.
+fn by_database(words: &[&str], choices: [&str; 2]) -> Option<String> {
+    let is_known = |word: &str| choices.iter().any(|choice| choice.eq_ignore_ascii_case(word));
+    let is_pair = |pair: &[&str]| matches!(pair, [db, own] if db.parse::<u32>().is_ok_and(|db| db < 63) && is_known(own));
+    let (all, pairs) = words.split_first()?;
+    (is_known(all) && pairs.chunks(2).all(is_pair)).then(|| words.join(" ").to_ascii_lowercase())
+}
+
+/// The databases for which a value of [`by_database`] makes this `choice`, one bit each; the last bit represents all
 /// databases from the 64th on.
-pub(super) fn acknowledged_at_once(acks: &str) -> u64 {
-    let mut words = acks.split_whitespace();
-    let mut at_once = if words.next() == Some("primary") { u64::MAX } else { 0 };
-    while let (Some(db), Some(ack)) = (words.next(), words.next()) {
+pub(super) fn databases_with(value: &str, choice: &str) -> u64 {
+    let mut words = value.split_whitespace();
+    let mut chosen = if words.next() == Some(choice) { u64::MAX } else { 0 };
+    while let (Some(db), Some(own)) = (words.next(), words.next()) {
         let bit = 1 << db.parse::<u32>().unwrap_or(0).min(62);
-        at_once = if ack == "primary" { at_once | bit } else { at_once & !bit };
+        chosen = if own == choice { chosen | bit } else { chosen & !bit };
     }
-    at_once
+    chosen
 }
 
 /// The address of a primary: host and port, or `no one`, which is stored as an empty text.

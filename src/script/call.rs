@@ -8,7 +8,7 @@
 //! nothing. Any allocation may raise one, so buffers belong to the machine.
 
 use super::meter::{self, Meter, Stop};
-use super::{convert, host};
+use super::{convert, frame, host};
 use mlua::{Function, Lua, Result, Table, Value, ffi};
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use std::ffi::{CStr, c_char, c_int};
@@ -115,10 +115,15 @@ unsafe fn answer(state: *mut ffi::lua_State, meter: &Meter) -> Answer {
         // The arguments may occupy all of the stack space.
         ffi::lua_settop(state, 0);
         out.clear();
+        let raises = || ffi::lua_toboolean(state, ffi::lua_upvalueindex(1)) != 0;
+        let unread = frame::discards_results(state).then(raises);
         let ran = meter.contain(|| {
             host::with_script(|host| {
                 out.proto = host.proto();
-                host.call(args.as_args(), out)
+                match unread {
+                    Some(raises) => host.call_unread(args.as_args(), raises, out),
+                    None => host.call(args.as_args(), out),
+                }
             })
         });
         let ran = ran.unwrap_or_else(|| Some(Err("ERR The command failed".to_string())));

@@ -113,7 +113,7 @@ impl Script {
 }
 
 /// The SHA1 digest of `source`.
-pub(super) fn digest(source: &[u8]) -> Digest {
+pub(crate) fn digest(source: &[u8]) -> Digest {
     use sha1::Digest as _;
     let bytes = sha1::Sha1::digest(source);
     let mut digits = [0; 40];

@@ -26,6 +26,11 @@ pub trait Host {
     /// Runs a command and appends its reply to `out`. An error means that the command was rejected; it has
     /// then been counted.
     fn call(&mut self, args: Args<'_>, out: &mut Output) -> Result<(), String>;
+    /// Like [`Host::call`] if the script does not look at the reply, so that the command may run later. `raises` says
+    /// whether an error would end the script.
+    fn call_unread(&mut self, args: Args<'_>, _raises: bool, out: &mut Output) -> Result<(), String> {
+        self.call(args, out)
+    }
     /// Whether the user may run a command; `None` if the command does not exist.
     fn may_run(&mut self, args: Args<'_>) -> Option<bool>;
     /// The protocol version of the replies that the script receives.

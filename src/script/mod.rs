@@ -14,6 +14,7 @@ mod cjson;
 mod cmsgpack;
 mod convert;
 pub mod eval;
+mod frame;
 mod host;
 mod intern;
 pub mod library;

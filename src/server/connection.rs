@@ -15,7 +15,7 @@ pub use cohort::Cohorts;
 
 use super::codec::{Codec, Protocol, Turn};
 use super::stream::Stream;
-use super::{mail, on_stack};
+use super::{mail, network};
 use crate::command::engine::blocking;
 use crate::command::engine::client::{Blocked, Client, Ending, Errand};
 use crate::memory;
@@ -24,6 +24,7 @@ use crate::state::limits;
 use crate::state::memcache::watchers::Topic;
 use crate::state::unix_ms;
 use crate::worker::Worker;
+use crate::worker::on_stack;
 use shoal_protocol::resp::{Mark, Output};
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -213,7 +214,7 @@ impl Connection {
         loop {
             match turn {
                 Turn::Again => self.worker.give_way().await,
-                Turn::Reserved => super::participant::released(&self.worker.state).await,
+                Turn::Reserved => network::released(&self.worker.state).await,
                 Turn::Settle => {
                     turn = self.settle().await;
                     continue;

@@ -41,7 +41,7 @@ pub(super) mod kind {
     /// Asks the primary to evict this many bytes of what the sender holds copies of, as the sender is out of
     /// memory.
     pub const EVICT: u8 = 0x48;
-    /// A script that accesses undeclared keys: what it is called by.
+    /// A script that accesses undeclared keys: what it is called by. Only to and from nodes of version 5.
     pub const STRAY: u8 = 0x49;
     /// A message to a participant of a distributed transaction.
     pub const TWO_PHASE: u8 = 0x85;
@@ -52,6 +52,9 @@ pub(super) const NOT_UNDERSTOOD: &str = "a request that cannot be understood";
 
 /// The reason a node gives for refusing a request that is sent again, if it may have run.
 pub(super) const FORGOTTEN: &str = "a request that may have run";
+
+/// The reason a node gives for refusing a script that needs keys beyond the partitions of those it declares.
+pub(super) const STRAYS: &str = "a script that strays";
 
 /// The link to `node`; opened if there is none.
 pub(super) async fn link(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {

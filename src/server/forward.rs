@@ -1,7 +1,8 @@
 //! Forwarding: sends requests to the nodes that serve their keys, waits, and puts the answers in place of the
 //! replies.
 //!
-//! All requests that one batch of a connection forwards are sent at once; the answers are awaited in order.
+//! All requests that one batch of a connection forwards are sent at once, or in waves (`engine/waves.rs`); the answers
+//! are awaited in order.
 //! While no node serves a key (its primary is dead, or the partition is moving), the request is held and sent
 //! again under the next map, up to a deadline (`pending.rs`). A request that may have run is sent again only if it
 //! changes nothing, or if its partition would know that it has run (`state/completions.rs`).
@@ -15,7 +16,7 @@ mod size;
 
 pub(super) use pending::PendingRequest;
 
-use super::data_links::{kind, tell_all};
+use super::data_links::{STRAYS, kind, tell_all};
 use super::request_header::{
     FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, REPORTS_SINCE_VERSION, RequestHeader, TRACKS,
 };
@@ -34,6 +35,7 @@ use crate::config::id;
 use crate::state::State;
 use crate::state::clients::{ClientShared, Unblock};
 use crate::state::completions::{Attempt, number};
+use crate::transaction::STEPS_SINCE_VERSION;
 use crate::worker::Worker;
 use bytes::Bytes;
 use shoal_protocol::resp::{Limits, Mark, Output, OwnedArgs, Proto};
@@ -115,7 +117,7 @@ pub(super) async fn answer(
     until: &mut Instant,
 ) {
     let mut forwarded = std::mem::take(&mut client.forwarded);
-    client.is_owed = false;
+    (client.is_owed, client.waves) = Default::default();
     if !super::settings::known(worker, client, *until).await {
         client.ending = Ending::Now;
         return;
@@ -137,72 +139,96 @@ pub(super) async fn answer(
             requests.for_each(|args| remember_elsewhere(&worker.state, tracker, args.as_args()));
         }
     }
-    // Send everything before awaiting any answer.
-    let mut asked: Vec<Option<Asked>> = Vec::with_capacity(forwarded.len());
-    let began = Instant::now();
-    {
-        let map = worker.state.cluster.map();
-        // The nodes that were sent something, and whether they were sent everything so far. Later requests
-        // must not overtake one that could not be sent.
-        let mut nodes: SmallVec<[(NodeId, bool); 4]> = SmallVec::new();
-        let parts =
-            forwarded.iter().flat_map(|request| request.parts.iter().map(move |part| (request, part)));
-        for (request, part) in parts {
-            let Some(node) = node_of(&map, part) else {
-                asked.push(None);
-                continue;
-            };
-            let known = nodes.iter().position(|(other, _)| *other == node);
-            let at = known.unwrap_or_else(|| {
-                nodes.push((node, true));
-                nodes.len() - 1
-            });
-            let run = Run::of(part, began);
-            let sent =
-                if nodes[at].1 { ask_now(worker, node, request, part, run, known.is_some()) } else { None };
-            nodes[at].1 = sent.is_some();
-            asked.push(sent);
+    let mut inserts: Vec<(Mark, Bytes)> =
+        forwarded.iter().map(|request| (request.mark, Bytes::new())).collect();
+    // The places of the requests, in the order in which they run.
+    let mut places: SmallVec<[usize; 16]> = (0..forwarded.len()).collect();
+    let has_waves = forwarded.iter().any(|request| request.wave > 0);
+    if has_waves {
+        places.sort_by_key(|place| forwarded[*place].wave);
+        forwarded.sort_by_key(|request| request.wave);
+    }
+    let (mut rest, mut bytes) = (&mut forwarded[..], 0);
+    let (mut wave, mut asked, mut sent) = (None, Vec::new(), 0);
+    for place in places.iter().copied() {
+        if wave.replace(rest[0].wave) != Some(rest[0].wave) {
+            let len = rest.partition_point(|request| Some(request.wave) == wave);
+            (asked, sent) = (ask_all(worker, &rest[..len]), 0);
+        }
+        let (request, later) = std::mem::take(&mut rest).split_first_mut().expect("one for each place");
+        let (own, queue) = (&mut asked[sent..sent + request.parts.len()], queues.remove(&place));
+        (rest, sent) = (later, sent + own.len());
+        let answer = match ready_answer(request, own, &mut client.report) {
+            Some(answer) => answer,
+            None => {
+                let began = Instant::now();
+                let distributed = request.distributed.take();
+                let waits = client.conditions.waits.additions();
+                if let Some(distributed) = distributed.as_ref().filter(|_| client.unconfirmed.has_reads()) {
+                    note_changes(&worker.state, distributed, &mut answered.footprints);
+                }
+                let mut pending = PendingRequest { worker, client, request, later: rest, until: *until };
+                let answer = match distributed {
+                    Some(distributed) => Box::pin(pending.distribute(*distributed)).await,
+                    None => pending.resolve_parts(own).await,
+                };
+                // This node may have answered parts of it.
+                let has_lapsed = !client.conditions.lease.end(&worker.state.cluster);
+                if has_lapsed || client.conditions.waits.additions() != waits {
+                    answered.has_lapsed |= has_lapsed;
+                    answered.unconfirmed.push(place);
+                }
+                extend_deadline(until, began, &answer);
+                answer.into()
+            }
+        };
+        count(worker, client, request, queue.as_deref(), &answer);
+        // A script that has failed may have stopped before it reached an undeclared key.
+        if let Some(called) = request.untried.filter(|_| !answer.starts_with(b"-")) {
+            worker.state.scripts.note_wandering(called, false);
+        }
+        if !request.is_silent {
+            inserts[place].1 = size::keep(client, request, answer, &mut bytes);
         }
     }
-    let mut asked = &mut asked[..];
-    let mut inserts: Vec<(Mark, Bytes)> = Vec::with_capacity(forwarded.len());
-    let (mut rest, mut bytes) = (&mut forwarded[..], 0);
-    while let Some((request, later)) = std::mem::take(&mut rest).split_first_mut() {
-        rest = later;
-        let own = asked.split_off_mut(..request.parts.len()).expect("each part has its place");
-        let queue = queues.remove(&inserts.len());
-        if let Some(answer) = ready_answer(request, own, &mut client.report) {
-            count(worker, client, request, queue.as_deref(), &answer);
-            inserts.push((request.mark, size::keep(client, request, answer, &mut bytes)));
-            continue;
-        }
-        let began = Instant::now();
-        let distributed = request.distributed.take();
-        let waits = client.conditions.waits.additions();
-        if let Some(distributed) = distributed.as_ref().filter(|_| client.unconfirmed.has_reads()) {
-            note_changes(distributed, &mut answered.footprints);
-        }
-        let mut pending = PendingRequest { worker, client, request, later: rest, until: *until };
-        let answer = match distributed {
-            Some(distributed) => pending.distribute(*distributed).await,
-            None => pending.resolve_parts(own).await,
-        };
-        // This node may have answered parts of it.
-        let has_lapsed = !client.conditions.lease.end(&worker.state.cluster);
-        if has_lapsed || client.conditions.waits.additions() != waits {
-            answered.has_lapsed |= has_lapsed;
-            answered.unconfirmed.push(inserts.len());
-        }
-        count(worker, client, request, queue.as_deref(), &answer);
-        extend_deadline(until, began, &answer);
-        let answer = if request.is_silent { Bytes::new() } else { answer.into() };
-        inserts.push((request.mark, size::keep(client, request, answer, &mut bytes)));
+    if has_waves {
+        let mut placed: Vec<_> = places.into_iter().zip(forwarded).collect();
+        placed.sort_unstable_by_key(|(place, _)| *place);
+        forwarded = placed.into_iter().map(|(_, request)| request).collect();
+        answered.unconfirmed.sort_unstable();
     }
     client.answer_bytes = (bytes / inserts.len().max(1)).max(client.answer_bytes / 2).max(64);
     if inserts.iter().any(|(_, answer)| is_error(answer, b"-UNKNOWN ")) && closes_unknown(worker) {
         client.ending = Ending::Now;
     }
     (answered.requests, answered.answers) = (forwarded, inserts);
+}
+
+/// Sends the parts of these requests without waiting, as far as links take them.
+fn ask_all(worker: &Worker, requests: &[Forwarded]) -> Vec<Option<Asked>> {
+    let (map, began, mut asked) =
+        (worker.state.cluster.map(), Instant::now(), Vec::with_capacity(requests.len()));
+    // The nodes that were sent something, and whether they were sent everything so far. Later requests
+    // must not overtake one that could not be sent.
+    let mut nodes: SmallVec<[(NodeId, bool); 4]> = SmallVec::new();
+    let parts = requests.iter().flat_map(|request| request.parts.iter().map(move |part| (request, part)));
+    for (request, part) in parts {
+        let Some(node) = node_of(&map, part) else {
+            asked.push(None);
+            continue;
+        };
+        let known = nodes.iter().position(|(other, _)| *other == node);
+        let at = known.unwrap_or_else(|| {
+            nodes.push((node, true));
+            nodes.len() - 1
+        });
+        let run = Run::of(part, began);
+        let sent =
+            if nodes[at].1 { ask_now(worker, node, request, part, run, known.is_some()) } else { None };
+        nodes[at].1 = sent.is_some();
+        asked.push(sent);
+    }
+    asked
 }
 
 /// Counts a request that has got its `answer`. `queue` is what the client has queued, if that is not what was sent.
@@ -220,12 +246,12 @@ fn count(
 }
 
 /// Appends what a distributed transaction may change.
-fn note_changes(distributed: &Distributed, all: &mut Vec<Footprint>) {
+fn note_changes(state: &State, distributed: &Distributed, all: &mut Vec<Footprint>) {
     for (row, args) in distributed.requests.iter().filter(|(row, _)| !footprint::only_reads(row.command)) {
         if row.command.flags.has(flag::SCRIPT) {
             all.push(Footprint::All);
         } else {
-            footprint::of_request(row.command, args.as_args(), all);
+            footprint::of_request(state.keyspace.sharding(), row.command, args.as_args(), all);
         }
     }
 }
@@ -388,6 +414,10 @@ fn header<'r>(
     if user.len() > usize::from(u16::MAX) {
         return Err(CallError::Full);
     }
+    // Such a node would fail the script halfway.
+    if request.untried.is_some() && sender.peer().version < STEPS_SINCE_VERSION {
+        return Err(CallError::Refused(Bytes::from_static(STRAYS.as_bytes())));
+    }
     let has_report = sends_reports(sender);
     let flags = [
         (has_report, REPORTS),
@@ -429,12 +459,7 @@ fn again(part: &Part, run: Run) -> Again {
 
 /// The source of the script with `digest`, if this node knows it.
 pub(super) async fn own_script(worker: &Rc<Worker>, digest: &[u8]) -> Option<Vec<u8>> {
-    loop {
-        match script::source(&worker.state, digest) {
-            Ok(source) => return source,
-            Err(script::Busy) => tokio::time::sleep(Duration::from_millis(1)).await,
-        }
-    }
+    super::distribute::when_free(worker, || script::source(&worker.state, digest)).await
 }
 
 /// Replaces the digests in a transaction by the sources that this node knows: once the transaction runs, an

@@ -7,8 +7,7 @@ use super::links::LOOKUP_TIMEOUT;
 use super::listen::Arrival;
 use super::listeners::{Listeners, Unavailable, note_open};
 use super::{
-    listen, member, participant, pressure, reconfigure, remote_subscribers, settings, strays, switch_master,
-    tls, unix,
+    listen, member, network, pressure, reconfigure, remote_subscribers, settings, switch_master, tls, unix,
 };
 use crate::command::engine::rename;
 use crate::config::{Config, id};
@@ -16,6 +15,7 @@ use crate::error::Error;
 use crate::state::State;
 use crate::state::memcache::logins;
 use crate::store::hasher;
+use crate::transaction::participant;
 use crate::worker::{Worker, tick};
 use sha2::{Digest, Sha256};
 use std::io;
@@ -338,7 +338,6 @@ fn run_worker(
             tokio::task::spawn_local(remote_subscribers::follow(worker.clone()));
             tokio::task::spawn_local(super::key_counts::follow(worker.clone()));
             tokio::task::spawn_local(pressure::follow(worker.clone()));
-            tokio::task::spawn_local(strays::follow(worker.clone()));
             tokio::task::spawn_local(switch_master::follow(worker.clone()));
             tokio::task::spawn_local(switch_master::share_port(worker.clone()));
         }
@@ -346,7 +345,7 @@ fn run_worker(
         tokio::task::spawn_local(async move { freed.lazyfree.take_back().await });
         tokio::task::spawn_local(tick::run(worker.clone(), jobs.workers()));
         if index == 0 {
-            tokio::task::spawn_local(participant::keep(worker.clone()));
+            tokio::task::spawn_local(participant::keep(network::of(&worker)));
         }
         tokio::select! {
             () = state.stopped() => {}

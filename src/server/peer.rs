@@ -9,12 +9,12 @@ mod applier;
 mod large;
 
 use super::ahead::{Expected, peek_resp};
-use super::data_links::{FORGOTTEN, NOT_UNDERSTOOD, kind};
+use super::data_links::{FORGOTTEN, NOT_UNDERSTOOD, STRAYS, kind};
 use super::forward;
 use super::links::{Purpose, accept, admit, log_refused_link};
-use super::proxy::{Waited, proxy_client, wait};
+use super::proxy::{Waited, wait};
 use super::request_header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
-use super::{participant, pressure, remote_subscribers, run_memcache, settings, strays};
+use super::{distribute, network, pressure, remote_subscribers, run_memcache, settings};
 use crate::cluster::link::{Frame, Handler, LARGE_BYTES, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::command::engine::blocking;
@@ -28,7 +28,10 @@ use crate::state::clients::{Unblock, client_flag};
 use crate::state::cluster::LeaseCheck;
 use crate::state::remote_subscribers::RemoteSubscriber;
 use crate::state::replication::Waits;
+use crate::state::scripts::Scripts;
 use crate::state::tracking::Author;
+use crate::state::two_phase::Ask;
+use crate::transaction::{STEPS_SINCE_VERSION, participant};
 use crate::worker::Worker;
 use applier::Applier;
 use bytes::Buf;
@@ -161,7 +164,10 @@ fn keep(state: &State, node: NodeId, sender: &Sender, frame: &Frame) {
 async fn take_part(worker: Rc<Worker>, sender: Sender, frame: Frame) {
     match postcard::from_bytes(&frame.payload) {
         Ok(ask) => {
-            let answer = participant::answer(&worker, ask).await;
+            let answer = match ask {
+                Ask::Await { .. } => distribute::wait_here(&worker, ask).await,
+                _ => participant::answer(&network::of(&worker), ask).await,
+            };
             let answer = postcard::to_stdvec(&answer).unwrap_or_default();
             sender.reply(frame.id, &answer);
         }
@@ -199,7 +205,7 @@ struct Peer {
 
 impl Peer {
     fn new(worker: Rc<Worker>, node: NodeId) -> Peer {
-        let client = proxy_client(&worker.state);
+        let client = Client::proxy(&worker.state);
         Peer {
             worker,
             node,
@@ -243,7 +249,7 @@ impl Peer {
         let worker = Rc::clone(&this.borrow().worker);
         loop {
             if std::mem::take(&mut this.borrow_mut().is_held_up) {
-                participant::released(&worker.state).await;
+                network::released(&worker.state).await;
             } else {
                 worker.give_way().await;
             }
@@ -309,7 +315,7 @@ impl Peer {
                 if let Some(proxy) = token.and_then(|token| peer.proxies.remove(&token)) {
                     proxy.send(crate::state::clients::Mail::Close);
                 } else if let Some(token) = token {
-                    participant::cancel(&peer.worker, token);
+                    distribute::cancel(&peer.worker, token);
                 }
                 true
             }
@@ -344,7 +350,7 @@ impl Peer {
                 true
             }
             kind::STRAY => {
-                strays::learn(&peer.worker.state, &frame.payload);
+                peer.worker.state.scripts.note_wandering(Scripts::fingerprint(&frame.payload), true);
                 true
             }
             _ => {
@@ -455,15 +461,18 @@ impl Peer {
         is_transaction: bool,
         requests: Vec<OwnedArgs>,
     ) -> bool {
-        let client = std::mem::replace(&mut self.client, proxy_client(&self.worker.state));
+        let client = std::mem::replace(&mut self.client, Client::proxy(&self.worker.state));
         let out = std::mem::take(&mut self.out);
-        let mut running = Box::pin(forward::here::run_on_stack(
-            Rc::clone(&self.worker),
-            client,
-            out,
-            is_transaction,
-            requests,
-        ));
+        let worker = Rc::clone(&self.worker);
+        let old = (sender.peer().version < STEPS_SINCE_VERSION).then(|| sender.clone());
+        let mut running = Box::pin(async move {
+            let (mut client, mut out, flow) =
+                forward::here::run_on_stack(Rc::clone(&worker), client, out, is_transaction, requests).await;
+            if let Some(sender) = old {
+                Box::pin(distribute::run_for_peer(&worker, &sender, &mut client, &mut out)).await;
+            }
+            (client, out, flow)
+        });
         if let Poll::Ready((client, out, flow)) =
             running.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {
@@ -476,7 +485,11 @@ impl Peer {
         tokio::task::spawn_local(async move {
             let (mut client, mut out, flow) = running.await;
             if let Some(peer) = this.upgrade() {
-                peer.borrow_mut().running.remove(&asker);
+                let mut peer = peer.borrow_mut();
+                peer.running.remove(&asker);
+                if client.refused {
+                    peer.note_refused(asker);
+                }
             }
             if !worker.state.cluster.has_lease_since(lease_epoch)
                 || !conclude(&worker, &sender, id, &mut client, &mut out, flow)
@@ -529,7 +542,7 @@ impl Peer {
             sender.refuse(frame.id, NOT_BEFORE);
             return true;
         }
-        let mut client = proxy_client(&self.worker.state);
+        let mut client = Client::proxy(&self.worker.state);
         if let Err(refused) = take_on(&self.worker.state, self.node, &mut client, &asked.header) {
             refused.answer(sender, frame.id, &[forward::ANSWERED], &client.report);
             return true;
@@ -645,7 +658,7 @@ fn conclude(
     if std::mem::take(&mut client.refused) {
         out.clear();
         client.conditions.waits = Waits::default();
-        sender.refuse(id, "moved");
+        sender.refuse(id, if client.strayed.take().is_some() { STRAYS } else { "moved" });
         return true;
     }
     if flow != Flow::Next {

@@ -4,18 +4,10 @@ use super::forward::REQUEST_TIMEOUT;
 use super::mail;
 use crate::command::engine::blocking;
 use crate::command::engine::client::{Client, Ending};
-use crate::state::State;
 use crate::worker::Worker;
 use shoal_protocol::resp::{Output, OwnedArgs};
 use std::future::poll_fn;
 use std::task::Poll;
-
-/// A proxy client, which acts for clients of other nodes.
-pub(super) fn proxy_client(state: &State) -> Client {
-    let mut client = Client::detached(state);
-    client.is_proxy = true;
-    client
-}
 
 /// How a blocked request ended.
 pub(super) enum Waited {

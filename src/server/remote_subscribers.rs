@@ -10,7 +10,7 @@ use super::data_links::{NOT_UNDERSTOOD, connect, kind};
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::partition::partition_of;
+use crate::state::partition::{PartitionSet, partition_of};
 use crate::state::pubsub::Kind;
 use crate::state::remote_subscribers::{Interest, Notification, RemoteSubscriber};
 use crate::worker::Worker;
@@ -57,7 +57,15 @@ pub(super) async fn follow(worker: Rc<Worker>) {
 
 /// Invalidates everything that clients have read of some partitions.
 fn forget(state: &State, partitions: impl Iterator<Item = u8>) {
-    for number in partitions {
+    let (mut partitions, sharding) = (PartitionSet::from_iter(partitions), state.keyspace.sharding());
+    // What is read of other nodes is recorded by its slot, also if its database is unsharded.
+    if (0..state.keyspace.databases())
+        .filter_map(|db| sharding.home(db))
+        .any(|home| partitions.contains(home))
+    {
+        partitions = PartitionSet::ALL;
+    }
+    for number in partitions.iter() {
         state.tracking.forget_all(&mut state.keyspace.enter(number));
     }
 }

@@ -2,7 +2,7 @@
 //! `state/staging.rs`. If that fails, the request's effects contain the arguments themselves.
 
 use crate::command::{flag, table};
-use crate::state::partition::partition_of;
+use crate::state::partition::Sharding;
 use crate::state::staging::{Argument, is_worth_staging};
 use crate::store::prepared;
 use crate::worker::Worker;
@@ -23,13 +23,13 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 const COPIED_AT_ONCE: usize = 1 << 20;
 
 /// The large arguments of a request that may store them, each with the partition of its keys.
-pub(super) fn of_request(args: Args<'_>) -> impl Iterator<Item = (u8, &[u8])> {
+pub(super) fn of_request(sharding: Sharding, db: usize, args: Args<'_>) -> impl Iterator<Item = (u8, &[u8])> {
     let row = table::find(args).ok().filter(|_| args.iter().any(|arg| is_worth_staging(arg.len())));
     let row = row.filter(|row| row.command.flags.any(flag::WRITE.or(flag::SCRIPT)));
     let partition = row.and_then(|row| {
         let mut partitions = BTreeSet::new();
         for spec in row.command.keys {
-            spec.visit(args, &mut |at| _ = partitions.insert(partition_of(&args[at])));
+            spec.visit(args, &mut |at| _ = partitions.insert(sharding.partition_of(db, &args[at])));
         }
         partitions.pop_first().filter(|_| partitions.is_empty())
     });
@@ -39,7 +39,7 @@ pub(super) fn of_request(args: Args<'_>) -> impl Iterator<Item = (u8, &[u8])> {
 }
 
 /// The value of a memcached request, if it is large, and the partition of its key.
-pub(super) fn of_memcached(raw: &[u8]) -> Option<(u8, &[u8])> {
+pub(super) fn of_memcached(sharding: Sharding, db: usize, raw: &[u8]) -> Option<(u8, &[u8])> {
     let (key, value) = match *raw.first_chunk()? {
         [binary::MAGIC, _, key_high, key_low, extras] => {
             const HEADER: usize = 24;
@@ -48,7 +48,7 @@ pub(super) fn of_memcached(raw: &[u8]) -> Option<(u8, &[u8])> {
         }
         _ => (memcache::peek(raw)?.0, raw[memchr::memchr(b'\n', raw)? + 1..].strip_suffix(b"\r\n")?),
     };
-    is_worth_staging(value.len()).then(|| (partition_of(key), value))
+    is_worth_staging(value.len()).then(|| (sharding.partition_of(db, key), value))
 }
 
 /// A large argument that a command can store without copying it, here and at the replicas, until this is dropped.

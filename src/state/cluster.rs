@@ -13,6 +13,7 @@ use super::event_count::EventCount;
 use super::keyspace::Held;
 use super::mailbox::Mailbox;
 use super::replication::ReplicationStream;
+use super::two_phase::coordinated::Coordinated;
 use super::two_phase::queue::Queue;
 use crate::cluster::link::{Identity, Steering, Tls};
 use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome, Settings};
@@ -66,8 +67,8 @@ pub struct Cluster {
     at_once: AtomicU64,
     /// Changes that administrators ask for, on their way to the member's thread.
     pub admin_proposals: Mailbox<AdminProposal>,
-    /// Every task that works on a distributed transaction coordinated here holds a clone.
-    coordinating: Arc<()>,
+    /// The distributed transactions that this node coordinates.
+    pub(crate) coordinated: Coordinated,
     /// Whatever sends entries to keepers holds a clone, and every partition that asks keepers before it is served.
     relying: Arc<()>,
     /// The streams of this node. Also after one has broken, its replica may lack what only keepers have.
@@ -219,12 +220,6 @@ impl Cluster {
         self.version.wait_for(|version| version != seen).await;
     }
 
-    /// A token to hold while working on a distributed transaction coordinated here: its reservations on other
-    /// nodes must be released before this node exits.
-    pub fn coordinate(&self) -> Arc<()> {
-        Arc::clone(&self.coordinating)
-    }
-
     /// A token to hold while answers to clients may rest on what [keepers](crate::cluster::keepers) have, or they
     /// are being asked.
     pub fn rely_on_keepers(&self) -> Arc<()> {
@@ -258,7 +253,7 @@ impl Cluster {
 
     /// Whether no distributed transaction coordinated here is running.
     pub fn coordinates_nothing(&self) -> bool {
-        Arc::strong_count(&self.coordinating) == 1
+        self.coordinated.is_idle()
     }
 
     /// Reports that a stream has broken: the node that receives it must be cut off.

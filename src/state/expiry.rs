@@ -39,6 +39,7 @@ impl<'a> Expiry<'a> {
     }
 
     fn note_removed(&mut self, partition: &mut Partition, db: usize, entry: Entry) {
+        partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.note_expired(db, entry.key()));
         self.state.key_changed(partition, db, entry.key(), NOBODY);
         if partition.is_awaited(db, entry.key()) {
             self.ready.push((db, entry.key().into()));
@@ -94,6 +95,7 @@ impl<'a> Expiry<'a> {
         match gone {
             Gone::Entry(entry) => self.note_removed(partition, db, entry),
             Gone::Fields { key, count, emptied } => {
+                partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.note_expired(db, &key));
                 // Otherwise the whole hash, however large, would be sent to replicas because of one field.
                 partition.note_expired_fields(db, &key, self.now_ms, count, |partition| {
                     state.key_changed(partition, db, &key, NOBODY);

@@ -2,15 +2,16 @@
 //!
 //! A command enters the partitions it needs, does its work, and leaves. One rule avoids deadlock: a thread
 //! that needs several partitions tries them all and, if one is taken, releases all (or does without, if it
-//! merely looks ahead); a thread that holds one never waits for another. The exception is the running script,
-//! of which there is only one at a time: it may wait for any partition.
+//! merely looks ahead); a thread that holds one never waits for another. The exception is the script that runs
+//! in place, of which there is only one at a time: it may wait for any partition.
 
 use super::lock::{Guard as LockGuard, Lock};
-use super::partition::{PARTITIONS, Partition};
+use super::partition::{PARTITIONS, Partition, Sharding};
 use super::replication::Replication;
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// How many times to sleep while a command holds a partition, and for how long each time.
 const SLEEPS: usize = 50;
@@ -52,8 +53,15 @@ impl ScratchPartitions {
 pub struct Keyspace {
     partitions: Box<[CachePadded<Lock<Partition>>]>,
     databases: usize,
+    /// See [`Sharding`].
+    unsharded: AtomicU64,
     /// Work postponed because its partition was taken.
     put_off: Mutex<Vec<(u8, Work)>>,
+}
+
+/// Why the sharding of database `db` cannot change.
+pub(crate) fn not_empty(db: usize) -> String {
+    format!("database {db} has keys, and its sharding can change only while it is empty")
 }
 
 /// Work to do in a partition.
@@ -62,9 +70,54 @@ type Work = Box<dyn FnOnce(&mut Partition) + Send>;
 impl Keyspace {
     /// An empty keyspace of `databases` databases.
     pub fn new(databases: usize) -> Keyspace {
+        Keyspace::with_sharding(databases, Sharding::default())
+    }
+
+    /// An empty keyspace of `databases` databases, some of which may be unsharded.
+    pub(crate) fn with_sharding(databases: usize, sharding: Sharding) -> Keyspace {
         let partitions =
             (0..PARTITIONS).map(|_| CachePadded::new(Lock::new(Partition::new(databases)))).collect();
-        Keyspace { partitions, databases, put_off: Mutex::default() }
+        Keyspace { partitions, databases, unsharded: AtomicU64::new(sharding.0), put_off: Mutex::default() }
+    }
+
+    /// Which databases are sharded. That holds as long as the caller holds a partition.
+    #[inline(always)]
+    pub(crate) fn sharding(&self) -> Sharding {
+        Sharding(self.unsharded.load(Ordering::Relaxed))
+    }
+
+    /// The partition of `key` in database `db`.
+    #[inline]
+    pub(crate) fn partition_of(&self, db: usize, key: &[u8]) -> u8 {
+        self.sharding().partition_of(db, key)
+    }
+
+    /// Changes which databases are sharded, unless one of those that change has keys here. The caller must not hold a
+    /// partition.
+    pub(crate) fn set_sharding(&self, sharding: Sharding) -> Result<(), String> {
+        let changing = sharding.differences(self.sharding(), self.databases);
+        if changing.clone().next().is_none() {
+            return Ok(());
+        }
+        let mut held = loop {
+            match self.try_enter_all(0..=u8::MAX) {
+                Some(held) => break held,
+                None => std::thread::sleep(SLEEP_INTERVAL),
+            }
+        };
+        if held.iter().any(|(_, partition)| partition.is_paused) {
+            return Err("a script is running".into());
+        }
+        let has_keys = |db: &usize| held.iter().any(|(_, own)| own.is_led() && !own.dbs[*db].is_empty());
+        if let Some(db) = changing.clone().find(has_keys) {
+            return Err(not_empty(db));
+        }
+        self.unsharded.store(sharding.0, Ordering::Relaxed);
+        for (_, partition) in &mut held {
+            partition.send_waiters_on();
+            changing.clone().for_each(|db| partition.end_watches(db));
+        }
+        Ok(())
     }
 
     /// The number of databases.

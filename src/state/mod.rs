@@ -143,7 +143,7 @@ impl State {
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
         State {
             acl,
-            keyspace: keyspace::Keyspace::new(databases),
+            keyspace: keyspace::Keyspace::with_sharding(databases, partition::Sharding(config.unsharded())),
             key_counts: key_counts::KeyCounts::default(),
             eviction: evict::Eviction::default(),
             lazyfree: lazyfree::Lazyfree::default(),
@@ -192,8 +192,23 @@ impl State {
         key: &[u8],
         by: tracking::Author,
     ) {
-        partition.touch(db, key);
         partition.note_change(db, key);
+        match &mut partition.uncommitted {
+            Some(uncommitted) => uncommitted.note_change(db, key, by),
+            None => self.announce_change(partition, db, key, by),
+        }
+    }
+
+    /// Notifies the clients that watch or cache `key` that `by` changed it.
+    #[inline(always)]
+    fn announce_change(
+        &self,
+        partition: &mut partition::Partition,
+        db: usize,
+        key: &[u8],
+        by: tracking::Author,
+    ) {
+        partition.touch(db, key);
         // The node that published a change reports it to caching clients, and a recorded change is reported
         // once it is applied.
         if self.tracking.is_active() && !events::is_silent() && !events::is_recording() {
@@ -240,7 +255,13 @@ impl State {
         let logins = change.touches(id::MEMCACHED_AUTH_FILE).then(|| logins::Lines::read(&self.config));
         let logins =
             logins.transpose().map_err(|error| (id::MEMCACHED_AUTH_FILE, crate::error::chain(&error)))?;
-        self.reconfigure.get().map_or(Ok(()), |carry_out| carry_out(self, change))?;
+        let sharding = self.keyspace.sharding();
+        if change.touches(id::SHARDED) {
+            let wanted = partition::Sharding(self.config.unsharded());
+            self.keyspace.set_sharding(wanted).map_err(|why| (id::SHARDED, why))?;
+        }
+        let carried_out = self.reconfigure.get().map_or(Ok(()), |carry_out| carry_out(self, change));
+        carried_out.inspect_err(|_| drop(self.keyspace.set_sharding(sharding)))?;
         if change.touches(id::ACK) {
             self.cluster.acknowledge_at_once(self.config.acknowledged_at_once());
         }

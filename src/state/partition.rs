@@ -1,6 +1,6 @@
 //! One partition: 64 of the 16384 slots, with everything stored for their keys, behind one lock.
 //!
-//! Invariant: a key lies in the partition of its slot, whatever its database.
+//! Invariant: a key lies in the partition of its slot, unless its database is unsharded (`sharding.rs`).
 
 use super::effect;
 use super::lazyfree::{Garbage, Lazyfree};
@@ -17,11 +17,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 mod dbs;
 mod fallback;
+mod sharding;
 mod slots;
+mod uncommitted;
 
 pub use crate::cluster::metadata::PARTITIONS;
 pub use dbs::Dbs;
+pub(crate) use sharding::Sharding;
 pub use slots::{PartitionSet, SLOTS, SLOTS_PER_PARTITION, partition_of, slot, slot_of};
+pub(crate) use uncommitted::Uncommitted;
 
 /// A key of one of the databases.
 pub type DbKey = (usize, Box<[u8]>);
@@ -40,6 +44,8 @@ pub struct Partition {
     pub replication: Option<Box<Replication>>,
     /// Its part in distributed transactions, if any.
     ledger: Option<Box<Ledger>>,
+    /// The changes that a transaction or script may yet undo, while one runs.
+    pub(crate) uncommitted: Option<Box<Uncommitted>>,
     /// The copy that was here before the one that is being received.
     fallback: Option<Box<fallback::Fallback>>,
     /// Whether a paused script is still using it.
@@ -55,6 +61,7 @@ impl Partition {
             tracked: HashMap::new(),
             replication: None,
             ledger: None,
+            uncommitted: None,
             fallback: None,
             is_paused: false,
         }
@@ -71,11 +78,17 @@ impl Partition {
         self.ledger.as_deref()
     }
 
-    /// Runs `work` on its part in distributed transactions.
+    /// Runs `work` on its part in distributed transactions. If that ends a transaction whose changes were not kept
+    /// before, they are undone.
     pub fn with_ledger<R>(&mut self, work: impl FnOnce(&mut Ledger) -> R) -> R {
         let mut ledger = self.ledger.take().unwrap_or_default();
         let result = work(&mut ledger);
+        let owner = self.uncommitted.as_ref().and_then(|uncommitted| uncommitted.owner);
+        let is_over = owner.is_some() && owner != ledger.holder().map(|holder| holder.id);
         self.ledger = Some(ledger).filter(|ledger| !ledger.is_empty());
+        if is_over {
+            self.roll_back();
+        }
         result
     }
 
@@ -203,6 +216,7 @@ impl Partition {
     /// Discards all contents without telling watchers or replicas: the partition is about to be synced again,
     /// or belongs to another node. `lazyfree` does the work, which may take seconds.
     pub fn empty(&mut self, lazyfree: &Lazyfree) {
+        self.roll_back();
         self.ledger = None;
         let tables: Vec<Db> = self.dbs.iter_mut().filter(|db| !db.is_empty()).map(std::mem::take).collect();
         if !tables.is_empty() {
@@ -213,6 +227,9 @@ impl Partition {
     /// Starts a full sync to the node of `stream`: see [`Replication::attach_empty`]. `number` is the
     /// partition's own.
     pub fn begin_full_sync(&mut self, number: u8, stream: Arc<ReplicationStream>, begun: u64, version: u64) {
+        if self.is_dirty() {
+            self.roll_back();
+        }
         let mut effects = Vec::new();
         if let Some(ledger) = &self.ledger {
             if let Some(prepared) = ledger.prepared() {
@@ -289,30 +306,37 @@ impl Partition {
 
     /// Takes all entries out of `db`, and notifies their watchers.
     pub fn clear(&mut self, db: usize) -> Db {
-        self.effect(|out| effect::write_clear(out, db));
         self.break_reservation();
+        self.effect(|out| effect::write_clear(out, db));
         self.touch_all(db, None);
         std::mem::take(&mut self.dbs[db])
     }
 
     /// Swaps two databases, and notifies the watchers of all keys in either.
     pub fn swap(&mut self, a: usize, b: usize) {
+        self.break_reservation();
         if self.dbs[a].is_empty() && self.dbs[b].is_empty() {
             return;
+        }
+        if let Some(uncommitted) = &mut self.uncommitted {
+            uncommitted.note_swap(a, b);
         }
         if let Some(own) = &mut self.replication {
             // The part of either database that was already sent is now wrong: full syncs start over.
             own.replicas.retain(|replica| !replica.is_syncing());
         }
         self.effect(|out| effect::write_swap(out, a, b));
-        self.break_reservation();
         self.touch_all(a, Some(b));
         self.touch_all(b, Some(a));
         self.dbs.swap(a, b);
     }
 
-    /// Makes a distributed transaction that read the old contents start over.
+    /// Makes a distributed transaction that read the old contents start over, unless it replaces them itself.
     fn break_reservation(&mut self) {
+        if self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_running) {
+            return;
+        }
+        self.roll_back();
         if self.ledger.is_some() {
             self.with_ledger(Ledger::break_reservation);
         }
@@ -332,6 +356,12 @@ impl Partition {
     /// Notifies the watchers of all keys.
     pub fn touch_all_watched(&self) {
         self.watched.values().flatten().for_each(|flag| flag.store(true, Ordering::Relaxed));
+    }
+
+    /// Ends the watches of the keys of `db` as if these had changed.
+    pub(crate) fn end_watches(&mut self, db: usize) {
+        let ended = self.watched.extract_if(|(other, _), _| *other == db);
+        ended.flat_map(|(_, flags)| flags).for_each(|flag| flag.store(true, Ordering::Relaxed));
     }
 
     /// The keys watched in database `db`.

@@ -68,6 +68,8 @@ pub struct Replication {
     pub completions: Completions,
     /// At the primary: the replicas that entries are sent to.
     pub replicas: Vec<ReplicaLink>,
+    /// Whether effects are written even if there is no replica.
+    pub(crate) is_recording: bool,
     /// Keys changed since the last effect was written, by database.
     changed: Vec<DbKey>,
     /// All keys changed so far, if the owner of a scratch copy needs them.
@@ -115,6 +117,7 @@ impl Replication {
             recent: Recent::default(),
             completions: Completions::default(),
             replicas: Vec::new(),
+            is_recording: false,
             changed: Vec::new(),
             touched: None,
             effects: Vec::new(),
@@ -141,10 +144,10 @@ impl Replication {
         EntryId { epoch: self.made_in, sequence: self.sequence }
     }
 
-    /// Whether there are replicas to send changes to.
+    /// Whether there are replicas to send changes to, or changes are recorded anyway.
     #[inline]
     pub fn is_copied(&self) -> bool {
-        !self.replicas.is_empty()
+        !self.replicas.is_empty() || self.is_recording
     }
 
     /// Records that `key` changed.

@@ -1,10 +1,10 @@
-//! Scripts: which one is running, and the virtual machines they run in.
+//! Scripts: which ones are running, and the virtual machines they run in.
 //!
-//! Only one script runs at a time. A thread that wants to run a script, or to change scripts, takes the claim
+//! Only one script runs in place at a time. A thread that wants to run a script, or to change scripts, takes the claim
 //! without waiting, before it enters partitions; a thread that holds the claim never waits for the machines'
-//! own locks.
+//! own locks. A script in a distributed transaction waits for other nodes in the middle of its run, so it borrows spare
+//! machines instead.
 
-use super::event_count::EventCount;
 use super::unix_ms;
 use crate::script::eval;
 use crate::script::library::Libraries;
@@ -13,10 +13,13 @@ use hashbrown::HashMap;
 use parking_lot::{Mutex, MutexGuard};
 use shoal_protocol::resp::OwnedArgs;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// The number of scripts for which it is remembered whether they access undeclared keys.
 const KNOWN: usize = 10_000;
+/// The number of spare machines that are kept while no script needs them.
+const SPARES: usize = 64;
 
 /// A script that exceeds its time limit.
 pub struct Slow {
@@ -49,27 +52,40 @@ pub struct Figures {
     pub functions_vm: AtomicUsize,
 }
 
+/// The virtual machines for scripts and for functions, each created on first use.
+#[derive(Default)]
+pub(crate) struct Machines {
+    pub(crate) eval: Mutex<Option<eval::Scripts>>,
+    pub(crate) functions: Mutex<Option<Libraries>>,
+    /// For spare ones: the [`Scripts::generation`] in which they were made.
+    generation: u64,
+}
+
+/// What others may do to a script that has exceeded its time limit.
+#[derive(Default)]
+struct Control {
+    killed: AtomicBool,
+    wrote: AtomicBool,
+}
+
 /// The node's scripts.
 #[derive(Default)]
 pub struct Scripts {
     claimed: AtomicBool,
     running: AtomicBool,
     busy: AtomicBool,
-    killed: AtomicBool,
-    wrote: AtomicBool,
     unrestricted: AtomicBool,
-    slow: Mutex<Option<Slow>>,
-    /// Created on first use.
-    eval: Mutex<Option<eval::Scripts>>,
-    functions: Mutex<Option<Libraries>>,
+    /// The scripts that have exceeded their time limit, the first one first.
+    slow: Mutex<Vec<(Slow, Arc<Control>)>>,
+    /// The machines that have all scripts and functions.
+    main: Machines,
+    spares: Mutex<Vec<Machines>>,
+    /// Increases when the scripts are flushed or libraries change.
+    generation: AtomicU64,
     /// The libraries that clients of other nodes have changed, and clients of this node have not named since.
     pub adopted: Mutex<BTreeSet<String>>,
     /// Whether scripts that ran in a cluster access undeclared keys, by [`Scripts::fingerprint`].
     wander: Mutex<HashMap<u64, bool>>,
-    /// Scripts that failed here on an undeclared key, of which the other nodes do not know yet.
-    strays: Mutex<Vec<Box<[u8]>>>,
-    /// How many scripts were ever added to `strays`.
-    strayed: EventCount,
     /// Figures for INFO.
     pub figures: Figures,
 }
@@ -84,13 +100,55 @@ impl Drop for Claim<'_> {
 }
 
 /// A running script; the run ends when this is dropped.
-pub struct Running<'a>(&'a Scripts);
+pub struct Running<'a> {
+    scripts: &'a Scripts,
+    is_in_place: bool,
+    wrote: bool,
+    /// Set once it has exceeded its time limit.
+    control: Option<Arc<Control>>,
+}
+
+impl Running<'_> {
+    /// Records that the script has exceeded its time limit.
+    pub(crate) fn overrun(&mut self, slow: Slow) {
+        let control =
+            self.control.insert(Arc::new(Control { wrote: self.wrote.into(), ..Control::default() }));
+        let mut all = self.scripts.slow.lock();
+        all.push((slow, Arc::clone(control)));
+        self.scripts.busy.store(true, Ordering::Release);
+    }
+
+    /// Whether the script has exceeded its time limit.
+    pub(crate) fn has_overrun(&self) -> bool {
+        self.control.is_some()
+    }
+
+    /// Records that the script has changed data.
+    pub(crate) fn note_write(&mut self) {
+        self.wrote = true;
+        self.control.iter().for_each(|control| control.wrote.store(true, Ordering::Relaxed));
+    }
+
+    /// Whether the script has changed data.
+    pub(crate) fn has_written(&self) -> bool {
+        self.wrote
+    }
+
+    /// Whether the script must end.
+    pub(crate) fn is_killed(&self) -> bool {
+        self.control.as_ref().is_some_and(|control| control.killed.load(Ordering::Acquire))
+    }
+}
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.0.running.store(false, Ordering::Relaxed);
-        if self.0.busy.swap(false, Ordering::AcqRel) {
-            *self.0.slow.lock() = None;
+        if self.is_in_place {
+            self.scripts.running.store(false, Ordering::Relaxed);
+        }
+        if let Some(control) = &self.control {
+            let mut all = self.scripts.slow.lock();
+            all.retain(|(_, other)| !Arc::ptr_eq(other, control));
+            self.scripts.busy.store(!all.is_empty(), Ordering::Release);
         }
     }
 }
@@ -131,35 +189,40 @@ impl Scripts {
         *known.entry(fingerprint).or_default() |= wanders;
     }
 
-    /// Records that a script must not run on this node alone, as it used undeclared keys of other partitions. The
-    /// node that a client talks to decides how a script runs, so every node has to know. `called` is the source,
-    /// digest or name that it was called by; fingerprints differ between nodes.
-    pub fn note_stray(&self, called: &[u8]) {
-        self.note_wandering(Scripts::fingerprint(called), true);
-        self.strays.lock().push(called.into());
-        self.strayed.increase();
-    }
-
-    /// Takes the scripts that [`Scripts::note_stray`] recorded, once there are any.
-    pub async fn strays(&self) -> Vec<Box<[u8]>> {
-        loop {
-            let seen = self.strayed.get();
-            let strays = std::mem::take(&mut *self.strays.lock());
-            if !strays.is_empty() {
-                return strays;
-            }
-            self.strayed.wait_for(|strayed| strayed != seen).await;
-        }
+    /// The machines that have all scripts and functions. Only for the holder of the claim.
+    pub(crate) fn main(&self) -> &Machines {
+        &self.main
     }
 
     /// The scripts of EVAL. Only for the holder of the claim.
     pub fn eval(&self) -> MutexGuard<'_, Option<eval::Scripts>> {
-        self.eval.lock()
+        self.main.eval.lock()
     }
 
     /// The libraries of functions. Only for the holder of the claim.
     pub fn functions(&self) -> MutexGuard<'_, Option<Libraries>> {
-        self.functions.lock()
+        self.main.functions.lock()
+    }
+
+    /// Spare machines, which may lack any script or library, but have none that was removed.
+    pub(crate) fn borrow_spare(&self) -> Machines {
+        let generation = self.generation.load(Ordering::Acquire);
+        let spare = self.spares.lock().pop().filter(|spare| spare.generation == generation);
+        spare.unwrap_or_else(|| Machines { generation, ..Machines::default() })
+    }
+
+    /// Keeps spare machines for the next script.
+    pub(crate) fn return_spare(&self, spare: Machines) {
+        let mut spares = self.spares.lock();
+        if spares.len() < SPARES {
+            spares.push(spare);
+        }
+    }
+
+    /// Drops the spare machines, also those that are in use, once they are returned.
+    fn drop_spares(&self) {
+        self.generation.fetch_add(1, Ordering::AcqRel);
+        self.spares.lock().clear();
     }
 
     /// Allows scripts to run commands that are normally denied to them (DEBUG SET-DISABLE-DENY-SCRIPTS).
@@ -172,33 +235,15 @@ impl Scripts {
         self.unrestricted.load(Ordering::Relaxed)
     }
 
-    /// Begins the run of a script.
+    /// Begins the run of a script in place.
     pub fn begin(&self) -> Running<'_> {
-        self.killed.store(false, Ordering::Relaxed);
-        self.wrote.store(false, Ordering::Relaxed);
         self.running.store(true, Ordering::Relaxed);
-        Running(self)
+        Running { scripts: self, is_in_place: true, wrote: false, control: None }
     }
 
-    /// Records that the running script has exceeded its time limit.
-    pub fn overrun(&self, slow: Slow) {
-        *self.slow.lock() = Some(slow);
-        self.busy.store(true, Ordering::Release);
-    }
-
-    /// Records that the running script has changed data.
-    pub fn note_write(&self) {
-        self.wrote.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether the running script has changed data.
-    pub fn has_written(&self) -> bool {
-        self.wrote.load(Ordering::Relaxed)
-    }
-
-    /// Whether the running script must end.
-    pub fn is_killed(&self) -> bool {
-        self.killed.load(Ordering::Acquire)
+    /// Begins the run of a script in a distributed transaction.
+    pub(crate) fn begin_distributed(&self) -> Running<'_> {
+        Running { scripts: self, is_in_place: false, wrote: false, control: None }
     }
 
     /// Whether a script has exceeded its time limit.
@@ -207,34 +252,38 @@ impl Scripts {
         self.busy.load(Ordering::Acquire)
     }
 
-    /// Whether a script is running.
+    /// Whether a script is running in place.
     pub fn is_running(&self) -> bool {
         self.running.load(Ordering::Relaxed)
     }
 
-    /// Kills the script that has exceeded its time limit.
+    /// Kills the scripts that have exceeded their time limit; an error says why none could be.
     pub fn kill(&self, function: bool) -> Result<(), Unkillable> {
-        let slow = self.slow.lock();
-        let Some(slow) = slow.as_ref() else { return Err(Unkillable::NotBusy) };
-        if self.has_written() {
-            return Err(Unkillable::Wrote);
-        }
-        if slow.is_function != function {
-            return Err(Unkillable::Other);
-        }
-        self.killed.store(true, Ordering::Release);
-        Ok(())
+        let kill = |(slow, control): &(Slow, Arc<Control>)| {
+            if control.wrote.load(Ordering::Relaxed) {
+                return Err(Unkillable::Wrote);
+            }
+            if slow.is_function != function {
+                return Err(Unkillable::Other);
+            }
+            control.killed.store(true, Ordering::Release);
+            Ok(())
+        };
+        self.slow.lock().iter().map(kill).reduce(Result::or).unwrap_or(Err(Unkillable::NotBusy))
     }
 
     /// Calls `tell` with the script that has exceeded its time limit, if there is one, and its running time
     /// in ms.
     pub fn slow<R>(&self, tell: impl FnOnce(Option<(&Slow, i64)>) -> R) -> R {
         let slow = self.slow.lock();
-        tell(slow.as_ref().map(|slow| (slow, unix_ms() - slow.began_ms)))
+        tell(slow.first().map(|(slow, _)| (slow, unix_ms() - slow.began_ms)))
     }
 
     /// Updates the figures about scripts for INFO.
     pub fn note_scripts(&self, scripts: Option<&eval::Scripts>) {
+        if scripts.is_none() {
+            self.drop_spares();
+        }
         let figures = &self.figures;
         figures.scripts.store(scripts.map_or(0, eval::Scripts::len), Ordering::Relaxed);
         figures.scripts_memory.store(scripts.map_or(0, eval::Scripts::memory), Ordering::Relaxed);
@@ -245,6 +294,7 @@ impl Scripts {
     /// access, as a name may now stand for another function.
     pub fn note_functions(&self, libraries: Option<&Libraries>) {
         self.wander.lock().clear();
+        self.drop_spares();
         let figures = &self.figures;
         figures.libraries.store(libraries.map_or(0, |libraries| libraries.all().len()), Ordering::Relaxed);
         figures.functions.store(libraries.map_or(0, Libraries::functions), Ordering::Relaxed);

@@ -1,22 +1,17 @@
 //! Distributed transactions, from the point of view of the participating partitions.
 //!
-//! If every request of a transaction touches keys of one partition only, no keys are copied: the requests
-//! themselves are prepared, and each partition's primary runs them once the transaction is committed
-//! ([`Requests`]). A queue of a million jobs then costs no more than a short one.
-//!
-//! The coordinator is the node that the client is connected to. It asks the primaries of all keys to
-//! *reserve* their partitions, which makes all other requests wait, and receives the state of the keys. It
-//! runs the transaction on a copy of them and has the changes applied. If one partition changed, this takes a
-//! single step ([`Ledger::decide`]). If several changed, all but one, the *decider*, are first *prepared*:
-//! they and their replicas store the change, and they stay reserved whatever happens. The decider then
-//! commits the transaction for all of them at once; the others are told the outcome, or ask for it
-//! ([`Ledger::outcome`]).
+//! The coordinator is the node that the client is connected to. It sends each command to the primary of its keys,
+//! which *reserves* their partitions, so that all other requests wait, and runs the command in place, undoably
+//! (`partition/uncommitted.rs`). If one partition changed, committing takes a single step ([`Ledger::decide`]). If
+//! several changed, all but one, the *decider*, are first *prepared*: their replicas store the change, and they stay
+//! reserved whatever happens. The decider then commits the transaction for all of them at once; the others are told
+//! the outcome, or ask for it ([`Ledger::outcome`]).
 //!
 //! A [`Ledger`] is one partition's part in this. It is plain data: the time is passed in, and the caller
-//! (`server/participant.rs`) replicates it.
+//! (`transaction/participant.rs`) replicates it.
 //!
 //! Invariants: a partition takes part in one transaction at a time. Only the primary knows of a reservation,
-//! which expires by itself; prepared changes and decisions are as durable as the partition's keys. A decider
+//! which ends with its coordinator; prepared changes and decisions are as durable as the partition's keys. A decider
 //! that has declared a transaction aborted never commits it later.
 
 use super::partition::DbKey;
@@ -24,18 +19,22 @@ use crate::cluster::metadata::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+pub(crate) mod coordinated;
 mod messages;
 pub mod queue;
+mod step;
 #[cfg(test)]
 mod tests;
+mod wire;
 
 pub use messages::{
     Answer, Ask, CopiedKeys, Event, PartitionChange, Replies, Requests, Reserve, Seen, Values, Wanted,
     WatchedKey,
 };
+pub use step::{Call, Caller, End, Expect, Output, Step, Stepped, Work};
 
 const MS: u64 = 1_000_000;
-/// How long a reservation lasts at most if its coordinator is gone.
+/// How long a reservation of protocol version 5 lasts at most if its coordinator is gone.
 pub const RESERVATION_TIMEOUT_NS: u64 = 1500 * MS;
 /// How long a partition stays prepared before it asks the decider for the outcome.
 pub const ASK_OUTCOME_DELAY_NS: u64 = 400 * MS;
@@ -71,6 +70,24 @@ struct Reservation {
     epoch: u64,
     since_ns: u64,
     lasts_ns: u64,
+    /// See [`Holder::age`].
+    age: u64,
+    /// See [`Holder::is_slow`].
+    is_slow: bool,
+}
+
+/// The transaction that has reserved a partition, or prepared a change of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Holder {
+    /// Its identifier.
+    pub(crate) id: TransactionId,
+    /// When its request began: see [`Step::age`]. It is 0 if that is unknown, and `u64::MAX` once the transaction is
+    /// prepared, as it then waits for nobody.
+    pub(crate) age: u64,
+    /// Since when it holds the partition.
+    pub(crate) since_ns: u64,
+    /// Whether it is a script that has exceeded its time limit.
+    pub(crate) is_slow: bool,
 }
 
 impl Reservation {
@@ -118,15 +135,41 @@ impl Ledger {
         if self.is_reserved() {
             return false;
         }
-        self.reservation = Some(Reservation { id, epoch, since_ns: now_ns, lasts_ns });
+        self.reservation =
+            Some(Reservation { id, epoch, since_ns: now_ns, lasts_ns, age: 0, is_slow: false });
         true
+    }
+
+    /// Reserves the free partition for a transaction of this `age`, until that ends.
+    pub(crate) fn reserve_open(&mut self, id: TransactionId, epoch: u64, now_ns: u64, age: u64) {
+        debug_assert!(!self.is_reserved());
+        let lasts_ns = u64::MAX;
+        self.reservation = Some(Reservation { id, epoch, since_ns: now_ns, lasts_ns, age, is_slow: false });
+    }
+
+    /// The transaction that holds the partition, if one does.
+    pub(crate) fn holder(&self) -> Option<Holder> {
+        match (&self.reservation, &self.prepared) {
+            (Some(own), _) => {
+                Some(Holder { id: own.id, age: own.age, since_ns: own.since_ns, is_slow: own.is_slow })
+            }
+            (None, Some(own)) => {
+                Some(Holder { id: own.id, age: u64::MAX, since_ns: own.since_ns, is_slow: false })
+            }
+            (None, None) => None,
+        }
+    }
+
+    /// Records whether the transaction `id` is a script that has exceeded its time limit.
+    pub(crate) fn note_slow(&mut self, id: TransactionId, is_slow: bool) {
+        self.reservation.iter_mut().filter(|own| own.id == id).for_each(|own| own.is_slow = is_slow);
     }
 
     /// Extends the reservation by `id` for another `lasts_ns`; returns false if it has lapsed.
     pub fn hold(&mut self, id: TransactionId, epoch: u64, now_ns: u64, lasts_ns: u64) -> bool {
         let is_reserved = self.is_reserved_by(id, epoch, now_ns);
         if let Some(own) = self.reservation.as_mut().filter(|_| is_reserved) {
-            own.lasts_ns = own.lasts_ns.max(now_ns.saturating_sub(own.since_ns) + lasts_ns);
+            own.lasts_ns = own.lasts_ns.max(now_ns.saturating_sub(own.since_ns).saturating_add(lasts_ns));
         }
         is_reserved
     }
@@ -157,8 +200,8 @@ impl Ledger {
     /// there was one.
     pub fn expire(&mut self, now_ns: u64, there: impl Fn(NodeId) -> bool) -> bool {
         let over = self.reservation.as_ref().is_some_and(|own| {
-            !own.is_on(now_ns)
-                || now_ns.saturating_sub(own.since_ns) >= RESERVATION_TIMEOUT_NS && !there(own.id.node)
+            let is_old = own.age > 0 || now_ns.saturating_sub(own.since_ns) >= RESERVATION_TIMEOUT_NS;
+            !own.is_on(now_ns) || is_old && !there(own.id.node)
         });
         if over {
             self.reservation = None;
@@ -259,57 +302,5 @@ impl Ledger {
     /// Takes the keys whose waiters are to be served, unless the partition is reserved.
     pub fn take_deferred(&mut self) -> Vec<DbKey> {
         if self.is_reserved() { Vec::new() } else { std::mem::take(&mut self.deferred) }
-    }
-}
-
-/// The reservations that a coordinator was granted, by its own clock.
-#[derive(Clone, Debug, Default)]
-pub struct Grants(Vec<Grant>);
-
-#[derive(Clone, Debug)]
-struct Grant {
-    partitions: Vec<u8>,
-    received_ns: u64,
-    until_ns: u64,
-}
-
-/// When something ends that lasts `for_ns` from `asked_ns` on, with a margin for clocks that run at different
-/// speeds.
-fn end_ns(asked_ns: u64, for_ns: u64) -> u64 {
-    asked_ns + for_ns - for_ns / 16
-}
-
-impl Grants {
-    /// Records that `partitions` are reserved for `for_ns` from `asked_ns` on; the answer arrived at
-    /// `received_ns`.
-    pub fn add(&mut self, partitions: Vec<u8>, asked_ns: u64, received_ns: u64, for_ns: u64) {
-        self.0.push(Grant { partitions, received_ns, until_ns: end_ns(asked_ns, for_ns) });
-    }
-
-    /// Records that those of `partitions`, which were granted together, stay reserved for `for_ns` from
-    /// `asked_ns` on.
-    pub fn prolong(&mut self, partitions: &[u8], asked_ns: u64, for_ns: u64) {
-        let held = self.0.iter_mut().find(|grant| partitions.iter().all(|n| grant.partitions.contains(n)));
-        if let Some(grant) = held {
-            grant.until_ns = end_ns(asked_ns, for_ns);
-        }
-    }
-
-    /// Until when all partitions except `others` are reserved; `u64::MAX` if there are none.
-    pub fn until_ns(&self, others: &[u8]) -> u64 {
-        let is_held = |partition: &u8| !others.contains(partition);
-        let held = self.0.iter().filter(|grant| grant.partitions.iter().any(is_held));
-        held.map(|grant| grant.until_ns).min().unwrap_or(u64::MAX)
-    }
-
-    /// How long after its reservation `decider` may commit, in ns, so that all partitions that are not
-    /// `prepared` are still reserved then.
-    pub fn within_ns(&self, decider: u8, prepared: &[u8]) -> u64 {
-        let granted = self.0.iter().find(|grant| grant.partitions.contains(&decider));
-        let received_ns = granted.map_or(u64::MAX, |grant| grant.received_ns);
-        match self.until_ns(&[prepared, &[decider]].concat()) {
-            u64::MAX => u64::MAX,
-            until_ns => until_ns.saturating_sub(received_ns),
-        }
     }
 }

@@ -9,7 +9,7 @@
 //! values that were lost or are gone, so the lowest bits of a number tell the partition's epoch: the next 63
 //! primaries cannot give it again, whatever they know.
 
-use super::partition::{PARTITIONS, partition_of};
+use super::partition::PARTITIONS;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Number of consecutive epochs whose numbers all differ.
@@ -43,10 +43,10 @@ impl Versions {
         Versions { alone, last: [const { AtomicU64::new(0) }; PARTITIONS] }
     }
 
-    /// Returns a number for the value of `key`, greater than all that this node knows of its partition.
+    /// Returns a number for a value in `partition`, greater than all that this node knows of it.
     #[inline]
-    pub fn next(&self, key: &[u8]) -> u64 {
-        let last = &self.last[usize::from(partition_of(key))];
+    pub fn next(&self, partition: u8) -> u64 {
+        let last = &self.last[usize::from(partition)];
         let (counter, step) = if last.load(Ordering::Relaxed) == 0 { (&self.alone, 2) } else { (last, STEP) };
         counter.fetch_add(step, Ordering::Relaxed) + step
     }
@@ -75,21 +75,23 @@ impl Versions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::partition::partition_of;
     use std::collections::BTreeSet;
 
-    const KEY: &[u8] = b"key";
+    const PARTITION: u8 = 195;
 
     #[test]
     fn numbers_start_small_at_any_time() {
         for unix_ms in [0, -1, 1_700_000_000_000, MAX_FIRST as i64 - 1, i64::MAX] {
-            assert!((1..=MAX_FIRST).contains(&Versions::new(unix_ms).next(KEY)), "{unix_ms}");
+            assert!((1..=MAX_FIRST).contains(&Versions::new(unix_ms).next(PARTITION)), "{unix_ms}");
         }
     }
 
     #[test]
     fn different_keys_get_different_numbers() {
         let versions = Versions::new(1_700_000_000_000);
-        let numbers = || (0..10_000_u32).map(|key| versions.next(&key.to_le_bytes())).collect::<Vec<_>>();
+        let numbers =
+            || (0..10_000_u32).map(|key| versions.next(partition_of(&key.to_le_bytes()))).collect::<Vec<_>>();
         assert!(numbers().is_sorted_by(|a, b| a < b));
         (0..=u8::MAX).for_each(|partition| versions.enter_epoch(partition, 1));
         assert_eq!(numbers().into_iter().collect::<BTreeSet<_>>().len(), 10_000);
@@ -98,23 +100,23 @@ mod tests {
     #[test]
     fn no_number_is_given_by_two_primaries() {
         let alone = Versions::new(1_700_000_000_000);
-        let mut given: BTreeSet<u64> = (0..10_000).map(|_| alone.next(KEY)).collect();
+        let mut given: BTreeSet<u64> = (0..10_000).map(|_| alone.next(PARTITION)).collect();
         for epoch in 0..EPOCHS {
             // All start at the same time and learn nothing from each other.
             let primary = Versions::new(1_700_000_000_000);
-            primary.enter_epoch(partition_of(KEY), epoch);
-            assert!((0..100).all(|_| given.insert(primary.next(KEY))), "{epoch}");
+            primary.enter_epoch(PARTITION, epoch);
+            assert!((0..100).all(|_| given.insert(primary.next(PARTITION))), "{epoch}");
         }
     }
 
     #[test]
     fn numbers_increase_over_changes_of_primary() {
-        let (nodes, partition) = ([Versions::new(5000), Versions::new(7)], partition_of(KEY));
+        let (nodes, partition) = ([Versions::new(5000), Versions::new(7)], PARTITION);
         let mut last = 0;
         for epoch in 0..200 {
             let (primary, replica) = (&nodes[epoch % 2], &nodes[1 - epoch % 2]);
             nodes.iter().for_each(|node| node.enter_epoch(partition, epoch as u64));
-            let next = primary.next(KEY);
+            let next = primary.next(PARTITION);
             assert!(next > last, "{epoch}");
             replica.observe(partition, next);
             replica.observe(partition, u64::MAX);

@@ -437,7 +437,7 @@ impl Entry {
     }
 
     /// Sets the metadata. Only [`Db`](super::db::Db) may change the expiry, because it indexes expiries.
-    pub(super) fn set_extras(&mut self, extras: Extras) {
+    pub(crate) fn set_extras(&mut self, extras: Extras) {
         let header = *self.header();
         let same_shape = extras.expires_at.is_some() == (header.flags & EXPIRY != 0)
             && (extras.cas != 0) == (header.flags & CAS != 0)

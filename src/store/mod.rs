@@ -11,5 +11,6 @@ pub(crate) mod prepared;
 pub mod rdb;
 pub mod table;
 pub mod types;
+pub(crate) mod undo;
 pub mod value;
 pub mod wheel;

@@ -1,5 +1,6 @@
 //! A worker: one thread with its own runtime, its connections, and the housekeeping of its partitions.
 
+pub(crate) mod on_stack;
 pub mod tick;
 
 use crate::cluster::link::Sender;
@@ -41,8 +42,8 @@ pub struct Worker {
     pub connecting: RefCell<HashMap<NodeId, Rc<tokio::sync::Mutex<Option<Instant>>>>>,
     /// Proxy clients that wait here for keys on behalf of requests run by other workers or nodes, by token.
     pub proxies: RefCell<HashMap<u64, Arc<ClientShared>>>,
-    /// The stack and buffers for the next turn that runs scripts, kept from an earlier one.
-    own_stack: Cell<Option<OwnStack>>,
+    /// The stacks and buffers for the next turns that run scripts, kept from earlier ones.
+    own_stacks: RefCell<Vec<OwnStack>>,
     /// How often partitions were found locked since the worker last ran anything, and its number of processed
     /// requests by then.
     in_vain: Cell<(u32, u64)>,
@@ -51,6 +52,8 @@ pub struct Worker {
 /// Size of a script's stack in bytes; only the used part takes memory. A script may return tables nested some
 /// two thousand deep, which took one megabyte and more in unoptimised builds.
 const OWN_STACK: usize = 16 << 20;
+/// How many stacks a worker keeps. Each script that waits for other nodes has one.
+const KEPT_STACKS: usize = 64;
 
 /// A separate stack for a turn that can pause, and its buffers.
 pub struct OwnStack {
@@ -79,7 +82,7 @@ impl Worker {
             links: RefCell::default(),
             connecting: RefCell::default(),
             proxies: RefCell::default(),
-            own_stack: Cell::new(None),
+            own_stacks: RefCell::default(),
             in_vain: Cell::default(),
         })
     }
@@ -102,7 +105,7 @@ impl Worker {
 
     /// Returns a stack for a turn that can pause.
     pub fn take_stack(&self) -> OwnStack {
-        self.own_stack.take().unwrap_or_else(|| OwnStack {
+        self.own_stacks.borrow_mut().pop().unwrap_or_else(|| OwnStack {
             stack: DefaultStack::new(OWN_STACK).expect("there is room for a stack"),
             buffers: Box::default(),
         })
@@ -110,7 +113,10 @@ impl Worker {
 
     /// Keeps a stack for the next turn that can pause.
     pub fn give_back(&self, stack: OwnStack) {
-        self.own_stack.set(Some(stack));
+        let mut kept = self.own_stacks.borrow_mut();
+        if kept.len() < KEPT_STACKS {
+            kept.push(stack);
+        }
     }
 
     /// Reads the clock and runs `work` on behalf of `client`, whose replies go to `out`.

@@ -435,12 +435,22 @@ fn a_script_without_end_can_be_ended_wherever_it_runs() {
             let reply = heard(&mut client, &cluster).to_string();
             assert!(reply.contains("Script killed by user"), "{reply}{}", cluster.logs());
         }
-        let script = "redis.call('set', KEYS[1], 'x') while true do end";
-        let mut request: Vec<String> = ["EVAL", script, "12"].map(String::from).into();
-        request.extend(names("s"));
-        let reply = answered(client.call(&request)).to_string();
-        assert!(reply.contains("more than a second"), "{reply}{}", cluster.logs());
-        assert_eq!(line(&mut client, "EXISTS s:0").int(), Some(0));
+        // It holds keys of all nodes, and each tells its own clients so.
+        let script = "for i = 0, 11 do redis.call('get', 's:' .. i) end while true do end";
+        client.send(&["EVAL", script, "0"]).expect("sent");
+        for (node, name) in
+            cluster.nodes.iter().flat_map(|node| names("s").into_iter().map(move |name| (node, name)))
+        {
+            cluster.await_that("nobody is told", || {
+                attempt(node, &format!("GET {name}")).to_string().starts_with("-BUSY ")
+            });
+        }
+        assert_eq!(attempt(&cluster.nodes[2], "SCRIPT KILL").to_string(), "+OK");
+        let reply = heard(&mut client, &cluster).to_string();
+        assert!(reply.contains("Script killed by user"), "{reply}{}", cluster.logs());
+        cluster.await_that("the keys stay reserved", || {
+            line(&mut client, "EXISTS s:0 s:1 s:2").int() == Some(0)
+        });
     });
 }
 

@@ -84,29 +84,6 @@ fn a_transaction_that_waits_elsewhere_queues_nothing_of_others() {
     });
 }
 
-/// A script that used an undeclared key beside its declared one ran on copies of both for ever, however large they
-/// were. Such a run may take a second at most, which shows where it runs.
-#[test]
-fn undeclared_keys_beside_declared_ones_are_not_copied() {
-    let cluster = Cluster::start(3);
-    let script = "
-        local found = redis.call('strlen', KEYS[1] .. ':beside')
-        local ends = os.clock() + ARGV[1]
-        while os.clock() < ends do end
-        return found";
-    for (i, node) in cluster.nodes.iter().enumerate() {
-        let (mut client, key) = (node.connect(), format!("{{{i}}}"));
-        client.call(&["SET", &format!("{key}:beside"), "value"]).expect("a reply");
-        for seconds in ["0", "2"] {
-            client.send(&["EVAL", script, "1", &key, seconds]).expect("sent");
-            // On a busy machine, two seconds of work may take many.
-            let reply =
-                client.recv_within(Duration::from_secs(60)).expect("a running node").expect("a reply");
-            assert_eq!(reply.int(), Some(5), "{key} {seconds} {reply}{}", cluster.logs());
-        }
-    }
-}
-
 /// A transaction that watched an absent key of another node failed if any key of its partition was removed.
 #[test]
 fn a_removed_neighbour_is_no_change_of_an_absent_key() {
@@ -272,7 +249,7 @@ fn scripts_span_nodes() {
     }
 }
 
-/// A script runs again from the start if it turns out to need further keys. Each run sent its messages.
+/// A script runs again from the start if it strays, or meets an older transaction.
 #[test]
 fn a_message_of_a_script_is_sent_once() {
     let cluster = Cluster::start(3);
@@ -300,18 +277,15 @@ fn transactions_longer_than_a_lease_change_several_nodes() {
     let (mut turns, mut done) = (1_000_000_u64, 0);
     loop {
         let began = Instant::now();
-        let reply = client.line(&format!("EVAL \"{script}\" 4 a b c d {turns}")).expect("a reply");
+        client.send(&["EVAL", script, "4", "a", "b", "c", "d", &turns.to_string()]).expect("sent");
+        let reply = client.recv_within(Duration::from_secs(60)).expect("a running node").expect("a reply");
         let took = began.elapsed();
-        if reply.to_string().contains("more than a second") {
-            turns = turns * 3 / 4;
-            continue;
-        }
         assert_eq!(text(&reply), "ok", "{turns} turns\n{}", cluster.logs());
         done += 1;
-        if took > Duration::from_millis(650) {
+        if took > Duration::from_millis(1500) {
             break;
         }
-        turns = turns * 5 / 4;
+        turns *= 2;
     }
     for key in ["a", "b", "c"] {
         assert_eq!(text(&client.line(&format!("GET {key}")).expect("a reply")), done.to_string());
@@ -376,32 +350,21 @@ fn transactions_and_scripts_find_keys_by_pattern_wherever_they_are() {
         ask(r#"EVAL "redis.call('incr', 'n') return redis.call('info', 'server')" 0"#)
             .contains("redis_version")
     );
-    // A script that changes more than the keys it has found is rejected every time.
-    for _ in 0..2 {
-        let refused = ask(r#"EVAL "return redis.call('flushall')" 0"#);
-        assert!(refused.starts_with("-CROSSSLOT"), "{refused}");
-    }
 }
 
-/// Scripts that only sometimes accessed an undeclared key failed each time they did, where another node ran them:
-/// the client's node never learned that they have to run on copies.
+/// A script that only sometimes uses an undeclared key is undone where it was sent, and runs again across nodes.
 #[test]
-fn a_script_that_strays_is_known_to_all_nodes() {
+fn a_script_that_strays_only_sometimes_never_fails() {
     let cluster = Cluster::start(3);
     let (declared, stray) = (key_at(&cluster.nodes[1], "k"), key_at(&cluster.nodes[2], "k"));
     let mut client = cluster.nodes[0].connect();
     let script = format!(
         "local n = redis.call('incr', KEYS[1]) if n % 5 == 0 then redis.call('set', '{stray}', n) end return n"
     );
-    let mut failures = 0;
-    for _ in 0..60 {
+    for n in 1..=60 {
         let reply = client.call(&["EVAL", &script, "1", &declared]).expect("a reply");
-        if reply.is_error() {
-            failures += 1;
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        assert_eq!(reply.int(), Some(n), "{reply}{}", cluster.logs());
     }
-    assert!(failures <= 1, "{failures}{}", cluster.logs());
     assert_eq!(text(&client.line(&format!("GET {stray}")).expect("a value")), "60");
     // In this transaction, the undeclared key is at hand, as another command names it.
     let script = format!("redis.call('incr', KEYS[1]) return redis.call('incr', '{stray}')");

@@ -42,7 +42,8 @@ pub fn getkeysinslot(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// Up to `count` keys of a slot in database 0.
 fn keys_of(cx: &mut Cx, wanted: u16, count: usize) -> Vec<Box<[u8]>> {
-    cx.keys.with_partition(partition_of_slot(wanted), |partition| {
+    let home = cx.state.keyspace.sharding().home(0);
+    cx.keys.with_partition(home.unwrap_or(partition_of_slot(wanted)), |partition| {
         let found = partition.dbs[0].iter().filter(|entry| slot_of(entry) == wanted);
         found.take(count).map(|entry| entry.key().into()).collect()
     })
@@ -127,7 +128,7 @@ fn parse_order(args: Args) -> Result<(usize, bool), CmdError> {
 
 /// Number of keys, in all databases, of each slot of a range that this node serves.
 fn key_counts(cx: &mut Cx, first: u16, last: u16) -> Vec<(u16, i64)> {
-    let mut counts = Vec::new();
+    let (mut counts, sharding) = (Vec::new(), cx.state.keyspace.sharding());
     for number in partition_of_slot(first)..=partition_of_slot(last) {
         cx.keys.with_partition(number, |partition| {
             if !partition.is_led() {
@@ -135,7 +136,9 @@ fn key_counts(cx: &mut Cx, first: u16, last: u16) -> Vec<(u16, i64)> {
             }
             let begin = u16::from(number) * SLOTS_PER_PARTITION;
             let mut of_slot = [0; SLOTS_PER_PARTITION as usize];
-            for entry in partition.dbs.iter().flat_map(|db| db.iter()) {
+            // The keys of an unsharded database belong to no slot of its partition.
+            let sharded = partition.dbs.iter().enumerate().filter(|(db, _)| sharding.home(*db).is_none());
+            for entry in sharded.flat_map(|(_, db)| db.iter()) {
                 of_slot[usize::from(slot_of(entry) - begin)] += 1;
             }
             let numbered = (begin..).zip(of_slot);
@@ -195,6 +198,7 @@ pub fn clusterscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
     let mut reply = scan::Reply::new(cx.out);
     let mut expired: Vec<Box<[u8]>> = Vec::new();
+    let number = cx.state.keyspace.sharding().home(db).unwrap_or(number);
     let cursor = cx.keys.with_partition(number, |partition| {
         partition.dbs[db].scan(cursor, options.count, |entry| {
             let wanted = wanted_type.is_none_or(|name| is(name, entry.type_name()));

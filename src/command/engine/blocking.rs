@@ -7,6 +7,7 @@
 
 use super::call::{self, Site};
 use super::client::{Blocked, Client, ReplyMode, Waiting, WouldWait};
+use super::needs;
 use super::permission;
 use super::record::{self, Cost};
 use crate::command::error::{self, CmdError};
@@ -14,7 +15,7 @@ use crate::command::keys::{Keys, Routed};
 use crate::command::{Cx, Group, flag, parse, stream_read, table};
 use crate::state::State;
 use crate::state::clients::{Mail, Unblock, client_flag};
-use crate::state::partition::{DbKey, partition_of};
+use crate::state::partition::DbKey;
 use crate::state::replication::Waits;
 use crate::state::stats::WorkerStats;
 use crate::state::waiting::Waiter;
@@ -154,7 +155,7 @@ pub fn wait<'k>(
     waiter.number = client.attempt.request;
     let waiter = Arc::new(waiter);
     for key in &waiter.keys {
-        cx.keys.with_partition(partition_of(key), |partition| partition.enqueue(&waiter, key));
+        cx.keys.with_partition(cx.keys.partition_of(key), |partition| partition.enqueue(&waiter, key));
     }
     count(cx.state, cx.client, 1);
     *cx.client.shared.waiter.lock() = Some(Arc::clone(&waiter));
@@ -221,7 +222,7 @@ pub fn serve(site: &mut Site, ready: Vec<DbKey>) {
         // that has to wait on.
         let mut passed: Option<(usize, Arc<Waiter>)> = None;
         loop {
-            let partition = site.state.keyspace.enter(partition_of(&key));
+            let partition = site.state.keyspace.enter(site.state.keyspace.partition_of(db, &key));
             let entry = partition.dbs[db].find(hash(&key), &key);
             let hears = |waiter: &Waiter| is_news(waiter, &key, entry);
             let Some((at, waiter)) = partition.next_waiter(db, &key, passed.as_ref(), hears) else { break };
@@ -262,7 +263,7 @@ fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>) -> bool {
 fn serve_one(site: &mut Site, waiter: &Arc<Waiter>) -> Vec<DbKey> {
     let row = table::by_number(waiter.row);
     let args = waiter.request.as_args();
-    let mut needs = call::needs(row.command, args, None);
+    let mut needs = needs::needs(site.state.keyspace.sharding(), waiter.db, row.command, args, None);
     let mut held = loop {
         match call::enter(site.state, &mut needs) {
             Some(held) => break held,
@@ -329,7 +330,7 @@ fn serve_one(site: &mut Site, waiter: &Arc<Waiter>) -> Vec<DbKey> {
         record::served(state, stats, &waiter.client, row, args, cost);
     }
     for key in &waiter.keys {
-        keys.with_partition(partition_of(key), |partition| partition.dequeue(waiter, key));
+        keys.with_partition(keys.partition_of(key), |partition| partition.dequeue(waiter, key));
     }
     waiter.served();
     if waiter.number != 0 {
@@ -343,10 +344,8 @@ fn serve_one(site: &mut Site, waiter: &Arc<Waiter>) -> Vec<DbKey> {
 /// Removes a cancelled waiter from its queues, now or soon. The caller holds no partition.
 pub fn leave_queues(state: &State, waiter: &Arc<Waiter>) {
     for (at, key) in waiter.keys.iter().enumerate() {
-        let waiter = Arc::clone(waiter);
-        state
-            .keyspace
-            .work_in(partition_of(key), move |partition| partition.dequeue(&waiter, &waiter.keys[at]));
+        let (number, waiter) = (state.keyspace.partition_of(waiter.db, key), Arc::clone(waiter));
+        state.keyspace.work_in(number, move |partition| partition.dequeue(&waiter, &waiter.keys[at]));
     }
 }
 

@@ -6,7 +6,9 @@
 
 use super::client::{Client, Ending, Multi, ReplyMode, Waiting};
 use super::clock::Clock;
+use super::distributed::{Distributed, runs_script};
 use super::forward;
+use super::needs::{located, needs};
 use super::record::{self, Cost};
 use super::rename;
 use crate::command::error::{self, CmdError};
@@ -229,7 +231,7 @@ fn guard(site: &mut Site, row: &Row, args: Args, is_full: bool) -> Result<(), Cm
     {
         return Err(error::OOM);
     }
-    if flags.has(flag::WRITE) && lacks_copies(site.state, row.command, args)
+    if flags.has(flag::WRITE) && lacks_copies(site.state, site.client.present_db(), row.command, args)
         || flags.has(flag::EXEC) && queue_lacks_copies(site)
     {
         return Err(error::FEW_COPIES);
@@ -242,7 +244,8 @@ fn guard(site: &mut Site, row: &Row, args: Args, is_full: bool) -> Result<(), Cm
 fn queue_lacks_copies(site: &Site) -> bool {
     let mut queued = site.client.multi.iter().flat_map(|multi| &multi.queue);
     queued.any(|(row, args)| {
-        row.command.flags.has(flag::WRITE) && lacks_copies(site.state, row.command, args.as_args())
+        row.command.flags.has(flag::WRITE)
+            && lacks_copies(site.state, site.client.db, row.command, args.as_args())
     })
 }
 
@@ -331,13 +334,16 @@ pub(in crate::command) fn reject(site: &mut Site, args: Args, error: &CmdError) 
     suppress(site, None, mark, asked);
 }
 
+/// The database that a request selects, if it is a valid SELECT.
+pub(crate) fn selected(state: &State, command: &Command, args: Args) -> Option<usize> {
+    let named =
+        (command.name == "select").then(|| command.named_databases(args, state.keyspace.databases()))?;
+    named.first().map(|(_, db)| *db)
+}
+
 #[inline(never)]
 fn queue(state: &State, multi: &mut Multi, row: &'static Row, args: Args) {
-    if row.command.name == "select"
-        && let [(_, db)] = *row.command.named_databases(args, state.keyspace.databases())
-    {
-        multi.db = db;
-    }
+    multi.db = selected(state, row.command, args).unwrap_or(multi.db);
     let owned = OwnedArgs::from(args);
     multi.bytes += owned.memory();
     multi.queue.push((row, owned));
@@ -389,8 +395,9 @@ fn single(site: &mut Site, row: &'static Row, args: Args, known: Option<Located>
     let Some(longs) = longs else { return Flow::Contended };
     // Filled in place: moving what has just been stored in parts makes the processor wait.
     let mut keys = site.keys(Held::new(), Routed::new());
+    let sharding = site.state.keyspace.sharding();
     match args.get(row.only_key) {
-        Some(key) if row.only_key > 0 => {
+        Some(key) if row.only_key > 0 && sharding.is_default() => {
             let key = located(key, known);
             let Some(guard) = site.state.keyspace.try_enter(key.partition) else { return Flow::Contended };
             keys.hold_only(key, guard);
@@ -404,10 +411,13 @@ fn single(site: &mut Site, row: &'static Row, args: Args, known: Option<Located>
             {
                 return Flow::Contended;
             }
-            let mut needs = needs(row.command, args, known);
+            let mut needs = needs(sharding, site.client.db, row.command, args, known);
             let Some(held) = enter(site.state, &mut needs) else { return Flow::Contended };
             keys = site.keys(held, if let Needs::Keys(routed) = needs { routed } else { Routed::new() });
         }
+    }
+    if site.state.keyspace.sharding() != sharding {
+        return Flow::Contended;
     }
     if let Some(flow) = forward::forward(site, row, args, keys.held()) {
         return flow;
@@ -421,11 +431,48 @@ fn single(site: &mut Site, row: &'static Row, args: Args, known: Option<Located>
     keys.looks_only = std::mem::take(&mut site.client.reads_copy);
     keys.bring(longs);
     keys.prefetch();
-    run(site, row, args, &mut keys);
+    if scripted && site.state.cluster.is_on() && runs_script(row.command) {
+        if !run_undoable(site, &mut keys, |site, keys| run(site, row, args, keys)) {
+            forward::strayed(site, Distributed::single(row, args));
+        }
+    } else {
+        run(site, row, args, &mut keys);
+    }
     site.client.refused |= keys.is_uncovered();
+    if row.only_key == 0 && site.client.cover.is_some() {
+        forward::end_whole(site);
+    }
     settle(site, &mut keys);
     end_caching(site, row);
     Flow::Next
+}
+
+/// Calls `run`, which runs scripts in a cluster; false if they have strayed from the held partitions, and everything
+/// is undone.
+#[inline(never)]
+fn run_undoable<'s>(
+    site: &mut Site<'s, '_>,
+    keys: &mut Keys<'s>,
+    run: impl FnOnce(&mut Site<'s, '_>, &mut Keys<'s>),
+) -> bool {
+    let mark = site.out.mark();
+    keys.begin_undoable(site.client.known);
+    run(site, keys);
+    let is_kept = keys.end_undoable();
+    if !is_kept {
+        site.out.truncate(mark);
+    }
+    is_kept
+}
+
+/// Runs a command of a script or a transaction, whose changes may have to be undone.
+pub(super) fn run_inner<'s>(site: &mut Site<'s, '_>, row: &'static Row, args: Args, keys: &mut Keys<'s>) {
+    keys.forget_routed();
+    if keys.is_tentative() && !row.command.flags.has(flag::SCRIPT) {
+        keys.undoably(row.command, args, |keys| run(site, row, args, keys));
+    } else {
+        run(site, row, args, keys);
+    }
 }
 
 /// Claims the right to run scripts if `wanted`; `None` if another task holds it.
@@ -437,21 +484,13 @@ fn claim(state: &State, wanted: bool) -> Option<Option<Claim<'_>>> {
 /// Runs a command whose partitions are locked, and counts it.
 #[inline(always)]
 pub fn run<'s>(site: &mut Site<'s, '_>, row: &'static Row, args: Args, keys: &mut Keys<'s>) {
-    let mark = site.out.mark();
+    let (mark, began_ns) = (site.out.mark(), site.clock.now_ns());
     site.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
-    let (state, stats, command) = (site.state, site.stats, row.command);
-    let began_ns = site.clock.now_ns();
-    let (client, out, clock) = (&mut *site.client, &mut *site.out, &mut *site.clock);
-    let pause = site.pause;
-    let mut cx = Cx { state, stats, client, keys: &mut *keys, out, clock, pause, command };
-    let result = crate::command::reply::run_bounded(&mut cx, args);
-    keys.note_effects(command, args);
-    if let Some(tracked) = &site.client.tracking {
-        crate::command::tracking::remember(keys, tracked, command, args);
-    }
-    if let Err(error) = result {
-        site.out.truncate(mark);
-        site.out.error(error.text());
+    if let Err(error) = execute(site, row, args, keys) {
+        // It runs again, and counts then.
+        if keys.has_strayed() {
+            return;
+        }
         record::failed(site, row, &error);
     }
     // Commands run by a script have read the clock in the meantime.
@@ -459,6 +498,30 @@ pub fn run<'s>(site: &mut Site<'s, '_>, row: &'static Row, args: Args, keys: &mu
     let cost = Cost { nanos: site.clock.now_ns() - began_ns, reply: site.out.len_since(mark) };
     record::count(site, row, cost);
     record::ran(site, row, args, cost);
+}
+
+/// Runs a command whose partitions are locked, without counting it. An error has been written as its reply.
+#[inline(always)]
+pub(crate) fn execute<'s>(
+    site: &mut Site<'s, '_>,
+    row: &'static Row,
+    args: Args,
+    keys: &mut Keys<'s>,
+) -> Result<(), CmdError> {
+    let (state, stats, command, mark, pause) =
+        (site.state, site.stats, row.command, site.out.mark(), site.pause);
+    let (client, out, clock) = (&mut *site.client, &mut *site.out, &mut *site.clock);
+    let mut cx = Cx { state, stats, client, keys: &mut *keys, out, clock, pause, command };
+    let result = crate::command::reply::run_bounded(&mut cx, args);
+    keys.note_effects(command, args);
+    if let Some(tracked) = &site.client.tracking {
+        crate::command::tracking::remember(keys, tracked, command, args);
+    }
+    if let Err(error) = &result {
+        site.out.truncate(mark);
+        site.out.error(error.text());
+    }
+    result
 }
 
 /// Unlocks the partitions and serves the clients that waited for the changed keys.
@@ -508,18 +571,21 @@ fn exec(site: &mut Site, row: &'static Row, args: Args) -> Flow {
     let Some(_claim) = claim(site.state, scripted) else { return Flow::Contended };
     let (began_ns, mark) = (site.clock.now_ns(), site.out.mark());
     let mut partitions: SmallVec<[u8; 8]> = SmallVec::new();
-    let mut all = false;
+    let (sharding, mut db, mut all) = (site.state.keyspace.sharding(), site.client.db, false);
     for (row, args) in &multi.queue {
-        match needs(row.command, args.as_args(), None) {
+        match needs(sharding, db, row.command, args.as_args(), None) {
             Needs::Nothing => all |= table::is_whole(row.command),
             Needs::Keys(routed) => partitions.extend(routed.iter().map(|key| key.partition)),
             Needs::All => all = true,
         }
+        // The user may have lost the right to select a database since.
+        all |= !sharding.is_default() && row.command.name == "select" && !site.client.is_free();
+        db = selected(site.state, row.command, args.as_args()).unwrap_or(db);
     }
     let watching = &site.client.watching;
-    let elsewhere = watching.elsewhere.iter().map(|watched| &*watched.key);
-    for key in watching.keys.iter().map(|(_, key)| &**key).chain(elsewhere) {
-        partitions.push(crate::state::partition::partition_of(key));
+    let elsewhere = watching.elsewhere.iter().map(|watched| (watched.db, &*watched.key));
+    for (db, key) in watching.keys.iter().map(|(db, key)| (*db, &**key)).chain(elsewhere) {
+        partitions.push(sharding.partition_of(db, key));
     }
     partitions.sort_unstable();
     partitions.dedup();
@@ -528,14 +594,16 @@ fn exec(site: &mut Site, row: &'static Row, args: Args) -> Flow {
     } else {
         site.state.keyspace.try_enter_all(partitions.iter().copied())
     };
-    let Some(held) = held else { return Flow::Contended };
+    let Some(held) = held.filter(|_| site.state.keyspace.sharding() == sharding) else {
+        return Flow::Contended;
+    };
     if let Some(multi) = site.client.multi.take() {
         let asked = site.client.forwarded.len();
         let forwarded = forward::forward_transaction(site, &multi, &held);
         site.client.multi = Some(multi);
         if let Some(flow) = forwarded {
             drop(held);
-            if site.client.forwarded.len() > asked {
+            if site.client.forwarded.get(asked).is_some_and(|request| request.distributed.is_none()) {
                 record::passed_on(site, row, args);
             }
             if flow == Flow::Next {
@@ -549,10 +617,14 @@ fn exec(site: &mut Site, row: &'static Row, args: Args) -> Flow {
     // Take the watches first: an UNWATCH in the queue must find nothing to end while partitions are held.
     let watching = std::mem::take(&mut site.client.watching);
     let queue = site.client.multi.take().map_or_else(Vec::new, |multi| multi.queue);
-    if valid {
-        run_queue(site, &queue, &mut keys);
-    } else {
+    if !valid {
         site.out.null_array();
+    } else if !scripted || !site.state.cluster.is_on() {
+        run_queue(site, &queue, &mut keys);
+    } else if !run_undoable(site, &mut keys, |site, keys| run_queue(site, &queue, keys)) {
+        forward::strayed(site, Distributed::transaction(&queue, watching));
+        settle(site, &mut keys);
+        return Flow::Next;
     }
     site.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
     let nanos = site.clock.now_ns() - began_ns;
@@ -598,12 +670,12 @@ pub(in crate::command) fn run_queue<'s>(
     let growth = crate::memory::Growth::from_now();
     for (row, args) in queue {
         let args = args.as_args();
-        keys.forget_routed();
         match super::permission::admit_queued(site, row, args) {
+            Ok(()) if keys.has_strayed() => break,
             Ok(()) if row.command.flags.has(flag::DENYOOM) && growth.exceeded_limit().is_some() => {
                 site.answer_error(&error::TAKES_TOO_MUCH);
             }
-            Ok(()) => super::excerpt::run(site, row, args, keys),
+            Ok(()) => run_inner(site, row, args, keys),
             Err(error) => {
                 record::rejected(site.stats, site.client, row);
                 site.answer_error(&error);
@@ -611,44 +683,6 @@ pub(in crate::command) fn run_queue<'s>(
         }
     }
     site.client.waiting = Waiting::Allowed;
-}
-
-/// Uses `known` if it belongs to `key`, else computes the key's location.
-#[inline(always)]
-fn located(key: &[u8], known: Option<Located>) -> Located {
-    match known {
-        Some(known) if known.is(key) => known,
-        _ => Located::new(key),
-    }
-}
-
-/// The partitions a command needs. `known` is what was already computed for its first key, if anything.
-pub(in crate::command) fn needs(command: &Command, args: Args, known: Option<Located>) -> Needs {
-    let locate = |key| located(key, known);
-    match command.keys {
-        [] if command.flags.has(flag::ATOMIC) => Needs::All,
-        [] => Needs::Nothing,
-        specs => {
-            if let at @ 1.. = crate::command::spec::only_key(specs) {
-                return args
-                    .get(at)
-                    .map_or(Needs::Nothing, |key| Needs::Keys(Routed::from_buf([locate(key)])));
-            }
-            let mut routed = Routed::new();
-            for spec in specs {
-                if spec.is_open(args) {
-                    return Needs::All;
-                }
-                spec.visit(args, &mut |at| {
-                    if routed.is_empty() {
-                        routed.reserve(args.len() - at);
-                    }
-                    routed.push(locate(&args[at]));
-                });
-            }
-            if routed.is_empty() { Needs::Nothing } else { Needs::Keys(routed) }
-        }
-    }
 }
 
 /// Locks the partitions a command needs and records with its keys where each stands among them; `None` if one

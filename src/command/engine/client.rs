@@ -6,6 +6,7 @@ use super::blocking::{Nothing, Timeout};
 use super::forward::Forwarded;
 use super::report::Report;
 use super::unconfirmed::Unconfirmed;
+use crate::cluster::metadata::NodeId;
 use crate::command::dump::Migration;
 use crate::command::table::Row;
 use crate::command::tracking::Tracked;
@@ -18,6 +19,7 @@ use crate::state::partition::{DbKey, PartitionSet};
 use crate::state::pubsub::Kind;
 use crate::state::replication::Waits;
 use crate::state::tracking::Author;
+use crate::state::two_phase::Caller;
 use crate::state::two_phase::WatchedKey;
 use crate::state::waiting::Waiter;
 use shoal_protocol::resp::OwnedArgs;
@@ -291,6 +293,10 @@ pub struct Client {
     pub cover: Option<PartitionSet>,
     /// Set if a peer's request did not run, as this node does not serve its keys.
     pub refused: bool,
+    /// Set with `refused` if the request has a script that needs keys of other partitions.
+    pub(crate) strayed: Option<Box<super::distributed::Distributed>>,
+    /// In which order the forwarded requests are sent.
+    pub(crate) waves: super::waves::Waves,
     /// What must hold before the replies written so far may be sent.
     pub conditions: Conditions,
     /// Which replies these are.
@@ -323,6 +329,19 @@ impl Client {
         Client::new(state.clients.detached(), Arc::clone(state.acl.peer()))
     }
 
+    /// A proxy client, which acts for clients of other nodes.
+    pub(crate) fn proxy(state: &State) -> Client {
+        Client { is_proxy: true, ..Client::detached(state) }
+    }
+
+    /// A client that runs commands for the `caller` of a distributed transaction, who is connected to `node`.
+    pub(crate) fn for_participant(state: &State, node: NodeId, caller: &Caller) -> Client {
+        let author =
+            Author { node: if node == state.cluster.me() { 0 } else { node }, client: caller.client };
+        let Caller { no_touch, imports, .. } = *caller;
+        Client { author, no_touch, imports, waiting: Waiting::Denied, ..Client::proxy(state) }
+    }
+
     /// A new connection of `user`, which must log in unless this user needs no password.
     pub fn new(shared: Arc<ClientShared>, user: Arc<User>) -> Client {
         Client {
@@ -351,6 +370,8 @@ impl Client {
             attempt: Attempt::default(),
             cover: None,
             refused: false,
+            strayed: None,
+            waves: super::waves::Waves::default(),
             conditions: Conditions::default(),
             unconfirmed: Unconfirmed::default(),
             report: Report::default(),

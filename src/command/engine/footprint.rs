@@ -7,7 +7,7 @@ use super::forward::{Form, Part};
 use crate::command::keys::Located;
 use crate::command::{Command, flag, memcache, table};
 use crate::state::State;
-use crate::state::partition::{PartitionSet, partition_of};
+use crate::state::partition::{PartitionSet, Sharding, partition_of};
 use hashbrown::HashSet;
 use shoal_protocol::resp::Args;
 
@@ -31,12 +31,15 @@ impl Footprint {
 }
 
 /// Appends the footprints of a request that one node runs.
-pub(crate) fn of_request(command: &Command, args: Args, all: &mut Vec<Footprint>) {
-    if table::is_whole(command) || command.keys.iter().any(|spec| spec.is_open(args)) {
+pub(crate) fn of_request(sharding: Sharding, command: &Command, args: Args, all: &mut Vec<Footprint>) {
+    // A script may use keys that it does not declare: all of their partitions, which may be whole databases.
+    let is_script = command.flags.has(flag::SCRIPT);
+    if is_script && !sharding.is_default()
+        || table::is_whole(command)
+        || command.keys.iter().any(|spec| spec.is_open(args))
+    {
         return all.push(Footprint::All);
     }
-    // A script may use keys that it does not declare.
-    let is_script = command.flags.has(flag::SCRIPT);
     let of = |key| if is_script { Footprint::Partition(partition_of(key)) } else { Footprint::of_key(key) };
     for spec in command.keys {
         spec.visit(args, &mut |at| all.extend(args.get(at).map(of)));
@@ -49,7 +52,7 @@ pub(crate) fn of_part(state: &State, part: &Part, all: &mut Vec<Footprint>) {
         if part.form == Form::Memcached {
             memcache::footprints_of_bytes(state, &args[0], all);
         } else if let Ok(row) = table::find(args) {
-            of_request(row.command, args, all);
+            of_request(state.keyspace.sharding(), row.command, args, all);
         }
     }
 }
@@ -118,7 +121,12 @@ mod tests {
 
     fn of(line: &str) -> Vec<Footprint> {
         let (args, mut all): (OwnedArgs, _) = (line.split(' ').collect(), Vec::new());
-        of_request(table::find(args.as_args()).expect("a command").command, args.as_args(), &mut all);
+        of_request(
+            Sharding::default(),
+            table::find(args.as_args()).expect("a command").command,
+            args.as_args(),
+            &mut all,
+        );
         all
     }
 

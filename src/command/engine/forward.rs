@@ -3,31 +3,33 @@
 //!
 //! A request whose keys are all served by one other node goes there unmodified. If several nodes serve the
 //! keys, commands that Redis defines key by key (MGET, DEL, ...) are split. Commands on the whole keyspace go
-//! to all serving nodes. Requests that cannot be split without breaking their guarantees run on copies of
-//! their keys ([`distributed`](super::distributed)) or are refused.
+//! to all serving nodes. Requests that cannot be split without breaking their guarantees are
+//! [`distributed`](super::distributed) transactions.
 //!
 //! This module sends nothing: it leaves a [`Forwarded`] with the connection, which sends it, waits, and
 //! inserts the reply (`server/forward.rs`).
 
-use super::call::{self, Flow, Needs, Site};
+use super::call::{Flow, Needs, Site};
 use super::client::{Client, Multi};
-use super::distributed::Distributed;
-use super::record;
+use super::distributed::{Distributed, runs_script};
+use super::needs::{is_keyless, needs, partition_of_slot, reach};
+use super::waves::{self, Turn};
+use super::{record, script_run};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::cluster::view;
-use crate::command::database::told_of;
+use crate::command::database::moves_keys;
 use crate::command::debug::{self, Reach};
 use crate::command::error::CmdError;
 use crate::command::spec::{KeySpec, Usage};
 use crate::command::table::Row;
-use crate::command::{Command, Group, Merge, Spread, flag, table};
+use crate::command::{Command, Group, Merge, Spread, config, flag, script, table};
 use crate::config::id;
 use crate::state::State;
 use crate::state::acl::User;
 use crate::state::clients::client_flag;
 use crate::state::cluster::{Cluster, Route};
 use crate::state::keyspace::Held;
-use crate::state::partition::{Partition, PartitionSet, SLOTS, SLOTS_PER_PARTITION, partition_of, slot};
+use crate::state::partition::{Partition, PartitionSet, partition_of, slot};
 use crate::state::replication::{Replication, Role};
 use crate::state::staging::is_worth_staging;
 use crate::state::tracking::Tracker;
@@ -38,6 +40,10 @@ use std::sync::Arc;
 
 /// How many bytes of answers from other nodes a connection may wait for at once, judging by earlier ones.
 const MAX_ASKED_BYTES: usize = 16 << 20;
+
+/// How long transactions are held back for a request on the whole keyspace that is about to be tried again, and for one
+/// that runs, in ns.
+const HOLD_BACK_NS: (u64, u64) = (5_000_000, 1_000_000_000);
 
 /// A request that is being answered elsewhere.
 pub struct Forwarded {
@@ -55,6 +61,10 @@ pub struct Forwarded {
     pub is_silent: bool,
     /// Whether it counts as a request of the client once it is answered.
     pub(crate) is_counted: bool,
+    /// It is sent once the requests of all earlier waves are answered: see `waves.rs`.
+    pub(crate) wave: u16,
+    /// The fingerprint of its script, if it is not known whether that keeps to its declared keys.
+    pub(crate) untried: Option<u64>,
     /// Instead of parts: a request that runs here on keys that several nodes serve.
     pub distributed: Option<Box<Distributed>>,
     /// The client it is sent for.
@@ -160,11 +170,6 @@ pub fn by_primary(all: PartitionSet, map: &Metadata) -> BTreeMap<Option<NodeId>,
     shares
 }
 
-/// The error for a request that cannot run as several nodes serve its keys.
-pub const SCATTERED: CmdError = CmdError::new(
-    "CROSSSLOT FLUSHALL, FLUSHDB and SWAPDB cannot be part of a transaction or script on keys that different nodes serve",
-);
-
 /// How the answers to a request that all nodes answer together are merged; `None` for other requests.
 fn shared(command: &Command) -> Option<Merge> {
     match command.spread {
@@ -186,8 +191,13 @@ pub fn forward(site: &mut Site, row: &'static Row, args: Args, held: &Held<'_>) 
         return None;
     }
     let asked = site.client.forwarded.len();
-    if asked > 0 && may_overtake(site, row.command, args) {
-        return Some(Flow::Contended);
+    match if asked > 0 { waves::turn(site, row, args, held) } else { Turn::Now } {
+        Turn::Now => {}
+        Turn::InWave(wave) => {
+            defer(site, row, args, held, wave);
+            return Some(Flow::Next);
+        }
+        Turn::Afterwards => return Some(Flow::Contended),
     }
     // Earlier replies would wait for this one, and the client may do nothing before it has read them.
     if row.command.flags.has(flag::BLOCKING) && !site.client.is_proxy && (asked > 0 || !site.out.is_empty()) {
@@ -205,43 +215,35 @@ pub fn forward(site: &mut Site, row: &'static Row, args: Args, held: &Held<'_>) 
     flow
 }
 
-/// Whether a request announces something and might take effect before an earlier change of the same batch
-/// that another node makes: a client that reads "job 7 is queued" looks for the job at once. Changes by the
-/// same command count as bulk loading, which does not wait.
-fn may_overtake(site: &Site, command: &Command, args: Args) -> bool {
-    let is_other = |request: &OwnedArgs| !request.as_args()[0].eq_ignore_ascii_case(&args[0]);
-    let mut parts = site.client.forwarded.iter().flat_map(|request| &request.parts);
-    command.flags.has(flag::SIGNAL)
-        && parts.any(|part| !part.is_repeatable && part.requests.iter().any(is_other))
+/// Forwards a request for one partition in a later `wave`, even if this node serves it.
+fn defer(site: &mut Site, row: &'static Row, args: Args, held: &Held<'_>, wave: u16) {
+    let (command, partition, was_owed) = (row.command, held[0].0, site.client.is_owed);
+    note_written(site, command, held);
+    let mut part = Part::new(Target::Partition(partition), command, args);
+    part.is_recorded = command.may_change() && is_recorded(command);
+    push(site, smallvec![part], Merge::Only).wave = wave;
+    // Only later requests for the same partition have to wait for it.
+    site.client.is_owed = was_owed;
+    site.client.waves.note_deferred(partition, wave);
+    record::passed_on(site, row, args);
 }
 
 #[cold]
 fn decide(site: &mut Site, row: &'static Row, args: Args, held: &Held<'_>) -> Option<Flow> {
     let command = row.command;
+    let wanders = if site.client.is_proxy { Some(false) } else { wanders(site, row, args) };
+    if wanders == Some(true) || !site.client.is_proxy && concerns_all_nodes(site.state, command, args) {
+        push_distributed(site, Distributed::single(row, args));
+        return Some(Flow::Next);
+    }
     if table::is_whole(command) || shared(command).is_some() {
-        // In a script or a running transaction, such a command covers only this node.
         if !site.client.is_proxy
             && let Some((parts, merge)) = whole(site, command, args)
         {
             push(site, parts, merge);
             return Some(Flow::Next);
         }
-        // A write to all keys must wait for distributed transactions, which may be about to change some.
-        let waits = command.flags.has(flag::WRITE) && table::is_whole(command) && is_any_reserved(site, held);
-        return waits.then_some(Flow::Reserved);
-    }
-    if !site.client.is_proxy && Distributed::is_needed(site.state, row, args) {
-        note_written(site, command, held);
-        push_distributed(site, Distributed::single(row, args));
-        return Some(Flow::Next);
-    }
-    if !site.client.is_proxy && crate::command::script::is_unknown(site.state, command, args) {
-        // Another node may know the script.
-        let target =
-            held.first().map_or(Target::Node(site.state.cluster.me()), |held| Target::Partition(held.0));
-        let part = Part::new(target, command, args);
-        push(site, smallvec![part], Merge::Only);
-        return Some(Flow::Next);
+        return waits_for_transactions(site, command, held).then_some(Flow::Reserved);
     }
     if held.is_empty() {
         return None;
@@ -264,15 +266,17 @@ fn decide(site: &mut Site, row: &'static Row, args: Args, held: &Held<'_>) -> Op
         return None;
     }
     match route {
-        Route::Here | Route::At(_) if several && site.state.cluster.is_any_copied(held) => {
+        Route::Here | Route::At(_) | Route::Reserved if several && site.state.cluster.is_any_copied(held) => {
             push_distributed(site, Distributed::single(row, args));
         }
         Route::Here if is_staged(site, command, args, held) => {
             let mut part = Part::new(Target::Partition(held[0].0), command, args);
             part.is_recorded = is_recorded(command);
             push(site, smallvec![part], Merge::Only);
+            site.client.waves.note_forwarded(row, args, route);
         }
         Route::Here => return None,
+        Route::Reserved if is_held_for_long(held) => site.answer_error(&script_run::busy_elsewhere()),
         Route::Reserved => return Some(Flow::Reserved),
         _ if site.client.is_proxy => site.client.refused = true,
         Route::At(_) if let Some(error) = moved(site, command, args) => {
@@ -299,18 +303,56 @@ fn decide(site: &mut Site, row: &'static Row, args: Args, held: &Held<'_>) -> Op
             push_distributed(site, Distributed::single(row, args));
         }
         Route::At(_) | Route::Nowhere => {
-            let first = match (held.len() > 1).then(|| call::needs(command, args, None)) {
+            let first = match (held.len() > 1)
+                .then(|| needs(site.state.keyspace.sharding(), site.client.db, command, args, None))
+            {
                 Some(Needs::Keys(routed)) => routed[0].partition,
                 _ => held[0].0,
             };
             let mut part = Part::new(Target::Partition(first), command, args);
             part.is_recorded = held.len() == 1 && command.may_change() && is_recorded(command);
-            push(site, smallvec![part], Merge::Only);
+            let untried = wanders.is_none().then(|| Distributed::called(row, args)).flatten();
+            push(site, smallvec![part], Merge::Only).untried = untried;
+            site.client.is_barred |= untried.is_some();
+            site.client.waves.note_forwarded(row, args, route);
         }
         Route::Scattered if is_spread(command, args) => scatter(site, command, args),
         Route::Scattered => push_distributed(site, Distributed::single(row, args)),
     }
     Some(Flow::Next)
+}
+
+/// Whether a request is a script that uses keys beyond the partitions of those it declares, or that this node lacks;
+/// `None` if that is not known. The caller holds the claim.
+fn wanders(site: &Site, row: &Row, args: Args) -> Option<bool> {
+    let Some(called) = Distributed::called(row, args) else { return Some(false) };
+    if script::is_unknown(site.state, row.command, args) {
+        return Some(true);
+    }
+    // All keys of an unsharded database are in one partition.
+    let is_sharded = site.state.keyspace.sharding().home(site.client.db).is_none();
+    site.state.scripts.wanders(called).map(|wanders| wanders && is_sharded)
+}
+
+/// Whether a request changes which partitions hold the keys of a database.
+fn concerns_all_nodes(state: &State, command: &Command, args: Args) -> bool {
+    moves_keys(state.keyspace.sharding(), command, args)
+        || command.name == "config|set" && config::sharded_value(args).is_some()
+}
+
+/// Has a script, or a transaction with one, run as a distributed transaction: it has strayed from its partitions.
+pub(super) fn strayed(site: &mut Site, request: Distributed) {
+    if site.client.is_proxy {
+        (site.client.refused, site.client.strayed) = (true, Some(Box::new(request)));
+    } else {
+        push_distributed(site, request);
+    }
+}
+
+/// Whether a script that has exceeded its time limit has reserved any of the `held` partitions.
+fn is_held_for_long(held: &Held<'_>) -> bool {
+    held.iter()
+        .any(|(_, partition)| partition.ledger().and_then(|own| own.holder()).is_some_and(|own| own.is_slow))
 }
 
 /// Whether a client's request for the `held` partitions of this node has arguments that are first staged at their replicas.
@@ -336,7 +378,7 @@ pub fn runs_elsewhere(site: &Site, command: &Command, args: Args) -> bool {
     for spec in command.keys {
         spec.visit(args, &mut |at| {
             any = true;
-            here |= site.state.cluster.leads(partition_of(&args[at]));
+            here |= site.state.cluster.leads(site.state.keyspace.partition_of(site.client.db, &args[at]));
         });
     }
     any && !here
@@ -350,7 +392,9 @@ pub fn redirects(state: &State) -> bool {
 /// The redirection to the node that serves all keys of a request, if that is another node and redirections
 /// are on.
 pub fn moved(site: &Site, command: &Command, args: Args) -> Option<CmdError> {
-    if !redirects(site.state) || site.client.is_proxy {
+    // Clients know only of slots.
+    let is_unsharded = site.state.keyspace.sharding().home(site.client.present_db()).is_some();
+    if !redirects(site.state) || site.client.is_proxy || is_unsharded {
         return None;
     }
     let (mut first, mut partitions) = (None, Vec::new());
@@ -388,10 +432,12 @@ fn may_read_copies(site: &Site, command: &Command, held: &Held<'_>) -> bool {
     }
     let (map, me) = (site.state.cluster.map(), site.state.cluster.me());
     held.iter().all(|(number, partition)| {
-        partition.replication.as_ref().is_some_and(|own| match own.role {
-            Role::Primary => true,
-            Role::Replica => own.is_whole && map.partitions[usize::from(*number)].in_sync.contains(&me),
-            Role::Promoting | Role::Demoting | Role::None => false,
+        partition.replication.as_ref().filter(|_| !partition.is_reserved()).is_some_and(|own| {
+            match own.role {
+                Role::Primary => true,
+                Role::Replica => own.is_whole && map.partitions[usize::from(*number)].in_sync.contains(&me),
+                Role::Promoting | Role::Demoting | Role::None => false,
+            }
         })
     })
 }
@@ -412,12 +458,37 @@ fn note_written(site: &mut Site, command: &Command, held: &Held<'_>) {
     }
 }
 
-/// Whether a distributed transaction has reserved any partition.
-fn is_any_reserved(site: &Site, held: &Held<'_>) -> bool {
-    let keyspace = &site.state.keyspace;
-    held.iter().any(|(_, partition)| partition.is_reserved())
-        || held.is_empty()
-            && (0..=u8::MAX).any(|number| keyspace.try_enter(number).is_none_or(|p| p.is_reserved()))
+/// Whether a request on the whole keyspace has to wait for distributed transactions: a write for all, as they may be
+/// about to change keys, and a read for those that have. New ones are held back for it.
+fn waits_for_transactions(site: &Site, command: &Command, held: &Held<'_>) -> bool {
+    let writes = command.flags.has(flag::WRITE);
+    // SCAN ends before a partition that is being changed.
+    if !table::is_whole(command) || !writes && (is_keyless(command) || command.spread == Spread::Cursor) {
+        return false;
+    }
+    let (state, cover) = (site.state, site.client.cover.unwrap_or(PartitionSet::ALL));
+    let is_in_use = |partition: &Partition| {
+        partition.is_dirty() || writes && partition.is_led() && partition.is_reserved()
+    };
+    let is_taken =
+        |number| state.keyspace.try_enter(number).map_or(writes, |partition| is_in_use(&partition));
+    let waits = held.iter().any(|(_, partition)| is_in_use(partition))
+        || held.is_empty() && cover.iter().any(is_taken);
+    let (queue, now_ns) = (&state.cluster.reserving, state.cluster.now_ns());
+    if waits || queue.is_held_back(now_ns) {
+        queue.hold_back_until(now_ns + if waits { HOLD_BACK_NS.0 } else { HOLD_BACK_NS.1 });
+    }
+    waits
+}
+
+/// Lets transactions begin again after a request on the whole keyspace, unless it has to be sent again.
+pub(super) fn end_whole(site: &Site) {
+    let cluster = &site.state.cluster;
+    cluster.reserving.hold_back_until(if site.client.refused {
+        cluster.now_ns() + HOLD_BACK_NS.0
+    } else {
+        0
+    });
 }
 
 /// Forwards a transaction, or runs it across nodes, if it must not run here as it is.
@@ -425,12 +496,21 @@ pub fn forward_transaction(site: &mut Site, multi: &Multi, held: &Held<'_>) -> O
     if !site.state.cluster.is_on() {
         return None;
     }
-    if multi.queue.iter().any(|(row, args)| may_overtake(site, row.command, args.as_args())) {
+    let queued = || multi.queue.iter().map(|(row, args)| (*row, args.as_args()));
+    if !site.client.forwarded.is_empty()
+        && queued().any(|(row, args)| waves::turn(site, row, args, held) != Turn::Now)
+    {
         return Some(Flow::Contended);
     }
-    let state = site.state;
-    let wanders = !site.client.is_proxy
-        && multi.queue.iter().any(|(row, args)| Distributed::is_needed(state, row, args.as_args()));
+    let (state, is_proxy) = (site.state, site.client.is_proxy);
+    let wandering: SmallVec<[Option<bool>; 2]> = queued()
+        .filter(|(row, _)| !is_proxy && runs_script(row.command))
+        .map(|(row, args)| wanders(site, row, args))
+        .collect();
+    // A script that strays makes the transaction run again, and a command without keys cannot be undone.
+    let wanders = wandering.contains(&Some(true))
+        || !wandering.is_empty() && queued().any(|(row, _)| is_keyless(row.command))
+        || !is_proxy && queued().any(|(row, args)| moves_keys(state.keyspace.sharding(), row.command, args));
     if held.is_empty() && !wanders {
         return site.client.is_owed.then_some(Flow::Contended);
     }
@@ -446,26 +526,26 @@ pub fn forward_transaction(site: &mut Site, multi: &Multi, held: &Held<'_>) -> O
     let route = state.cluster.route(held);
     let writes = |row: &Row| row.command.flags.any(flag::WRITE | flag::SCRIPT);
     let several = held.len() > 1
-        && multi.queue.iter().any(|(row, _)| writes(row))
-        && !multi.queue.iter().any(|(row, _)| table::is_whole(row.command))
-        && !site.client.is_proxy
+        && queued().any(|(row, _)| writes(row))
+        && !is_proxy
         && state.cluster.is_any_copied(held);
     let stays = !wanders && !several && watching.elsewhere.is_empty();
     let sent = stays
         && watching.keys.is_empty()
-        && !multi.queue.iter().any(|(row, _)| is_about_the_asker(row.command));
+        && !wandering.contains(&None)
+        && !queued().any(|(row, _)| is_about_the_asker(row.command) || table::is_whole(row.command));
     let stages =
         sent && multi.queue.iter().any(|(row, args)| is_staged(site, row.command, args.as_args(), held));
     match route {
-        Route::Reserved => return Some(Flow::Reserved),
+        Route::Reserved if is_held_for_long(held) => {
+            site.answer_error(&crate::command::error::exec_refused(&script_run::busy_elsewhere()));
+        }
+        // A distributed transaction takes its turn among the others.
+        Route::Reserved if stays => return Some(Flow::Reserved),
         Route::Here if stays && !stages => return site.client.is_owed.then_some(Flow::Contended),
         _ if site.client.is_proxy => site.client.refused = true,
-        _ if !watches && multi.queue.iter().all(|(row, _)| tells_of_this_node(row.command)) => {
+        _ if !watches && queued().all(|(row, _)| is_keyless(row.command)) => {
             return site.client.is_owed.then_some(Flow::Contended);
-        }
-        _ if !watches && let Some(answers) = spread_all(site, multi) => {
-            site.out.array(answers.len());
-            answers.into_iter().for_each(|(parts, merge)| push(site, parts, merge));
         }
         Route::Here | Route::At(_) | Route::Nowhere
             if sent && (route != Route::Nowhere || held.len() == 1) =>
@@ -479,11 +559,10 @@ pub fn forward_transaction(site: &mut Site, multi: &Multi, held: &Held<'_>) -> O
                 places: Vec::new(),
             };
             push(site, smallvec![part], Merge::Only);
-            multi.queue.iter().for_each(|(row, args)| record::passed_on(site, row, args.as_args()));
-        }
-        _ if !multi.queue.iter().all(|(row, args)| runs_on_copies(row.command, args.as_args())) => {
-            let error = crate::command::error::exec_refused(&SCATTERED);
-            site.answer_error(&error);
+            for (row, args) in queued() {
+                record::passed_on(site, row, args);
+                site.client.waves.note_forwarded(row, args, route);
+            }
         }
         _ => {
             let watching = std::mem::take(&mut site.client.watching);
@@ -493,24 +572,9 @@ pub fn forward_transaction(site: &mut Site, multi: &Multi, held: &Held<'_>) -> O
     Some(Flow::Next)
 }
 
-/// Whether a request can run on copies of the keys it names, which it cannot if it changes the whole
-/// keyspace.
-pub(in crate::command) fn runs_on_copies(command: &Command, args: Args) -> bool {
-    !table::is_whole(command) || told_of(command, args).is_some() || tells_of_this_node(command)
-}
-
 /// Whether a request names no keys and reports only on this node, as INFO does.
 pub(in crate::command) fn tells_of_this_node(command: &Command) -> bool {
     command.keys.is_empty() && shared(command).is_none() && command.spread != Spread::Cursor
-}
-
-/// The parts for a transaction that consists only of requests which all nodes answer together, like FLUSHALL.
-/// Each request is answered separately, as outside a transaction.
-fn spread_all(site: &mut Site, multi: &Multi) -> Option<Vec<(Parts, Merge)>> {
-    if !multi.queue.iter().all(|(row, _)| shared(row.command).is_some()) {
-        return None;
-    }
-    multi.queue.iter().map(|(row, args)| whole(site, row.command, args.as_args())).collect()
 }
 
 /// Whether a request is about its own connection or node. If it were forwarded in a transaction, it would
@@ -556,7 +620,7 @@ impl Part {
     }
 }
 
-fn push(site: &mut Site, parts: Parts, merge: Merge) {
+fn push<'c>(site: &'c mut Site, parts: Parts, merge: Merge) -> &'c mut Forwarded {
     let (mark, db, proto) = (site.out.mark(), site.client.db, site.out.proto);
     let caller = Caller::of(site.client);
     let distributed = None;
@@ -573,6 +637,8 @@ fn push(site: &mut Site, parts: Parts, merge: Merge) {
         merge,
         is_silent: false,
         is_counted: true,
+        wave: 0,
+        untried: None,
         caller,
         distributed,
     });
@@ -580,6 +646,7 @@ fn push(site: &mut Site, parts: Parts, merge: Merge) {
     if let Some(tracked) = &mut site.client.tracking {
         tracked.caching = false;
     }
+    site.client.forwarded.last_mut().expect("it was added")
 }
 
 /// Whether this node serves any of these parts. They run in order, once the whole batch has been looked at.
@@ -592,10 +659,7 @@ pub fn owes(cluster: &Cluster, parts: &[Part]) -> bool {
 }
 
 fn push_distributed(site: &mut Site, distributed: Distributed) {
-    push(site, Parts::new(), Merge::Only);
-    if let Some(forwarded) = site.client.forwarded.last_mut() {
-        forwarded.distributed = Some(Box::new(distributed));
-    }
+    push(site, Parts::new(), Merge::Only).distributed = Some(Box::new(distributed));
     // Later requests may depend on its result.
     site.client.is_barred = true;
 }
@@ -610,8 +674,12 @@ fn whole(site: &mut Site, command: &Command, args: Args) -> Option<(Parts, Merge
         let is_here = redirects || cluster.leads(partition) && cluster.has_lease();
         (!is_here).then(|| (smallvec![part(Target::Partition(partition))], Merge::Only))
     };
+    let (keyspace, db) = (&site.state.keyspace, site.client.db);
+    let reached = || reach(keyspace.sharding(), db, keyspace.databases(), command, args);
     let in_partitions = |merge| {
-        let shares = by_primary(PartitionSet::ALL, &cluster.map()).into_values();
+        // Every node has clients that cache keys, and must hear of a write.
+        let partitions = Some(reached()).filter(|reached| !command.may_change() && !reached.is_empty());
+        let shares = by_primary(partitions.unwrap_or(PartitionSet::ALL), &cluster.map()).into_values();
         Some((shares.map(|share| part(Target::Partitions(share))).collect(), merge))
     };
     let on_nodes = |merge| {
@@ -628,17 +696,14 @@ fn whole(site: &mut Site, command: &Command, args: Args) -> Option<(Parts, Merge
             // The partition is the cursor's, or the first later one that may contain matching keys. An
             // invalid cursor is refused here.
             let cursor = crate::command::scan::cursor(args.get(1)?).ok()?;
-            let partition = u8::try_from(cursor >> 32).ok()?.max(crate::command::database::scan_begins(args));
+            let partition = u8::try_from(cursor >> 32).ok()?.max(reached().iter().next()?);
             let merge = Merge::Scan(crate::command::scan::count(args));
             (!redirects).then(|| (smallvec![part(Target::Partition(partition))], merge))
         }
-        Spread::Slot => {
-            let slot: u16 = std::str::from_utf8(args.get(2)?).ok()?.parse().ok()?;
-            in_partition((slot < SLOTS).then_some((slot / SLOTS_PER_PARTITION) as u8)?)
-        }
+        Spread::Slot => in_partition(partition_of_slot(keyspace.sharding(), args)?),
         Spread::Subcommand => match debug::reach(site.state, site.client, args) {
             Reach::Node => None,
-            Reach::Key(key) => in_partition(partition_of(key)),
+            Reach::Key(key) => in_partition(keyspace.partition_of(db, key)),
             Reach::Partitions => in_partitions(Merge::Same),
             Reach::Nodes => on_nodes(Merge::Same),
         },
@@ -667,7 +732,7 @@ fn scatter(site: &mut Site, command: &Command, args: Args) {
     let count = (args.len() - 1) / stride;
     for key in 0..count {
         let at = 1 + key * stride;
-        let partition = partition_of(&args[at]);
+        let partition = site.state.keyspace.partition_of(site.client.db, &args[at]);
         let node = map.primary(partition).unwrap_or_default();
         let found = parts.iter().position(|(other, _)| *other == node);
         let index = found.unwrap_or_else(|| {

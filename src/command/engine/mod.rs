@@ -2,7 +2,7 @@
 //!
 //! Every request goes through [`call`]: it finds the command's row, checks whether the request may run
 //! ([`permission`]), locks the partitions, runs the function and records the call ([`record`]). Requests for
-//! keys of other nodes are forwarded ([`forward`]) or run on copies of these keys ([`distributed`]). Replicas
+//! keys of other nodes are forwarded ([`forward`]) or run as distributed transactions ([`distributed`]). Replicas
 //! apply changes with [`follow`] and [`replay`].
 //!
 //! The commands themselves, and the modules they use, are in the parent directory.
@@ -12,10 +12,11 @@ pub mod call;
 pub mod client;
 pub mod clock;
 pub mod distributed;
-pub mod excerpt;
 pub mod follow;
 pub(crate) mod footprint;
 pub mod forward;
+pub(crate) mod merge;
+pub(crate) mod needs;
 pub mod permission;
 pub mod recall;
 pub mod record;
@@ -25,3 +26,9 @@ pub(crate) mod report;
 pub mod script_run;
 pub mod settings;
 pub(crate) mod unconfirmed;
+pub(crate) mod waves;
+
+#[doc(hidden)]
+pub mod excerpt {
+    pub use super::call::run;
+}

@@ -61,6 +61,33 @@ pub(crate) fn failed(site: &mut Site, row: &Row, why: &CmdError) {
     }
 }
 
+/// Counts a command that was refused before it ran, and its error.
+pub(crate) fn refused(site: &mut Site, row: &Row, why: &CmdError) {
+    rejected(site.stats, site.client, row);
+    error(site.state, site.stats, site.client, why.text(), false);
+}
+
+/// Records a command that a distributed transaction has run in `nanos` ns, except for the monitors. The error in its
+/// `reply`, if any, may have been counted.
+pub(crate) fn answered(
+    site: &mut Site,
+    row: &Row,
+    args: Args,
+    reply: &[u8],
+    nanos: u64,
+    is_error_counted: bool,
+) {
+    if let Some(text) = reply.strip_prefix(b"-") {
+        site.stats.commands[row.id].failed.add(1);
+        if !is_error_counted {
+            error(site.state, site.stats, site.client, text, row.command.flags.has(flag::SCRIPT));
+        }
+    }
+    let cost = Cost { nanos, reply: reply.len() };
+    count(site, row, cost);
+    served(site.state, site.stats, &site.client.shared, row, args, cost);
+}
+
 /// Counts an error reply, whose code a script may have made up.
 pub(crate) fn error(state: &State, stats: &WorkerStats, client: &mut Client, text: &[u8], is_made_up: bool) {
     if client.report.is_on() {

@@ -1,9 +1,9 @@
 //! Applies the effects that a primary sends to its replicas (see `state/effect.rs`), and decides which
 //! commands are replicated as they stand.
 
-use super::call;
 use super::client::{Client, Waiting};
 use super::clock::Clock;
+use super::needs;
 use crate::command::keys::{Keys, Routed};
 use crate::command::table;
 use crate::command::{Command, Cx, dump, flag};
@@ -15,7 +15,7 @@ use crate::state::effect::kind::{
 };
 use crate::state::keyspace::{Guard, Held};
 use crate::state::lazyfree::Garbage;
-use crate::state::partition::DbKey;
+use crate::state::partition::{DbKey, Partition, Sharding};
 use crate::state::stats::WorkerStats;
 use crate::state::tracking::{Author, NOBODY};
 use crate::state::two_phase::PartitionChange;
@@ -33,10 +33,15 @@ mod tests;
 /// The partition on which replicas can run this request themselves with the same result: everything it reads
 /// lies in that partition, and it is deterministic.
 pub fn is_replayed(command: &Command, args: Args) -> Option<u8> {
+    replayed_in(Sharding::default(), 0, command, args)
+}
+
+/// [`is_replayed`] for a request in database `db`, which may be unsharded.
+pub(crate) fn replayed_in(sharding: Sharding, db: usize, command: &Command, args: Args) -> Option<u8> {
     if !command.flags.has(flag::WRITE) || command.flags.any(flag::SCRIPT | flag::BY_RESULT) {
         return None;
     }
-    call::needs(command, args, None).only_partition()
+    needs::needs(sharding, db, command, args, None).only_partition()
 }
 
 /// Applies effects to partitions this node keeps copies of.
@@ -128,24 +133,33 @@ impl Replayer {
                 PUT_TEXT | PUT_RAW | PUT_OBJECT => {
                     let (db, entry) = read_put(state, &mut reader, kind)?;
                     state.versions.observe(held[0].0, entry.cas());
-                    let table = &mut held[0].1.dbs[db];
-                    let old = table.remove(hash(entry.key()), entry.key());
-                    table.insert(entry, clock.unix_ms);
-                    dispose(state, old);
+                    remove(state, &mut held[0].1, db, entry.key());
+                    held[0].1.dbs[db].insert(entry, clock.unix_ms);
                 }
                 REMOVE => {
                     let (db, key) = (reader.db(state)?, reader.bytes()?);
-                    let old = held[0].1.dbs[db].remove(hash(key), key);
-                    dispose(state, old);
+                    remove(state, &mut held[0].1, db, key);
                 }
                 EXPIRE_FIELDS => {
                     let (db, key, now_ms) = (reader.db(state)?, reader.bytes()?, reader.number()? as i64);
                     let count = usize::try_from(reader.number()?).ok()?;
+                    held[0]
+                        .1
+                        .uncommitted
+                        .iter_mut()
+                        .for_each(|uncommitted| uncommitted.note_expired(db, key));
                     let _gone = held[0].1.dbs[db].expire_fields(hash(key), key, now_ms, count);
                 }
                 CLEAR => {
-                    let db = reader.db(state)?;
-                    state.lazyfree.add(Garbage::Tables(vec![held[0].1.clear(db)]));
+                    let (db, partition) = (reader.db(state)?, &mut *held[0].1);
+                    // A full sync is sent the state of the changed keys in place of these effects, and would keep the
+                    // others: it starts over.
+                    partition.replication.iter_mut().for_each(|own| own.replicas.retain(|r| !r.is_syncing()));
+                    let table = partition.clear(db);
+                    match &mut partition.uncommitted {
+                        Some(uncommitted) => uncommitted.save_table(db, table),
+                        None => state.lazyfree.add(Garbage::Tables(vec![table])),
+                    }
                 }
                 SWAP => {
                     let (a, b) = (reader.db(state)?, reader.db(state)?);
@@ -199,6 +213,8 @@ impl Replayer {
         self.client.db = db;
         let mut keys = Keys::new(state, stats, held, Routed::new(), db, clock.unix_ms);
         keys.author = self.author;
+        keys.confine();
+        keys.save_before(row.command, args);
         // The command changed something on the primary, so it does not block here. Like a request that has
         // waited, it ignores keys of another type.
         let blocks = row.command.flags.has(flag::BLOCKING);
@@ -214,8 +230,12 @@ impl Replayer {
     }
 }
 
-/// Drops a large value on a separate thread: the settings for this node's clients do not apply.
-fn dispose(state: &State, old: Option<Entry>) {
+/// Removes `key`. A large value is dropped on a separate thread: the settings for this node's clients do not apply.
+fn remove(state: &State, partition: &mut Partition, db: usize, key: &[u8]) {
+    let mut old = partition.dbs[db].remove(hash(key), key);
+    if let Some(uncommitted) = &mut partition.uncommitted {
+        old = uncommitted.save(db, key, old);
+    }
     drop(old.and_then(|old| state.lazyfree.dispose_entry(old, true)));
 }
 

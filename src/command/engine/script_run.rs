@@ -1,34 +1,66 @@
 //! A run of a script: what the script may do to the node, and how its commands run.
 //!
-//! A script's commands run one after another while it holds the partitions of its declared keys and of those
-//! it has added on the way. The restrictions of a run (read-only, out of memory) are checked for each
-//! command, in Redis's order and with Redis's errors.
+//! A script's commands run one after another. On a single node the script locks the partitions that they need. In a
+//! cluster it is confined to those of its declared keys, and given up if it *strays* from them; it then runs as a
+//! distributed transaction, to which it passes its commands ([`Remote`]). The restrictions of a run (read-only, out of
+//! memory) are checked for each command, in Redis's order and with Redis's errors.
 
-use super::call::{self, Needs, Site};
+use super::call::{self, Site};
 use super::client::Waiting;
-use super::excerpt;
-use super::forward::{SCATTERED, runs_on_copies, tells_of_this_node};
-use super::record;
-use super::{permission, rename};
+use super::needs::{is_keyless, reach};
+use super::{permission, record, rename};
 use crate::command::error::{self, CmdError};
-use crate::command::keys::{Keys, Routed};
 use crate::command::replication::lacks_copies;
-use crate::command::table;
-use crate::command::{Command, Cx, flag};
+use crate::command::table::{self, Row};
+use crate::command::{Cx, flag};
 use crate::config::id;
 use crate::script::shebang::ScriptFlags;
 use crate::script::{Host, Style, Verdict, Vm};
 use crate::state::State;
 use crate::state::partition::slot;
-use crate::state::scripts::{Running, Scripts, Slow};
+use crate::state::scripts::{Machines, Running, Slow};
+use crate::state::two_phase::Expect;
 use crate::text::number::parse_i64;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::borrow::Cow;
+use std::rc::Rc;
 
 /// How much time may pass before the script's duration is checked again, in ns.
 const LOOK_NS: u64 = 5_000_000;
-/// How long a script may run on copies of keys that are reserved on other nodes, in ms.
-const DISTRIBUTED_TIMEOUT_MS: i64 = 1000;
+/// What a script is told whose run is given up. No client sees this.
+const GIVEN_UP: &str = "The script starts again.";
+
+/// The distributed transaction that runs a script's commands on keys. `suspend` lets others run until the script's task
+/// is woken.
+pub(crate) trait Remote {
+    /// The machines in which the script runs.
+    fn machines(&self) -> &Machines;
+    /// Runs a command; returns its reply and how long it ran in ns, unless it was only queued.
+    fn call(&self, call: RemoteCall, suspend: &dyn Fn()) -> Result<Option<(Vec<u8>, u64)>, Ended>;
+    /// Lets others run for a moment. `is_slow` says that the script has exceeded its time limit.
+    fn pause(&self, is_slow: bool, suspend: &dyn Fn()) -> Result<(), Ended>;
+    /// How long the script has waited for other transactions, in ms.
+    fn waited_ms(&self) -> i64;
+}
+
+/// A command of a script for [`Remote::call`].
+pub(crate) struct RemoteCall<'a> {
+    pub(crate) row: &'static Row,
+    pub(crate) args: Args<'a>,
+    pub(crate) db: usize,
+    pub(crate) proto: Proto,
+    pub(crate) expect: Expect,
+    /// Whether it is refused by a node that is out of memory.
+    pub(crate) needs_memory: bool,
+}
+
+/// The attempt at a distributed transaction is over, and its script has to end.
+pub(crate) struct Ended;
+
+/// The machines for a script, which may be part of a distributed transaction.
+pub(crate) fn machines<'a>(state: &'a State, remote: &'a Option<Rc<dyn Remote>>) -> &'a Machines {
+    remote.as_ref().map_or_else(|| state.scripts.main(), |remote| remote.machines())
+}
 
 /// A script to run.
 pub struct Script<'a> {
@@ -75,16 +107,18 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
         if !flags.allow_oom && !flags.no_writes && !script.read_only && cx.client.script_oom {
             return Err(error::OOM);
         }
-        if !flags.no_writes && lacks_copies(cx.state, cx.command, request) {
+        if !flags.no_writes && lacks_copies(cx.state, cx.client.db, cx.command, request) {
             return Err(error::FEW_COPIES);
         }
         if script.read_only && !flags.no_writes {
             return Err(CmdError::new("ERR Can not execute a script with write flag using *_ro command."));
         }
     }
-    cx.keys.grow_as_needed(cx.client.known);
-    let state = cx.state;
-    let running = state.scripts.begin();
+    if !cx.keys.is_tentative() {
+        cx.keys.grow_as_needed(cx.client.known);
+    }
+    let (state, remote) = (cx.state, cx.keys.remote());
+    let running = if remote.is_some() { state.scripts.begin_distributed() } else { state.scripts.begin() };
     let (db, waiting, began_ms) = (cx.client.db, cx.client.waiting, cx.clock.unix_ms);
     let looked_ns = cx.clock.now_ns();
     cx.client.waiting = Waiting::Denied;
@@ -92,7 +126,8 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
     let mut reply = std::mem::take(cx.out);
     let mut run = Run {
         cx,
-        _running: running,
+        running,
+        remote,
         proto: Proto::Resp2,
         read_only: script.read_only || flags.no_writes,
         allow_oom: !flags.compatible && flags.allow_oom,
@@ -102,10 +137,10 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
         looked_ns,
         script,
         request,
-        overran: false,
     };
     let ended =
         script.vm.call(&mut run, script.function, script.name, script.style, (keys, args), &mut reply);
+    drop(run);
     *cx.out = reply;
     cx.client.waiting = waiting;
     cx.client.in_script = false;
@@ -117,7 +152,8 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
 /// A script's access to the node while it runs.
 struct Run<'x, 's, 'c> {
     cx: &'x mut Cx<'s, 'c>,
-    _running: Running<'s>,
+    running: Running<'s>,
+    remote: Option<Rc<dyn Remote>>,
     proto: Proto,
     read_only: bool,
     allow_oom: bool,
@@ -130,12 +166,11 @@ struct Run<'x, 's, 'c> {
     looked_ns: u64,
     script: &'x Script<'x>,
     request: Args<'x>,
-    overran: bool,
 }
 
 impl Run<'_, '_, '_> {
     /// Checks whether the script may run a command now, and returns its row.
-    fn admit(&mut self, args: Args) -> Result<&'static table::Row, Cow<'static, str>> {
+    fn admit(&mut self, args: Args) -> Result<&'static Row, Cow<'static, str>> {
         let Some(row) = table::find_any_count(args) else {
             return Err("ERR Unknown command called from script".into());
         };
@@ -151,17 +186,12 @@ impl Run<'_, '_, '_> {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
         if command.flags.has(flag::WRITE) {
-            if !self.allow_oom
-                && self.cx.client.script_oom
-                && command.flags.has(flag::DENYOOM)
-                && !self.cx.state.scripts.has_written()
-            {
+            if self.cx.client.script_oom && self.needs_memory(row) {
                 return Err("OOM command not allowed when used memory > 'maxmemory'.".into());
             }
-            if !self.cx.state.scripts.has_written() && lacks_copies(self.cx.state, command, args) {
+            if !self.running.has_written() && lacks_copies(self.cx.state, self.cx.client.db, command, args) {
                 return Err(String::from_utf8_lossy(error::FEW_COPIES.text()).into_owned().into());
             }
-            self.cx.state.scripts.note_write();
         }
         if self.one_slot {
             self.stay_in_slot(row, args)?;
@@ -169,8 +199,13 @@ impl Run<'_, '_, '_> {
         Ok(row)
     }
 
+    /// Whether a command is refused if memory is used up: a script that has written is not stopped halfway.
+    fn needs_memory(&self, row: &Row) -> bool {
+        !self.allow_oom && row.command.flags.has(flag::DENYOOM) && !self.running.has_written()
+    }
+
     /// Refuses keys that hash to another slot than the first.
-    fn stay_in_slot(&mut self, row: &table::Row, args: Args) -> Result<(), &'static str> {
+    fn stay_in_slot(&mut self, row: &Row, args: Args) -> Result<(), &'static str> {
         let mut stays = true;
         for spec in row.command.keys {
             spec.visit(args, &mut |at| {
@@ -184,35 +219,14 @@ impl Run<'_, '_, '_> {
             Err("ERR Script attempted to access keys that do not hash to the same slot")
         }
     }
-}
 
-impl Run<'_, '_, '_> {
-    /// Whether the keys of a command lie in partitions of keys that the script declares, so that a node that serves
-    /// these can run it.
-    fn declares(&self, command: &Command, args: Args) -> bool {
-        let declared = match call::needs(self.cx.command, self.request, None) {
-            Needs::Keys(declared) => declared,
-            Needs::Nothing | Needs::All => Routed::new(),
-        };
-        match call::needs(command, args, None) {
-            Needs::Nothing => true,
-            Needs::All => tells_of_this_node(command),
-            Needs::Keys(used) => {
-                used.iter().all(|key| declared.iter().any(|other| other.partition == key.partition))
-            }
+    /// Runs a command. `expect` says what the script needs to know of it.
+    fn run(&mut self, args: Args, expect: Expect, out: &mut Output) -> Result<(), String> {
+        if self.cx.keys.has_strayed() {
+            return Err(GIVEN_UP.into());
         }
-    }
-}
-
-impl Host for Run<'_, '_, '_> {
-    fn is_script(&self) -> bool {
-        true
-    }
-
-    fn call(&mut self, args: Args<'_>, out: &mut Output) -> Result<(), String> {
-        let own = match rename::resolve(&self.cx.state.config, args) {
-            Ok(own) => own,
-            Err(_) => return Err("ERR Unknown command called from script".into()),
+        let Ok(own) = rename::resolve(&self.cx.state.config, args) else {
+            return Err("ERR Unknown command called from script".into());
         };
         let args = own.as_ref().map_or(args, OwnedArgs::as_args);
         let row = self.admit(args).inspect_err(|error| {
@@ -221,42 +235,76 @@ impl Host for Run<'_, '_, '_> {
                 record::rejected(self.cx.stats, self.cx.client, row);
             }
         })?;
-        if self.cx.keys.is_copy()
-            && !self.declares(row.command, args)
-            && let Some(called) = self.request.get(1)
-        {
-            self.cx.state.scripts.note_wandering(Scripts::fingerprint(called), true);
+        let needs_memory = self.needs_memory(row);
+        if row.command.flags.has(flag::WRITE) {
+            self.running.note_write();
         }
         let cx = &mut *self.cx;
-        if cx.keys.is_copy() {
-            if cx.keys.has_missed_much() {
-                return Err("ERR the script is run again with further keys".into());
-            }
-            if !runs_on_copies(row.command, args) {
-                if let Some(called) = self.request.get(1) {
-                    cx.state.scripts.note_wandering(Scripts::fingerprint(called), true);
-                }
-                return Err(String::from_utf8_lossy(SCATTERED.text()).into_owned());
-            }
-        } else if cx.state.cluster.is_on() {
-            let held = cx.keys.count_held();
-            let is_here = reaches(cx.keys, row.command, args);
-            // If this node fails midway, replicas must have all changes of a script or none. So the next run must
-            // be distributed.
-            let is_split = cx.keys.count_held() > held && cx.keys.is_any_copied();
-            if let Some(called) = self.request.get(1).filter(|_| !is_here || is_split) {
-                cx.state.scripts.note_stray(called);
-            }
-            if !is_here {
-                return Err("ERR Script attempted to access keys that another node serves".into());
-            }
-        }
-        let (state, stats) = (cx.state, cx.stats);
-        cx.keys.forget_routed();
+        let (state, stats, db, pause) = (cx.state, cx.stats, cx.client.db, cx.pause);
         let mut site =
             Site { state, stats, client: &mut *cx.client, out, clock: &mut *cx.clock, pause: None };
-        excerpt::run(&mut site, row, args, &mut *cx.keys);
-        Ok(())
+        let has_run = match self.remote.as_ref().zip(pause).filter(|_| !is_keyless(row.command)) {
+            Some((remote, suspend)) => {
+                let call = RemoteCall { row, args, db, proto: site.out.proto, expect, needs_memory };
+                remote.call(call, suspend).map(|reply| note_remote(&mut site, row, args, reply)).is_ok()
+            }
+            None => {
+                let needed =
+                    || reach(state.keyspace.sharding(), db, state.keyspace.databases(), row.command, args);
+                let stays = !cx.keys.is_tentative() || cx.keys.held_set().includes(&needed());
+                if stays {
+                    call::run_inner(&mut site, row, args, &mut *cx.keys);
+                }
+                stays
+            }
+        };
+        if !has_run {
+            cx.keys.stray();
+        }
+        if has_run { Ok(()) } else { Err(GIVEN_UP.into()) }
+    }
+
+    /// Records that the script has exceeded its time limit, if it has; returns whether that is new.
+    fn note_overrun(&mut self) -> bool {
+        let cx = &mut *self.cx;
+        let threshold = cx.state.config.int(id::BUSY_REPLY_THRESHOLD);
+        let waited_ms = self.remote.as_ref().map_or(0, |remote| remote.waited_ms());
+        let ran_ms = cx.clock.unix_ms - self.began_ms - waited_ms;
+        if self.running.has_overrun() || threshold <= 0 || ran_ms < threshold {
+            return false;
+        }
+        let is_function = self.script.style == Style::Function;
+        tracing::warn!(
+            "Slow script detected: still in execution after {ran_ms} milliseconds. You can try killing the script using the {} \
+             command. Script name is: {}.",
+            if is_function { "FUNCTION KILL" } else { "SCRIPT KILL" },
+            self.script.name,
+        );
+        let (name, request) = (self.script.name.to_string(), OwnedArgs::from(self.request));
+        self.running.overrun(Slow { is_function, name, request, began_ms: self.began_ms });
+        true
+    }
+}
+
+/// Writes and counts the `reply` to a command that a distributed transaction has run, or queued.
+fn note_remote(site: &mut Site, row: &Row, args: Args, reply: Option<(Vec<u8>, u64)>) {
+    let (bytes, nanos) = reply.unwrap_or_else(|| (b"+OK\r\n".to_vec(), 0));
+    site.out.raw(&bytes);
+    record::answered(site, row, args, &bytes, nanos, false);
+    record::show_scripted(site.state, site.client.db, row.command, args);
+}
+
+impl Host for Run<'_, '_, '_> {
+    fn is_script(&self) -> bool {
+        true
+    }
+
+    fn call(&mut self, args: Args<'_>, out: &mut Output) -> Result<(), String> {
+        self.run(args, Expect::Reply, out)
+    }
+
+    fn call_unread(&mut self, args: Args<'_>, raises: bool, out: &mut Output) -> Result<(), String> {
+        self.run(args, if raises { Expect::Success } else { Expect::Nothing }, out)
     }
 
     fn may_run(&mut self, args: Args<'_>) -> Option<bool> {
@@ -281,67 +329,34 @@ impl Host for Run<'_, '_, '_> {
     }
 
     fn is_due(&self) -> bool {
-        self.cx.clock.now_ns() - self.looked_ns > LOOK_NS
+        self.cx.clock.now_ns() - self.looked_ns > LOOK_NS || self.cx.keys.has_strayed()
     }
 
     fn interrupt(&mut self) -> Verdict {
         self.looked_ns = self.cx.clock.now_ns();
-        let cx = &mut *self.cx;
-        if cx.keys.has_missed() {
-            return Verdict::Kill("The script is run again with further keys.");
-        }
-        cx.clock.look();
-        // The script's keys are reserved on other nodes meanwhile, and no other client could run SCRIPT KILL.
-        if cx.clock.unix_ms - self.began_ms > DISTRIBUTED_TIMEOUT_MS && cx.keys.overrun() {
-            return Verdict::Kill("The script ran for too long on keys of several partitions.");
-        }
-        let threshold = cx.state.config.int(id::BUSY_REPLY_THRESHOLD);
-        if !self.overran {
-            if threshold <= 0 || cx.clock.unix_ms - self.began_ms < threshold {
-                return Verdict::Continue;
-            }
-            self.overran = true;
-            let is_function = self.script.style == Style::Function;
-            tracing::warn!(
-                "Slow script detected: still in execution after {} milliseconds. You can try killing the script using the {} \
-                 command. Script name is: {}.",
-                cx.clock.unix_ms - self.began_ms,
-                if is_function { "FUNCTION KILL" } else { "SCRIPT KILL" },
-                self.script.name,
-            );
-            cx.state.scripts.overrun(Slow {
-                is_function,
-                name: self.script.name.to_string(),
-                request: OwnedArgs::from(self.request),
-                began_ms: self.began_ms,
-            });
-        }
+        self.cx.clock.look();
         // Pause only from the second check on: by then, requests that began before the node was known to be
         // busy are done.
-        else if let Some(pause) = cx.pause
-            && !cx.keys.pause(pause)
-        {
-            // The script's changes are lost, and so would be any further ones.
-            cx.state.cluster.end_lease_epoch();
-            return Verdict::Kill("Another node serves the keys of the script by now.");
+        let is_slow = !self.note_overrun() && self.running.has_overrun();
+        let cx = &mut *self.cx;
+        let goes_on = !cx.keys.has_strayed()
+            && match (&self.remote, cx.pause) {
+                (Some(remote), Some(suspend)) => remote.pause(is_slow, suspend).is_ok(),
+                // Another node may serve the keys afterwards.
+                (None, Some(pause)) if is_slow => cx.keys.pause(pause),
+                _ => true,
+            };
+        if !goes_on {
+            cx.keys.stray();
+            return Verdict::Kill(GIVEN_UP);
         }
-        if !cx.state.scripts.is_killed() {
+        if !self.running.is_killed() {
             return Verdict::Continue;
         }
         match self.script.style {
             Style::Script => Verdict::Kill("Script killed by user with SCRIPT KILL."),
             Style::Function => Verdict::Kill("Script killed by user with FUNCTION KILL."),
         }
-    }
-}
-
-/// Whether this node serves all keys of a request. Locks their partitions if so.
-fn reaches(keys: &mut Keys, command: &Command, args: Args) -> bool {
-    match call::needs(command, args, None) {
-        Needs::Nothing => true,
-        Needs::All if tells_of_this_node(command) => true,
-        Needs::All => (0..=u8::MAX).all(|partition| keys.grow_to(partition)),
-        Needs::Keys(routed) => routed.iter().all(|key| keys.grow_to(key.partition)),
     }
 }
 
@@ -361,4 +376,9 @@ pub fn busy(state: &State, is_proxy: bool) -> CmdError {
     let cluster = &state.cluster;
     let at = if is_proxy { format!(" at node {}", cluster.map().name(cluster.me())) } else { String::new() };
     error::busy(&at, if is_function { "FUNCTION" } else { "SCRIPT" })
+}
+
+/// The error for a request on keys that a script of another node holds, which exceeds its time.
+pub(crate) fn busy_elsewhere() -> CmdError {
+    error::busy(" on these keys", "SCRIPT")
 }

@@ -90,6 +90,11 @@ pub fn adopt(
             acl::adopt(state, name, None);
         }
     }
+    // A cluster that was founded before this directive existed has sharded its keys, whatever this node's file says.
+    let is_shared = |id: Id| settings.contains_key(&Setting::Directive(id.name().into()));
+    if is_shared(config::id::ACK) && !is_shared(config::id::SHARDED) {
+        adopt_directive(state, config::id::SHARDED.name(), b"yes");
+    }
     for (setting, value) in settings {
         match (setting, value) {
             (Setting::User(name), rules) => acl::adopt(state, name, rules.as_deref()),

@@ -18,6 +18,7 @@ use super::rename;
 use crate::command::table::{self, Row};
 use crate::command::{Merge, flag, memcache};
 use crate::state::State;
+use crate::state::partition::Sharding;
 use crate::state::waiting::Waiter;
 use bytes::Bytes;
 use shoal_protocol::resp::{Args, Limits, Mark, Output, OwnedArgs, Proto, RequestParser};
@@ -104,7 +105,10 @@ impl Before {
     pub(crate) fn command(site: &mut Site, args: Args) -> Before {
         let is_exec =
             site.client.multi.is_some() && args.get(0).is_some_and(|name| is_exec(site.state, name));
-        Before { transaction: is_exec.then(|| Transaction::of(site.client)), ..Before::new(site) }
+        Before {
+            transaction: is_exec.then(|| Transaction::of(site.state.keyspace.sharding(), site.client)),
+            ..Before::new(site)
+        }
     }
 
     /// Lists the reply to the RESP request `args`, whose bytes are `raw`, if it has to be confirmed. `row` is the
@@ -126,7 +130,9 @@ impl Before {
             (own.as_ref().map_or(args, OwnedArgs::as_args), command.flags.has(flag::SCRIPT));
         let is_silent = site.out.len() == self.output_len;
         if !only_reads(command) && (!is_script || self.has_changed(site)) {
-            return self.changed(site, is_silent, false, |all| footprint::of_request(command, args, all));
+            let sharding = site.state.keyspace.sharding();
+            return self
+                .changed(site, is_silent, false, |all| footprint::of_request(sharding, command, args, all));
         }
         // The replies to WATCH and the like say nothing about the data.
         let tells = !is_silent && (is_script || command.flags.has(flag::READONLY));
@@ -233,7 +239,7 @@ fn is_exec(state: &State, name: &[u8]) -> bool {
 
 impl Transaction {
     #[cold]
-    fn of(client: &Client) -> Box<Transaction> {
+    fn of(sharding: Sharding, client: &Client) -> Box<Transaction> {
         let queue = || client.multi.iter().flat_map(|multi| &multi.queue);
         let commands = || queue().map(|(row, _)| row.command);
         let mut transaction = Transaction {
@@ -253,7 +259,7 @@ impl Transaction {
         for (row, args) in
             queue().filter(|(row, _)| client.unconfirmed.has_reads() && !only_reads(row.command))
         {
-            footprint::of_request(row.command, args.as_args(), &mut transaction.footprints);
+            footprint::of_request(sharding, row.command, args.as_args(), &mut transaction.footprints);
         }
         Box::new(transaction)
     }
@@ -333,7 +339,7 @@ impl Unconfirmed {
             let request = start..this.requests.len();
             Did::Read { request, form: Form::Single, db: waiter.db, proto: waiter.proto, caller }
         } else {
-            let footprints = this.touch(|all| footprint::of_request(command, args, all));
+            let footprints = this.touch(|all| footprint::of_request(Sharding::default(), command, args, all));
             Did::Change { footprints, is_silent: reply.is_empty() }
         };
         this.entries.push(Entry { reply, forwarded, is_partial: false, did });
@@ -396,7 +402,7 @@ impl Later<'_> {
                 Revised::Reply(out.take_bytes().into())
             }
             Did::Read { request, form, db, proto, caller } => {
-                let Some(part) = part(self.state, form, &requests[request]) else { return unknown };
+                let Some(part) = part(self.state, db, form, &requests[request]) else { return unknown };
                 let merge = if entry.is_partial { Merge::MoreItems } else { Merge::Only };
                 let (mark, parts) = (Mark::default(), smallvec![part]);
                 let again = Forwarded {
@@ -407,6 +413,8 @@ impl Later<'_> {
                     merge,
                     is_silent: false,
                     is_counted: false,
+                    wave: 0,
+                    untried: None,
                     distributed: None,
                     caller,
                 };
@@ -447,8 +455,15 @@ impl Later<'_> {
     }
 }
 
-/// The part that has another node answer the request in `bytes`.
-fn part(state: &State, form: Form, mut bytes: &[u8]) -> Option<Part> {
+/// The part that has another node answer the request in `bytes`, which is in database `db`.
+fn part(state: &State, db: usize, form: Form, bytes: &[u8]) -> Option<Part> {
+    let part = part_by_slot(state, form, bytes)?;
+    let home = state.keyspace.sharding().home(db).filter(|_| matches!(part.target, Target::Partition(_)));
+    Some(Part { target: home.map_or(part.target, Target::Partition), ..part })
+}
+
+/// [`part`] in a sharded database.
+fn part_by_slot(state: &State, form: Form, mut bytes: &[u8]) -> Option<Part> {
     if form == Form::Memcached {
         return memcache::read_again(state, bytes);
     }
@@ -459,7 +474,7 @@ fn part(state: &State, form: Form, mut bytes: &[u8]) -> Option<Part> {
         let consumed = parser.parse(bytes, &limits).ok()??.consumed;
         let args = parser.args(bytes);
         let command = table::find(args).ok()?.command;
-        footprint::of_request(command, args, &mut footprints);
+        footprint::of_request(Sharding::default(), command, args, &mut footprints);
         commands.push(command);
         requests.push(args.into());
         bytes = &bytes[consumed..];

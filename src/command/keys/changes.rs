@@ -1,7 +1,6 @@
 //! Announces changes of keys: to WATCH, client-side caches, blocked clients, and as keyspace events.
 
 use super::Keys;
-use crate::state::partition::partition_of;
 use crate::state::tracking::Reader;
 
 impl Keys<'_> {
@@ -60,11 +59,6 @@ impl Keys<'_> {
     /// Records that `reader` has read `key`.
     pub fn remember(&mut self, key: &[u8], reader: Reader) {
         let state = self.state;
-        if self.is_copy() {
-            // This node's own partitions are free while a request runs on copies, and the node that serves the key
-            // knows of the read since it has sent the copy.
-            return state.tracking.remember(&mut state.keyspace.enter(partition_of(key)), key, reader);
-        }
         let (partition, _) = self.enter(key);
         state.tracking.remember(partition, key, reader);
     }

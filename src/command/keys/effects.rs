@@ -5,7 +5,7 @@ use crate::command::Command;
 use crate::command::engine::replay;
 use crate::state::completions::MAX_ANSWER_BYTES;
 use crate::state::keyspace::Held;
-use crate::state::partition::{DbKey, partition_of};
+use crate::state::partition::DbKey;
 use crate::state::replication::Waits;
 use shoal_protocol::resp::{Args, Output};
 use std::borrow::Cow;
@@ -18,7 +18,8 @@ impl<'a> Keys<'a> {
         if self.state.cluster.is_on() && self.has_changed() {
             // A connection that imports data also sees expired keys, which replicas would not.
             let sees_all = self.due_ms != self.now_ms;
-            let partition = if sees_all { None } else { replay::is_replayed(command, args) };
+            let sharding = self.state.keyspace.sharding();
+            let partition = replay::replayed_in(sharding, self.db, command, args).filter(|_| !sees_all);
             let replayed = partition.map(|number| (number, command));
             self.write_effects(replayed, args);
         }
@@ -70,7 +71,7 @@ impl<'a> Keys<'a> {
     #[inline]
     pub fn count_share(&mut self, key: &[u8]) {
         if let Some(shares) = self.rare.as_mut().and_then(|rare| rare.shares.as_mut()) {
-            *shares.entry(partition_of(key)).or_default() += 1;
+            *shares.entry(self.state.keyspace.partition_of(self.db, key)).or_default() += 1;
         }
     }
 

@@ -1,9 +1,9 @@
-//! The partitions of the running script, of which there is one at a time: it may lock more while it runs, and
-//! unlock all of them during a pause.
+//! The partitions of the script that runs in place, of which there is one at a time: outside a cluster it may lock
+//! more while it runs, and it unlocks all of them during a pause.
 
 use super::Keys;
 use crate::state::keyspace::Guard;
-use crate::state::partition::{Partition, partition_of};
+use crate::state::partition::Partition;
 use crate::store::hasher::hash;
 
 impl<'a> Keys<'a> {
@@ -11,34 +11,6 @@ impl<'a> Keys<'a> {
     /// the version of the map under which it was sent.
     pub fn grow_as_needed(&mut self, known: u64) {
         (self.grows, self.known) = (true, known);
-    }
-
-    /// Locks one more partition, waiting for it, if this node serves it and no distributed transaction has
-    /// reserved it. Only for the running script.
-    pub fn grow_to(&mut self, partition: u8) -> bool {
-        let Err(at) = self.held.binary_search_by_key(&partition, |(held, _)| *held) else { return true };
-        let guard = self.state.keyspace.enter(partition);
-        let is_free = guard.is_led() && !guard.is_newer_than(self.known) && !guard.is_reserved();
-        if is_free {
-            self.forget_routed();
-            self.held.insert(at, (partition, guard));
-        }
-        is_free
-    }
-
-    /// The number of partitions held.
-    pub fn count_held(&self) -> usize {
-        self.held.len()
-    }
-
-    /// Whether other nodes have copies of any of the held partitions.
-    pub fn is_any_copied(&self) -> bool {
-        self.state.cluster.is_any_copied(&self.held)
-    }
-
-    /// Whether these are the keys of a running script.
-    pub fn is_script(&self) -> bool {
-        self.grows
     }
 
     /// Unlocks the partitions while `pause` runs and locks them again; returns whether this node still serves
@@ -61,7 +33,7 @@ impl<'a> Keys<'a> {
         assert!(self.grows, "a command touched a key that its row does not name");
         // The indexes of held partitions change.
         self.forget_routed();
-        let (partition, h) = (partition_of(key), hash(key));
+        let (partition, h) = (self.partition_of(key), hash(key));
         let at = self.held.partition_point(|(held, _)| *held < partition);
         self.held.insert(at, (partition, self.state.keyspace.enter(partition)));
         (at, h)
@@ -72,6 +44,7 @@ impl<'a> Keys<'a> {
 struct Left {
     number: u8,
     epoch: Option<u64>,
+    is_undoable: bool,
     /// The script's effects so far. Replicas must get all of them or none, but another entry may be sent
     /// meanwhile.
     effects: Vec<u8>,
@@ -80,15 +53,20 @@ struct Left {
 impl Left {
     fn new(number: u8, mut partition: Guard<'_>) -> Left {
         partition.is_paused = true;
+        partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.is_running = false);
+        let is_undoable = partition.uncommitted.is_some();
         let own = partition.replication.as_mut();
         let (epoch, effects) = own.map(|own| (own.epoch, std::mem::take(own.effects()))).unzip();
-        Left { number, epoch, effects: effects.unwrap_or_default() }
+        Left { number, epoch, is_undoable, effects: effects.unwrap_or_default() }
     }
 
     /// Restores the state of the partition; returns whether this node still serves it.
     fn take_back(self, partition: &mut Partition) -> bool {
         partition.is_paused = false;
-        let is_ours = partition.is_led() && partition.replication.as_ref().map(|own| own.epoch) == self.epoch;
+        partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.is_running = true);
+        let is_ours = partition.is_led()
+            && partition.replication.as_ref().map(|own| own.epoch) == self.epoch
+            && partition.uncommitted.is_some() == self.is_undoable;
         if let Some(own) = partition.replication.as_mut().filter(|_| is_ours) {
             *own.effects() = self.effects;
         }

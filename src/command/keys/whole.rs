@@ -21,7 +21,19 @@ impl Keys<'_> {
         self.rare().cover = Some(cover);
     }
 
-    /// Whether this node did not serve a partition that the command had to visit.
+    /// Whether the command may visit `partition`.
+    pub(crate) fn covers(&self, partition: u8) -> bool {
+        self.rare.as_ref().and_then(|rare| rare.cover).is_none_or(|cover| cover.contains(partition))
+    }
+
+    /// Whether `partition` is served here, and has no uncommitted changes but those of this command's own run.
+    pub(crate) fn may_read(&mut self, partition: u8) -> bool {
+        let is_held = self.index_of(partition).is_some();
+        self.covers(partition)
+            && self.with_partition(partition, |found| found.is_led() && (is_held || !found.is_dirty()))
+    }
+
+    /// Whether this node did not serve a partition that the command had to visit, or a transaction was changing it.
     pub fn is_uncovered(&self) -> bool {
         self.rare.as_ref().is_some_and(|rare| rare.is_uncovered)
     }
@@ -61,9 +73,11 @@ impl Keys<'_> {
         if cover.is_some_and(|cover| !cover.contains(partition)) {
             return;
         }
-        let known = self.known;
+        // Without a cover the command cannot be sent again, and takes the rare transaction that has begun meanwhile as
+        // it is.
+        let (known, sees_all) = (self.known, cover.is_none() || self.index_of(partition).is_some());
         let is_led = self.with_partition(partition, |found| {
-            let is_led = found.is_led() && !found.is_newer_than(known);
+            let is_led = found.is_led() && !found.is_newer_than(known) && (sees_all || !found.is_dirty());
             if is_led {
                 visit(found);
             }
@@ -75,7 +89,7 @@ impl Keys<'_> {
     }
 
     /// The index of a partition among those held.
-    fn index_of(&self, partition: u8) -> Option<usize> {
+    pub(super) fn index_of(&self, partition: u8) -> Option<usize> {
         // Most commands that come here hold all partitions or none.
         match self.held.get(usize::from(partition)) {
             Some((held, _)) if *held == partition => Some(partition.into()),
@@ -107,22 +121,34 @@ impl Keys<'_> {
         // disconnected since.
         if self.state.tracking.is_active() {
             for number in 0..=u8::MAX {
-                self.with_partition(number, |partition| forgotten += partition.untrack_all());
+                // Whoever holds a partition may wait for one that is held here. What stays tracked does no harm.
+                forgotten += match self.index_of(number) {
+                    Some(at) => self.held[at].1.untrack_all(),
+                    None => self.state.keyspace.try_enter(number).map_or(0, |mut other| other.untrack_all()),
+                };
             }
         }
+        let mut removed = 0;
         self.each_partition(|_, partition| {
             for db in dbs.clone() {
-                if !partition.dbs[db].is_empty() {
-                    tables.push(partition.clear(db));
+                if partition.dbs[db].is_empty() {
+                    continue;
+                }
+                let table = partition.clear(db);
+                removed += table.len() as u64;
+                match &mut partition.uncommitted {
+                    Some(uncommitted) => uncommitted.save_table(db, table),
+                    None => tables.push(table),
                 }
             }
         });
         self.state.tracking.flushed(forgotten);
         // A flush counts as a change even if there were no keys.
-        self.dirty += 1;
+        self.dirty += 1 + removed;
         if !tables.is_empty() {
-            self.dirty += tables.iter().map(|table| table.len() as u64).sum::<u64>();
             self.dispose(Garbage::Tables(tables), in_thread);
+        }
+        if removed > 0 {
             self.appeared(dbs);
         }
     }

@@ -9,7 +9,7 @@ use crate::command::Merge;
 use crate::command::engine::call::Site;
 use crate::command::engine::forward::{Caller, Form, Forwarded, Part, Parts, Target, by_primary, owes};
 use crate::state::memcache::Count;
-use crate::state::partition::{PartitionSet, partition_of};
+use crate::state::partition::PartitionSet;
 use crate::state::staging::is_worth_staging;
 use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens};
@@ -94,7 +94,7 @@ fn is_served(site: &Site, partition: u8) -> bool {
 
 /// Forwards a request for one key, which may change it if `writes` is set.
 fn one(site: &mut Site, key: &[u8], raw: &[u8], writes: bool) -> bool {
-    let partition = partition_of(key);
+    let partition = site.state.keyspace.partition_of(site.client.db, key);
     // A large value is staged at the replicas on the way of a forwarded request.
     let elsewhere = !is_served(site, partition) || is_worth_staging(raw.len());
     if elsewhere {
@@ -125,7 +125,7 @@ fn several(site: &mut Site, keys: Tokens, answered: usize, verb: String, raw: &[
     let mut by_node: Vec<(NodeId, u8, Vec<u8>, Vec<usize>)> = Vec::new();
     let (mut count, mut all_here) = (0, true);
     for key in keys.skip(answered) {
-        let partition = partition_of(key);
+        let partition = site.state.keyspace.partition_of(site.client.db, key);
         all_here &= is_served(site, partition);
         let node = map.primary(partition).unwrap_or_default();
         let at = by_node.iter().position(|(other, ..)| *other == node).unwrap_or_else(|| {
@@ -188,6 +188,8 @@ fn push(site: &mut Site, parts: Parts, merge: Merge) {
         merge,
         is_silent: false,
         is_counted: true,
+        wave: 0,
+        untried: None,
         caller: Caller { client: site.client.shared.id, ..Caller::default() },
         distributed: None,
     });

@@ -8,7 +8,6 @@ use crate::command::keys::{Keys, Longs, text};
 use crate::config::{id, notify};
 use crate::state::memcache::watchers::Topic;
 use crate::state::memcache::{Count, PrefixCounts};
-use crate::state::partition::partition_of;
 use crate::state::stats::WorkerStats;
 use crate::state::{State, evict};
 use crate::store::entry::{Entry, Extras, Mark, Marks, Payload, ValueRef};
@@ -161,7 +160,7 @@ pub(super) fn shown_version(keys: &mut Keys, key: &[u8]) -> u64 {
         |entry: &Entry| entry.cas() == 0 && text(entry).is_ok_and(|mut text| text.len() <= MAX_RESENT_BYTES);
     if keys.state().cluster.is_on() && keys.peek(key).is_some_and(is_new) {
         let db = keys.db;
-        keys.with_partition(partition_of(key), |partition| {
+        keys.with_partition(keys.partition_of(key), |partition| {
             partition.replication.iter_mut().for_each(|replication| replication.note(db, key));
         });
     }
@@ -288,8 +287,7 @@ fn store_here(keys: &mut Keys, key: &[u8], storing: &Storing) -> Result<Stored, 
             let (given, version) = (storing.compare.unwrap_or(0), old.cas());
             let (expires_at, won) = (old.expires_at(), old.is_marked(Mark::Won));
             // A value without a CAS version is newer than all existing versions.
-            let is_older =
-                given != 0 && given < if version == 0 { keys.state().versions.next(key) } else { version };
+            let is_older = given != 0 && given < if version == 0 { keys.next_version(key) } else { version };
             if !(storing.invalidate && is_older) {
                 counts.add(Count::CasBadval);
                 return not(Outcome::Exists);
@@ -316,7 +314,7 @@ fn store_here(keys: &mut Keys, key: &[u8], storing: &Storing) -> Result<Stored, 
 fn put(keys: &mut Keys, key: &[u8], storing: &Storing, expires_at: Option<i64>) -> Stored {
     let version = match storing.version {
         Version::Later => 0,
-        Version::Now => keys.state().versions.next(key),
+        Version::Now => keys.next_version(key),
         Version::Is(version) => version,
     };
     let stored = Stored { outcome: Outcome::Stored, version, len: storing.data.len() };
@@ -463,7 +461,7 @@ pub(super) fn expire(keys: &mut Keys, key: &[u8], expires_at: Option<i64>) {
 pub(super) fn create(keys: &mut Keys, key: &[u8], payload: Payload, version: Version) {
     let cas = match version {
         Version::Later => 0,
-        Version::Now => keys.state().versions.next(key),
+        Version::Now => keys.next_version(key),
         Version::Is(cas) => cas,
     };
     keys.put(key, payload, Extras { cas, ..Extras::default() });

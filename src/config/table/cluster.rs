@@ -89,6 +89,15 @@ pub(super) const CLUSTER: Group = Group {
              so that a crash may lose it. Exceptions for single databases may follow: copy 3 primary.",
         )
         .shared(),
+        row(
+            "sharded",
+            Kind::Words(value::shardings),
+            "yes",
+            "Whether the keys of a database are spread over all nodes. With no, one node serves them all, as a \
+             single Redis would, and others keep copies: the choice for job queues. Exceptions for single databases \
+             may follow: yes 1 no. It changes only for databases that are empty.",
+        )
+        .shared(),
         row("cluster-enabled", BOOL, "no", "Be a member of a cluster.").immutable().inert(),
         row(
             "cluster-config-file",

@@ -10,11 +10,10 @@ use crate::command::engine::recall::{Forgotten, recall};
 use crate::command::engine::report::{self, Detail};
 use crate::command::table;
 use crate::command::tracking::Tracked;
-use crate::server::data_links::FORGOTTEN;
-use crate::server::proxy::proxy_client;
-use crate::server::{on_stack, participant, run_memcache};
+use crate::server::data_links::{FORGOTTEN, STRAYS};
+use crate::server::{network, run_memcache};
 use crate::state::completions::Attempt;
-use crate::worker::{Buffers, Worker};
+use crate::worker::{Buffers, Worker, on_stack};
 use bytes::Bytes;
 use shoal_protocol::resp::{Output, OwnedArgs};
 use std::rc::Rc;
@@ -78,7 +77,7 @@ pub(super) async fn run_here(
         blocking::wait_less(client, Duration::from_millis(again.age_ms.into()));
         match flow {
             Flow::Next => break,
-            Flow::Reserved => participant::released(&worker.state).await,
+            Flow::Reserved => network::released(&worker.state).await,
             _ => worker.give_way().await,
         }
     }
@@ -100,6 +99,9 @@ pub(super) async fn run_here(
     if is_forgotten {
         return Err(CallError::Refused(Bytes::from_static(FORGOTTEN.as_bytes())));
     }
+    if client.strayed.take().is_some() {
+        return Err(CallError::Refused(Bytes::from_static(STRAYS.as_bytes())));
+    }
     if refused { Err(CallError::Full) } else { Ok(out.take_bytes()) }
 }
 
@@ -112,7 +114,7 @@ async fn run_as_proxy(
     part: &Part,
     out: &mut Output,
 ) -> Flow {
-    let mut proxy = proxy_client(&worker.state);
+    let mut proxy = Client::proxy(&worker.state);
     (proxy.db, proxy.known, proxy.author) = (request.db, client.known, client.author);
     proxy.report.begin(client.report.detail);
     proxy.user = Arc::clone(&client.user);
@@ -130,6 +132,7 @@ async fn run_as_proxy(
     client.conditions.append(proxy.conditions);
     client.report.append(&proxy.report);
     client.refused |= proxy.refused;
+    client.strayed = proxy.strayed;
     flow
 }
 

@@ -52,12 +52,12 @@ pub(super) async fn send(
 }
 
 /// Stages the large arguments of a part that is about to run here.
-pub(super) async fn stage(worker: &Worker, part: &Part) -> Vec<Prepared> {
-    let mut staged = Vec::new();
+pub(super) async fn stage(worker: &Worker, db: usize, part: &Part) -> Vec<Prepared> {
+    let (sharding, mut staged) = (worker.state.keyspace.sharding(), Vec::new());
     for args in part.requests.iter().map(|args| args.as_args()) {
         let arguments: Vec<_> = match part.form {
-            Form::Memcached => Vec::from_iter(staging::of_memcached(&args[0])),
-            _ => staging::of_request(args).collect(),
+            Form::Memcached => Vec::from_iter(staging::of_memcached(sharding, db, &args[0])),
+            _ => staging::of_request(sharding, db, args).collect(),
         };
         for (partition, bytes) in arguments {
             staged.push(staging::prepare(worker, partition, bytes).await);

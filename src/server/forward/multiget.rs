@@ -4,7 +4,6 @@
 //! item that comes next.
 
 use crate::command::engine::forward::{Part, Target};
-use crate::state::partition::partition_of;
 use shoal_protocol::memcache::Fault;
 use shoal_protocol::resp::OwnedArgs;
 use smallvec::smallvec;
@@ -12,7 +11,7 @@ use smallvec::smallvec;
 pub(super) const END: &[u8] = b"END\r\n";
 
 /// Splits a part with a `get`, `gets`, `gat` or `gats` into one part per key.
-pub(super) fn split_by_key(part: &Part) -> Vec<Part> {
+pub(super) fn split_by_key(part: &Part, partition_of: impl Fn(&[u8]) -> u8) -> Vec<Part> {
     let args = part.requests[0].as_args();
     let words = words(&args[0]);
     let (head, keys) = words.split_at(words.len() - part.places.len());
@@ -70,6 +69,7 @@ fn words(line: &[u8]) -> Vec<&[u8]> {
 mod tests {
     use super::*;
     use crate::command::engine::forward::Form;
+    use crate::state::partition::partition_of;
 
     fn part(line: &str, places: &[usize]) -> Part {
         Part {
@@ -109,12 +109,12 @@ mod tests {
         let other = "VALUE x 0 0\r\n\r\nEND\r\n";
         let all = "VALUE a\tb 0 2\r\n12\r\nVALUE x 0 0\r\n\r\nEND\r\n";
         assert_eq!(merged(&parts, &[one, other]), all);
-        assert_eq!(split_by_key(&parts[0])[0].requests[0].as_args()[0], *b"get a\tb\r\n");
+        assert_eq!(split_by_key(&parts[0], partition_of)[0].requests[0].as_args()[0], *b"get a\tb\r\n");
     }
 
     #[test]
     fn a_get_is_taken_apart_key_by_key() {
-        let parts = split_by_key(&part("gat 60  a b\r\n", &[3, 5]));
+        let parts = split_by_key(&part("gat 60  a b\r\n", &[3, 5]), partition_of);
         let lines: Vec<Vec<u8>> = parts.iter().map(|part| part.requests[0].as_args()[0].to_vec()).collect();
         assert_eq!(lines, [b"gat 60 a\r\n", b"gat 60 b\r\n"]);
         assert!(

@@ -2,7 +2,7 @@
 //! answered.
 
 use super::here::run_here;
-use super::merge::{bulk, merge, scanned, take_error};
+use super::merge::merge;
 use super::{
     ANSWERED, Asked, FIRST_RETRY_DELAY, MEMCACHED_ERROR, REQUEST_TIMEOUT, RETRY_DELAY, Run, SENT_ON, UNKNOWN,
     is_overdue, large, limits, multiget, node_of, own_script, proto, send, unserved_error, without_report,
@@ -14,24 +14,24 @@ use crate::command::engine::client::{Client, Ending, Watching};
 use crate::command::engine::distributed::Distributed;
 use crate::command::engine::footprint::{self, Footprints, part_only_reads};
 use crate::command::engine::forward::{Form, Forwarded, Part, Target, by_primary};
+use crate::command::engine::merge::{Scanned, take_error};
+use crate::command::engine::needs::reach;
 use crate::command::engine::report::Report;
 use crate::command::{script, table};
-use crate::server::data_links::{FORGOTTEN, NOT_UNDERSTOOD, link};
+use crate::server::data_links::{FORGOTTEN, NOT_UNDERSTOOD, STRAYS, link};
 use crate::server::links::CONNECT_TIMEOUT;
 use crate::state::State;
-use crate::state::partition::{PARTITIONS, PartitionSet, partition_of};
+use crate::state::partition::{PartitionSet, Sharding};
 use crate::worker::Worker;
 use bytes::Bytes;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::OwnedFrame;
-use shoal_protocol::resp::{Output, OwnedArgs, Proto, RequestParser};
+use shoal_protocol::resp::{OwnedArgs, Proto, RequestParser};
 use smallvec::smallvec;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Maximum steps of one SCAN: neighbouring partitions may lie on different nodes.
-const SCAN_STEPS: usize = 2 * PARTITIONS;
 /// The client's reply to a request that was refused as [`NOT_UNDERSTOOD`].
 const UNREADABLE: &[u8] = b"-ERR the node that serves these keys cannot read the request\r\n";
 
@@ -67,12 +67,6 @@ enum After {
 }
 
 impl PendingRequest<'_> {
-    /// The same request with a deadline of its own.
-    pub fn again_until(&mut self, until: Instant) -> PendingRequest<'_> {
-        let PendingRequest { worker, request, later, .. } = *self;
-        PendingRequest { worker, client: self.client, request, later, until }
-    }
-
     /// Gets the answers to all parts, as far as they were `asked` already, and makes one reply of them.
     pub(super) async fn resolve_parts(&mut self, asked: &mut [Option<Asked>]) -> Vec<u8> {
         let request = self.request;
@@ -80,8 +74,8 @@ impl PendingRequest<'_> {
         for (part, asked) in request.parts.iter().zip(asked) {
             answers.push(self.resolve(part, asked.take()).await);
         }
-        if let Merge::Scan(wanted) = request.merge {
-            return self.scan_on(wanted, answers).await;
+        if let Merge::Scan(_) = request.merge {
+            return self.scan_on(answers.pop().unwrap_or_default()).await;
         }
         let mut answer = merge(request, request.proto, answers);
         if answer == b"+OK\r\n" && request.proto == Proto::Resp3 && is_flush(request) && self.tracks_itself()
@@ -156,15 +150,13 @@ impl PendingRequest<'_> {
         loop {
             // What may have run is only sent again as it was.
             if std::mem::replace(&mut is_again, true) && run.attempt.before == 0 {
-                if let Some(distributed) = as_distributed(worker, part) {
-                    // The client may have selected another database since it sent this request.
-                    let db = self.client.db;
-                    let answer = Box::pin(self.again_until(self.until).distribute(distributed)).await;
-                    self.client.select(db);
-                    self.client.report.is_counted = true;
-                    return answer;
+                let distributed = as_distributed(part);
+                if let Some(distributed) =
+                    distributed.filter(|own| has_scattered(worker, self.request.db, part, own))
+                {
+                    return self.distribute_instead(distributed).await;
                 }
-                if part.places.len() > 1 && spans_nodes(worker, part) {
+                if part.places.len() > 1 && spans_nodes(worker, &self.split_by_key(part)) {
                     return Box::pin(self.resolve_each(part)).await;
                 }
             }
@@ -174,7 +166,7 @@ impl PendingRequest<'_> {
                 None => match serving_node(worker, part) {
                     Some(node) if node == cluster.me() => {
                         let _staged = if large::is_large(part) {
-                            Box::pin(large::stage(worker, part)).await
+                            Box::pin(large::stage(worker, self.request.db, part)).await
                         } else {
                             Vec::new()
                         };
@@ -199,6 +191,11 @@ impl PendingRequest<'_> {
                 Ok(bytes) => return crate::memory::aside(|| bytes.to_vec()),
                 Err(error) => error,
             };
+            if matches!(&error, CallError::Refused(why) if why == STRAYS)
+                && let Some(distributed) = as_distributed(part)
+            {
+                return self.distribute_instead(distributed).await;
+            }
             match self.after(part, run, &error) {
                 After::Again => {}
                 After::Each => return Box::pin(self.resolve_each(part)).await,
@@ -298,7 +295,7 @@ impl PendingRequest<'_> {
 
     /// Gets the answer to a part of several keys by asking for each key separately.
     async fn resolve_each(&mut self, part: &Part) -> Vec<u8> {
-        let parts = split_by_key(part);
+        let parts = self.split_by_key(part);
         let mut answers = Vec::with_capacity(parts.len());
         for one in &parts {
             answers.push(self.resolve(one, None).await);
@@ -323,39 +320,35 @@ impl PendingRequest<'_> {
     /// Gets the answer to a part that may have run by asking each partition what its record says.
     async fn resolve_recorded(&mut self, part: &Part, run: Run) -> Vec<u8> {
         let mut answers = Vec::new();
-        for one in split_by_partition(part) {
+        for one in group_by_partition(self.split_by_key(part)) {
             answers.push(self.resolve_run(&one, run, None).await);
         }
         merge(self.request, proto(self.request), answers)
     }
 
-    /// Continues a SCAN on further nodes when the first has no more keys, until `wanted` keys are found.
-    async fn scan_on(&mut self, wanted: usize, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
-        let mut answer = answers.pop().unwrap_or_default();
-        let mut keys: Vec<OwnedFrame> = Vec::new();
-        for step in 1.. {
-            let Some((cursor, found)) = scanned(&answer) else { return answer };
-            keys.extend(found);
-            let partition = cursor.parse().ok().and_then(|cursor: u64| u8::try_from(cursor >> 32).ok());
-            let Some(partition) =
-                partition.filter(|_| cursor != "0" && keys.len() < wanted && step < SCAN_STEPS)
-            else {
-                let mut out = Output::new(self.request.proto);
-                out.array(2);
-                out.bulk(cursor.as_bytes());
-                out.array(keys.len());
-                keys.iter().for_each(|key| bulk(&mut out, Some(key)));
-                return out.take_bytes();
+    /// Continues a SCAN on further nodes after this `answer` of the first.
+    async fn scan_on(&mut self, mut answer: Vec<u8>) -> Vec<u8> {
+        let (first, mut scanned) = (&self.request.parts[0], Scanned::default());
+        while scanned.add(&answer) {
+            let Some((partition, next)) = scanned.next(first.requests[0].as_args()) else {
+                return scanned.reply(self.request.proto);
             };
-            let asked = self.request.parts[0].requests[0].as_args();
-            let mut next = OwnedArgs::from_iter([&asked[0], cursor.as_bytes()]);
-            asked.from(2).iter().for_each(|arg| next.push(arg));
-            let target = Target::Partition(partition);
-            let part =
-                Part { target, requests: smallvec![next], places: Vec::new(), ..self.request.parts[0] };
-            answer = self.resolve(&part, None).await;
+            let (target, requests) = (Target::Partition(partition), smallvec![next]);
+            answer = self.resolve(&Part { target, requests, places: Vec::new(), ..*first }, None).await;
         }
         answer
+    }
+
+    /// Runs a part as a distributed transaction, which counts itself.
+    async fn distribute_instead(&mut self, distributed: Distributed) -> Vec<u8> {
+        let answer = Box::pin(self.distribute(distributed)).await;
+        self.client.report.is_counted = true;
+        answer
+    }
+
+    /// Splits a part of several keys into one part per key.
+    fn split_by_key(&self, part: &Part) -> Vec<Part> {
+        split_by_key(self.worker.state.keyspace.sharding(), self.request.db, part)
     }
 
     /// Formats an error in the client's protocol; memcached's binary protocol has none for this case.
@@ -394,7 +387,9 @@ fn is_followed_by_change(state: &State, part: &Part, later: &[Forwarded]) -> boo
     read.add(&footprints);
     // Every read of a pipeline comes here, so most changes are dismissed without a look at their keys.
     let is_apart = |change: &Part| {
-        let is_in_one = change.is_recorded && change.places.len() <= 1;
+        // Footprints have the partitions of slots.
+        let is_in_one =
+            change.is_recorded && change.places.len() <= 1 && state.keyspace.sharding().is_default();
         is_in_one && matches!(change.target, Target::Partition(partition) if !read.reach(partition))
     };
     let parts = later.iter().flat_map(|request| &request.parts);
@@ -412,9 +407,8 @@ fn read_request(state: &State, bytes: &[u8]) -> Option<OwnedArgs> {
     Some(OwnedArgs::from(parser.args(bytes)))
 }
 
-/// The distributed transaction for a part whose keys are now served by several nodes; `None` if one node
-/// serves them all.
-fn as_distributed(worker: &Worker, part: &Part) -> Option<Distributed> {
+/// A part as a distributed transaction, if it is a whole request on keys.
+fn as_distributed(part: &Part) -> Option<Distributed> {
     if part.form == Form::Memcached || !part.places.is_empty() || !matches!(part.target, Target::Partition(_))
     {
         return None;
@@ -422,28 +416,32 @@ fn as_distributed(worker: &Worker, part: &Part) -> Option<Distributed> {
     let queue: Option<Vec<_>> =
         part.requests.iter().map(|args| Some((table::find(args.as_args()).ok()?, args.clone()))).collect();
     let queue = queue?;
-    let distributed = match &*queue {
+    Some(match &*queue {
         [(row, args)] if part.form != Form::Transaction => Distributed::single(row, args.as_args()),
         queue => Distributed::transaction(queue, Watching::default()),
-    };
-    let map = worker.state.cluster.map();
-    let mut nodes = distributed.needed().keys.into_iter().map(|key| map.primary(partition_of(&key)));
-    let first = nodes.next()?;
-    nodes.any(|node| node != first).then_some(distributed)
+    })
 }
 
-/// Whether the keys of a part are now served by several nodes.
-fn spans_nodes(worker: &Worker, part: &Part) -> bool {
-    let map = worker.state.cluster.map();
-    let mut nodes = split_by_key(part).into_iter().map(|one| node_of(&map, &one));
-    let first = nodes.next();
-    nodes.any(|node| Some(node) != first)
+/// Whether the node that a part is for no longer serves all keys of its `request`, which is in database `db`.
+fn has_scattered(worker: &Worker, db: usize, part: &Part, request: &Distributed) -> bool {
+    let (keyspace, map) = (&worker.state.keyspace, worker.state.cluster.map());
+    let on_keys = request.requests.iter().filter(|(row, _)| !table::is_whole(row.command));
+    let mut all = on_keys
+        .map(|(row, args)| reach(keyspace.sharding(), db, keyspace.databases(), row.command, args.as_args()));
+    all.any(|partitions| partitions.iter().any(|partition| map.primary(partition) != node_of(&map, part)))
 }
 
-/// Splits a part of several keys into one part per key.
-fn split_by_key(part: &Part) -> Vec<Part> {
+/// Whether these parts are for several nodes.
+fn spans_nodes(worker: &Worker, parts: &[Part]) -> bool {
+    let map = worker.state.cluster.map();
+    parts.iter().any(|one| node_of(&map, one) != node_of(&map, &parts[0]))
+}
+
+/// Splits a part of several keys of database `db` into one part per key.
+fn split_by_key(sharding: Sharding, db: usize, part: &Part) -> Vec<Part> {
+    let partition_of = |key: &[u8]| sharding.partition_of(db, key);
     if part.form == Form::Memcached {
-        return multiget::split_by_key(part);
+        return multiget::split_by_key(part, partition_of);
     }
     let args = part.requests[0].as_args();
     let stride = (args.len() - 1) / part.places.len();
@@ -457,10 +455,10 @@ fn split_by_key(part: &Part) -> Vec<Part> {
     part.places.iter().enumerate().map(of_key).collect()
 }
 
-/// Splits a part of several keys into one part per partition.
-fn split_by_partition(part: &Part) -> Vec<Part> {
+/// Joins parts of one key each into one part per partition.
+fn group_by_partition(by_key: Vec<Part>) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
-    for one in split_by_key(part) {
+    for one in by_key {
         match parts.iter_mut().find(|other| other.target == one.target) {
             Some(other) => {
                 one.requests[0].as_args().from(1).iter().for_each(|arg| other.requests[0].push(arg));
@@ -502,6 +500,8 @@ async fn await_reply(
 mod tests {
     use super::*;
     use crate::config::Config;
+    use crate::state::partition::partition_of;
+    use shoal_protocol::resp::Output;
     use shoal_protocol::resp::Proto;
 
     /// A client sent `LINDEX key -1` and `RPUSH key x` together. The node that served the key died after it had run
@@ -523,6 +523,8 @@ mod tests {
             merge: Merge::Only,
             is_silent: false,
             is_counted: true,
+            wave: 0,
+            untried: None,
             distributed: None,
             caller: Default::default(),
         };

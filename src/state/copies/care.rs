@@ -162,6 +162,7 @@ impl Copies {
             if self.is_short(&mut partition, number, *node) {
                 continue;
             }
+            let is_dirty = partition.is_dirty();
             let Some(own) = &mut partition.replication else { continue };
             if own.role != Role::Primary || own.epoch != assignment.epoch {
                 continue;
@@ -182,7 +183,7 @@ impl Copies {
                     partition.full_sync(number, stream, assignment.given_up, version, self.pace.part());
                     continue;
                 }
-                None if self.syncing.contains_key(node) => continue,
+                None if self.syncing.contains_key(node) || is_dirty => continue,
                 None => {
                     partition.begin_full_sync(number, stream, assignment.given_up, version);
                     self.syncing.insert(*node, number);
@@ -197,7 +198,8 @@ impl Copies {
     fn continue_full_sync(&mut self, state: &State, number: u8, node: NodeId, now_ns: u64) {
         let Some(progress) = self.streams.get_mut(&node) else { return };
         while progress.pace.has_room(now_ns) {
-            let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { return };
+            let entered = state.keyspace.enter_unless_scripted(number);
+            let Some(mut partition) = entered.filter(|partition| !partition.is_dirty()) else { return };
             if partition.lacks_room(node).is_some() {
                 return;
             }

@@ -77,6 +77,10 @@ impl Copies {
     ) -> bool {
         let assignment = &map.partitions[usize::from(number)];
         state.versions.enter_epoch(number, assignment.epoch);
+        let is_same_epoch = partition.replication.as_ref().is_some_and(|own| own.epoch == assignment.epoch);
+        if assignment.primary() != Some(self.me) || !is_same_epoch {
+            partition.roll_back();
+        }
         if !assignment.involves(self.me) {
             partition.drop_fallback(&state.lazyfree);
         } else if partition.replication.as_ref().is_some_and(|own| own.epoch != assignment.epoch) {

@@ -3,6 +3,7 @@
 use super::PARTITIONS;
 use crate::store::entry::Entry;
 use crate::store::table::Keyed;
+use serde::{Deserialize, Serialize};
 
 /// Slots of the keyspace, as Redis Cluster defines them.
 pub const SLOTS: u16 = 16384;
@@ -84,7 +85,7 @@ pub fn partition_of(key: &[u8]) -> u8 {
 }
 
 /// A set of partitions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionSet([u64; PARTITIONS / 64]);
 
 impl PartitionSet {
@@ -120,9 +121,28 @@ impl PartitionSet {
         self.0.iter().all(|bits| *bits == 0)
     }
 
+    /// The set without the partitions of `other`.
+    pub(crate) fn without(mut self, other: &PartitionSet) -> PartitionSet {
+        self.0.iter_mut().zip(other.0).for_each(|(own, other)| *own &= !other);
+        self
+    }
+
+    /// Whether the set contains all partitions of `other`.
+    pub(crate) fn includes(&self, other: &PartitionSet) -> bool {
+        other.without(self).is_empty()
+    }
+
     /// The partitions in the set, in ascending order.
-    pub fn iter(&self) -> impl Iterator<Item = u8> {
-        (0..=u8::MAX).filter(|partition| self.contains(*partition))
+    pub fn iter(&self) -> impl Iterator<Item = u8> + use<> {
+        let (mut words, mut at) = (self.0, 0);
+        std::iter::from_fn(move || {
+            while *words.get(at)? == 0 {
+                at += 1;
+            }
+            let bit = words[at].trailing_zeros();
+            words[at] &= words[at] - 1;
+            Some(at as u8 * 64 + bit as u8)
+        })
     }
 
     /// Encodes the set for links between nodes.
@@ -138,6 +158,14 @@ impl PartitionSet {
         for (word, at) in set.0.iter_mut().zip(bytes.as_chunks().0) {
             *word = u64::from_le_bytes(*at);
         }
+        set
+    }
+}
+
+impl FromIterator<u8> for PartitionSet {
+    fn from_iter<I: IntoIterator<Item = u8>>(partitions: I) -> PartitionSet {
+        let mut set = PartitionSet::default();
+        partitions.into_iter().for_each(|partition| set.insert(partition));
         set
     }
 }

@@ -1,6 +1,9 @@
 //! What the coordinator of a distributed transaction asks the primaries of partitions, and what they answer.
+//!
+//! Variants keep their places, which are their numbers on a link. Version 5 of the protocol has none after
+//! [`Ask::Recall`], and only its coordinators send [`Ask::Reserve`], [`Ask::Hold`] and [`Ask::Prepare`] to each other.
 
-use super::TransactionId;
+use super::{Step, Stepped, TransactionId, wire};
 use crate::store::excerpt::{Gap, Part};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -9,6 +12,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionChange {
     /// The changes, as effects.
+    #[serde(with = "wire::bytes")]
     pub effects: Vec<u8>,
     /// The keys that change.
     pub keys: Vec<(usize, Vec<u8>)>,
@@ -207,6 +211,12 @@ pub enum Ask {
         /// The time since the decider was first asked to decide, in ns.
         age_ns: u64,
     },
+    /// Reserve partitions and run commands on them.
+    Step(Step),
+    /// To a coordinator: is this transaction still running?
+    IsRunning(TransactionId),
+    /// Forget these decisions of these deciders, which all participants know.
+    ForgetAll(Vec<(TransactionId, u8)>),
 }
 
 /// The partitions to reserve, and how.
@@ -247,6 +257,7 @@ pub struct CopiedKeys {
     /// The partition.
     pub partition: u8,
     /// Effects that create the keys in an empty partition.
+    #[serde(with = "wire::bytes")]
     pub effects: Vec<u8>,
     /// The database and key of each excerpt, and what it lacks.
     pub gaps: Vec<(usize, Vec<u8>, Gap)>,
@@ -275,7 +286,7 @@ pub enum Answer {
     },
     /// The partitions stay reserved and served for at least this many ns from before the request was sent.
     Held(u64),
-    /// Another transaction has reserved a partition: try again.
+    /// An older transaction has reserved a partition, or wants to: try again.
     Busy,
     /// A partition is served by another node, or by none: nothing was done.
     Elsewhere,
@@ -301,6 +312,10 @@ pub enum Answer {
     TooMuch,
     /// It is no longer known whether the transaction was committed.
     Forgotten,
+    /// The step was carried out.
+    Stepped(Stepped),
+    /// A script that has exceeded its time limit holds a partition, or runs on the node that was asked.
+    Slow,
 }
 
 impl Answer {

@@ -1,7 +1,7 @@
-//! The queue of transactions that want to reserve partitions of this node: first come, first served.
+//! The queue of transactions that want to reserve partitions of this node: the oldest first.
 //!
 //! Without an order, if hundreds of transactions want the same keys, some would be served at once and others
-//! only after seconds.
+//! only after seconds. A transaction keeps its age when it is tried again, so in the end it passes all others.
 //!
 //! The end of a transaction may arrive before its request to reserve, if the request came over a link whose
 //! worker was busy. So a transaction that ended without releasing anything is remembered for a while.
@@ -14,6 +14,7 @@ use crate::state::partition::PartitionSet;
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// How long an ended transaction is remembered at least, in ns.
 const REMEMBERED_NS: u64 = 30_000_000_000;
@@ -21,13 +22,16 @@ const REMEMBERED_NS: u64 = 30_000_000_000;
 /// Transactions that wait, and those that have ended.
 #[derive(Default)]
 pub struct Queue {
-    /// The waiting transactions in their order of arrival.
+    /// The waiting transactions, the oldest first.
     places: Mutex<Vec<Arc<Place>>>,
     over: Mutex<Over>,
+    /// Until when transactions do not begin here, in ns.
+    held_back_until_ns: AtomicU64,
 }
 
 struct Place {
     id: TransactionId,
+    age: u64,
     partitions: PartitionSet,
     /// Counts the changes that may affect this transaction's turn.
     changes: EventCount,
@@ -52,9 +56,28 @@ pub struct Waiting<'q> {
 impl Queue {
     /// Queues `id` for `partitions` behind all others.
     pub fn join(&self, id: TransactionId, partitions: PartitionSet) -> Waiting<'_> {
-        let place = Arc::new(Place { id, partitions, changes: EventCount::default() });
-        self.places.lock().push(Arc::clone(&place));
+        let youngest = self.places.lock().last().map_or(0, |place| place.age);
+        self.join_by_age(id, youngest, partitions)
+    }
+
+    /// Queues `id` for `partitions` behind all that are not younger.
+    pub(crate) fn join_by_age(&self, id: TransactionId, age: u64, partitions: PartitionSet) -> Waiting<'_> {
+        let place = Arc::new(Place { id, age, partitions, changes: EventCount::default() });
+        let mut places = self.places.lock();
+        let at = places.partition_point(|other| other.age <= age);
+        places.insert(at, Arc::clone(&place));
         Waiting { queue: self, place }
+    }
+
+    /// Keeps transactions from beginning here until then. A request on the whole keyspace needs a time at which none is
+    /// under way, which would never come under load.
+    pub(crate) fn hold_back_until(&self, ns: u64) {
+        self.held_back_until_ns.store(ns, Ordering::Relaxed);
+    }
+
+    /// Whether transactions do not begin here at present.
+    pub(crate) fn is_held_back(&self, now_ns: u64) -> bool {
+        now_ns < self.held_back_until_ns.load(Ordering::Relaxed)
     }
 
     /// Ends `id`, whose client is gone: from now on it neither waits nor reserves anything.
@@ -93,8 +116,8 @@ impl Queue {
 }
 
 impl Waiting<'_> {
-    /// Whether no earlier transaction wants any of its partitions. Once true, this stays true.
-    fn is_first(&self) -> bool {
+    /// Whether no earlier transaction wants any of its partitions.
+    pub(crate) fn is_first(&self) -> bool {
         let all = self.queue.places.lock();
         let mut before = all.iter().take_while(|place| !Arc::ptr_eq(place, &self.place));
         !before.any(|place| place.partitions.intersects(&self.place.partitions))

@@ -51,6 +51,58 @@ fn a_decider_that_said_aborted_never_decides() {
     assert!(ledger.forget(id(2)) && ledger.is_empty());
 }
 
+/// The reservations that a coordinator of version 5 was granted, by its own clock.
+#[derive(Clone, Debug, Default)]
+struct Grants(Vec<Grant>);
+
+#[derive(Clone, Debug)]
+struct Grant {
+    partitions: Vec<u8>,
+    received_ns: u64,
+    until_ns: u64,
+}
+
+/// When something ends that lasts `for_ns` from `asked_ns` on, with a margin for clocks that run at different
+/// speeds.
+fn end_ns(asked_ns: u64, for_ns: u64) -> u64 {
+    asked_ns + for_ns - for_ns / 16
+}
+
+impl Grants {
+    /// Records that `partitions` are reserved for `for_ns` from `asked_ns` on; the answer arrived at
+    /// `received_ns`.
+    fn add(&mut self, partitions: Vec<u8>, asked_ns: u64, received_ns: u64, for_ns: u64) {
+        self.0.push(Grant { partitions, received_ns, until_ns: end_ns(asked_ns, for_ns) });
+    }
+
+    /// Records that those of `partitions`, which were granted together, stay reserved for `for_ns` from
+    /// `asked_ns` on.
+    fn prolong(&mut self, partitions: &[u8], asked_ns: u64, for_ns: u64) {
+        let held = self.0.iter_mut().find(|grant| partitions.iter().all(|n| grant.partitions.contains(n)));
+        if let Some(grant) = held {
+            grant.until_ns = end_ns(asked_ns, for_ns);
+        }
+    }
+
+    /// Until when all partitions except `others` are reserved; `u64::MAX` if there are none.
+    fn until_ns(&self, others: &[u8]) -> u64 {
+        let is_held = |partition: &u8| !others.contains(partition);
+        let held = self.0.iter().filter(|grant| grant.partitions.iter().any(is_held));
+        held.map(|grant| grant.until_ns).min().unwrap_or(u64::MAX)
+    }
+
+    /// How long after its reservation `decider` may commit, in ns, so that all partitions that are not
+    /// `prepared` are still reserved then.
+    fn within_ns(&self, decider: u8, prepared: &[u8]) -> u64 {
+        let granted = self.0.iter().find(|grant| grant.partitions.contains(&decider));
+        let received_ns = granted.map_or(u64::MAX, |grant| grant.received_ns);
+        match self.until_ns(&[prepared, &[decider]].concat()) {
+            u64::MAX => u64::MAX,
+            until_ns => until_ns.saturating_sub(received_ns),
+        }
+    }
+}
+
 #[test]
 fn a_coordinator_knows_until_when_all_is_held() {
     let mut grants = Grants::default();
@@ -210,7 +262,7 @@ impl World {
                 part.ledger.release(id);
                 Answer::Done
             }
-            Ask::Look { .. } | Ask::Await { .. } | Ask::Recall { .. } => Answer::Refused,
+            _ => Answer::Refused,
         };
         // The primary failed before any replica had the change: there is no answer.
         if self.chance(3) {
@@ -255,7 +307,7 @@ impl World {
         }
     }
 
-    /// Coordinates a transfer, as `server/coordinator.rs` does; returns `None` if the coordinator is gone, or
+    /// Coordinates a transfer, as a node of protocol version 5 does; returns `None` if the coordinator is gone, or
     /// gave up without knowing the outcome.
     fn transfer(&mut self, id: TransactionId, transfer: &Transfer) -> Option<bool> {
         let mut order = vec![transfer.from, transfer.to, transfer.read];

@@ -6,6 +6,7 @@
 //! Invariant: live entries ascend up to `last_id`, and those of a node are not below its first id; every node
 //! has at least one live entry, and `len` counts them.
 
+mod checkpoint;
 mod group;
 mod loose;
 mod node;
@@ -14,6 +15,7 @@ mod progress;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use checkpoint::{Checkpoint, Groups};
 pub(crate) use group::LoosePending;
 pub use group::{Consumer, Group, Pending};
 pub(crate) use loose::LooseNode;

@@ -98,6 +98,14 @@ impl LoosePending {
     }
 }
 
+/// What is needed to undo the delivery of new entries to a group, or their acknowledgement.
+pub(super) struct GroupCheckpoint {
+    last_id: StreamId,
+    entries_read: Option<u64>,
+    pending: Vec<(StreamId, Pending)>,
+    consumers: BTreeMap<Arc<[u8]>, Consumer>,
+}
+
 impl Group {
     /// A group that starts after `last_id`.
     pub fn new(last_id: StreamId, entries_read: Option<u64>) -> Group {
@@ -171,6 +179,31 @@ impl Group {
     /// The journal of the pending entries.
     pub(crate) fn journal(&mut self) -> &mut Journal {
         &mut self.journal
+    }
+
+    /// A checkpoint before new entries are delivered, or `ids` are acknowledged.
+    pub(super) fn checkpoint(&self, ids: &[StreamId]) -> GroupCheckpoint {
+        let named = ids.iter().filter_map(|id| self.pending.get_key_value(id));
+        let ahead = self.pending.range((Bound::Excluded(self.last_id), Bound::Unbounded));
+        GroupCheckpoint {
+            last_id: self.last_id,
+            entries_read: self.entries_read,
+            pending: named.chain(ahead).map(|(id, pending)| (*id, pending.clone())).collect(),
+            consumers: self.consumers.clone(),
+        }
+    }
+
+    /// Undoes what followed `checkpoint`.
+    pub(super) fn restore(&mut self, checkpoint: GroupCheckpoint) {
+        while let Some(id) = self.pending.keys().next_back().copied().filter(|id| *id > checkpoint.last_id) {
+            self.remove(id);
+        }
+        for (id, pending) in checkpoint.pending {
+            self.remove(id);
+            self.insert(id, pending);
+        }
+        (self.last_id, self.entries_read) = (checkpoint.last_id, checkpoint.entries_read);
+        self.consumers = checkpoint.consumers;
     }
 
     /// The consumers by name.

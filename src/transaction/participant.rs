@@ -1,123 +1,137 @@
-//! The participant's side of distributed transactions, whichever node coordinates them: reserves partitions,
-//! stores prepared changes, applies committed ones, and finds out the outcome if the coordinator falls
-//! silent.
+//! The participant's side of distributed transactions, whichever node coordinates them: reserves partitions and runs
+//! commands on them (`participant/step.rs`), commits or undoes their changes, and finds out the outcome if the
+//! coordinator falls silent (`participant/overdue.rs`).
 //!
-//! The partitions' ledgers (`state/two_phase.rs`) decide, under the partitions' locks, which step is allowed
-//! when. This module carries the steps out: it reads keys, makes changes and replicates them. An answer is
-//! sent once all in-sync replicas have everything it relies on.
-
-use super::forward::REQUEST_TIMEOUT;
-use super::proxy::{proxy_client, wait};
-use crate::command::dump;
-use crate::command::engine::blocking::{Nothing, Timeout};
-use crate::command::engine::call;
-use crate::command::engine::client::{Blocked, Client};
-use crate::command::engine::replay::Replayer;
-use crate::command::table;
-use crate::state::State;
-use crate::state::access::AccessClock;
-use crate::state::clients::Mail;
-use crate::state::completions::{Attempt, Found, MAX_ANSWER_BYTES};
-use crate::state::effect;
-use crate::state::evict::{self, Room};
-use crate::state::expiry::Expiry;
-use crate::state::keyspace::{Guard, Held};
-use crate::state::partition::{DbKey, Partition, PartitionSet, partition_of};
-use crate::state::replication::{Replication, Role, Waits};
-use crate::state::tracking::Author;
-use crate::state::two_phase::{
-    Answer, Ask, PartitionChange, Replies, Requests, Reserve, Seen, TransactionId, Values, WatchedKey,
-};
-use crate::state::unix_ms;
-use crate::state::waiting::Waiter;
-use crate::store::hasher::hash;
-use crate::worker::Worker;
-use shoal_protocol::resp::{Output, OwnedArgs, Proto};
-use std::future::poll_fn;
-use std::rc::Rc;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+//! The partitions' ledgers (`state/two_phase.rs`) decide, under the partitions' locks, what is allowed when. An answer
+//! that a commit relies on is sent once all in-sync replicas have what it rests on.
 
 mod copy;
 mod overdue;
-use copy::{copy_keys, touch_keys, wanted_of};
-pub(super) use overdue::keep;
+mod step;
+mod version5;
 
-/// How long [`Ask::Look`] waits for a reserved partition.
-const RESERVED_TIMEOUT: Duration = Duration::from_millis(100);
+pub use overdue::keep;
+
+use super::{Net, within};
+use crate::command::engine::blocking::{Nothing, Timeout};
+use crate::command::engine::client::{Blocked, Client};
+use crate::command::engine::replay::Replayer;
+use crate::command::table;
+use crate::command::tracking::Tracked;
+use crate::state::completions::{Attempt, Found, MAX_ANSWER_BYTES};
+use crate::state::evict::{self, Room};
+use crate::state::expiry::Expiry;
+use crate::state::keyspace::{Guard, Held};
+use crate::state::partition::{DbKey, Partition};
+use crate::state::replication::{Replication, Role, Waits};
+use crate::state::tracking::Author;
+use crate::state::two_phase::{
+    Answer, Ask, End, PartitionChange, Replies, Seen, Step, TransactionId, WatchedKey,
+};
+use crate::state::waiting::Waiter;
+use crate::state::{State, effect, unix_ms};
+use crate::store::hasher::hash;
+use crate::worker::Worker;
+use shoal_protocol::resp::{OwnedArgs, Proto};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long [`Ask::Look`] waits for a reserved partition, in ns.
+const RESERVED_TIMEOUT_NS: u64 = 100_000_000;
 /// How long a proxy client waits in the queues of keys for a request that runs on another node.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before another look if no release is reported.
-const RETRY_DELAY: Duration = Duration::from_millis(1);
-/// Maximum bytes of keys and values sent for patterns.
-const LISTED_BYTES: usize = 32 << 20;
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(1);
+/// How often the lease is checked while an answer waits for replicas, and how many times at most.
+const REPLICAS_WAIT: (Duration, u32) = (Duration::from_secs(1), 60);
 
-/// Waits until a partition is released, or for [`RETRY_DELAY`].
-pub(super) async fn released(state: &State) {
-    let seen = state.cluster.releases();
-    let _ = tokio::time::timeout(RETRY_DELAY, state.cluster.released(seen)).await;
-}
-
-/// Ends the wait of the proxy client with this token.
-pub(super) fn cancel(worker: &Worker, token: u64) {
-    if let Some(proxy) = worker.proxies.borrow_mut().remove(&token) {
-        proxy.send(Mail::Close);
-    }
-}
-
-/// Handles a coordinator's message.
-pub(super) async fn answer(worker: &Rc<Worker>, ask: Ask) -> Answer {
-    if let Ask::Await { id, partitions, db, keys, token } = ask {
-        let mut proxy = loop {
-            match begin_waiting(worker, id, &partitions, db, &keys) {
-                Some(Some(proxy)) => break proxy,
-                Some(None) => return Answer::Done,
-                None => worker.give_way().await,
-            }
-        };
-        worker.proxies.borrow_mut().insert(token, Arc::clone(&proxy.shared));
-        let _ = wait(worker, &mut proxy, &mut Output::default()).await;
-        worker.proxies.borrow_mut().remove(&token);
-        return Answer::Done;
-    }
+/// Handles a coordinator's message. [`Ask::Await`] is left to [`begin_waiting`].
+pub async fn answer(net: &Net, ask: Ask) -> Answer {
+    let worker = net.worker();
     let cluster = &worker.state.cluster;
-    // A release may arrive before the reservation it is for, if the client is gone: then nothing must be
-    // reserved.
-    if let Ask::Release { id, .. } = &ask {
-        cluster.reserving.cancel(*id, cluster.now_ns());
-    }
-    let (mut until, mut place) = (Instant::now() + RESERVED_TIMEOUT, None);
-    if let Ask::Reserve(wish) = &ask {
-        let mut partitions = PartitionSet::default();
-        let new = wish.wanted.iter().filter(|wanted| !wanted.is_held);
-        new.for_each(|wanted| partitions.insert(wanted.partition));
-        until = Instant::now() + Duration::from_nanos(wish.timeout_ns);
-        let waiting = place.insert(cluster.reserving.join(wish.id, partitions));
-        if tokio::time::timeout_at(until.into(), waiting.turn()).await.is_err() {
-            return Answer::Busy;
+    let (mut until_ns, mut place) = (cluster.now_ns() + RESERVED_TIMEOUT_NS, None);
+    match ask {
+        Ask::Step(step) => return take_step(net, step).await,
+        Ask::IsRunning(id) if !cluster.coordinated.is_running(id.number) => return Answer::Aborted,
+        Ask::IsRunning(_) if worker.state.scripts.is_busy() => return Answer::Slow,
+        Ask::IsRunning(_) => return Answer::Done,
+        // The end may arrive before the reservation it is for: then nothing must be reserved.
+        Ask::Release { id, .. } | Ask::Finish { id, commit: false, .. } => {
+            cluster.reserving.cancel(id, cluster.now_ns());
         }
+        Ask::Reserve(ref wish) => {
+            let new = wish.wanted.iter().filter(|wanted| !wanted.is_held).map(|wanted| wanted.partition);
+            until_ns = cluster.now_ns().saturating_add(wish.timeout_ns);
+            let waiting = place.insert(cluster.reserving.join(wish.id, new.collect()));
+            if within(net, Duration::from_nanos(wish.timeout_ns), waiting.turn()).await.is_none() {
+                return Answer::Busy;
+            }
+        }
+        _ => {}
     }
     loop {
-        let lease_epoch = cluster.lease_epoch();
+        let (lease_epoch, releases) = (cluster.lease_epoch(), cluster.releases());
         match try_answer(worker, &ask) {
-            None => worker.give_way().await,
-            Some((Answer::Busy, _)) if Instant::now() < until => released(&worker.state).await,
-            Some((answer, mut waits)) => {
+            None => net.give_way().await,
+            Some((Answer::Busy, _)) if cluster.now_ns() < until_ns => {
+                within(net, RETRY_DELAY, cluster.released(releases)).await;
+            }
+            Some((answer, waits)) => {
                 drop(place);
-                // The lease must hold now: a later check would say nothing about what other nodes served in
-                // the meantime.
-                let in_time = cluster.has_lease_since(lease_epoch);
-                let arriving = tokio::time::timeout(REQUEST_TIMEOUT, poll_fn(|task| waits.poll(task)));
-                let arrived = arriving.await.unwrap_or(false);
-                return if arrived && in_time { answer } else { Answer::Unknown };
+                return confirm(net, answer, waits, lease_epoch).await;
             }
         }
     }
+}
+
+async fn take_step(net: &Net, step: Step) -> Answer {
+    let worker = net.worker();
+    let (state, cluster) = (&*worker.state, &worker.state.cluster);
+    let mut client = Client::for_participant(state, step.id.node, &step.caller);
+    // The coordinator tracks what its own clients read there.
+    if step.caller.tracks && step.id.node != cluster.me() {
+        // That node must have subscribed before it can be told of invalidations. It is about to.
+        let Some(tracker) = state.remote_subscribers.reader(step.id.node, &state.tracking) else {
+            return Answer::Elsewhere;
+        };
+        client.tracking = Some(Tracked { tracker, caching: false });
+    }
+    if step.needs_memory && is_out_of_memory(worker) {
+        return Answer::NoMemory;
+    }
+    let began_ns = cluster.now_ns();
+    if let Err(answer) = step::reserve(net, &step).await {
+        return answer;
+    }
+    let (lease_epoch, end, mut participant) = (cluster.lease_epoch(), step.end, Participant::new(worker));
+    let answer = participant.work(step, client, cluster.now_ns() - began_ns);
+    let waits = participant.end();
+    if end == End::Continue { answer } else { confirm(net, answer, waits, lease_epoch).await }
+}
+
+fn is_out_of_memory(worker: &Worker) -> bool {
+    evict::is_over(&worker.state) && evict::make_room(&worker.state, worker.stats(), unix_ms()) == Room::None
+}
+
+/// Returns `answer` once the replicas have what it `waits` for, if the lease has lasted since `lease_epoch`.
+async fn confirm(net: &Net, answer: Answer, mut waits: Waits, lease_epoch: u64) -> Answer {
+    let cluster = &net.worker().state.cluster;
+    // The lease must hold now: a later check would say nothing about what other nodes served in the meantime.
+    let in_time = cluster.has_lease_since(lease_epoch);
+    for _ in 0..REPLICAS_WAIT.1 {
+        match within(net, REPLICAS_WAIT.0, poll_fn(|task| waits.poll(task))).await {
+            Some(true) if in_time => return answer,
+            None if cluster.has_lease() => {}
+            _ => break,
+        }
+    }
+    Answer::Unknown
 }
 
 /// The answer, and what it has to wait for; `None` if a partition is locked.
 fn try_answer(worker: &Worker, ask: &Ask) -> Option<(Answer, Waits)> {
-    let mut participant = Participant { worker, waits: Waits::default(), ready: Vec::new() };
+    let mut participant = Participant::new(worker);
     let answer = match ask {
         Ask::Reserve(wish) => participant.reserve(wish),
         Ask::Hold { id, partitions, lasts_ns } => participant.hold(*id, partitions, *lasts_ns),
@@ -133,17 +147,20 @@ fn try_answer(worker: &Worker, ask: &Ask) -> Option<(Answer, Waits)> {
             participant.recall(*id, *decider, *is_alone, *age_ns)
         }
         Ask::Look { partition, db, keys } => participant.look(*partition, *db, keys),
-        Ask::Await { .. } => Some(Answer::Refused),
+        // A decision that cannot be forgotten now is left to the decider.
+        Ask::ForgetAll(all) => {
+            all.iter().for_each(|(id, decider)| drop(participant.forget(*id, *decider)));
+            Some(Answer::Done)
+        }
+        Ask::Await { .. } | Ask::Step(_) | Ask::IsRunning(_) => Some(Answer::Refused),
     }?;
-    let Participant { waits, ready, .. } = participant;
-    worker.serve(ready);
-    Some((answer, waits))
+    Some((answer, participant.end()))
 }
 
 /// Releases partitions that `id` has reserved and, under the same locks, puts a proxy client into the queues
 /// of `keys`, so that it misses no change. `Some(None)` if they are no longer reserved; `None`, with nothing
 /// done, if a partition is locked.
-fn begin_waiting(
+pub(crate) fn begin_waiting(
     worker: &Worker,
     id: TransactionId,
     partitions: &[u8],
@@ -151,14 +168,14 @@ fn begin_waiting(
     keys: &[Vec<u8>],
 ) -> Option<Option<Client>> {
     let state = &*worker.state;
-    let mut participant = Participant { worker, waits: Waits::default(), ready: Vec::new() };
+    let mut participant = Participant::new(worker);
     let mut held = participant.enter(partitions.iter().copied())?;
     let now_ns = participant.now_ns();
     let is_reserved = held.iter_mut().all(|(_, partition)| {
         let epoch = led(partition).map_or(0, |own| own.epoch);
         partition.ledger().is_some_and(|ledger| ledger.is_reserved_by(id, epoch, now_ns))
     });
-    let mut proxy = is_reserved.then(|| proxy_client(state));
+    let mut proxy = is_reserved.then(|| Client::proxy(state));
     if let Some(client) = &mut proxy {
         // It only matters that the request runs, not what it answers.
         let request =
@@ -168,7 +185,7 @@ fn begin_waiting(
         let waiter =
             Arc::new(Waiter::new(&client.shared, &client.user, db, Proto::Resp2, row, request, named));
         for key in keys {
-            let number = partition_of(key);
+            let number = state.keyspace.partition_of(db, key);
             if let Some((_, partition)) = held.iter_mut().find(|(other, _)| *other == number) {
                 partition.enqueue(&waiter, key);
             }
@@ -188,9 +205,8 @@ fn begin_waiting(
         partition.with_ledger(|ledger| ledger.release(id));
         participant.let_go(partition);
     }
-    let ready = participant.ready;
     drop(held);
-    worker.serve(ready);
+    participant.end();
     Some(proxy)
 }
 
@@ -209,6 +225,16 @@ struct Participant<'w> {
 }
 
 impl<'w> Participant<'w> {
+    fn new(worker: &'w Worker) -> Participant<'w> {
+        Participant { worker, waits: Waits::default(), ready: Vec::new() }
+    }
+
+    /// Serves the clients that wait for changed keys, and returns what the answer has to wait for.
+    fn end(self) -> Waits {
+        self.worker.serve(self.ready);
+        self.waits
+    }
+
     fn state(&self) -> &'w State {
         &self.worker.state
     }
@@ -227,150 +253,9 @@ impl<'w> Participant<'w> {
         held.iter_mut().all(|(_, partition)| led(partition).is_some()) && self.state().cluster.has_lease()
     }
 
-    fn reserve(&mut self, wish: &Reserve) -> Option<Answer> {
-        let Reserve { id, ref wanted, ref values, needs_memory, tracks, lasts_ns, .. } = *wish;
-        let state = self.state();
-        // The coordinator tracks reads of its own clients itself.
-        let tracker = if tracks && id.node != state.cluster.me() {
-            // That node must have subscribed before it can be told of invalidations. It is about to.
-            match state.remote_subscribers.reader(id.node, &state.tracking) {
-                None => return Some(Answer::Elsewhere),
-                tracker => tracker,
-            }
-        } else {
-            None
-        };
-        if !wanted.is_sorted_by(|a, b| a.partition < b.partition) {
-            return Some(Answer::Refused);
-        }
-        if needs_memory
-            && evict::is_over(state)
-            && evict::make_room(state, self.worker.stats(), unix_ms()) == Room::None
-        {
-            return Some(Answer::NoMemory);
-        }
-        let mut held = self.enter(wanted.iter().map(|wanted| wanted.partition))?;
-        // The transaction may be over by now. If it ends later, its release waits for the locks held here.
-        if state.cluster.reserving.is_cancelled(id) {
-            return Some(Answer::Refused);
-        }
-        if !self.serves(&mut held) {
-            return Some(Answer::Elsewhere);
-        }
-        // A paused script may still write to its partitions.
-        let is_taken = |partition: &Partition| {
-            let is_closing = partition.replication.as_ref().is_some_and(|own| own.is_closing);
-            partition.is_reserved() || partition.is_paused || is_closing
-        };
-        let now_ns = self.now_ns();
-        for ((_, partition), wanted) in held.iter_mut().zip(wanted) {
-            if wanted.is_held {
-                let epoch = led(partition).map_or(0, |own| own.epoch);
-                if !partition.ledger().is_some_and(|ledger| ledger.is_reserved_by(id, epoch, now_ns)) {
-                    return Some(Answer::Refused);
-                }
-            } else if is_taken(partition) {
-                return Some(Answer::Busy);
-            }
-        }
-        // Reading may remove further keys that have expired.
-        let unchanged = held.iter().zip(wanted).all(|((_, partition), wanted)| {
-            let epoch = partition.replication.as_ref().map_or(0, |own| own.epoch);
-            wanted.watched.iter().all(|watched| is_unchanged(partition, epoch, watched))
-        });
-        let began_ns = self.now_ns();
-        let listed: Vec<Vec<Vec<u8>>> =
-            held.iter().zip(wanted).map(|((_, partition), wanted)| wanted_of(partition, wanted)).collect();
-        let limits = dump::limits(state);
-        let mut copies = Vec::with_capacity(wanted.len());
-        let mut bytes = 0;
-        let brings = *values != Values::Nothing;
-        for (((number, partition), keys), wanted) in held.iter().zip(&listed).zip(wanted).filter(|_| brings) {
-            let copy = copy_keys(*number, partition, keys, values, &wanted.parts, &limits);
-            bytes += copy.effects.len();
-            copies.push(copy);
-            if bytes > LISTED_BYTES && !wanted.patterns.is_empty() {
-                return Some(Answer::TooMuch);
-            }
-        }
-        let clock = AccessClock::of(&state.config);
-        for ((_, partition), wanted) in held.iter_mut().zip(wanted).filter(|_| brings) {
-            if !wanted.reads.no_touch {
-                touch_keys(partition, wanted, clock, unix_ms());
-            }
-        }
-        let by = self.author(id, 0);
-        let mut replies = Replies::new();
-        for (at, wanted) in wanted.iter().enumerate().filter(|(_, wanted)| !wanted.reads.all.is_empty()) {
-            let (number, partition) = held.remove(at);
-            let (mut partition, read) = self.run(number, partition, &wanted.reads, by);
-            // Reading may have removed expired keys.
-            self.tell(number, &mut partition, |_| {});
-            held.insert(at, (number, partition));
-            replies.push((number, read));
-        }
-        // Reading may have taken long.
-        let now_ns = self.now_ns();
-        let for_ns = lasts_ns.min(state.cluster.lease_left_ms() * 1_000_000) + (now_ns - began_ns);
-        for (((_, partition), keys), wanted) in held.iter_mut().zip(&listed).zip(wanted) {
-            let Some(own) = led(partition) else { return Some(Answer::Elsewhere) };
-            own.add_waits(&mut self.waits, false);
-            let epoch = own.epoch;
-            partition.with_ledger(|ledger| {
-                if wanted.is_held {
-                    ledger.hold(id, epoch, now_ns, lasts_ns)
-                } else {
-                    ledger.reserve(id, epoch, now_ns, lasts_ns)
-                }
-            });
-            if let Some(tracker) = &tracker {
-                keys.iter().for_each(|key| state.tracking.remember(partition, key, tracker.reader()));
-            }
-        }
-        Some(Answer::Reserved { copies, replies, unchanged, for_ns })
-    }
-
-    /// Prolongs the reservations of `id`.
-    fn hold(&mut self, id: TransactionId, partitions: &[u8], lasts_ns: u64) -> Option<Answer> {
-        let mut held = self.enter(partitions.iter().copied())?;
-        if !self.serves(&mut held) {
-            return Some(Answer::Elsewhere);
-        }
-        let now_ns = self.now_ns();
-        let is_held = held.iter_mut().all(|(_, partition)| {
-            let epoch = led(partition).map_or(0, |own| own.epoch);
-            partition.with_ledger(|ledger| ledger.hold(id, epoch, now_ns, lasts_ns))
-        });
-        let for_ns = lasts_ns.min(self.state().cluster.lease_left_ms() * 1_000_000);
-        Some(if is_held { Answer::Held(for_ns) } else { Answer::Refused })
-    }
-
     /// The connection `client` of the coordinator, as this node identifies it.
     fn author(&self, id: TransactionId, client: u64) -> Author {
         Author { node: if id.node == self.state().cluster.me() { 0 } else { id.node }, client }
-    }
-
-    /// Runs requests on a partition and returns it with the replies. Does not yet send anything to replicas.
-    fn run(
-        &mut self,
-        number: u8,
-        partition: Guard<'w>,
-        requests: &Requests,
-        by: Author,
-    ) -> (Guard<'w>, Vec<Vec<u8>>) {
-        let worker = self.worker;
-        let mut client = proxy_client(&worker.state);
-        client.db = requests.db.min(worker.state.keyspace.databases() - 1);
-        (client.author, client.no_touch, client.imports) = (by, requests.no_touch, requests.imports);
-        let mut out = Output::new(if requests.resp3 { Proto::Resp3 } else { Proto::Resp2 });
-        let all: Vec<OwnedArgs> =
-            requests.all.iter().map(|args| args.iter().map(Vec::as_slice).collect()).collect();
-        let held = Held::from_iter([(number, partition)]);
-        let (held, replies, ready) =
-            worker.with_site(&mut client, &mut out, |site| call::run_each(site, held, &all));
-        self.ready.extend(ready);
-        let partition = held.into_iter().next().expect("as many are given back");
-        (partition.1, replies)
     }
 
     fn release(&mut self, id: TransactionId, partitions: &[u8]) -> Option<Answer> {
@@ -404,32 +289,6 @@ impl<'w> Participant<'w> {
         }
     }
 
-    fn prepare(
-        &mut self,
-        id: TransactionId,
-        decider: u8,
-        changes: &[(u8, PartitionChange)],
-    ) -> Option<Answer> {
-        if !changes.is_sorted_by(|a, b| a.0 < b.0) {
-            return Some(Answer::Refused);
-        }
-        let mut held = self.enter(changes.iter().map(|(number, _)| *number))?;
-        if !self.serves(&mut held) {
-            return Some(Answer::Elsewhere);
-        }
-        let now_ns = self.now_ns();
-        for ((number, partition), (_, change)) in held.iter_mut().zip(changes) {
-            let Some(epoch) = led(partition).map(|own| own.epoch) else { return Some(Answer::Elsewhere) };
-            let kept =
-                partition.with_ledger(|ledger| ledger.prepare(id, epoch, now_ns, decider, change.clone()));
-            if !kept {
-                return Some(Answer::Refused);
-            }
-            self.tell(*number, partition, |out| effect::write_prepare(out, id, decider, change));
-        }
-        Some(Answer::Done)
-    }
-
     fn decide(
         &mut self,
         id: TransactionId,
@@ -445,8 +304,20 @@ impl<'w> Participant<'w> {
         let now_ns = self.now_ns();
         let (_, mut partition) = held.pop()?;
         let Some(epoch) = led(&mut partition).map(|own| own.epoch) else { return Some(Answer::Elsewhere) };
+        // The changes that were made in place hold as long as the reservation does, which has no time limit then.
+        let kept = partition.is_undoable_by(id).then(|| partition.keep_changes(self.state()));
         if !partition.with_ledger(|ledger| ledger.decide(id, epoch, now_ns, within_ns, prepared)) {
+            debug_assert!(kept.is_none());
             return Some(Answer::Refused);
+        }
+        if let Some(effects) = kept {
+            self.conclude(id, decider, &mut partition, |out| {
+                if !prepared.is_empty() {
+                    effect::write_decide(out, id, prepared);
+                }
+                out.extend(effects);
+            });
+            return Some(Answer::Done);
         }
         Some(self.apply(id, decider, partition, change, |out, sends_state| {
             if !prepared.is_empty() {
@@ -458,8 +329,9 @@ impl<'w> Participant<'w> {
         }))
     }
 
-    /// Applies a change. `write` writes it for the replicas; its second argument says whether they get the
-    /// keys' new state anyway. The answer is recorded.
+    /// Applies a change that was not made in place here: this node has taken over the prepared partition, or the
+    /// coordinator speaks version 5. `write` writes it for the replicas; its second argument says whether they get
+    /// the keys' new state anyway. The answer is recorded.
     fn apply(
         &mut self,
         id: TransactionId,
@@ -495,10 +367,21 @@ impl<'w> Participant<'w> {
         if sends_state {
             partition.note_states_of(&change.keys);
         }
-        self.record(id, &mut partition, &Answer::Done);
-        self.tell(number, &mut partition, |out| write(out, sends_state));
-        self.let_go(&mut partition);
+        self.conclude(id, number, &mut partition, |out| write(out, sends_state));
         Answer::Done
+    }
+
+    /// Ends a committed transaction on a partition that has its changes. `write` writes them for the replicas.
+    fn conclude(
+        &mut self,
+        id: TransactionId,
+        number: u8,
+        partition: &mut Partition,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        self.record(id, partition, &Answer::Done);
+        self.tell(number, partition, write);
+        self.let_go(partition);
     }
 
     /// Records the answer to the coordinator, which may miss it and ask again.
@@ -523,7 +406,14 @@ impl<'w> Participant<'w> {
                 self.let_go(&mut partition);
                 continue;
             }
+            let is_in_place = commit && partition.is_undoable_by(id);
+            if is_in_place {
+                partition.keep_changes(self.state());
+            }
             match partition.with_ledger(|ledger| ledger.finish(id)) {
+                Some(_) if is_in_place => {
+                    self.conclude(id, number, &mut partition, |out| effect::write_finish(out, id, true));
+                }
                 Some(prepared) if commit => {
                     let tell =
                         |out: &mut Vec<u8>, sends_state: bool| effect::write_finish(out, id, !sends_state);
@@ -623,7 +513,7 @@ impl<'w> Participant<'w> {
             }
         }
         let table = &mut partition.dbs[db];
-        let mut see = |key: &Vec<u8>| match table.version(hash(key), key, || state.versions.next(key)) {
+        let mut see = |key: &Vec<u8>| match table.version(hash(key), key, || state.versions.next(number)) {
             Some(version) => Seen::Version { epoch, version },
             None => Seen::Absent { epoch, removals: table.count_removals(hash(key)) },
         };

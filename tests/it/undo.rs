@@ -1,5 +1,5 @@
-//! Scripts on large values of several nodes answer, and leave behind, what they do on a single node, although only
-//! parts of the values are copied for them.
+//! Scripts on large values answer, and leave behind, what they do on a single node: also those that are undone and run
+//! again, for which only the parts of the values that they change are saved.
 
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::node;
@@ -14,10 +14,12 @@ fn call(client: &mut Client, args: &[&str]) -> String {
     client.call(args).expect("a reply").to_string()
 }
 
-fn fill(client: &mut Client) {
+/// Creates the values; their keys begin with `tag`.
+fn fill(client: &mut Client, tag: &str) {
     let mut add = |first: &[&str], element: &dyn Fn(usize) -> Vec<String>| {
         let all: Vec<String> = (1..=LARGE).flat_map(element).collect();
-        let args: Vec<&str> = first.iter().copied().chain(all.iter().map(String::as_str)).collect();
+        let key = format!("{tag}{}", first[1]);
+        let args: Vec<&str> = [first[0], &key].into_iter().chain(all.iter().map(String::as_str)).collect();
         assert!(!client.call(&args).expect("a reply").is_error(), "{first:?}");
     };
     add(&["RPUSH", "jobs"], &|i| vec![format!("job number {i}")]);
@@ -26,7 +28,7 @@ fn fill(client: &mut Client) {
     add(&["SADD", "members"], &|i| vec![format!("member{i}")]);
     add(&["ZADD", "delayed"], &|i| vec![i.to_string(), format!("member{i}")]);
     let events = "for i = 1, ARGV[1] do redis.call('xadd', KEYS[1], i .. '-1', 'field', 'value ' .. i) end";
-    call(client, &["EVAL", events, "1", "events", &LARGE.to_string()]);
+    call(client, &["EVAL", events, "1", &format!("{tag}events"), &LARGE.to_string()]);
 }
 
 /// A command of a script, as Lua arguments.
@@ -114,18 +116,19 @@ fn script(rng: &mut fastrand::Rng) -> String {
         let shown = if command.starts_with("'xadd'") { "type" } else { "" };
         writeln!(script, "r[#r + 1] = {shown}(redis.pcall({command})) or 'nothing'").expect("memory");
     }
-    script + "return r"
+    // On the node of the declared keys, everything is undone here.
+    script + "redis.call('incr', 'runs') return r"
 }
 
 /// The complete values.
-fn contents(client: &mut Client) -> Vec<String> {
-    let mut all = vec![call(client, &["XLEN", "events"])];
+fn contents(client: &mut Client, tag: &str) -> Vec<String> {
+    let mut all = vec![call(client, &["XLEN", &format!("{tag}events")])];
     for key in ["jobs", "done"] {
-        all.push(call(client, &["LRANGE", key, "0", "-1"]));
+        all.push(call(client, &["LRANGE", &format!("{tag}{key}"), "0", "-1"]));
     }
-    all.push(call(client, &["ZRANGE", "delayed", "0", "-1", "WITHSCORES"]));
-    for line in ["SORT members ALPHA", "HGETALL fields"] {
-        let reply = client.line(line).expect("a reply");
+    all.push(call(client, &["ZRANGE", &format!("{tag}delayed"), "0", "-1", "WITHSCORES"]));
+    for line in [format!("SORT {tag}members ALPHA"), format!("HGETALL {tag}fields"), "MGET runs".into()] {
+        let reply = client.line(&line).expect("a reply");
         let mut items: Vec<String> = reply.items().iter().map(ToString::to_string).collect();
         items.sort();
         all.push(items.concat());
@@ -133,14 +136,13 @@ fn contents(client: &mut Client) -> Vec<String> {
     all
 }
 
-/// Transactions run on copies, too, if a key of the client's own node is watched.
 #[test]
-fn transactions_see_parts_of_large_values_as_the_whole() {
+fn transactions_use_large_values_of_several_nodes() {
     let cluster = Cluster::start(3);
     for node in &cluster.nodes {
         let mut client = node.connect();
         let watched = key_at(node, "watched");
-        fill(&mut client);
+        fill(&mut client, "");
         for line in [
             &format!("WATCH {watched}"),
             "MULTI",
@@ -161,24 +163,35 @@ fn transactions_see_parts_of_large_values_as_the_whole() {
 }
 
 #[test]
-fn scripts_see_parts_of_large_values_as_the_whole() {
+fn scripts_use_large_values_of_several_nodes() {
+    scripts_do_what_they_do_on_one_node("");
+}
+
+#[test]
+fn scripts_that_stray_are_undone_completely() {
+    scripts_do_what_they_do_on_one_node("{tag}");
+}
+
+fn scripts_do_what_they_do_on_one_node(tag: &str) {
     let (cluster, alone) = (Cluster::start(3), node(&[]));
     let mut spread: Vec<Client> = cluster.nodes.iter().map(|node| node.connect()).collect();
     let mut alone = alone.connect();
     let mut rng = fastrand::Rng::with_seed(7);
-    fill(&mut alone);
-    fill(&mut spread[0]);
+    let keys = KEYS.map(|key| format!("{tag}{key}"));
     for turn in 0..240 {
-        if turn % 40 == 39 {
-            assert!(contents(&mut spread[turn % 3]) == contents(&mut alone), "before script {turn}");
+        if turn % 40 == 0 {
             for client in [&mut spread[0], &mut alone] {
-                KEYS.iter().for_each(|key| drop(call(client, &["DEL", key])));
-                fill(client);
+                call(client, &["FLUSHALL"]);
+                fill(client, tag);
             }
         }
         let script = script(&mut rng);
-        let args: Vec<&str> = ["EVAL", &script, "6"].into_iter().chain(KEYS).collect();
+        let args: Vec<&str> =
+            ["EVAL", &script, "6"].into_iter().chain(keys.iter().map(String::as_str)).collect();
         let (one, other) = (call(&mut spread[turn % 3], &args), call(&mut alone, &args));
         assert_eq!(one, other, "script {turn}:\n{script}\n{}", cluster.logs());
+        if turn % 40 == 39 {
+            assert!(contents(&mut spread[turn % 3], tag) == contents(&mut alone, tag), "after script {turn}");
+        }
     }
 }

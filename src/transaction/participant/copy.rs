@@ -14,13 +14,17 @@ use crate::store::types::Limits;
 use crate::store::types::stream::Stream;
 use crate::store::value::Stored;
 use shoal_protocol::resp::OwnedArgs;
-use std::collections::BTreeMap;
 
-/// The keys needed from a partition: those that are named, and the existing ones that match the patterns.
-pub(super) fn wanted_of(partition: &Partition, wanted: &Wanted) -> Vec<Vec<u8>> {
+/// The keys needed from a partition: those that are named, and those of the wanted databases that match the patterns.
+pub(super) fn wanted_of(
+    partition: &Partition,
+    wanted: &Wanted,
+    is_wanted_db: impl Fn(usize) -> bool,
+) -> Vec<Vec<u8>> {
     let mut keys = wanted.keys.clone();
     if !wanted.patterns.is_empty() {
-        let all = partition.dbs.iter().flat_map(|db| db.iter()).map(Keyed::key);
+        let all = partition.dbs.iter().enumerate().filter(|(db, _)| is_wanted_db(*db));
+        let all = all.flat_map(|(_, table)| table.iter()).map(Keyed::key);
         let is_wanted = |key: &&[u8]| wanted.patterns.iter().any(|pattern| matches(pattern, key));
         keys.extend(all.filter(is_wanted).map(<[u8]>::to_vec));
         keys.sort_unstable();
@@ -29,16 +33,16 @@ pub(super) fn wanted_of(partition: &Partition, wanted: &Wanted) -> Vec<Vec<u8>> 
     keys
 }
 
-/// Copies `keys` in all databases, as far as `values` and `parts` ask for them.
+/// Copies `keys` in the wanted databases, as far as `values` and the parts that are `wanted` ask for them.
 pub(super) fn copy_keys(
-    number: u8,
     partition: &Partition,
+    wanted: &Wanted,
     keys: &[Vec<u8>],
+    is_wanted_db: impl Fn(usize) -> bool,
     values: &Values,
-    parts: &BTreeMap<Vec<u8>, Part>,
     limits: &Limits,
 ) -> CopiedKeys {
-    let mut copies = CopiedKeys { partition: number, ..CopiedKeys::default() };
+    let mut copies = CopiedKeys { partition: wanted.partition, ..CopiedKeys::default() };
     let request: OwnedArgs =
         if let Values::Read(args) = values { args.iter().collect() } else { OwnedArgs::new() };
     let part_of = |entry: &Entry| {
@@ -50,7 +54,7 @@ pub(super) fn copy_keys(
                 Some((part.into_object(), None))
             }
             Values::Excerpts => {
-                let part = parts.get(entry.key());
+                let part = wanted.parts.get(entry.key());
                 let (excerpt, gap) = excerpt(object, part.unwrap_or(&Part::default()), limits)?;
                 Some((excerpt, Some(gap)))
             }
@@ -58,7 +62,7 @@ pub(super) fn copy_keys(
     };
     for key in keys {
         let h = hash(key);
-        for (db, table) in partition.dbs.iter().enumerate() {
+        for (db, table) in partition.dbs.iter().enumerate().filter(|(db, _)| is_wanted_db(*db)) {
             let Some(entry) = table.find(h, key) else { continue };
             match part_of(entry) {
                 None => effect::write_put(&mut copies.effects, db, entry),

@@ -1,0 +1,73 @@
+//! How the bytes in messages are encoded. Serde would take them one by one, with the same result.
+
+use serde::de::{Deserializer, Error, SeqAccess, Visitor};
+use serde::ser::Serializer;
+use shoal_protocol::resp::OwnedArgs;
+use std::fmt;
+
+/// Bytes that are written at once.
+struct Bytes<'a>(&'a [u8]);
+
+impl serde::Serialize for Bytes<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0)
+    }
+}
+
+/// For a `Vec<u8>`.
+pub(super) mod bytes {
+    use super::{Deserializer, Error, Serializer, Visitor, fmt};
+
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        deserializer.deserialize_bytes(Copy)
+    }
+
+    struct Copy;
+
+    impl Visitor<'_> for Copy {
+        type Value = Vec<u8>;
+
+        fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
+            f.write_str("bytes")
+        }
+
+        fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
+            Ok(bytes.to_vec())
+        }
+    }
+}
+
+/// For the arguments of a request.
+pub(super) mod args {
+    use super::{Bytes, Deserializer, OwnedArgs, SeqAccess, Serializer, Visitor, fmt};
+
+    pub fn serialize<S: Serializer>(args: &OwnedArgs, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(args.as_args().iter().map(Bytes))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedArgs, D::Error> {
+        deserializer.deserialize_seq(Collect)
+    }
+
+    struct Collect;
+
+    impl<'de> Visitor<'de> for Collect {
+        type Value = OwnedArgs;
+
+        fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
+            f.write_str("the arguments of a request")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut all: A) -> Result<OwnedArgs, A::Error> {
+            let mut args = OwnedArgs::new();
+            while let Some(arg) = all.next_element::<&[u8]>()? {
+                args.push(arg);
+            }
+            Ok(args)
+        }
+    }
+}

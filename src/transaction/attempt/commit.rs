@@ -1,0 +1,215 @@
+//! Commits an attempt, on all nodes or none, or ends it without any change.
+//!
+//! Every partition must be confirmed to be still reserved after the last one was taken: then there was a moment at
+//! which the transaction held them all, and it takes effect as of that moment. No clock is needed for this.
+//!
+//! Invariant: a transaction counts as committed only once its decision has reached all in-sync replicas of the decider,
+//! and its outcome as unknown only if no node can be asked for it any more.
+
+use super::{Abort, Attempt, Member};
+use crate::cluster::metadata::NodeId;
+use crate::state::partition::PartitionSet;
+use crate::state::two_phase::{Answer, Ask, End, TransactionId};
+use crate::transaction::{ANSWER_TIMEOUT, Net, RETRY_DELAY, ask, ask_primary, join_all, within};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// For how long the outcome of a transaction is asked for, or told, while no node serves a partition.
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Whether an attempt was committed.
+pub(in crate::transaction) enum Committed {
+    Yes,
+    No(Abort),
+    Unknown,
+}
+
+impl Attempt {
+    /// Sends all remaining work and commits. This goes on if the caller stops waiting, as its client has gone: what is
+    /// prepared would stay reserved until the participants miss the coordinator. The attempt keeps its results.
+    pub(in crate::transaction) async fn commit_detached(&mut self) -> Committed {
+        let (mut attempt, (done, result)) = (self.take(), oneshot::channel());
+        self.net().spawn(Box::pin(async move {
+            let committed = attempt.commit().await;
+            let _ = done.send((attempt, committed));
+        }));
+        let Ok((attempt, committed)) = result.await else { return Committed::Unknown };
+        *self = attempt;
+        committed
+    }
+
+    /// Sends all remaining work and commits. The attempt keeps its results.
+    pub(in crate::transaction) async fn commit(&mut self) -> Committed {
+        let (node, decider, prepared) = match self.prepare().await {
+            Ok(Some(prepared)) => prepared,
+            Ok(None) => return Committed::Yes,
+            Err(abort) => return Committed::No(abort),
+        };
+        let (id, net, began_ns) = (self.id, Rc::clone(self.net()), self.state().cluster.now_ns());
+        let change = self.enlisted(node).mirror.as_mut().map(|mirror| mirror.take_change(decider));
+        let (change, all) = (change.unwrap_or_default(), prepared.iter().flat_map(|(_, own)| own.iter()));
+        let decide = Ask::Decide { id, decider, change, prepared: all.collect(), within_ns: u64::MAX };
+        let answer = match ask(&net, node, decide).await {
+            Answer::Unknown => recall(&net, id, decider, prepared.is_empty(), began_ns).await,
+            answer => answer,
+        };
+        match answer {
+            Answer::Done | Answer::Committed => {}
+            // The prepared participants ask for the outcome.
+            Answer::Unknown => return self.leave(Committed::Unknown),
+            _ => return Committed::No(Abort::Unserved),
+        }
+        // The reply need not wait for this: whatever it lets a client do waits for the prepared partitions.
+        if !prepared.is_empty() {
+            let running = Rc::clone(&self.running);
+            self.net().spawn(Box::pin(async move {
+                if finish(&net, id, prepared, true).await {
+                    net.worker().state.cluster.coordinated.note_known(id, decider);
+                }
+                drop(running);
+            }));
+        }
+        self.leave(Committed::Yes)
+    }
+
+    /// Notes that nothing is left to release.
+    fn leave(&mut self, committed: Committed) -> Committed {
+        self.nodes.values_mut().for_each(|member| (member.held, member.wanted) = Default::default());
+        committed
+    }
+
+    /// The first phase. Returns the decider with its node, and the prepared partitions by node; `None` if nothing has
+    /// changed.
+    async fn prepare(&mut self) -> Result<Option<(NodeId, u8, Vec<(NodeId, PartitionSet)>)>, Abort> {
+        let mut locking = self.nodes_where(|_, member| !member.wanted.is_empty());
+        // The last node to reserve anything can prepare in the same step.
+        let last = locking.pop();
+        for node in locking {
+            self.step(node, End::Continue).await?;
+        }
+        let decider = self.choose_decider(last);
+        let end = End::Prepare { decider: decider.map(|(_, partition)| partition) };
+        self.may_be_prepared = decider.is_some();
+        if let Some(last) = last {
+            self.step(last, end).await?;
+        }
+        // The decision confirms the decider's own reservation.
+        let only_decides = |node: NodeId, member: &Member| {
+            let is_all =
+                |(own, partition)| own == node && member.held == PartitionSet::from_iter([partition]);
+            member.work.is_empty() && !member.changed.is_empty() && decider.is_some_and(is_all)
+        };
+        let others = self.nodes_where(|node, member| Some(node) != last && !only_decides(node, member));
+        self.step_all(&others, end).await?;
+        let is_unchanged = self.nodes.values().all(|member| member.changed.is_empty());
+        let kept = PartitionSet::from_iter(decider.map(|(_, partition)| partition));
+        for member in self.nodes.values_mut() {
+            // All other partitions were released.
+            member.held = member
+                .held
+                .iter()
+                .filter(|own| member.changed.contains(*own) || kept.contains(*own))
+                .collect();
+        }
+        self.may_be_prepared &= !is_unchanged;
+        let prepared = self.nodes.iter().map(|(node, member)| (*node, member.changed.without(&kept)));
+        let prepared = prepared.filter(|(_, partitions)| !partitions.is_empty()).collect();
+        Ok(decider.filter(|_| !is_unchanged).map(|(node, partition)| (node, partition, prepared)))
+    }
+
+    fn nodes_where(&self, holds: impl Fn(NodeId, &Member) -> bool) -> Vec<NodeId> {
+        self.nodes.iter().filter(|(node, member)| holds(**node, member)).map(|(node, _)| *node).collect()
+    }
+
+    /// A partition that has changed or is about to, with its node. It is best on a node other than `last`, whose step
+    /// prepares anyway, and then on this node: either saves a round trip.
+    fn choose_decider(&self, last: Option<NodeId>) -> Option<(NodeId, u8)> {
+        let candidates = self.nodes.iter().filter_map(|(node, member)| {
+            Some((*node, member.changed.iter().chain(member.changing.iter()).next()?))
+        });
+        candidates.min_by_key(|(node, _)| (Some(*node) == last, *node != self.id.node))
+    }
+
+    /// Carries out steps that reserve nothing on several nodes at once.
+    async fn step_all(&mut self, nodes: &[NodeId], end: End) -> Result<(), Abort> {
+        let steps: Vec<_> = nodes.iter().map(|node| self.next_step(*node, end)).collect();
+        let net = Rc::clone(self.net());
+        let members = self.nodes.iter_mut().filter(|(node, _)| nodes.contains(node));
+        let answers =
+            join_all(members.zip(steps).map(|((node, member), step)| member.send(&net, *node, step))).await;
+        nodes.iter().zip(answers).try_for_each(|(node, answer)| self.note_answer(*node, answer))
+    }
+
+    /// Has all changes undone and all partitions released, in the background.
+    pub(super) fn abort(&mut self) {
+        let mut all: Vec<(NodeId, PartitionSet)> = Vec::new();
+        for (node, member) in std::mem::take(&mut self.nodes) {
+            let mut partitions = member.held;
+            // A step whose answer was lost may have reserved these.
+            partitions.extend(&member.wanted);
+            all.extend((!partitions.is_empty()).then_some((node, partitions)));
+        }
+        if all.is_empty() {
+            return;
+        }
+        let (net, id, running) = (Rc::clone(self.net()), self.id, Rc::clone(&self.running));
+        let may_be_prepared = self.may_be_prepared;
+        self.net().spawn(Box::pin(async move {
+            if may_be_prepared {
+                finish(&net, id, all, false).await;
+            } else {
+                // A participant that misses this asks whether the transaction still runs.
+                let release = |(node, partitions): (NodeId, PartitionSet)| {
+                    let release = Ask::Release { id, partitions: partitions.iter().collect() };
+                    within(&net, ANSWER_TIMEOUT, ask(&net, node, release))
+                };
+                join_all(all.into_iter().map(release)).await;
+            }
+            drop(running);
+        }));
+    }
+}
+
+/// Asks the decider until it says what it has answered, or at least the outcome.
+async fn recall(net: &Net, id: TransactionId, decider: u8, is_alone: bool, began_ns: u64) -> Answer {
+    let asking = async {
+        loop {
+            let age_ns = net.worker().state.cluster.now_ns() - began_ns;
+            match ask_primary(net, decider, Ask::Recall { id, decider, is_alone, age_ns }).await {
+                answer @ (Answer::Done | Answer::Committed | Answer::Aborted) => return answer,
+                Answer::Forgotten => return Answer::Unknown,
+                // The decision was lost on its way, or may still arrive. Once the reservation is gone, it is refused.
+                Answer::Undecided => {
+                    ask_primary(net, decider, Ask::Release { id, partitions: vec![decider] }).await;
+                }
+                _ => net.sleep(RETRY_DELAY).await,
+            }
+        }
+    };
+    within(net, OUTCOME_TIMEOUT, asking).await.unwrap_or(Answer::Unknown)
+}
+
+/// Tells the nodes of these partitions the outcome; returns whether all know it. A prepared partition that misses this
+/// asks the decider, or is told by it.
+async fn finish(net: &Net, id: TransactionId, all: Vec<(NodeId, PartitionSet)>, commit: bool) -> bool {
+    let tell = |(node, partitions): (NodeId, PartitionSet)| async move {
+        let finish = Ask::Finish { id, partitions: partitions.iter().collect(), commit };
+        within(net, ANSWER_TIMEOUT, ask(net, node, finish)).await.is_some_and(|answer| answer.is_done())
+            || within(net, OUTCOME_TIMEOUT, finish_later(net, id, partitions, commit)).await.is_some()
+    };
+    join_all(all.into_iter().map(tell)).await.into_iter().all(|knows| knows)
+}
+
+/// Tells the next primaries of partitions, as the last one did not answer. Other requests would wait until they ask by
+/// themselves.
+async fn finish_later(net: &Net, id: TransactionId, partitions: PartitionSet, commit: bool) {
+    for partition in partitions.iter() {
+        while !ask_primary(net, partition, Ask::Finish { id, partitions: vec![partition], commit })
+            .await
+            .is_done()
+        {
+            net.sleep(RETRY_DELAY).await;
+        }
+    }
+}

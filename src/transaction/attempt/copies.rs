@@ -1,0 +1,160 @@
+//! Commands that need values of several nodes, such as SUNIONSTORE or RENAME: the coordinator runs one on scratch
+//! copies of its keys, and has the changes applied to the real ones.
+
+use super::{Abort, Attempt, Pending, Reply, Request};
+use crate::command::engine::call;
+use crate::command::engine::client::Client;
+use crate::command::engine::needs::other_database;
+use crate::command::engine::replay::Replayer;
+use crate::command::keys::{Fetched, Needed, Routed};
+use crate::command::{database, table};
+use crate::state::keyspace::ScratchPartitions;
+use crate::state::partition::PartitionSet;
+use crate::state::recording;
+use crate::state::two_phase::{Ask, CopiedKeys, Output, PartitionChange, Values, Wanted, Work};
+use crate::transaction::ask;
+use shoal_protocol::resp;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// After a command that ran for this long, in ns, other nodes may have taken this worker for dead.
+const LONG_NS: u64 = 1_000_000_000;
+
+/// The result of a run on copies.
+struct Ran {
+    reply: Reply,
+    changes: BTreeMap<u8, PartitionChange>,
+    /// The keys that it lacked. Unless there are none, it has to run again.
+    missed: Needed,
+}
+
+impl Attempt {
+    /// Runs a command on copies of its keys.
+    pub(super) async fn run_on_copies(&mut self, request: Request<'_>) -> Result<Pending, Abort> {
+        let (command, args) = (request.row.command, request.args);
+        let mut needed = Needed::default();
+        if table::is_whole(command) {
+            needed.patterns.push(database::told_of(command, args).unwrap_or(b"*").into());
+        }
+        for spec in command.keys {
+            // If the arguments do not fit the specification, the command itself refuses them.
+            let _ = spec.visit(args, &mut |at| needed.keys.extend(args.get(at).map(Box::from)));
+        }
+        let mut missed = Needed::default();
+        let Ran { reply, changes, .. } = loop {
+            needed.extend(missed);
+            let copies = self.fetch(&request, &needed).await?;
+            let ran = self.run_on_scratch(&request, &needed, &copies);
+            if ran.missed.is_empty() {
+                break ran;
+            }
+            missed = ran.missed;
+        };
+        if reply.nanos > LONG_NS {
+            self.renew_links().await;
+        }
+        for (partition, change) in
+            changes.into_iter().filter(|_| self.would_wait.is_none()).collect::<Vec<_>>()
+        {
+            let (node, _) = self.enlist(PartitionSet::from_iter([partition])).await?[0];
+            let member = self.enlisted(node);
+            member.changing.insert(partition);
+            member.needs_memory |= request.needs_memory;
+            self.queue(node, Work::Apply(partition, change));
+        }
+        Ok(Pending::Ready(reply))
+    }
+
+    /// Runs a command whose keys are known not to exist, or to count for nothing.
+    pub(super) fn run_on_nothing(&mut self, request: Request) -> Pending {
+        Pending::Ready(self.run_on_scratch(&request, &Needed::default(), &[]).reply)
+    }
+
+    /// Copies of what is `needed`, by partition in ascending order.
+    async fn fetch(&mut self, request: &Request<'_>, needed: &Needed) -> Result<Vec<CopiedKeys>, Abort> {
+        let Request { row, args, db, .. } = *request;
+        let mut all: BTreeMap<u8, Wanted> = BTreeMap::new();
+        let keys = needed.keys.iter().map(|key| (db, &**key)).chain(other_database(row.command, args));
+        for (db, key) in keys {
+            all.entry(self.sharding.partition_of(db, key)).or_default().keys.push(key.to_vec());
+        }
+        for pattern in &needed.patterns {
+            let partitions = self.reach(row, args, db);
+            partitions
+                .iter()
+                .for_each(|partition| all.entry(partition).or_default().patterns.push(pattern.to_vec()));
+        }
+        let values = match row.command.name {
+            "xread" | "xreadgroup" => Values::Read(args.iter().map(<[u8]>::to_vec).collect()),
+            _ => Values::Whole,
+        };
+        let named = row.command.named_databases(args, self.state().keyspace.databases());
+        let dbs: Vec<usize> = named.into_iter().map(|(_, other)| other).chain([db]).collect();
+        let (shares, mut slots) = (self.enlist(all.keys().copied().collect()).await?, Vec::new());
+        for (partition, mut wanted) in all {
+            let (node, _) =
+                shares.iter().find(|(_, share)| share.contains(partition)).expect("it was enlisted");
+            (wanted.partition, wanted.reads.db, wanted.reads.no_touch) =
+                (partition, db, self.origin.caller.no_touch);
+            slots.push(self.queue(*node, Work::Copy { wanted, values: values.clone(), dbs: dbs.clone() }));
+        }
+        self.flush(|node| shares.iter().any(|(other, _)| *other == node)).await?;
+        let copies = slots.into_iter().map(|slot| match self.output(slot) {
+            Some(Output::Copies(copies)) => Ok(copies),
+            _ => Err(Abort::Unserved),
+        });
+        copies.collect()
+    }
+
+    fn run_on_scratch(&mut self, request: &Request, needed: &Needed, copies: &[CopiedKeys]) -> Ran {
+        let worker = self.origin.net.worker();
+        let (state, stats, began_ns) = (&*worker.state, worker.stats(), worker.state.cluster.now_ns());
+        // There must be at least one partition to look into.
+        let numbers = copies.iter().map(|copy| copy.partition).chain(copies.is_empty().then_some(0));
+        let scratch = ScratchPartitions::new(numbers, state.keyspace.databases());
+        let mut replayer = Replayer::new(state);
+        for copy in copies {
+            if let Some(guard) = scratch.enter_one(copy.partition) {
+                let loaded = replayer.apply(state, stats, copy.partition, guard, &copy.effects);
+                debug_assert!(loaded.is_ok(), "copies are written by our own kind");
+            }
+        }
+        let mut client = Client::for_participant(state, self.id.node, &self.origin.caller);
+        client.user = Arc::clone(&self.origin.user);
+        (client.db, client.in_script, client.waiting) = (request.db, request.in_script, request.waiting);
+        let mut out = resp::Output::new(request.proto);
+        let ((held, fetched), events) = worker.with_site(&mut client, &mut out, |site| {
+            let mut keys = site.keys(scratch.enter(), Routed::new()).copied(Fetched::new(needed));
+            keys.set_time(self.now_ms);
+            recording(|| {
+                let _written = call::execute(site, request.row, request.args, &mut keys);
+                keys.into_copies()
+            })
+        });
+        let mut changes = BTreeMap::new();
+        for (number, mut copy) in held {
+            let (effects, keys) = copy.replication.take().map(|own| own.into_effects()).unwrap_or_default();
+            if !effects.is_empty() {
+                let client = self.origin.caller.client;
+                changes
+                    .insert(number, PartitionChange { effects, keys, client, ..PartitionChange::default() });
+            }
+        }
+        for event in events {
+            if let Some(change) = changes.get_mut(&self.sharding.partition_of(event.db, &event.key)) {
+                change.events.push(event);
+            }
+        }
+        self.would_wait = client.would_wait.take();
+        let reply = Reply { bytes: out.take_bytes(), nanos: state.cluster.now_ns() - began_ns };
+        Ran { reply, changes, missed: fetched.into_missed() }
+    }
+
+    /// Lets the links to all members fail that have ended while this worker was busy, so that the next step gets new
+    /// ones.
+    async fn renew_links(&self) {
+        for node in self.nodes.keys() {
+            ask(self.net(), *node, Ask::Release { id: self.id, partitions: Vec::new() }).await;
+        }
+    }
+}

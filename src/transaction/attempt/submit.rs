@@ -1,0 +1,230 @@
+//! Turns a command of a transaction into work for the nodes of its keys, and their results into its reply.
+//!
+//! Most commands go to one node as they are. Those that Redis defines key by key (MGET, DEL, ...) are split, and those
+//! on the whole keyspace go to all nodes. Pops and moves are taken apart (`moves.rs`). Only the rest needs values here
+//! (`copies.rs`).
+
+use super::{Abort, Attempt, Shares, Slot};
+use crate::cluster::metadata::NodeId;
+use crate::command::engine::client::Waiting;
+use crate::command::engine::merge::{self, Scanned};
+use crate::command::engine::needs::reach;
+use crate::command::table::{self, Row};
+use crate::command::{Merge, Spread, database, flag, scan};
+use crate::state::partition::{PartitionSet, partition_of};
+use crate::state::two_phase::{Call, Expect, Output, Work};
+use shoal_protocol::resp::{Args, OwnedArgs, Proto};
+
+/// A command of a transaction.
+#[derive(Clone, Copy)]
+pub(in crate::transaction) struct Request<'a> {
+    pub row: &'static Row,
+    pub args: Args<'a>,
+    pub db: usize,
+    pub proto: Proto,
+    pub expect: Expect,
+    pub in_script: bool,
+    /// Whether it is refused by a node that is out of memory.
+    pub needs_memory: bool,
+    /// What it does if it would block.
+    pub waiting: Waiting,
+}
+
+/// The reply to a command, and how long that has run.
+#[derive(Clone, Default)]
+pub(in crate::transaction) struct Reply {
+    pub bytes: Vec<u8>,
+    pub nanos: u64,
+}
+
+/// A reply that may have yet to arrive.
+pub(in crate::transaction) enum Pending {
+    Ready(Reply),
+    /// The reply of one node.
+    Sent(Slot),
+    /// The replies of several nodes, each with the places of its keys among all.
+    Split(Merge, Proto, Vec<(Slot, Vec<usize>)>),
+    /// Nobody wants it.
+    Unwanted,
+}
+
+impl Pending {
+    /// The reply with these `bytes`, which no node has to be asked for.
+    pub(in crate::transaction) fn of(bytes: Vec<u8>) -> Pending {
+        Pending::Ready(Reply { bytes, nanos: 0 })
+    }
+}
+
+impl Attempt {
+    /// All partitions that a request may use.
+    pub(in crate::transaction) fn reach(&self, row: &Row, args: Args, db: usize) -> PartitionSet {
+        reach(self.sharding, db, self.state().keyspace.databases(), row.command, args)
+    }
+
+    /// The partitions that a request is certain to use: SORT finds out which ones its patterns need.
+    pub(in crate::transaction) fn certain_reach(&self, row: &Row, args: Args, db: usize) -> PartitionSet {
+        match row.command.keys.iter().any(|spec| spec.is_open(args)) {
+            true => PartitionSet::from_iter([self.sharding.partition_of(db, &args[1])]),
+            false => self.reach(row, args, db),
+        }
+    }
+
+    /// Has a command on keys run after all that were submitted before.
+    pub(in crate::transaction) async fn submit(&mut self, request: Request<'_>) -> Result<Pending, Abort> {
+        let (command, args) = (request.row.command, request.args);
+        self.flush_long().await?;
+        let partitions = self.certain_reach(request.row, args, request.db);
+        let mut shares = self.enlist(partitions).await?;
+        self.track(&request);
+        if shares.is_empty() {
+            // The arguments are invalid, and the command says how.
+            shares.push((self.id.node, PartitionSet::default()));
+            self.member(self.id.node).await?;
+        }
+        let is_open =
+            self.sharding.home(request.db).is_none() && command.keys.iter().any(|spec| spec.is_open(args));
+        let is_old = shares.iter().any(|(node, _)| self.nodes[node].mirror.is_some());
+        if is_old || is_open || database::moves_keys(self.sharding, command, args) {
+            return self.run_on_copies(request).await;
+        }
+        match (command.spread, &*shares) {
+            (_, [(node, share)]) if request.waiting == Waiting::Denied => {
+                let slot = self.call(*node, *share, &request, args.into());
+                Ok(if request.expect == Expect::Reply { Pending::Sent(slot) } else { Pending::Unwanted })
+            }
+            (Spread::Keys(stride, merge), _) if (args.len() - 1).is_multiple_of(stride) => {
+                Ok(self.split(request, stride, merge, &shares))
+            }
+            (Spread::Partitions(merge), _) => {
+                // No node begins unless all can.
+                self.flush(|_| false).await?;
+                let parts = shares.iter().map(|(node, share)| (*node, *share, args.into(), Vec::new()));
+                Ok(self.call_each(request, merge, parts.collect()))
+            }
+            (Spread::Cursor, _) => self.scan(request, &shares).await,
+            _ => self.run_apart(request).await,
+        }
+    }
+
+    /// Queues a command for `node`, where it may use these `partitions`.
+    pub(super) fn call(
+        &mut self,
+        node: NodeId,
+        partitions: PartitionSet,
+        request: &Request,
+        args: OwnedArgs,
+    ) -> Slot {
+        let member = self.enlisted(node);
+        member.needs_memory |= request.needs_memory;
+        if table::find(args.as_args()).is_ok_and(|row| row.command.may_change()) {
+            member.changing.extend(&partitions);
+        }
+        let (resp3, Request { db, in_script, expect, .. }) = (request.proto == Proto::Resp3, *request);
+        self.queue(node, Work::Call(Call { db, args, resp3, in_script, expect }))
+    }
+
+    /// Splits a command with `stride` arguments per key by the nodes of its keys.
+    fn split(&mut self, request: Request, stride: usize, merge: Merge, shares: &Shares) -> Pending {
+        let part = |(node, share): &(NodeId, PartitionSet)| {
+            (*node, *share, request.args.first(1).into(), Vec::new())
+        };
+        let mut parts: Vec<(NodeId, PartitionSet, OwnedArgs, Vec<usize>)> = shares.iter().map(part).collect();
+        for (place, at) in (1..request.args.len()).step_by(stride).enumerate() {
+            let partition = self.sharding.partition_of(request.db, &request.args[at]);
+            let found = parts.iter_mut().find(|(_, share, ..)| share.contains(partition));
+            let (_, _, args, places) = found.expect("all keys were enlisted");
+            request.args.from(at).first(stride).iter().for_each(|arg| args.push(arg));
+            places.push(place);
+        }
+        self.call_each(request, merge, parts)
+    }
+
+    fn call_each(
+        &mut self,
+        request: Request,
+        merge: Merge,
+        parts: Vec<(NodeId, PartitionSet, OwnedArgs, Vec<usize>)>,
+    ) -> Pending {
+        // Replies are merged in RESP2.
+        let each = Request { proto: Proto::Resp2, ..request };
+        let slots = parts
+            .into_iter()
+            .map(|(node, share, args, places)| (self.call(node, share, &each, args), places));
+        let slots = slots.collect();
+        if request.expect == Expect::Reply {
+            Pending::Split(merge, request.proto, slots)
+        } else {
+            Pending::Unwanted
+        }
+    }
+
+    /// SCAN: goes on from node to node until it has looked at as many keys as one node would.
+    async fn scan(&mut self, request: Request<'_>, shares: &Shares) -> Result<Pending, Abort> {
+        let each = Request { proto: Proto::Resp2, expect: Expect::Reply, ..request };
+        let (mut scanned, mut args) = (Scanned::default(), OwnedArgs::from(request.args));
+        let mut partition = scan::cursor(&request.args[1]).map_or(0, |cursor| (cursor >> 32).min(255) as u8);
+        loop {
+            let (node, share) =
+                *shares.iter().find(|(_, share)| share.contains(partition)).unwrap_or(&shares[0]);
+            let pending = Pending::Sent(self.call(node, share, &each, args));
+            let reply = self.wait_for(pending).await?;
+            if !scanned.add(&reply.bytes) {
+                return Ok(Pending::Ready(reply));
+            }
+            match scanned.next(request.args) {
+                Some(next) => (partition, args) = next,
+                None => return Ok(Pending::of(scanned.reply(request.proto))),
+            }
+        }
+    }
+
+    /// Records that the client caches the keys which a command is about to read. Their nodes record it for this one.
+    fn track(&self, request: &Request) {
+        let (command, state) = (request.row.command, self.state());
+        let Some(tracker) = self.origin.tracker.as_ref().filter(|_| command.flags.has(flag::READONLY)) else {
+            return;
+        };
+        for spec in command.keys {
+            spec.visit(request.args, &mut |at| {
+                let key = &request.args[at];
+                let own = Some(self.sharding.partition_of(request.db, key)).filter(|own| self.is_here(*own));
+                let mut partition = state.keyspace.enter(own.unwrap_or_else(|| partition_of(key)));
+                state.tracking.remember(&mut partition, key, tracker.reader());
+            });
+        }
+    }
+
+    /// Sends what is needed for a reply, and returns it.
+    pub(in crate::transaction) async fn wait_for(&mut self, pending: Pending) -> Result<Reply, Abort> {
+        match &pending {
+            Pending::Sent(slot) => self.flush(|node| node == slot.node).await?,
+            Pending::Split(_, _, slots) => {
+                self.flush(|node| slots.iter().any(|(slot, _)| slot.node == node)).await?
+            }
+            Pending::Ready(_) | Pending::Unwanted => {}
+        }
+        Ok(self.reply(pending))
+    }
+
+    /// A reply whose work has been done.
+    pub(in crate::transaction) fn reply(&mut self, pending: Pending) -> Reply {
+        let mut take = |slot: Slot| match self.output(slot) {
+            Some(Output::Reply { bytes, nanos }) => Reply { bytes, nanos },
+            _ => {
+                Reply { bytes: b"-ERR the reply of another node cannot be understood\r\n".to_vec(), nanos: 0 }
+            }
+        };
+        match pending {
+            Pending::Ready(reply) => reply,
+            Pending::Sent(slot) => take(slot),
+            Pending::Split(how, proto, slots) => {
+                let replies: Vec<Reply> = slots.iter().map(|(slot, _)| take(*slot)).collect();
+                let nanos = replies.iter().map(|reply| reply.nanos).sum();
+                let places: Vec<&[usize]> = slots.iter().map(|(_, places)| &**places).collect();
+                let answers = replies.into_iter().map(|reply| reply.bytes).collect();
+                Reply { bytes: merge::merge(how, &places, proto, answers), nanos }
+            }
+            Pending::Unwanted => Reply::default(),
+        }
+    }
+}

@@ -1,0 +1,438 @@
+//! Runs a client's request as a distributed transaction, and tries again until it is committed or no node serves its
+//! keys for too long. Time spent running, or waiting for other transactions, has no limit.
+
+use super::attempt::{Abort, Attempt, Committed, Origin, Pending, Reply, Request};
+use super::{Net, RETRY_DELAY, script};
+use crate::cluster::metadata::NodeId;
+use crate::command::engine::call::{self, Site};
+use crate::command::engine::client::{Client, Waiting, Watching, WouldWait};
+use crate::command::engine::distributed::{Distributed, RequestKind, runs_script};
+use crate::command::engine::needs::is_keyless;
+use crate::command::engine::record::{self, Cost};
+use crate::command::engine::{permission, script_run};
+use crate::command::error::{self, CmdError};
+use crate::command::flag;
+use crate::command::keys::Routed;
+use crate::command::pubsub::Message;
+use crate::command::table::{self, Row};
+use crate::state::keyspace::Held;
+use crate::state::partition::PartitionSet;
+use crate::state::tracking::Tracker;
+use crate::state::two_phase::{Caller, Expect, Output as Checked, TransactionId, WatchedKey, Work};
+use crate::state::unix_ms;
+use crate::store::hasher::hash;
+use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+pub(crate) use super::attempt::pop_first;
+
+/// How long attempts may fail for want of a node, in ns.
+const UNSERVED_TIMEOUT_NS: u64 = 10_000_000_000;
+/// How many attempts may fail for want of a node before the time they have run counts as time without one.
+const FREE_FAILURES: u32 = 3;
+
+const TOO_MUCH: CmdError = CmdError::new(
+    "ERR the keys that match the pattern are too large to collect from a node that has not been upgraded yet",
+);
+
+/// How a request ended.
+pub enum Outcome {
+    /// It is committed, or refused, with this reply.
+    Answered(Vec<u8>),
+    /// It would block. Its partitions are still reserved, and the caller has to release them.
+    Waits {
+        /// The transaction that has reserved them.
+        id: TransactionId,
+        /// The partitions, by node.
+        reserved: Vec<(NodeId, Vec<u8>)>,
+        /// How it blocks.
+        request: WouldWait,
+    },
+    /// Nothing was done, as no node served some of these partitions.
+    Unserved(PartitionSet),
+    /// It may or may not be committed.
+    Unknown,
+}
+
+/// The result of a command that has run in an attempt.
+enum Done {
+    /// It ran on this node, and has been counted.
+    Counted(Vec<u8>),
+    /// It has yet to be counted; its error, if any, may have been.
+    Ran { pending: Pending, is_error_counted: bool },
+    /// It was refused with this error.
+    Refused(CmdError),
+}
+
+/// Runs one request of a client.
+pub struct Coordinator<'a> {
+    origin: Rc<Origin>,
+    client: &'a mut Client,
+    proto: Proto,
+    /// The partitions that earlier attempts have needed. The next one reserves them from the start, and in order.
+    learned: PartitionSet,
+    /// Whether scripts go on without waiting for replies that they do not use.
+    writes_behind: bool,
+    /// The replies of the commands that have no keys and cannot be undone, by their place: they run only once.
+    kept: BTreeMap<usize, Vec<u8>>,
+    /// How many commands the monitors have been shown.
+    shown: usize,
+    /// The messages to publish if the present attempt is committed.
+    messages: Vec<Message>,
+}
+
+impl<'a> Coordinator<'a> {
+    /// Prepares a request of `client`, whose reply is in `proto`. `tracker` records what it reads, if it caches that.
+    pub fn new(
+        net: &Net,
+        client: &'a mut Client,
+        proto: Proto,
+        tracker: Option<Arc<Tracker>>,
+    ) -> Coordinator<'a> {
+        let Client { no_touch, imports, .. } = *client;
+        let caller = Caller { client: client.shared.id, no_touch, imports, tracks: tracker.is_some() };
+        let (net, age, user) = (Rc::clone(net), net.unix_ns().max(1), Arc::clone(&client.user));
+        Coordinator {
+            origin: Rc::new(Origin { net, age, caller, user, tracker }),
+            client,
+            proto,
+            learned: PartitionSet::default(),
+            writes_behind: true,
+            kept: BTreeMap::new(),
+            shown: 0,
+            messages: Vec::new(),
+        }
+    }
+
+    /// Runs a command, script or transaction. `has_waited` says that it has been blocked on its keys.
+    pub async fn run(&mut self, request: &Distributed, has_waited: bool) -> Outcome {
+        let net = Rc::clone(&self.origin.net);
+        let (cluster, db) = (&net.worker().state.cluster, self.client.db);
+        // The monitors have seen a request that has waited.
+        self.shown = self.shown.max(has_waited.into());
+        let (mut failures, mut unserved_ns, mut delay) = (0, 0, Duration::from_millis(1));
+        loop {
+            let began_ns = cluster.now_ns();
+            let mut attempt = Attempt::new(Rc::clone(&self.origin));
+            let ended = match cluster.is_closing() {
+                true => Err(Abort::Unserved),
+                false => self.attempt(&mut attempt, request, has_waited).await,
+            };
+            let abort = match ended {
+                Ok(outcome) => return outcome,
+                Err(abort) => abort,
+            };
+            self.client.select(db);
+            self.learned.extend(&attempt.reached);
+            drop(attempt);
+            match abort {
+                Abort::Conflict => net.sleep(Duration::ZERO).await,
+                Abort::Unforeseen => self.writes_behind = false,
+                Abort::NoMemory if self.writes_behind && has_scripts(request) => self.writes_behind = false,
+                Abort::NoMemory => return self.refuse(request, &error::OOM),
+                Abort::TooMuch => return self.refuse(request, &TOO_MUCH),
+                Abort::Slow => return self.refuse(request, &script_run::busy_elsewhere()),
+                Abort::Unserved => {
+                    failures += 1;
+                    let counted_from_ns = if failures > FREE_FAILURES { began_ns } else { cluster.now_ns() };
+                    net.sleep(delay).await;
+                    delay = RETRY_DELAY.min(delay * 2);
+                    unserved_ns += cluster.now_ns() - counted_from_ns;
+                    let timeout = Duration::from_nanos(UNSERVED_TIMEOUT_NS);
+                    if unserved_ns > UNSERVED_TIMEOUT_NS && !cluster.has_stood_still_within(timeout) {
+                        return Outcome::Unserved(self.learned);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn attempt(
+        &mut self,
+        attempt: &mut Attempt,
+        request: &Distributed,
+        has_waited: bool,
+    ) -> Result<Outcome, Abort> {
+        let declared = self.declared(attempt, request);
+        let mut planned = self.learned;
+        planned.extend(&declared);
+        attempt.plan(planned).await?;
+        self.messages.clear();
+        if !watches_hold(attempt, &request.watching).await? {
+            let mut out = Output::new(self.proto);
+            out.null_array();
+            return Ok(self.conclude(request, out.take_bytes(), 0));
+        }
+        let mut all = Vec::with_capacity(request.requests.len());
+        for (place, (row, args)) in request.requests.iter().enumerate() {
+            let blocks = request.may_wait().then_some(Waiting::Noted { waited: has_waited });
+            all.push(self.run_one(attempt, place, row, args, blocks.unwrap_or(Waiting::Denied)).await?);
+        }
+        if let Some(request) = attempt.would_wait.take() {
+            return Ok(Outcome::Waits {
+                id: attempt.id,
+                reserved: attempt.take().into_reservations(),
+                request,
+            });
+        }
+        // Only a request that may block ends with its client's connection.
+        match if request.may_wait() { attempt.commit_detached().await } else { attempt.commit().await } {
+            Committed::Yes => {}
+            Committed::No(abort) => return Err(abort),
+            Committed::Unknown if request.changes_nothing() => return Err(Abort::Unserved),
+            Committed::Unknown => return Ok(Outcome::Unknown),
+        }
+        let state = Arc::clone(&self.origin.net.worker().state);
+        self.messages.drain(..).for_each(|message| message.publish(&state));
+        self.client.written.extend(&attempt.reached.iter().filter(|_| !request.changes_nothing()).collect());
+        Ok(self.answer(attempt, request, all))
+    }
+
+    /// The partitions that the commands and watches of a request name.
+    fn declared(&self, attempt: &Attempt, request: &Distributed) -> PartitionSet {
+        let (state, watching) = (&self.origin.net.worker().state, &request.watching);
+        let own = watching.keys.iter().map(|(db, key)| (*db, &**key));
+        let watched = own.chain(watching.elsewhere.iter().map(|watched| (watched.db, &*watched.key)));
+        let mut all: PartitionSet = watched.map(|(db, key)| attempt.sharding.partition_of(db, key)).collect();
+        let mut db = self.client.db;
+        for (row, args) in &request.requests {
+            all.extend(&attempt.certain_reach(row, args.as_args(), db));
+            db = call::selected(state, row.command, args.as_args()).unwrap_or(db);
+        }
+        all
+    }
+
+    /// Runs the command at `place` of the request.
+    async fn run_one(
+        &mut self,
+        attempt: &mut Attempt,
+        place: usize,
+        row: &'static Row,
+        owned: &OwnedArgs,
+        waiting: Waiting,
+    ) -> Result<Done, Abort> {
+        let (command, args) = (row.command, owned.as_args());
+        let is_new = place >= self.shown;
+        self.shown = self.shown.max(place + 1);
+        if let Err(why) = self.with_site(|site| permission::admit_queued(site, row, args)) {
+            return Ok(Done::Refused(why));
+        }
+        if is_keyless(command) {
+            return self.run_here(place, row, args).await.map(Done::Counted);
+        }
+        if is_new {
+            self.with_site(|site| record::passed_on(site, row, args));
+        }
+        if runs_script(command) {
+            return self.run_script(attempt, row, owned).await;
+        }
+        let (db, proto, needs_memory) = (self.client.db, self.proto, command.flags.has(flag::DENYOOM));
+        let request =
+            Request { row, args, db, proto, expect: Expect::Reply, in_script: false, needs_memory, waiting };
+        Ok(Done::Ran { pending: attempt.submit(request).await?, is_error_counted: false })
+    }
+
+    async fn run_script(
+        &mut self,
+        attempt: &mut Attempt,
+        row: &'static Row,
+        args: &OwnedArgs,
+    ) -> Result<Done, Abort> {
+        let state = Arc::clone(&self.origin.net.worker().state);
+        let mut client = Client::new(Arc::clone(&self.client.shared), Arc::clone(&self.client.user));
+        (client.db, client.script_oom, client.authenticated) = (self.client.db, self.client.script_oom, true);
+        // The monitors have been shown the script.
+        client.is_proxy = true;
+        let (declared, before) =
+            (attempt.reach(row, args.as_args(), client.db), std::mem::take(&mut attempt.reached));
+        let ran = script::run(attempt, client, (row, args.clone()), self.proto, self.writes_behind).await;
+        let has_wandered = !declared.includes(&attempt.reached);
+        attempt.reached.extend(&before);
+        // A failed script may have stopped before it reached an undeclared key.
+        let is_known = has_wandered || ran.as_ref().is_ok_and(|ran| !ran.reply.bytes.starts_with(b"-"));
+        if let Some(called) = Distributed::called(row, args.as_args()).filter(|_| is_known) {
+            state.scripts.note_wandering(called, has_wandered);
+        }
+        let ran = ran?;
+        self.messages.extend(ran.messages);
+        Ok(Done::Ran { pending: Pending::Ready(ran.reply), is_error_counted: ran.is_error_counted })
+    }
+
+    /// Runs a command without keys on this node.
+    async fn run_here(&mut self, place: usize, row: &'static Row, args: Args<'_>) -> Result<Vec<u8>, Abort> {
+        if let Some(reply) = self.kept.get(&place) {
+            return Ok(reply.clone());
+        }
+        let worker = Rc::clone(self.origin.net.worker());
+        let (scripts, is_whole) = (&worker.state.scripts, table::is_whole(row.command));
+        let _claim = loop {
+            // A command that visits partitions would block this worker while a script holds one.
+            if !is_whole && !row.command.flags.has(flag::SCRIPT) {
+                break None;
+            }
+            match scripts.try_claim() {
+                Some(claim) => break Some(claim),
+                None if scripts.is_busy() => return Err(Abort::Slow),
+                None => self.origin.net.give_way().await,
+            }
+        };
+        let (mut out, was) =
+            (Output::new(self.proto), std::mem::replace(&mut self.client.waiting, Waiting::Denied));
+        let messages = worker.with_site(self.client, &mut out, |site| {
+            let mut keys = site.keys(Held::new(), Routed::new());
+            keys.coordinate(None);
+            call::run(site, row, args, &mut keys);
+            keys.take_messages()
+        });
+        (self.client.waiting, self.proto) = (was, out.proto);
+        let reply = out.take_bytes();
+        if messages.is_empty() && row.command.name != "select" {
+            self.kept.insert(place, reply.clone());
+        }
+        self.messages.extend(messages);
+        Ok(reply)
+    }
+
+    /// Counts the commands of a committed request, and puts its reply together.
+    fn answer(&mut self, attempt: &mut Attempt, request: &Distributed, all: Vec<Done>) -> Outcome {
+        let (mut out, mut nanos) = (Output::new(self.proto), 0);
+        if request.kind == RequestKind::Transaction {
+            out.array(all.len());
+        }
+        for (done, (row, args)) in all.into_iter().zip(&request.requests) {
+            match done {
+                Done::Counted(reply) => out.raw(&reply),
+                Done::Refused(why) => {
+                    out.error(why.text());
+                    self.with_site(|site| record::refused(site, row, &why));
+                }
+                Done::Ran { pending, is_error_counted } => {
+                    let Reply { bytes, nanos: own } = attempt.reply(pending);
+                    self.with_site(|site| {
+                        record::answered(site, row, args.as_args(), &bytes, own, is_error_counted)
+                    });
+                    if request.kind == RequestKind::Single {
+                        return Outcome::Answered(bytes);
+                    }
+                    out.raw(&bytes);
+                    nanos += own;
+                }
+            }
+        }
+        self.conclude(request, out.take_bytes(), nanos)
+    }
+
+    /// Counts the EXEC of a transaction, which has this reply.
+    fn conclude(&mut self, request: &Distributed, reply: Vec<u8>, nanos: u64) -> Outcome {
+        if request.kind == RequestKind::Transaction {
+            let (row, args) = exec();
+            let cost = Cost { nanos, reply: reply.len() };
+            self.with_site(|site| {
+                record::count(site, row, cost);
+                record::ran(site, row, args.as_args(), cost);
+            });
+        }
+        Outcome::Answered(reply)
+    }
+
+    /// Answers a request that has not run.
+    fn refuse(&mut self, request: &Distributed, why: &CmdError) -> Outcome {
+        let (row, why) = match (request.kind, request.requests.first()) {
+            (RequestKind::Single, Some((row, _))) => (*row, why.clone()),
+            _ => (exec().0, error::exec_refused(why)),
+        };
+        self.with_site(|site| record::refused(site, row, &why));
+        Outcome::Answered([b"-", why.text(), b"\r\n"].concat())
+    }
+
+    fn with_site<R>(&mut self, work: impl FnOnce(&mut Site) -> R) -> R {
+        self.origin.net.worker().with_site_in_batch(self.client, &mut Output::new(self.proto), work)
+    }
+
+    /// Reserves all partitions of all nodes, if the databases `dbs` are empty then. They stay reserved until the result
+    /// is dropped; an error says why they are not.
+    pub(crate) async fn freeze_empty(&mut self, dbs: &[usize]) -> Result<impl Sized + use<>, String> {
+        let args = OwnedArgs::from_iter([b"DBSIZE".as_slice()]);
+        let (args, row) = (args.as_args(), table::find(args.as_args()).expect("a command"));
+        loop {
+            let mut attempt = Attempt::new(Rc::clone(&self.origin));
+            let frozen = async {
+                attempt.plan(PartitionSet::ALL).await?;
+                if attempt.has_old_member() {
+                    return Ok(Err("not all nodes have been upgraded yet".to_string()));
+                }
+                attempt.flush(|_| true).await?;
+                for db in dbs.iter().copied() {
+                    let (proto, expect, waiting) = (Proto::Resp2, Expect::Reply, Waiting::Denied);
+                    let request = Request {
+                        row,
+                        args,
+                        db,
+                        proto,
+                        expect,
+                        in_script: false,
+                        needs_memory: false,
+                        waiting,
+                    };
+                    let pending = attempt.submit(request).await?;
+                    if attempt.wait_for(pending).await?.bytes != b":0\r\n" {
+                        return Ok(Err(crate::state::keyspace::not_empty(db)));
+                    }
+                }
+                Ok(Ok(()))
+            };
+            match frozen.await {
+                Ok(result) => return result.map(|()| attempt),
+                Err(Abort::Conflict) => self.origin.net.sleep(Duration::ZERO).await,
+                Err(Abort::Slow) => return Err("a script is running".to_string()),
+                Err(_) => return Err("not all partitions are served; see CLUSTER STATUS".to_string()),
+            }
+        }
+    }
+}
+
+fn has_scripts(request: &Distributed) -> bool {
+    request.requests.iter().any(|(row, _)| runs_script(row.command))
+}
+
+/// EXEC, and its row.
+fn exec() -> (&'static Row, OwnedArgs) {
+    let args = OwnedArgs::from_iter([b"EXEC".as_slice()]);
+    (table::find(args.as_args()).expect("a command"), args)
+}
+
+/// Reserves all that is planned if any key is watched; returns whether none has changed.
+async fn watches_hold(attempt: &mut Attempt, watching: &Watching) -> Result<bool, Abort> {
+    if watching.keys.is_empty() && watching.elsewhere.is_empty() {
+        return Ok(true);
+    }
+    let mut by_partition: BTreeMap<u8, Vec<WatchedKey>> = BTreeMap::new();
+    for watched in &watching.elsewhere {
+        by_partition
+            .entry(attempt.sharding.partition_of(watched.db, &watched.key))
+            .or_default()
+            .push(watched.clone());
+    }
+    let mut slots = Vec::new();
+    for (partition, watched) in by_partition {
+        let (node, _) = attempt.enlist(PartitionSet::from_iter([partition])).await?[0];
+        slots.push(attempt.queue(node, Work::Check(partition, watched)));
+    }
+    attempt.flush(|_| true).await?;
+    let keyspace = &attempt.origin.net.worker().state.keyspace;
+    let holds_here = |(db, key): &(usize, Box<[u8]>)| {
+        // If the partition of a key watched here has moved, the key may have changed there.
+        let partition = attempt.sharding.partition_of(*db, key);
+        attempt.is_here(partition)
+            && !keyspace.enter(partition).dbs[*db]
+                .find(hash(key), key)
+                .is_some_and(|entry| entry.is_expired(unix_ms()))
+    };
+    Ok(watching.keys.iter().all(holds_here)
+        && !watching.changed.load(Ordering::Relaxed)
+        && slots.into_iter().all(|slot| attempt.output(slot) == Some(Checked::Unchanged(true))))
+}

@@ -1,0 +1,96 @@
+//! Distributed transactions: commands, `MULTI` and scripts on keys of several partitions, with strict two-phase
+//! locking and two-phase commit.
+//!
+//! The client's node is the [`coordinator`]. It sends each command to the node of its keys, the [`participant`], which
+//! reserves their partitions and runs it in place, undoably. A script waits on its own stack meanwhile. Of two
+//! transactions that want each other's partitions, the younger one gives up and starts again with its old age, so in
+//! the end it wins ("wait-die"). `state/two_phase.rs` defines the messages, and why the commit is safe.
+//!
+//! Sockets and timers are behind [`Network`], so the simulation runs this very code.
+
+mod attempt;
+pub mod coordinator;
+pub mod participant;
+mod script;
+
+use crate::cluster::metadata::NodeId;
+use crate::state::two_phase::{Answer, Ask};
+use crate::worker::Worker;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+/// The first version of the protocol between nodes that has [steps](Ask::Step).
+pub const STEPS_SINCE_VERSION: u16 = 6;
+/// How long a message may take that a participant answers at once, and that can be sent again.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before another attempt to reach a partition's primary.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// Something to wait for.
+pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
+/// The other nodes and the time, as one worker has them.
+pub trait Network {
+    /// The worker.
+    fn worker(&self) -> &Rc<Worker>;
+    /// The version of the protocol that another node speaks; `None` if it cannot be reached.
+    fn version(&self, node: NodeId) -> Task<'_, Option<u16>>;
+    /// Asks another node, and waits for as long as that may still answer. The answer is [`Answer::Elsewhere`] if the
+    /// message was not sent, and [`Answer::Unknown`] if none came.
+    fn send(&self, node: NodeId, ask: Ask) -> Task<'_, Answer>;
+    /// Waits; with no duration, only until other tasks have had a turn.
+    fn sleep(&self, duration: Duration) -> Task<'_, ()>;
+    /// Lets others run before another try to lock a partition.
+    fn give_way(&self) -> Task<'_, ()>;
+    /// Runs a task in the background.
+    fn spawn(&self, task: Task<'static, ()>);
+    /// The Unix time in ns, which orders transactions by age. It need not be right.
+    fn unix_ns(&self) -> u64;
+}
+
+/// A worker's network.
+pub type Net = Rc<dyn Network>;
+
+/// Asks a node, which may be this one.
+async fn ask(net: &Net, node: NodeId, what: Ask) -> Answer {
+    if node == net.worker().state.cluster.me() {
+        participant::answer(net, what).await
+    } else {
+        net.send(node, what).await
+    }
+}
+
+/// Asks the primary of `partition` something that may be asked again; the answer is [`Answer::Unknown`] if there is
+/// none in time.
+pub(crate) async fn ask_primary(net: &Net, partition: u8, what: Ask) -> Answer {
+    let Some(node) = net.worker().state.cluster.map().primary(partition) else { return Answer::Elsewhere };
+    within(net, ANSWER_TIMEOUT, ask(net, node, what)).await.unwrap_or(Answer::Unknown)
+}
+
+/// The result of `work`, unless that takes longer than `limit`.
+async fn within<T>(net: &Net, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    let (mut work, mut timer) = (pin!(work), None);
+    poll_fn(|task| match work.as_mut().poll(task) {
+        Poll::Ready(result) => Poll::Ready(Some(result)),
+        Poll::Pending => timer.get_or_insert_with(|| net.sleep(limit)).as_mut().poll(task).map(|()| None),
+    })
+    .await
+}
+
+/// Waits for several things at once.
+async fn join_all<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
+    let mut all: Vec<_> = all.map(|work| (Box::pin(work), None)).collect();
+    poll_fn(|task| {
+        for (work, result) in all.iter_mut().filter(|(_, result)| result.is_none()) {
+            if let Poll::Ready(ready) = work.as_mut().poll(task) {
+                *result = Some(ready);
+            }
+        }
+        if all.iter().all(|(_, result)| result.is_some()) { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    all.into_iter().filter_map(|(_, result)| result).collect()
+}

@@ -1,0 +1,162 @@
+//! Ends distributed transactions whose coordinator has fallen silent, and has old decisions forgotten.
+
+use super::answer;
+use crate::cluster::metadata::NodeId;
+use crate::state::partition::PartitionSet;
+use crate::state::two_phase::{
+    ASK_OUTCOME_DELAY_NS, Answer, Ask, COORDINATOR_TIMEOUT_NS, FORGET_DELAY_NS, TELL_OUTCOME_DELAY_NS,
+    TransactionId,
+};
+use crate::transaction::{ANSWER_TIMEOUT, Net, STEPS_SINCE_VERSION, ask, ask_primary, join_all, within};
+use crate::worker::Worker;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How often this node looks for transactions that nothing was heard of for a while.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+/// The age of a reservation from which on its coordinator is asked whether it still needs it, in ns.
+const ASK_COORDINATOR_DELAY_NS: u64 = 200_000_000;
+/// How long a coordinator that the cluster takes for alive may leave that question open, in ns.
+const SILENCE_TIMEOUT_NS: u64 = 10_000_000_000;
+
+/// Transactions that nothing was heard of for a while.
+#[derive(Default)]
+struct Overdue {
+    /// Those that hold reservations without a time limit.
+    reserved: BTreeMap<TransactionId, PartitionSet>,
+    /// Prepared partitions, with the transaction and its decider.
+    prepared: Vec<(u8, TransactionId, u8)>,
+    /// Decisions: decider, transaction, prepared partitions, whether the decision may be forgotten.
+    decisions: Vec<(u8, TransactionId, Vec<u8>, bool)>,
+}
+
+/// Ends reservations that nobody needs, asks for the outcome of prepared transactions, and announces decisions, as long
+/// as the node runs.
+pub async fn keep(net: Net) {
+    // The transactions whose coordinators are being asked.
+    let asked = Rc::new(RefCell::new(BTreeSet::new()));
+    loop {
+        net.sleep(SWEEP_INTERVAL).await;
+        if !net.worker().state.cluster.is_on() {
+            continue;
+        }
+        have_forgotten(&net);
+        let overdue = look_through(net.worker());
+        for (id, partitions) in overdue.reserved.into_iter().filter(|(id, _)| asked.borrow_mut().insert(*id))
+        {
+            let (own, asked) = (Rc::clone(&net), Rc::clone(&asked));
+            net.spawn(Box::pin(async move {
+                check_reservation(&own, id, partitions).await;
+                asked.borrow_mut().remove(&id);
+            }));
+        }
+        for (number, id, decider) in overdue.prepared {
+            let commit = match ask_primary(&net, decider, Ask::Outcome { id, decider }).await {
+                Answer::Committed => true,
+                Answer::Aborted => false,
+                _ => continue,
+            };
+            answer(&net, Ask::Finish { id, partitions: vec![number], commit }).await;
+        }
+        for (decider, id, prepared, may_forget) in overdue.decisions {
+            let mut all_know = true;
+            for number in prepared {
+                let finish = Ask::Finish { id, partitions: vec![number], commit: true };
+                all_know &= ask_primary(&net, number, finish).await.is_done();
+            }
+            if all_know && may_forget {
+                answer(&net, Ask::Forget { id, decider }).await;
+            }
+        }
+    }
+}
+
+/// Releases the `partitions` of `id` unless its coordinator says that it still runs.
+async fn check_reservation(net: &Net, id: TransactionId, partitions: PartitionSet) {
+    let state = &net.worker().state;
+    let began_ns = state.cluster.now_ns();
+    let is_slow = loop {
+        match within(net, ANSWER_TIMEOUT, ask(net, id.node, Ask::IsRunning(id))).await {
+            Some(Answer::Done) => break false,
+            Some(Answer::Slow) => break true,
+            Some(Answer::Elsewhere | Answer::Unknown) | None
+                if state.cluster.now_ns() - began_ns < SILENCE_TIMEOUT_NS =>
+            {
+                net.sleep(SWEEP_INTERVAL).await;
+            }
+            _ => {
+                return drop(answer(net, Ask::Release { id, partitions: partitions.iter().collect() }).await);
+            }
+        }
+    };
+    for mut partition in partitions.iter().filter_map(|number| state.keyspace.try_enter(number)) {
+        partition.with_ledger(|ledger| ledger.note_slow(id, is_slow));
+    }
+}
+
+/// Tells the deciders of the transactions that were coordinated here, and that all participants know the outcome of.
+fn have_forgotten(net: &Net) {
+    let cluster = &net.worker().state.cluster;
+    let (map, mut by_node) = (cluster.map(), BTreeMap::<NodeId, Vec<_>>::new());
+    for (id, decider) in cluster.coordinated.take_known() {
+        map.primary(decider)
+            .into_iter()
+            .for_each(|node| by_node.entry(node).or_default().push((id, decider)));
+    }
+    for (node, all) in by_node {
+        let (own, is_here) = (Rc::clone(net), node == cluster.me());
+        net.spawn(Box::pin(async move {
+            if is_here || own.version(node).await >= Some(STEPS_SINCE_VERSION) {
+                return drop(ask(&own, node, Ask::ForgetAll(all)).await);
+            }
+            let each = all.into_iter().map(|(id, decider)| own.send(node, Ask::Forget { id, decider }));
+            join_all(each).await;
+        }));
+    }
+}
+
+fn look_through(worker: &Worker) -> Overdue {
+    let state = &worker.state;
+    let now_ns = state.cluster.now_ns();
+    let (mut overdue, mut ready) = (Overdue::default(), Vec::new());
+    // Leave transactions to their coordinator for longer while it is alive.
+    let map = state.cluster.map();
+    let limit_ns =
+        |id: TransactionId, ns: u64| if map.serves(id.node) { ns.max(COORDINATOR_TIMEOUT_NS) } else { ns };
+    for number in 0..=u8::MAX {
+        let Some(mut partition) = state.keyspace.try_enter(number) else { continue };
+        if partition.ledger().is_none() {
+            continue;
+        }
+        let is_led = partition.is_led();
+        if partition.with_ledger(|ledger| ledger.expire(now_ns, |node| map.is_up(node))) {
+            state.cluster.note_release();
+        }
+        if !is_led {
+            continue;
+        }
+        partition.with_ledger(|ledger| {
+            ready.extend(ledger.take_deferred());
+            let open = ledger.holder().filter(|holder| (1..u64::MAX).contains(&holder.age));
+            if let Some(old) =
+                open.filter(|own| now_ns.saturating_sub(own.since_ns) > ASK_COORDINATOR_DELAY_NS)
+            {
+                overdue.reserved.entry(old.id).or_default().insert(number);
+            }
+            let prepared = ledger.prepared();
+            let prepared =
+                prepared.filter(|p| now_ns.saturating_sub(p.since_ns) > limit_ns(p.id, ASK_OUTCOME_DELAY_NS));
+            overdue.prepared.extend(prepared.map(|p| (number, p.id, p.decider)));
+            for (id, decision) in ledger.decisions() {
+                let age_ns = now_ns.saturating_sub(decision.since_ns);
+                if age_ns > limit_ns(id, TELL_OUTCOME_DELAY_NS) {
+                    overdue.decisions.push((number, id, decision.prepared.clone(), age_ns > FORGET_DELAY_NS));
+                }
+            }
+        });
+    }
+    worker.serve(ready);
+    overdue
+}

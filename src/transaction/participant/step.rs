@@ -1,0 +1,312 @@
+//! Carries out a step of a transaction: waits for its partitions, reserves them, and does its work in place.
+
+use super::copy::{copy_keys, touch_keys, wanted_of};
+use super::{Participant, is_unchanged, led};
+use crate::command::engine::call::{self, Site};
+use crate::command::engine::client::Client;
+use crate::command::engine::needs::reach;
+use crate::command::engine::replay::Replayer;
+use crate::command::keys::Routed;
+use crate::command::tracking::Tracked;
+use crate::command::{dump, table};
+use crate::state::access::AccessClock;
+use crate::state::effect;
+use crate::state::keyspace::Held;
+use crate::state::partition::{DbKey, Partition, PartitionSet};
+use crate::state::two_phase::{
+    Answer, Call, CopiedKeys, End, Expect, Output, PartitionChange, Step, Stepped, TransactionId, Values,
+    Wanted, Work,
+};
+use crate::transaction::{Net, within};
+use shoal_protocol::resp::{self, Proto};
+use std::time::Duration;
+
+/// Delay before the first in the queue looks at its partitions again, unless one is released before.
+const FIRST_DELAY: Duration = Duration::from_millis(1);
+/// Delay before the others do, to notice that they wait in vain.
+const QUEUED_DELAY: Duration = Duration::from_millis(50);
+
+/// What keeps a step from reserving its partitions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    /// A younger transaction, or one that waits for nobody.
+    Younger,
+    /// An older transaction, or something else that may be waiting for this one.
+    Older,
+}
+
+/// Reserves the partitions that `step` wants; an error is the answer to it.
+pub(super) async fn reserve(net: &Net, step: &Step) -> Result<(), Answer> {
+    if step.wanted.is_empty() {
+        return Ok(());
+    }
+    let worker = net.worker();
+    let cluster = &worker.state.cluster;
+    let place = cluster.reserving.join_by_age(step.id, step.age, step.wanted);
+    let mut behind_older_since_ns = None;
+    loop {
+        let (releases, is_first) = (cluster.releases(), place.is_first());
+        let obstacle = match Participant::new(worker).try_reserve(step, is_first) {
+            None => {
+                net.give_way().await;
+                continue;
+            }
+            Some(result) => result?,
+        };
+        let now_ns = cluster.now_ns();
+        let mut delay = if is_first { FIRST_DELAY } else { QUEUED_DELAY };
+        match obstacle {
+            None => return Ok(()),
+            Some(Obstacle::Younger) => behind_older_since_ns = None,
+            Some(Obstacle::Older) => {
+                let waited_ns = now_ns - *behind_older_since_ns.get_or_insert(now_ns);
+                let left_ns = step.patience_ns.checked_sub(waited_ns).filter(|left_ns| *left_ns > 0);
+                delay = delay.min(Duration::from_nanos(left_ns.ok_or(Answer::Busy)?));
+            }
+        }
+        if is_first {
+            within(net, delay, cluster.released(releases)).await;
+        } else {
+            within(net, delay, place.turn()).await;
+        }
+    }
+}
+
+impl<'w> Participant<'w> {
+    /// Reserves the partitions of a step unless there is an obstacle; `None` if one is locked.
+    fn try_reserve(&self, step: &Step, is_first: bool) -> Option<Result<Option<Obstacle>, Answer>> {
+        let (state, now_ns) = (self.state(), self.now_ns());
+        let mut held = self.enter(step.wanted.iter())?;
+        // If the transaction ends later, its release waits for the locks held here.
+        if state.cluster.reserving.is_cancelled(step.id) {
+            return Some(Err(Answer::Refused));
+        }
+        if !self.serves(&mut held) {
+            return Some(Err(Answer::Elsewhere));
+        }
+        let is_held_back = step.held.is_empty() && state.cluster.reserving.is_held_back(now_ns);
+        let mut obstacle = (!is_first || is_held_back).then_some(Obstacle::Older);
+        for (_, partition) in &held {
+            let holder = partition.ledger().and_then(|ledger| ledger.holder());
+            if partition.is_paused || holder.is_some_and(|holder| holder.is_slow) {
+                return Some(Err(Answer::Slow));
+            }
+            let is_closing = partition.replication.as_ref().is_some_and(|own| own.is_closing);
+            let by_age =
+                holder.map(|holder| if holder.age > step.age { Obstacle::Younger } else { Obstacle::Older });
+            obstacle = obstacle.max(by_age).max(is_closing.then_some(Obstacle::Older));
+        }
+        for (number, partition) in held.iter_mut().filter(|_| obstacle.is_none()) {
+            let epoch = led(partition).map_or(0, |own| own.epoch);
+            partition.with_ledger(|ledger| ledger.reserve_open(step.id, epoch, now_ns, step.age));
+            partition.begin_undoable(*number, Some(step.id));
+        }
+        Some(Ok(obstacle))
+    }
+
+    /// Does the work of a step whose partitions are reserved, for `client`.
+    pub(super) fn work(&mut self, step: Step, mut client: Client, waited_ns: u64) -> Answer {
+        let (worker, stats) = (self.worker, self.worker.stats());
+        let (hits, misses) = (stats.hits.get(), stats.misses.get());
+        let mut held = step.held;
+        held.extend(&step.wanted);
+        let mut stepped = Stepped { waited_ns, ..Stepped::default() };
+        let done = worker.with_site(&mut client, &mut resp::Output::default(), |site| {
+            stepped.now_ms = step.now_ms.unwrap_or(site.clock.unix_ms);
+            let mut running = Running { participant: self, site, id: step.id, held, stepped: &mut stepped };
+            step.work.into_iter().try_for_each(|work| running.work(work))
+        });
+        // They count at the client's node.
+        (stepped.hits, stepped.misses) = (stats.hits.lower_to(hits), stats.misses.lower_to(misses));
+        let done = match step.end {
+            End::Prepare { decider } if done.is_some() => {
+                self.prepare_all(step.id, held, decider, step.caller.client)
+            }
+            _ => done.map(|()| stepped.changed),
+        };
+        match done {
+            Some(changed) => Answer::Stepped(Stepped { changed, ..stepped }),
+            None if stepped.has_failed => Answer::Stepped(stepped),
+            None => Answer::Refused,
+        }
+    }
+
+    /// Locks partitions that `id` has reserved; `None` if it has lost one. Others hold them only to see that.
+    fn enter_own(&self, id: TransactionId, partitions: PartitionSet) -> Option<Held<'w>> {
+        let held = loop {
+            match self.enter(partitions.iter()) {
+                Some(held) => break held,
+                None => std::thread::yield_now(),
+            }
+        };
+        held.iter().all(|(_, partition)| partition.is_led() && partition.is_undoable_by(id)).then_some(held)
+    }
+
+    /// Carries out [`End::Prepare`]; returns the partitions that have changed, or `None` if one was lost.
+    fn prepare_all(
+        &mut self,
+        id: TransactionId,
+        all: PartitionSet,
+        decider: Option<u8>,
+        client: u64,
+    ) -> Option<PartitionSet> {
+        let mut held = self.enter_own(id, all)?;
+        let has_changed =
+            |partition: &Partition| partition.uncommitted.as_ref().is_some_and(|own| !own.effects.is_empty());
+        let changed: PartitionSet =
+            held.iter().filter(|(_, own)| has_changed(own)).map(|(number, _)| *number).collect();
+        if !self.serves(&mut held) {
+            return None;
+        }
+        let (state, now_ns) = (self.state(), self.now_ns());
+        for (number, partition) in &mut held {
+            match decider {
+                Some(decider) if decider == *number => self.tell(*number, partition, |_| {}),
+                Some(decider) if changed.contains(*number) => {
+                    let change = partition.uncommitted.as_mut()?.take_change(client);
+                    self.tell(*number, partition, |out| effect::write_prepare(out, id, decider, &change));
+                    partition.with_ledger(|ledger| {
+                        ledger.release(id);
+                        ledger.keep(id, decider, change, now_ns);
+                    });
+                }
+                // A command that only reads may still have removed expired keys, which needs no decision.
+                _ => {
+                    let effects = partition.keep_changes(state);
+                    partition.with_ledger(|ledger| ledger.release(id));
+                    self.tell(*number, partition, |out| out.extend(effects));
+                    self.let_go(partition);
+                }
+            }
+        }
+        Some(if decider.is_some() { changed } else { PartitionSet::default() })
+    }
+}
+
+/// A step that is doing its work.
+struct Running<'r, 'w, 'c> {
+    participant: &'r mut Participant<'w>,
+    site: &'r mut Site<'w, 'c>,
+    id: TransactionId,
+    /// All partitions of this node that the transaction has reserved.
+    held: PartitionSet,
+    stepped: &'r mut Stepped,
+}
+
+impl<'w> Running<'_, 'w, '_> {
+    /// Does a piece of work; `None` if the step cannot go on.
+    fn work(&mut self, work: Work) -> Option<()> {
+        let output = match work {
+            Work::Call(call) => self.call(&call)?,
+            Work::Check(number, watched) => {
+                let held = self.enter(PartitionSet::from_iter([number]))?;
+                let epoch = held[0].1.replication.as_ref().map_or(0, |own| own.epoch);
+                let is_same = watched.iter().all(|watched| is_unchanged(&held[0].1, epoch, watched));
+                self.leave(held);
+                Some(Output::Unchanged(is_same))
+            }
+            Work::Copy { wanted, values, dbs } => Some(Output::Copies(self.copy(&wanted, &values, &dbs)?)),
+            Work::Apply(number, change) => self.apply(number, change).map(|()| None)?,
+        };
+        self.stepped.outputs.extend(output);
+        Some(())
+    }
+
+    fn enter(&self, partitions: PartitionSet) -> Option<Held<'w>> {
+        let mut held = self.participant.enter_own(self.id, partitions)?;
+        held.iter_mut().flat_map(|(_, own)| &mut own.uncommitted).for_each(|own| own.is_running = true);
+        Some(held)
+    }
+
+    /// Unlocks partitions, and sets their effects aside: other entries may be sent before the commit.
+    fn leave(&mut self, held: Held) {
+        for (number, mut partition) in held {
+            let partition = &mut *partition;
+            let (Some(own), Some(uncommitted)) = (&mut partition.replication, &mut partition.uncommitted)
+            else {
+                continue;
+            };
+            uncommitted.is_running = false;
+            if !own.effects().is_empty() {
+                uncommitted.take_effects(own.effects());
+                self.stepped.changed.insert(number);
+            }
+        }
+    }
+
+    /// Has the clients that wait for `ready` keys served once their partitions are released.
+    fn defer(&self, held: &mut Held, ready: Vec<DbKey>) {
+        for (db, key) in ready {
+            let number = self.site.state.keyspace.partition_of(db, &key);
+            if let Some((_, partition)) = held.iter_mut().find(|(other, _)| *other == number) {
+                partition.with_ledger(|ledger| ledger.defer(db, &key));
+            }
+        }
+    }
+
+    fn call(&mut self, call: &Call) -> Option<Option<Output>> {
+        let (state, args) = (self.site.state, call.args.as_args());
+        let row = table::find(args).ok().filter(|_| call.db < state.keyspace.databases())?;
+        let mut partitions =
+            reach(state.keyspace.sharding(), call.db, state.keyspace.databases(), row.command, args);
+        if table::is_whole(row.command) {
+            // Other nodes do the rest.
+            partitions = partitions.without(&partitions.without(&self.held));
+        }
+        let held = self.enter(partitions)?;
+        (self.site.client.db, self.site.client.in_script) = (call.db, call.in_script);
+        self.site.out.proto = if call.resp3 { Proto::Resp3 } else { Proto::Resp2 };
+        let mut keys = self.site.keys(held, Routed::new());
+        keys.set_time(self.stepped.now_ms);
+        if table::is_whole(row.command) {
+            keys.cover(partitions, u64::MAX);
+        }
+        let began_ns = self.site.clock.now_ns();
+        let result = keys.undoably(row.command, args, |keys| call::execute(self.site, row, args, keys));
+        let (mut held, ready) = keys.into_held_and_ready();
+        self.defer(&mut held, ready);
+        self.leave(held);
+        self.site.clock.lap();
+        let nanos = self.site.clock.now_ns() - began_ns;
+        let reply = (call.expect == Expect::Reply)
+            .then(|| Output::Reply { bytes: self.site.out.take_bytes(), nanos });
+        self.site.out.clear();
+        self.stepped.has_failed = result.is_err() && call.expect == Expect::Success;
+        (!self.stepped.has_failed).then_some(reply)
+    }
+
+    fn copy(&mut self, wanted: &Wanted, values: &Values, dbs: &[usize]) -> Option<CopiedKeys> {
+        let (state, mut held) = (self.site.state, self.enter(PartitionSet::from_iter([wanted.partition]))?);
+        let (partition, is_wanted) = (&mut *held[0].1, |db: usize| dbs.contains(&db));
+        let keys = wanted_of(partition, wanted, is_wanted);
+        let copies = copy_keys(partition, wanted, &keys, is_wanted, values, &dump::limits(state));
+        if !wanted.reads.no_touch {
+            touch_keys(partition, wanted, AccessClock::of(&state.config), self.stepped.now_ms);
+        }
+        if let Some(Tracked { tracker, .. }) = &self.site.client.tracking {
+            wanted.keys.iter().for_each(|key| state.tracking.remember(partition, key, tracker.reader()));
+        }
+        self.leave(held);
+        Some(copies)
+    }
+
+    fn apply(&mut self, number: u8, mut change: PartitionChange) -> Option<()> {
+        let (state, stats) = (self.site.state, self.site.stats);
+        let (_, partition) = self.enter(PartitionSet::from_iter([number]))?.pop()?;
+        let (mut replayer, mut ready, events) =
+            (Replayer::new(state), Vec::new(), std::mem::take(&mut change.events));
+        replayer.author = self.site.client.author;
+        let mut partition = replayer.change(state, stats, number, partition, &change, &mut ready)?;
+        partition.uncommitted.as_mut()?.events.extend(events);
+        // A replica in full sync may lack the keys that the change builds on, so it gets their new state.
+        if partition.is_syncing() {
+            partition.note_states_of(&change.keys);
+        } else {
+            *partition.replication.as_mut()?.effects() = change.effects;
+        }
+        let mut held = Held::from_iter([(number, partition)]);
+        self.defer(&mut held, ready);
+        self.leave(held);
+        Some(())
+    }
+}

@@ -1,0 +1,164 @@
+//! A script in a distributed transaction. It runs once, on its own stack and in a spare machine; each of its commands
+//! on keys suspends it until their node has answered.
+//!
+//! A command whose reply the script does not look at is only queued. If that one then fails, the script should have
+//! ended there: the attempt is given up, and the next one waits for every reply.
+
+use super::Net;
+use super::attempt::{Abort, Attempt, Pending, Reply, Request};
+use crate::command::engine::call::{self, Site};
+use crate::command::engine::client::{Client, Waiting};
+use crate::command::engine::script_run::{Ended, Remote, RemoteCall};
+use crate::command::keys::Routed;
+use crate::command::pubsub::Message;
+use crate::command::table::Row;
+use crate::command::{error, script};
+use crate::state::keyspace::Held;
+use crate::state::scripts::Machines;
+use crate::state::two_phase::Expect;
+use crate::worker::{Buffers, on_stack};
+use shoal_protocol::resp::{Output, OwnedArgs, Proto};
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+/// The result of a script.
+pub(super) struct Ran {
+    pub reply: Reply,
+    /// Whether the error in the reply, if any, has been counted.
+    pub is_error_counted: bool,
+    /// The messages to publish after the commit.
+    pub messages: Vec<Message>,
+}
+
+/// The attempt, as a running script has it.
+struct Scripted {
+    attempt: RefCell<Attempt>,
+    machines: Machines,
+    /// Wakes the task that runs the script.
+    waker: RefCell<Waker>,
+    /// Whether commands are only queued if their replies are not used.
+    writes_behind: bool,
+    /// Why the attempt has ended, if it has.
+    abort: Cell<Option<Abort>>,
+}
+
+/// Runs the script of a request for `client`, which stands in for the real one. `writes_behind` is false once a queued
+/// command has failed.
+pub(super) async fn run(
+    attempt: &mut Attempt,
+    mut client: Client,
+    (row, args): (&'static Row, OwnedArgs),
+    proto: Proto,
+    writes_behind: bool,
+) -> Result<Ran, Abort> {
+    let net: Net = Rc::clone(attempt.net());
+    let worker = Rc::clone(net.worker());
+    let machines = worker.state.scripts.borrow_spare();
+    while script::prepare(&worker.state, &machines, row.command, args.as_args()).is_err() {
+        // Another worker runs a script in place, which mostly takes microseconds.
+        if worker.state.scripts.is_busy() {
+            return Err(Abort::Slow);
+        }
+        net.give_way().await;
+    }
+    let waker = RefCell::new(Waker::noop().clone());
+    let (taken, abort) = (RefCell::new(attempt.take()), Cell::new(None));
+    let scripted = Rc::new(Scripted { attempt: taken, machines, waker, writes_behind, abort });
+    let (remote, own) = (Rc::clone(&scripted), Rc::clone(&worker));
+    let work = move |buffers: &mut Buffers, suspend: &dyn Fn()| {
+        buffers.clock.sync();
+        let (state, stats, clock, mut out) =
+            (&*own.state, own.stats(), &mut buffers.clock, Output::new(proto));
+        let began_ns = clock.now_ns();
+        let mut site = Site { state, stats, client: &mut client, out: &mut out, clock, pause: Some(suspend) };
+        let mut keys = site.keys(Held::new(), Routed::new());
+        keys.coordinate(Some(remote));
+        let result = call::execute(&mut site, row, args.as_args(), &mut keys);
+        site.clock.lap();
+        let reply = Reply { nanos: site.clock.now_ns() - began_ns, bytes: site.out.take_bytes() };
+        Ran {
+            reply,
+            is_error_counted: result.is_err_and(|why| why.is_counted()),
+            messages: keys.take_messages(),
+        }
+    };
+    let ran = {
+        // A coroutine takes at most 1 KB with it.
+        let mut running = pin!(on_stack::run_waiting(Rc::clone(&worker), Box::new(work)));
+        poll_fn(|task| {
+            scripted.waker.borrow_mut().clone_from(task.waker());
+            running.as_mut().poll(task)
+        })
+        .await
+    };
+    let scripted = Rc::into_inner(scripted).expect("the script has ended");
+    worker.state.scripts.return_spare(scripted.machines);
+    *attempt = scripted.attempt.into_inner();
+    scripted.abort.get().map_or(Ok(ran), Err)
+}
+
+impl Scripted {
+    /// Waits for `work`, with the script suspended meanwhile.
+    fn wait<T>(&self, suspend: &dyn Fn(), work: impl Future<Output = Result<T, Abort>>) -> Result<T, Ended> {
+        let mut work = pin!(work);
+        loop {
+            let polled = work.as_mut().poll(&mut Context::from_waker(&self.waker.borrow()));
+            match polled {
+                Poll::Ready(result) => {
+                    return result.map_err(|abort| self.abort.set(Some(abort))).map_err(|()| Ended);
+                }
+                Poll::Pending => suspend(),
+            }
+        }
+    }
+}
+
+impl Remote for Scripted {
+    fn machines(&self) -> &Machines {
+        &self.machines
+    }
+
+    fn call(&self, call: RemoteCall, suspend: &dyn Fn()) -> Result<Option<(Vec<u8>, u64)>, Ended> {
+        let RemoteCall { row, args, db, proto, expect, needs_memory } = call;
+        let expect = if self.writes_behind { expect } else { Expect::Reply };
+        let request =
+            Request { row, args, db, proto, expect, in_script: true, needs_memory, waiting: Waiting::Denied };
+        let attempt = &mut *self.attempt.borrow_mut();
+        let reply = async {
+            let run = async {
+                match attempt.submit(request).await? {
+                    Pending::Unwanted => Ok(None),
+                    pending => attempt.wait_for(pending).await.map(Some),
+                }
+            };
+            match run.await {
+                // It is this command that was refused only if no other was queued.
+                Err(Abort::NoMemory) if self.writes_behind => Err(Abort::Unforeseen),
+                Err(Abort::NoMemory) => Ok(Some(([b"-", error::OOM.text(), b"\r\n"].concat(), 0))),
+                other => other.map(|reply| reply.map(|reply| (reply.bytes, reply.nanos))),
+            }
+        };
+        self.wait(suspend, reply)
+    }
+
+    fn pause(&self, is_slow: bool, suspend: &dyn Fn()) -> Result<(), Ended> {
+        let attempt = &mut *self.attempt.borrow_mut();
+        let paused = async {
+            // A script that should have failed long ago must not run on for ever.
+            if is_slow {
+                attempt.flush(|_| true).await?;
+            }
+            attempt.net().sleep(Duration::ZERO).await;
+            Ok(())
+        };
+        self.wait(suspend, paused)
+    }
+
+    fn waited_ms(&self) -> i64 {
+        (self.attempt.borrow().waited_ns / 1_000_000) as i64
+    }
+}

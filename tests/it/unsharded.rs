@@ -1,0 +1,119 @@
+//! Unsharded databases: one node serves all their keys, and others keep copies.
+
+use crate::distributed::Talk;
+use crate::harness::cluster::{Cluster, signal};
+use crate::harness::{node, text};
+use crate::keyspace::info;
+use crate::scripts::pipeline;
+use shoal_testkit::Server;
+
+fn keys_served(node: &Server) -> u64 {
+    info(&mut node.connect(), "shoal_keys_served")
+}
+
+/// The nodes that serve any keys.
+fn serving(cluster: &Cluster) -> Vec<usize> {
+    (0..cluster.nodes.len()).filter(|at| keys_served(&cluster.nodes[*at]) > 0).collect()
+}
+
+#[test]
+fn one_node_serves_the_database_and_another_takes_over() {
+    let mut cluster = Cluster::start_with(3, &["--sharded", "no"]);
+    let mut talk = Talk::new(&cluster);
+    pipeline(&mut talk.clients[0], (0..200).map(|i| format!("SET k{i} {i}")));
+    talk.check("RENAME k0 first", "+OK");
+    talk.check("MGET first k1 k199", r#"["0" "1" "199"]"#);
+    talk.check(
+        r#"EVAL "for i = 1, 99 do redis.call('del', 'k' .. i) end return redis.call('dbsize')" 0"#,
+        ":101",
+    );
+    talk.check("RPUSH order 150 100", ":2");
+    talk.check("SORT order GET k*", r#"["100" "150"]"#);
+    assert_eq!(talk.say("KEYS k1*").items().len(), 100);
+    assert_eq!(talk.say("SCAN 0 COUNT 1000").items()[1].items().len(), 102);
+    for node in &cluster.nodes {
+        let mut memcached = node.connect_memcached();
+        let reply = memcached.exchange(b"get k100 first k101\r\n").expect("a reply");
+        assert_eq!(
+            reply,
+            b"VALUE k100 0 3\r\n100\r\nVALUE first 0 1\r\n0\r\nVALUE k101 0 3\r\n101\r\nEND\r\n"
+        );
+    }
+    let [home] = serving(&cluster)[..] else { panic!("several nodes serve it{}", cluster.logs()) };
+    signal(&cluster.nodes.remove(home), "KILL");
+    let mut talk = Talk::new(&cluster);
+    talk.check("MGET first k1 k199", r#"["0" nil "199"]"#);
+    talk.check("DBSIZE", ":102");
+}
+
+#[test]
+fn keys_move_between_sharded_and_unsharded_databases() {
+    let cluster = Cluster::start_with(3, &["--sharded", "yes 1 no 2 no"]);
+    for node in &cluster.nodes {
+        let mut client = node.connect();
+        pipeline(&mut client, (0..60).map(|i| format!("SET k{i} {i} EX 1000")));
+        let mut check = |line: &str, reply: &str| {
+            assert_eq!(client.line(line).expect("a reply").to_string(), reply, "{line}{}", cluster.logs());
+        };
+        check("MOVE k0 1", ":1");
+        check("COPY k1 copy DB 2", ":1");
+        check("SWAPDB 0 1", "+OK");
+        check("MGET k0 k1", r#"["0" nil]"#);
+        check("SWAPDB 1 2", "+OK");
+        check("SELECT 2", "+OK");
+        check("DBSIZE", ":59");
+        check("MGET k0 k1 k59", r#"[nil "1" "59"]"#);
+        check("PERSIST k59", ":1");
+        check(
+            r#"EVAL "redis.call('select', 1) local v = redis.call('get', 'copy') redis.call('select', 0) return v .. redis.call('get', 'k0')" 0"#,
+            r#""10""#,
+        );
+        check("FLUSHALL", "+OK");
+        check("DBSIZE", ":0");
+    }
+}
+
+#[test]
+fn sharding_changes_only_for_empty_databases() {
+    let cluster = Cluster::start(3);
+    let mut talk = Talk::new(&cluster);
+    talk.check("SET only 1", "+OK");
+    for _ in 0..3 {
+        let refused = talk.say("CONFIG SET sharded no").to_string();
+        assert!(refused.contains("database 0 has keys"), "{refused}");
+    }
+    assert!(talk.say("CONFIG SET sharded perhaps").to_string().contains("must be yes or no"));
+    talk.check("CONFIG SET sharded \"yes 1 no\"", "+OK");
+    talk.check("DEL only", ":1");
+    for (value, nodes) in [("no", 1), ("yes", 3)] {
+        talk.check(&format!("CONFIG SET sharded {value}"), "+OK");
+        for client in &mut talk.clients {
+            assert_eq!(text(&client.line("CONFIG GET sharded").expect("a reply").items()[1]), value);
+            assert!(
+                pipeline(client, (0..60).map(|i| format!("INCR k{i}")))
+                    .iter()
+                    .all(|reply| reply.starts_with(':'))
+            );
+        }
+        talk.check("MGET k0 k59", r#"["3" "3"]"#);
+        cluster.await_that("the keys are elsewhere", || serving(&cluster).len() == nodes);
+        talk.check("FLUSHALL", "+OK");
+    }
+}
+
+#[test]
+fn a_single_node_serves_unsharded_databases_like_any_other() {
+    let node = node(&["--sharded", "no 1 yes"]);
+    let lines = [
+        "MSET a 1 b 2",
+        "MOVE a 1",
+        "SWAPDB 0 1",
+        "MGET a b",
+        "SELECT 1",
+        "MGET a b",
+        "CONFIG SET sharded yes",
+    ];
+    let replies = pipeline(&mut node.connect(), lines);
+    assert_eq!(replies[..6], ["+OK", ":1", "+OK", r#"["1" nil]"#, "+OK", r#"[nil "2"]"#]);
+    assert!(replies[6].contains("database 0 has keys"), "{replies:?}");
+}
