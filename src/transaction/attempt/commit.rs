@@ -9,7 +9,7 @@
 use super::{Abort, Attempt, Member};
 use crate::cluster::metadata::NodeId;
 use crate::state::partition::PartitionSet;
-use crate::state::two_phase::{Answer, Ask, End, TransactionId};
+use crate::state::two_phase::{Answer, Ask, End, FORGET_DELAY_NS, TransactionId};
 use crate::transaction::{ANSWER_TIMEOUT, Net, RETRY_DELAY, ask, ask_primary, join_all, within};
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,6 +17,8 @@ use tokio::sync::oneshot;
 
 /// For how long the outcome of a transaction is asked for, or told, while no node serves a partition.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(10);
+/// For how long a decider is certain to remember a decision, in ns. Its clock may be faster by a tenth.
+const REMEMBERED_NS: u64 = FORGET_DELAY_NS / 8 * 7;
 
 /// Whether an attempt was committed.
 pub(in crate::transaction) enum Committed {
@@ -173,10 +175,12 @@ impl Attempt {
 
 /// Asks the decider until it says what it has answered, or at least the outcome.
 async fn recall(net: &Net, id: TransactionId, decider: u8, is_alone: bool, began_ns: u64) -> Answer {
+    let age_ns = || net.worker().state.cluster.now_ns() - began_ns;
     let asking = async {
         loop {
-            let age_ns = net.worker().state.cluster.now_ns() - began_ns;
-            match ask_primary(net, decider, Ask::Recall { id, decider, is_alone, age_ns }).await {
+            match ask_primary(net, decider, Ask::Recall { id, decider, is_alone, age_ns: age_ns() }).await {
+                // A decider says the same of a decision that it has forgotten.
+                Answer::Aborted if age_ns() > REMEMBERED_NS => return Answer::Unknown,
                 answer @ (Answer::Done | Answer::Committed | Answer::Aborted) => return answer,
                 Answer::Forgotten => return Answer::Unknown,
                 // The decision was lost on its way, or may still arrive. Once the reservation is gone, it is refused.
