@@ -222,7 +222,8 @@ pub fn copies_are_alike(w: &World) {
     }
 }
 
-fn contents(w: &World, at: usize, number: u8) -> (Option<u64>, BTreeMap<Vec<u8>, Vec<u8>>) {
+/// The sequence number and the keys of a partition on a node.
+pub fn contents(w: &World, at: usize, number: u8) -> (Option<u64>, BTreeMap<Vec<u8>, Vec<u8>>) {
     let partition = w.nodes[at].state.keyspace.enter(number);
     let sequence = partition.replication.as_ref().map(|own| own.sequence);
     let value = |value: ValueRef| match value {

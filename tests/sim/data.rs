@@ -27,8 +27,10 @@ use std::task::{Context, Poll, Waker};
 
 /// Maximum time that a request is held while no node serves its keys.
 const DEADLINE: u64 = 10_000 * MS;
-const CONNECT: u64 = 500 * MS;
+pub const CONNECT: u64 = 500 * MS;
 const AGAIN: u64 = 20 * MS;
+/// Delay before another try at a reserved partition.
+const RESERVED: u64 = 5 * MS;
 const UNDER_WAY: usize = 64;
 /// How often a sender checks that a replica answers.
 const CHECK: u64 = 20 * MS;
@@ -106,6 +108,8 @@ enum Ran {
     /// The request must be sent to the node that serves the partition.
     Elsewhere(Part),
     Refused,
+    /// Nothing was done, as a distributed transaction has reserved the partition.
+    Reserved,
     /// The request is sent again, and may have run.
     Unknown,
 }
@@ -125,6 +129,9 @@ fn run(w: &mut World, at: usize, request: &[Vec<u8>], as_peer: bool) -> Ran {
         pause: None,
     };
     let flow = call::call(&mut site, args.as_args(), &call::Foreseen::default());
+    if flow == Flow::Reserved {
+        return Ran::Reserved;
+    }
     assert_eq!(flow, Flow::Next, "nobody else is in a partition");
     let forwarded = client.forwarded.pop();
     let (refused, waits) =
@@ -152,6 +159,7 @@ fn run_for_peer(w: &mut World, at: usize, request: &[Vec<u8>], known: Known) -> 
     if known.attempt.before > 0 && !forgets {
         match recall(&state, client, &mut out, known.again) {
             Ok(None) => {}
+            Ok(Some(Flow::Reserved)) => return Ran::Reserved,
             Ok(Some(flow)) => {
                 assert_eq!(flow, Flow::Next, "nobody else is in a partition");
                 if std::mem::take(&mut client.refused) {
@@ -181,6 +189,7 @@ pub fn execute(w: &mut World, at: usize, request: Rc<Vec<Vec<u8>>>, done: Done) 
             let is_repeatable = part.is_repeatable;
             resolve(w, at, Forwarded { request, partition, is_repeatable, attempt, began: w.now }, done);
         }
+        Ran::Reserved => w.on_node(at, RESERVED, move |w| execute(w, at, request, done)),
         Ran::Refused | Ran::Unknown => panic!("a client's request is sent elsewhere"),
     }
 }
@@ -229,7 +238,7 @@ fn resolve(w: &mut World, at: usize, this: Forwarded, done: Done) {
             let known = Known { version: u64::MAX, ..this.known(w, &map) };
             match run_for_peer(w, at, &this.request, known) {
                 Ran::Answered(reply, waits) => settle_answer(w, at, reply, waits, done),
-                Ran::Elsewhere(..) | Ran::Refused => resolve_again(w, at, this, done),
+                Ran::Elsewhere(..) | Ran::Refused | Ran::Reserved => resolve_again(w, at, this, done),
                 Ran::Unknown => done(w, Said::Unknown),
             }
         }
@@ -293,6 +302,10 @@ pub fn serve(w: &mut World, at: usize, conn: ConnId, id: u64, request: &[Vec<u8>
     let (reply, waits) = match ran {
         Ran::Answered(reply, waits) => (Answer::Reply(Rc::new(reply)), waits),
         Ran::Refused | Ran::Elsewhere(..) => return network::reply(w, conn, id, None),
+        Ran::Reserved => {
+            let request = request.to_vec();
+            return w.on_node(at, RESERVED, move |w| serve(w, at, conn, id, &request, known));
+        }
         Ran::Unknown => (Answer::Forgotten, Waits::default()),
     };
     let had_to_wait = !waits.is_empty();
@@ -507,6 +520,7 @@ pub fn settle(w: &mut World, at: usize) {
         return;
     }
     apply_records(w, at);
+    crate::executor::run(w, at);
     let mut task = Context::from_waker(Waker::noop());
     let mut ready = Vec::new();
     let unsettled = &mut w.nodes[at].data.unsettled;

@@ -2,9 +2,11 @@
 
 use crate::checks::can_lose;
 use crate::consensus::{self, Entry};
+use crate::network::ConnId;
 use crate::world::{MS, World};
 use crate::{network, node, stories};
 use shoal::cluster::metadata::Change;
+use shoal::state::two_phase::{Ask, FORGET_DELAY_NS};
 use std::sync::Arc;
 
 /// Maximum number of nodes, including failed ones.
@@ -45,10 +47,7 @@ fn strike(w: &mut World) {
             w.note(|| format!("n{at} applies no maps for {} ms", short / MS));
             w.nodes[at].lags_until = w.now + short;
         }
-        3..20 if w.nodes[at].alive && w.nodes[at].paused_until <= w.now => {
-            w.note(|| format!("n{at} is paused for {} ms", duration / MS));
-            w.nodes[at].paused_until = w.now + duration;
-        }
+        3..20 => pause(w, at, duration),
         20..32 if at != other => {
             w.note(|| format!("n{at} does not reach n{other} for {} ms", duration / MS));
             network::cut(w, at, other, duration);
@@ -77,6 +76,37 @@ fn strike(w: &mut World) {
             w.net.slow_until = w.now + duration;
         }
         _ => {}
+    }
+}
+
+/// Now and then, strikes around the moment at which node `at` gets the decision of a transaction over `conn`. Random
+/// faults seldom hit that.
+pub fn ambush(w: &mut World, conn: ConnId, at: usize, ask: &Ask) {
+    if !w.trouble || !matches!(ask, Ask::Decide { .. }) || !w.chance(6) {
+        return;
+    }
+    let (coordinator, soon) = (w.net.maker(conn), w.rng.u64(..MS));
+    if w.setting.is_long && w.nodes.iter().all(|node| node.paused_until <= w.now) {
+        // The coordinator misses the answer, and asks again when the decider has forgotten its decision.
+        w.after(0, move |w| network::break_off(w, conn));
+        return pause(w, coordinator, FORGET_DELAY_NS + 4000 * MS);
+    }
+    let victim = [coordinator, at, w.rng.usize(..w.nodes.len())][w.rng.usize(..3)];
+    w.after(soon, move |w| match w.rng.u32(..100) {
+        _ if !w.trouble => {}
+        0..45 => crash(w, victim),
+        45..65 => {
+            let duration = w.between_ms(400, 3000);
+            isolate(w, victim, duration);
+        }
+        _ => network::break_off(w, conn),
+    });
+}
+
+fn pause(w: &mut World, at: usize, duration: u64) {
+    if w.nodes[at].alive && w.nodes[at].paused_until <= w.now {
+        w.note(|| format!("n{at} is paused for {} ms", duration / MS));
+        w.nodes[at].paused_until = w.now + duration;
     }
 }
 

@@ -1,20 +1,22 @@
 //! Simulates a whole cluster in one thread from a single seed: real partitions, commands, metadata, leases
 //! and replication on a virtual clock and network, while nodes pause, crash, join and leave and the network
-//! is partitioned.
+//! is partitioned. Further runs add distributed transactions.
 //!
 //! `SHOAL_SIM_SEEDS=n` runs n seeds, `SHOAL_SIM_SEED=s` only seed s, `SHOAL_SIM_TRACE=n` prints the last n
-//! events before a failure. The properties that must hold are in `checks.rs`.
+//! events before a failure. The properties that must hold are in `checks.rs` and `transfers.rs`.
 
 mod checks;
 mod clients;
 mod consensus;
 mod data;
+mod executor;
 mod faults;
 mod history;
 mod network;
 mod node;
 mod planted;
 mod stories;
+mod transfers;
 mod world;
 
 use std::cell::RefCell;
@@ -34,6 +36,7 @@ struct Report {
     lines: u64,
     answered: u64,
     unanswered: u64,
+    transactions: u64,
     excused: u64,
     settled_ms: u64,
 }
@@ -78,6 +81,7 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
         w.note(|| format!("settled after {waited} ms"));
     }
     faults::begin(&mut w);
+    transfers::begin(&mut w);
     w.run_ms(trouble_ms);
     if w.chance(5) {
         faults::split(&mut w);
@@ -92,6 +96,7 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
         waits += 1;
         assert!(waits < 200, "calls are not answered");
     }
+    transfers::end(&mut w);
     // Every key must be writable, and every node must accept requests for every key.
     let unanswered = w.clients.unanswered;
     let living: Vec<usize> = (0..w.nodes.len()).filter(|at| w.nodes[*at].alive).collect();
@@ -117,12 +122,14 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
     settle(&mut w, SETTLES_MS);
     checks::copies_are_alike(&w);
     checks::histories(&w);
+    transfers::check(&w);
     let trace = trace.borrow();
     Report {
         digest: trace.digest,
         lines: trace.lines,
         answered: w.clients.answered,
         unanswered: w.clients.unanswered,
+        transactions: w.transfers.answered(),
         excused: w.checks.excused.iter().filter(|excused| **excused).count() as u64,
         settled_ms,
     }
@@ -156,12 +163,22 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn promises_hold_under_all_faults() {
+    run_seeds(Setting::of, 200);
+}
+
+#[test]
+fn transactions_hold_under_all_faults() {
+    run_seeds(Setting::with_accounts, 20);
+}
+
+/// Runs `count` seeds, or those that the environment names.
+fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
     if let Some(seed) = number("SHOAL_SIM_SEED") {
-        println!("{:?}", run(Setting::of(seed)));
+        println!("{:?}", run(setting(seed)));
         return;
     }
     let first = number("SHOAL_SIM_FIRST").unwrap_or(1);
-    let count = number("SHOAL_SIM_SEEDS").unwrap_or(200);
+    let count = number("SHOAL_SIM_SEEDS").unwrap_or(count);
     let next = AtomicU64::new(first);
     let total = std::sync::Mutex::new(Report::default());
     std::thread::scope(|scope| {
@@ -172,10 +189,11 @@ fn promises_hold_under_all_faults() {
                     if seed >= first + count {
                         return;
                     }
-                    let report = run(Setting::of(seed));
+                    let report = run(setting(seed));
                     let mut total = total.lock().expect("no other thread failed");
                     total.answered += report.answered;
                     total.unanswered += report.unanswered;
+                    total.transactions += report.transactions;
                     total.excused += report.excused;
                     total.settled_ms = total.settled_ms.max(report.settled_ms);
                 }
@@ -187,8 +205,8 @@ fn promises_hold_under_all_faults() {
 
 #[test]
 fn one_seed_gives_one_run() {
-    for seed in 1..=3 {
-        let setting = Setting::of(seed);
+    for setting in (1..=3).map(Setting::of).chain((1..=2).map(Setting::with_accounts)) {
+        let seed = setting.seed;
         assert_eq!(run(setting.clone()), run(setting), "seed {seed}");
     }
 }

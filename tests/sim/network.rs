@@ -13,6 +13,7 @@ use shoal::command::engine::recall::Again;
 use shoal::state::completions::Attempt;
 use shoal::state::copies::{Position, Question};
 use shoal::state::replication::Record;
+use shoal::state::two_phase;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -42,6 +43,8 @@ pub enum Body {
     Replication(Bytes),
     /// What a keeper is to keep of another node's stream.
     Hint(Vec<u8>),
+    /// A message of a distributed transaction.
+    TwoPhase(two_phase::Ask),
 }
 
 /// The content of a reply.
@@ -54,6 +57,7 @@ pub enum Answer {
     Reply(Rc<Vec<u8>>),
     /// The request was sent again, and may have run before.
     Forgotten,
+    TwoPhase(two_phase::Answer),
 }
 
 /// The outcome of a request.

@@ -3,6 +3,7 @@
 
 use crate::consensus::{self, Entry, Raft, Role};
 use crate::data::DataPlane;
+use crate::executor::{self, Executor};
 use crate::network::{self, Answer, Body, ConnId, Heard, Kind, Waiting};
 use crate::planted::Fault;
 use crate::world::{MS, World};
@@ -43,6 +44,7 @@ pub struct Node {
     /// The connections opened by this node.
     pub links: BTreeMap<(usize, bool), ConnId>,
     pub data: DataPlane,
+    pub executor: Executor,
     pub is_leaving: bool,
     /// Whether it is to be drained.
     pub is_drained: bool,
@@ -100,6 +102,7 @@ fn process(w: &mut World, id: NodeId, raft: Raft, life: u64) -> Node {
         // Keys are few and small here, so copies are transferred in many small parts.
         copies: Copies::new(id, incarnation, Pace::new(24)),
         data: DataPlane::new(&state),
+        executor: Executor::new(consensus::place(id), &state),
         state,
         leader: Leader::default(),
         is_looking: false,
@@ -170,6 +173,7 @@ pub fn stop(w: &mut World, at: usize) {
     consensus::lose_process(w, at);
     network::lose_process(w, at, life);
     crate::clients::lose_process(w, at);
+    crate::transfers::lose_process(w, at);
     crate::checks::after_end(w);
 }
 
@@ -209,6 +213,9 @@ fn tell(w: &mut World, at: usize) {
 
 fn begin(w: &mut World, at: usize) {
     consensus::begin(w, at);
+    if w.setting.accounts > 0 {
+        executor::begin(w, at);
+    }
     w.on_node(at, 0, move |w| beat(w, at));
     w.on_node(at, MS, move |w| look(w, at));
     w.on_node(at, 2 * MS, move |w| care(w, at));
@@ -317,6 +324,7 @@ pub fn handle(w: &mut World, at: usize, conn: ConnId, id: u64, body: Body) {
         }
         Body::Forward(request, known) => crate::data::serve(w, at, conn, id, &request, known),
         Body::Replication(records) => crate::data::take_records(w, at, conn, id, records),
+        Body::TwoPhase(ask) => executor::serve(w, at, conn, id, ask),
         Body::Hint(message) => {
             let (from, now_ns) = (w.net.maker(conn) as NodeId + 1, clock(w, at));
             let state = &w.nodes[at].state;

@@ -6,6 +6,7 @@ use shoal::cluster::keepers;
 use shoal::cluster::metadata::{Change, Metadata};
 use shoal::state::partition::partition_of;
 use shoal::state::replication::{Record, Replication, ReplicationStream, Role, Waits};
+use shoal::state::two_phase::{Answer, Ask};
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -41,10 +42,16 @@ pub enum Fault {
     RelabelsEntries,
     /// Keepers change before all members know the number of copies.
     HurriesKeepers,
+    /// A prepared partition whose coordinator is silent aborts, whatever the decider says.
+    PresumesAbort,
+    /// A coordinator takes a decision whose answer was lost for one that was not sent.
+    RetriesDecisions,
+    /// A coordinator commits although the decider has lost its reservation.
+    IgnoresLostReservation,
 }
 
 /// For each bug, the number of seeds within which it must be found, and words of the expected failure.
-const FAULTS: [(Fault, u64, &[&str]); 13] = [
+const FAULTS: [(Fault, u64, &[&str]); 16] = [
     (Fault::AcknowledgesEarly, 60, &["no order explains"]),
     (Fault::OutstaysItsLease, 60, &["at once"]),
     (Fault::PromotesAnyone, 60, &["no order explains"]),
@@ -58,7 +65,21 @@ const FAULTS: [(Fault, u64, &[&str]); 13] = [
     (Fault::StandsInDuringFullSync, 200, &["no order explains"]),
     (Fault::RelabelsEntries, 200, &["no order explains"]),
     (Fault::HurriesKeepers, 200, &["no order explains"]),
+    (Fault::PresumesAbort, 100, &["in its journals", "audit"]),
+    (Fault::RetriesDecisions, 60, &["in its journals", "audit"]),
+    (Fault::IgnoresLostReservation, 100, &["in its journals", "audit"]),
 ];
+
+/// What a node takes the `answer` to a message of a distributed transaction for.
+pub fn mishear(w: &World, ask: &Ask, answer: Answer) -> Answer {
+    match (w.setting.planted, ask, answer) {
+        (Some(Fault::PresumesAbort), Ask::Outcome { .. }, _) => Answer::Aborted,
+        (Some(Fault::RetriesDecisions), Ask::Decide { .. }, Answer::Unknown) => Answer::Elsewhere,
+        (Some(Fault::IgnoresLostReservation), Ask::Decide { .. }, Answer::Refused | Answer::Elsewhere)
+        | (Some(Fault::IgnoresLostReservation), Ask::Recall { .. }, Answer::Aborted) => Answer::Done,
+        (.., answer) => answer,
+    }
+}
 
 /// What an answer about `key` waits for in place of `waits`, if keepers stand in where they must not.
 pub fn trust_keepers(w: &mut World, at: usize, key: &[u8], waits: Waits) -> Waits {
@@ -131,7 +152,13 @@ pub fn hurry_keepers(w: &World, map: &Metadata, changes: &mut Vec<Change>) {
 
 /// The failure found in a run with `fault`, if any.
 fn find(fault: Fault, seed: u64) -> Option<String> {
-    let mut setting = Setting { planted: Some(fault), ..Setting::of(seed) };
+    let usual = match fault {
+        Fault::PresumesAbort | Fault::RetriesDecisions | Fault::IgnoresLostReservation => {
+            Setting { is_long: false, ..Setting::with_accounts(seed) }
+        }
+        _ => Setting::of(seed),
+    };
+    let mut setting = Setting { planted: Some(fault), ..usual };
     if let Fault::RunsLate = fault {
         // The bug shows only if several faults coincide, which is rare.
         setting = Setting {

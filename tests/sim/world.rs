@@ -10,6 +10,7 @@ use crate::consensus::Group;
 use crate::network::Network;
 use crate::node::Node;
 use crate::planted::Fault;
+use crate::transfers::Transfers;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -32,6 +33,10 @@ pub struct Setting {
     pub partitions: usize,
     pub clients: usize,
     pub keys: usize,
+    /// Number of accounts for distributed transactions, which run only if there are any.
+    pub accounts: usize,
+    /// Whether the run lasts until decisions of transactions are forgotten, which makes it costly.
+    pub is_long: bool,
     /// Duration of the phase with faults, in ms.
     pub trouble_ms: u64,
     /// Maximum pause between two faults, in ms.
@@ -52,9 +57,23 @@ impl Setting {
             partitions: [2, 4, 4, 8, 8, 16][rng.usize(..6)],
             clients: rng.usize(3..=6),
             keys: rng.usize(4..=12),
+            accounts: 0,
+            is_long: false,
             trouble_ms: rng.u64(3000..9000),
             pause_ms: rng.u64(200..2000),
             planted: None,
+        }
+    }
+
+    /// A run in which most clients use distributed transactions.
+    pub fn with_accounts(seed: u64) -> Setting {
+        let usual = Setting::of(seed);
+        Setting {
+            accounts: 3 + seed as usize % 4,
+            is_long: seed.is_multiple_of(5),
+            clients: 1,
+            partitions: usual.partitions.min(8),
+            ..usual
         }
     }
 }
@@ -124,6 +143,7 @@ pub struct World {
     pub net: Network,
     pub group: Group,
     pub clients: Clients,
+    pub transfers: Transfers,
     pub checks: Checks,
     /// Faults occur until this is cleared.
     pub trouble: bool,
@@ -142,6 +162,7 @@ impl World {
             net: Network::default(),
             group: Group::new(setting.partitions, setting.planted),
             clients: Clients::new(&setting),
+            transfers: Transfers::new(&setting),
             checks: Checks::new(setting.partitions),
             trouble: true,
             setting,

@@ -1,0 +1,277 @@
+//! Clients that transfer amounts between accounts in distributed transactions and audit all accounts, and what must
+//! hold for them.
+//!
+//! Each account has a balance, which begins at 0, and a journal, to which each of its transfers appends its number.
+//!
+//! - An acknowledged transfer is in both journals once, a refused one in neither, any other in both or neither.
+//! - An audit sees balances that add up to 0, that match the journals, and that include all transfers which were
+//!   acknowledged before it began.
+//! - In the end, nothing is reserved, prepared or uncommitted, and after a long run no decision is kept.
+//!
+//! Only the last holds if all in-sync copies of an account were lost.
+
+use crate::checks;
+use crate::consensus::place;
+use crate::data::Said;
+use crate::world::{MS, Setting, World};
+use shoal::command::engine::client::{Client, Watching};
+use shoal::command::engine::distributed::Distributed;
+use shoal::command::table;
+use shoal::state::partition::{Partition, partition_of};
+use shoal::transaction::coordinator::{Coordinator, Outcome};
+use shoal_protocol::resp::{OwnedArgs, Proto};
+use std::sync::Arc;
+
+const CLIENTS: usize = 3;
+/// The length of a number in a journal.
+const DIGITS: usize = 6;
+/// Maximum time in ms for the last transactions to end, and then for their decisions to be forgotten.
+const ENDS_MS: u64 = 30_000;
+
+/// A transfer on undeclared keys that loses updates unless it is isolated.
+const SCRIPT: &str = "
+    for i, sign in ipairs{-1, 1} do
+        local balance = redis.call('GET', ARGV[i]) or 0
+        redis.call('SET', ARGV[i], balance + sign * ARGV[3])
+        redis.call('APPEND', '{' .. ARGV[i] .. '}:journal', ARGV[4])
+    end";
+
+#[derive(Clone, Copy, Debug)]
+enum Order {
+    Transfer { from: usize, to: usize, amount: i64 },
+    Audit,
+}
+
+/// A request of a client.
+#[derive(Debug)]
+struct Op {
+    order: Order,
+    /// The process that received it.
+    owner: (usize, u64),
+    asked: u64,
+    heard: Option<(u64, Said)>,
+}
+
+pub struct Transfers {
+    accounts: Vec<String>,
+    /// All requests, by number.
+    ops: Vec<Op>,
+}
+
+impl Transfers {
+    pub fn new(setting: &Setting) -> Transfers {
+        let account = |nth: usize| {
+            let is_placed =
+                |name: &String| usize::from(partition_of(name.as_bytes())) == nth % setting.partitions;
+            (0..)
+                .map(|number| format!("Account{nth}:{number}"))
+                .find(is_placed)
+                .expect("there is such a name")
+        };
+        Transfers { accounts: (0..setting.accounts).map(account).collect(), ops: Vec::new() }
+    }
+
+    /// How many requests were answered.
+    pub fn answered(&self) -> u64 {
+        self.ops.iter().filter(|op| matches!(op.heard, Some((_, Said::Reply(_))))).count() as u64
+    }
+}
+
+/// Starts the clients, if there are accounts.
+pub fn begin(w: &mut World) {
+    if w.setting.accounts > 0 {
+        (0..CLIENTS).for_each(|_| go_on(w));
+    }
+}
+
+/// Schedules the next request of a client.
+fn go_on(w: &mut World) {
+    let pause = if w.chance(30) { w.between_ms(0, 3) } else { w.between_ms(5, 100) };
+    w.after(pause, |w| {
+        if w.clients.is_over {
+            return;
+        }
+        let at = w.rng.usize(..w.nodes.len());
+        if !w.nodes[at].alive || w.nodes[at].is_leaving || w.nodes[at].paused_until > w.now {
+            return go_on(w);
+        }
+        let count = w.setting.accounts;
+        let from = w.rng.usize(..count);
+        let transfer =
+            Order::Transfer { from, to: (from + w.rng.usize(1..count)) % count, amount: w.rng.i64(1..1000) };
+        let order = if w.chance(25) { Order::Audit } else { transfer };
+        ask(w, at, order);
+    });
+}
+
+fn journal_of(account: &str) -> String {
+    format!("{{{account}}}:journal")
+}
+
+fn request(w: &mut World, order: Order, number: usize) -> Distributed {
+    let row = |args: &OwnedArgs| table::find(args.as_args()).expect("a command");
+    let (accounts, entry) = (&w.transfers.accounts, format!("{number:0DIGITS$}"));
+    let lines: Vec<String> = match order {
+        Order::Audit => accounts
+            .iter()
+            .flat_map(|name| [format!("GET {name}"), format!("STRLEN {}", journal_of(name))])
+            .collect(),
+        Order::Transfer { from, to, amount } if w.rng.bool() => {
+            let words = ["EVAL", SCRIPT, "0", &accounts[from], &accounts[to], &amount.to_string(), &entry];
+            let args: OwnedArgs = words.into_iter().collect();
+            return Distributed::single(row(&args), args.as_args());
+        }
+        Order::Transfer { from, to, amount } => {
+            let (from, to, any) = (&accounts[from], &accounts[to], &accounts[w.rng.usize(..accounts.len())]);
+            vec![
+                format!("DECRBY {from} {amount}"),
+                format!("APPEND {} {entry}", journal_of(from)),
+                // A partition that is only read, one that might change but does not, or a command on two nodes.
+                match w.rng.u32(..3) {
+                    0 => format!("GET {any}"),
+                    1 => format!("DEL {{{any}}}:nothing"),
+                    _ => format!("COPY {from} {{{any}}}:copy REPLACE"),
+                },
+                format!("INCRBY {to} {amount}"),
+                format!("APPEND {} {entry}", journal_of(to)),
+            ]
+        }
+    };
+    let all = lines.iter().map(|line| line.split(' ').collect::<OwnedArgs>());
+    Distributed::transaction(&all.map(|args| (row(&args), args)).collect::<Vec<_>>(), Watching::default())
+}
+
+fn ask(w: &mut World, at: usize, order: Order) {
+    let number = w.transfers.ops.len();
+    w.transfers.ops.push(Op { order, owner: (at, w.nodes[at].life), asked: w.now, heard: None });
+    let request = request(w, order, number);
+    w.on_node(at, 0, move |w| {
+        let node = &w.nodes[at];
+        let net = node.executor.net();
+        let mut client = Client::new(node.state.clients.detached(), Arc::clone(node.state.acl.peer()));
+        let run =
+            async move { Coordinator::new(&net, &mut client, Proto::Resp2, None).run(&request, false).await };
+        node.executor.spawn(run, move |w, outcome| match outcome {
+            Outcome::Answered(reply) => heard(w, number, Said::Reply(reply)),
+            Outcome::Unserved(_) => heard(w, number, Said::Nobody),
+            Outcome::Unknown => heard(w, number, Said::Unknown),
+            Outcome::Waits { .. } => panic!("{order:?} does not block"),
+        });
+    });
+}
+
+fn heard(w: &mut World, number: usize, said: Said) {
+    let Op { order, owner, .. } = w.transfers.ops[number];
+    let text = match &said {
+        Said::Reply(reply) => reply.escape_ascii().to_string(),
+        other => format!("{other:?}"),
+    };
+    w.note(|| format!("{number} {order:?} at n{} -> {text}", owner.0));
+    assert!(!text.starts_with('-') && !text.contains("-ERR"), "{order:?}: {text}");
+    w.transfers.ops[number].heard = Some((w.now, said));
+    go_on(w);
+}
+
+/// Clients of a process that has ended get no more replies.
+pub fn lose_process(w: &mut World, at: usize) {
+    for number in 0..w.transfers.ops.len() {
+        let op = &w.transfers.ops[number];
+        if op.owner.0 == at && op.heard.is_none() {
+            heard(w, number, Said::Unknown);
+        }
+    }
+}
+
+/// Waits until all transactions have ended and left nothing behind, and has every node audit the accounts.
+pub fn end(w: &mut World) {
+    let open =
+        |w: &World| w.transfers.ops.iter().find(|op| op.heard.is_none()).map(|op| format!("{op:?} is open"));
+    if w.setting.accounts == 0 {
+        return;
+    }
+    wait_while(w, |w| {
+        open(w).or_else(|| kept(w, |partition| partition.is_reserved() || partition.is_dirty()))
+    });
+    if w.setting.is_long {
+        wait_while(w, |w| kept(w, |partition| partition.ledger().is_some()));
+    }
+    crate::settle(w, crate::SETTLES_MS);
+    let living: Vec<usize> = (0..w.nodes.len()).filter(|at| w.nodes[*at].alive).collect();
+    let answered = w.transfers.answered() + living.len() as u64;
+    living.into_iter().for_each(|at| ask(w, at, Order::Audit));
+    wait_while(w, open);
+    assert_eq!(w.transfers.answered(), answered, "not all audits are served");
+}
+
+/// Describes a partition of a living node that `keeps` something.
+fn kept(w: &World, keeps: fn(&Partition) -> bool) -> Option<String> {
+    w.nodes.iter().enumerate().filter(|(_, node)| node.alive).find_map(|(at, node)| {
+        let number =
+            (0..w.setting.partitions as u8).find(|number| keeps(&node.state.keyspace.enter(*number)))?;
+        Some(format!("partition {number} of n{at} keeps {:?}", node.state.keyspace.enter(number).ledger()))
+    })
+}
+
+fn wait_while(w: &mut World, obstacle: impl Fn(&World) -> Option<String>) {
+    let until = w.now + ENDS_MS * MS;
+    while let Some(why) = obstacle(w) {
+        assert!(w.now < until, "transactions do not end: {why}");
+        w.run_ms(100);
+    }
+}
+
+/// Checks the journals, and the replies that clients received.
+pub fn check(w: &World) {
+    let Transfers { accounts, ops } = &w.transfers;
+    if accounts.iter().any(|name| w.checks.excused[usize::from(partition_of(name.as_bytes()))]) {
+        return;
+    }
+    let journals: Vec<Vec<usize>> = accounts.iter().map(|name| journal(w, name)).collect();
+    for (number, op) in ops.iter().enumerate() {
+        match (op.order, &op.heard) {
+            (Order::Transfer { from, to, .. }, heard) => {
+                let counts =
+                    [from, to].map(|own| journals[own].iter().filter(|entry| **entry == number).count());
+                let is_right = match heard {
+                    Some((_, Said::Reply(_))) => counts == [1, 1],
+                    Some((_, Said::Nobody)) => counts == [0, 0],
+                    _ => counts == [0, 0] || counts == [1, 1],
+                };
+                assert!(is_right, "transfer {number} is in its journals {counts:?} times: {:?}", op.order);
+            }
+            (Order::Audit, Some((_, Said::Reply(reply)))) => check_audit(ops, &journals, number, reply),
+            (Order::Audit, _) => {}
+        }
+    }
+}
+
+fn check_audit(ops: &[Op], journals: &[Vec<usize>], number: usize, reply: &[u8]) {
+    let reply = String::from_utf8_lossy(reply);
+    let lines = reply.lines().map(|line| if line == "$-1" { "0" } else { line.trim_start_matches(':') });
+    let seen: Vec<i64> = lines.filter_map(|line| line.parse().ok()).collect();
+    assert_eq!(seen.len(), 2 * journals.len(), "audit {number}: {reply:?}");
+    assert_eq!(seen.iter().step_by(2).sum::<i64>(), 0, "audit {number} sees a wrong sum: {seen:?}");
+    for (account, (journal, seen)) in journals.iter().zip(seen.chunks(2)).enumerate() {
+        let Some((before, after)) = journal.split_at_checked(seen[1] as usize / DIGITS) else {
+            panic!("audit {number} sees transfers of account {account} that are lost");
+        };
+        let change = |entry: &usize| match ops[*entry].order {
+            Order::Transfer { from, amount, .. } if from == account => -amount,
+            Order::Transfer { amount, .. } => amount,
+            Order::Audit => panic!("audit {entry} is in a journal"),
+        };
+        let balance: i64 = before.iter().map(change).sum();
+        assert_eq!(seen[0], balance, "audit {number} sees a wrong balance of account {account}");
+        let is_earlier = |entry: &&usize| matches!(ops[**entry].heard, Some((at, Said::Reply(_))) if at < ops[number].asked);
+        assert_eq!(after.iter().find(is_earlier), None, "audit {number} misses an acknowledged transfer");
+    }
+}
+
+/// The numbers in the journal of an account, on its primary.
+fn journal(w: &World, account: &str) -> Vec<usize> {
+    let partition = partition_of(account.as_bytes());
+    let primary = w.group.last().primary(partition).expect("the cluster has settled");
+    let (_, mut keys) = checks::contents(w, place(primary), partition);
+    let text = keys.remove(journal_of(account).as_bytes()).unwrap_or_default();
+    text.chunks(DIGITS).map(|entry| String::from_utf8_lossy(entry).parse().expect("a number")).collect()
+}
