@@ -343,12 +343,15 @@ impl Partition {
     }
 
     /// Notifies the watchers of every key of `db` that exists there or, if given, in database `also`.
-    fn touch_all(&self, db: usize, also: Option<usize>) {
+    fn touch_all(&mut self, db: usize, also: Option<usize>) {
         for ((watched_db, key), flags) in &self.watched {
             let h = crate::store::hasher::hash(key);
             let there = |db: usize| self.dbs[db].find(h, key).is_some();
             if *watched_db == db && (there(db) || also.is_some_and(there)) {
-                flags.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
+                match &mut self.uncommitted {
+                    Some(uncommitted) => uncommitted.watchers.extend(flags.iter().cloned()),
+                    None => flags.iter().for_each(|flag| flag.store(true, Ordering::Relaxed)),
+                }
             }
         }
     }

@@ -70,11 +70,28 @@ pub struct Db {
     /// Whether any entry may have a CAS version.
     versioned: bool,
     /// Counts removed entries by the hash of their key, once anybody wants to know: see [`Db::removals`].
-    removals: Option<Box<[u32; REMOVAL_COUNTERS]>>,
+    removals: Option<Box<Removals>>,
 }
 
 /// The number of counters of removed entries: the removal of one key in so many looks like that of another.
 const REMOVAL_COUNTERS: usize = 256;
+
+/// The removed entries of a database, by the hash of their key.
+struct Removals {
+    counters: [u32; REMOVAL_COUNTERS],
+    /// The removals that are not counted yet because they may be undone; `None` while they are counted at once.
+    deferred: Option<Vec<u32>>,
+}
+
+impl Removals {
+    fn count(&mut self, h: u32) {
+        let counter = &mut self.counters[h as usize % REMOVAL_COUNTERS];
+        match &mut self.deferred {
+            Some(deferred) => deferred.push(h),
+            None => *counter = counter.wrapping_add(1),
+        }
+    }
+}
 
 impl Db {
     /// Number of entries, including expired ones that have not been removed yet.
@@ -90,13 +107,26 @@ impl Db {
     /// A number that changes with every removal of a key with hash `h`, from now on.
     pub fn count_removals(&mut self, h: u32) -> u32 {
         // Another database in the same place, for example after FLUSHDB, must have other numbers.
-        let counters = self.removals.get_or_insert_with(|| Box::new([fastrand::u32(..); REMOVAL_COUNTERS]));
-        counters[h as usize % REMOVAL_COUNTERS]
+        let new = || Box::new(Removals { counters: [fastrand::u32(..); REMOVAL_COUNTERS], deferred: None });
+        self.removals.get_or_insert_with(new).counters[h as usize % REMOVAL_COUNTERS]
     }
 
     /// The number that [`Db::count_removals`] would return; `None` if nothing was counted so far.
     pub fn removals(&self, h: u32) -> Option<u32> {
-        self.removals.as_ref().map(|counters| counters[h as usize % REMOVAL_COUNTERS])
+        self.removals.as_ref().map(|removals| removals.counters[h as usize % REMOVAL_COUNTERS])
+    }
+
+    /// Counts no removal until [`Db::count_deferred_removals`].
+    pub(crate) fn defer_removals(&mut self) {
+        if let Some(removals) = &mut self.removals {
+            removals.deferred.get_or_insert_default();
+        }
+    }
+
+    /// Counts the removals since [`Db::defer_removals`] for whose hash `stands` is true, and all further ones.
+    pub(crate) fn count_deferred_removals(&mut self, stands: impl Fn(u32) -> bool) {
+        let Some(removals) = &mut self.removals else { return };
+        removals.deferred.take().into_iter().flatten().filter(|h| stands(*h)).for_each(|h| removals.count(h));
     }
 
     /// Number of entries with an expiry.
@@ -464,9 +494,8 @@ impl Db {
 
     /// Updates the counters for an entry that was removed from the table.
     fn forget(&mut self, entry: &Entry) {
-        if let Some(counters) = &mut self.removals {
-            let counter = &mut counters[hash(entry.key()) as usize % REMOVAL_COUNTERS];
-            *counter = counter.wrapping_add(1);
+        if let Some(removals) = &mut self.removals {
+            removals.count(hash(entry.key()));
         }
         self.volatile -= usize::from(entry.expires_at().is_some());
         if self.fielded > 0 {

@@ -195,3 +195,26 @@ fn scripts_do_what_they_do_on_one_node(tag: &str) {
         }
     }
 }
+
+/// An attempt that was undone had created, flushed or swapped watched keys, and the next one took that for a change.
+#[test]
+fn what_is_undone_is_no_change_to_watch() {
+    let cluster = Cluster::start(3);
+    let [absent, present] = ["absent", "present"].map(|name| key_at(&cluster.nodes[0], name));
+    let failing = key_at(&cluster.nodes[1], "failing");
+    for undone in [format!("'set', '{absent}', 1"), "'flushall'".into(), "'swapdb', 0, 1".into()] {
+        for node in &cluster.nodes {
+            let mut client = node.connect();
+            for line in
+                ["FLUSHALL", &format!("SET {present} 1"), &format!("WATCH {absent} {present}"), "MULTI"]
+            {
+                client.line(line).expect("a reply");
+            }
+            let script =
+                format!("local done = redis.call({undone}) redis.call('incrby', '{failing}', 'x') return 1");
+            call(&mut client, &["EVAL", &script, "0"]);
+            let reply = call(&mut client, &["EXEC"]);
+            assert!(reply.contains("not an integer"), "{undone}: {reply}");
+        }
+    }
+}

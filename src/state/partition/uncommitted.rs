@@ -17,6 +17,8 @@ use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 use crate::store::undo::Part;
 use hashbrown::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A record of the undo log.
 enum Undo {
@@ -47,6 +49,8 @@ pub(crate) struct Uncommitted {
     expired: Vec<DbKey>,
     /// The keys whose watchers and caching clients are yet to be told.
     changed: Vec<(DbKey, Author)>,
+    /// The flags to raise for the watched keys of databases that were cleared or swapped.
+    pub(super) watchers: Vec<Arc<AtomicBool>>,
     /// The events to publish.
     pub(crate) events: Vec<Event>,
     /// The effects of a distributed transaction for the replicas.
@@ -125,11 +129,7 @@ impl Uncommitted {
 
     /// The keys that may have changed, apart from those of whole databases.
     fn keys(&self) -> Vec<(usize, Vec<u8>)> {
-        let logged = self.log.iter().filter_map(|undo| match undo {
-            Undo::Absent((db, key)) | Undo::Part((db, key), ..) => Some((*db, key.to_vec())),
-            Undo::Entry(db, entry) => Some((*db, entry.key().to_vec())),
-            Undo::Table(..) | Undo::Swap(..) => None,
-        });
+        let logged = self.log.iter().filter_map(Undo::key).map(|(db, key)| (db, key.to_vec()));
         let others = self.expired.iter().chain(self.changed.iter().map(|(key, _)| key));
         let mut keys: Vec<_> = logged.chain(others.map(|(db, key)| (*db, key.to_vec()))).collect();
         keys.sort_unstable();
@@ -146,6 +146,15 @@ impl Uncommitted {
 }
 
 impl Undo {
+    /// The database and key, unless this is about whole databases.
+    fn key(&self) -> Option<(usize, &[u8])> {
+        match self {
+            Undo::Absent((db, key)) | Undo::Part((db, key), ..) => Some((*db, key)),
+            Undo::Entry(db, entry) => Some((*db, entry.key())),
+            Undo::Table(..) | Undo::Swap(..) => None,
+        }
+    }
+
     fn apply(self, dbs: &mut Dbs, now_ms: i64) {
         match self {
             Undo::Absent((db, key)) => drop(dbs[db].remove(hash(&key), &key)),
@@ -173,6 +182,7 @@ impl Partition {
             // A prepared change must outlive a rollback, so it is needed even without replicas.
             own.is_recording = owner.is_some();
         }
+        self.dbs.iter_mut().for_each(Db::defer_removals);
         self.uncommitted = Some(Box::new(Uncommitted {
             owner,
             is_running: owner.is_none(),
@@ -181,6 +191,7 @@ impl Partition {
             saved: HashMap::new(),
             expired: Vec::new(),
             changed: Vec::new(),
+            watchers: Vec::new(),
             events: Vec::new(),
             effects: Vec::new(),
         }));
@@ -209,7 +220,9 @@ impl Partition {
     /// lack.
     pub(crate) fn keep_changes(&mut self, state: &State) -> Vec<u8> {
         let Some(uncommitted) = self.end_undoable() else { return Vec::new() };
-        let Uncommitted { log, changed, events, effects, .. } = *uncommitted;
+        let Uncommitted { log, changed, watchers, events, effects, .. } = *uncommitted;
+        self.dbs.iter_mut().for_each(|db| db.count_deferred_removals(|_| true));
+        watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
         changed.iter().for_each(|((db, key), by)| state.announce_change(self, *db, key, *by));
         events.iter().for_each(|event| state.notify(event.class, &event.name, event.db, &event.key));
         for undo in log {
@@ -233,7 +246,13 @@ impl Partition {
             uncommitted.expired.iter().map(|(db, key)| (*db, key.to_vec())).collect()
         };
         let now_ms = unix_ms();
+        let mut undone: HashSet<u32> =
+            uncommitted.log.iter().filter_map(Undo::key).map(|(_, key)| hash(key)).collect();
+        for (_, key) in &uncommitted.expired {
+            undone.remove(&hash(key));
+        }
         uncommitted.log.into_iter().rev().for_each(|undo| undo.apply(&mut self.dbs, now_ms));
+        self.dbs.iter_mut().for_each(|db| db.count_deferred_removals(|h| !undone.contains(&h)));
         if let Some(id) = uncommitted.owner {
             self.with_ledger(|ledger| ledger.release(id));
         }
