@@ -16,6 +16,7 @@ mod load;
 mod memory;
 mod moving;
 mod nodes;
+mod patterns;
 mod scale;
 mod workload;
 mod writers;
@@ -23,7 +24,7 @@ mod writers;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: shoal-compare [cost|memory|full|growth|scale|cluster|all] [options]
+const USAGE: &str = "usage: shoal-compare [cost|memory|full|growth|scale|cluster|patterns|all] [options]
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
   --only TEXT     only workloads whose names contain TEXT (are TEXT, after =), or one of several separated by commas
@@ -96,6 +97,9 @@ fn compare(args: &[String]) -> Result<bool, Failure> {
         held &= failover::report(&options)?;
         held &= moving::report(&options)?;
     }
+    if (all || what == "patterns") && options.shoal.exists() {
+        held &= patterns::report(&options)?;
+    }
     Ok(held || !options.check)
 }
 
@@ -119,7 +123,9 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--only" => options.only = value()?.clone(),
             "--keys" => options.keys = Some(value()?.parse()?),
             "--rounds" => options.rounds = value()?.parse()?,
-            "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "all" if what.is_none() => {
+            "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "all"
+                if what.is_none() =>
+            {
                 what = Some(arg.clone());
             }
             _ => return Err(USAGE.into()),
