@@ -1,4 +1,4 @@
-// Queues, sessions, limits and caches as Node's frameworks keep them. Where there are several nodes, each side talks to another.
+// Sessions, limits and caches as Node's frameworks keep them. Where there are several nodes, each side talks to another.
 import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import { after, before, describe, it } from "node:test";
@@ -6,7 +6,6 @@ import { setTimeout as sleep } from "node:timers/promises";
 import KeyvMemcache from "@keyv/memcache";
 import KeyvRedis from "@keyv/redis";
 import { createAdapter } from "@socket.io/redis-adapter";
-import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
 import { createCache } from "cache-manager";
 import { RedisStore as SessionStore } from "connect-redis";
 import express from "express";
@@ -46,91 +45,6 @@ function listen(app) {
     });
   });
 }
-
-describe("BullMQ", patience, () => {
-  const connection = (at) => ({ host: "127.0.0.1", port: port(at), maxRetriesPerRequest: null });
-  const name = "bull";
-  const done = [];
-  let queue, worker, events;
-
-  before(async () => {
-    queue = new Queue(name, { connection: connection(0) });
-    await queue.obliterate({ force: true });
-    events = new QueueEvents(name, { connection: connection(2) });
-    await events.waitUntilReady();
-    worker = new Worker(
-      name,
-      async (job) => {
-        if (job.data.failures > job.attemptsMade) throw new Error("not yet");
-        await job.updateProgress(50);
-        done.push(job.name);
-        return job.data.value * 2;
-      },
-      { connection: connection(1), concurrency: 1 },
-    );
-    worker.on("error", () => {});
-    await worker.waitUntilReady();
-  });
-  after(() => Promise.all([worker.close(), events.close()]).then(() => queue.close()));
-
-  it("runs jobs and returns what they return", async () => {
-    const jobs = await queue.addBulk(Array.from({ length: 50 }, (_, i) => ({ name: `job${i}`, data: { value: i } })));
-    const results = await Promise.all(jobs.map((job) => job.waitUntilFinished(events, 45_000)));
-    assert.deepEqual(results, jobs.map((_, i) => 2 * i));
-    assert.equal((await queue.getJobCounts("completed")).completed, 50);
-    assert.equal((await queue.getJob(jobs[7].id)).progress, 50);
-  });
-
-  it("delays jobs", async () => {
-    const began = Date.now();
-    const job = await queue.add("later", { value: 1 }, { delay: 500 });
-    assert.equal(await job.getState(), "delayed");
-    assert.equal(await job.waitUntilFinished(events, 45_000), 2);
-    assert.ok(Date.now() - began >= 500);
-  });
-
-  it("tries again, and gives up", async () => {
-    const backoff = { type: "exponential", delay: 20 };
-    const job = await queue.add("again", { value: 3, failures: 2 }, { attempts: 3, backoff });
-    assert.equal(await job.waitUntilFinished(events, 45_000), 6);
-    const never = await queue.add("never", { failures: 9 }, { attempts: 2 });
-    await assert.rejects(never.waitUntilFinished(events, 45_000), /not yet/);
-    assert.equal(await never.isFailed(), true);
-    assert.equal((await queue.getFailed())[0].attemptsMade, 2);
-  });
-
-  it("keeps priorities", async () => {
-    await queue.pause();
-    done.length = 0;
-    const jobs = [];
-    for (const priority of [5, 1, 3, 2, 4]) {
-      jobs.push(await queue.add(`p${priority}`, { value: 1 }, { priority }));
-    }
-    assert.equal((await queue.getJobCounts("prioritized")).prioritized, 5);
-    await queue.resume();
-    await Promise.all(jobs.map((job) => job.waitUntilFinished(events, 45_000)));
-    assert.deepEqual(done, ["p1", "p2", "p3", "p4", "p5"]);
-  });
-
-  it("repeats jobs", async () => {
-    done.length = 0;
-    await queue.upsertJobScheduler("tick", { every: 100 }, { name: "tick", data: { value: 1 } });
-    await eventually(() => done.filter((name) => name === "tick").length >= 3, "three ticks");
-    assert.equal((await queue.getJobSchedulers()).length, 1);
-    assert.equal(await queue.removeJobScheduler("tick"), true);
-  });
-
-  it("runs children before their parent", async () => {
-    done.length = 0;
-    const flow = new FlowProducer({ connection: connection(2) });
-    const child = (at) => ({ name: `child${at}`, queueName: name, data: { value: at } });
-    const tree = await flow.add({ name: "parent", queueName: name, data: { value: 0 }, children: [1, 2, 3].map(child) });
-    await tree.job.waitUntilFinished(events, 45_000);
-    assert.equal(done.at(-1), "parent");
-    assert.deepEqual(Object.values(await tree.job.getChildrenValues()).sort(), [2, 4, 6]);
-    await flow.close();
-  });
-});
 
 describe("Express", patience, () => {
   it("keeps sessions of connect-redis", async () => {

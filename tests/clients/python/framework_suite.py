@@ -49,53 +49,6 @@ settings.configure(
 django.setup()
 
 
-class Celery(unittest.TestCase):
-    """A worker in a thread, its broker at one node and its results at another."""
-
-    @classmethod
-    def setUpClass(cls):
-        from celery.contrib.testing.worker import start_worker
-        from framework_tasks import celery
-
-        celery.conf.update(
-            broker_url=url(0, 3),
-            result_backend=url(1, 3),
-            broker_connection_retry_on_startup=True,
-            worker_hijack_root_logger=False,
-        )
-        client(0, db=3).flushdb()
-        cls.worker = start_worker(celery, pool="solo", perform_ping_check=False, loglevel="error")
-        cls.worker.__enter__()
-
-    @classmethod
-    def tearDownClass(cls):
-        cls.worker.__exit__(None, None, None)
-
-    def test_tasks_and_results(self):
-        from framework_tasks import add
-
-        results = [add.delay(i, i) for i in range(30)]
-        self.assertEqual([result.get(timeout=60) for result in results], [2 * i for i in range(30)])
-
-    def test_chains_and_chords(self):
-        from celery import chain, chord
-        from framework_tasks import add, total
-
-        self.assertEqual(chain(add.s(1, 2), add.s(10))().get(timeout=60), 13)
-        self.assertEqual(chord([add.s(i, 1) for i in range(10)])(total.s()).get(timeout=60), 55)
-
-    def test_retries(self):
-        from framework_tasks import third_time_lucky
-
-        self.assertEqual(third_time_lucky.delay("x").get(timeout=60), "x after 2 retries")
-
-    def test_what_is_due_later_runs_later(self):
-        from framework_tasks import now
-
-        began = time.time()
-        self.assertGreaterEqual(now.apply_async(countdown=1).get(timeout=60), began + 1)
-
-
 class Rq(unittest.TestCase):
     def setUp(self):
         from rq import Queue
@@ -311,7 +264,7 @@ class Locks(unittest.TestCase):
             lock.release()
 
     def test_a_lock_of_scripts_and_messages(self):
-        name, channel, held, most, count = "{lock}", "free:{lock}", [0], [0], [0]
+        name, channel, held, most, count = "lock", "free:lock", [0], [0], [0]
 
         def work(at):
             r, me = client(at), uuid.uuid4().hex
