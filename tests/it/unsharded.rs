@@ -102,6 +102,21 @@ fn sharding_changes_only_for_empty_databases() {
 }
 
 #[test]
+fn the_example_for_queues_keeps_a_database_on_the_node_it_is_moved_to() {
+    let cluster =
+        Cluster::start_with(3, &["--include", concat!(env!("CARGO_MANIFEST_DIR"), "/conf/queues.conf")]);
+    let mut client = cluster.nodes[0].connect();
+    let jobs = (0..60).map(|i| format!("HSET job:{i} data {i}"));
+    pipeline(&mut client, ["SELECT 1".to_string()].into_iter().chain(jobs));
+    cluster.await_that("not one node serves it", || serving(&cluster).len() == 1);
+    let other = (serving(&cluster)[0] + 1) % 3;
+    let moved =
+        client.line(&format!("CLUSTER MOVE 64-127 {}", cluster.nodes[other].resp_addr())).expect("a reply");
+    cluster.await_that(&format!("it has not moved: {moved}"), || serving(&cluster) == [other]);
+    assert_eq!(pipeline(&mut client, ["DBSIZE", "HGET job:59 data"]), [":60", r#""59""#]);
+}
+
+#[test]
 fn a_single_node_serves_unsharded_databases_like_any_other() {
     let node = node(&["--sharded", "no 1 yes"]);
     let lines = [
