@@ -26,16 +26,20 @@ pub fn agree(
     reference: &Value,
     subject: &Value,
 ) -> bool {
-    let request = inner(request);
-    let (left, right) = (canonical(how, reference), canonical(how, subject));
-    let equal = match how {
+    equivalent(how, reference, subject)
+        || is_known(against, inner(request), &canonical(how, reference), &canonical(how, subject))
+}
+
+/// Whether two replies are equivalent according to `how`, without any known difference.
+pub fn equivalent(how: Reply, left: &Value, right: &Value) -> bool {
+    let (left, right) = (canonical(how, left), canonical(how, right));
+    match how {
         Reply::Shape => shape(&left) == shape(&right),
         // A single call within a transaction: each server decides how far it gets.
         Reply::Scan(_) => left == right || (left.items().len() == 2 && right.items().len() == 2),
         Reply::Near(slack) => same(&left, &right, &|left, right| near(left, right, slack)),
         _ => left == right,
-    };
-    equal || is_known(against, request, &left, &right)
+    }
 }
 
 /// Sorts the parts of `value` whose order is undefined.

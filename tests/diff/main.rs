@@ -8,6 +8,8 @@
 //! - `SHOAL_DIFF_SEED`: the first seed (1), to repeat a reported sequence;
 //! - `SHOAL_DIFF_ONLY`, `SHOAL_DIFF_EXCEPT`: commands to include or exclude, separated by commas.
 
+mod blocks;
+mod cluster;
 mod commands;
 mod drawn;
 mod grammar;
@@ -28,6 +30,7 @@ use std::time::{Duration, Instant};
 
 use shoal_testkit::Server;
 
+use crate::cluster::Servers;
 use crate::drawn::Protocol;
 use crate::grammar::{Allowed, Row};
 use crate::memcached::Text;
@@ -51,6 +54,16 @@ fn shoal_answers_as_redis_8_does() {
 #[test]
 fn shoal_answers_as_valkey_does() {
     compare_shoal(Reference::Valkey9);
+}
+
+#[test]
+fn three_nodes_run_scripts_and_transactions_as_redis_does() {
+    compare_cluster(Reference::Redis7);
+}
+
+#[test]
+fn three_nodes_run_scripts_and_transactions_as_redis_8_does() {
+    compare_cluster(Reference::Redis8);
 }
 
 #[test]
@@ -128,20 +141,58 @@ fn compare_shoal(against: Reference) {
     compare(&Pair { against, reference, subject: shoal() }, seconds());
 }
 
-fn compare(pair: &Pair, time: Duration) {
-    let untuned = pair.tune().expect("both servers answer");
-    let common = pair.commands().expect("both servers answer");
+/// Tells whether a row is for this reference, and is not left out by the environment variables.
+fn chosen_rows(against: Reference) -> impl Fn(&Row) -> bool {
     let named = |variable: &str| -> Vec<String> {
         let names = env::var(variable).unwrap_or_default().to_lowercase();
         names.split(',').filter(|n| !n.is_empty()).map(String::from).collect()
     };
     let (only, except) = (named("SHOAL_DIFF_ONLY"), named("SHOAL_DIFF_EXCEPT"));
+    move |row| {
+        let name = row.command().to_lowercase();
+        (only.is_empty() || only.contains(&name)) && !except.contains(&name) && row.against.contains(&against)
+    }
+}
+
+fn compare_cluster(against: Reference) {
+    let Some(reference) = installed(against.start()) else { return };
+    let binary = Path::new(env!("CARGO_BIN_EXE_shoal"));
+    let servers = Servers::start(against, reference, binary).expect("all servers start");
+    let (is_chosen, writes) = (chosen_rows(against), servers.writes().expect("the reference answers"));
+    // A cluster has replicas to wait for.
+    let allowed = |row: &Row| is_chosen(row) && !row.name.starts_with("WAIT");
+    let (first, deadline) = (first_seed(), Instant::now() + seconds());
+    let (mut seed, mut mistakes, mut shared) = (first, Mistakes::new(), Vec::new());
+    while mistakes.len() < ENOUGH && (seed == first || Instant::now() < deadline) {
+        let (blocks, resp) =
+            (blocks::draw(seed, Allowed { against, row: &allowed }, &writes), 2 + (seed % 2) as u8);
+        let found = servers.play(resp, &blocks);
+        match found.unwrap_or_else(|e| panic!("SHOAL_DIFF_SEED={seed}: {e}\n{}", servers.logs())) {
+            None => {}
+            Some(found) if found.is_shared => shared.push(format!("SHOAL_DIFF_SEED={seed}\n{}", found.text)),
+            Some(found) => {
+                let report = || {
+                    let (blocks, found) = servers.shrink(resp, &blocks, found.clone()).expect("all answer");
+                    (0, format!("SHOAL_DIFF_SEED={seed}\n{}{}", cluster::transcript(&blocks), found.text))
+                };
+                mistakes.entry(found.kind.clone()).or_insert_with(report).0 += 1;
+            }
+        }
+        seed += 1;
+    }
+    println!("{} sequences; one node differs too in {}\n{}", seed - first, shared.len(), shared.concat());
+    verdict(&mistakes);
+    // A script hides known differences now and then: it drops their replies, or ends with their errors.
+    assert!(shared.len() as u64 <= 2 + (seed - first) / 8, "one node differs from the reference too often");
+}
+
+fn compare(pair: &Pair, time: Duration) {
+    let untuned = pair.tune().expect("both servers answer");
+    let common = pair.commands().expect("both servers answer");
+    let is_chosen = chosen_rows(pair.against);
     let allowed = |row: &Row| {
         let name = row.command().to_lowercase();
-        let unknown_on_purpose = name.starts_with("nosuch");
-        let chosen = only.is_empty() || only.contains(&name);
-        let known = row.against.contains(&pair.against) && (common.contains(&name) || unknown_on_purpose);
-        chosen && !except.contains(&name) && known
+        is_chosen(row) && (common.contains(&name) || name.starts_with("nosuch"))
     };
     let first = first_seed();
 

@@ -113,7 +113,7 @@ const WAITER: usize = 2;
 const WAITED: usize = 8;
 
 /// Low limits, set in both servers, so that a few elements change the encoding of a collection.
-const TUNING: &[(&str, &str)] = &[
+pub const TUNING: &[(&str, &str)] = &[
     ("hash-max-listpack-entries", "6"),
     ("hash-max-listpack-value", "20"),
     ("set-max-intset-entries", "6"),
@@ -414,10 +414,10 @@ fn compare_contents(
 }
 
 /// A request, and how its replies are compared.
-type Check<'a> = (Vec<&'a [u8]>, Reply);
+pub type Check<'a> = (Vec<&'a [u8]>, Reply);
 
 /// The requests that show the value at `key`, which is of this `kind`.
-fn content<'a>(against: Reference, kind: &[u8], key: &'a [u8]) -> Vec<Check<'a>> {
+pub fn content<'a>(against: Reference, kind: &[u8], key: &'a [u8]) -> Vec<Check<'a>> {
     let check = |line: &'a str, how| -> Check<'a> {
         (line.split(' ').map(|word| if word == "key" { key } else { word.as_bytes() }).collect(), how)
     };
