@@ -1,15 +1,16 @@
-//! Clients transfer money between accounts on all nodes, in scripts and transactions, while a node dies.
+//! Clients transfer money between accounts on all nodes, in scripts and transactions, while nodes are killed and
+//! paused.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
-use crate::harness::cluster::{Cluster, signal};
+use crate::harness::cluster::{Cluster, member, signal};
 use crate::harness::text;
 
 const ACCOUNTS: usize = 24;
@@ -21,6 +22,9 @@ struct Bank {
     thread: JoinHandle<Booked>,
 }
 
+/// A way for a client to transfer money from one account to another; tells whether it did.
+type Transfer = fn(&mut Client, usize, usize, usize) -> Result<bool, String>;
+
 #[derive(Default)]
 struct Booked {
     done: u64,
@@ -31,7 +35,7 @@ struct Booked {
 }
 
 impl Bank {
-    fn start(number: usize, addr: SocketAddr) -> Bank {
+    fn start(number: usize, addr: SocketAddr, ways: &'static [Transfer]) -> Bank {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
@@ -45,10 +49,9 @@ impl Bank {
                 if from == to {
                     continue;
                 }
-                let outcome = match (rng >> 53) % 3 {
-                    0 => by_script(&mut client, number, from, to),
-                    1 => by_watch(&mut client, number, from, to),
-                    _ => count(&mut client).map(|total| match total {
+                let outcome = match ways.get((rng >> 53) as usize % (ways.len() + 1)) {
+                    Some(transfer) => transfer(&mut client, number, from, to),
+                    None => count(&mut client).map(|total| match total {
                         Some(total) if total != START * ACCOUNTS as i64 => {
                             booked.wrong.push(format!("{total} in all"));
                             false
@@ -98,6 +101,45 @@ fn by_script(client: &mut Client, number: usize, from: usize, to: usize) -> Resu
     Ok(true)
 }
 
+/// Runs a `script` that declares only the account to take from. Each text is new, so the script begins on that account's
+/// partition, and has changed it when it needs the others.
+fn undeclared(
+    client: &mut Client,
+    script: &str,
+    number: usize,
+    from: usize,
+    to: usize,
+) -> Result<bool, String> {
+    let script = format!(
+        "local to, bookings = 'account:{to}', 'bookings:{number}' {script} return 1 -- {}",
+        fastrand::u64(..)
+    );
+    told(client.call(&["EVAL", &script, "1", &format!("account:{from}")]))?;
+    Ok(true)
+}
+
+fn by_dropped_replies(client: &mut Client, number: usize, from: usize, to: usize) -> Result<bool, String> {
+    let script = "redis.call('decrby', KEYS[1], 7) redis.call('incrby', to, 7) redis.call('incr', bookings)";
+    undeclared(client, script, number, from, to)
+}
+
+/// Loses money unless the script is isolated.
+fn by_reading_first(client: &mut Client, number: usize, from: usize, to: usize) -> Result<bool, String> {
+    let script = "redis.call('set', KEYS[1], redis.call('get', KEYS[1]) - 2) local had = redis.call('get', to) \
+                  redis.call('incr', bookings) redis.call('set', to, had + 2)";
+    undeclared(client, script, number, from, to)
+}
+
+/// Makes money unless what follows the failing command is undone.
+fn by_failing_script(client: &mut Client, number: usize, from: usize, to: usize) -> Result<bool, String> {
+    let script = "redis.call('decrby', KEYS[1], 4) redis.call('incr', bookings) local has = redis.call('incrby', to, 4) \
+                  redis.call('lpush', to, 'x') has = redis.call('incrby', KEYS[1], 1000)";
+    match undeclared(client, script, number, from, to) {
+        Err(error) if error.contains("WRONGTYPE") => Ok(true),
+        other => other,
+    }
+}
+
 fn by_watch(client: &mut Client, number: usize, from: usize, to: usize) -> Result<bool, String> {
     told(client.line(&format!("WATCH account:{from} account:{to}")))?;
     let read = |client: &mut Client, key: usize| {
@@ -126,29 +168,73 @@ fn count(client: &mut Client) -> Result<Option<i64>, String> {
     Ok(all.items().iter().map(|amount| text(amount).parse::<i64>().ok()).sum())
 }
 
-#[test]
-fn money_is_neither_made_nor_lost_when_a_node_dies() {
-    let mut cluster = Cluster::start(3);
+/// Fills the accounts, and starts two clients at each node.
+fn open(cluster: &Cluster, ways: &'static [Transfer]) -> Vec<Bank> {
     let mut client = cluster.nodes[0].connect();
     for account in 0..ACCOUNTS {
         client.line(&format!("SET account:{account} {START}")).expect("a reply");
     }
     let addrs: Vec<SocketAddr> = cluster.nodes.iter().map(Server::resp_addr).collect();
-    let banks: Vec<Bank> = (0..6).map(|number| Bank::start(number, addrs[number % 3])).collect();
-    // Waits until all clients have started.
-    let until = Instant::now() + Duration::from_secs(60);
-    while (0..6).any(|number| {
-        let reply = client.line(&format!("GET bookings:{number}")).expect("a reply");
-        text(&reply).parse::<u64>().unwrap_or(0) < 5
-    }) {
-        assert!(Instant::now() < until, "nothing is booked\n{}", cluster.logs());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let banks: Vec<Bank> = (0..6).map(|number| Bank::start(number, addrs[number % 3], ways)).collect();
+    await_bookings(cluster, 0..6);
     // On a busy machine a node may have been considered failed; the cluster must recover its copies.
     cluster.settle(3);
-    let victim = cluster.nodes.remove(2);
-    signal(&victim, "KILL");
-    std::thread::sleep(Duration::from_secs(4));
+    banks
+}
+
+/// Waits until each of these clients has made some more transfers.
+fn await_bookings(cluster: &Cluster, banks: impl IntoIterator<Item = usize>) {
+    let mut client = cluster.nodes[0].connect();
+    let mut booked = |number: usize| {
+        let reply = client.line(&format!("GET bookings:{number}")).expect("a reply");
+        text(&reply).parse::<u64>().unwrap_or(0)
+    };
+    let goals: Vec<(usize, u64)> = banks.into_iter().map(|number| (number, booked(number) + 5)).collect();
+    cluster.await_that("all clients book", || goals.iter().all(|(number, goal)| booked(*number) >= *goal));
+}
+
+#[test]
+fn money_is_neither_made_nor_lost_when_a_node_dies() {
+    let mut cluster = Cluster::start(3);
+    let banks = open(&cluster, &[by_script, by_watch]);
+    signal(&cluster.nodes.remove(2), "KILL");
+    cluster.settle(2);
+    await_bookings(&cluster, [0, 1, 3, 4]);
+    close(&cluster, banks);
+}
+
+#[test]
+fn transfers_between_undeclared_keys_keep_their_sum_while_nodes_are_paused_and_killed() {
+    let mut cluster = Cluster::start_with(3, &["--cluster-lease-time", "1500"]);
+    let mut banks = open(&cluster, &[by_dropped_replies, by_reading_first, by_failing_script]);
+    // The first pause is too short for a failover.
+    signal(&cluster.nodes[1], "STOP");
+    std::thread::sleep(Duration::from_millis(300));
+    signal(&cluster.nodes[1], "CONT");
+    await_bookings(&cluster, 0..6);
+    cluster.settle(3);
+
+    let paused = cluster.nodes.remove(0);
+    signal(&paused, "STOP");
+    await_bookings(&cluster, [1, 2, 4, 5]);
+    signal(&paused, "CONT");
+    cluster.nodes.insert(0, paused);
+    await_bookings(&cluster, 0..6);
+    cluster.settle(3);
+
+    // The clients go on while the partitions move to the node that replaces the killed one.
+    signal(&cluster.nodes.remove(2), "KILL");
+    await_bookings(&cluster, [0, 1, 3, 4]);
+    let node = member(Some(&cluster.nodes[0]));
+    banks.push(Bank::start(6, node.resp_addr(), &[by_dropped_replies, by_reading_first]));
+    cluster.nodes.push(node);
+    cluster.await_that("the new node serves", || cluster.is_spread(3));
+    await_bookings(&cluster, [0, 1, 3, 4, 6]);
+    close(&cluster, banks);
+}
+
+/// Stops the clients, and checks the sum of all accounts and the number of each client's transfers.
+fn close(cluster: &Cluster, banks: Vec<Bank>) {
     let booked: Vec<Booked> = banks.into_iter().map(Bank::stop).collect();
     for (number, booked) in booked.iter().enumerate() {
         println!(
@@ -157,8 +243,6 @@ fn money_is_neither_made_nor_lost_when_a_node_dies() {
         );
         assert!(booked.wrong.is_empty(), "{:?}\n{}", booked.wrong, cluster.logs());
     }
-    drop(victim);
-    cluster.settle(2);
     for node in &cluster.nodes {
         let mut client = node.connect();
         let total = count(&mut client).expect("a reply");
