@@ -19,6 +19,8 @@ use tokio::sync::oneshot;
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(10);
 /// For how long a decider is certain to remember a decision, in ns. Its clock may be faster by a tenth.
 const REMEMBERED_NS: u64 = FORGET_DELAY_NS / 8 * 7;
+/// How long a question about the outcome is first assumed to take, in ns.
+const TRANSIT_NS: u64 = 5_000_000;
 
 /// Whether an attempt was committed.
 pub(in crate::transaction) enum Committed {
@@ -177,10 +179,17 @@ impl Attempt {
 async fn recall(net: &Net, id: TransactionId, decider: u8, is_alone: bool, began_ns: u64) -> Answer {
     let age_ns = || net.worker().state.cluster.now_ns() - began_ns;
     let asking = async {
+        let mut transit_ns = TRANSIT_NS;
         loop {
-            match ask_primary(net, decider, Ask::Recall { id, decider, is_alone, age_ns: age_ns() }).await {
+            let asked_ns = age_ns();
+            let recall = Ask::Recall { id, decider, is_alone, age_ns: asked_ns + transit_ns };
+            match ask_primary(net, decider, recall).await {
                 // A decider says the same of a decision that it has forgotten.
                 Answer::Aborted if age_ns() > REMEMBERED_NS => return Answer::Unknown,
+                // The decision was older than the decider was told, so its record may have been dropped.
+                Answer::Aborted if is_alone && age_ns() > asked_ns + transit_ns => {
+                    transit_ns = 2 * (age_ns() - asked_ns);
+                }
                 answer @ (Answer::Done | Answer::Committed | Answer::Aborted) => return answer,
                 Answer::Forgotten => return Answer::Unknown,
                 // The decision was lost on its way, or may still arrive. Once the reservation is gone, it is refused.
