@@ -220,7 +220,8 @@ fn watch(w: &mut World, at: usize, node: NodeId, waiting: Waiting, in_touch: u64
 pub fn serve(w: &mut World, at: usize, conn: ConnId, id: u64, ask: Ask) {
     faults::ambush(w, conn, at, &ask);
     // A busy worker lets later messages overtake this one.
-    let delay = if w.trouble && w.chance(2) { w.between_ms(1, 300) } else { 0 };
+    let percent = if matches!(ask, Ask::Recall { .. }) { 50 } else { 2 };
+    let delay = if w.trouble && w.chance(percent) { w.between_ms(1, 600) } else { 0 };
     w.on_node(at, delay, move |w| {
         let executor = &w.nodes[at].executor;
         let net = executor.net();

@@ -4,7 +4,7 @@ use crate::checks::can_lose;
 use crate::consensus::{self, Entry};
 use crate::network::ConnId;
 use crate::world::{MS, World};
-use crate::{network, node, stories};
+use crate::{network, node, stories, transfers};
 use shoal::cluster::metadata::Change;
 use shoal::state::two_phase::{Ask, FORGET_DELAY_NS};
 use std::sync::Arc;
@@ -82,10 +82,16 @@ fn strike(w: &mut World) {
 /// Now and then, strikes around the moment at which node `at` gets the decision of a transaction over `conn`. Random
 /// faults seldom hit that.
 pub fn ambush(w: &mut World, conn: ConnId, at: usize, ask: &Ask) {
-    if !w.trouble || !matches!(ask, Ask::Decide { .. }) || !w.chance(6) {
+    let Ask::Decide { decider, prepared, .. } = ask else { return };
+    if !w.trouble || !w.chance(if prepared.is_empty() { 30 } else { 6 }) {
         return;
     }
     let (coordinator, soon) = (w.net.maker(conn), w.rng.u64(..MS));
+    if prepared.is_empty() && w.chance(70) {
+        // The coordinator misses the answer, and other writes drive out its record.
+        w.after(0, move |w| network::break_off(w, conn));
+        return transfers::flood(w, coordinator, *decider);
+    }
     if w.setting.is_long && w.nodes.iter().all(|node| node.paused_until <= w.now) {
         // The coordinator misses the answer, and asks again when the decider has forgotten its decision.
         w.after(0, move |w| network::break_off(w, conn));

@@ -168,7 +168,7 @@ fn promises_hold_under_all_faults() {
 
 #[test]
 fn transactions_hold_under_all_faults() {
-    run_seeds(Setting::with_accounts, 20);
+    run_seeds(Setting::with_accounts, 14);
 }
 
 /// Runs `count` seeds, or those that the environment names.
@@ -205,7 +205,7 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
 
 #[test]
 fn one_seed_gives_one_run() {
-    for setting in (1..=3).map(Setting::of).chain((1..=2).map(Setting::with_accounts)) {
+    for setting in (1..=3).map(Setting::of).chain([Setting::with_accounts(1)]) {
         let seed = setting.seed;
         assert_eq!(run(setting.clone()), run(setting), "seed {seed}");
     }

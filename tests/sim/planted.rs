@@ -48,10 +48,12 @@ pub enum Fault {
     RetriesDecisions,
     /// A coordinator commits although the decider has lost its reservation.
     IgnoresLostReservation,
+    /// A coordinator believes that a transaction is aborted, however long its question was on the way.
+    BelievesLateAnswers,
 }
 
 /// For each bug, the number of seeds within which it must be found, and words of the expected failure.
-const FAULTS: [(Fault, u64, &[&str]); 16] = [
+const FAULTS: [(Fault, u64, &[&str]); 17] = [
     (Fault::AcknowledgesEarly, 60, &["no order explains"]),
     (Fault::OutstaysItsLease, 60, &["at once"]),
     (Fault::PromotesAnyone, 60, &["no order explains"]),
@@ -68,15 +70,22 @@ const FAULTS: [(Fault, u64, &[&str]); 16] = [
     (Fault::PresumesAbort, 100, &["in its journals", "audit"]),
     (Fault::RetriesDecisions, 60, &["in its journals", "audit"]),
     (Fault::IgnoresLostReservation, 100, &["in its journals", "audit"]),
+    (Fault::BelievesLateAnswers, 100, &["in its journals"]),
 ];
 
 /// What a node takes the `answer` to a message of a distributed transaction for.
-pub fn mishear(w: &World, ask: &Ask, answer: Answer) -> Answer {
+pub fn mishear(w: &mut World, ask: &Ask, answer: Answer) -> Answer {
     match (w.setting.planted, ask, answer) {
         (Some(Fault::PresumesAbort), Ask::Outcome { .. }, _) => Answer::Aborted,
         (Some(Fault::RetriesDecisions), Ask::Decide { .. }, Answer::Unknown) => Answer::Elsewhere,
         (Some(Fault::IgnoresLostReservation), Ask::Decide { .. }, Answer::Refused | Answer::Elsewhere)
         | (Some(Fault::IgnoresLostReservation), Ask::Recall { .. }, Answer::Aborted) => Answer::Done,
+        (Some(Fault::BelievesLateAnswers), Ask::Recall { id, .. }, answer)
+            if answer == Answer::Aborted || w.aborted.contains(id) =>
+        {
+            w.aborted.insert(*id);
+            Answer::Aborted
+        }
         (.., answer) => answer,
     }
 }
@@ -153,9 +162,10 @@ pub fn hurry_keepers(w: &World, map: &Metadata, changes: &mut Vec<Change>) {
 /// The failure found in a run with `fault`, if any.
 fn find(fault: Fault, seed: u64) -> Option<String> {
     let usual = match fault {
-        Fault::PresumesAbort | Fault::RetriesDecisions | Fault::IgnoresLostReservation => {
-            Setting { is_long: false, ..Setting::with_accounts(seed) }
-        }
+        Fault::PresumesAbort
+        | Fault::BelievesLateAnswers
+        | Fault::RetriesDecisions
+        | Fault::IgnoresLostReservation => Setting { is_long: false, ..Setting::with_accounts(seed) },
         _ => Setting::of(seed),
     };
     let mut setting = Setting { planted: Some(fault), ..usual };

@@ -12,7 +12,7 @@
 
 use crate::checks;
 use crate::consensus::place;
-use crate::data::Said;
+use crate::data::{self, Said};
 use crate::world::{MS, Setting, World};
 use shoal::command::engine::client::{Client, Watching};
 use shoal::command::engine::distributed::Distributed;
@@ -20,6 +20,7 @@ use shoal::command::table;
 use shoal::state::partition::{Partition, partition_of};
 use shoal::transaction::coordinator::{Coordinator, Outcome};
 use shoal_protocol::resp::{OwnedArgs, Proto};
+use std::rc::Rc;
 use std::sync::Arc;
 
 const CLIENTS: usize = 3;
@@ -60,9 +61,11 @@ pub struct Transfers {
 
 impl Transfers {
     pub fn new(setting: &Setting) -> Transfers {
+        // The first two share a partition, so that some transfers need no second phase.
         let account = |nth: usize| {
-            let is_placed =
-                |name: &String| usize::from(partition_of(name.as_bytes())) == nth % setting.partitions;
+            let is_placed = |name: &String| {
+                usize::from(partition_of(name.as_bytes())) == nth.saturating_sub(1) % setting.partitions
+            };
             (0..)
                 .map(|number| format!("Account{nth}:{number}"))
                 .find(is_placed)
@@ -170,6 +173,16 @@ fn heard(w: &mut World, number: usize, said: Said) {
     assert!(!text.starts_with('-') && !text.contains("-ERR"), "{order:?}: {text}");
     w.transfers.ops[number].heard = Some((w.now, said));
     go_on(w);
+}
+
+/// Has node `at` send more writes to `partition` than that keeps records of.
+pub fn flood(w: &mut World, at: usize, partition: u8) {
+    let account = w.transfers.accounts.iter().find(|name| partition_of(name.as_bytes()) == partition);
+    let key = format!("{{{}}}:ballast", account.expect("transactions only use the partitions of accounts"));
+    let request = Rc::new(vec![b"INCR".to_vec(), key.into_bytes()]);
+    for (nth, request) in (0..).zip(std::iter::repeat_n(request, 300)) {
+        w.on_node(at, 100 * MS + nth * MS / 5, move |w| data::execute(w, at, request, Box::new(|_, _| {})));
+    }
 }
 
 /// Clients of a process that has ended get no more replies.

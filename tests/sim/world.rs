@@ -11,9 +11,10 @@ use crate::network::Network;
 use crate::node::Node;
 use crate::planted::Fault;
 use crate::transfers::Transfers;
+use shoal::state::two_phase::TransactionId;
 use std::cell::RefCell;
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use std::rc::Rc;
 use std::sync::LazyLock;
 
@@ -145,6 +146,8 @@ pub struct World {
     pub clients: Clients,
     pub transfers: Transfers,
     pub checks: Checks,
+    /// The transactions that a decider has called aborted, for a planted bug.
+    pub aborted: BTreeSet<TransactionId>,
     /// Faults occur until this is cleared.
     pub trouble: bool,
 }
@@ -162,6 +165,7 @@ impl World {
             net: Network::default(),
             group: Group::new(setting.partitions, setting.planted),
             clients: Clients::new(&setting),
+            aborted: BTreeSet::new(),
             transfers: Transfers::new(&setting),
             checks: Checks::new(setting.partitions),
             trouble: true,
