@@ -135,9 +135,10 @@ impl PendingRequest<'_> {
         let (keyspace, net, mut out) = (&worker.state.keyspace, network::of(worker), Output::new(proto));
         let wanted = config::sharded_value(args).and_then(unsharded_by).map_or(keyspace.sharding(), Sharding);
         let dbs: Vec<usize> = wanted.differences(keyspace.sharding(), keyspace.databases()).collect();
-        let frozen = match dbs.is_empty() {
-            true => Ok(None),
-            false => Coordinator::new(&net, self.client, proto, None).freeze_empty(&dbs).await.map(Some),
+        let frozen = if dbs.is_empty() {
+            Ok(None)
+        } else {
+            Coordinator::new(&net, self.client, proto, None).freeze_empty(&dbs).await.map(Some)
         };
         worker.with_site(self.client, &mut out, |site| match &frozen {
             Ok(_) => call::run(site, row, args, &mut site.keys(Held::new(), Routed::new())),

@@ -384,7 +384,11 @@ fn fill(
         }
         let count = |db: &Db| evictable(db, volatile);
         let total: usize = partition.dbs.iter().map(count).sum();
-        if total == 0 || !partition.is_led() || partition.is_reserved() {
+        if total == 0 || !partition.is_led() {
+            continue;
+        }
+        if partition.is_reserved() {
+            has_seen_all = false;
             continue;
         }
         // Databases are chosen in proportion to their number of entries.

@@ -118,9 +118,10 @@ impl<'a> Coordinator<'a> {
         loop {
             let began_ns = cluster.now_ns();
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
-            let ended = match cluster.is_closing() {
-                true => Err(Abort::Unserved),
-                false => self.attempt(&mut attempt, request, has_waited).await,
+            let ended = if cluster.is_closing() {
+                Err(Abort::Unserved)
+            } else {
+                self.attempt(&mut attempt, request, has_waited).await
             };
             let abort = match ended {
                 Ok(outcome) => return outcome,

@@ -60,9 +60,10 @@ impl Wait {
             let ask = Ask::Await { id, partitions, db, keys, token: token.1 };
             let (net, changed) = (Rc::clone(net), Rc::clone(&changed));
             tokio::task::spawn_local(async move {
-                match node == id.node {
-                    true => wait_here(net.worker(), ask).await,
-                    false => net.send(node, ask).await,
+                if node == id.node {
+                    wait_here(net.worker(), ask).await
+                } else {
+                    net.send(node, ask).await
                 };
                 changed.notify_one();
             });

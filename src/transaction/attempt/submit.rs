@@ -63,9 +63,10 @@ impl Attempt {
 
     /// The partitions that a request is certain to use: SORT finds out which ones its patterns need.
     pub(in crate::transaction) fn certain_reach(&self, row: &Row, args: Args, db: usize) -> PartitionSet {
-        match row.command.keys.iter().any(|spec| spec.is_open(args)) {
-            true => PartitionSet::from_iter([self.sharding.partition_of(db, &args[1])]),
-            false => self.reach(row, args, db),
+        if row.command.keys.iter().any(|spec| spec.is_open(args)) {
+            PartitionSet::from_iter([self.sharding.partition_of(db, &args[1])])
+        } else {
+            self.reach(row, args, db)
         }
     }
 

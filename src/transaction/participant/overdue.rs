@@ -18,8 +18,9 @@ use std::time::Duration;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The age of a reservation from which on its coordinator is asked whether it still needs it, in ns.
 const ASK_COORDINATOR_DELAY_NS: u64 = 200_000_000;
-/// How long a coordinator that the cluster takes for alive may leave that question open, in ns.
-const SILENCE_TIMEOUT_NS: u64 = 10_000_000_000;
+/// How long a coordinator that the cluster takes for alive may leave that question open, in ns. It is most likely busy
+/// with a command on very large values.
+const SILENCE_TIMEOUT_NS: u64 = 60_000_000_000;
 
 /// Transactions that nothing was heard of for a while.
 #[derive(Default)]
