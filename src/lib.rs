@@ -1,35 +1,54 @@
 //! Shoal: a distributed in-memory cache that speaks RESP and the memcached protocol.
 //!
-//! A program that embeds a node needs only [`Node`], [`config`] and [`error`]. The other modules are public
-//! for the `shoal` binary, the tests and the benchmarks. From the lowest layer to the highest, each uses only
-//! those above it in this table:
+//! A program can run a [`Node`] itself, alone or as a member of a cluster. It is configured with the directives of
+//! `shoal.conf` ([`config::Config`]), and reached through a stream that any Redis client library can use:
 //!
-//! | layer | what it is |
-//! |---|---|
-//! | [`text`] | numbers as the wire spells them, glob patterns |
-//! | [`cluster`] | which node owns a key |
-//! | [`store`] | plain data: entries, tables, value types |
-//! | [`script`] | Lua |
-//! | [`state`] | a node's shared state: partitions, connections, counters |
-//! | [`command`] | what each command means |
-//! | [`worker`] | a worker thread: its buffers and its housekeeping |
-//! | [`server`] | sockets and threads |
+//! ```
+//! use std::io::{Read, Write};
 //!
-//! Every layer above `text` may also use [`config`], [`error`], [`memory`] and [`process`].
+//! let mut config = shoal::config::Config::default();
+//! config.set("port", "0")?;
+//! config.set("memcached-port", "0")?;
+//! let node = shoal::Node::start(config)?;
+//!
+//! let mut stream = node.connect()?;
+//! stream.write_all(b"INCR visits\r\n")?;
+//! let mut reply = [0; 4];
+//! stream.read_exact(&mut reply)?;
+//! assert_eq!(&reply, b":1\r\n");
+//!
+//! node.leave();
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! `maxmemory` needs [`memory::Counting`] as the program's allocator. The hidden modules are public for the `shoal`
+//! binary, the tests and the benchmarks; `ARCHITECTURE.md` describes them.
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("Shoal runs on Linux only. On other systems, use a container: see the Dockerfile.");
+
+#[doc(hidden)]
 pub mod cluster;
+#[doc(hidden)]
 pub mod command;
 pub mod config;
 pub mod error;
 pub mod memory;
+#[doc(hidden)]
 pub mod process;
+#[doc(hidden)]
 pub mod script;
+#[doc(hidden)]
 pub mod server;
+#[doc(hidden)]
 pub mod state;
+#[doc(hidden)]
 pub mod store;
+#[doc(hidden)]
 pub mod text;
 #[doc(hidden)]
 pub mod transaction;
+#[doc(hidden)]
 pub mod worker;
 
 pub use server::node::{Node, Signals};

@@ -131,6 +131,7 @@ impl Node {
     }
 
     /// Its state.
+    #[doc(hidden)]
     pub fn state(&self) -> &Arc<State> {
         &self.state
     }
