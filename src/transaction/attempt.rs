@@ -47,7 +47,7 @@ pub(super) enum Abort {
     Conflict,
     /// A node has failed, or a partition has moved.
     Unserved,
-    /// A command has failed after its script had gone on.
+    /// A command has not done what its script took for granted.
     Unforeseen,
     /// A node is out of memory.
     NoMemory,

@@ -2,6 +2,7 @@
 //! keys for too long. Time spent running, or waiting for other transactions, has no limit.
 
 use super::attempt::{Abort, Attempt, Committed, Origin, Pending, Reply, Request};
+use super::foresight::Foresight;
 use super::{Net, RETRY_DELAY, script};
 use crate::cluster::metadata::NodeId;
 use crate::command::engine::call::{self, Site};
@@ -75,8 +76,7 @@ pub struct Coordinator<'a> {
     proto: Proto,
     /// The partitions that earlier attempts have needed. The next one reserves them from the start, and in order.
     learned: PartitionSet,
-    /// Whether scripts go on without waiting for replies that they do not use.
-    writes_behind: bool,
+    foresight: Foresight,
     /// The replies of the commands that have no keys and cannot be undone, by their place: they run only once.
     kept: BTreeMap<usize, Vec<u8>>,
     /// How many commands the monitors have been shown.
@@ -101,7 +101,7 @@ impl<'a> Coordinator<'a> {
             client,
             proto,
             learned: PartitionSet::default(),
-            writes_behind: true,
+            foresight: Foresight::default(),
             kept: BTreeMap::new(),
             shown: 0,
             messages: Vec::new(),
@@ -132,8 +132,10 @@ impl<'a> Coordinator<'a> {
             drop(attempt);
             match abort {
                 Abort::Conflict => net.sleep(Duration::ZERO).await,
-                Abort::Unforeseen => self.writes_behind = false,
-                Abort::NoMemory if self.writes_behind && has_scripts(request) => self.writes_behind = false,
+                Abort::Unforeseen => self.foresight.retreat(),
+                Abort::NoMemory if self.foresight.queues() && has_scripts(request) => {
+                    self.foresight.retreat()
+                }
                 Abort::NoMemory => return self.refuse(request, &error::OOM),
                 Abort::TooMuch => return self.refuse(request, &TOO_MUCH),
                 Abort::Slow => return self.refuse(request, &script_run::busy_elsewhere()),
@@ -250,7 +252,7 @@ impl<'a> Coordinator<'a> {
         client.is_proxy = true;
         let (declared, before) =
             (attempt.reach(row, args.as_args(), client.db), std::mem::take(&mut attempt.reached));
-        let ran = script::run(attempt, client, (row, args.clone()), self.proto, self.writes_behind).await;
+        let ran = script::run(attempt, client, (row, args.clone()), self.proto, &mut self.foresight).await;
         let has_wandered = !declared.includes(&attempt.reached);
         attempt.reached.extend(&before);
         // A failed script may have stopped before it reached an undeclared key.

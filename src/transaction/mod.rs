@@ -10,6 +10,7 @@
 
 mod attempt;
 pub mod coordinator;
+mod foresight;
 pub mod participant;
 mod script;
 

@@ -1,11 +1,9 @@
 //! A script in a distributed transaction. It runs once, on its own stack and in a spare machine; each of its commands
-//! on keys suspends it until their node has answered.
-//!
-//! A command whose reply the script does not look at is only queued. If that one then fails, the script should have
-//! ended there: the attempt is given up, and the next one waits for every reply.
+//! on keys suspends it until their node has answered, unless the command is only queued (`foresight.rs`).
 
 use super::Net;
 use super::attempt::{Abort, Attempt, Pending, Reply, Request};
+use super::foresight::Foresight;
 use crate::command::engine::call::{self, Site};
 use crate::command::engine::client::{Client, Waiting};
 use crate::command::engine::script_run::{Ended, Remote, RemoteCall};
@@ -40,20 +38,18 @@ struct Scripted {
     machines: Machines,
     /// Wakes the task that runs the script.
     waker: RefCell<Waker>,
-    /// Whether commands are only queued if their replies are not used.
-    writes_behind: bool,
+    foresight: RefCell<Foresight>,
     /// Why the attempt has ended, if it has.
     abort: Cell<Option<Abort>>,
 }
 
-/// Runs the script of a request for `client`, which stands in for the real one. `writes_behind` is false once a queued
-/// command has failed.
+/// Runs the script of a request for `client`, which stands in for the real one.
 pub(super) async fn run(
     attempt: &mut Attempt,
     mut client: Client,
     (row, args): (&'static Row, OwnedArgs),
     proto: Proto,
-    writes_behind: bool,
+    foresight: &mut Foresight,
 ) -> Result<Ran, Abort> {
     let net: Net = Rc::clone(attempt.net());
     let worker = Rc::clone(net.worker());
@@ -67,7 +63,8 @@ pub(super) async fn run(
     }
     let waker = RefCell::new(Waker::noop().clone());
     let (taken, abort) = (RefCell::new(attempt.take()), Cell::new(None));
-    let scripted = Rc::new(Scripted { attempt: taken, machines, waker, writes_behind, abort });
+    let own = RefCell::new(std::mem::take(foresight));
+    let scripted = Rc::new(Scripted { attempt: taken, machines, waker, foresight: own, abort });
     let (remote, own) = (Rc::clone(&scripted), Rc::clone(&worker));
     let work = move |buffers: &mut Buffers, suspend: &dyn Fn()| {
         buffers.clock.sync();
@@ -97,7 +94,7 @@ pub(super) async fn run(
     };
     let scripted = Rc::into_inner(scripted).expect("the script has ended");
     worker.state.scripts.return_spare(scripted.machines);
-    *attempt = scripted.attempt.into_inner();
+    (*attempt, *foresight) = (scripted.attempt.into_inner(), scripted.foresight.into_inner());
     scripted.abort.get().map_or(Ok(ran), Err)
 }
 
@@ -124,20 +121,30 @@ impl Remote for Scripted {
 
     fn call(&self, call: RemoteCall, suspend: &dyn Fn()) -> Result<Option<(Vec<u8>, u64)>, Ended> {
         let RemoteCall { row, args, db, proto, expect, needs_memory } = call;
-        let expect = if self.writes_behind { expect } else { Expect::Reply };
+        let foresight = &mut *self.foresight.borrow_mut();
+        let (expect, queues) = (foresight.expect(row, args, expect), foresight.queues());
         let request =
             Request { row, args, db, proto, expect, in_script: true, needs_memory, waiting: Waiting::Denied };
         let attempt = &mut *self.attempt.borrow_mut();
         let reply = async {
             let run = async {
                 match attempt.submit(request).await? {
-                    Pending::Unwanted => Ok(None),
-                    pending => attempt.wait_for(pending).await.map(Some),
+                    Pending::Unwanted => Ok(match expect {
+                        Expect::Number(number) => {
+                            Some(Reply { bytes: format!(":{number}\r\n").into(), nanos: 0 })
+                        }
+                        _ => None,
+                    }),
+                    pending => attempt
+                        .wait_for(pending)
+                        .await
+                        .inspect(|reply| foresight.note(row, &reply.bytes))
+                        .map(Some),
                 }
             };
             match run.await {
                 // It is this command that was refused only if no other was queued.
-                Err(Abort::NoMemory) if self.writes_behind => Err(Abort::Unforeseen),
+                Err(Abort::NoMemory) if queues => Err(Abort::Unforeseen),
                 Err(Abort::NoMemory) => Ok(Some(([b"-", error::OOM.text(), b"\r\n"].concat(), 0))),
                 other => other.map(|reply| reply.map(|reply| (reply.bytes, reply.nanos))),
             }

@@ -89,6 +89,21 @@ fn a_script_may_use_any_number_of_keys() {
 }
 
 #[test]
+fn a_reply_that_differs_from_hundreds_before_it_is_seen() {
+    let cluster = Cluster::start(3);
+    for (node, missing) in cluster.nodes.iter().zip([0, 200, 300]) {
+        let mut client = node.connect();
+        pipeline(&mut client, (1..=300).filter(|i| *i != missing).map(|i| format!("SET entry{i} x")));
+        let script = "local n = 0 for i = 1, 300 do \
+                      if redis.call('del', 'entry' .. i) == 1 then n = n + 1 else redis.call('rpush', 'missing', i) end \
+                      end return n";
+        assert_eq!(eval(&mut client, script, &["0"]).int(), Some(300 - i64::from(missing > 0)));
+    }
+    let replies = pipeline(&mut cluster.nodes[0].connect(), ["LRANGE missing 0 -1", "DBSIZE"]);
+    assert_eq!(replies, [r#"["200" "300"]"#, ":1"]);
+}
+
+#[test]
 fn commands_on_the_whole_keyspace_are_part_of_scripts_and_transactions() {
     let cluster = Cluster::start(3);
     let mut talk = Talk::new(&cluster);

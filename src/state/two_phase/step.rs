@@ -89,6 +89,8 @@ pub enum Expect {
     Success,
     /// Nothing.
     Nothing,
+    /// Only that its reply is this number: a script has gone on as if it were.
+    Number(i64),
 }
 
 /// How a step ends.
@@ -120,7 +122,7 @@ pub struct Stepped {
     pub hits: u64,
     /// How many they have not.
     pub misses: u64,
-    /// Whether a command has failed that was expected not to. Nothing was done after it.
+    /// Whether a command has not done what was expected. Nothing was done after it.
     pub has_failed: bool,
 }
 

@@ -17,6 +17,7 @@ use crate::state::two_phase::{
     Answer, Call, CopiedKeys, End, Expect, Output, PartitionChange, Step, Stepped, TransactionId, Values,
     Wanted, Work,
 };
+use crate::transaction::foresight::number_in;
 use crate::transaction::{Net, within};
 use shoal_protocol::resp::{self, Proto};
 use std::time::Duration;
@@ -270,8 +271,12 @@ impl<'w> Running<'_, 'w, '_> {
         let nanos = self.site.clock.now_ns() - began_ns;
         let reply = (call.expect == Expect::Reply)
             .then(|| Output::Reply { bytes: self.site.out.take_bytes(), nanos });
+        self.stepped.has_failed = match call.expect {
+            Expect::Success => result.is_err(),
+            Expect::Number(number) => self.site.out.contiguous().and_then(number_in) != Some(number),
+            Expect::Reply | Expect::Nothing => false,
+        };
         self.site.out.clear();
-        self.stepped.has_failed = result.is_err() && call.expect == Expect::Success;
         (!self.stepped.has_failed).then_some(reply)
     }
 
