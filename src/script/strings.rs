@@ -106,7 +106,7 @@ unsafe extern "C-unwind" fn gmatch(state: State) -> c_int {
 unsafe extern "C-unwind" fn next_match(state: State) -> c_int {
     // SAFETY: Lua passes the running thread; the upvalues are those set by `gmatch`.
     unsafe {
-        let [text, pattern, from] = [1, 2, 3].map(|at| ffi::lua_upvalueindex(at));
+        let [text, pattern, from] = [1, 2, 3].map(ffi::lua_upvalueindex);
         let text = string_at(state, text);
         let mut matcher = matcher(state, text, before_zero(string_at(state, pattern)));
         let found = matcher.find(ffi::lua_tonumber(state, from) as usize, false);

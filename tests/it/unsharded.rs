@@ -110,8 +110,9 @@ fn the_example_for_queues_keeps_a_database_on_the_node_it_is_moved_to() {
     pipeline(&mut client, ["SELECT 1".to_string()].into_iter().chain(jobs));
     cluster.await_that("not one node serves it", || serving(&cluster).len() == 1);
     let other = (serving(&cluster)[0] + 1) % 3;
-    let moved =
-        client.line(&format!("CLUSTER MOVE 64-127 {}", cluster.nodes[other].resp_addr())).expect("a reply");
+    let moved = client
+        .line(&format!("CLUSTER MOVE 11968-12031 {}", cluster.nodes[other].resp_addr()))
+        .expect("a reply");
     cluster.await_that(&format!("it has not moved: {moved}"), || serving(&cluster) == [other]);
     assert_eq!(pipeline(&mut client, ["DBSIZE", "HGET job:59 data"]), [":60", r#""59""#]);
 }

@@ -201,7 +201,7 @@ impl Keys<'_> {
     #[inline]
     pub(super) fn bury_entry(&mut self, at: usize, db: usize, entry: Entry, in_thread: bool) {
         let entry = match &mut self.held[at].1.uncommitted {
-            Some(uncommitted) => uncommitted.save(db, &entry.key().to_vec(), Some(entry)),
+            Some(uncommitted) => uncommitted.save(db, &Box::<[u8]>::from(entry.key()), Some(entry)),
             None => Some(entry),
         };
         if let Some(dead) = entry.and_then(|entry| self.state.lazyfree.dispose_entry(entry, in_thread)) {

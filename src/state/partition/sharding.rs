@@ -6,6 +6,10 @@
 use super::partition_of;
 use std::ops::RangeInclusive;
 
+/// The distance between the homes of consecutive databases. Nodes mostly serve runs of neighbouring partitions, so this
+/// spreads the first few over them.
+const HOME_STRIDE: u8 = 187;
+
 /// The unsharded databases, one bit each; the last bit stands for all databases from 63 on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sharding(pub(crate) u64);
@@ -20,7 +24,7 @@ impl Sharding {
     /// The home of database `db`; `None` if it is sharded. All nodes must agree on this, in all versions.
     #[inline]
     pub(crate) fn home(self, db: usize) -> Option<u8> {
-        (self.0 & 1 << db.min(63) != 0).then_some(db as u8)
+        (self.0 & 1 << db.min(63) != 0).then_some((db as u8).wrapping_mul(HOME_STRIDE))
     }
 
     /// The partition of `key` in database `db`.
