@@ -314,7 +314,7 @@ pub enum Channels {
 /// How a request is executed if its data is on several nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Spread {
-    /// The client's node runs the request on copies of the keys.
+    /// As a distributed transaction.
     Apart,
     /// Like `Apart`. In addition, if a single node runs the request, replicas receive all its changes or
     /// none, because it changes several keys together.

@@ -9,20 +9,25 @@
 //! This module sends nothing: it leaves a [`Forwarded`] with the connection, which sends it, waits, and
 //! inserts the reply (`server/forward.rs`).
 
+mod transaction;
+mod whole;
+
+pub use transaction::forward_transaction;
+pub(super) use whole::{end_whole, tells_of_this_node};
+
 use super::call::{Flow, Needs, Site};
-use super::client::{Client, Multi};
-use super::distributed::{Distributed, runs_script};
-use super::needs::{is_keyless, needs, partition_of_slot, reach};
+use super::client::Client;
+use super::distributed::Distributed;
+use super::needs::needs;
 use super::waves::{self, Turn};
 use super::{record, script_run};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::cluster::view;
 use crate::command::database::moves_keys;
-use crate::command::debug::{self, Reach};
 use crate::command::error::CmdError;
 use crate::command::spec::{KeySpec, Usage};
 use crate::command::table::Row;
-use crate::command::{Command, Group, Merge, Spread, config, flag, script, table};
+use crate::command::{Command, Merge, Spread, config, flag, script, table};
 use crate::config::id;
 use crate::state::State;
 use crate::state::acl::User;
@@ -37,13 +42,10 @@ use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto};
 use smallvec::{SmallVec, smallvec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use whole::{shared, waits_for_transactions, whole};
 
 /// How many bytes of answers from other nodes a connection may wait for at once, judging by earlier ones.
 const MAX_ASKED_BYTES: usize = 16 << 20;
-
-/// How long transactions are held back for a request on the whole keyspace that is about to be tried again, and for one
-/// that runs, in ns.
-const HOLD_BACK_NS: (u64, u64) = (5_000_000, 1_000_000_000);
 
 /// A request that is being answered elsewhere.
 pub struct Forwarded {
@@ -168,19 +170,6 @@ pub fn by_primary(all: PartitionSet, map: &Metadata) -> BTreeMap<Option<NodeId>,
         shares.entry(map.primary(partition)).or_default().insert(partition);
     }
     shares
-}
-
-/// How the answers to a request that all nodes answer together are merged; `None` for other requests.
-fn shared(command: &Command) -> Option<Merge> {
-    match command.spread {
-        Spread::Partitions(merge) | Spread::Nodes(merge) => Some(merge),
-        Spread::Apart
-        | Spread::Together
-        | Spread::Keys(..)
-        | Spread::Cursor
-        | Spread::Slot
-        | Spread::Subcommand => None,
-    }
 }
 
 /// Forwards a request if it must not run here. Returns `None` if it may run here. The caller holds its
@@ -458,138 +447,6 @@ fn note_written(site: &mut Site, command: &Command, held: &Held<'_>) {
     }
 }
 
-/// Whether a request on the whole keyspace has to wait for distributed transactions: a write for all, as they may be
-/// about to change keys, and a read for those that have. New ones are held back for it.
-fn waits_for_transactions(site: &Site, command: &Command, held: &Held<'_>) -> bool {
-    let writes = command.flags.has(flag::WRITE);
-    // SCAN ends before a partition that is being changed.
-    if !table::is_whole(command) || !writes && (is_keyless(command) || command.spread == Spread::Cursor) {
-        return false;
-    }
-    let (state, cover) = (site.state, site.client.cover.unwrap_or(PartitionSet::ALL));
-    let is_in_use = |partition: &Partition| {
-        partition.is_dirty() || writes && partition.is_led() && partition.is_reserved()
-    };
-    let is_taken =
-        |number| state.keyspace.try_enter(number).map_or(writes, |partition| is_in_use(&partition));
-    let waits = held.iter().any(|(_, partition)| is_in_use(partition))
-        || held.is_empty() && cover.iter().any(is_taken);
-    let (queue, now_ns) = (&state.cluster.reserving, state.cluster.now_ns());
-    if waits || queue.is_held_back(now_ns) {
-        queue.hold_back_until(now_ns + if waits { HOLD_BACK_NS.0 } else { HOLD_BACK_NS.1 });
-    }
-    waits
-}
-
-/// Lets transactions begin again after a request on the whole keyspace, unless it has to be sent again.
-pub(super) fn end_whole(site: &Site) {
-    let cluster = &site.state.cluster;
-    cluster.reserving.hold_back_until(if site.client.refused {
-        cluster.now_ns() + HOLD_BACK_NS.0
-    } else {
-        0
-    });
-}
-
-/// Forwards a transaction, or runs it across nodes, if it must not run here as it is.
-pub fn forward_transaction(site: &mut Site, multi: &Multi, held: &Held<'_>) -> Option<Flow> {
-    if !site.state.cluster.is_on() {
-        return None;
-    }
-    let queued = || multi.queue.iter().map(|(row, args)| (*row, args.as_args()));
-    if !site.client.forwarded.is_empty()
-        && queued().any(|(row, args)| waves::turn(site, row, args, held) != Turn::Now)
-    {
-        return Some(Flow::Contended);
-    }
-    let (state, is_proxy) = (site.state, site.client.is_proxy);
-    let wandering: SmallVec<[Option<bool>; 2]> = queued()
-        .filter(|(row, _)| !is_proxy && runs_script(row.command))
-        .map(|(row, args)| wanders(site, row, args))
-        .collect();
-    // A script that strays makes the transaction run again, and a command without keys cannot be undone.
-    let wanders = wandering.contains(&Some(true))
-        || !wandering.is_empty() && queued().any(|(row, _)| is_keyless(row.command))
-        || !is_proxy && queued().any(|(row, args)| moves_keys(state.keyspace.sharding(), row.command, args));
-    if held.is_empty() && !wanders {
-        return site.client.is_owed.then_some(Flow::Contended);
-    }
-    if held.iter().any(|(_, partition)| is_late(site.client, partition)) {
-        site.client.refused = true;
-        return Some(Flow::Next);
-    }
-    for (row, _) in &multi.queue {
-        note_written(site, row.command, held);
-    }
-    let watching = &site.client.watching;
-    let watches = !watching.keys.is_empty() || !watching.elsewhere.is_empty();
-    let route = state.cluster.route(held);
-    let writes = |row: &Row| row.command.flags.any(flag::WRITE | flag::SCRIPT);
-    let several = held.len() > 1
-        && queued().any(|(row, _)| writes(row))
-        && !is_proxy
-        && state.cluster.is_any_copied(held);
-    let stays = !wanders && !several && watching.elsewhere.is_empty();
-    let sent = stays
-        && watching.keys.is_empty()
-        && !wandering.contains(&None)
-        && !queued().any(|(row, _)| is_about_the_asker(row.command) || table::is_whole(row.command));
-    let stages =
-        sent && multi.queue.iter().any(|(row, args)| is_staged(site, row.command, args.as_args(), held));
-    match route {
-        Route::Reserved if is_held_for_long(held) => {
-            site.answer_error(&crate::command::error::exec_refused(&script_run::busy_elsewhere()));
-        }
-        // A distributed transaction takes its turn among the others.
-        Route::Reserved if stays => return Some(Flow::Reserved),
-        Route::Here if stays && !stages => return site.client.is_owed.then_some(Flow::Contended),
-        _ if site.client.is_proxy => site.client.refused = true,
-        _ if !watches && queued().all(|(row, _)| is_keyless(row.command)) => {
-            return site.client.is_owed.then_some(Flow::Contended);
-        }
-        Route::Here | Route::At(_) | Route::Nowhere
-            if sent && (route != Route::Nowhere || held.len() == 1) =>
-        {
-            let part = Part {
-                target: Target::Partition(held[0].0),
-                requests: multi.queue.iter().map(|(_, args)| args.clone()).collect(),
-                form: Form::Transaction,
-                is_repeatable: !multi.queue.iter().any(|(row, _)| row.command.may_change()),
-                is_recorded: held.len() == 1 && multi.queue.iter().all(|(row, _)| is_recorded(row.command)),
-                places: Vec::new(),
-            };
-            push(site, smallvec![part], Merge::Only);
-            for (row, args) in queued() {
-                record::passed_on(site, row, args);
-                site.client.waves.note_forwarded(row, args, route);
-            }
-        }
-        _ => {
-            let watching = std::mem::take(&mut site.client.watching);
-            push_distributed(site, Distributed::transaction(&multi.queue, watching));
-        }
-    }
-    Some(Flow::Next)
-}
-
-/// Whether a request names no keys and reports only on this node, as INFO does.
-pub(in crate::command) fn tells_of_this_node(command: &Command) -> bool {
-    command.keys.is_empty() && shared(command).is_none() && command.spread != Spread::Cursor
-}
-
-/// Whether a request is about its own connection or node. If it were forwarded in a transaction, it would
-/// subscribe or name the proxy client, or return that client's id.
-fn is_about_the_asker(command: &Command) -> bool {
-    match command.group {
-        Group::Connection | Group::Server => {
-            let is_on_keys = !command.keys.is_empty() || table::is_whole(command);
-            !is_on_keys && !matches!(command.name, "ping" | "echo" | "time")
-        }
-        Group::PubSub => crate::command::pubsub::answers_by_messages(command),
-        _ => false,
-    }
-}
-
 /// Whether a command removes elements from its keys and returns them.
 fn pops(command: &Command) -> bool {
     let takes =
@@ -662,61 +519,6 @@ fn push_distributed(site: &mut Site, distributed: Distributed) {
     push(site, Parts::new(), Merge::Only).distributed = Some(Box::new(distributed));
     // Later requests may depend on its result.
     site.client.is_barred = true;
-}
-
-/// The parts of a request on the whole keyspace, and how their answers are merged; `None` if this node
-/// answers it alone.
-fn whole(site: &mut Site, command: &Command, args: Args) -> Option<(Parts, Merge)> {
-    let cluster = &site.state.cluster;
-    let redirects = redirects(site.state);
-    let part = |target| Part::new(target, command, args);
-    let in_partition = |partition| {
-        let is_here = redirects || cluster.leads(partition) && cluster.has_lease();
-        (!is_here).then(|| (smallvec![part(Target::Partition(partition))], Merge::Only))
-    };
-    let (keyspace, db) = (&site.state.keyspace, site.client.db);
-    let reached = || reach(keyspace.sharding(), db, keyspace.databases(), command, args);
-    let in_partitions = |merge| {
-        // Every node has clients that cache keys, and must hear of a write.
-        let partitions = Some(reached()).filter(|reached| !command.may_change() && !reached.is_empty());
-        let shares = by_primary(partitions.unwrap_or(PartitionSet::ALL), &cluster.map()).into_values();
-        Some((shares.map(|share| part(Target::Partitions(share))).collect(), merge))
-    };
-    let on_nodes = |merge| {
-        let nodes = cluster.serving_nodes();
-        let is_alone = nodes == [cluster.me()];
-        (!is_alone).then(|| (nodes.into_iter().map(|node| part(Target::Node(node))).collect(), merge))
-    };
-    // WAIT asks all nodes after a change on all nodes.
-    if shared(command) == Some(Merge::Same) {
-        site.client.written = PartitionSet::ALL;
-    }
-    match command.spread {
-        Spread::Cursor => {
-            // The partition is the cursor's, or the first later one that may contain matching keys. An
-            // invalid cursor is refused here.
-            let cursor = crate::command::scan::cursor(args.get(1)?).ok()?;
-            let partition = u8::try_from(cursor >> 32).ok()?.max(reached().iter().next()?);
-            let merge = Merge::Scan(crate::command::scan::count(args));
-            (!redirects).then(|| (smallvec![part(Target::Partition(partition))], merge))
-        }
-        Spread::Slot => in_partition(partition_of_slot(keyspace.sharding(), args)?),
-        Spread::Subcommand => match debug::reach(site.state, site.client, args) {
-            Reach::Node => None,
-            Reach::Key(key) => in_partition(keyspace.partition_of(db, key)),
-            Reach::Partitions => in_partitions(Merge::Same),
-            Reach::Nodes => on_nodes(Merge::Same),
-        },
-        // Cluster-aware clients ask every node and combine the answers themselves.
-        _ if redirects
-            && (matches!(command.name, "dbsize" | "keys") || command.name.starts_with("pubsub|")) =>
-        {
-            None
-        }
-        Spread::Partitions(merge) => in_partitions(merge),
-        Spread::Nodes(merge) => on_nodes(merge),
-        Spread::Apart | Spread::Together | Spread::Keys(..) => None,
-    }
 }
 
 /// Whether nodes can answer a request together, each for its own keys.
