@@ -237,9 +237,15 @@ impl Judge {
             return parts
                 .find_map(|(n, part)| self.difference(part, replies.each_ref().map(|r| nth(r, n)), at));
         }
-        let unpacked = |other| unpacked_before(&|name| self.sent.contains(name), words, other, three);
-        let is_shared = equivalent(*how, single, three) || self.sent.contains("store") && unpacked(single);
-        let is_right = || agree(self.against, words, *how, reference, three) || unpacked(reference);
+        let unpacked = unpacked_before(&|name| self.sent.contains(name), words, reference, single);
+        // A value that is sent to another node gets the encoding that suits it, as by RESTORE.
+        let is_repacked = || {
+            ["store", "move", "rename", "copy", "swapdb"].iter().any(|name| self.sent.contains(name))
+                && words.get(1).is_some_and(|word| word == b"ENCODING")
+                && ![single, three].iter().any(|reply| reply.is_error() || reply.text().is_none())
+        };
+        let is_shared = equivalent(*how, single, three) || is_repacked();
+        let is_right = || agree(self.against, words, *how, reference, single) || unpacked;
         if is_shared && (self.shared.is_some() || is_right()) {
             return None;
         }
