@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster test sim lint bench-compare bench-compare-quick fuzz miri
+.PHONY: run cluster test test-upgrade has-previous sim lint bench-compare bench-compare-quick fuzz miri
 
 run:
 	cargo run --release
@@ -16,6 +16,23 @@ test:
 	cargo test --workspace --no-fail-fast
 	cargo build
 	tests/clients/run
+
+# A rolling upgrade from the previous release, which is built from the history with the same dependencies. Its own crates
+# get another profile, or cargo would take them for those of this tree.
+PREVIOUS ?= 464403f
+
+test-upgrade: target/previous/$(PREVIOUS)/shoal
+	SHOAL_PREVIOUS=$< cargo test --test it upgrade::
+
+has-previous:
+	git cat-file -e $(PREVIOUS)^{commit}
+
+target/previous/%/shoal: | has-previous
+	mkdir -p $(@D)/source
+	git archive $* | tar -x -m -C $(@D)/source
+	cargo build --locked --manifest-path $(@D)/source/Cargo.toml --target-dir target --bin shoal \
+		--config profile.dev.package.shoal.debug=false --config profile.dev.package.shoal-protocol.debug=false
+	mv target/debug/shoal $@
 
 # A cluster in one thread, by so many seeds: what goes wrong in each follows from its seed.
 SEEDS ?= 1000

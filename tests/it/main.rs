@@ -39,3 +39,4 @@ mod transcripts;
 mod transfers;
 mod undo;
 mod unsharded;
+mod upgrade;
