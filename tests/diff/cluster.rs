@@ -189,7 +189,7 @@ impl Servers {
         Ok(all)
     }
 
-    /// Omits every block without which a difference of the same kind remains.
+    /// Omits every block without which a difference of the same kind remains, for a limited time.
     pub fn shrink(
         &self,
         resp: u8,
@@ -197,7 +197,8 @@ impl Servers {
         found: Difference,
     ) -> io::Result<(Vec<Block>, Difference)> {
         let (mut best, mut found) = (blocks[..blocks.len().min(found.at + 1)].to_vec(), found);
-        for at in (0..best.len()).rev() {
+        let deadline = Instant::now() + Duration::from_secs(20);
+        for at in (0..best.len()).rev().take_while(|_| Instant::now() < deadline) {
             let shorter = [&best[..at], &best[at + 1..]].concat();
             if let Some(again) = self.play(resp, &shorter)?.filter(|again| again.kind == found.kind) {
                 (best, found) = (shorter, again);

@@ -171,6 +171,7 @@ fn compare_cluster(against: Reference) {
             None => {}
             Some(found) if found.is_shared => shared.push(format!("SHOAL_DIFF_SEED={seed}\n{}", found.text)),
             Some(found) => {
+                println!("SHOAL_DIFF_SEED={seed}\n{}", found.text);
                 let report = || {
                     let (blocks, found) = servers.shrink(resp, &blocks, found.clone()).expect("all answer");
                     (0, format!("SHOAL_DIFF_SEED={seed}\n{}{}", cluster::transcript(&blocks), found.text))
