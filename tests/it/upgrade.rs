@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -320,12 +320,41 @@ impl Drop for Stop<'_> {
     }
 }
 
+/// The binary of the previous release.
+fn previous() -> Option<PathBuf> {
+    let Some(path) = std::env::var_os("SHOAL_PREVIOUS") else {
+        shoal_testkit::missing("SHOAL_PREVIOUS");
+        return None;
+    };
+    Some(std::fs::canonicalize(path).expect("SHOAL_PREVIOUS names a file"))
+}
+
+/// Every further command of a script had the partitions of the older node swapped or flushed once more.
+#[test]
+fn a_script_swaps_and_flushes_the_keys_of_an_older_node_once() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 2].map(|()| Seat::new());
+    let nodes = vec![seats[0].start(Path::new(BINARY), &seats[0]), seats[1].start(&previous, &seats[0])];
+    let cluster = Cluster { nodes };
+    cluster.settle(2);
+    let mut client = cluster.nodes[0].connect();
+    let fill = "for i = 1, 30 do redis.call('incr', 'k' .. i) end";
+    for (line, reply) in [
+        (format!("EVAL \"{fill} return 1\" 0"), ":1"),
+        ("EVAL \"redis.call('swapdb', 0, 1) return #redis.call('keys', '*')\" 0".into(), ":0"),
+        ("DBSIZE".into(), ":0"),
+        ("SELECT 1".into(), "+OK"),
+        ("DBSIZE".into(), ":30"),
+        (format!("EVAL \"redis.call('flushdb') {fill} return redis.call('dbsize')\" 0"), ":30"),
+        ("DBSIZE".into(), ":30"),
+    ] {
+        assert_eq!(client.line(&line).expect("a reply").to_string(), reply, "{line}");
+    }
+}
+
 #[test]
 fn a_rolling_upgrade_under_load_gives_no_error() {
-    let Some(previous) = std::env::var_os("SHOAL_PREVIOUS") else {
-        return shoal_testkit::missing("SHOAL_PREVIOUS");
-    };
-    let previous = std::fs::canonicalize(previous).expect("SHOAL_PREVIOUS names a file");
+    let Some(previous) = previous() else { return };
     let seats = [(); 3].map(|()| Seat::new());
     let mut cluster = Cluster { nodes: seats.iter().map(|seat| seat.start(&previous, &seats[0])).collect() };
     cluster.settle(3);

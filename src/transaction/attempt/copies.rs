@@ -11,6 +11,7 @@ use crate::command::{database, table};
 use crate::state::keyspace::ScratchPartitions;
 use crate::state::partition::PartitionSet;
 use crate::state::recording;
+use crate::state::replication::Replication;
 use crate::state::two_phase::{Ask, CopiedKeys, Output, PartitionChange, Values, Wanted, Work};
 use crate::transaction::ask;
 use shoal_protocol::resp;
@@ -118,6 +119,10 @@ impl Attempt {
                 let loaded = replayer.apply(state, stats, copy.partition, guard, &copy.effects);
                 debug_assert!(loaded.is_ok(), "copies are written by our own kind");
             }
+        }
+        // Copies from a node of protocol version 5 end with the earlier changes, which must not be recorded again.
+        for (_, mut copy) in scratch.enter() {
+            copy.replication = Some(Box::new(Replication::scratch()));
         }
         let mut client = Client::for_participant(state, self.id.node, &self.origin.caller);
         client.user = Arc::clone(&self.origin.user);
