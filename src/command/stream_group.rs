@@ -458,6 +458,9 @@ fn tell_history(
     });
     let group = known_group(stream, group_name);
     ids.iter().for_each(|id| group.redeliver(*id, now_ms));
+    if !ids.is_empty() {
+        cx.keys.noted(1, key);
+    }
     Ok(true)
 }
 

@@ -145,7 +145,7 @@ impl Servers {
         if let Some(found) = judge.compare(&mut clients[0], &requests, at)? {
             return Ok(Some(found));
         }
-        // A copy chooses its own encodings and, as in Redis, is not told when a consumer reads its pending entries again.
+        // A copy chooses its own encodings, and may not know when a consumer was last seen.
         requests
             .retain(|request| request.words[0] != b"OBJECT" && !request.words.contains(&b"FULL".to_vec()));
         for clients in &mut clients {

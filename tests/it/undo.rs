@@ -218,3 +218,24 @@ fn what_is_undone_is_no_change_to_watch() {
         }
     }
 }
+
+/// A transaction that only read pending entries again seemed to have changed nothing, and was undone.
+#[test]
+fn a_transaction_counts_the_deliveries_of_pending_entries() {
+    let cluster = Cluster::start(3);
+    let (stream, other) = (key_at(&cluster.nodes[0], "stream"), key_at(&cluster.nodes[1], "other"));
+    let mut client = cluster.nodes[2].connect();
+    for line in [
+        &format!("XADD {stream} 1-1 a b"),
+        &format!("XGROUP CREATE {stream} group 0"),
+        &format!("XREADGROUP GROUP group consumer STREAMS {stream} >"),
+        "MULTI",
+        &format!("GET {other}"),
+        &format!("XREADGROUP GROUP group consumer STREAMS {stream} 0"),
+        "EXEC",
+    ] {
+        assert!(!client.line(line).expect("a reply").is_error(), "{line}");
+    }
+    let pending = client.line(&format!("XPENDING {stream} group - + 1")).expect("a reply");
+    assert_eq!(pending.items()[0].items()[3].int(), Some(2));
+}
