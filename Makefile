@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster test test-upgrade has-previous sim lint bench-compare bench-compare-quick fuzz miri
+.PHONY: run cluster check test test-upgrade has-previous sim lint bench-compare bench-compare-quick fuzz miri
 
 run:
 	cargo run --release
@@ -9,6 +9,12 @@ run:
 cluster:
 	cargo build --release
 	conf/three-nodes target/release/shoal $(PORT)
+
+# The lints, and the tests that need no other program and start no cluster.
+check: lint
+	cargo test --workspace --lib
+	cargo test --test tidy
+	cargo test --doc
 
 # Rust first, then real clients against a node. The differential tests and the transcripts' oracle want
 # redis-server and memcached, the clients' suites python3, node, php, ruby, perl and gcc: what is missing is skipped and said so.
