@@ -33,6 +33,7 @@ mod sandbox;
 mod scripts;
 mod sentinel;
 mod statistics;
+mod stored;
 mod tls;
 mod transactions;
 mod transcripts;

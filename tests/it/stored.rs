@@ -1,0 +1,32 @@
+//! Files that released versions have written open whole. `samples/` has one of each format.
+
+use crate::harness::{node, text};
+use crate::scripts::pipeline;
+use shoal_testkit::TempDir;
+use shoal_testkit::server::free_port;
+use std::process::Command;
+
+/// The sample is from version 0.1.0: the last node of a cluster with a user, a library and a shared directive.
+#[test]
+fn cluster_metadata_of_record_format_2() {
+    let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/samples/shoal-cluster-2.redb.gz");
+    let unpacked = Command::new("gzip").args(["-dc", sample]).output().expect("gzip runs");
+    let dir = TempDir::new().expect("a directory");
+    std::fs::write(dir.join("shoal-cluster.redb"), unpacked.stdout).expect("room for the file");
+    let port = free_port().expect("a free port").to_string();
+    // The cluster is older than this directive, so its keys are sharded whatever a node is told.
+    let node = node(&["--dir", &dir.to_string_lossy(), "--cluster-port", &port, "--sharded", "no"]);
+    let mut client = node.connect();
+    assert_eq!(pipeline(&mut client, ["SET shop:a 1"]), ["+OK"]);
+    assert!(text(&client.line("CLUSTER MYID").expect("a reply")).ends_with("12ca6e8a5d309c25"));
+    let lines = [
+        "FCALL answer 0",
+        "CONFIG GET maxmemory-policy",
+        "CONFIG GET sharded",
+        "AUTH shop secret",
+        "GET shop:a",
+    ];
+    let replies = [":42", r#"["maxmemory-policy" "allkeys-lfu"]"#, r#"["sharded" "yes"]"#, "+OK", r#""1""#];
+    assert_eq!(pipeline(&mut client, lines), replies);
+    assert!(client.line("GET other").expect("a reply").to_string().starts_with("-NOPERM"));
+}
