@@ -70,7 +70,7 @@ impl PendingRequest<'_> {
         let (worker, request, began) = (self.worker, self.request, Instant::now());
         let (net, mut has_waited) = (network::of(worker), false);
         loop {
-            if let Some(reply) = self.pop_from_first_key(distributed, has_waited).await {
+            if let Some(reply) = self.pop_from_first_key(distributed).await {
                 return reply;
             }
             let mut coordinator =
@@ -80,6 +80,7 @@ impl PendingRequest<'_> {
                 outcome => return reply_of(worker, outcome),
             };
             let WouldWait { request: again, timeout, nothing } = blocked;
+            distributed.shown = 1;
             // Use the request in its present form: from here on, only new entries count for it.
             let (row, args) = &mut distributed.requests[0];
             (*args, has_waited) = (again, true);
@@ -103,7 +104,7 @@ impl PendingRequest<'_> {
 
     /// The reply to a pop from several keys if the first has an element. The others do not matter then, so a busy queue
     /// is served in one round trip.
-    async fn pop_from_first_key(&mut self, distributed: &Distributed, has_waited: bool) -> Option<Vec<u8>> {
+    async fn pop_from_first_key(&mut self, distributed: &Distributed) -> Option<Vec<u8>> {
         let ([(row, args)], RequestKind::Single) = (&*distributed.requests, distributed.kind) else {
             return None;
         };
@@ -121,7 +122,7 @@ impl PendingRequest<'_> {
         }
         self.client.written.insert(partition);
         self.worker.with_site(self.client, &mut Output::default(), |site| {
-            if !has_waited {
+            if distributed.shown == 0 {
                 record::passed_on(site, row, args.as_args());
             }
             record::answered(site, row, args.as_args(), reply, 0, false);

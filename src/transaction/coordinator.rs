@@ -112,8 +112,7 @@ impl<'a> Coordinator<'a> {
     pub async fn run(&mut self, request: &Distributed, has_waited: bool) -> Outcome {
         let net = Rc::clone(&self.origin.net);
         let (cluster, db) = (&net.worker().state.cluster, self.client.db);
-        // The monitors have seen a request that has waited.
-        self.shown = self.shown.max(has_waited.into());
+        self.shown = request.shown;
         let (mut failures, mut unserved_ns, mut delay) = (0, 0, Duration::from_millis(1));
         loop {
             let began_ns = cluster.now_ns();

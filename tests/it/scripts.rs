@@ -152,6 +152,21 @@ fn nobody_hears_of_changes_that_were_undone() {
 }
 
 #[test]
+fn monitors_see_a_script_that_strays_once() {
+    let cluster = Cluster::start(3);
+    let (mut client, mut monitor) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
+    let keys: Vec<String> = cluster.nodes.iter().map(|node| key_at(node, "k")).collect();
+    monitor.line("MONITOR").expect("a reply");
+    for (turn, key) in keys.iter().enumerate() {
+        eval(&mut client, &format!("return redis.call('get', 'other{turn}')"), &["1", key]);
+        for word in [r#""EVAL""#, r#"lua] "get""#] {
+            let line = monitor.recv().expect("a line").to_string();
+            assert!(line.contains(word), "{word}: {line}");
+        }
+    }
+}
+
+#[test]
 fn a_blocked_client_gets_what_a_script_pushes_to_an_undeclared_key() {
     let cluster = Cluster::start(3);
     for (turn, node) in cluster.nodes.iter().enumerate() {

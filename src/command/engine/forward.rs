@@ -17,7 +17,7 @@ pub(super) use whole::{end_whole, tells_of_this_node};
 
 use super::call::{Flow, Needs, Site};
 use super::client::Client;
-use super::distributed::Distributed;
+use super::distributed::{Distributed, runs_script};
 use super::needs::needs;
 use super::waves::{self, Turn};
 use super::{record, script_run};
@@ -334,7 +334,8 @@ pub(super) fn strayed(site: &mut Site, request: Distributed) {
     if site.client.is_proxy {
         (site.client.refused, site.client.strayed) = (true, Some(Box::new(request)));
     } else {
-        push_distributed(site, request);
+        let script = request.requests.iter().position(|(row, _)| runs_script(row.command));
+        push_distributed(site, Distributed { shown: script.map_or(0, |at| at + 1), ..request });
     }
 }
 

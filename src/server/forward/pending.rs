@@ -341,7 +341,8 @@ impl PendingRequest<'_> {
 
     /// Runs a part as a distributed transaction, which counts itself.
     async fn distribute_instead(&mut self, distributed: Distributed) -> Vec<u8> {
-        let answer = Box::pin(self.distribute(distributed)).await;
+        let shown = distributed.requests.len();
+        let answer = Box::pin(self.distribute(Distributed { shown, ..distributed })).await;
         self.client.report.is_counted = true;
         answer
     }
