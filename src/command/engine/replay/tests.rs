@@ -62,12 +62,7 @@ fn peer(state: &State) -> Client {
 fn requests_from_an_earlier_epoch_are_refused() {
     let state = node(Role::Primary, None);
     let mut client = peer(&state);
-    let lines = [
-        "SET a 1",
-        "MSET a 1",
-        "EVAL return{redis.call('incr','a')} 0",
-        "EVAL return{redis.call('incr','a')} 1 a",
-    ];
+    let lines = ["SET a 1", "MSET a 1", "EVAL return{redis.call('incr','a')} 1 a"];
     for (since, known) in [(7, 6), (7, 7), (7, 8)] {
         state.keyspace.each(|_, partition| {
             if let Some(own) = &mut partition.replication {
@@ -80,6 +75,9 @@ fn requests_from_an_earlier_epoch_are_refused() {
             let is_run = !std::mem::take(&mut client.refused) && !reply.starts_with(b"-");
             assert_eq!(is_run, known >= since, "{line}: {}", reply.escape_ascii());
         }
+        // A script that needs an undeclared key is left to the client's node in any epoch.
+        assert!(run(&state, &mut client, "EVAL return{redis.call('incr','a')} 0").is_empty());
+        assert!(std::mem::take(&mut client.refused) && client.strayed.take().is_some());
         let mut cover = PartitionSet::default();
         cover.insert(partition_of(b"a"));
         client.cover = Some(cover);
