@@ -64,15 +64,21 @@ impl Attempt {
             Answer::Unknown => return self.leave(Committed::Unknown),
             _ => return Committed::No(Abort::Unserved),
         }
-        // The reply need not wait for this: whatever it lets a client do waits for the prepared partitions.
         if !prepared.is_empty() {
             let running = Rc::clone(&self.running);
-            self.net().spawn(Box::pin(async move {
+            let finishing = async move {
                 if finish(&net, id, prepared, true).await {
                     net.worker().state.cluster.coordinated.note_known(id, decider);
                 }
                 drop(running);
-            }));
+            };
+            // Whatever the reply lets a client do waits for the prepared partitions, except for commands on the whole
+            // keyspace at a node of protocol version 5.
+            if self.has_old_member() {
+                Box::pin(finishing).await;
+            } else {
+                self.net().spawn(Box::pin(finishing));
+            }
         }
         self.leave(Committed::Yes)
     }
