@@ -3,26 +3,15 @@
 //! A script on keys of other nodes need not wait for a command whose reply it drops. That saves a round trip for each,
 //! which is most of the time of a script that writes.
 //!
-//! Invariant: the structures here begin like those of Lua 5.1.5, the last release of 5.1.
+//! Invariant: the structure here begins like that of Lua 5.1.5, the last release of 5.1.
 
+use super::intern::Thread;
 use mlua::ffi;
 use std::ffi::{c_int, c_void};
 
-#[repr(C)]
-struct Thread {
-    next: *mut c_void,
-    kind: u8,
-    marks: u8,
-    status: u8,
-    top: *mut c_void,
-    base: *mut c_void,
-    shared: *mut c_void,
-    frame: *const Frame,
-}
-
 /// The call of a function.
 #[repr(C)]
-struct Frame {
+pub(super) struct Frame {
     base: *mut c_void,
     function: *mut c_void,
     top: *mut c_void,

@@ -7,6 +7,7 @@
 //!
 //! Invariant: the structures here begin like those of Lua 5.1.5, the last release of 5.1.
 
+use super::frame::Frame;
 use std::ffi::{c_int, c_void};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -18,7 +19,7 @@ const WHITES: u8 = 0b11;
 
 /// The fields that all of Lua's objects begin with are repeated, as others fill their padding.
 #[repr(C)]
-struct Thread {
+pub(super) struct Thread {
     next: *mut c_void,
     kind: u8,
     marks: u8,
@@ -26,6 +27,7 @@ struct Thread {
     top: *mut c_void,
     base: *mut c_void,
     shared: *mut Shared,
+    pub(super) frame: *const Frame,
 }
 
 /// What the threads of a machine share.
