@@ -73,6 +73,32 @@ pub struct Forwarded {
     pub caller: Caller,
 }
 
+impl Forwarded {
+    /// A request of the first wave that is answered and counted.
+    pub(crate) fn new(
+        mark: Mark,
+        db: usize,
+        proto: Proto,
+        parts: Parts,
+        merge: Merge,
+        caller: Caller,
+    ) -> Forwarded {
+        Forwarded {
+            mark,
+            db,
+            proto,
+            parts,
+            merge,
+            is_silent: false,
+            is_counted: true,
+            wave: 0,
+            untried: None,
+            distributed: None,
+            caller,
+        }
+    }
+}
+
 /// The client for which a request is forwarded.
 #[derive(Clone, Default)]
 pub struct Caller {
@@ -481,25 +507,12 @@ impl Part {
 fn push<'c>(site: &'c mut Site, parts: Parts, merge: Merge) -> &'c mut Forwarded {
     let (mark, db, proto) = (site.out.mark(), site.client.db, site.out.proto);
     let caller = Caller::of(site.client);
-    let distributed = None;
     site.client.is_owed |= owes(&site.state.cluster, &parts);
     // Requests after a blocking one run once that is answered.
     site.client.is_barred |= parts.iter().any(|part| part.form.token().is_some());
     // Large answers must not pile up here.
     site.client.is_barred |= site.client.forwarded.len() * site.client.answer_bytes > MAX_ASKED_BYTES;
-    site.client.forwarded.push(Forwarded {
-        mark,
-        db,
-        proto,
-        parts,
-        merge,
-        is_silent: false,
-        is_counted: true,
-        wave: 0,
-        untried: None,
-        caller,
-        distributed,
-    });
+    site.client.forwarded.push(Forwarded::new(mark, db, proto, parts, merge, caller));
     // CLIENT CACHING applies only to the next command or transaction.
     if let Some(tracked) = &mut site.client.tracking {
         tracked.caching = false;

@@ -405,19 +405,8 @@ impl Later<'_> {
                 let Some(part) = part(self.state, db, form, &requests[request]) else { return unknown };
                 let merge = if entry.is_partial { Merge::MoreItems } else { Merge::Only };
                 let (mark, parts) = (Mark::default(), smallvec![part]);
-                let again = Forwarded {
-                    mark,
-                    db,
-                    proto,
-                    parts,
-                    merge,
-                    is_silent: false,
-                    is_counted: false,
-                    wave: 0,
-                    untried: None,
-                    distributed: None,
-                    caller,
-                };
+                let again =
+                    Forwarded { is_counted: false, ..Forwarded::new(mark, db, proto, parts, merge, caller) };
                 if self.are_in_the_way(&again) { unknown } else { Revised::Again(Box::new(again)) }
             }
         }

@@ -180,17 +180,6 @@ pub(super) fn part(target: Target, raw: &[u8], is_repeatable: bool) -> Part {
 fn push(site: &mut Site, parts: Parts, merge: Merge) {
     let (mark, db) = (site.out.mark(), site.client.db);
     site.client.is_owed |= owes(&site.state.cluster, &parts);
-    site.client.forwarded.push(Forwarded {
-        mark,
-        db,
-        proto: Proto::Resp2,
-        parts,
-        merge,
-        is_silent: false,
-        is_counted: true,
-        wave: 0,
-        untried: None,
-        caller: Caller { client: site.client.shared.id, ..Caller::default() },
-        distributed: None,
-    });
+    let caller = Caller { client: site.client.shared.id, ..Caller::default() };
+    site.client.forwarded.push(Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller));
 }
