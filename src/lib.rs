@@ -27,15 +27,26 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("Shoal runs on Linux only. On other systems, use a container: see the Dockerfile.");
 
+mod broadcast;
 #[doc(hidden)]
 pub mod cluster;
 #[doc(hidden)]
 pub mod command;
 pub mod config;
+mod connection;
+#[doc(hidden)]
+pub mod engine;
 pub mod error;
+mod membership;
 pub mod memory;
 #[doc(hidden)]
+pub mod node;
+#[doc(hidden)]
 pub mod process;
+#[doc(hidden)]
+pub mod replication;
+#[doc(hidden)]
+pub mod routing;
 #[doc(hidden)]
 pub mod script;
 #[doc(hidden)]
@@ -48,7 +59,8 @@ pub mod store;
 pub mod text;
 #[doc(hidden)]
 pub mod transaction;
+mod transport;
 #[doc(hidden)]
 pub mod worker;
 
-pub use server::node::{Node, Signals};
+pub use node::{Node, Signals};

@@ -2,8 +2,8 @@
 
 use shoal::config::{self, Config, Startup, id};
 use shoal::error::Error;
-use shoal::server::node::must_be_reached;
-use shoal::server::service::{self, PidFile};
+use shoal::node::must_be_reached;
+use shoal::node::service::{self, PidFile};
 use shoal::{Node, Signals, memory, process};
 use std::process::ExitCode;
 
@@ -16,7 +16,7 @@ fn main() -> ExitCode {
         Err(error) => {
             let text = shoal::error::chain(&error);
             // Do not print an error twice on a terminal. What ended a running node is already in the log.
-            if shoal::server::log::is_in_a_file() && !matches!(error, Error::Failed(_)) {
+            if shoal::node::log::is_in_a_file() && !matches!(error, Error::Failed(_)) {
                 tracing::error!("cannot start: {text}");
             }
             eprintln!("shoal: {text}");
@@ -40,7 +40,7 @@ fn run() -> Result<(), Error> {
         process::avoid_huge_pages();
     }
     let background = service::detach(&config)?;
-    shoal::server::log::start(&config)?;
+    shoal::node::log::start(&config)?;
     introduce(&config);
     service::switch_user(&config)?;
     let signals = Signals::catch()?;

@@ -57,11 +57,25 @@ use shoal::{
 };
 
 use shoal::cluster::joining::Vigil;
+use shoal::command::cluster::view::to_ask as _;
+use shoal::command::dump::{Migration as _, limits as _};
 use shoal::command::engine::call::{Foreseen, Site};
+use shoal::command::engine::client::Errand;
+use shoal::command::hash::limits as _;
+use shoal::command::list::limits as _;
+use shoal::command::pubsub::{
+    Message as _, allowed_while_subscribed as _, answers_by_messages as _, not_while_subscribed as _,
+};
+use shoal::command::replication::{have_few_copies as _, lacks_copies as _, wants_copies as _};
+use shoal::command::set::limits as _;
+use shoal::command::sorted_set::limits as _;
+use shoal::command::tracking::{Tracked as _, remember as _};
+use shoal::command::transaction::{end_watches as _, leave as _, watches_hold as _};
 use shoal::command::{Categories, Channels, Command, Cx, Databases, Flags, Group, Merge, Run, Spread};
 use shoal::command::{category, command, flag, flags, reply_help};
 use shoal::state::copies::Copies;
-use shoal::store::excerpt::Excerpt;
+use shoal::state::{recording, silently};
+use shoal::store::db::Met;
 
 use shoal::config::Config;
 use shoal::error::Error;

@@ -1,21 +1,60 @@
 //! Checks architectural rules that the compiler does not: the dependencies between modules, and which of them
 //! may access the outside world.
 //!
-//! The rules are two tables, and the sources are read as text. Comments, and items marked `#[cfg(test)]`, are
-//! ignored.
+//! The rules are two tables, and the sources are read as text. Comments, items marked `#[cfg(test)]` and the
+//! hidden re-exports of released paths are ignored.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The layers from the lowest to the highest. Each may use those before it.
-const LAYERS: &[&str] =
-    &["text", "cluster", "store", "script", "state", "command", "worker", "transaction", "server", "main"];
+const LAYERS: &[&str] = &[
+    "text",
+    "cluster",
+    "store",
+    "script",
+    "state",
+    "engine",
+    "command",
+    "worker",
+    "transaction",
+    "transport",
+    "broadcast",
+    "replication",
+    "routing",
+    "connection",
+    "server",
+    "membership",
+    "node",
+    "main",
+];
+
+/// The files that use the layer above them, and what of it. Scripts and transactions run commands, so the engine needs
+/// the list of them. The others ask a command what its arguments mean.
+const EXCEPTIONS: &[(&str, &str)] = &[
+    ("engine/table.rs", "command"),
+    ("engine/blocking.rs", "command"),
+    ("engine/keys/undo/part.rs", "command"),
+    ("engine/route/whole.rs", "command"),
+    // Requests of the memcached protocol have no rows.
+    ("engine/footprint.rs", "command"),
+    ("engine/report.rs", "command"),
+    ("engine/unconfirmed.rs", "command"),
+];
+
+/// The layers that have sockets and timers.
+const OUTER: &[&str] =
+    &["transport/", "broadcast/", "replication/", "routing/", "connection/", "OUTER", "membership/", "node/"];
+
+/// The parts of those that the simulation runs, and which therefore have neither.
+const PURE: &[&str] = &["replication/reconciler", "replication/follower.rs", "routing/dedup.rs"];
 
 /// Modules that every layer above `text` may use; they may use `text` and each other.
 const EVERYWHERE: &[&str] = &["config", "error", "memory", "process"];
 
-/// Identifiers that access the outside world, and the files or directories under `src` that may use them.
+/// Identifiers that access the outside world, and the files or directories under `src` that may use them. `OUTER`
+/// stands for the layers of that name.
 const REACH: &[(&str, &[&str])] = &[
     // Waiting for a number needs no async runtime.
     (
@@ -23,20 +62,20 @@ const REACH: &[(&str, &[&str])] = &[
         &[
             "cluster/link",
             "cluster/consensus",
-            "state/event_count.rs",
+            "state/sync/event_count.rs",
             "worker/",
             "transaction/attempt/commit.rs",
-            "server/",
+            "OUTER",
             "main.rs",
         ],
     ),
-    ("TcpStream", &["cluster/link", "server/"]),
-    ("TcpListener", &["cluster/link", "server/"]),
+    ("TcpStream", &["cluster/link", "OUTER"]),
+    ("TcpListener", &["cluster/link", "OUTER"]),
     // Determines the local address of the route to another node.
-    ("UdpSocket", &["server/member/joining.rs"]),
-    ("UnixListener", &["server/"]),
+    ("UdpSocket", &["membership/joining.rs"]),
+    ("UnixListener", &["OUTER"]),
     // The configuration is a file, and the process and its machine are described by files.
-    ("std::fs", &["cluster/consensus", "config/", "process.rs", "memory.rs", "server/", "main.rs"]),
+    ("std::fs", &["cluster/consensus", "config/", "process.rs", "memory.rs", "OUTER", "main.rs"]),
     // The clock is read once per batch of commands.
     (
         "Instant::now",
@@ -44,19 +83,16 @@ const REACH: &[(&str, &[&str])] = &[
             "cluster/link",
             "cluster/consensus",
             "worker/",
-            "server/",
+            "OUTER",
             "state/mod.rs",
-            "state/evict.rs",
-            "command/engine/blocking.rs",
+            "state/keyspace/evict.rs",
+            "engine/blocking.rs",
             "transaction/participant.rs",
         ],
     ),
     // TIME returns the clock itself, and log entries contain a timestamp.
-    (
-        "SystemTime::now",
-        &["worker/", "server/", "state/mod.rs", "command/server.rs", "command/engine/record.rs"],
-    ),
-    ("std::process::exit", &["main.rs", "server/service.rs"]),
+    ("SystemTime::now", &["worker/", "OUTER", "state/mod.rs", "command/server.rs", "engine/record.rs"]),
+    ("std::process::exit", &["main.rs", "node/service.rs"]),
     ("println!", &["main.rs"]),
 ];
 
@@ -74,7 +110,7 @@ fn layers_know_only_those_below() {
         let module = file.module();
         let Some(layer) = module.first().map(String::as_str) else { continue };
         for (line, known) in file.references() {
-            if !may_know(layer, &known) {
+            if !may_know(layer, &known) && !EXCEPTIONS.contains(&(&file.name["src/".len()..], &known)) {
                 wrong.push(format!("{}:{line}: {layer} must not know {known}", file.name));
             }
         }
@@ -109,7 +145,8 @@ fn the_world_is_reached_from_few_places() {
     for file in sources("src") {
         for (word, places) in REACH {
             let path = file.name.trim_start_matches("src/");
-            if places.iter().any(|place| path.starts_with(place)) {
+            let is_in = |places: &[&str]| places.iter().any(|place| path.starts_with(place));
+            if is_in(places) || (places.contains(&"OUTER") && is_in(OUTER) && !is_in(PURE)) {
                 continue;
             }
             for (line, text) in file.code.iter().filter(|(_, text)| text.contains(word)) {
@@ -174,9 +211,11 @@ struct Source {
 impl Source {
     fn new(name: String, text: String) -> Source {
         let mut code = BTreeMap::new();
-        let mut lines = text.lines().enumerate();
+        let mut lines = text.lines().enumerate().peekable();
         while let Some((at, line)) = lines.next() {
-            if line.trim_start().starts_with("#[cfg(test)]") {
+            let is_old_path =
+                line == "#[doc(hidden)]" && lines.peek().is_some_and(|(_, next)| next.starts_with("pub use"));
+            if is_old_path || line.trim_start().starts_with("#[cfg(test)]") {
                 // In formatted code, the item to which the attribute applies ends at a line with the same
                 // indentation: `}` or one that ends with `;`.
                 let indent = &line[..line.len() - line.trim_start().len()];

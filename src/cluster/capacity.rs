@@ -2,7 +2,7 @@
 //!
 //! Both are settings with names that no directive has, so nodes that do not know them ignore them. Each node keeps its own
 //! [`Capacity`] up to date. A [`Shortage`] is recorded by the partition's primary, and withdrawn by that or by the node
-//! that was short: see `state/copies/room.rs`. A lost update costs one more attempt to make a copy.
+//! that was short: see `replication/reconciler/room.rs`. A lost update costs one more attempt to make a copy.
 
 use super::metadata::{Metadata, NodeId, Setting};
 use serde::de::DeserializeOwned;

@@ -1,7 +1,7 @@
 //! Finding a cluster to join: a node asks the members named by `join`, one after another, until one answers.
 //!
 //! If every node names others, as is best, and all start from scratch, they would wait for each other
-//! forever. So waiting nodes tell each other the lowest node identifier they know of ([`Vigil`]), and the
+//! forever. So waiting nodes tell each other the lowest node identifier they know of ([`BootstrapState`]), and the
 //! node with that identifier founds the cluster.
 
 use super::metadata::{Member, Metadata, NodeId};
@@ -32,7 +32,7 @@ pub enum Prepared {
 const PATIENCE: usize = 10;
 
 /// What a waiting node knows of other waiting nodes.
-pub struct Vigil {
+pub struct BootstrapState {
     me: Waiting,
     first: Waiting,
     /// How many calls in a row the first node has not answered.
@@ -44,11 +44,18 @@ pub struct Vigil {
     among_waiting: bool,
 }
 
-impl Vigil {
+impl BootstrapState {
     /// The state of a node that has been waiting since `now_ns`.
-    pub fn new(me: Waiting, now_ns: u64) -> Vigil {
+    pub fn new(me: Waiting, now_ns: u64) -> BootstrapState {
         let first = me.clone();
-        Vigil { me, first, failures: 0, gone: BTreeSet::new(), since_ns: now_ns, among_waiting: false }
+        BootstrapState {
+            me,
+            first,
+            failures: 0,
+            gone: BTreeSet::new(),
+            since_ns: now_ns,
+            among_waiting: false,
+        }
     }
 
     /// The waiting node with the lowest identifier.
@@ -120,6 +127,10 @@ pub fn told(seed: &str, nodes: &str) -> Option<String> {
     (port != 0).then(|| format!("{host}:{port}"))
 }
 
+// Released paths.
+#[doc(hidden)]
+pub use BootstrapState as Vigil;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -127,7 +138,7 @@ mod tests {
     #[test]
     fn the_first_of_those_who_wait_for_each_other_founds_the_cluster() {
         let name = |node: NodeId| (node, format!("node{node}"));
-        let mut all: Vec<Vigil> = [3, 1, 2].map(|node| Vigil::new(name(node), 0)).into();
+        let mut all: Vec<BootstrapState> = [3, 1, 2].map(|node| BootstrapState::new(name(node), 0)).into();
         let mut founders = Vec::new();
         for round in 1..=50 {
             let now_ns = round * 100_000_000;
@@ -153,7 +164,7 @@ mod tests {
 
     #[test]
     fn vanished_node_founds_no_cluster() {
-        let mut vigil = Vigil::new((2, "node2".into()), 0);
+        let mut vigil = BootstrapState::new((2, "node2".into()), 0);
         vigil.hear((1, "node1".into()), 1);
         (0..PATIENCE).for_each(|_| vigil.note_first(false, 2));
         vigil.hear((1, "node1".into()), 3);

@@ -9,7 +9,7 @@
 //! down is granted nothing until it has learned of that, since it would serve partitions that other nodes
 //! have taken over.
 
-use super::keepers;
+use super::hint_holders;
 use super::lease::{LEASE_MS, Leases};
 use super::metadata::{Change, Member, Metadata, NodeId, Standing};
 use super::plan::plan;
@@ -71,7 +71,7 @@ pub struct Leader {
     heard: BTreeMap<NodeId, Asker>,
     /// Members that are too far away to get a lease.
     far: BTreeSet<NodeId>,
-    /// The members' processes, the keepers, the partitions' epochs and the number of copies, and the version since which
+    /// The members' processes, the hint holders, the partitions' epochs and the number of copies, and the version since which
     /// they are so.
     order: (Vec<u64>, u64),
     /// See [`Leader::note_processes`].
@@ -317,13 +317,13 @@ impl Leader {
             Some(node) => vec![Change::Leave(*node)],
             None => {
                 let mut changes = plan(map, &lost);
-                changes.extend(self.next_keeper(map));
+                changes.extend(self.next_hint_holder(map));
                 changes
             }
         }
     }
 
-    fn next_keeper(&mut self, map: &Metadata) -> Option<Change> {
+    fn next_hint_holder(&mut self, map: &Metadata) -> Option<Change> {
         let processes = map.members.values().map(|member| member.incarnation);
         let epochs = map.partitions.iter().map(|assignment| assignment.epoch);
         let order =
@@ -331,7 +331,7 @@ impl Leader {
         if self.order.0 != order {
             self.order = (order, map.version);
         }
-        keepers::step(map, |node| {
+        hint_holders::step(map, |node| {
             let heard = self.heard.get(&node);
             heard.is_some_and(|heard| heard.version >= self.order.1 && !heard.relies_on_keepers)
         })

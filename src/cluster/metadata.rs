@@ -184,7 +184,7 @@ pub struct Metadata {
     /// Members whose partitions are being moved to others, even while they are down.
     pub draining: BTreeSet<NodeId>,
     /// Members that keep entries for replicas that do not answer, and the process of each that has all of them: see
-    /// [`keepers`](super::keepers).
+    /// [`keepers`](super::hint_holders).
     pub keepers: BTreeMap<NodeId, u64>,
     /// For each member, its last change proposed by [`Change::Once`], and the outcome.
     answered: BTreeMap<NodeId, (u64, Outcome)>,

@@ -3,14 +3,18 @@
 //! The decisions made here are pure functions: [`metadata`] is the state that all members agree on, with its
 //! possible changes; [`plan`] says which changes a leader wants; [`lease`] limits how long a node may serve;
 //! [`lead`] is how a leader treats its members. Only [`link`] and [`consensus`] use sockets, files and
-//! clocks; `server/member.rs` drives it all.
+//! clocks; `membership/mod.rs` drives it all.
 
 pub(crate) mod capacity;
 pub mod consensus;
+pub mod hint_holders;
 pub mod joining;
-pub mod keepers;
 pub mod lead;
 pub mod lease;
 pub mod link;
 pub mod metadata;
 pub mod plan;
+
+// Released paths.
+#[doc(hidden)]
+pub use hint_holders as keepers;

@@ -8,20 +8,24 @@
 mod admin;
 pub(super) mod health;
 mod memory;
+pub mod replication;
+pub mod sentinel;
 mod slots;
+mod stackexchange;
 mod status;
 pub mod view;
 
-use super::error::CmdError;
-use super::replication::Follower;
-use super::reply_help;
 use super::server::container;
-use super::{Command, Cx, Flags, Group, Spread, category, command, flag, flags, spec};
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
+use crate::engine::command::reply_help;
+use crate::engine::command::{Command, Cx, Flags, Group, Spread, category, command, flag, flags};
+use crate::engine::error::CmdError;
+use crate::engine::spec;
 use crate::state::State;
 use crate::state::clients::client_flag;
-use crate::state::partition::{SLOTS, slot};
+use crate::state::keyspace::partition::{SLOTS, slot};
+use replication::Follower;
 use shoal_protocol::resp::Args;
 use view::{Place, Range, View, name_of};
 
@@ -33,7 +37,7 @@ const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 const PLACING: Flags = flags([flag::ADMIN, flag::STALE, flag::NO_ASYNC_LOADING]);
 const STEERING: Flags = flags([flag::ADMIN, flag::STALE, flag::NOSCRIPT, flag::NO_MULTI]);
 
-const fn sub(name: &'static str, arity: i32, run: super::Run) -> Command {
+const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
     command(name, arity, Group::Cluster, run).flags(STALE)
 }
 
@@ -248,7 +252,7 @@ pub fn mode(state: &State) -> &'static str {
 
 /// Fails for a client that would take the node for part of a cluster, although INFO says otherwise.
 fn check_map_is_shown(cx: &Cx) -> Result<(), CmdError> {
-    if !is_shown(cx.state) && super::stackexchange::is_behind(cx.client) {
+    if !is_shown(cx.state) && stackexchange::is_behind(cx.client) {
         return Err(CmdError::new("ERR This instance has cluster support disabled"));
     }
     Ok(())
@@ -413,7 +417,7 @@ fn shards(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// CLUSTER LINKS: lists the replication streams to other nodes.
 fn links(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    let (followers, cluster) = (super::replication::followers(cx), &cx.state.cluster);
+    let (followers, cluster) = (replication::followers(cx), &cx.state.cluster);
     cx.out.array(followers.len());
     for Follower { node, stream, .. } in followers {
         // The number of a replication stream is its creation time.
@@ -445,10 +449,10 @@ fn replicas(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     };
     let of = |range: &&Range| range.holders.first() == Some(&primary.id);
     let holders = || view.ranges.iter().filter(of).flat_map(|range| &range.holders[1..]);
-    let keepers: Vec<&Place> =
+    let hint_holders: Vec<&Place> =
         view.places.iter().filter(|place| holders().any(|id| *id == place.id)).collect();
-    cx.out.array(keepers.len());
-    for place in keepers {
+    cx.out.array(hint_holders.len());
+    for place in hint_holders {
         let Place { id, name, host, port, bus, .. } = place;
         let myself = if *id == view.me { "myself," } else { "" };
         let (fail, link) = place.health();

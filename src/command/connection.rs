@@ -1,10 +1,14 @@
 //! Commands for the client's own connection: PING, ECHO, SELECT, AUTH, HELLO, RESET, QUIT.
 
-use super::engine::client::{Client, ReplyMode};
-use super::engine::permission;
-use super::error::{self, CmdError};
-use super::{Command, Cx, Databases, Flags, Group, command, flag, flags, parse};
+pub mod client;
+pub mod tracking;
+
 use crate::config::id;
+use crate::engine::client::{Client, ReplyMode};
+use crate::engine::command::{Command, Cx, Databases, Flags, Group, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse;
+use crate::engine::permission;
 use crate::script::REDIS_VERSION;
 use crate::state::clients::client_flag;
 use crate::state::{State, acl};
@@ -106,9 +110,9 @@ fn quit(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// RESET
 fn reset(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    super::transaction::leave(cx.state, cx.client);
+    crate::engine::multi::leave(cx.state, cx.client);
     super::pubsub::leave_all(cx.state, cx.client);
-    super::tracking::stop(cx.state, cx.client);
+    tracking::stop(cx.state, cx.client);
     cx.state.monitors.remove(&cx.client.shared);
     cx.client.hear_less();
     cx.client.select(0);
@@ -199,7 +203,7 @@ fn hello(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// The reply to HELLO.
 fn describe(cx: &mut Cx) {
     let zone = cx.state.config.text(id::AVAILABILITY_ZONE);
-    let (is_sentinel, out) = (super::sentinel::port::is_used_by(cx.client), &mut *cx.out);
+    let (is_sentinel, out) = (super::cluster::sentinel::port::is_used_by(cx.client), &mut *cx.out);
     out.map(6 + usize::from(!is_sentinel) + usize::from(!zone.is_empty()));
     out.bulk(b"server");
     out.bulk(b"redis");

@@ -1,17 +1,20 @@
 //! Geospatial commands: sorted sets whose scores are positions on Earth.
 //!
-//! This file adds and reads members and measures distances; searches are in `geo_search.rs`.
+//! This file adds and reads members and measures distances; searches are in `command/geo/search.rs`.
 
-use super::error::{self, CmdError};
-use super::parse::{self, is};
+pub mod search;
+
 use super::sorted_set::{self, Scored};
-use super::{Command, Cx, Group, command, flag, flags, spec};
+use crate::engine::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse::{self, is};
+use crate::engine::spec;
 use crate::store::types::geohash::{Point, Unit};
 use crate::store::types::zset::{AddOptions, Touch, ZSet};
 use crate::text::number::format_fixed;
 use shoal_protocol::resp::{Args, Output};
 
-const fn row(name: &'static str, arity: i32, run: super::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
     command(name, arity, Group::Geo, run).flags(flag::READONLY).keys(spec::READ)
 }
 

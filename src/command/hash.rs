@@ -1,11 +1,14 @@
-//! Hash commands. The expiry of fields is in [`hash_expire`](super::hash_expire).
+//! Hash commands. The expiry of fields is in [`hash_expire`](super::hash::expire).
 
-use super::error::{self, CmdError};
-use super::parse::{self, is};
-use super::{Command, Cx, Flags, Group, command, flag, flags, reply, scan, spec};
-use crate::config::{id, notify};
-use crate::state::State;
-use crate::store::types::hash::{Hash, HashLimits};
+pub mod expire;
+
+use crate::config::notify;
+use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::encoding::hash_limits;
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse::{self, is};
+use crate::engine::{reply, scan, spec};
+use crate::store::types::hash::Hash;
 use crate::store::types::listpack::Element;
 use crate::text::long_double::LongDouble;
 use shoal_protocol::resp::{Args, Output};
@@ -122,15 +125,6 @@ pub const COMMANDS: &[Command] = &[
         .doc("2.0.0", "key", "Returns all values in a hash."),
 ];
 
-/// The configured limits of the listpack encoding of hashes.
-#[inline]
-pub fn limits(state: &State) -> HashLimits {
-    HashLimits {
-        max_listpack_entries: state.config.size(id::HASH_MAX_LISTPACK_ENTRIES),
-        max_listpack_value: state.config.size(id::HASH_MAX_LISTPACK_VALUE),
-    }
-}
-
 /// Replies with the value of a field, or null.
 #[inline]
 pub fn reply_value(out: &mut Output, value: Option<Element<'_>>) {
@@ -162,7 +156,7 @@ fn set_fields(cx: &mut Cx, args: Args) -> Result<i64, CmdError> {
     if args.len() % 2 == 1 {
         return Err(error::wrong_arity(cx.command.name));
     }
-    let (key, limits) = (&args[1], limits(cx.state));
+    let (key, limits) = (&args[1], hash_limits(cx.state));
     let added = cx.keys.create_hash(key, |hash| {
         let pairs = (2..args.len()).step_by(2).map(|at| (&args[at], &args[at + 1]));
         hash.set_all(pairs, limits)
@@ -173,7 +167,7 @@ fn set_fields(cx: &mut Cx, args: Args) -> Result<i64, CmdError> {
 
 /// HSETNX key field value
 fn hsetnx(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let (key, limits) = (&args[1], limits(cx.state));
+    let (key, limits) = (&args[1], hash_limits(cx.state));
     let added = cx.keys.create_hash(key, |hash| hash.set_if_absent(&args[2], &args[3], limits))?;
     if added {
         cx.keys.modified(notify::HASH, "hset", key);
@@ -202,7 +196,7 @@ fn hdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn hincrby(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (key, field) = (&args[1], &args[2]);
     let delta = parse::int(&args[3])?;
-    let limits = limits(cx.state);
+    let limits = hash_limits(cx.state);
     let sum = cx.keys.create_hash(key, |hash| {
         hash.change_int(field, limits, |old| {
             let old = match old {
@@ -224,7 +218,7 @@ fn hincrbyfloat(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if !delta.is_finite() {
         return Err(error::VALUE_NAN_OR_INFINITY);
     }
-    let limits = limits(cx.state);
+    let limits = hash_limits(cx.state);
     let sum = cx.keys.create_hash(key, |hash| {
         let old = match hash.get(field) {
             Some(value) => LongDouble::parse(value.as_bytes(&mut itoa::Buffer::new()))
@@ -399,3 +393,7 @@ fn hscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     reply.send(cx.out, next);
     Ok(())
 }
+
+// Released paths.
+#[doc(hidden)]
+pub use crate::engine::encoding::hash_limits as limits;

@@ -1,9 +1,18 @@
 //! Commands on keys of any type: removing, counting, renaming, copying, moving.
 
-use super::error::{self, CmdError};
-use super::parse::{self, is, operand};
-use super::{Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags, spec};
+pub mod database;
+pub mod dump;
+pub mod expire;
+pub mod object;
+pub mod sort;
+
 use crate::config::{id, notify};
+use crate::engine::command::{
+    Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
+};
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse::{self, is, operand};
+use crate::engine::spec;
 use shoal_protocol::resp::Args;
 
 const READ: Flags = flags([flag::READONLY, flag::FAST]);
@@ -78,7 +87,7 @@ pub const COMMANDS: &[Command] = &[
         .doc("4.0.0", "key [key ...]", "Asynchronously deletes one or more keys."),
 ];
 
-const fn row(name: &'static str, arity: i32, run: super::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
     command(name, arity, Group::Generic, run).categories(category::KEYSPACE)
 }
 

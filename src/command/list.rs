@@ -1,10 +1,14 @@
-//! List commands. The blocking ones are in [`list_blocking`](super::list_blocking).
+//! List commands. The blocking ones are in [`list_blocking`](super::list::blocking).
 
-use super::engine::blocking;
-use super::error::{self, CmdError};
-use super::parse::{self, is, operand};
-use super::{Command, Cx, Flags, Group, Spread, command, flag, flags, reply, spec};
+pub mod blocking;
+
 use crate::config::{id, notify};
+use crate::engine::blocking::one_of_several;
+use crate::engine::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
+use crate::engine::encoding::list_limits;
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse::{self, is, operand};
+use crate::engine::{reply, spec};
 use crate::state::State;
 use crate::store::types::index_range;
 use crate::store::types::list::{End, List, ListLimits};
@@ -141,12 +145,6 @@ pub const COMMANDS: &[Command] = &[
         .doc("2.2.0", "key element [element ...]", "Appends an element to a list only when the list exists."),
 ];
 
-/// The configured limits of the listpacks of lists.
-#[inline]
-pub fn limits(state: &State) -> ListLimits {
-    ListLimits { max_listpack_size: state.config.int(id::LIST_MAX_LISTPACK_SIZE) as i32 }
-}
-
 /// Parses LEFT or RIGHT.
 pub fn end(word: &[u8]) -> Result<End, CmdError> {
     if is(word, "left") {
@@ -220,7 +218,7 @@ pub fn check(state: &State, elements: Args) -> Result<(), CmdError> {
 pub const TOO_LONG: CmdError = CmdError::new("ERR Element exceeds the maximum size of 1 GiB");
 
 fn push(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
-    let (key, limits) = (&args[1], limits(cx.state));
+    let (key, limits) = (&args[1], list_limits(cx.state));
     check(cx.state, args.from(2))?;
     let list = cx.keys.create_as::<List>(key)?;
     list.push(end, args.from(2), limits);
@@ -231,7 +229,7 @@ fn push(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
 }
 
 fn push_to_present(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
-    let (key, limits) = (&args[1], limits(cx.state));
+    let (key, limits) = (&args[1], list_limits(cx.state));
     check(cx.state, args.from(2))?;
     let Some(list) = cx.keys.update_as::<List>(key)? else {
         cx.out.int(0);
@@ -255,7 +253,7 @@ fn linsert(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if !after && !is(&args[2], "before") {
         return Err(error::SYNTAX);
     }
-    let (pivot, element, limits) = (&args[3], &args[4], limits(cx.state));
+    let (pivot, element, limits) = (&args[3], &args[4], list_limits(cx.state));
     check(cx.state, args.from(4))?;
     let Some(list) = cx.keys.update_as::<List>(key)? else {
         cx.out.int(0);
@@ -276,7 +274,7 @@ fn linsert(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// LSET key index element
 fn lset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let (key, limits) = (&args[1], limits(cx.state));
+    let (key, limits) = (&args[1], list_limits(cx.state));
     check(cx.state, args.from(3))?;
     let list = cx.keys.update_as::<List>(key)?.ok_or(error::NO_SUCH_KEY)?;
     if !list.set(parse::int(&args[2])?, &args[3], limits) {
@@ -384,7 +382,7 @@ fn pop(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
         3 => Some(parse::non_negative(&args[2])?),
         _ => return Err(error::wrong_arity(cx.command.name)),
     };
-    let limits = limits(cx.state);
+    let limits = list_limits(cx.state);
     let list = cx.keys.update_as::<List>(key)?;
     let Some(list) = list else {
         if count.is_some() {
@@ -429,7 +427,7 @@ fn pop_many(out: &mut Output, list: &mut List, end: End, count: usize, limits: L
 
 /// LREM key count element
 fn lrem(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let (key, limits) = (&args[1], limits(cx.state));
+    let (key, limits) = (&args[1], list_limits(cx.state));
     let count = parse::symmetric(&args[2])?;
     let Some(list) = cx.keys.update_as::<List>(key)? else {
         cx.out.int(0);
@@ -447,7 +445,7 @@ fn lrem(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// LTRIM key start stop
 fn ltrim(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let (key, limits) = (&args[1], limits(cx.state));
+    let (key, limits) = (&args[1], list_limits(cx.state));
     let (first, last) = (parse::int(&args[2])?, parse::int(&args[3])?);
     if let Some(list) = cx.keys.update_as::<List>(key)? {
         let kept = index_range(list.len(), first, last);
@@ -493,7 +491,7 @@ pub fn move_element(
     from: End,
     to: End,
 ) -> Result<bool, CmdError> {
-    let limits = limits(cx.state);
+    let limits = list_limits(cx.state);
     if cx.keys.update_as::<List>(source)?.is_none() {
         return Ok(false);
     }
@@ -548,9 +546,9 @@ impl<'a> Several<'a> {
     /// Pops elements from the first existing list and replies with its key and the elements; returns false,
     /// without a reply, if no list exists.
     pub fn pop(&self, cx: &mut Cx) -> Result<bool, CmdError> {
-        let limits = limits(cx.state);
+        let limits = list_limits(cx.state);
         for key in self.keys {
-            let Some(list) = blocking::one_of_several::<List>(cx.keys, cx.client.waiting, key)? else {
+            let Some(list) = one_of_several::<List>(cx.keys, cx.client.waiting, key)? else {
                 continue;
             };
             cx.out.array(2);
@@ -570,3 +568,7 @@ fn lmpop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     Ok(())
 }
+
+// Released paths.
+#[doc(hidden)]
+pub use crate::engine::encoding::list_limits as limits;

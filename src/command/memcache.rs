@@ -20,16 +20,16 @@ mod permission;
 mod stats;
 mod unconfirmed;
 
-use super::engine::call::{self, Flow, Site};
-use super::engine::forward::is_late;
-use super::engine::record;
-use super::keys::{Keys, Located, Routed};
-use super::replication::{have_few_copies, wants_copies};
+use crate::engine::call::{self, Flow, RequestContext};
+use crate::engine::keys::{Keys, Located, Routed};
+use crate::engine::min_replicas::{have_few_copies, wants_copies};
+use crate::engine::record;
+use crate::engine::route::is_late;
 use crate::state::State;
+use crate::state::clients::pause::Paused;
 use crate::state::keyspace::Held;
 use crate::state::memcache::Count;
 use crate::state::memcache::watchers::Topic;
-use crate::state::pause::Paused;
 pub use admin::flush_due;
 pub use binary::words;
 pub use item::limits;
@@ -71,107 +71,111 @@ impl Progress {
 
 /// Runs a request, or continues it according to `progress`. `raw` contains its bytes, for forwarding to other
 /// nodes.
-pub fn call(site: &mut Site, request: &Request, raw: &[u8], progress: &mut Progress) -> Flow {
-    if is_full(site) {
+pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progress: &mut Progress) -> Flow {
+    if is_full(context) {
         return Flow::Full;
     }
-    if !site.client.is_free() {
-        if site.client.needs_login() {
-            admin::authenticate(site, request);
+    if !context.client.is_free() {
+        if context.client.needs_login() {
+            admin::authenticate(context, request);
             return Flow::Next;
         }
-        if !permission::admits(site, request) {
-            say(site.out, request.noreply(), Fault::Forbidden.line());
+        if !permission::admits(context, request) {
+            say(context.out, request.noreply(), Fault::Forbidden.line());
             return Flow::Next;
         }
     }
-    if disabled::text(site, request) {
-        say(site.out, request.noreply(), Fault::Forbidden.line());
+    if disabled::text(context, request) {
+        say(context.out, request.noreply(), Fault::Forbidden.line());
         return Flow::Next;
     }
     // The intermediate state of a script must not be visible.
-    if site.state.scripts.is_busy() && !matches!(request, Request::Ignored | Request::Quit) {
-        say(site.out, request.noreply(), Fault::Busy.line());
+    if context.state.scripts.is_busy() && !matches!(request, Request::Ignored | Request::Quit) {
+        say(context.out, request.noreply(), Fault::Busy.line());
         return Flow::Next;
     }
-    if site.state.pause.begun() && waits_for_pause(site, || writes(request)) {
+    if context.state.pause.begun() && waits_for_pause(context, || writes(request)) {
         return Flow::Paused;
     }
-    if matches!(request, Request::FlushAll { .. }) && admin::keeps_items(site.state) {
-        say(site.out, request.noreply(), Fault::FlushRefused.line());
+    if matches!(request, Request::FlushAll { .. }) && admin::keeps_items(context.state) {
+        say(context.out, request.noreply(), Fault::FlushRefused.line());
         return Flow::Next;
     }
-    if wants_copies(site.state)
+    if wants_copies(context.state)
         && writes(request)
-        && has_few_copies(site, request.key(&mut KeyScratch::default()))
+        && has_few_copies(context, request.key(&mut KeyScratch::default()))
     {
-        say(site.out, request.noreply(), Fault::FewCopies.line());
+        say(context.out, request.noreply(), Fault::FewCopies.line());
         return Flow::Next;
     }
     // The counters include forwarded requests once these are answered.
-    if !site.client.forwarded.is_empty() && matches!(request, Request::Stats(_)) {
+    if !context.client.forwarded.is_empty() && matches!(request, Request::Stats(_)) {
         return Flow::Contended;
     }
-    if forward::text(site, request, raw, progress) {
+    if forward::text(context, request, raw, progress) {
         return Flow::Next;
     }
-    if site.client.is_owed {
+    if context.client.is_owed {
         return Flow::Contended;
     }
-    let flow = if needs_confirmation(site) {
-        unconfirmed::text(site, request, raw, progress, |site, progress| run(site, request, progress))
+    let flow = if needs_confirmation(context) {
+        unconfirmed::text(context, request, raw, progress, |context, progress| {
+            run(context, request, progress)
+        })
     } else {
-        run(site, request, progress)
+        run(context, request, progress)
     };
-    ran(site, flow)
+    ran(context, flow)
 }
 
 /// Runs a request of the binary protocol, like [`call`].
-pub fn call_binary(site: &mut Site, frame: &Frame, raw: &[u8], progress: &mut Progress) -> Flow {
-    if is_full(site) {
+pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], progress: &mut Progress) -> Flow {
+    if is_full(context) {
         return Flow::Full;
     }
     // Users with limited permissions must use the text protocol; the binary protocol requires full
     // permissions.
-    if !site.client.is_free() && !binary::is_free(&frame.request) && !permission::is_unlimited(site) {
-        binary::refuse(site, frame, Status::AuthFailure);
+    if !context.client.is_free() && !binary::is_free(&frame.request) && !permission::is_unlimited(context) {
+        binary::refuse(context, frame, Status::AuthFailure);
         return Flow::Next;
     }
-    if disabled::binary(site, &frame.request) {
-        binary::decline(site, frame, Status::AuthFailure);
+    if disabled::binary(context, &frame.request) {
+        binary::decline(context, frame, Status::AuthFailure);
         return Flow::Next;
     }
-    if site.state.scripts.is_busy() && !binary::is_free(&frame.request) {
-        binary::refuse(site, frame, Status::Busy);
+    if context.state.scripts.is_busy() && !binary::is_free(&frame.request) {
+        binary::refuse(context, frame, Status::Busy);
         return Flow::Next;
     }
-    if site.state.pause.begun() && waits_for_pause(site, || binary::writes(&frame.request)) {
+    if context.state.pause.begun() && waits_for_pause(context, || binary::writes(&frame.request)) {
         return Flow::Paused;
     }
-    if matches!(frame.request, BinaryRequest::FlushAll { .. }) && admin::keeps_items(site.state) {
-        binary::decline(site, frame, Status::AuthFailure);
+    if matches!(frame.request, BinaryRequest::FlushAll { .. }) && admin::keeps_items(context.state) {
+        binary::decline(context, frame, Status::AuthFailure);
         return Flow::Next;
     }
-    if wants_copies(site.state) && binary::writes(&frame.request) && has_few_copies(site, frame.request.key())
+    if wants_copies(context.state)
+        && binary::writes(&frame.request)
+        && has_few_copies(context, frame.request.key())
     {
-        binary::decline(site, frame, Status::FewCopies);
+        binary::decline(context, frame, Status::FewCopies);
         return Flow::Next;
     }
-    if !site.client.forwarded.is_empty() && matches!(frame.request, BinaryRequest::Stats { .. }) {
+    if !context.client.forwarded.is_empty() && matches!(frame.request, BinaryRequest::Stats { .. }) {
         return Flow::Contended;
     }
-    if forward::binary(site, frame, raw) {
+    if forward::binary(context, frame, raw) {
         return Flow::Next;
     }
-    if site.client.is_owed {
+    if context.client.is_owed {
         return Flow::Contended;
     }
-    let flow = if needs_confirmation(site) {
-        unconfirmed::binary(site, frame, raw, |site| binary::run(site, frame, progress))
+    let flow = if needs_confirmation(context) {
+        unconfirmed::binary(context, frame, raw, |context| binary::run(context, frame, progress))
     } else {
-        binary::run(site, frame, progress)
+        binary::run(context, frame, progress)
     };
-    ran(site, flow)
+    ran(context, flow)
 }
 
 /// The words of the request of either protocol that is in `raw`, for display to administrators.
@@ -185,28 +189,28 @@ pub(crate) fn words_of_bytes(state: &State, raw: &[u8]) -> OwnedArgs {
 
 /// Whether the connection's replies may have to wait for replicas.
 #[inline]
-fn needs_confirmation(site: &Site) -> bool {
-    site.state.cluster.is_on() && !site.client.is_proxy
+fn needs_confirmation(context: &RequestContext) -> bool {
+    context.state.cluster.is_on() && !context.client.is_proxy
 }
 
 /// Whether to send the output before writing more. The reply to a forwarded request is always sent as a
 /// whole.
 #[inline]
-fn is_full(site: &Site) -> bool {
-    site.out.len() >= MAX_OUTPUT_BYTES && !site.client.is_proxy
+fn is_full(context: &RequestContext) -> bool {
+    context.out.len() >= MAX_OUTPUT_BYTES && !context.client.is_proxy
 }
 
-fn ran(site: &mut Site, flow: Flow) -> Flow {
+fn ran(context: &mut RequestContext, flow: Flow) -> Flow {
     if flow == Flow::Next {
-        site.stats.memcache.add(Count::Requests);
+        context.stats.memcache.add(Count::Requests);
     }
     flow
 }
 
 /// Whether CLIENT PAUSE delays a request.
 #[cold]
-fn waits_for_pause(site: &Site, writes: impl FnOnce() -> bool) -> bool {
-    match site.state.pause.at(site.clock.unix_ms) {
+fn waits_for_pause(context: &RequestContext, writes: impl FnOnce() -> bool) -> bool {
+    match context.state.pause.at(context.clock.unix_ms) {
         None => false,
         Some((Paused::All, _)) => true,
         Some((Paused::Writes, _)) => writes(),
@@ -214,12 +218,13 @@ fn waits_for_pause(site: &Site, writes: impl FnOnce() -> bool) -> bool {
 }
 
 /// Whether the item at `key` has too few in-sync replicas; without a key, whether any item has.
-fn has_few_copies(site: &Site, key: Option<&[u8]>) -> bool {
+fn has_few_copies(context: &RequestContext, key: Option<&[u8]>) -> bool {
     match key {
-        Some(key) => {
-            have_few_copies(site.state, iter::once(site.state.keyspace.partition_of(site.client.db, key)))
-        }
-        None => have_few_copies(site.state, 0..=u8::MAX),
+        Some(key) => have_few_copies(
+            context.state,
+            iter::once(context.state.keyspace.partition_of(context.client.db, key)),
+        ),
+        None => have_few_copies(context.state, 0..=u8::MAX),
     }
 }
 
@@ -241,10 +246,10 @@ fn writes(request: &Request) -> bool {
     }
 }
 
-fn run(site: &mut Site, request: &Request, progress: &mut Progress) -> Flow {
+fn run(context: &mut RequestContext, request: &Request, progress: &mut Progress) -> Flow {
     match *request {
-        Request::Get { keys, with_cas } => get(site, keys, with_cas, None, progress),
-        Request::Gat { exptime, keys, with_cas } => get(site, keys, with_cas, Some(exptime), progress),
+        Request::Get { keys, with_cas } => get(context, keys, with_cas, None, progress),
+        Request::Gat { exptime, keys, with_cas } => get(context, keys, with_cas, Some(exptime), progress),
         Request::Store { store, data } => {
             let storing = Storing {
                 verb: store.verb,
@@ -256,13 +261,13 @@ fn run(site: &mut Site, request: &Request, progress: &mut Progress) -> Flow {
                 invalidate: false,
                 vivify: false,
             };
-            item::store(site, store.key, &storing, |out, stored| {
+            item::store(context, store.key, &storing, |out, stored| {
                 let line = stored.map_or_else(Fault::line, |stored| line(stored.outcome));
                 say(out, store.noreply, line);
             })
         }
         Request::Arith { key, delta, decr, noreply } => {
-            on_key(site, key, |keys, out| match item::count(keys, key, delta, decr, 0) {
+            on_key(context, key, |keys, out| match item::count(keys, key, delta, decr, 0) {
                 Err(fault) => say(out, noreply, fault.line()),
                 Ok(Err(why)) => {
                     item::note_uncounted(keys.stats(), why, decr);
@@ -272,24 +277,24 @@ fn run(site: &mut Site, request: &Request, progress: &mut Progress) -> Flow {
                 Ok(Ok(sum)) => write::number(out, sum),
             })
         }
-        Request::Touch { key, exptime, noreply } => on_key(site, key, |keys, out| {
+        Request::Touch { key, exptime, noreply } => on_key(context, key, |keys, out| {
             let touched = item::touch(keys, key, exptime);
             say(out, noreply, if touched { write::TOUCHED } else { write::NOT_FOUND });
         }),
-        Request::Delete { key, noreply } => on_key(site, key, |keys, out| {
+        Request::Delete { key, noreply } => on_key(context, key, |keys, out| {
             let deleted = item::delete(keys, key, "delete");
             say(out, noreply, if deleted { write::DELETED } else { write::NOT_FOUND });
         }),
-        Request::MetaGet(ref meta) => meta::get(site, meta),
-        Request::MetaSet { ref meta, verb, data } => meta::set(site, meta, verb, data),
-        Request::MetaDelete(ref meta) => meta::delete(site, meta),
-        Request::MetaArith { ref meta, decr } => meta::arith(site, meta, decr),
-        Request::MetaDebug(ref key) => meta::debug(site, key),
-        Request::TooLarge { ref key, evict, noreply } => too_large(site, key, evict, noreply),
-        Request::Dump { format, has_items } => dump::keys(site, format, has_items, progress),
-        Request::Stats(words) => stats::stats(site, Form::Text, words, progress),
+        Request::MetaGet(ref meta) => meta::get(context, meta),
+        Request::MetaSet { ref meta, verb, data } => meta::set(context, meta, verb, data),
+        Request::MetaDelete(ref meta) => meta::delete(context, meta),
+        Request::MetaArith { ref meta, decr } => meta::arith(context, meta, decr),
+        Request::MetaDebug(ref key) => meta::debug(context, key),
+        Request::TooLarge { ref key, evict, noreply } => too_large(context, key, evict, noreply),
+        Request::Dump { format, has_items } => dump::keys(context, format, has_items, progress),
+        Request::Stats(words) => stats::stats(context, Form::Text, words, progress),
         _ => {
-            admin::run(site, request);
+            admin::run(context, request);
             Flow::Next
         }
     }
@@ -299,18 +304,22 @@ fn run(site: &mut Site, request: &Request, progress: &mut Progress) -> Flow {
 /// the changes. Does nothing if the partition is locked.
 ///
 /// Whatever changes the item also writes the reply in `work`, as the two are recorded together: see
-/// `state/completions.rs`.
+/// `state/replication/completions.rs`.
 #[inline]
-fn on_key<'s>(site: &mut Site<'s, '_>, key: &[u8], work: impl FnOnce(&mut Keys<'s>, &mut Output)) -> Flow {
-    let (mut located, sharding) = (Located::new(key), site.state.keyspace.sharding());
-    located.partition = sharding.home(site.client.db).unwrap_or(located.partition);
-    let guard = site.state.keyspace.try_enter(located.partition);
-    let Some(guard) = guard.filter(|_| site.state.keyspace.sharding() == sharding) else {
+fn on_key<'s>(
+    context: &mut RequestContext<'s, '_>,
+    key: &[u8],
+    work: impl FnOnce(&mut Keys<'s>, &mut Output),
+) -> Flow {
+    let (mut located, sharding) = (Located::new(key), context.state.keyspace.sharding());
+    located.partition = sharding.home(context.client.db).unwrap_or(located.partition);
+    let guard = context.state.keyspace.try_enter(located.partition);
+    let Some(guard) = guard.filter(|_| context.state.keyspace.sharding() == sharding) else {
         return Flow::Contended;
     };
-    let cluster = &site.state.cluster;
-    if cluster.is_on() && (!guard.is_led() || is_late(site.client, &guard) || !cluster.has_lease()) {
-        site.client.refused = site.client.is_proxy;
+    let cluster = &context.state.cluster;
+    if cluster.is_on() && (!guard.is_led() || is_late(context.client, &guard) || !cluster.has_lease()) {
+        context.client.refused = context.client.is_proxy;
         return Flow::Contended;
     }
     // The partition is reserved by a distributed transaction.
@@ -318,32 +327,38 @@ fn on_key<'s>(site: &mut Site<'s, '_>, key: &[u8], work: impl FnOnce(&mut Keys<'
         return Flow::Contended;
     }
     let held = Held::from_buf([(located.partition, guard)]);
-    let mut keys = site.keys(held, Routed::from_buf([located]));
-    let watchers = &site.state.memcache.watchers;
+    let mut keys = context.keys(held, Routed::from_buf([located]));
+    let watchers = &context.state.memcache.watchers;
     if watchers.want(Topic::Fetchers) {
-        watchers.fetched(&site.client.shared, key, keys.peek(key));
+        watchers.fetched(&context.client.shared, key, keys.peek(key));
     }
-    work(&mut keys, site.out);
+    work(&mut keys, context.out);
     keys.note_states();
-    call::settle(site, &mut keys);
+    call::unlock(context, &mut keys);
     Flow::Next
 }
 
 /// `get`, `gets`, `gat`, `gats`. Processes one key at a time, so that a long list holds no lock for long.
 #[inline]
-fn get(site: &mut Site, keys: Tokens, with_cas: bool, exptime: Option<i64>, progress: &mut Progress) -> Flow {
+fn get(
+    context: &mut RequestContext,
+    keys: Tokens,
+    with_cas: bool,
+    exptime: Option<i64>,
+    progress: &mut Progress,
+) -> Flow {
     let done = progress.answered();
     let several = { keys }.nth(1).is_some();
     let mut ahead = keys.skip(done);
     for (at, key) in keys.enumerate().skip(done) {
         if several && (at - done).is_multiple_of(AHEAD) {
-            ahead.by_ref().take(AHEAD).for_each(|key| prefetch(site, key));
+            ahead.by_ref().take(AHEAD).for_each(|key| prefetch(context, key));
         }
-        if is_full(site) {
+        if is_full(context) {
             *progress = Progress::Keys(at);
             return Flow::Full;
         }
-        let flow = on_key(site, key, |keys, out| {
+        let flow = on_key(context, key, |keys, out| {
             let sent = item::read(keys, key, with_cas, exptime.is_some(), |found| {
                 let (flags, cas) = (found.client_flags, with_cas.then_some(found.cas));
                 match found.value {
@@ -365,40 +380,40 @@ fn get(site: &mut Site, keys: Tokens, with_cas: bool, exptime: Option<i64>, prog
     }
     // In a request for several keys, a value of the wrong type does not keep those of the others back.
     if several {
-        site.out.raw(write::END);
+        context.out.raw(write::END);
     }
     Flow::Next
 }
 
 /// Prefetches the item at `key`; see [`Keys::prefetch`].
-fn prefetch(site: &Site, key: &[u8]) {
+fn prefetch(context: &RequestContext, key: &[u8]) {
     let key = Located::new(key);
-    site.state.keyspace.prefetch(key.partition, site.client.db, key.hash);
+    context.state.keyspace.prefetch(key.partition, context.client.db, key.hash);
 }
 
 /// Rejects a value that is too large. With `evict`, deletes the existing item, which the client could mistake
 /// for the new one.
-fn too_large(site: &mut Site, key: &WireKey, evict: bool, noreply: bool) -> Flow {
+fn too_large(context: &mut RequestContext, key: &WireKey, evict: bool, noreply: bool) -> Flow {
     let mut scratch = KeyScratch::default();
     let key = key.decode(&mut scratch);
-    if !refuse_large(site, key, evict) {
+    if !refuse_large(context, key, evict) {
         return Flow::Contended;
     }
-    say(site.out, noreply, Fault::TooLarge.line());
+    say(context.out, noreply, Fault::TooLarge.line());
     Flow::Next
 }
 
 /// Deletes the existing item if necessary and counts the rejected value; returns false if the partition is
 /// locked.
-fn refuse_large(site: &mut Site, key: &[u8], evict: bool) -> bool {
+fn refuse_large(context: &mut RequestContext, key: &[u8], evict: bool) -> bool {
     let discard = |keys: &mut Keys, _: &mut Output| _ = item::discard(keys, key);
-    if evict && on_key(site, key, discard) != Flow::Next {
+    if evict && on_key(context, key, discard) != Flow::Next {
         return false;
     }
-    site.stats.memcache.add(Count::StoreTooLarge);
-    let watchers = &site.state.memcache.watchers;
+    context.stats.memcache.add(Count::StoreTooLarge);
+    let watchers = &context.state.memcache.watchers;
     if watchers.want(Topic::Mutations) {
-        watchers.stored(&site.client.shared, key, "set", "too_large", 0, 0);
+        watchers.stored(&context.client.shared, key, "set", "too_large", 0, 0);
     }
     true
 }

@@ -1,9 +1,10 @@
 //! Publish/subscribe: channels, patterns and shard channels.
 
-use super::engine::client::{Client, Waiting};
-use super::error::{self, CmdError};
-use super::spec::{self, KeySpec};
-use super::{Channels, Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
+use crate::engine::client::{Client, Waiting};
+use crate::engine::command::{Channels, Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::pubsub;
+use crate::engine::spec::{self, KeySpec};
 use crate::state::State;
 use crate::state::pubsub::Kind;
 use shoal_protocol::resp::{Args, Output};
@@ -108,25 +109,6 @@ pub const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// Whether a command is allowed on a RESP2 connection with subscriptions, where other replies could not be
-/// distinguished from messages.
-pub fn allowed_while_subscribed(command: &Command) -> bool {
-    command.name.ends_with("subscribe") || matches!(command.name, "ping" | "quit" | "reset")
-}
-
-/// Whether a command replies with messages, which are sent even if the client has disabled replies.
-pub fn answers_by_messages(command: &Command) -> bool {
-    command.name.ends_with("subscribe")
-}
-
-/// The error for any other command.
-pub fn not_while_subscribed(command: &Command) -> CmdError {
-    let name = command.name;
-    CmdError::with(format!(
-        "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
-    ))
-}
-
 /// SUBSCRIBE channel [channel ...]
 fn subscribe(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     enter(cx, Kind::Channel, args)
@@ -171,7 +153,7 @@ fn send(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
     let (channel, text) = (&args[1], &args[2]);
     let receivers = if cx.keys.is_tentative() {
         // The run may have to be repeated, and a message cannot be taken back.
-        cx.keys.defer(Message { kind, channel: channel.into(), text: text.to_vec() });
+        cx.keys.defer(pubsub::Message { kind, channel: channel.into(), text: text.to_vec() });
         cx.state.pubsub.receivers(kind, channel)
     } else {
         if is_alone(cx) {
@@ -181,21 +163,6 @@ fn send(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
     };
     cx.out.int(receivers as i64);
     Ok(())
-}
-
-/// A message to publish once its transaction or script is committed.
-pub struct Message {
-    kind: Kind,
-    channel: Box<[u8]>,
-    text: Vec<u8>,
-}
-
-impl Message {
-    /// Sends the message to the subscribers on all nodes.
-    pub fn publish(&self, state: &State) {
-        state.remote_subscribers.tell_message(&self.channel, &self.text, self.kind == Kind::Shard);
-        state.pubsub.publish(self.kind, &self.channel, &self.text);
-    }
 }
 
 /// Whether PUBLISH runs only on this node, which must then pass the message to the others. This is the case
@@ -312,7 +279,7 @@ fn pubsub_numpat(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// PUBSUB HELP
 fn pubsub_help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    super::reply_help(
+    crate::engine::command::reply_help(
         cx.out,
         "PUBSUB",
         &[
@@ -331,3 +298,9 @@ fn pubsub_help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     );
     Ok(())
 }
+
+// Released paths.
+#[doc(hidden)]
+pub use crate::engine::pubsub::{
+    Message, allowed_while_subscribed, answers_by_messages, not_while_subscribed,
+};

@@ -1,13 +1,15 @@
 //! EVAL and its variants, and SCRIPT.
 
-use super::engine::script_run::{self, Script};
-use super::error::{self, CmdError};
+pub mod function;
+
 use super::server::container;
-use super::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags, spec};
 use crate::cluster::metadata::Member;
+use crate::engine::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::script_run::{self, Script};
+use crate::engine::spec;
 use crate::script::Style;
 use crate::script::eval::{self, Scripts};
-use crate::script::shebang::script_flags;
 use crate::state::State;
 use crate::state::scripts::{Machines, Unkillable};
 use shoal_protocol::resp::{Args, OwnedArgs};
@@ -183,14 +185,6 @@ fn run(
     script_run::run(cx, &script, request, keys, args)
 }
 
-/// Whether a request is to run a script by a digest that is unknown on this node. The caller must hold the
-/// script claim.
-pub(super) fn is_unknown(state: &State, command: &Command, args: Args) -> bool {
-    matches!(command.name, "evalsha" | "evalsha_ro")
-        && args[1].len() == 40
-        && state.scripts.eval().as_ref().is_none_or(|scripts| scripts.find(&args[1]).is_none())
-}
-
 /// The digest in a request that runs a script by digest; `None` for other requests.
 pub fn digest(request: Args<'_>) -> Option<&[u8]> {
     let name = request.get(0)?;
@@ -235,7 +229,7 @@ pub(crate) fn learn(state: &State, source: &[u8]) -> Result<(), Busy> {
 /// Gives `spare` machines what they need to run a request, as far as this node has it.
 pub(crate) fn prepare(state: &State, spare: &Machines, command: &Command, args: Args) -> Result<(), Busy> {
     if command.name.starts_with("fcall") {
-        return super::function::prepare(state, spare);
+        return function::prepare(state, spare);
     }
     let mut scripts = spare.eval.lock();
     let scripts = scripts.get_or_insert_default();
@@ -254,24 +248,6 @@ pub(crate) fn prepare(state: &State, spare: &Machines, command: &Command, args: 
 /// A script is running.
 #[derive(Debug)]
 pub struct Busy;
-
-/// Whether a request runs a script that is declared as read-only.
-pub(super) fn promises_no_writes(state: &State, command: &Command, args: Args) -> bool {
-    let flags = match command.name {
-        "eval" | "eval_ro" => script_flags(&args[1]).ok().map(|(flags, _)| flags),
-        "evalsha" | "evalsha_ro" => {
-            let scripts = state.scripts.eval();
-            scripts.as_ref().and_then(|scripts| scripts.find(&args[1])).map(|(_, script)| script.flags)
-        }
-        "fcall" | "fcall_ro" => {
-            let libraries = state.scripts.functions();
-            let name = std::str::from_utf8(&args[1]).unwrap_or_default();
-            libraries.as_ref().and_then(|libraries| libraries.find(name)).map(|function| function.flags)
-        }
-        _ => None,
-    };
-    flags.is_some_and(|flags| flags.no_writes)
-}
 
 /// SCRIPT LOAD script
 fn script_load(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
@@ -367,7 +343,7 @@ fn script_debug(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// SCRIPT HELP
 fn script_help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    super::reply_help(
+    crate::engine::command::reply_help(
         cx.out,
         "SCRIPT",
         &[

@@ -1,11 +1,23 @@
 //! Commands for the node itself: MONITOR, SHUTDOWN, TIME, LOLWUT, MODULE; and functions shared by all
 //! container commands.
 
-use super::engine::blocking::{self, Nothing, Timeout};
-use super::engine::client::Waiting;
-use super::error::{self, CmdError};
-use super::parse;
-use super::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
+pub mod acl;
+pub mod config;
+pub mod debug;
+pub mod info;
+pub mod introspect;
+pub mod latency;
+pub mod memory;
+pub mod persistence;
+pub mod shared_settings;
+pub mod slowlog;
+pub mod syntax;
+
+use crate::engine::blocking::{self, Nothing, Timeout};
+use crate::engine::client::Waiting;
+use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse;
 use shoal_protocol::resp::Args;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

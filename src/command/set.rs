@@ -1,10 +1,13 @@
-//! Set commands. Operations on several sets are in [`set_algebra`](super::set_algebra).
+//! Set commands. Operations on several sets are in [`set_algebra`](super::set::algebra).
 
-use super::error::{self, CmdError};
-use super::{Command, Cx, Flags, Group, Spread, command, flag, flags, parse, reply, scan, spec};
+pub mod algebra;
+
 use crate::config::{id, notify};
-use crate::state::State;
-use crate::state::lazyfree::Garbage;
+use crate::engine::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
+use crate::engine::encoding::set_limits;
+use crate::engine::error::{self, CmdError};
+use crate::engine::{parse, reply, scan, spec};
+use crate::state::keyspace::lazyfree::Garbage;
 use crate::store::types::set::{Set, SetLimits};
 use crate::store::value::Stored;
 use shoal_protocol::resp::{Args, Output};
@@ -91,16 +94,6 @@ pub const COMMANDS: &[Command] = &[
         .doc("2.8.0", "key cursor [MATCH pattern] [COUNT count]", "Iterates over members of a set."),
 ];
 
-/// The configured limits of the small encodings of sets.
-#[inline]
-pub fn limits(state: &State) -> SetLimits {
-    SetLimits {
-        max_intset_entries: state.config.size(id::SET_MAX_INTSET_ENTRIES),
-        max_listpack_entries: state.config.size(id::SET_MAX_LISTPACK_ENTRIES),
-        max_listpack_value: state.config.size(id::SET_MAX_LISTPACK_VALUE),
-    }
-}
-
 /// Replies with all members.
 pub fn reply_all(out: &mut Output, set: &Set) {
     out.set(set.len());
@@ -111,7 +104,7 @@ pub fn reply_all(out: &mut Output, set: &Set) {
 
 /// SADD key member [member ...]
 fn sadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let (key, count, limits) = (&args[1], args.len() - 2, limits(cx.state));
+    let (key, count, limits) = (&args[1], args.len() - 2, set_limits(cx.state));
     let set = cx.keys.create_with(key, || Set::for_members(&args[2], count, limits))?;
     set.expect_members(count, limits);
     let added = args.from(2).iter().filter(|&member| set.add(member, limits)).count();
@@ -142,7 +135,7 @@ fn srem(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// SMOVE source destination member
 fn smove(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (source, destination, member) = (&args[1], &args[2], &args[3]);
-    let limits = limits(cx.state);
+    let limits = set_limits(cx.state);
     if !cx.keys.exists(source) {
         cx.out.int(0);
         return Ok(());
@@ -286,7 +279,7 @@ fn spop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             true
         }
         Some(count) => {
-            garbage = pop_some(cx.out, set, count, rng, limits(cx.state), tell);
+            garbage = pop_some(cx.out, set, count, rng, set_limits(cx.state), tell);
             false
         }
         None => {
@@ -344,3 +337,7 @@ fn pop_some(
     set.iter().filter(|&member| !kept.contains(member)).for_each(|member| reply::element(out, member));
     Some(std::mem::replace(set, kept))
 }
+
+// Released paths.
+#[doc(hidden)]
+pub use crate::engine::encoding::set_limits as limits;

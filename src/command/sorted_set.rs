@@ -1,15 +1,20 @@
 //! Sorted set commands on single members: add, read scores and ranks, remove, random members, scan.
 //!
-//! Ranges are in `sorted_set_range.rs`, set operations in `sorted_set_combine.rs`, pops in
-//! `sorted_set_pop.rs`. Functions that these files share are here.
+//! Ranges are in `command/sorted_set/range.rs`, set operations in `command/sorted_set/combine.rs`, pops in
+//! `command/sorted_set/pop.rs`. Functions that these files share are here.
 
-use super::error::{self, CmdError};
-use super::parse::{self, is};
-use super::{Command, Cx, Flags, Group, command, flag, flags, reply, scan, spec};
-use crate::config::{id, notify};
-use crate::state::State;
+pub mod combine;
+pub mod pop;
+pub mod range;
+
+use crate::config::notify;
+use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::encoding::sorted_set_limits;
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse::{self, is};
+use crate::engine::{reply, scan, spec};
 use crate::store::types::listpack::Element;
-use crate::store::types::zset::{AddOptions, Added, Direction, Touch, ZSet, ZSetLimits};
+use crate::store::types::zset::{AddOptions, Added, Direction, Touch, ZSet};
 use crate::store::value::Stored;
 use crate::text::number::{format_f64, format_general};
 use shoal_protocol::resp::{Args, Output};
@@ -19,7 +24,7 @@ const READ: Flags = flags([flag::READONLY, flag::FAST]);
 const SLOW_READ: Flags = flag::READONLY;
 const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
 
-const fn row(name: &'static str, arity: i32, run: super::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
     command(name, arity, Group::SortedSet, run)
 }
 
@@ -107,15 +112,6 @@ pub const COMMANDS: &[Command] = &[
         "Returns the score of a member in a sorted set.",
     ),
 ];
-
-/// The configured limits of the listpack encoding of sorted sets.
-#[inline]
-pub fn limits(state: &State) -> ZSetLimits {
-    ZSetLimits {
-        max_listpack_entries: state.config.size(id::ZSET_MAX_LISTPACK_ENTRIES),
-        max_listpack_value: state.config.size(id::ZSET_MAX_LISTPACK_VALUE),
-    }
-}
 
 /// Members with their new scores, in the order of the request.
 pub type Scored<'a> = SmallVec<[(f64, &'a [u8]); 8]>;
@@ -205,7 +201,7 @@ pub fn add(
     options: AddOptions,
     count_changed: bool,
 ) -> Result<(), CmdError> {
-    let limits = limits(cx.state);
+    let limits = sorted_set_limits(cx.state);
     let (mut new, mut changed, mut score) = (0, 0, None);
     let mut add_all = |zset: &mut ZSet| {
         for &(value, member) in pairs {
@@ -440,3 +436,7 @@ fn zscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     reply.send(cx.out, next);
     Ok(())
 }
+
+// Released paths.
+#[doc(hidden)]
+pub use crate::engine::encoding::sorted_set_limits as limits;

@@ -1,10 +1,16 @@
-//! Stream commands: add, delete, trim. XREAD is in [`stream_read`](super::stream_read), consumer groups are
-//! in [`stream_group`](super::stream_group).
+//! Stream commands: add, delete, trim. XREAD is in [`stream_read`](super::stream::read), consumer groups are
+//! in [`stream_group`](super::stream::group).
 
-use super::error::{self, CmdError};
-use super::parse::{self, is, operand};
-use super::{Command, Cx, Flags, Group, command, flag, flags, spec};
+pub mod claim;
+pub mod group;
+pub mod info;
+pub mod read;
+
 use crate::config::{id, notify};
+use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse::{self, is, operand};
+use crate::engine::spec;
 use crate::store::types::stream::{Entry, Keep, Producers, References, Stream, StreamId, StreamLimits};
 use crate::text::number;
 use shoal_protocol::resp::{Args, Output};
@@ -628,7 +634,7 @@ fn xsetid(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     stream.last_id = id;
     stream.entries_added = added.unwrap_or(stream.entries_added);
     stream.max_deleted_id = max_deleted.unwrap_or(stream.max_deleted_id);
-    super::stream_group::regrouped(cx.keys, "xsetid", key);
+    group::regrouped(cx.keys, "xsetid", key);
     cx.out.ok();
     Ok(())
 }

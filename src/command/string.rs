@@ -1,11 +1,18 @@
 //! String commands.
 
-use super::error::{self, CmdError};
-use super::expire::expire_now;
-use super::keys::text;
-use super::parse::{self, Time, is, operand};
-use super::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags, spec};
+pub mod bitfield;
+pub mod bitmap;
+pub mod counter;
+pub mod hyperloglog;
+pub mod lcs;
+
+use super::keyspace::expire::expire_now;
 use crate::config::{id, notify};
+use crate::engine::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::keys::text;
+use crate::engine::parse::{self, Time, is, operand};
+use crate::engine::spec;
 use crate::memory;
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
 use crate::store::types::string_range;

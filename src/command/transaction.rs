@@ -1,19 +1,16 @@
 //! MULTI, EXEC, DISCARD, WATCH, UNWATCH.
 //!
-//! EXEC itself is in [`call`](super::engine::call), which enters the partitions of all queued commands at
+//! EXEC itself is in [`call`](crate::engine::call), which enters the partitions of all queued commands at
 //! once.
 
-use super::engine::client::{Client, Multi, Watching};
-use super::error::{self, CmdError};
-use super::keys::Keys;
-use super::spec;
-use super::{Command, Cx, Group, command, flag, flags};
-use crate::state::State;
+use crate::engine::client::Multi;
+use crate::engine::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::multi;
+use crate::engine::spec;
 use shoal_protocol::resp::Args;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-const CONTROL: super::Flags =
+const CONTROL: crate::engine::command::Flags =
     flags([flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::FAST, flag::ALLOW_BUSY]);
 
 /// The commands of this family.
@@ -74,7 +71,7 @@ fn discard(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     if cx.client.multi.is_none() {
         return Err(CmdError::new("ERR DISCARD without MULTI"));
     }
-    leave(cx.state, cx.client);
+    multi::leave(cx.state, cx.client);
     cx.out.ok();
     Ok(())
 }
@@ -98,29 +95,11 @@ fn watch(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// UNWATCH
 fn unwatch(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    end_watches(cx.state, std::mem::take(&mut cx.client.watching));
+    multi::end_watches(cx.state, std::mem::take(&mut cx.client.watching));
     cx.out.ok();
     Ok(())
 }
 
-/// Discards the queued transaction and all watches.
-pub fn leave(state: &State, client: &mut Client) {
-    client.multi = None;
-    end_watches(state, std::mem::take(&mut client.watching));
-}
-
-/// Removes the watches of a connection, possibly with a delay. The caller must not hold a partition.
-pub fn end_watches(state: &State, watching: Watching) {
-    for (db, key) in watching.keys {
-        let changed = Arc::clone(&watching.changed);
-        let number = state.keyspace.partition_of(db, &key);
-        state.keyspace.work_in(number, move |partition| partition.unwatch(db, &key, &changed));
-    }
-}
-
-/// Whether no watched key has changed or expired since WATCH. The caller must hold the partitions of these
-/// keys.
-pub fn watches_hold(watching: &Watching, keys: &Keys<'_>) -> bool {
-    let unchanged = |flag: &AtomicBool| !flag.load(Ordering::Relaxed);
-    unchanged(&watching.changed) && watching.keys.iter().all(|(db, key)| !keys.is_expired_in(*db, key))
-}
+// Released paths.
+#[doc(hidden)]
+pub use crate::engine::multi::{end_watches, leave, watches_hold};

@@ -1,10 +1,12 @@
 //! Assigns work to workers: clients, links from other nodes, replication streams.
 
-use super::connection::Cohorts;
 use super::listen::{self, Arrival};
 use super::listeners::Listeners;
-use super::{peer, relay, replication_sender};
+use super::peer;
+use crate::connection::Batches;
+use crate::replication::sender;
 use crate::state::replication::ReplicationStream;
+use crate::transport::relay;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use tokio::task::spawn_local;
 const CLIENTS_PER_TURN: usize = 4;
 
 /// Work for a worker.
-pub(super) enum Job {
+pub(crate) enum Job {
     /// A client has connected.
     Client(Arrival, Seat),
     /// Another node has connected, directly or through a third one.
@@ -33,7 +35,7 @@ pub(super) enum Job {
 }
 
 /// Distributes work among the workers.
-pub(super) struct Jobs {
+pub(crate) struct Jobs {
     workers: Vec<UnboundedSender<Job>>,
     next: AtomicUsize,
     /// The number of clients of each worker.
@@ -42,25 +44,25 @@ pub(super) struct Jobs {
 
 impl Jobs {
     /// Creates the queues for `workers` workers. Each receiver is for one worker's [`work`].
-    pub(super) fn new(workers: usize) -> (Jobs, Vec<UnboundedReceiver<Job>>) {
+    pub(crate) fn new(workers: usize) -> (Jobs, Vec<UnboundedReceiver<Job>>) {
         let (senders, receivers) = (0..workers).map(|_| unbounded_channel()).unzip();
         let clients = (0..workers).map(|_| AtomicUsize::new(0)).collect();
         (Jobs { workers: senders, next: AtomicUsize::new(0), clients }, receivers)
     }
 
     /// How many workers there are.
-    pub(super) fn workers(&self) -> usize {
+    pub(crate) fn workers(&self) -> usize {
         self.workers.len()
     }
 
     /// Assigns a client to a worker; false if the worker has stopped.
-    pub(super) fn welcome(&self, arrival: Arrival) -> bool {
+    pub(crate) fn welcome(&self, arrival: Arrival) -> bool {
         let seat = self.seat();
         self.workers[seat.worker].send(Job::Client(arrival, seat)).is_ok()
     }
 
     /// Gives `job` to the next worker.
-    pub(super) fn hand_out(&self, job: Job) {
+    pub(crate) fn hand_out(&self, job: Job) {
         let next = self.next.fetch_add(1, Ordering::Relaxed);
         // This fails only if the worker has stopped.
         let _ = self.workers[next % self.workers.len()].send(job);
@@ -75,7 +77,7 @@ impl Jobs {
 }
 
 /// A client's place at a worker, released when dropped.
-pub(super) struct Seat {
+pub(crate) struct Seat {
     clients: Arc<[AtomicUsize]>,
     worker: usize,
 }
@@ -86,17 +88,17 @@ impl Drop for Seat {
     }
 }
 
-/// Serves the queue of the worker that has these `cohorts`, for ever.
-pub(super) async fn work(cohorts: Rc<Cohorts>, listeners: Arc<Listeners>, mut jobs: UnboundedReceiver<Job>) {
-    let worker = &cohorts.worker;
+/// Serves the queue of the worker that has these `batches`, for ever.
+pub(crate) async fn work(batches: Rc<Batches>, listeners: Arc<Listeners>, mut jobs: UnboundedReceiver<Job>) {
+    let worker = &batches.worker;
     while let Some(job) = jobs.recv().await {
         match job {
-            Job::Client(arrival, seat) => listen::receive(&cohorts, &listeners, arrival, seat),
+            Job::Client(arrival, seat) => listen::receive(&batches, &listeners, arrival, seat),
             Job::Peer { stream, is_relayed } => {
                 drop(spawn_local(peer::serve(Rc::clone(worker), stream, is_relayed)))
             }
             Job::Relay(stream) => drop(spawn_local(relay::serve(Arc::clone(&worker.state), stream))),
-            Job::Replicate(stream) => drop(spawn_local(replication_sender::run(Rc::clone(worker), stream))),
+            Job::Replicate(stream) => drop(spawn_local(sender::run(Rc::clone(worker), stream))),
         }
     }
 }

@@ -3,15 +3,15 @@
 //! Each worker has its own socket for every address, and the kernel spreads new connections among them.
 //! `jobs.rs` decides which worker serves a connection.
 
-use super::codec::Protocol;
-use super::connection::{Cohorts, Connection};
 use super::jobs::{Jobs, Seat};
 use super::listeners::Listeners;
-use super::stream::{Encrypted, Stream};
-use crate::command::engine::client::Client;
 use crate::config::id;
+use crate::connection::socket::{Encrypted, Stream};
+use crate::connection::{Batches, Connection};
+use crate::engine::client::Client;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::worker::Worker;
+use crate::worker::codec::Protocol;
 use socket2::{Domain, Socket, TcpKeepalive, Type};
 use std::io;
 use std::net::SocketAddr;
@@ -44,7 +44,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a TCP port offers.
 #[derive(Clone, Copy)]
-pub(super) struct Service {
+pub(crate) struct Service {
     pub protocol: Protocol,
     is_encrypted: bool,
     /// Whether it has only the commands of a Redis Sentinel.
@@ -64,7 +64,7 @@ impl Service {
 }
 
 /// An accepted connection, on its way to its worker.
-pub(super) struct Arrival {
+pub(crate) struct Arrival {
     protocol: Protocol,
     way: Way,
 }
@@ -80,14 +80,14 @@ enum Way {
 impl Arrival {
     /// A connection from within this program. It returns an error if the program has closed its end of
     /// `stream`.
-    pub(super) fn within(stream: std::os::unix::net::UnixStream) -> io::Result<Arrival> {
+    pub(crate) fn within(stream: std::os::unix::net::UnixStream) -> io::Result<Arrival> {
         stream.set_nonblocking(true)?;
         Ok(Arrival { protocol: Protocol::Resp, way: Way::Unix { stream, path: "embedded".into() } })
     }
 }
 
 /// Accepts connections to a port, for ever.
-pub(super) async fn accept(jobs: Arc<Jobs>, service: Service, listener: TcpListener) {
+pub(crate) async fn accept(jobs: Arc<Jobs>, service: Service, listener: TcpListener) {
     loop {
         let accepted = match listener.accept().await {
             Ok((stream, peer)) => stream.into_std().map(|stream| Way::Tcp { stream, peer, service }),
@@ -98,7 +98,7 @@ pub(super) async fn accept(jobs: Arc<Jobs>, service: Service, listener: TcpListe
 }
 
 /// Accepts connections on a Unix socket at `path`, for ever.
-pub(super) async fn accept_unix(jobs: Arc<Jobs>, protocol: Protocol, path: String, listener: UnixListener) {
+pub(crate) async fn accept_unix(jobs: Arc<Jobs>, protocol: Protocol, path: String, listener: UnixListener) {
     loop {
         let accepted = match listener.accept().await {
             Ok((stream, _)) => stream.into_std().map(|stream| Way::Unix { stream, path: path.clone() }),
@@ -116,25 +116,25 @@ async fn pass_on(jobs: &Jobs, protocol: Protocol, accepted: io::Result<Way>) {
 }
 
 /// Starts to serve an accepted connection, with the present TLS setup of `listeners` if it is encrypted.
-pub(super) fn receive(cohorts: &Rc<Cohorts>, listeners: &Arc<Listeners>, arrival: Arrival, seat: Seat) {
+pub(crate) fn receive(batches: &Rc<Batches>, listeners: &Arc<Listeners>, arrival: Arrival, seat: Seat) {
     let protocol = arrival.protocol;
     match arrival.way {
         Way::Unix { stream, path } => {
             let Ok(stream) = UnixStream::from_std(stream) else { return };
             let addr = format!("{path}:0");
-            if let Some(shared) = admit(cohorts, protocol, seat, Stream::Unix(stream), addr.clone(), addr) {
+            if let Some(shared) = admit(batches, protocol, seat, Stream::Unix(stream), addr.clone(), addr) {
                 shared.set_flag(client_flag::UNIX, true);
             }
         }
         Way::Tcp { stream, peer, service } => {
             let Ok(stream) = TcpStream::from_std(stream) else { return };
             let local = stream.local_addr().map_or_else(|_| String::new(), |addr| addr.to_string());
-            set_up(&cohorts.worker, &stream);
+            set_up(&batches.worker, &stream);
             if service.is_encrypted {
                 let listeners = Arc::clone(listeners);
-                let arrival = agree(Rc::clone(cohorts), protocol, seat, listeners, stream, peer, local);
+                let arrival = agree(Rc::clone(batches), protocol, seat, listeners, stream, peer, local);
                 drop(tokio::task::spawn_local(arrival));
-            } else if let Some(client) = admit_tcp(cohorts, protocol, seat, Stream::Tcp(stream), peer, local)
+            } else if let Some(client) = admit_tcp(batches, protocol, seat, Stream::Tcp(stream), peer, local)
             {
                 client.set_flag(client_flag::SENTINEL, service.is_sentinel);
             }
@@ -179,7 +179,7 @@ impl Drop for Arriving<'_> {
 
 /// Admits a client after its TLS handshake.
 async fn agree(
-    cohorts: Rc<Cohorts>,
+    batches: Rc<Batches>,
     protocol: Protocol,
     seat: Seat,
     tls: Arc<Listeners>,
@@ -187,7 +187,7 @@ async fn agree(
     peer: SocketAddr,
     local: String,
 ) {
-    let worker = &cohorts.worker;
+    let worker = &batches.worker;
     let clients = worker.state.clients.len() + tls.arriving.fetch_add(1, Ordering::Relaxed);
     let arriving = Arriving(&tls.arriving);
     if clients >= worker.state.config.size(id::MAXCLIENTS) {
@@ -202,20 +202,20 @@ async fn agree(
     };
     drop(arriving);
     let stream = Stream::Tls(Box::new(Encrypted::new(stream)));
-    if let Some(client) = admit_tcp(&cohorts, protocol, seat, stream, peer, local) {
+    if let Some(client) = admit_tcp(&batches, protocol, seat, stream, peer, local) {
         client.set_flag(client_flag::TLS, true);
     }
 }
 
 fn admit_tcp(
-    cohorts: &Rc<Cohorts>,
+    batches: &Rc<Batches>,
     protocol: Protocol,
     seat: Seat,
     mut stream: Stream,
     peer: SocketAddr,
     local: String,
 ) -> Option<Arc<ClientShared>> {
-    let (worker, state) = (&cohorts.worker, &cohorts.worker.state);
+    let (worker, state) = (&batches.worker, &batches.worker.state);
     let guarded = state.config.flag(id::PROTECTED_MODE) && state.acl.default_user().rules().no_password;
     if guarded && !peer.ip().to_canonical().is_loopback() {
         worker.stats().rejected_connections.add(1);
@@ -227,19 +227,19 @@ fn admit_tcp(
         });
         return None;
     }
-    admit(cohorts, protocol, seat, stream, peer.to_string(), local)
+    admit(batches, protocol, seat, stream, peer.to_string(), local)
 }
 
 /// Begins to serve a connection, unless there are too many.
 fn admit(
-    cohorts: &Rc<Cohorts>,
+    batches: &Rc<Batches>,
     protocol: Protocol,
     seat: Seat,
     mut stream: Stream,
     addr: String,
     laddr: String,
 ) -> Option<Arc<ClientShared>> {
-    let (worker, state) = (&cohorts.worker, &cohorts.worker.state);
+    let (worker, state) = (&batches.worker, &batches.worker.state);
     if state.clients.len() >= state.config.size(id::MAXCLIENTS) {
         worker.stats().rejected_connections.add(1);
         let text: &[u8] = match protocol {
@@ -257,7 +257,7 @@ fn admit(
         _ => state.acl.default_user(),
     };
     let client = Client::new(Arc::clone(&shared), Arc::clone(user));
-    let connection = Connection::new(Rc::clone(worker), stream, protocol, client).serve(Rc::clone(cohorts));
+    let connection = Connection::new(Rc::clone(worker), stream, protocol, client).serve(Rc::clone(batches));
     tokio::task::spawn_local(async move {
         connection.await;
         drop(seat);

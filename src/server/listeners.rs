@@ -2,7 +2,6 @@
 //!
 //! New sockets are opened for all workers before any old one is closed, so a move that fails changes nothing.
 
-use super::codec::Protocol;
 use super::jobs::Jobs;
 use super::listen::{self, Service};
 use crate::config::table::Id;
@@ -10,6 +9,7 @@ use crate::config::{Config, id};
 use crate::process;
 use crate::state::memcache::Listener;
 use crate::state::{State, unix_ms};
+use crate::worker::codec::Protocol;
 use atomic_waker::AtomicWaker;
 use parking_lot::{Mutex, RwLock};
 use rustls::ServerConfig;
@@ -118,7 +118,7 @@ impl Listeners {
     }
 
     /// Accepts connections on the sockets of a worker for ever, also after they have moved.
-    pub(super) fn serve(self: &Arc<Self>, state: &Arc<State>, worker: usize, jobs: &Arc<Jobs>) {
+    pub(crate) fn serve(self: &Arc<Self>, state: &Arc<State>, worker: usize, jobs: &Arc<Jobs>) {
         for at in 0..PORTS.len() {
             let serve = Arc::clone(self).serve_port(Arc::clone(state), at, worker, Arc::clone(jobs));
             drop(tokio::task::spawn_local(serve));
@@ -175,7 +175,7 @@ impl Slot {
 }
 
 /// Notes that a socket accepts connections, for those who ask for the connections of memcached's protocol.
-pub(super) fn note_open(state: &State, protocol: Protocol, fd: i32, address: String) {
+pub(crate) fn note_open(state: &State, protocol: Protocol, fd: i32, address: String) {
     if protocol == Protocol::Memcache {
         let listener = Listener { address, since_ms: unix_ms() };
         state.memcache.listeners.lock().insert(fd, listener);

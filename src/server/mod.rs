@@ -1,39 +1,12 @@
-//! Sockets: listeners, connections, the node as a whole.
+//! Accepts clients and other nodes, and assigns them to workers.
 
-mod admission;
-mod ahead;
-mod codec;
-mod connection;
-mod control_links;
-mod data_links;
-mod distribute;
-mod forward;
-mod jobs;
-mod key_counts;
-mod links;
-mod listen;
-mod listeners;
-pub mod log;
-mod mail;
-mod member;
-mod migrate;
-mod network;
-pub mod node;
-mod peer;
-mod pressure;
-mod proxy;
-mod reconfigure;
-mod relay;
-mod remote_subscribers;
-mod replication_sender;
-mod request_header;
-mod run_memcache;
-mod run_resp;
-pub mod service;
-mod settings;
-mod staging;
-mod stream;
-mod switch_master;
-mod tls;
-mod unix;
-mod wait;
+pub(crate) mod jobs;
+pub(crate) mod listen;
+pub(crate) mod listeners;
+pub(crate) mod peer;
+pub(crate) mod tls;
+pub(crate) mod unix;
+
+// Released paths.
+#[doc(hidden)]
+pub use crate::node::{self, log, service};

@@ -5,35 +5,38 @@
 //! A node that does not serve the requested keys refuses and does nothing: the sender has a newer map by
 //! then, or soon will.
 
-mod applier;
 mod large;
 
-use super::ahead::{Expected, peek_resp};
-use super::data_links::{FORGOTTEN, NOT_UNDERSTOOD, STRAYS, kind};
-use super::forward;
-use super::links::{Purpose, accept, admit, log_refused_link};
-use super::proxy::{Waited, wait};
-use super::request_header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
-use super::{distribute, network, pressure, remote_subscribers, run_memcache, settings};
+use crate::broadcast::{settings, subscriptions};
 use crate::cluster::link::{Frame, Handler, LARGE_BYTES, Sender};
 use crate::cluster::metadata::NodeId;
-use crate::command::engine::blocking;
-use crate::command::engine::call::{self, Flow, Foreseen, Site};
-use crate::command::engine::client::Client;
-use crate::command::engine::recall::{Forgotten, recall};
-use crate::command::engine::report::{self, Report};
-use crate::command::tracking::Tracked;
+use crate::engine::blocking;
+use crate::engine::call::{self, Flow, Prefetched, RequestContext};
+use crate::engine::client::Client;
+use crate::engine::report::{self, Report};
+use crate::engine::tracking::Tracked;
+use crate::replication::eviction;
+use crate::replication::receiver::Applier;
+use crate::routing;
+use crate::routing::dedup::{Forgotten, recall};
+use crate::routing::header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
+use crate::routing::{distribute, network};
 use crate::state::State;
 use crate::state::clients::{Unblock, client_flag};
 use crate::state::cluster::LeaseCheck;
-use crate::state::remote_subscribers::RemoteSubscriber;
+use crate::state::pubsub::remote_subscribers::RemoteSubscriber;
+use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Waits;
 use crate::state::scripts::Scripts;
-use crate::state::tracking::Author;
-use crate::state::two_phase::Ask;
+use crate::state::transaction::Ask;
 use crate::transaction::{STEPS_SINCE_VERSION, participant};
+use crate::transport::data::{FORGOTTEN, NOT_UNDERSTOOD, STRAYS, kind};
+use crate::transport::{Purpose, accept, admit, log_refused_link};
 use crate::worker::Worker;
-use applier::Applier;
+use crate::worker::prefetch::{Expected, peek_resp};
+use crate::worker::proxy;
+use crate::worker::proxy::{Waited, wait};
+use crate::worker::run_memcache;
 use bytes::Buf;
 use shoal_protocol::memcache;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
@@ -55,7 +58,7 @@ const TRIES: usize = 64;
 const NOT_BEFORE: &str = "what came before it was not run";
 
 /// Serves a data link that a peer has opened.
-pub(super) async fn serve(worker: Rc<Worker>, stream: std::net::TcpStream, is_relayed: bool) {
+pub(crate) async fn serve(worker: Rc<Worker>, stream: std::net::TcpStream, is_relayed: bool) {
     let Ok(stream) = TcpStream::from_std(stream) else { return };
     let Ok(from) = stream.peer_addr() else { return };
     let link = match admit(&worker.state, stream, is_relayed).await {
@@ -91,7 +94,7 @@ impl Handler for Receiver {
     fn handle(&mut self, sender: &Sender, frame: Frame) {
         match frame.kind {
             kind::REPLICATION => Applier::take(&self.applier, sender, frame),
-            kind::KEY_COUNTS => super::key_counts::learn(&self.worker.state, &frame.payload),
+            kind::KEY_COUNTS => crate::broadcast::key_counts::learn(&self.worker.state, &frame.payload),
             kind::HINT => keep(&self.worker.state, self.node, sender, &frame),
             // These must not queue behind requests that wait for what they may release.
             kind::TWO_PHASE => {
@@ -109,7 +112,7 @@ impl Handler for Receiver {
     }
 
     fn end(&mut self, sender: &Sender) {
-        self.peer.borrow_mut().settle(sender);
+        self.peer.borrow_mut().end_batch(sender);
     }
 }
 
@@ -150,7 +153,7 @@ impl Refused {
     }
 }
 
-/// Keeps what another node's replica does not acknowledge: see `state/hints.rs`.
+/// Keeps what another node's replica does not acknowledge: see `state/replication/hints.rs`.
 fn keep(state: &State, node: NodeId, sender: &Sender, frame: &Frame) {
     let cluster = &state.cluster;
     if state.hints.take(node, &frame.payload, &cluster.map(), cluster.now_ns()) {
@@ -265,7 +268,7 @@ impl Peer {
                     peer.backlog.push_back((client, sender, frame));
                 } else if Peer::handle(&this, &mut peer, &sender, &frame) {
                     peer.waits_less(client);
-                    peer.settle(&sender);
+                    peer.end_batch(&sender);
                     // Requests behind a paused script wait, too.
                     stuck.extend(peer.running.get(&client));
                 } else {
@@ -329,7 +332,7 @@ impl Peer {
                 true
             }
             kind::LISTEN => {
-                remote_subscribers::listen(&peer.worker, &mut peer.subscriber, sender, frame);
+                subscriptions::listen(&peer.worker, &mut peer.subscriber, sender, frame);
                 true
             }
             kind::SETTLED => {
@@ -339,14 +342,14 @@ impl Peer {
             kind::COUNT => {
                 let (sender, frame, state) = (sender.clone(), frame.clone(), Arc::clone(&peer.worker.state));
                 tokio::task::spawn_local(async move {
-                    let count = super::wait::asked(&state, &frame.payload).await;
+                    let count = crate::replication::wait::asked(&state, &frame.payload).await;
                     sender.reply(frame.id, &count);
                 });
                 true
             }
             kind::EVICT => {
                 let bytes = frame.payload.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-                tokio::task::spawn_local(pressure::relieve(Rc::clone(&peer.worker), peer.node, bytes));
+                tokio::task::spawn_local(eviction::relieve(Rc::clone(&peer.worker), peer.node, bytes));
                 true
             }
             kind::STRAY => {
@@ -386,12 +389,14 @@ impl Peer {
             }
         }
         let (worker, client, out, parser) = (&self.worker, &mut self.client, &mut self.out, &self.parser);
-        let run = |site: &mut Site| match asked.header.kind {
-            Kind::Memcached => run_memcache::run_one(site, asked.bytes),
-            Kind::Transaction => forward::here::run_all(site, true, &asked.requests),
-            Kind::Single => call::call(site, parser.args(asked.bytes), &Foreseen::default()),
+        let run = |context: &mut RequestContext| match asked.header.kind {
+            Kind::Memcached => run_memcache::run_one(context, asked.bytes),
+            Kind::Transaction => routing::here::run_all(context, true, &asked.requests),
+            Kind::Single => call::call(context, parser.args(asked.bytes), &Prefetched::default()),
         };
-        let run = |site: &mut Site| report::capture(site, asked.header.kind == Kind::Memcached, run);
+        let run = |context: &mut RequestContext| {
+            report::capture(context, asked.header.kind == Kind::Memcached, run)
+        };
         let flow = if begins {
             worker.with_site(client, out, run)
         } else {
@@ -467,7 +472,7 @@ impl Peer {
         let old = (sender.peer().version < STEPS_SINCE_VERSION).then(|| sender.clone());
         let mut running = Box::pin(async move {
             let (mut client, mut out, flow) =
-                forward::here::run_on_stack(Rc::clone(&worker), client, out, is_transaction, requests).await;
+                routing::here::run_on_stack(Rc::clone(&worker), client, out, is_transaction, requests).await;
             if let Some(sender) = old {
                 Box::pin(distribute::run_for_peer(&worker, &sender, &mut client, &mut out)).await;
             }
@@ -501,7 +506,7 @@ impl Peer {
     }
 
     /// Ends a batch before any of its answers leaves. If this node has lost its lease meanwhile, none does.
-    fn settle(&mut self, sender: &Sender) {
+    fn end_batch(&mut self, sender: &Sender) {
         self.is_begun = false;
         if !self.lease.end(&self.worker.state.cluster) {
             sender.close();
@@ -511,7 +516,7 @@ impl Peer {
     /// Decodes a forwarded request.
     fn read<'f>(&mut self, payload: &'f [u8]) -> Option<Request<'f>> {
         let (header, bytes) = RequestHeader::read(payload)?;
-        let limits = forward::limits(&self.worker.state);
+        let limits = routing::limits(&self.worker.state);
         let mut requests = Vec::new();
         match header.kind {
             Kind::Memcached => {}
@@ -544,7 +549,7 @@ impl Peer {
         }
         let mut client = Client::proxy(&self.worker.state);
         if let Err(refused) = take_on(&self.worker.state, self.node, &mut client, &asked.header) {
-            refused.answer(sender, frame.id, &[forward::ANSWERED], &client.report);
+            refused.answer(sender, frame.id, &[routing::ANSWERED], &client.report);
             return true;
         }
         client.shared.set_flag(client_flag::REPORTS, client.report.is_on());
@@ -554,8 +559,10 @@ impl Peer {
         let flow = match recall(&self.worker.state, &mut client, &mut out, again) {
             Ok(Some(flow)) => flow,
             Ok(None) => {
-                let run = |site: &mut Site| call::call(site, parser.args(asked.bytes), &Foreseen::default());
-                self.worker.with_site(&mut client, &mut out, |site| report::capture(site, false, run))
+                let run = |context: &mut RequestContext| {
+                    call::call(context, parser.args(asked.bytes), &Prefetched::default())
+                };
+                self.worker.with_site(&mut client, &mut out, |context| report::capture(context, false, run))
             }
             Err(Forgotten) => {
                 sender.refuse(frame.id, FORGOTTEN);
@@ -586,10 +593,10 @@ impl Peer {
                 Waited::Answered => {
                     worker.stats().reported.add(1);
                     client.report.write(|bytes| out.raw(bytes));
-                    sender.reply_from(id, (&[forward::ANSWERED][..]).chain(large::Answer(out)))
+                    sender.reply_from(id, (&[routing::ANSWERED][..]).chain(large::Answer(out)))
                 }
                 Waited::SentOn(request) => {
-                    let mut bytes = vec![forward::SENT_ON];
+                    let mut bytes = vec![routing::SENT_ON];
                     request.as_args().write_request(&mut bytes);
                     reply(&sender, id, &[&bytes], &client.report);
                 }
@@ -603,7 +610,7 @@ impl Peer {
     fn leave(&mut self) {
         self.backlog.clear();
         if let Some(subscriber) = self.subscriber.take() {
-            remote_subscribers::close(&self.worker, &subscriber);
+            subscriptions::close(&self.worker, &subscriber);
         }
         for (_, proxy) in self.proxies.drain() {
             proxy.send(crate::state::clients::Mail::Close);
@@ -685,7 +692,7 @@ fn conclude(
     let (sender, worker) = (sender.clone(), Rc::clone(worker));
     tokio::task::spawn_local(async move {
         let agreed = asked.is_empty() || settings::agreed(&worker, asked).await;
-        let arriving = tokio::time::timeout(forward::REQUEST_TIMEOUT, poll_fn(|task| waits.poll(task)));
+        let arriving = tokio::time::timeout(proxy::REQUEST_TIMEOUT, poll_fn(|task| waits.poll(task)));
         let arrived = agreed && arriving.await.unwrap_or(false);
         if arrived { sender.reply_from(id, reply) } else { sender.lose(id) }
     });

@@ -4,8 +4,12 @@
 //! the worker updates as it goes. Requests to a connection (send a push, close) go into its inbox, and its
 //! worker is woken.
 
+pub mod limits;
+pub mod monitors;
+pub mod pause;
+pub mod waiting;
+
 use super::replication::Waits;
-use super::waiting::Waiter;
 use crate::cluster::metadata::NodeId;
 use crossbeam::atomic::AtomicCell;
 use crossbeam::queue::SegQueue;
@@ -14,6 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
+use waiting::Waiter;
 
 /// How often CLIENT UNBLOCK tries to end a wait while another thread tries to serve the client. That usually takes
 /// microseconds, but a script may hold the keys.

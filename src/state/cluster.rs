@@ -4,21 +4,23 @@
 //! nothing further. In a cluster, every command checks, under the locks of its partitions, whether this node
 //! serves them. That check decides, not the map; the map only tells which node to ask instead.
 
+pub mod contact;
+pub(crate) mod key_counts;
 mod lease;
 
 pub use lease::LeaseCheck;
 
-use super::contact::Contact;
-use super::event_count::EventCount;
 use super::keyspace::Held;
-use super::mailbox::Mailbox;
 use super::replication::ReplicationStream;
-use super::two_phase::coordinated::Coordinated;
-use super::two_phase::queue::Queue;
+use super::sync::event_count::EventCount;
+use super::sync::mailbox::Mailbox;
+use super::transaction::coordinated::Coordinated;
+use super::transaction::queue::Queue;
 use crate::cluster::link::{Identity, Steering, Tls};
 use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome, Settings};
 use crate::cluster::plan::Outlook;
 use atomic_waker::AtomicWaker;
+use contact::Contact;
 use lease::Lease;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,9 +71,9 @@ pub struct Cluster {
     pub admin_proposals: Mailbox<AdminProposal>,
     /// The distributed transactions that this node coordinates.
     pub(crate) coordinated: Coordinated,
-    /// Whatever sends entries to keepers holds a clone, and every partition that asks keepers before it is served.
+    /// Whatever sends entries to hint holders holds a clone, and every partition that asks hint holders before it is served.
     relying: Arc<()>,
-    /// The streams of this node. Also after one has broken, its replica may lack what only keepers have.
+    /// The streams of this node. Also after one has broken, its replica may lack what only hint holders have.
     streams: Mutex<Vec<Weak<ReplicationStream>>>,
     /// Whether this node starts no further distributed transactions.
     is_closing: AtomicBool,
@@ -220,13 +222,13 @@ impl Cluster {
         self.version.wait_for(|version| version != seen).await;
     }
 
-    /// A token to hold while answers to clients may rest on what [keepers](crate::cluster::keepers) have, or they
+    /// A token to hold while answers to clients may rest on what [hint holders](crate::cluster::hint_holders) have, or they
     /// are being asked.
     pub fn rely_on_keepers(&self) -> Arc<()> {
         Arc::clone(&self.relying)
     }
 
-    /// Whether answers to clients may rest on what keepers have.
+    /// Whether answers to clients may rest on what hint holders have.
     pub fn relies_on_keepers(&self) -> bool {
         let lacks = |stream: Arc<ReplicationStream>| !stream.is_over() && !stream.has_all_kept();
         Arc::strong_count(&self.relying) > 1

@@ -5,11 +5,19 @@
 //! merely looks ahead); a thread that holds one never waits for another. The exception is the script that runs
 //! in place, of which there is only one at a time: it may wait for any partition.
 
-use super::lock::{Guard as LockGuard, Lock};
-use super::partition::{PARTITIONS, Partition, Sharding};
+pub mod access;
+pub(crate) mod events;
+pub mod evict;
+pub mod expiry;
+pub mod lazyfree;
+pub mod partition;
+pub mod version;
+
 use super::replication::Replication;
+use super::sync::lock::{Guard as LockGuard, Lock};
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
+use partition::{PARTITIONS, Partition, Sharding};
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicU64, Ordering};
 

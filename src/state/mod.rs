@@ -2,51 +2,22 @@
 //!
 //! Each part does its own locking; nothing here knows sockets, a runtime or what commands mean.
 
-pub mod access;
 pub mod acl;
 pub mod clients;
 pub mod cluster;
-pub mod command_log;
-pub mod completions;
-pub mod contact;
-pub mod copies;
-pub mod effect;
-pub mod errors;
-pub mod event_count;
-mod events;
-pub mod evict;
-pub mod expiry;
-pub mod full_sync;
-pub mod hints;
-pub mod histogram;
-pub(crate) mod key_counts;
 pub mod keyspace;
-pub mod latency;
-pub mod lazyfree;
-pub mod limits;
-pub mod lock;
-pub mod mailbox;
 pub mod memcache;
-pub mod monitors;
-pub mod partition;
-pub mod pause;
 pub mod pubsub;
-pub mod rates;
-pub mod recent;
-pub mod remote_subscribers;
 pub mod replication;
 pub mod scripts;
-pub(crate) mod staging;
 pub mod stats;
-pub mod tracking;
-pub mod two_phase;
-pub mod version;
-pub mod waiting;
+pub mod sync;
+pub mod transaction;
 
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id};
-use event_count::EventCount;
-pub use events::{recording, silently};
+use crate::state::sync::event_count::EventCount;
+
 use memcache::logins;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -64,11 +35,11 @@ pub struct State {
     /// All entries, by partition.
     pub keyspace: keyspace::Keyspace,
     /// How many keys the partitions of all nodes have.
-    pub(crate) key_counts: key_counts::KeyCounts,
+    pub(crate) key_counts: cluster::key_counts::KeyCounts,
     /// Candidates for eviction, and its progress.
-    pub eviction: evict::Eviction,
+    pub eviction: keyspace::evict::Eviction,
     /// Large values that are being freed.
-    pub lazyfree: lazyfree::Lazyfree,
+    pub lazyfree: keyspace::lazyfree::Lazyfree,
     /// Whether housekeeping removes expired keys (DEBUG SET-ACTIVE-EXPIRE).
     pub active_expire: AtomicBool,
     /// Whether RESTORE accepts a value whatever its checksum (DEBUG SET-SKIP-CHECKSUM-VALIDATION).
@@ -76,7 +47,7 @@ pub struct State {
     /// The client that has paused housekeeping (DEBUG PAUSE-CRON), or 0.
     pub housekeeping_paused_by: AtomicU64,
     /// Clients that cache keys (CLIENT TRACKING).
-    pub tracking: tracking::Tracking,
+    pub tracking: pubsub::tracking::Tracking,
     /// Subscriptions to channels.
     pub pubsub: pubsub::PubSub,
     /// The connections.
@@ -84,35 +55,35 @@ pub struct State {
     /// The cluster, as this node sees it.
     pub cluster: cluster::Cluster,
     /// Notifications to and from other nodes.
-    pub remote_subscribers: remote_subscribers::RemoteSubscribers,
+    pub remote_subscribers: pubsub::remote_subscribers::RemoteSubscribers,
     /// Entries kept for replicas of other nodes that do not answer.
-    pub hints: hints::Hints,
+    pub hints: replication::hints::Hints,
     /// Versions of values.
-    pub versions: version::Versions,
+    pub versions: keyspace::version::Versions,
     /// State that only the memcached protocol needs.
     pub memcache: memcache::Memcache,
     /// Counters.
     pub stats: stats::Stats,
     /// How fast some counters grow.
-    pub rates: rates::Rates,
+    pub rates: stats::rates::Rates,
     /// Error replies by code.
-    pub errors: errors::Errors,
+    pub errors: stats::errors::Errors,
     /// Commands that took long (SLOWLOG).
-    pub slow_commands: command_log::CommandLog,
+    pub slow_commands: stats::command_log::CommandLog,
     /// Commands with large requests.
-    pub large_requests: command_log::CommandLog,
+    pub large_requests: stats::command_log::CommandLog,
     /// Commands with large replies.
-    pub large_replies: command_log::CommandLog,
+    pub large_replies: stats::command_log::CommandLog,
     /// Latency spikes, by cause.
-    pub latency: latency::Latency,
+    pub latency: stats::latency::Latency,
     /// Connections that see all requests (MONITOR).
-    pub monitors: monitors::Monitors,
+    pub monitors: clients::monitors::Monitors,
     /// Scripts and functions.
     pub scripts: scripts::Scripts,
     /// The number of connections to other servers that MIGRATE keeps open for further keys.
     pub migration_sockets: AtomicUsize,
     /// The pause of client requests, if there is one (CLIENT PAUSE).
-    pub pause: pause::Pause,
+    pub pause: clients::pause::Pause,
     /// A random identifier of this run of the node, 40 hexadecimal digits.
     pub run_id: String,
     /// When the node started.
@@ -143,32 +114,35 @@ impl State {
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
         State {
             acl,
-            keyspace: keyspace::Keyspace::with_sharding(databases, partition::Sharding(config.unsharded())),
-            key_counts: key_counts::KeyCounts::default(),
-            eviction: evict::Eviction::default(),
-            lazyfree: lazyfree::Lazyfree::default(),
+            keyspace: keyspace::Keyspace::with_sharding(
+                databases,
+                keyspace::partition::Sharding(config.unsharded()),
+            ),
+            key_counts: cluster::key_counts::KeyCounts::default(),
+            eviction: keyspace::evict::Eviction::default(),
+            lazyfree: keyspace::lazyfree::Lazyfree::default(),
             active_expire: AtomicBool::new(true),
             skip_checksums: AtomicBool::new(false),
             housekeeping_paused_by: AtomicU64::new(0),
-            tracking: tracking::Tracking::default(),
+            tracking: pubsub::tracking::Tracking::default(),
             pubsub: pubsub::PubSub::default(),
             clients: clients::Clients::default(),
             cluster,
-            remote_subscribers: remote_subscribers::RemoteSubscribers::default(),
-            hints: hints::Hints::default(),
-            versions: version::Versions::new(unix_ms()),
+            remote_subscribers: pubsub::remote_subscribers::RemoteSubscribers::default(),
+            hints: replication::hints::Hints::default(),
+            versions: keyspace::version::Versions::new(unix_ms()),
             memcache: memcache::Memcache::default(),
             stats: stats::Stats::new(workers, commands),
-            rates: rates::Rates::default(),
-            errors: errors::Errors::default(),
-            slow_commands: command_log::CommandLog::default(),
-            large_requests: command_log::CommandLog::default(),
-            large_replies: command_log::CommandLog::default(),
-            latency: latency::Latency::default(),
-            monitors: monitors::Monitors::default(),
+            rates: stats::rates::Rates::default(),
+            errors: stats::errors::Errors::default(),
+            slow_commands: stats::command_log::CommandLog::default(),
+            large_requests: stats::command_log::CommandLog::default(),
+            large_replies: stats::command_log::CommandLog::default(),
+            latency: stats::latency::Latency::default(),
+            monitors: clients::monitors::Monitors::default(),
             scripts: scripts::Scripts::default(),
             migration_sockets: AtomicUsize::new(0),
-            pause: pause::Pause::default(),
+            pause: clients::pause::Pause::default(),
             run_id: (0..40).map(|_| char::from_digit(fastrand::u32(0..16), 16).unwrap_or('0')).collect(),
             started: Instant::now(),
             peak_memory: AtomicUsize::new(0),
@@ -187,10 +161,10 @@ impl State {
     #[inline(always)]
     pub fn key_changed(
         &self,
-        partition: &mut partition::Partition,
+        partition: &mut keyspace::partition::Partition,
         db: usize,
         key: &[u8],
-        by: tracking::Author,
+        by: pubsub::tracking::Author,
     ) {
         partition.note_change(db, key);
         match &mut partition.uncommitted {
@@ -203,15 +177,15 @@ impl State {
     #[inline(always)]
     fn announce_change(
         &self,
-        partition: &mut partition::Partition,
+        partition: &mut keyspace::partition::Partition,
         db: usize,
         key: &[u8],
-        by: tracking::Author,
+        by: pubsub::tracking::Author,
     ) {
         partition.touch(db, key);
         // The node that published a change reports it to caching clients, and a recorded change is reported
         // once it is applied.
-        if self.tracking.is_active() && !events::is_silent() && !events::is_recording() {
+        if self.tracking.is_active() && !keyspace::events::is_silent() && !keyspace::events::is_recording() {
             self.tracking.changed(partition, key, by);
         }
     }
@@ -219,7 +193,7 @@ impl State {
     /// Publishes to other nodes what this node's clients are interested in, if that has changed; returns its
     /// version.
     pub fn note_interest(&self) -> u64 {
-        self.remote_subscribers.want(remote_subscribers::Interest {
+        self.remote_subscribers.want(pubsub::remote_subscribers::Interest {
             events: self.pubsub.hears_events(),
             messages: !self.pubsub.is_empty(),
             prefixes: self.tracking.own_prefixes(),
@@ -257,7 +231,7 @@ impl State {
             logins.transpose().map_err(|error| (id::MEMCACHED_AUTH_FILE, crate::error::chain(&error)))?;
         let sharding = self.keyspace.sharding();
         if change.touches(id::SHARDED) {
-            let wanted = partition::Sharding(self.config.unsharded());
+            let wanted = keyspace::partition::Sharding(self.config.unsharded());
             self.keyspace.set_sharding(wanted).map_err(|why| (id::SHARDED, why))?;
         }
         let carried_out = self.reconfigure.get().map_or(Ok(()), |carry_out| carry_out(self, change));
@@ -374,3 +348,25 @@ pub fn moved_ns() -> i64 {
 pub fn move_time(seconds: i64) {
     MOVED_NS.fetch_add(seconds.saturating_mul(1_000_000_000), Ordering::Relaxed);
 }
+
+// Released paths.
+#[doc(hidden)]
+pub use crate::replication::reconciler as copies;
+#[doc(hidden)]
+pub use clients::{limits, monitors, pause, waiting};
+#[doc(hidden)]
+pub use cluster::contact;
+#[doc(hidden)]
+pub use keyspace::events::{recording, silently};
+#[doc(hidden)]
+pub use keyspace::{access, evict, expiry, lazyfree, partition, version};
+#[doc(hidden)]
+pub use pubsub::{remote_subscribers, tracking};
+#[doc(hidden)]
+pub use replication::{completions, effect, full_sync, hints, recent};
+#[doc(hidden)]
+pub use stats::{command_log, errors, histogram, latency, rates};
+#[doc(hidden)]
+pub use sync::{event_count, lock, mailbox};
+#[doc(hidden)]
+pub use transaction as two_phase;

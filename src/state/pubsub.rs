@@ -4,6 +4,9 @@
 //! Publishing takes only a read lock, so it may be done while partitions are held: the events of one key are
 //! sent in the order they happened.
 
+pub mod remote_subscribers;
+pub mod tracking;
+
 use super::clients::{ClientShared, Mail, client_flag};
 use crate::store::hasher::hash;
 use crate::text::glob::glob_match;

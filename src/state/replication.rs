@@ -7,20 +7,25 @@
 //! applied. A reply that was read from or written to a partition waits until all earlier entries have been
 //! acknowledged ([`Waits`]): nothing a client was told can be lost with the primary.
 //!
-//! Sockets are unknown here; `server/replication_sender.rs` sends what a stream holds and reports what was
+//! Sockets are unknown here; `replication/sender.rs` sends what a stream holds and reports what was
 //! acknowledged.
 
+pub mod completions;
+pub mod effect;
+pub mod full_sync;
+pub mod hints;
+pub mod recent;
+pub(crate) mod staging;
 mod stream;
 
 pub use stream::{Head, Record, ReplicationStream, StreamFrame, Waits, append_entries, entries};
 
-use super::completions::Completions;
-use super::effect;
-use super::full_sync::FullSync;
-use super::partition::DbKey;
-use super::recent::{EntryId, Recent};
-use super::staging::{self, Argument, Staged};
+use super::keyspace::partition::DbKey;
 use crate::cluster::metadata::NodeId;
+use completions::Completions;
+use full_sync::FullSync;
+use recent::{EntryId, Recent};
+use staging::{Argument, Staged};
 use std::sync::{Arc, Weak};
 
 /// The number of unacknowledged records beyond which replies wait for a replica even where writes are
@@ -92,12 +97,12 @@ pub struct ReplicaLink {
     /// [`Period`](crate::cluster::metadata::Period).
     pub begun: u64,
     /// The progress of the full sync, while there is one.
-    pub(super) full_sync: Option<FullSync>,
+    pub(crate) full_sync: Option<FullSync>,
     /// The position in the stream of this partition's last record.
-    pub(super) last: u64,
+    pub(crate) last: u64,
     /// The position in the stream at which the full sync began, and the most room that the node has had since.
-    pub(super) first: u64,
-    pub(super) most_room: u64,
+    pub(crate) first: u64,
+    pub(crate) most_room: u64,
     /// The arguments of requests that are staged at this replica.
     pub(super) staged: Vec<Weak<Argument>>,
 }
@@ -280,7 +285,7 @@ impl Replication {
     }
 
     /// Ends a promotion. The first entry of an epoch is an empty one, as in Raft: changes that are made while there is no
-    /// replica are no entries, and an entry that an earlier primary left with a keeper must not fit after them.
+    /// replica are no entries, and an entry that an earlier primary left with a hint holder must not fit after them.
     ///
     /// Nothing is answered before all replicas have this entry themselves. So whatever a replica lacks of what clients
     /// were told belongs to the epoch in which its copy ends.
@@ -385,7 +390,7 @@ impl ReplicaLink {
         }
     }
 
-    /// Makes replies wait for this replica. Keepers have nothing of its full sync, so they stand in for it only once
+    /// Makes replies wait for this replica. Hint holders have nothing of its full sync, so they stand in for it only once
     /// it has acknowledged that.
     pub fn count_in_sync(&mut self) {
         if !std::mem::replace(&mut self.in_sync, true) {
@@ -406,8 +411,8 @@ impl ReplicaLink {
 
 #[cfg(test)]
 mod tests {
+    use super::recent::LogEntry;
     use super::*;
-    use crate::state::recent::LogEntry;
     use std::task::{Context, Poll, Waker};
 
     fn poll(waits: &mut Waits) -> Poll<bool> {
@@ -461,10 +466,10 @@ mod tests {
         (own, stream)
     }
 
-    /// Otherwise the replica, if it took over in turn, might get another entry of the earlier primary from one keeper,
+    /// Otherwise the replica, if it took over in turn, might get another entry of the earlier primary from one hint holder,
     /// after which those of this one would not fit.
     #[test]
-    fn keepers_stand_in_only_for_a_replica_that_knows_the_epoch() {
+    fn hint_holders_stand_in_only_for_a_replica_that_knows_the_epoch() {
         let (mut own, stream) = promoted();
         own.effects().extend(b"one");
         own.commit(0);
@@ -477,7 +482,7 @@ mod tests {
         assert_eq!(poll(&mut waits), Poll::Ready(true));
     }
 
-    /// Otherwise a replica that got only some of them could not ask keepers for the rest.
+    /// Otherwise a replica that got only some of them could not ask hint holders for the rest.
     #[test]
     fn entries_that_are_passed_on_keep_their_epoch() {
         let frame = promoted().1.frame_after(0).expect("two records");

@@ -2,9 +2,15 @@
 //!
 //! Only its worker writes a counter, with a plain load and store; readers add up the counters of all workers.
 
-use super::histogram::Histogram;
+pub mod command_log;
+pub mod errors;
+pub mod histogram;
+pub mod latency;
+pub mod rates;
+
 use super::memcache::{Count, Counts};
 use crossbeam::utils::CachePadded;
+use histogram::Histogram;
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -17,7 +17,7 @@ use super::wheel::Wheel;
 use smallvec::SmallVec;
 
 /// The previous value of a key, returned by [`Db::put`].
-pub enum Met {
+pub enum Previous {
     /// The key is new.
     Nothing,
     /// A string.
@@ -223,34 +223,34 @@ impl Db {
         extras: Extras,
         clock: impl FnOnce(Option<u32>) -> u32,
         now_ms: i64,
-    ) -> Met {
+    ) -> Previous {
         let fields = match &payload {
             Payload::Object(object) => object.field_expiry(),
             _ => None,
         };
         self.versioned |= extras.cas != 0;
-        let (before, met) = match self.table.find_hashed_mut(h, key) {
+        let (before, previous) = match self.table.find_hashed_mut(h, key) {
             Some(entry) => {
                 let before = entry.expires_at();
-                let met = entry.displace().map_or(Met::String, Met::Object);
+                let previous = entry.displace().map_or(Previous::String, Previous::Object);
                 let clock = clock(Some(entry.clock()));
                 entry.assign(payload, extras);
                 entry.set_clock(clock);
-                (before, met)
+                (before, previous)
             }
             None => {
                 let mut entry = Entry::new(key, payload, extras);
                 entry.set_clock(clock(None));
                 self.table.insert_new(h, entry);
-                (None, Met::Nothing)
+                (None, Previous::Nothing)
             }
         };
         self.index_expiry(h, before, extras.expires_at, now_ms);
-        if let Met::Object(old) = &met {
+        if let Previous::Object(old) = &previous {
             self.fielded -= usize::from(old.field_expiry().is_some());
         }
         self.index_fields(h, None, fields, now_ms);
-        met
+        previous
     }
 
     /// Inserts an existing entry under its own key and returns the entry it replaced.
@@ -536,6 +536,10 @@ impl Db {
         true
     }
 }
+
+// Released paths.
+#[doc(hidden)]
+pub use Previous as Met;
 
 #[cfg(test)]
 mod tests;

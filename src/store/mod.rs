@@ -3,9 +3,9 @@
 pub mod db;
 pub mod digest;
 pub mod entry;
-pub mod excerpt;
 pub mod hasher;
 pub(crate) mod journal;
+pub mod partial;
 pub mod prefetch;
 pub(crate) mod prepared;
 pub mod rdb;
@@ -14,3 +14,7 @@ pub mod types;
 pub(crate) mod undo;
 pub mod value;
 pub mod wheel;
+
+// Released paths.
+#[doc(hidden)]
+pub use partial as excerpt;

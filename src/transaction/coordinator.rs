@@ -5,21 +5,21 @@ use super::attempt::{Abort, Attempt, Committed, Origin, Pending, Reply, Request}
 use super::foresight::Foresight;
 use super::{Net, RETRY_DELAY, script};
 use crate::cluster::metadata::NodeId;
-use crate::command::engine::call::{self, Site};
-use crate::command::engine::client::{Client, Waiting, Watching, WouldWait};
-use crate::command::engine::distributed::{Distributed, RequestKind, runs_script};
-use crate::command::engine::needs::is_keyless;
-use crate::command::engine::record::{self, Cost};
-use crate::command::engine::{permission, script_run};
-use crate::command::error::{self, CmdError};
-use crate::command::flag;
-use crate::command::keys::Routed;
-use crate::command::pubsub::Message;
-use crate::command::table::{self, Row};
+use crate::engine::call::{self, RequestContext};
+use crate::engine::client::{Client, Waiting, Watching, WouldWait};
+use crate::engine::command::flag;
+use crate::engine::distributed::{Distributed, RequestKind, runs_script};
+use crate::engine::error::{self, CmdError};
+use crate::engine::keys::Routed;
+use crate::engine::needs::is_keyless;
+use crate::engine::pubsub::Message;
+use crate::engine::record::{self, Cost};
+use crate::engine::table::{self, Row};
+use crate::engine::{permission, script_run};
 use crate::state::keyspace::Held;
-use crate::state::partition::PartitionSet;
-use crate::state::tracking::Tracker;
-use crate::state::two_phase::{Caller, Expect, Output as Checked, TransactionId, WatchedKey, Work};
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::pubsub::tracking::Tracker;
+use crate::state::transaction::{Caller, Expect, Output as Checked, TransactionId, WatchedKey, Work};
 use crate::state::unix_ms;
 use crate::store::hasher::hash;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
@@ -220,14 +220,14 @@ impl<'a> Coordinator<'a> {
         let (command, args) = (row.command, owned.as_args());
         let is_new = place >= self.shown;
         self.shown = self.shown.max(place + 1);
-        if let Err(why) = self.with_site(|site| permission::admit_queued(site, row, args)) {
+        if let Err(why) = self.with_site(|context| permission::admit_queued(context, row, args)) {
             return Ok(Done::Refused(why));
         }
         if is_keyless(command) {
             return self.run_here(place, row, args).await.map(Done::Counted);
         }
         if is_new {
-            self.with_site(|site| record::passed_on(site, row, args));
+            self.with_site(|context| record::passed_on(context, row, args));
         }
         if runs_script(command) {
             return self.run_script(attempt, row, owned).await;
@@ -284,10 +284,10 @@ impl<'a> Coordinator<'a> {
         };
         let (mut out, was) =
             (Output::new(self.proto), std::mem::replace(&mut self.client.waiting, Waiting::Denied));
-        let messages = worker.with_site(self.client, &mut out, |site| {
-            let mut keys = site.keys(Held::new(), Routed::new());
+        let messages = worker.with_site(self.client, &mut out, |context| {
+            let mut keys = context.keys(Held::new(), Routed::new());
             keys.coordinate(None);
-            call::run(site, row, args, &mut keys);
+            call::run(context, row, args, &mut keys);
             keys.take_messages()
         });
         (self.client.waiting, self.proto) = (was, out.proto);
@@ -310,12 +310,12 @@ impl<'a> Coordinator<'a> {
                 Done::Counted(reply) => out.raw(&reply),
                 Done::Refused(why) => {
                     out.error(why.text());
-                    self.with_site(|site| record::refused(site, row, &why));
+                    self.with_site(|context| record::refused(context, row, &why));
                 }
                 Done::Ran { pending, is_error_counted } => {
                     let Reply { bytes, nanos: own } = attempt.reply(pending);
-                    self.with_site(|site| {
-                        record::answered(site, row, args.as_args(), &bytes, own, is_error_counted)
+                    self.with_site(|context| {
+                        record::answered(context, row, args.as_args(), &bytes, own, is_error_counted)
                     });
                     if request.kind == RequestKind::Single {
                         return Outcome::Answered(bytes);
@@ -333,9 +333,9 @@ impl<'a> Coordinator<'a> {
         if request.kind == RequestKind::Transaction {
             let (row, args) = exec();
             let cost = Cost { nanos, reply: reply.len() };
-            self.with_site(|site| {
-                record::count(site, row, cost);
-                record::ran(site, row, args.as_args(), cost);
+            self.with_site(|context| {
+                record::count(context, row, cost);
+                record::ran(context, row, args.as_args(), cost);
             });
         }
         Outcome::Answered(reply)
@@ -347,11 +347,11 @@ impl<'a> Coordinator<'a> {
             (RequestKind::Single, Some((row, _))) => (*row, why.clone()),
             _ => (exec().0, error::exec_refused(why)),
         };
-        self.with_site(|site| record::refused(site, row, &why));
+        self.with_site(|context| record::refused(context, row, &why));
         Outcome::Answered([b"-", why.text(), b"\r\n"].concat())
     }
 
-    fn with_site<R>(&mut self, work: impl FnOnce(&mut Site) -> R) -> R {
+    fn with_site<R>(&mut self, work: impl FnOnce(&mut RequestContext) -> R) -> R {
         self.origin.net.worker().with_site_in_batch(self.client, &mut Output::new(self.proto), work)
     }
 

@@ -4,8 +4,8 @@
 //! same number again and again, as `n = n + redis.call('DEL', key)` does, it is expected to give that once more. The
 //! participant checks every expectation before the commit. If one was wrong, the next attempt expects less.
 
-use crate::command::table::{self, Row};
-use crate::state::two_phase::Expect;
+use crate::engine::table::{self, Row};
+use crate::state::transaction::Expect;
 use crate::text::number::parse_i64;
 use hashbrown::HashMap;
 use shoal_protocol::resp::Args;

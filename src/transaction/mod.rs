@@ -4,7 +4,7 @@
 //! The client's node is the [`coordinator`]. It sends each command to the node of its keys, the [`participant`], which
 //! reserves their partitions and runs it in place, undoably. A script waits on its own stack meanwhile. Of two
 //! transactions that want each other's partitions, the younger one gives up and starts again with its old age, so in
-//! the end it wins ("wait-die"). `state/two_phase.rs` defines the messages, and why the commit is safe.
+//! the end it wins ("wait-die"). `state/transaction.rs` defines the messages, and why the commit is safe.
 //!
 //! Sockets and timers are behind [`Network`], so the simulation runs this very code.
 
@@ -15,7 +15,7 @@ pub mod participant;
 mod script;
 
 use crate::cluster::metadata::NodeId;
-use crate::state::two_phase::{Answer, Ask};
+use crate::state::transaction::{Answer, Ask};
 use crate::worker::Worker;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

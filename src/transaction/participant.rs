@@ -2,7 +2,7 @@
 //! commands on them (`participant/step.rs`), commits or undoes their changes, and finds out the outcome if the
 //! coordinator falls silent (`participant/overdue.rs`).
 //!
-//! The partitions' ledgers (`state/two_phase.rs`) decide, under the partitions' locks, what is allowed when. An answer
+//! The partitions' ledgers (`state/transaction.rs`) decide, under the partitions' locks, what is allowed when. An answer
 //! that a commit relies on is sent once all in-sync replicas have what it rests on.
 
 mod copy;
@@ -13,23 +13,24 @@ mod version5;
 pub use overdue::keep;
 
 use super::{Net, within};
-use crate::command::engine::blocking::{Nothing, Timeout};
-use crate::command::engine::client::{Blocked, Client};
-use crate::command::engine::replay::Replayer;
-use crate::command::table;
-use crate::command::tracking::Tracked;
-use crate::state::completions::{Attempt, Found, MAX_ANSWER_BYTES};
-use crate::state::evict::{self, Room};
-use crate::state::expiry::Expiry;
+use crate::engine::blocking::{Nothing, Timeout};
+use crate::engine::client::{Blocked, Client};
+use crate::engine::replay::Replayer;
+use crate::engine::table;
+use crate::engine::tracking::Tracked;
+use crate::state::clients::waiting::Waiter;
+use crate::state::keyspace::evict::{self, Room};
+use crate::state::keyspace::expiry::Expiry;
+use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::keyspace::{Guard, Held};
-use crate::state::partition::{DbKey, Partition};
+use crate::state::pubsub::tracking::Author;
+use crate::state::replication::completions::{Attempt, Found, MAX_ANSWER_BYTES};
+use crate::state::replication::effect;
 use crate::state::replication::{Replication, Role, Waits};
-use crate::state::tracking::Author;
-use crate::state::two_phase::{
+use crate::state::transaction::{
     Answer, Ask, End, PartitionChange, Replies, Seen, Step, TransactionId, WatchedKey,
 };
-use crate::state::waiting::Waiter;
-use crate::state::{State, effect, unix_ms};
+use crate::state::{State, unix_ms};
 use crate::store::hasher::hash;
 use crate::worker::Worker;
 use shoal_protocol::resp::{OwnedArgs, Proto};

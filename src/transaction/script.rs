@@ -4,16 +4,17 @@
 use super::Net;
 use super::attempt::{Abort, Attempt, Pending, Reply, Request};
 use super::foresight::Foresight;
-use crate::command::engine::call::{self, Site};
-use crate::command::engine::client::{Client, Waiting};
-use crate::command::engine::script_run::{Ended, Remote, RemoteCall};
-use crate::command::keys::Routed;
-use crate::command::pubsub::Message;
-use crate::command::table::Row;
-use crate::command::{error, script};
+use crate::command::script;
+use crate::engine::call::{self, RequestContext};
+use crate::engine::client::{Client, Waiting};
+use crate::engine::error;
+use crate::engine::keys::Routed;
+use crate::engine::pubsub::Message;
+use crate::engine::script_run::{Ended, Remote, RemoteCall};
+use crate::engine::table::Row;
 use crate::state::keyspace::Held;
 use crate::state::scripts::Machines;
-use crate::state::two_phase::Expect;
+use crate::state::transaction::Expect;
 use crate::worker::{Buffers, on_stack};
 use shoal_protocol::resp::{Output, OwnedArgs, Proto};
 use std::cell::{Cell, RefCell};
@@ -71,12 +72,13 @@ pub(super) async fn run(
         let (state, stats, clock, mut out) =
             (&*own.state, own.stats(), &mut buffers.clock, Output::new(proto));
         let began_ns = clock.now_ns();
-        let mut site = Site { state, stats, client: &mut client, out: &mut out, clock, pause: Some(suspend) };
-        let mut keys = site.keys(Held::new(), Routed::new());
+        let mut context =
+            RequestContext { state, stats, client: &mut client, out: &mut out, clock, pause: Some(suspend) };
+        let mut keys = context.keys(Held::new(), Routed::new());
         keys.coordinate(Some(remote));
-        let result = call::execute(&mut site, row, args.as_args(), &mut keys);
-        site.clock.lap();
-        let reply = Reply { nanos: site.clock.now_ns() - began_ns, bytes: site.out.take_bytes() };
+        let result = call::execute(&mut context, row, args.as_args(), &mut keys);
+        context.clock.lap();
+        let reply = Reply { nanos: context.clock.now_ns() - began_ns, bytes: context.out.take_bytes() };
         Ran {
             reply,
             is_error_counted: result.is_err_and(|why| why.is_counted()),

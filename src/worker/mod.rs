@@ -1,17 +1,23 @@
 //! A worker: one thread with its own runtime, its connections, and the housekeeping of its partitions.
 
+pub(crate) mod codec;
+pub(crate) mod mail;
 pub(crate) mod on_stack;
+pub(crate) mod prefetch;
+pub(crate) mod proxy;
+pub(crate) mod run_memcache;
+pub(crate) mod run_resp;
 pub mod tick;
 
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
-use crate::command::engine::blocking;
-use crate::command::engine::call::Site;
-use crate::command::engine::client::Client;
-use crate::command::engine::clock::Clock;
+use crate::engine::blocking;
+use crate::engine::call::RequestContext;
+use crate::engine::client::Client;
+use crate::engine::clock::Clock;
 use crate::state::State;
 use crate::state::clients::ClientShared;
-use crate::state::partition::DbKey;
+use crate::state::keyspace::partition::DbKey;
 use crate::state::stats::WorkerStats;
 use corosensei::stack::DefaultStack;
 use shoal_protocol::resp::Output;
@@ -124,7 +130,7 @@ impl Worker {
         &'w self,
         client: &mut Client,
         out: &mut Output,
-        work: impl FnOnce(&mut Site<'w, '_>) -> R,
+        work: impl FnOnce(&mut RequestContext<'w, '_>) -> R,
     ) -> R {
         self.buffers.borrow_mut().clock.sync();
         self.with_site_in_batch(client, out, work)
@@ -136,17 +142,17 @@ impl Worker {
         &'w self,
         client: &mut Client,
         out: &mut Output,
-        work: impl FnOnce(&mut Site<'w, '_>) -> R,
+        work: impl FnOnce(&mut RequestContext<'w, '_>) -> R,
     ) -> R {
         let clock = &mut self.buffers.borrow_mut().clock;
-        work(&mut Site { state: &self.state, stats: self.stats(), client, out, clock, pause: None })
+        work(&mut RequestContext { state: &self.state, stats: self.stats(), client, out, clock, pause: None })
     }
 
     /// Serves clients that are blocked on keys which have changed otherwise than by a command of this worker.
     pub fn serve(&self, ready: Vec<DbKey>) {
         if !ready.is_empty() {
             let (mut client, mut out) = (Client::detached(&self.state), Output::default());
-            self.with_site(&mut client, &mut out, |site| blocking::serve(site, ready));
+            self.with_site(&mut client, &mut out, |context| blocking::serve(context, ready));
         }
         self.state.settle_tracking();
     }

@@ -17,7 +17,7 @@ use crate::node;
 use crate::world::{MS, World};
 use shoal::cluster::metadata::{Assignment, Change, NodeId, Standing};
 use shoal::cluster::plan::plan;
-use shoal::state::partition::partition_of;
+use shoal::state::keyspace::partition::partition_of;
 use shoal::state::replication;
 use shoal::store::entry::ValueRef;
 use shoal::store::rdb;

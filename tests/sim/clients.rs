@@ -4,7 +4,7 @@
 use crate::data::{self, Said};
 use crate::history::{Call, Kind, Op};
 use crate::world::{MS, Setting, World};
-use shoal::state::partition::partition_of;
+use shoal::state::keyspace::partition::partition_of;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

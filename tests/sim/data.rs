@@ -9,15 +9,15 @@ use crate::world::{MS, World};
 use bytes::Bytes;
 use shoal::cluster::link::VERSIONS;
 use shoal::cluster::metadata::{Metadata, NodeId};
-use shoal::command::engine::call::{self, Flow, Site};
-use shoal::command::engine::client::Client;
-use shoal::command::engine::clock::Clock;
-use shoal::command::engine::follow::{Follower, Verdict};
-use shoal::command::engine::forward::{Part, Target};
-use shoal::command::engine::recall::{Again, Forgotten, recall};
+use shoal::engine::call::{self, Flow, RequestContext};
+use shoal::engine::client::Client;
+use shoal::engine::clock::Clock;
+use shoal::engine::route::{Part, Target};
+use shoal::replication::follower::{Follower, Verdict};
+use shoal::routing::dedup::{Again, Forgotten, recall};
 use shoal::state::State;
-use shoal::state::completions::Attempt;
-use shoal::state::hints::{Hint, HintSender};
+use shoal::state::replication::completions::Attempt;
+use shoal::state::replication::hints::{Hint, HintSender};
 use shoal::state::replication::{Record, ReplicationStream, Waits};
 use shoal_protocol::resp::{Output, OwnedArgs};
 use std::collections::{BTreeMap, VecDeque};
@@ -120,7 +120,7 @@ fn run(w: &mut World, at: usize, request: &[Vec<u8>], as_peer: bool) -> Ran {
     let client = if as_peer { &mut node.data.proxy } else { &mut node.data.client };
     let mut out = Output::default();
     let args = OwnedArgs::from_iter(request.iter().map(Vec::as_slice));
-    let mut site = Site {
+    let mut context = RequestContext {
         state: &state,
         stats: state.stats.worker(0),
         client,
@@ -128,7 +128,7 @@ fn run(w: &mut World, at: usize, request: &[Vec<u8>], as_peer: bool) -> Ran {
         clock: &mut node.data.clock,
         pause: None,
     };
-    let flow = call::call(&mut site, args.as_args(), &call::Foreseen::default());
+    let flow = call::call(&mut context, args.as_args(), &call::Prefetched::default());
     if flow == Flow::Reserved {
         return Ran::Reserved;
     }
@@ -144,7 +144,7 @@ fn run(w: &mut World, at: usize, request: &[Vec<u8>], as_peer: bool) -> Ran {
     if let Some(mut forwarded) = forwarded {
         return Ran::Elsewhere(forwarded.parts.remove(0));
     }
-    let (reply, waits) = (out.take_bytes(), planted::trust_keepers(w, at, key_of(request), waits));
+    let (reply, waits) = (out.take_bytes(), planted::trust_hint_holders(w, at, key_of(request), waits));
     crate::checks::after_serving(w, at, key_of(request));
     Ran::Answered(reply, waits)
 }

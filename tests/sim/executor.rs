@@ -1,5 +1,5 @@
 //! Runs the real coordinator and participant of distributed transactions on a simulated node: an executor for their
-//! tasks, and an equivalent of `server/network.rs` on virtual time.
+//! tasks, and an equivalent of `routing/network.rs` on virtual time.
 //!
 //! Tasks are polled in the order in which they were spawned. They do not see the [`World`]: they queue their messages
 //! and timers, which are carried out afterwards. So a process that has ended sends nothing, whatever its destructors do.
@@ -12,7 +12,7 @@ use crate::{faults, node, planted};
 use shoal::cluster::link::VERSIONS;
 use shoal::cluster::metadata::NodeId;
 use shoal::state::State;
-use shoal::state::two_phase::{Answer, Ask};
+use shoal::state::transaction::{Answer, Ask};
 use shoal::transaction::{Net, Network, Task, participant};
 use shoal::worker::Worker;
 use std::cell::{Cell, RefCell};

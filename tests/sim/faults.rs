@@ -6,7 +6,7 @@ use crate::network::ConnId;
 use crate::world::{MS, World};
 use crate::{network, node, stories, transfers};
 use shoal::cluster::metadata::Change;
-use shoal::state::two_phase::{Ask, FORGET_DELAY_NS};
+use shoal::state::transaction::{Ask, FORGET_DELAY_NS};
 use std::sync::Arc;
 
 /// Maximum number of nodes, including failed ones.

@@ -9,11 +9,11 @@ use crate::world::{MS, World};
 use bytes::Bytes;
 use shoal::cluster::lead::Asker;
 use shoal::cluster::metadata::{Change, Member, Outcome};
-use shoal::command::engine::recall::Again;
-use shoal::state::completions::Attempt;
-use shoal::state::copies::{Position, Question};
+use shoal::replication::reconciler::{Position, Question};
+use shoal::routing::dedup::Again;
 use shoal::state::replication::Record;
-use shoal::state::two_phase;
+use shoal::state::replication::completions::Attempt;
+use shoal::state::transaction;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -41,10 +41,10 @@ pub enum Body {
     Forward(Rc<Vec<Vec<u8>>>, Known),
     /// Records of a replication stream.
     Replication(Bytes),
-    /// What a keeper is to keep of another node's stream.
+    /// What a hint holder is to keep of another node's stream.
     Hint(Vec<u8>),
     /// A message of a distributed transaction.
-    TwoPhase(two_phase::Ask),
+    TwoPhase(transaction::Ask),
 }
 
 /// The content of a reply.
@@ -57,7 +57,7 @@ pub enum Answer {
     Reply(Rc<Vec<u8>>),
     /// The request was sent again, and may have run before.
     Forgotten,
-    TwoPhase(two_phase::Answer),
+    TwoPhase(transaction::Answer),
 }
 
 /// The outcome of a request.

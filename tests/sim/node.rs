@@ -1,5 +1,5 @@
 //! A simulated node: the real state and decision logic, with a driver on virtual time instead of
-//! `server/member.rs`.
+//! `membership/mod.rs`.
 
 use crate::consensus::{self, Entry, Raft, Role};
 use crate::data::DataPlane;
@@ -10,11 +10,11 @@ use crate::world::{MS, World};
 use shoal::cluster::lead::{Asker, LateAnswers, Leader, choose_voters};
 use shoal::cluster::lease::LEASE_MS;
 use shoal::cluster::metadata::{Change, Member, NodeId, Outcome, Standing};
-use shoal::command::engine::follow;
 use shoal::config::Config;
+use shoal::replication::follower;
+use shoal::replication::reconciler::{self, Action, Pace, Position, Question, Reason, Reconciler};
 use shoal::state::State;
 use shoal::state::cluster::Cluster;
-use shoal::state::copies::{self, Action, Copies, Pace, Position, Question, Reason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub struct Node {
     clock: (u64, u64, u64),
     pub incarnation: u64,
     pub state: Arc<State>,
-    pub copies: Copies,
+    pub copies: Reconciler,
     leader: Leader,
     is_looking: bool,
     is_proving: bool,
@@ -70,7 +70,7 @@ fn member(node: &Node) -> Member {
 fn new_state() -> Arc<State> {
     let mut config = Config::default();
     config.set("databases", "1").expect("a directive");
-    let mut state = State::new(config, 1, shoal::command::acl::catalogue());
+    let mut state = State::new(config, 1, shoal::command::server::acl::catalogue());
     state.cluster = Cluster::with_clock_by_hand();
     Arc::new(state)
 }
@@ -100,7 +100,7 @@ fn process(w: &mut World, id: NodeId, raft: Raft, life: u64) -> Node {
         clock: (base, w.now, rate),
         incarnation,
         // Keys are few and small here, so copies are transferred in many small parts.
-        copies: Copies::new(id, incarnation, Pace::new(24)),
+        copies: Reconciler::new(id, incarnation, Pace::new(24)),
         data: DataPlane::new(&state),
         executor: Executor::new(consensus::place(id), &state),
         state,
@@ -304,7 +304,7 @@ pub fn handle(w: &mut World, at: usize, conn: ConnId, id: u64, body: Body) {
         }),
         Body::Positions(asked) => {
             let state = &w.nodes[at].state;
-            let mut positions = copies::positions(state, &asked);
+            let mut positions = reconciler::positions(state, &asked);
             if w.errs(Fault::WithholdsHints, 100) {
                 let kept = positions.iter_mut().flatten().filter(|position| position.last.is_none());
                 kept.for_each(|position| position.further.clear());
@@ -429,7 +429,7 @@ fn look_after_members(w: &mut World, at: usize) {
     let ended = ended.copied().collect();
     w.nodes[at].leader.note_processes(BTreeSet::new(), ended);
     let mut changes = w.nodes[at].leader.wants(&map, now_ns);
-    crate::planted::hurry_keepers(w, &map, &mut changes);
+    crate::planted::hurry_hint_holders(w, &map, &mut changes);
     if changes.is_empty() {
         return set_voters(w, at);
     }
@@ -523,7 +523,7 @@ fn ask_positions(w: &mut World, at: usize, id: NodeId, questions: Vec<Question>)
         if has_ended {
             node.copies.note_ended(id);
         }
-        follow::take_over(&node.state, id, &questions, told.as_deref().unwrap_or_default());
+        follower::take_over(&node.state, id, &questions, told.as_deref().unwrap_or_default());
         let now_ns = node.state.cluster.now_ns();
         let actions = node.copies.told_positions(&node.state, id, &questions, told.as_deref(), now_ns);
         carry_out(w, at, actions);

@@ -2,11 +2,11 @@
 //! simulated parts, which do not know of them.
 
 use crate::world::{MS, Setting, Trace, World};
-use shoal::cluster::keepers;
+use shoal::cluster::hint_holders;
 use shoal::cluster::metadata::{Change, Metadata};
-use shoal::state::partition::partition_of;
+use shoal::state::keyspace::partition::partition_of;
 use shoal::state::replication::{Record, Replication, ReplicationStream, Role, Waits};
-use shoal::state::two_phase::{Answer, Ask};
+use shoal::state::transaction::{Answer, Ask};
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -30,18 +30,18 @@ pub enum Fault {
     LeavesOut,
     /// A forwarded request is run although the node has meanwhile lost the partition and regained it.
     RunsLate,
-    /// A keeper does not tell a new primary what it keeps.
+    /// A hint holder does not tell a new primary what it keeps.
     WithholdsHints,
     /// A request that is sent again is run without a look at the records.
     RunsTwice,
-    /// Keepers stand in for a replica that lacks the first entry of the epoch.
+    /// Hint holders stand in for a replica that lacks the first entry of the epoch.
     StandsInBeforeTheEpoch,
-    /// Keepers stand in for an in-sync replica that lacks a part of its full sync.
+    /// Hint holders stand in for an in-sync replica that lacks a part of its full sync.
     StandsInDuringFullSync,
     /// Entries that a new primary passes on count as written in its own epoch.
     RelabelsEntries,
-    /// Keepers change before all members know the number of copies.
-    HurriesKeepers,
+    /// Hint holders change before all members know the number of copies.
+    HurriesHintHolders,
     /// A prepared partition whose coordinator is silent aborts, whatever the decider says.
     PresumesAbort,
     /// A coordinator takes a decision whose answer was lost for one that was not sent.
@@ -66,7 +66,7 @@ const FAULTS: [(Fault, u64, &[&str]); 17] = [
     (Fault::StandsInBeforeTheEpoch, 200, &["no order explains"]),
     (Fault::StandsInDuringFullSync, 200, &["no order explains"]),
     (Fault::RelabelsEntries, 200, &["no order explains"]),
-    (Fault::HurriesKeepers, 200, &["no order explains"]),
+    (Fault::HurriesHintHolders, 200, &["no order explains"]),
     (Fault::PresumesAbort, 100, &["in its journals", "audit"]),
     (Fault::RetriesDecisions, 60, &["in its journals", "audit"]),
     (Fault::IgnoresLostReservation, 100, &["in its journals", "audit"]),
@@ -90,8 +90,8 @@ pub fn mishear(w: &mut World, ask: &Ask, answer: Answer) -> Answer {
     }
 }
 
-/// What an answer about `key` waits for in place of `waits`, if keepers stand in where they must not.
-pub fn trust_keepers(w: &mut World, at: usize, key: &[u8], waits: Waits) -> Waits {
+/// What an answer about `key` waits for in place of `waits`, if hint holders stand in where they must not.
+pub fn trust_hint_holders(w: &mut World, at: usize, key: &[u8], waits: Waits) -> Waits {
     let during_full_sync = match w.setting.planted {
         Some(Fault::StandsInBeforeTheEpoch) if !waits.is_empty() => false,
         Some(Fault::StandsInDuringFullSync) if !waits.is_empty() => true,
@@ -143,14 +143,14 @@ fn is_in_full_sync(stream: &ReplicationStream) -> bool {
 }
 
 /// Adds to the `changes` that a leader wants, if it does not wait for members to learn the number of copies.
-pub fn hurry_keepers(w: &World, map: &Metadata, changes: &mut Vec<Change>) {
-    if w.setting.planted != Some(Fault::HurriesKeepers)
-        || changes.iter().any(|change| matches!(change, Change::Keeper { .. }))
+pub fn hurry_hint_holders(w: &World, map: &Metadata, changes: &mut Vec<Change>) {
+    if w.setting.planted != Some(Fault::HurriesHintHolders)
+        || changes.iter().any(|change| matches!(change, Change::HintHolder { .. }))
         || w.nodes.iter().all(|node| !node.alive || node.state.cluster.map().copies == map.copies)
     {
         return;
     }
-    changes.extend(keepers::step(map, |node| {
+    changes.extend(hint_holders::step(map, |node| {
         let cluster = &w.nodes[crate::consensus::place(node)].state.cluster;
         let known = cluster.map();
         let epochs =

@@ -33,10 +33,11 @@ pub fn tell(w: &mut World) -> bool {
     };
     let casts: Vec<Cast> =
         (0..w.clients.keys.len()).filter_map(|key| cast(w, key)).filter(is_sound).collect();
-    // With a third copy, three members are too few to be keepers, and the first of them is the first to be dismissed.
-    let first_keeper = map.keepers.keys().next().filter(|_| map.copies == 2 && map.keepers.len() == 3);
-    let is_bystander =
-        |cast: &&Cast| first_keeper.is_some_and(|node| ![cast.primary, cast.heir].contains(&place(*node)));
+    // With a third copy, three members are too few to be hint holders, and the first of them is the first to be dismissed.
+    let first_hint_holder = map.keepers.keys().next().filter(|_| map.copies == 2 && map.keepers.len() == 3);
+    let is_bystander = |cast: &&Cast| {
+        first_hint_holder.is_some_and(|node| ![cast.primary, cast.heir].contains(&place(*node)))
+    };
     let exposed = casts.iter().find(is_bystander).copied();
     let Some(cast) = w.rng.choice(&casts).copied() else { return false };
     match exposed {
@@ -91,7 +92,7 @@ fn hand_over(w: &mut World, cast: Cast) {
 }
 
 /// The next primary dies when only its first few records have reached the replica `behind`. If that `is_sudden`,
-/// it has sent the keepers nothing by then.
+/// it has sent the hint holders nothing by then.
 fn lose_heir(w: &mut World, cast: Cast, behind: usize, is_sudden: bool) {
     let records = usize::from(is_sudden) + w.rng.usize(..2);
     w.note(|| format!("n{behind} is to get {records} records of n{}, which is to die", cast.heir));
@@ -126,7 +127,7 @@ fn change_copies(w: &mut World, cast: Cast) {
     });
 }
 
-/// Has clients of node `at` change the key, and ends that node when keepers have had time to stand in.
+/// Has clients of node `at` change the key, and ends that node when hint holders have had time to stand in.
 fn write_and_die(w: &mut World, cast: Cast, at: usize, then: impl FnOnce(&mut World) + 'static) {
     for nth in 0..4 {
         w.after(nth * 3 * MS, move |w| {

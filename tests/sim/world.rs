@@ -11,7 +11,7 @@ use crate::network::Network;
 use crate::node::Node;
 use crate::planted::Fault;
 use crate::transfers::Transfers;
-use shoal::state::two_phase::TransactionId;
+use shoal::state::transaction::TransactionId;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
@@ -52,7 +52,7 @@ impl Setting {
         let (nodes, copies) = (rng.usize(2..=5), rng.usize(2..=3));
         Setting {
             seed,
-            // Three copies have keepers only in larger clusters.
+            // Three copies have hint holders only in larger clusters.
             nodes: if copies == 3 && seed.is_multiple_of(2) { nodes.max(4) + 1 } else { nodes },
             copies,
             partitions: [2, 4, 4, 8, 8, 16][rng.usize(..6)],

@@ -39,8 +39,8 @@ pub enum Change {
         /// Whether to start; false stops it.
         drain: bool,
     },
-    /// A member that is up becomes a keeper, or one that is not ceases to be one.
-    Keeper {
+    /// A member that is up becomes a hint holder, or one that is not ceases to be one.
+    HintHolder {
         /// The member.
         node: NodeId,
         /// Whether it is one from now on.
@@ -221,7 +221,7 @@ impl Metadata {
             Change::Down(node) => self.down(node),
             Change::Up { node, incarnation } => self.up(node, incarnation),
             Change::Drain { node, drain } => self.drain(node, drain),
-            Change::Keeper { node, keeps } => self.keeper(node, keeps),
+            Change::HintHolder { node, keeps } => self.hint_holder(node, keeps),
             Change::Leave(node) => self.leave(node),
             Change::AddCopy { partition, epoch, node } => self.add_copy(partition, epoch, node),
             Change::DropCopy { partition, epoch, node } => self.drop_copy(partition, epoch, node),
@@ -348,7 +348,7 @@ impl Metadata {
         if is_new { Outcome::Changed } else { Outcome::Unchanged }
     }
 
-    fn keeper(&mut self, node: NodeId, keeps: bool) -> Outcome {
+    fn hint_holder(&mut self, node: NodeId, keeps: bool) -> Outcome {
         let member = self.members.get(&node).filter(|member| member.standing == Standing::Up);
         let (before, after) = match (keeps, member) {
             (true, None) => return Outcome::Refused(Refusal::WrongRole),

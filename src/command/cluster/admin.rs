@@ -11,12 +11,13 @@
 use super::view::{find, find_one, name_of, slots_text};
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId, Outcome, Refusal, Standing};
 use crate::cluster::plan::{Movement, forecast};
-use crate::command::engine::blocking::{self, Nothing, Timeout};
-use crate::command::error::{self, CmdError};
-use crate::command::{Cx, parse};
+use crate::engine::blocking::{self, Nothing, Timeout};
+use crate::engine::command::Cx;
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse;
 use crate::state::clients::Mail;
 use crate::state::cluster::AdminProposal;
-use crate::state::partition::{SLOTS, SLOTS_PER_PARTITION};
+use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION};
 use crate::state::replication::Waits;
 use shoal_protocol::resp::{Args, Output};
 use std::sync::Arc;

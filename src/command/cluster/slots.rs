@@ -5,10 +5,11 @@
 //! its slots together.
 
 use super::is_shown;
-use crate::command::error::{self, CmdError};
-use crate::command::parse::{self, is, operand};
-use crate::command::{Cx, scan};
-use crate::state::partition::{SLOTS, SLOTS_PER_PARTITION, slot, slot_of};
+use crate::engine::command::Cx;
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse::{self, is, operand};
+use crate::engine::scan;
+use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION, slot, slot_of};
 use crate::store::table::Keyed;
 use crate::store::types::listpack::Element;
 use crate::text::glob::slot_bytes;

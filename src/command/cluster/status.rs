@@ -4,17 +4,17 @@
 //! outdated; the reply then says so first and adds what the node has observed since.
 
 use super::health::Health;
+use super::replication::{Follower, followers};
 use super::view::slots_text;
 use crate::cluster::consensus::FILE_NAME;
 use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Assignment, Member, Metadata, NodeId, Standing};
 use crate::cluster::plan::Movement;
-use crate::command::Cx;
-use crate::command::error::CmdError;
-use crate::command::replication::{Follower, followers};
 use crate::config::id;
+use crate::engine::command::Cx;
+use crate::engine::error::CmdError;
 use crate::state::cluster::Cluster;
-use crate::state::contact::Failure;
+use crate::state::cluster::contact::Failure;
 use shoal_protocol::resp::Args;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +54,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         } else {
             left(map, cluster.outlook.lock().left(&health.map, cluster.now_ns()), &mut text);
         }
-        keepers(map, &cx.state.hints.sizes(), &mut text);
+        hint_holders(map, &cx.state.hints.sizes(), &mut text);
         super::memory::describe(map, &mut text);
         placed(map, &mut text);
         drained(&health, &mut text);
@@ -228,7 +228,7 @@ fn left(map: &Metadata, Movement { copies, hand_overs, drops }: Movement, text: 
 }
 
 /// Writes how many nodes can keep what a silent replica lacks, and how much this node keeps at present.
-fn keepers(map: &Metadata, sizes: &BTreeMap<NodeId, usize>, text: &mut String) {
+fn hint_holders(map: &Metadata, sizes: &BTreeMap<NodeId, usize>, text: &mut String) {
     *text += &format!(
         "hint holders: {} (nodes that keep writes for a replica while it does not answer)",
         map.keepers.len()

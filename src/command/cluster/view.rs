@@ -1,12 +1,13 @@
 //! The cluster as reported to clients: its nodes with their client addresses, and the nodes that hold each
 //! slot.
 
-use crate::cluster::metadata::{Assignment, Member, Metadata, NodeId, Standing};
-use crate::command::Cx;
-use crate::command::error::CmdError;
+use crate::cluster::metadata::{Member, Metadata, NodeId, Standing};
 use crate::config::id;
+use crate::engine::command::Cx;
+use crate::engine::error::CmdError;
+use crate::engine::route;
 use crate::state::clients::client_flag;
-use crate::state::partition::{SLOTS, SLOTS_PER_PARTITION};
+use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION};
 use std::collections::BTreeSet;
 
 /// A node as clients see it.
@@ -183,19 +184,11 @@ pub fn slots_text(partitions: impl IntoIterator<Item = u8>) -> String {
     texts.join(" ")
 }
 
-/// The nodes with complete copies of a partition, in the order in which clients should ask them: the primary
-/// first, unless it is `lost`. One of the others will soon take its place, and holds requests until then.
-pub fn to_ask(assignment: &Assignment, lost: &BTreeSet<NodeId>) -> Vec<NodeId> {
-    let mut nodes = assignment.in_sync.clone();
-    nodes.sort_by_key(|node| lost.contains(node));
-    nodes
-}
-
 fn ranges(map: &Metadata, lost: &BTreeSet<NodeId>) -> Vec<Range> {
     let mut all: Vec<Range> = Vec::new();
     for (number, assignment) in map.numbered() {
         let (first, last) = slots_of(number);
-        let holders = to_ask(assignment, lost);
+        let holders = route::to_ask(assignment, lost);
         match all.last_mut() {
             Some(range) if range.holders == holders => {
                 range.last = last;
@@ -227,15 +220,6 @@ fn own_address(cx: &Cx) -> (String, i64) {
     (host.to_string(), port)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_primary_is_asked_first_unless_it_is_lost() {
-        let assignment = Assignment { in_sync: vec![3, 1, 2], ..Assignment::default() };
-        assert_eq!(to_ask(&assignment, &BTreeSet::from([1])), [3, 2, 1]);
-        assert_eq!(to_ask(&assignment, &BTreeSet::from([3])), [1, 2, 3]);
-        assert_eq!(to_ask(&assignment, &BTreeSet::from([1, 2, 3])), [3, 1, 2]);
-    }
-}
+// Released paths.
+#[doc(hidden)]
+pub use crate::engine::route::to_ask;

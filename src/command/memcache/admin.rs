@@ -2,16 +2,17 @@
 
 use super::item::expiry_ms;
 use super::{MEMCACHED_VERSION, say};
-use crate::command::engine::call::{self, Site};
-use crate::command::engine::permission;
-use crate::command::keys::{Keys, Routed};
-use crate::command::{connection, debug};
+use crate::command::connection;
+use crate::command::server::debug;
 use crate::config::{Caller, id};
+use crate::engine::call::{self, RequestContext};
+use crate::engine::keys::{Keys, Routed};
+use crate::engine::permission;
 use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::memcache::Count;
 use crate::state::memcache::tombstones::MAX_TOMBSTONES;
 use crate::state::memcache::watchers::Topics;
-use crate::state::partition::PARTITIONS;
 use crate::state::replication::Waits;
 use crate::state::stats::WorkerStats;
 use crate::state::{self, State, unix_ms};
@@ -25,22 +26,22 @@ const MAX_VERBOSITY: u32 = 2;
 
 /// Handles the requests of a client that has not authenticated. It does so with a `set` of `user password`
 /// under any key, and gets a reply even if it wants none.
-pub(super) fn authenticate(site: &mut Site, request: &Request) {
+pub(super) fn authenticate(context: &mut RequestContext, request: &Request) {
     let data = match request {
         Request::Ignored => return,
-        Request::Quit => return site.client.close(),
+        Request::Quit => return context.client.close(),
         Request::Store { store, data } if store.verb == Verb::Set && store.cas.is_none() => data,
-        _ => return site.out.raw(Fault::Unauthenticated.line()),
+        _ => return context.out.raw(Fault::Unauthenticated.line()),
     };
     // The password may contain spaces.
     let mut parts = data.splitn(2, |byte| *byte == b' ');
     let (Some(user), Some(password)) = (parts.next(), parts.next()) else {
-        return site.out.raw(Fault::BadCredentials.line());
+        return context.out.raw(Fault::BadCredentials.line());
     };
-    if log_in(site, user, password) {
-        site.out.raw(write::STORED);
+    if log_in(context, user, password) {
+        context.out.raw(write::STORED);
     } else {
-        site.out.raw(Fault::AuthenticationFailure.line());
+        context.out.raw(Fault::AuthenticationFailure.line());
     }
 }
 
@@ -50,17 +51,17 @@ pub(super) fn wants_password(state: &State) -> bool {
 }
 
 /// Logs a client in if the password is correct; returns whether it is.
-pub(super) fn log_in(site: &mut Site, user: &[u8], password: &[u8]) -> bool {
-    let counts = &site.stats.memcache;
+pub(super) fn log_in(context: &mut RequestContext, user: &[u8], password: &[u8]) -> bool {
+    let counts = &context.stats.memcache;
     counts.add(Count::AuthCmds);
-    let logins = &site.state.memcache.logins;
+    let logins = &context.state.memcache.logins;
     let known = if !logins.are_wanted() {
-        connection::authenticate(site.state, site.client, b"set", user, password).is_ok()
-    } else if logins.know(user, password) && site.state.acl.default_user().rules().enabled {
-        site.client.log_in(Arc::clone(site.state.acl.default_user()));
+        connection::authenticate(context.state, context.client, b"set", user, password).is_ok()
+    } else if logins.know(user, password) && context.state.acl.default_user().rules().enabled {
+        context.client.log_in(Arc::clone(context.state.acl.default_user()));
         true
     } else {
-        permission::note_wrong_password(site.state, site.client, b"set", user);
+        permission::note_wrong_password(context.state, context.client, b"set", user);
         false
     };
     if !known {
@@ -70,68 +71,69 @@ pub(super) fn log_in(site: &mut Site, user: &[u8], password: &[u8]) -> bool {
 }
 
 /// Runs a request that does not concern items.
-pub(super) fn run(site: &mut Site, request: &Request) {
+pub(super) fn run(context: &mut RequestContext, request: &Request) {
     match *request {
-        Request::MetaNoop => site.out.raw(write::MN),
-        Request::Version => write::version(site.out, MEMCACHED_VERSION),
-        Request::Quit => site.client.close(),
+        Request::MetaNoop => context.out.raw(write::MN),
+        Request::Version => write::version(context.out, MEMCACHED_VERSION),
+        Request::Quit => context.client.close(),
         Request::FlushAll { delay, noreply } => {
-            flush_all(site, delay);
-            say(site.out, noreply, write::OK);
+            flush_all(context, delay);
+            say(context.out, noreply, write::OK);
         }
         Request::CacheMemlimit { megabytes, noreply } => {
-            let line = if limit_memory(site, megabytes) { write::OK } else { Fault::MemlimitRefused.line() };
-            say(site.out, noreply, line);
+            let line =
+                if limit_memory(context, megabytes) { write::OK } else { Fault::MemlimitRefused.line() };
+            say(context.out, noreply, line);
         }
         Request::Verbosity { level, noreply } => {
-            site.state.memcache.verbosity.store(level.min(MAX_VERBOSITY), Ordering::Relaxed);
-            say(site.out, noreply, write::OK);
+            context.state.memcache.verbosity.store(level.min(MAX_VERBOSITY), Ordering::Relaxed);
+            say(context.out, noreply, write::OK);
         }
-        Request::Tuning { noreply } => say(site.out, noreply, write::OK),
-        Request::Crawler(order) => crawler(site, order),
-        Request::Shutdown { valid } => shutdown(site, valid),
-        Request::MoveTime { .. } if !debug::is_allowed(site.state, site.client) => {
-            site.out.raw(Fault::Unknown.line());
+        Request::Tuning { noreply } => say(context.out, noreply, write::OK),
+        Request::Crawler(order) => crawler(context, order),
+        Request::Shutdown { valid } => shutdown(context, valid),
+        Request::MoveTime { .. } if !debug::is_allowed(context.state, context.client) => {
+            context.out.raw(Fault::Unknown.line());
         }
         Request::MoveTime { seconds } => {
             state::move_time(seconds);
-            site.clock.sync();
-            site.out.raw(write::OK);
+            context.clock.sync();
+            context.out.raw(write::OK);
         }
-        Request::Watch(topics) => watch(site, topics),
+        Request::Watch(topics) => watch(context, topics),
         Request::RefreshCerts { noreply } => {
-            let line = refresh_certs(site.state);
-            say(site.out, noreply, line);
+            let line = refresh_certs(context.state);
+            say(context.out, noreply, line);
         }
-        Request::Invalid(fault) => site.out.raw(fault.line()),
+        Request::Invalid(fault) => context.out.raw(fault.line()),
         _ => {}
     }
 }
 
 /// `lru_crawler enable|disable|crawl`. The background removal of expired items, which is the task of
 /// memcached's crawler, is part of the housekeeping here.
-fn crawler(site: &mut Site, order: Crawler) {
-    let works = &site.state.active_expire;
+fn crawler(context: &mut RequestContext, order: Crawler) {
+    let works = &context.state.active_expire;
     match order {
         Crawler::Enable => works.store(true, Ordering::Relaxed),
         Crawler::Disable => works.store(false, Ordering::Relaxed),
         Crawler::Crawl if !works.load(Ordering::Relaxed) => {
-            return site.out.raw(Fault::CrawlerDisabled.line());
+            return context.out.raw(Fault::CrawlerDisabled.line());
         }
         // The housekeeping runs continuously.
         Crawler::Crawl => {}
     }
-    site.out.raw(write::OK);
+    context.out.raw(write::OK);
 }
 
 /// `watch [topic ...]`. Afterwards, the connection only receives events and sends no more requests.
-fn watch(site: &mut Site, topics: Tokens) {
-    if !site.out.is_empty() {
-        return site.out.raw(Fault::PipelinedWatch.line());
+fn watch(context: &mut RequestContext, topics: Tokens) {
+    if !context.out.is_empty() {
+        return context.out.raw(Fault::PipelinedWatch.line());
     }
-    let Some(topics) = Topics::parse(topics) else { return site.out.raw(Fault::Unknown.line()) };
-    site.state.memcache.watchers.add(&site.client.shared, topics);
-    site.out.raw(write::OK);
+    let Some(topics) = Topics::parse(topics) else { return context.out.raw(Fault::Unknown.line()) };
+    context.state.memcache.watchers.add(&context.client.shared, topics);
+    context.out.raw(write::OK);
 }
 
 /// `refresh_certs`: reloads the TLS files, if TLS is enabled for this protocol.
@@ -151,16 +153,16 @@ fn refresh_certs(state: &State) -> &'static [u8] {
 }
 
 /// `shutdown [graceful]`. In both cases, requests in progress are completed first.
-fn shutdown(site: &mut Site, valid: bool) {
-    if !site.state.config.flag(id::MEMCACHED_SHUTDOWN) {
-        return site.out.raw(Fault::ShutdownRefused.line());
+fn shutdown(context: &mut RequestContext, valid: bool) {
+    if !context.state.config.flag(id::MEMCACHED_SHUTDOWN) {
+        return context.out.raw(Fault::ShutdownRefused.line());
     }
     if !valid {
-        return site.out.raw(Fault::ShutdownMode.line());
+        return context.out.raw(Fault::ShutdownMode.line());
     }
     tracing::info!("shutdown: stopping");
-    site.client.close();
-    site.state.leave();
+    context.client.close();
+    context.state.leave();
 }
 
 /// Whether `flush_all` is disabled.
@@ -175,19 +177,19 @@ pub(super) fn flush_ms(delay: i64, now_ms: i64) -> Option<i64> {
 }
 
 /// `flush_all [delay]`. In a cluster, each node deletes the items of its own partitions.
-pub(super) fn flush_all(site: &mut Site, delay: i64) {
-    site.stats.memcache.add(Count::CmdFlush);
-    let (now_ms, db) = (site.clock.unix_ms, site.client.db);
+pub(super) fn flush_all(context: &mut RequestContext, delay: i64) {
+    context.stats.memcache.add(Count::CmdFlush);
+    let (now_ms, db) = (context.clock.unix_ms, context.client.db);
     let at_ms = flush_ms(delay, now_ms);
-    site.state.memcache.flush_at(db, at_ms);
+    context.state.memcache.flush_at(db, at_ms);
     if at_ms.is_none() {
-        let mut keys = Keys::new(site.state, site.stats, Held::new(), Routed::new(), db, now_ms);
-        if let Some(cover) = site.client.cover {
-            keys.cover(cover, site.client.known);
+        let mut keys = Keys::new(context.state, context.stats, Held::new(), Routed::new(), db, now_ms);
+        if let Some(cover) = context.client.cover {
+            keys.cover(cover, context.client.known);
         }
         flush(&mut keys);
-        site.client.refused |= keys.is_uncovered();
-        call::settle(site, &mut keys);
+        context.client.refused |= keys.is_uncovered();
+        call::unlock(context, &mut keys);
     }
 }
 
@@ -214,8 +216,8 @@ pub fn flush_due(state: &State, stats: &WorkerStats) {
 }
 
 /// `cache_memlimit <megabytes>`
-fn limit_memory(site: &mut Site, megabytes: u32) -> bool {
+fn limit_memory(context: &mut RequestContext, megabytes: u32) -> bool {
     let bytes = (u64::from(megabytes) << 20).to_string();
-    let caller = Caller { local: site.client.is_local(), loading: false };
-    site.state.config.change(&[(&b"maxmemory"[..], bytes.as_bytes())], caller).is_ok()
+    let caller = Caller { local: context.client.is_local(), loading: false };
+    context.state.config.change(&[(&b"maxmemory"[..], bytes.as_bytes())], caller).is_ok()
 }

@@ -8,9 +8,9 @@ use super::admin;
 use super::item::{self, Outcome, Storing, Uncounted, Value, Version};
 use super::stats::{self, Form};
 use super::{MEMCACHED_VERSION, Progress, on_key, refuse_large};
-use crate::command::engine::call::{Flow, Site, make_room};
-use crate::command::keys::Keys;
-use crate::state::evict;
+use crate::engine::call::{Flow, RequestContext, make_room};
+use crate::engine::keys::Keys;
+use crate::state::keyspace::evict;
 use crate::state::memcache::Count;
 use crate::store::entry::Payload;
 use shoal_protocol::memcache::binary::{Frame, Request, Status, write};
@@ -91,62 +91,64 @@ pub fn words(request: &Request) -> OwnedArgs {
 }
 
 /// Replies with an error status and closes the connection.
-pub(super) fn refuse(site: &mut Site, frame: &Frame, status: Status) {
-    decline(site, frame, status);
-    site.client.close();
+pub(super) fn refuse(context: &mut RequestContext, frame: &Frame, status: Status) {
+    decline(context, frame, status);
+    context.client.close();
 }
 
 /// Replies with an error status.
-pub(super) fn decline(site: &mut Site, frame: &Frame, status: Status) {
-    write::error(site.out, frame.tag, status);
+pub(super) fn decline(context: &mut RequestContext, frame: &Frame, status: Status) {
+    write::error(context.out, frame.tag, status);
 }
 
 /// Runs a request, or continues it according to `progress`.
-pub(super) fn run(site: &mut Site, frame: &Frame, progress: &mut Progress) -> Flow {
+pub(super) fn run(context: &mut RequestContext, frame: &Frame, progress: &mut Progress) -> Flow {
     let tag = frame.tag;
     match frame.request {
-        Request::Get { key, with_key } => return read(site, frame, key, None, true, with_key),
+        Request::Get { key, with_key } => return read(context, frame, key, None, true, with_key),
         Request::Touch { key, exptime, with_value, with_key } => {
-            return read(site, frame, key, Some(exptime), with_value, with_key);
+            return read(context, frame, key, Some(exptime), with_value, with_key);
         }
-        Request::Store { .. } => return store(site, frame),
+        Request::Store { .. } => return store(context, frame),
         Request::Delete { key, compare } => {
-            return on_key(site, key, |keys, out| {
+            return on_key(context, key, |keys, out| {
                 let deleted = item::delete_version(keys, key, compare);
                 finish(out, frame, deleted.map(|()| 0).map_err(uncounted));
             });
         }
-        Request::Arith { .. } => return count(site, frame),
+        Request::Arith { .. } => return count(context, frame),
         Request::TooLarge { key, evict } => {
-            if !refuse_large(site, key, evict) {
+            if !refuse_large(context, key, evict) {
                 return Flow::Contended;
             }
-            write::error(site.out, tag, Status::TooLarge);
+            write::error(context.out, tag, Status::TooLarge);
         }
-        Request::Stats(words) => return stats::stats(site, Form::Binary(tag.opaque), words, progress),
+        Request::Stats(words) => return stats::stats(context, Form::Binary(tag.opaque), words, progress),
         Request::FlushAll { exptime } => {
-            admin::flush_all(site, exptime.into());
-            finish(site.out, frame, Ok(0));
+            admin::flush_all(context, exptime.into());
+            finish(context.out, frame, Ok(0));
         }
-        Request::Noop => write::done(site.out, tag, 0),
-        Request::Version => write::text(site.out, tag, MEMCACHED_VERSION),
+        Request::Noop => write::done(context.out, tag, 0),
+        Request::Version => write::text(context.out, tag, MEMCACHED_VERSION),
         Request::Quit => {
-            site.client.close();
-            finish(site.out, frame, Ok(0));
+            context.client.close();
+            finish(context.out, frame, Ok(0));
         }
-        Request::ListMechanisms if admin::wants_password(site.state) => write::text(site.out, tag, MECHANISM),
-        Request::Authenticate { mechanism, credentials } if admin::wants_password(site.state) => {
-            authenticate(site, frame, mechanism, credentials);
+        Request::ListMechanisms if admin::wants_password(context.state) => {
+            write::text(context.out, tag, MECHANISM)
+        }
+        Request::Authenticate { mechanism, credentials } if admin::wants_password(context.state) => {
+            authenticate(context, frame, mechanism, credentials);
         }
         // PLAIN has only one step.
-        Request::AuthenticateOn if admin::wants_password(site.state) => {
-            write::error(site.out, tag, Status::AuthFailure);
+        Request::AuthenticateOn if admin::wants_password(context.state) => {
+            write::error(context.out, tag, Status::AuthFailure);
         }
         Request::ListMechanisms
         | Request::Authenticate { .. }
         | Request::AuthenticateOn
-        | Request::Unknown => write::error(site.out, tag, Status::UnknownCommand),
-        Request::Broken(status) => refuse(site, frame, status),
+        | Request::Unknown => write::error(context.out, tag, Status::UnknownCommand),
+        Request::Broken(status) => refuse(context, frame, status),
         Request::Ignored => {}
     }
     Flow::Next
@@ -180,7 +182,7 @@ fn uncounted(why: Uncounted) -> Status {
 
 /// `get`, `touch`, `gat` and their variants.
 fn read(
-    site: &mut Site,
+    context: &mut RequestContext,
     frame: &Frame,
     key: &[u8],
     exptime: Option<u32>,
@@ -188,7 +190,7 @@ fn read(
     with_key: bool,
 ) -> Flow {
     let (tag, wire_key) = (frame.tag, with_key.then_some(key));
-    on_key(site, key, |keys, out| {
+    on_key(context, key, |keys, out| {
         let found = item::read(keys, key, true, exptime.is_some(), |found| {
             let (flags, cas) = (found.client_flags, found.cas);
             match found.value {
@@ -217,7 +219,7 @@ fn read(
 }
 
 /// `set`, `add`, `replace`, `append`, `prepend`.
-fn store(site: &mut Site, frame: &Frame) -> Flow {
+fn store(context: &mut RequestContext, frame: &Frame) -> Flow {
     let Request::Store { verb, key, flags, exptime, compare, data } = frame.request else {
         unreachable!("the caller matched it")
     };
@@ -231,7 +233,7 @@ fn store(site: &mut Site, frame: &Frame) -> Flow {
         invalidate: false,
         vivify: false,
     };
-    item::store(site, key, &storing, |out, stored| {
+    item::store(context, key, &storing, |out, stored| {
         let result = stored.map_err(status).and_then(|stored| match stored.outcome {
             Outcome::Stored => Ok(stored.version),
             Outcome::Exists => Err(Status::Exists),
@@ -247,11 +249,11 @@ fn store(site: &mut Site, frame: &Frame) -> Flow {
 }
 
 /// `increment`, `decrement`
-fn count(site: &mut Site, frame: &Frame) -> Flow {
+fn count(context: &mut RequestContext, frame: &Frame) -> Flow {
     let Request::Arith { key, delta, decr, create, compare } = frame.request else {
         unreachable!("the caller matched it")
     };
-    let has_room = create.is_none() || !evict::is_over(site.state) || make_room(site);
+    let has_room = create.is_none() || !evict::is_over(context.state) || make_room(context);
     let count_here = |keys: &mut Keys| {
         let number = match item::count(keys, key, delta, decr, compare.unwrap_or(0)).map_err(status)? {
             Ok(number) => number,
@@ -269,7 +271,7 @@ fn count(site: &mut Site, frame: &Frame) -> Flow {
         };
         Ok((number, item::give_version(keys, key, Version::Now)))
     };
-    on_key(site, key, |keys, out| match count_here(keys) {
+    on_key(context, key, |keys, out| match count_here(keys) {
         Ok(_) if frame.quiet => {}
         Ok((number, cas)) => write::number(out, frame.tag, number, cas),
         Err(status) => write::error(out, frame.tag, status),
@@ -289,18 +291,18 @@ fn begin(keys: &mut Keys, key: &[u8], initial: u64, exptime: u32) -> u64 {
 
 /// Parses `authzid NUL user NUL password` and logs the client in. The authorisation identity is ignored,
 /// because clients cannot act for other users.
-fn authenticate(site: &mut Site, frame: &Frame, mechanism: &[u8], credentials: &[u8]) {
+fn authenticate(context: &mut RequestContext, frame: &Frame, mechanism: &[u8], credentials: &[u8]) {
     let mut words = credentials.splitn(3, |byte| *byte == 0).skip(1);
     let (user, password) = (words.next(), words.next());
     let known = match (user, password) {
         (Some(user), Some(password)) if mechanism == MECHANISM.as_bytes() => {
-            admin::log_in(site, user, password)
+            admin::log_in(context, user, password)
         }
         _ => false,
     };
     if known {
-        write::text(site.out, frame.tag, "Authenticated");
+        write::text(context.out, frame.tag, "Authenticated");
     } else {
-        write::error(site.out, frame.tag, Status::AuthFailure);
+        write::error(context.out, frame.tag, Status::AuthFailure);
     }
 }

@@ -3,7 +3,7 @@
 //! A request is refused if any Redis command that does the same is disabled or renamed: memcached clients have
 //! no way to give the new name.
 
-use crate::command::engine::call::Site;
+use crate::engine::call::RequestContext;
 use shoal_protocol::memcache::binary::Request as Binary;
 use shoal_protocol::memcache::{Request, Verb};
 
@@ -14,24 +14,24 @@ const FLUSH: Commands = &["flushall", "flushdb"];
 
 /// Whether a request of the text protocol is disabled.
 #[inline]
-pub(super) fn text(site: &Site, request: &Request) -> bool {
-    applies(site) && is_any_renamed(site, of_text(request))
+pub(super) fn text(context: &RequestContext, request: &Request) -> bool {
+    applies(context) && is_any_renamed(context, of_text(request))
 }
 
 /// Whether a request of the binary protocol is disabled.
 #[inline]
-pub(super) fn binary(site: &Site, request: &Binary) -> bool {
-    applies(site) && is_any_renamed(site, of_binary(request))
+pub(super) fn binary(context: &RequestContext, request: &Binary) -> bool {
+    applies(context) && is_any_renamed(context, of_binary(request))
 }
 
 /// The client's own node has checked a request that it forwards.
 #[inline]
-fn applies(site: &Site) -> bool {
-    !site.state.config.renamed().is_empty() && !site.client.is_proxy
+fn applies(context: &RequestContext) -> bool {
+    !context.state.config.renamed().is_empty() && !context.client.is_proxy
 }
 
-fn is_any_renamed(site: &Site, commands: Commands) -> bool {
-    site.state.config.renamed().iter().any(|(own, new)| own != new && commands.contains(&own.as_str()))
+fn is_any_renamed(context: &RequestContext, commands: Commands) -> bool {
+    context.state.config.renamed().iter().any(|(own, new)| own != new && commands.contains(&own.as_str()))
 }
 
 fn of_text(request: &Request) -> Commands {

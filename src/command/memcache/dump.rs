@@ -6,10 +6,10 @@
 
 use super::stats::Form;
 use super::{Progress, is_full, meta};
-use crate::command::engine::call::{Flow, Site};
-use crate::command::keys::text;
-use crate::state::access::AccessClock;
-use crate::state::partition::PARTITIONS;
+use crate::engine::call::{Flow, RequestContext};
+use crate::engine::keys::text;
+use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::partition::PARTITIONS;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::table::Keyed;
 use shoal_protocol::memcache::{DumpFormat, Fault, write};
@@ -36,13 +36,17 @@ pub struct Walk {
 
 impl Walk {
     /// Visits the next strings of the connection's database. [`Flow::Next`] means that all have been visited.
-    fn go_on(&mut self, site: &mut Site, mut visit: impl FnMut(&mut Site, &Entry)) -> Flow {
-        let (state, db, now_ms) = (site.state, site.client.db, site.clock.unix_ms);
+    fn go_on(
+        &mut self,
+        context: &mut RequestContext,
+        mut visit: impl FnMut(&mut RequestContext, &Entry),
+    ) -> Flow {
+        let (state, db, now_ms) = (context.state, context.client.db, context.clock.unix_ms);
         for _ in 0..STEPS {
             if self.partition == PARTITIONS {
                 return Flow::Next;
             }
-            if is_full(site) {
+            if is_full(context) {
                 return Flow::Full;
             }
             let Some(guard) = state.keyspace.try_enter(self.partition as u8) else { return Flow::Contended };
@@ -52,7 +56,7 @@ impl Walk {
             }
             self.cursor = guard.dbs[db].scan(self.cursor, LOOKS, |entry| {
                 if !entry.is_expired(now_ms) && !matches!(entry.value(), ValueRef::Object(_)) {
-                    visit(site, entry);
+                    visit(context, entry);
                 }
             });
             if self.cursor == 0 {
@@ -75,32 +79,37 @@ fn walk(progress: &mut Progress) -> &mut Walk {
 }
 
 /// `lru_crawler metadump`, `lru_crawler mgdump`; of slab classes without items unless `has_items`.
-pub(super) fn keys(site: &mut Site, format: DumpFormat, has_items: bool, progress: &mut Progress) -> Flow {
+pub(super) fn keys(
+    context: &mut RequestContext,
+    format: DumpFormat,
+    has_items: bool,
+    progress: &mut Progress,
+) -> Flow {
     if !matches!(progress, Progress::Walk(_)) {
-        if !site.state.active_expire.load(Ordering::Relaxed) {
-            site.out.raw(Fault::CrawlerDisabled.line());
+        if !context.state.active_expire.load(Ordering::Relaxed) {
+            context.out.raw(Fault::CrawlerDisabled.line());
             return Flow::Next;
         }
         // Shoal could support this, but memcached rejects it, and users who test a tool with Shoal should
         // notice.
-        if !site.out.is_empty() {
+        if !context.out.is_empty() {
             let fault = match format {
                 DumpFormat::Metadump => Fault::PipelinedMetadump,
                 DumpFormat::Mgdump => Fault::PipelinedMgdump,
             };
-            site.out.raw(fault.line());
+            context.out.raw(fault.line());
             return Flow::Next;
         }
-        site.out.raw(write::OK);
+        context.out.raw(write::OK);
     }
-    let (clock, now_ms) = (AccessClock::of(&site.state.config), site.clock.unix_ms);
-    let write = |site: &mut Site, entry: &Entry| match format {
-        DumpFormat::Metadump => write::metadump(site.out, entry.key(), &meta::info(entry, clock, now_ms)),
-        DumpFormat::Mgdump => write::mgdump(site.out, entry.key()),
+    let (clock, now_ms) = (AccessClock::of(&context.state.config), context.clock.unix_ms);
+    let write = |context: &mut RequestContext, entry: &Entry| match format {
+        DumpFormat::Metadump => write::metadump(context.out, entry.key(), &meta::info(entry, clock, now_ms)),
+        DumpFormat::Mgdump => write::mgdump(context.out, entry.key()),
     };
-    let flow = if has_items { walk(progress).go_on(site, write) } else { Flow::Next };
+    let flow = if has_items { walk(progress).go_on(context, write) } else { Flow::Next };
     if flow == Flow::Next {
-        site.out.raw(match format {
+        context.out.raw(match format {
             DumpFormat::Metadump => write::END,
             DumpFormat::Mgdump => write::EN,
         });
@@ -110,11 +119,11 @@ pub(super) fn keys(site: &mut Site, format: DumpFormat, has_items: bool, progres
 
 /// `stats cachedump`: lists up to `limit` items; 0 means all. A key with blanks or control characters, which
 /// the classic commands cannot name, is left out: it could look like the end of the list.
-pub(super) fn items(site: &mut Site, limit: usize, progress: &mut Progress) -> Flow {
+pub(super) fn items(context: &mut RequestContext, limit: usize, progress: &mut Progress) -> Flow {
     let limit = if limit == 0 { usize::MAX } else { limit };
     let walk = walk(progress);
     let mut count = walk.count;
-    let flow = walk.go_on(site, |site, entry| {
+    let flow = walk.go_on(context, |context, entry| {
         if entry.key().iter().any(|byte| *byte == b' ' || byte.is_ascii_control()) {
             return;
         }
@@ -124,30 +133,30 @@ pub(super) fn items(site: &mut Site, limit: usize, progress: &mut Progress) -> F
         }
         let len = text(entry).map_or(0, |mut text| text.len());
         let expires_at_s = entry.expires_at().map_or(0, |at_ms| at_ms / 1000);
-        site.out.raw(b"ITEM ");
-        site.out.raw(entry.key());
-        site.out.raw(format!(" [{len} b; {expires_at_s} s]\r\n").as_bytes());
+        context.out.raw(b"ITEM ");
+        context.out.raw(entry.key());
+        context.out.raw(format!(" [{len} b; {expires_at_s} s]\r\n").as_bytes());
     });
     walk.count = count;
     if flow != Flow::Next && count < limit {
         return flow;
     }
-    site.out.raw(write::END);
+    context.out.raw(write::END);
     Flow::Next
 }
 
 /// `stats sizes`: lists the number of items of each size.
-pub(super) fn sizes(site: &mut Site, form: Form, progress: &mut Progress) -> Flow {
+pub(super) fn sizes(context: &mut RequestContext, form: Form, progress: &mut Progress) -> Flow {
     let walk = walk(progress);
     let mut sizes = std::mem::take(&mut walk.sizes);
-    let flow = walk.go_on(site, |_, entry| {
+    let flow = walk.go_on(context, |_, entry| {
         *sizes.entry(entry.memory_bytes().next_multiple_of(SIZE_STEP)).or_default() += 1;
     });
     if flow == Flow::Next {
         for (size, count) in &sizes {
-            form.stat(site.out, &size.to_string(), count.to_string());
+            form.stat(context.out, &size.to_string(), count.to_string());
         }
-        form.end(site.out, write::END);
+        form.end(context.out, write::END);
     }
     walk.sizes = sizes;
     flow

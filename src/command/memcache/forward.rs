@@ -5,12 +5,12 @@
 
 use super::Progress;
 use crate::cluster::metadata::NodeId;
-use crate::command::Merge;
-use crate::command::engine::call::Site;
-use crate::command::engine::forward::{Caller, Form, Forwarded, Part, Parts, Target, by_primary, owes};
+use crate::engine::call::RequestContext;
+use crate::engine::command::Merge;
+use crate::engine::route::{Caller, Form, Forwarded, Part, Parts, Target, by_primary, owes};
+use crate::state::keyspace::partition::PartitionSet;
 use crate::state::memcache::Count;
-use crate::state::partition::PartitionSet;
-use crate::state::staging::is_worth_staging;
+use crate::state::replication::staging::is_worth_staging;
 use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens};
 use shoal_protocol::resp::{OwnedArgs, Proto};
@@ -19,59 +19,61 @@ use smallvec::smallvec;
 /// Forwards a request of the text protocol, whose bytes are `raw`, if it must not run on this node; returns
 /// whether it did. Keys that this node has already answered are not forwarded.
 #[inline]
-pub(super) fn text(site: &mut Site, request: &Request, raw: &[u8], progress: &Progress) -> bool {
-    site.state.cluster.is_on() && !site.client.is_proxy && route(site, request, raw, progress.answered())
+pub(super) fn text(context: &mut RequestContext, request: &Request, raw: &[u8], progress: &Progress) -> bool {
+    context.state.cluster.is_on()
+        && !context.client.is_proxy
+        && route(context, request, raw, progress.answered())
 }
 
 #[cold]
-fn route(site: &mut Site, request: &Request, raw: &[u8], answered: usize) -> bool {
+fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: usize) -> bool {
     let mut scratch = KeyScratch::default();
-    let earlier = site.client.forwarded.len();
+    let earlier = context.client.forwarded.len();
     let is_forwarded = match request {
         Request::Get { keys, with_cas } => {
             let verb = if *with_cas { "gets" } else { "get" };
-            several(site, *keys, answered, verb.to_string(), raw)
+            several(context, *keys, answered, verb.to_string(), raw)
         }
         Request::Gat { exptime, keys, with_cas } => {
             let verb = if *with_cas { "gats" } else { "gat" };
-            several(site, *keys, answered, format!("{verb} {exptime}"), raw)
+            several(context, *keys, answered, format!("{verb} {exptime}"), raw)
         }
         Request::TooLarge { key, evict, noreply } => {
-            let gone = !evict || remove(site, key.decode(&mut scratch));
+            let gone = !evict || remove(context, key.decode(&mut scratch));
             if gone {
-                note_too_large(site);
+                note_too_large(context);
             }
             if gone && !noreply {
-                site.out.raw(Fault::TooLarge.line());
+                context.out.raw(Fault::TooLarge.line());
             }
             gone
         }
-        Request::FlushAll { delay, .. } => flush_all(site, *delay, raw),
-        _ => request.key(&mut scratch).is_some_and(|key| one(site, key, raw, super::writes(request))),
+        Request::FlushAll { delay, .. } => flush_all(context, *delay, raw),
+        _ => request.key(&mut scratch).is_some_and(|key| one(context, key, raw, super::writes(request))),
     };
     if request.noreply() {
         // Not even a failure to forward is reported.
-        site.client.forwarded[earlier..].iter_mut().for_each(|forwarded| forwarded.is_silent = true);
+        context.client.forwarded[earlier..].iter_mut().for_each(|forwarded| forwarded.is_silent = true);
     }
     is_forwarded
 }
 
 /// Forwards a request of the binary protocol, like [`text`].
 #[inline]
-pub(super) fn binary(site: &mut Site, frame: &Frame, raw: &[u8]) -> bool {
-    site.state.cluster.is_on() && !site.client.is_proxy && route_binary(site, frame, raw)
+pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> bool {
+    context.state.cluster.is_on() && !context.client.is_proxy && route_binary(context, frame, raw)
 }
 
 #[cold]
-fn route_binary(site: &mut Site, frame: &Frame, raw: &[u8]) -> bool {
+fn route_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> bool {
     match (&frame.request, frame.request.key()) {
-        (_, Some(key)) => one(site, key, raw, super::binary::writes(&frame.request)),
-        (binary::Request::FlushAll { exptime }, None) => flush_all(site, (*exptime).into(), raw),
+        (_, Some(key)) => one(context, key, raw, super::binary::writes(&frame.request)),
+        (binary::Request::FlushAll { exptime }, None) => flush_all(context, (*exptime).into(), raw),
         (binary::Request::TooLarge { key, evict: true }, None) => {
-            let gone = remove(site, key);
+            let gone = remove(context, key);
             if gone {
-                note_too_large(site);
-                super::binary::decline(site, frame, Status::TooLarge);
+                note_too_large(context);
+                super::binary::decline(context, frame, Status::TooLarge);
             }
             gone
         }
@@ -79,27 +81,27 @@ fn route_binary(site: &mut Site, frame: &Frame, raw: &[u8]) -> bool {
     }
 }
 
-fn note_too_large(site: &Site) {
-    [Count::Requests, Count::StoreTooLarge].into_iter().for_each(|count| site.stats.memcache.add(count));
+fn note_too_large(context: &RequestContext) {
+    [Count::Requests, Count::StoreTooLarge].into_iter().for_each(|count| context.stats.memcache.add(count));
 }
 
 /// Whether this node currently serves the partition.
-fn is_served(site: &Site, partition: u8) -> bool {
-    let guard = site.state.keyspace.try_enter(partition);
+fn is_served(context: &RequestContext, partition: u8) -> bool {
+    let guard = context.state.keyspace.try_enter(partition);
     // A locked partition may be served here; this is checked again when it is entered.
     guard.is_none_or(|guard| guard.is_led())
-        && site.state.cluster.leads(partition)
-        && site.state.cluster.has_lease()
+        && context.state.cluster.leads(partition)
+        && context.state.cluster.has_lease()
 }
 
 /// Forwards a request for one key, which may change it if `writes` is set.
-fn one(site: &mut Site, key: &[u8], raw: &[u8], writes: bool) -> bool {
-    let partition = site.state.keyspace.partition_of(site.client.db, key);
+fn one(context: &mut RequestContext, key: &[u8], raw: &[u8], writes: bool) -> bool {
+    let partition = context.state.keyspace.partition_of(context.client.db, key);
     // A large value is staged at the replicas on the way of a forwarded request.
-    let elsewhere = !is_served(site, partition) || is_worth_staging(raw.len());
+    let elsewhere = !is_served(context, partition) || is_worth_staging(raw.len());
     if elsewhere {
         let part = Part { is_recorded: writes, ..part(Target::Partition(partition), raw, !writes) };
-        push(site, smallvec![part], Merge::Only);
+        push(context, smallvec![part], Merge::Only);
     }
     elsewhere
 }
@@ -107,26 +109,26 @@ fn one(site: &mut Site, key: &[u8], raw: &[u8], writes: bool) -> bool {
 /// Deletes the old item of an oversized value on another node; the original request cannot be forwarded,
 /// because its data was skipped. Uses the binary protocol, in which a key may contain any bytes, including
 /// line ends.
-fn remove(site: &mut Site, key: &[u8]) -> bool {
+fn remove(context: &mut RequestContext, key: &[u8]) -> bool {
     /// Magic byte and opcode of `delete`.
     const DELETE: [u8; 2] = [binary::MAGIC, 0x04];
     let Ok(len) = u16::try_from(key.len()) else { return false };
     let head = [&DELETE[..], &len.to_be_bytes(), &[0; 4], &u32::from(len).to_be_bytes(), &[0; 12]].concat();
-    let elsewhere = one(site, key, &[&head, key].concat(), true);
-    if elsewhere && let Some(request) = site.client.forwarded.last_mut() {
+    let elsewhere = one(context, key, &[&head, key].concat(), true);
+    if elsewhere && let Some(request) = context.client.forwarded.last_mut() {
         (request.is_silent, request.is_counted) = (true, false);
     }
     elsewhere
 }
 
 /// Forwards a `get` of the keys after the first `answered` ones.
-fn several(site: &mut Site, keys: Tokens, answered: usize, verb: String, raw: &[u8]) -> bool {
-    let map = site.state.cluster.map();
+fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: String, raw: &[u8]) -> bool {
+    let map = context.state.cluster.map();
     let mut by_node: Vec<(NodeId, u8, Vec<u8>, Vec<usize>)> = Vec::new();
     let (mut count, mut all_here) = (0, true);
     for key in keys.skip(answered) {
-        let partition = site.state.keyspace.partition_of(site.client.db, key);
-        all_here &= is_served(site, partition);
+        let partition = context.state.keyspace.partition_of(context.client.db, key);
+        all_here &= is_served(context, partition);
         let node = map.primary(partition).unwrap_or_default();
         let at = by_node.iter().position(|(other, ..)| *other == node).unwrap_or_else(|| {
             by_node.push((node, partition, verb.clone().into_bytes(), Vec::new()));
@@ -155,20 +157,20 @@ fn several(site: &mut Site, keys: Tokens, answered: usize, verb: String, raw: &[
         })
         .collect();
     let merge = if is_one { Merge::Only } else { Merge::Items };
-    push(site, parts, merge);
+    push(context, parts, merge);
     true
 }
 
 /// Sends `flush_all` to every node, which deletes the items of its partitions immediately or after the delay.
-fn flush_all(site: &mut Site, delay: i64, raw: &[u8]) -> bool {
-    let parts = if super::admin::flush_ms(delay, site.clock.unix_ms).is_none() {
-        let shares = by_primary(PartitionSet::ALL, &site.state.cluster.map());
+fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8]) -> bool {
+    let parts = if super::admin::flush_ms(delay, context.clock.unix_ms).is_none() {
+        let shares = by_primary(PartitionSet::ALL, &context.state.cluster.map());
         shares.into_values().map(|share| part(Target::Partitions(share), raw, false)).collect()
     } else {
-        let nodes = site.state.cluster.serving_nodes();
+        let nodes = context.state.cluster.serving_nodes();
         nodes.into_iter().map(|node| part(Target::Node(node), raw, false)).collect()
     };
-    push(site, parts, Merge::Same);
+    push(context, parts, Merge::Same);
     true
 }
 
@@ -177,9 +179,9 @@ pub(super) fn part(target: Target, raw: &[u8], is_repeatable: bool) -> Part {
     Part { target, requests, form: Form::Memcached, is_repeatable, is_recorded: false, places: Vec::new() }
 }
 
-fn push(site: &mut Site, parts: Parts, merge: Merge) {
-    let (mark, db) = (site.out.mark(), site.client.db);
-    site.client.is_owed |= owes(&site.state.cluster, &parts);
-    let caller = Caller { client: site.client.shared.id, ..Caller::default() };
-    site.client.forwarded.push(Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller));
+fn push(context: &mut RequestContext, parts: Parts, merge: Merge) {
+    let (mark, db) = (context.out.mark(), context.client.db);
+    context.client.is_owed |= owes(&context.state.cluster, &parts);
+    let caller = Caller { client: context.client.shared.id, ..Caller::default() };
+    context.client.forwarded.push(Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller));
 }

@@ -3,13 +3,14 @@
 //! All functions except [`store`] require that the partition has been entered.
 
 use super::on_key;
-use crate::command::engine::call::{Flow, Site, make_room};
-use crate::command::keys::{Keys, Longs, text};
 use crate::config::{id, notify};
+use crate::engine::call::{Flow, RequestContext, make_room};
+use crate::engine::keys::{Keys, Longs, text};
+use crate::state::State;
+use crate::state::keyspace::evict;
 use crate::state::memcache::watchers::Topic;
 use crate::state::memcache::{Count, PrefixCounts};
 use crate::state::stats::WorkerStats;
-use crate::state::{State, evict};
 use crate::store::entry::{Entry, Extras, Mark, Marks, Payload, ValueRef};
 use shoal_protocol::memcache::{Fault, Limits, Verb, expires_at};
 use shoal_protocol::resp::Output;
@@ -92,12 +93,12 @@ pub(super) fn expiry_ms(exptime: i64, now_ms: i64) -> Option<i64> {
 }
 
 /// The limits of a client's next request.
-pub fn limits(site: &Site) -> Limits {
-    if !site.client.is_free() && site.client.needs_login() {
+pub fn limits(context: &RequestContext) -> Limits {
+    if !context.client.is_free() && context.client.needs_login() {
         // Room for a user and a password, but not for strangers to fill the memory.
         return Limits { max_item: 16 << 10, max_line: 2048 };
     }
-    configured_limits(site.state)
+    configured_limits(context.state)
 }
 
 pub(super) fn configured_limits(state: &State) -> Limits {
@@ -181,19 +182,19 @@ pub(super) fn note_miss(keys: &Keys, key: &[u8], expired_before: u64) {
 /// Stores an item, and writes the reply with `answer`. Does nothing if its partition is locked.
 #[inline]
 pub(super) fn store(
-    site: &mut Site,
+    context: &mut RequestContext,
     key: &[u8],
     storing: &Storing,
     answer: impl FnOnce(&mut Output, Result<&Stored, Fault>),
 ) -> Flow {
-    if evict::is_over(site.state) && !make_room(site) {
-        return store_nothing(site, key, storing, |out| answer(out, Err(Fault::OutOfMemory)));
+    if evict::is_over(context.state) && !make_room(context) {
+        return store_nothing(context, key, storing, |out| answer(out, Err(Fault::OutOfMemory)));
     }
-    let Some(longs) = Longs::copy(&site.state.keyspace, key, storing.data.len(), [storing.data]) else {
+    let Some(longs) = Longs::copy(&context.state.keyspace, key, storing.data.len(), [storing.data]) else {
         return Flow::Contended;
     };
     let (mut status, mut len) = ("error", storing.data.len());
-    let flow = on_key(site, key, |keys, out| {
+    let flow = on_key(context, key, |keys, out| {
         keys.bring(longs);
         keys.stats().memcache.add(Count::CmdSet);
         note_prefix(keys, key, |counts| counts.set += 1);
@@ -206,8 +207,8 @@ pub(super) fn store(
         }
         answer(out, stored.as_ref().map_err(|fault| *fault));
     });
-    if flow == Flow::Next && site.state.memcache.watchers.want(Topic::Mutations) {
-        tell_stored(site, key, storing, status, len);
+    if flow == Flow::Next && context.state.memcache.watchers.want(Topic::Mutations) {
+        tell_stored(context, key, storing, status, len);
     }
     flow
 }
@@ -215,9 +216,14 @@ pub(super) fn store(
 /// Refuses to store an item, as memory is used up. Deletes the old item, so that the client does not mistake its value
 /// for the new one.
 #[cold]
-fn store_nothing(site: &mut Site, key: &[u8], storing: &Storing, answer: impl FnOnce(&mut Output)) -> Flow {
+fn store_nothing(
+    context: &mut RequestContext,
+    key: &[u8],
+    storing: &Storing,
+    answer: impl FnOnce(&mut Output),
+) -> Flow {
     if storing.verb == Verb::Set && storing.compare.is_none() {
-        let flow = on_key(site, key, |keys, out| {
+        let flow = on_key(context, key, |keys, out| {
             discard(keys, key);
             answer(out);
         });
@@ -225,16 +231,16 @@ fn store_nothing(site: &mut Site, key: &[u8], storing: &Storing, answer: impl Fn
             return flow;
         }
     } else {
-        answer(site.out);
+        answer(context.out);
     }
-    site.stats.memcache.add(Count::StoreNoMemory);
-    tell_stored(site, key, storing, "no_memory", storing.data.len());
+    context.stats.memcache.add(Count::StoreNoMemory);
+    tell_stored(context, key, storing, "no_memory", storing.data.len());
     Flow::Next
 }
 
 /// Reports the result of a storage request, after which the value has `len` bytes, to clients that use `watch`.
 #[cold]
-fn tell_stored(site: &Site, key: &[u8], storing: &Storing, status: &str, len: usize) {
+fn tell_stored(context: &RequestContext, key: &[u8], storing: &Storing, status: &str, len: usize) {
     let verb = match storing.verb {
         _ if storing.compare.is_some() => "cas",
         Verb::Set => "set",
@@ -243,9 +249,9 @@ fn tell_stored(site: &Site, key: &[u8], storing: &Storing, status: &str, len: us
         Verb::Append => "append",
         Verb::Prepend => "prepend",
     };
-    let now_ms = site.clock.unix_ms;
+    let now_ms = context.clock.unix_ms;
     let ttl_s = expiry_ms(storing.exptime, now_ms).map_or(0, |at_ms| (at_ms - now_ms).max(0) / 1000);
-    let (watchers, client) = (&site.state.memcache.watchers, &site.client.shared);
+    let (watchers, client) = (&context.state.memcache.watchers, &context.client.shared);
     watchers.stored(client, key, verb, status, ttl_s, len);
 }
 

@@ -9,11 +9,11 @@
 
 use super::item::{self, Outcome, Storing, Uncounted, Version};
 use super::on_key;
-use crate::command::engine::call::{Flow, Site, make_room};
-use crate::command::keys::{Keys, text};
 use crate::config::notify;
-use crate::state::access::AccessClock;
-use crate::state::evict;
+use crate::engine::call::{Flow, RequestContext, make_room};
+use crate::engine::keys::{Keys, text};
+use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::evict;
 use crate::state::memcache::Count;
 use crate::store::entry::{Entry, Extras, Mark, Payload, ValueRef};
 use shoal_protocol::memcache::write::{self, Code, ItemInfo, MetaLine};
@@ -46,12 +46,12 @@ fn ttl_s(expires_at: Option<i64>, now_ms: i64) -> Option<u64> {
 
 /// `mg <key> <flags>*`
 #[inline]
-pub(super) fn get(site: &mut Site, meta: &Meta) -> Flow {
+pub(super) fn get(context: &mut RequestContext, meta: &Meta) -> Flow {
     let mut scratch = KeyScratch::default();
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
-    let has_room = has_room(site, meta);
-    on_key(site, key, |keys, out| match get_here(keys, out, key, meta, has_room) {
+    let has_room = has_room(context, meta);
+    on_key(context, key, |keys, out| match get_here(keys, out, key, meta, has_room) {
         // As in a `get` of several keys, a value of the wrong type is reported as a miss.
         Err(Fault::WrongType) if meta.quiet() => {}
         result => end(out, result),
@@ -60,8 +60,8 @@ pub(super) fn get(site: &mut Site, meta: &Meta) -> Flow {
 
 /// Whether there is enough memory to create an item on a miss; always true if none is to be created.
 #[inline]
-fn has_room(site: &mut Site, meta: &Meta) -> bool {
-    !meta.has(b'N') || !evict::is_over(site.state) || make_room(site)
+fn has_room(context: &mut RequestContext, meta: &Meta) -> bool {
+    !meta.has(b'N') || !evict::is_over(context.state) || make_room(context)
 }
 
 fn get_here(keys: &mut Keys, out: &mut Output, key: &[u8], meta: &Meta, has_room: bool) -> Result<(), Fault> {
@@ -158,7 +158,7 @@ fn answer_hit(
 
 /// `ms <key> <datalen> <flags>*`
 #[inline]
-pub(super) fn set(site: &mut Site, meta: &Meta, verb: Verb, data: &[u8]) -> Flow {
+pub(super) fn set(context: &mut RequestContext, meta: &Meta, verb: Verb, data: &[u8]) -> Flow {
     let mut scratch = KeyScratch::default();
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
@@ -178,7 +178,7 @@ pub(super) fn set(site: &mut Site, meta: &Meta, verb: Verb, data: &[u8]) -> Flow
         invalidate: meta.has(b'I'),
         vivify: vivify.is_some(),
     };
-    item::store(site, key, &storing, |out, stored| {
+    item::store(context, key, &storing, |out, stored| {
         let stored = match stored {
             Ok(stored) => stored,
             Err(fault) => return out.raw(fault.line()),
@@ -203,11 +203,11 @@ pub(super) fn set(site: &mut Site, meta: &Meta, verb: Verb, data: &[u8]) -> Flow
 }
 
 /// `md <key> <flags>*`
-pub(super) fn delete(site: &mut Site, meta: &Meta) -> Flow {
+pub(super) fn delete(context: &mut RequestContext, meta: &Meta) -> Flow {
     let mut scratch = KeyScratch::default();
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
-    on_key(site, key, |keys, out| {
+    on_key(context, key, |keys, out| {
         let code = delete_here(keys, key, meta);
         if !(code == Code::Hd && meta.quiet()) {
             let mut line = MetaLine::new(out, code);
@@ -261,12 +261,12 @@ fn delete_here(keys: &mut Keys, key: &[u8], meta: &Meta) -> Code {
 }
 
 /// `ma <key> <flags>*`
-pub(super) fn arith(site: &mut Site, meta: &Meta, decr: bool) -> Flow {
+pub(super) fn arith(context: &mut RequestContext, meta: &Meta, decr: bool) -> Flow {
     let mut scratch = KeyScratch::default();
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
-    let has_room = has_room(site, meta);
-    on_key(site, key, |keys, out| {
+    let has_room = has_room(context, meta);
+    on_key(context, key, |keys, out| {
         let result = arith_here(keys, out, key, meta, decr, has_room);
         end(out, result);
     })
@@ -337,10 +337,10 @@ fn arith_here(
 }
 
 /// `me <key> [b]`
-pub(super) fn debug(site: &mut Site, wire: &WireKey) -> Flow {
+pub(super) fn debug(context: &mut RequestContext, wire: &WireKey) -> Flow {
     let mut scratch = KeyScratch::default();
     let key = wire.decode(&mut scratch);
-    on_key(site, key, |keys, out| {
+    on_key(context, key, |keys, out| {
         item::shown_version(keys, key);
         // memcached counts only this one of the meta commands.
         keys.stats().memcache.add(Count::CmdMeta);

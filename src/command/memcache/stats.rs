@@ -4,8 +4,8 @@
 //! of subsystems that do not exist are 0.
 
 use super::{MEMCACHED_VERSION, Progress, dump};
-use crate::command::engine::call::{Flow, Site};
 use crate::config::id;
+use crate::engine::call::{Flow, RequestContext};
 use crate::memory;
 use crate::process::{self, CpuOf};
 use crate::state::State;
@@ -61,50 +61,55 @@ impl Form {
 const STAT: u8 = 0x10;
 
 /// `stats [reset|settings|items|slabs|sizes|conns|detail ..]`. Some are available only in the text protocol.
-pub(super) fn stats(site: &mut Site, form: Form, mut words: Tokens, progress: &mut Progress) -> Flow {
+pub(super) fn stats(
+    context: &mut RequestContext,
+    form: Form,
+    mut words: Tokens,
+    progress: &mut Progress,
+) -> Flow {
     let (word, is_text) = (words.next(), matches!(form, Form::Text));
     match word {
-        None => general(site, form),
-        Some(b"settings") => settings(site, form),
-        Some(b"items") => items(site, form),
-        Some(b"slabs") => slabs(site, form),
-        Some(b"sizes") => return dump::sizes(site, form, progress),
-        Some(b"sizes_enable") => form.stat(site.out, "sizes_status", "enabled"),
-        Some(b"sizes_disable") => form.stat(site.out, "sizes_status", "disabled"),
-        Some(b"conns") if is_text => conns(site, form),
+        None => general(context, form),
+        Some(b"settings") => settings(context, form),
+        Some(b"items") => items(context, form),
+        Some(b"slabs") => slabs(context, form),
+        Some(b"sizes") => return dump::sizes(context, form, progress),
+        Some(b"sizes_enable") => form.stat(context.out, "sizes_status", "enabled"),
+        Some(b"sizes_disable") => form.stat(context.out, "sizes_status", "disabled"),
+        Some(b"conns") if is_text => conns(context, form),
         Some(b"extstore") if is_text => {}
-        Some(b"cachedump") if is_text => return cachedump(site, words, progress),
+        Some(b"cachedump") if is_text => return cachedump(context, words, progress),
         Some(b"reset") => {
-            site.state.stats.reset_memcache();
-            site.state.memcache.prefixes.reset();
-            form.end(site.out, write::RESET);
+            context.state.stats.reset_memcache();
+            context.state.memcache.prefixes.reset();
+            form.end(context.out, write::RESET);
             return Flow::Next;
         }
         Some(b"detail") => {
-            detail(site, form, words.next());
+            detail(context, form, words.next());
             return Flow::Next;
         }
         Some(_) => {
-            form.refuse(site.out, Fault::Unknown);
+            form.refuse(context.out, Fault::Unknown);
             return Flow::Next;
         }
     }
-    form.end(site.out, write::END);
+    form.end(context.out, write::END);
     Flow::Next
 }
 
 /// `stats cachedump <class> <limit>`. A limit of 0 means none.
-fn cachedump(site: &mut Site, mut words: Tokens, progress: &mut Progress) -> Flow {
+fn cachedump(context: &mut RequestContext, mut words: Tokens, progress: &mut Progress) -> Flow {
     let (Some(class), Some(limit)) = (words.next(), words.next()) else {
-        site.out.raw(Fault::BadCommandLine.line());
+        context.out.raw(Fault::BadCommandLine.line());
         return Flow::Next;
     };
     let number = |word: &[u8]| std::str::from_utf8(word).ok()?.parse::<usize>().ok();
     match (number(class), number(limit)) {
-        (Some(1), Some(limit)) => return dump::items(site, limit, progress),
-        (Some(..SLAB_CLASSES), Some(_)) => site.out.raw(write::END),
-        (Some(_), Some(_)) => site.out.raw(Fault::IllegalSlabId.line()),
-        _ => site.out.raw(Fault::BadFormat.line()),
+        (Some(1), Some(limit)) => return dump::items(context, limit, progress),
+        (Some(..SLAB_CLASSES), Some(_)) => context.out.raw(write::END),
+        (Some(_), Some(_)) => context.out.raw(Fault::IllegalSlabId.line()),
+        _ => context.out.raw(Fault::BadFormat.line()),
     }
     Flow::Next
 }
@@ -164,16 +169,16 @@ fn workers(state: &State) -> usize {
     state.config.workers()
 }
 
-fn general(site: &mut Site, form: Form) {
-    let state = site.state;
-    let items = state.keyspace.len(site.client.db);
+fn general(context: &mut RequestContext, form: Form) {
+    let state = context.state;
+    let items = state.keyspace.len(context.client.db);
     let (system, user) = process::cpu_times(CpuOf::Process);
     let seconds = |time: std::time::Duration| format!("{}.{:06}", time.as_secs(), time.subsec_micros());
     memory::report();
-    let mut w = Writer { state, out: site.out, form };
+    let mut w = Writer { state, out: context.out, form };
     w.number("pid", std::process::id());
     w.number("uptime", state.started.elapsed().as_secs());
-    w.number("time", site.clock.unix_ms / 1000);
+    w.number("time", context.clock.unix_ms / 1000);
     w.text("version", MEMCACHED_VERSION);
     w.text("shoal_version", env!("CARGO_PKG_VERSION"));
     w.number("pointer_size", usize::BITS);
@@ -241,7 +246,7 @@ fn general(site: &mut Site, form: Form) {
     if state.config.int(id::MEMCACHED_TLS_PORT) != 0 {
         let age_s = match state.memcache.certificates_ms.load(Ordering::Relaxed) {
             0 => state.started.elapsed().as_secs(),
-            read_ms => (site.clock.unix_ms - read_ms).max(0) as u64 / 1000,
+            read_ms => (context.clock.unix_ms - read_ms).max(0) as u64 / 1000,
         };
         w.number("time_since_server_cert_refresh", age_s);
     }
@@ -250,11 +255,11 @@ fn general(site: &mut Site, form: Form) {
     }
 }
 
-fn settings(site: &mut Site, form: Form) {
-    let state = site.state;
+fn settings(context: &mut RequestContext, form: Form) {
+    let state = context.state;
     let config = &state.config;
     let addresses: Vec<String> = config.bind_addresses().into_iter().map(|bind| bind.address).collect();
-    let mut w = Writer { state, out: site.out, form };
+    let mut w = Writer { state, out: context.out, form };
     w.number("maxbytes", limit_bytes(state));
     w.number("maxconns", config.size(id::MAXCLIENTS));
     w.number("tcpport", config.int(id::MEMCACHED_PORT));
@@ -303,14 +308,14 @@ fn settings(site: &mut Site, form: Form) {
     w.zeros("", &["temporary_ttl", "watcher_logbuf_size", "worker_logbuf_size", "read_buf_mem_limit"]);
 }
 
-fn items(site: &mut Site, form: Form) {
-    let state = site.state;
-    let items = state.keyspace.len(site.client.db);
+fn items(context: &mut RequestContext, form: Form) {
+    let state = context.state;
+    let items = state.keyspace.len(context.client.db);
     if items == 0 {
         return;
     }
     memory::report();
-    let mut w = Writer { state, out: site.out, form };
+    let mut w = Writer { state, out: context.out, form };
     w.number("items:1:number", items);
     w.zeros(
         "items:1:",
@@ -329,12 +334,12 @@ fn items(site: &mut Site, form: Form) {
     w.zeros("items:1:", &["hits_to_hot", "hits_to_warm", "hits_to_cold", "hits_to_temp"]);
 }
 
-fn slabs(site: &mut Site, form: Form) {
-    let state = site.state;
-    let items = state.keyspace.len(site.client.db);
+fn slabs(context: &mut RequestContext, form: Form) {
+    let state = context.state;
+    let items = state.keyspace.len(context.client.db);
     memory::report();
     let used = memory::used();
-    let mut w = Writer { state, out: site.out, form };
+    let mut w = Writer { state, out: context.out, form };
     // A class that has been used remains listed.
     let is_active = items > 0 || state.stats.sum(|worker| worker.memcache.of(Count::TotalItems)) > 0;
     if is_active {
@@ -360,10 +365,10 @@ fn slabs(site: &mut Site, form: Form) {
 }
 
 /// Lists the sockets on which this protocol is served, then all connections.
-fn conns(site: &mut Site, form: Form) {
-    let state = site.state;
-    let (own, now_ms) = (site.client.shared.id, site.clock.unix_ms);
-    let mut w = Writer { state, out: site.out, form };
+fn conns(context: &mut RequestContext, form: Form) {
+    let state = context.state;
+    let (own, now_ms) = (context.client.shared.id, context.clock.unix_ms);
+    let mut w = Writer { state, out: context.out, form };
     for (fd, listener) in state.memcache.listeners.lock().iter() {
         w.text(&format!("{fd}:addr"), &listener.address);
         w.text(&format!("{fd}:state"), "conn_listening");
@@ -392,8 +397,8 @@ fn conns(site: &mut Site, form: Form) {
 }
 
 /// `stats detail on|off|dump`
-fn detail(site: &mut Site, form: Form, word: Option<&[u8]>) {
-    let prefixes = &site.state.memcache.prefixes;
+fn detail(context: &mut RequestContext, form: Form, word: Option<&[u8]>) {
+    let prefixes = &context.state.memcache.prefixes;
     match word {
         Some(b"on") => prefixes.switch(true),
         Some(b"off") => prefixes.switch(false),
@@ -407,11 +412,11 @@ fn detail(site: &mut Site, form: Form, word: Option<&[u8]>) {
             }
             text.extend_from_slice(write::END);
             if let Form::Binary(_) = form {
-                form.stat(site.out, "detailed", &text);
+                form.stat(context.out, "detailed", &text);
             }
-            return form.end(site.out, &text);
+            return form.end(context.out, &text);
         }
-        _ => return form.refuse(site.out, Fault::DetailUsage),
+        _ => return form.refuse(context.out, Fault::DetailUsage),
     }
-    form.end(site.out, write::OK);
+    form.end(context.out, write::OK);
 }

@@ -1,33 +1,33 @@
 //! Lists the replies to memcached requests that are not confirmed yet: see `engine/unconfirmed.rs`.
 
 use super::{Progress, item};
-use crate::command::engine::call::{Flow, Site};
-use crate::command::engine::footprint::Footprint;
-use crate::command::engine::forward::{Form, Part, Target};
-use crate::command::engine::unconfirmed::Before;
+use crate::engine::call::{Flow, RequestContext};
+use crate::engine::footprint::Footprint;
+use crate::engine::route::{Form, Part, Target};
+use crate::engine::unconfirmed::Before;
 use crate::state::State;
 use shoal_protocol::memcache::binary::{self, Frame};
 use shoal_protocol::memcache::{KeyScratch, Request, RequestParser};
 
 /// Has `run` run or continue a request of the text protocol on this node, and lists its reply if necessary.
 pub(super) fn text(
-    site: &mut Site,
+    context: &mut RequestContext,
     request: &Request,
     raw: &[u8],
     progress: &mut Progress,
-    run: impl FnOnce(&mut Site, &mut Progress) -> Flow,
+    run: impl FnOnce(&mut RequestContext, &mut Progress) -> Flow,
 ) -> Flow {
-    let (before, skipped) = (Before::new(site), progress.answered());
-    let flow = run(site, progress);
+    let (before, skipped) = (Before::new(context), progress.answered());
+    let flow = run(context, progress);
     let is_partial = flow != Flow::Next;
-    if !before.has_run_here(site) {
-        before.end(site);
+    if !before.has_run_here(context) {
+        before.end(context);
     } else if super::writes(request) {
-        before.changed(site, request.noreply(), is_partial, |all| footprints(request, all));
-    } else if !before.is_doubtful(site, false) {
-        before.end(site);
+        before.changed(context, request.noreply(), is_partial, |all| footprints(request, all));
+    } else if !before.is_doubtful(context, false) {
+        before.end(context);
     } else {
-        before.read(site, Form::Memcached, is_partial, |out| match *request {
+        before.read(context, Form::Memcached, is_partial, |out| match *request {
             Request::Get { keys, with_cas } if skipped > 0 || is_partial => {
                 out.extend_from_slice(if with_cas { b"gets" } else { b"get" });
                 let end = if is_partial { progress.answered() } else { usize::MAX };
@@ -45,21 +45,21 @@ pub(super) fn text(
 
 /// Like [`text`], for the binary protocol.
 pub(super) fn binary(
-    site: &mut Site,
+    context: &mut RequestContext,
     frame: &Frame,
     raw: &[u8],
-    run: impl FnOnce(&mut Site) -> Flow,
+    run: impl FnOnce(&mut RequestContext) -> Flow,
 ) -> Flow {
-    let before = Before::new(site);
-    let flow = run(site);
-    if !before.has_run_here(site) {
-        before.end(site);
+    let before = Before::new(context);
+    let flow = run(context);
+    if !before.has_run_here(context) {
+        before.end(context);
     } else if super::binary::writes(&frame.request) {
-        before.changed(site, false, false, |all| all.push(binary_footprint(frame)));
-    } else if before.is_doubtful(site, false) {
-        before.read(site, Form::Memcached, false, |out| out.extend_from_slice(raw));
+        before.changed(context, false, false, |all| all.push(binary_footprint(frame)));
+    } else if before.is_doubtful(context, false) {
+        before.read(context, Form::Memcached, false, |out| out.extend_from_slice(raw));
     } else {
-        before.end(site);
+        before.end(context);
     }
     flow
 }

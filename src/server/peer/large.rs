@@ -2,9 +2,9 @@
 
 use super::Peer;
 use crate::cluster::link::{Frame, Sender};
-use crate::server::forward;
-use crate::server::request_header::{Kind, RequestHeader};
-use crate::server::staging::{self, Prepared};
+use crate::replication::staging::{self, Prepared};
+use crate::routing;
+use crate::routing::header::{Kind, RequestHeader};
 use crate::state::State;
 use bytes::{Buf, Bytes};
 use shoal_protocol::resp::{Output, RequestParser};
@@ -34,7 +34,7 @@ pub(super) async fn take(peer: Rc<RefCell<Peer>>, sender: Sender, frame: Frame) 
     if sender.closed().is_none() {
         let payload = Bytes::from_owner(Request { payload: frame.payload, _staged: staged });
         Peer::take(&peer, &sender, Frame { payload, ..frame });
-        peer.borrow_mut().settle(&sender);
+        peer.borrow_mut().end_batch(&sender);
     }
 }
 
@@ -45,7 +45,7 @@ fn arguments<'p>(state: &State, payload: &'p [u8]) -> Vec<(u8, &'p [u8])> {
     if header.kind == Kind::Memcached {
         return Vec::from_iter(staging::of_memcached(sharding, db, rest));
     }
-    let (mut parser, limits, mut found) = (RequestParser::new(), forward::limits(state), Vec::new());
+    let (mut parser, limits, mut found) = (RequestParser::new(), routing::limits(state), Vec::new());
     while let Ok(Some(parsed)) = parser.parse(rest, &limits) {
         for (partition, arg) in staging::of_request(sharding, db, parser.args(rest)) {
             // The same bytes, without the borrow of the parser.

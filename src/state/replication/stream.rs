@@ -1,7 +1,7 @@
 //! The stream of records from one node to another, and what has been acknowledged of it.
 
-use super::super::recent::{EntryId, LogEntry};
-use super::super::staging;
+use super::recent::{EntryId, LogEntry};
+use super::staging;
 use crate::cluster::metadata::NodeId;
 use atomic_waker::AtomicWaker;
 use bytes::Bytes;
@@ -122,9 +122,9 @@ pub struct ReplicationStream {
     pub number: u64,
     queue: Mutex<Queue>,
     acked: AtomicU64,
-    /// The position up to which enough keepers have all entries: see [`hints`](super::hints).
+    /// The position up to which enough hint holders have all entries: see [`hints`](super::hints).
     kept: AtomicU64,
-    /// The position up to which keepers cannot stand in for the node.
+    /// The position up to which hint holders cannot stand in for the node.
     required: AtomicU64,
     /// The version of the protocol that the node speaks; 0 until it is connected.
     version: AtomicU16,
@@ -239,7 +239,7 @@ impl ReplicationStream {
         queue.appended += 1;
         let position = queue.appended;
         if staging::refers(effects) && matches!(record, Record::Entry(_)) {
-            // Under the lock, so that keepers are sent nothing from behind this entry before.
+            // Under the lock, so that hint holders are sent nothing from behind this entry before.
             self.require(position);
         }
         if effects.len() > LARGE_RECORD_BYTES {
@@ -300,12 +300,12 @@ impl ReplicationStream {
     }
 
     /// Records that an argument of so many `bytes` is being staged. An entry that refers to it takes as long as a large one.
-    pub(in crate::state) fn begin_staging(&self, bytes: usize) {
+    pub(crate) fn begin_staging(&self, bytes: usize) {
         self.queue.lock().staging += bytes;
     }
 
     /// Records that no further entries refer to that argument.
-    pub(in crate::state) fn end_staging(&self, bytes: usize) {
+    pub(crate) fn end_staging(&self, bytes: usize) {
         let mut queue = self.queue.lock();
         let end = queue.appended;
         queue.staging -= bytes;
@@ -318,7 +318,7 @@ impl ReplicationStream {
     }
 
     /// How often [`ReplicationStream::note_turn`] was called.
-    pub(in crate::state) fn turns(&self) -> u64 {
+    pub(crate) fn turns(&self) -> u64 {
         self.turns.load(Ordering::Relaxed)
     }
 
@@ -342,7 +342,7 @@ impl ReplicationStream {
         self.wake(|at| self.is_safe(at));
     }
 
-    /// Whether the record at `position` outlives this node: the replica has applied it, or enough keepers have it.
+    /// Whether the record at `position` outlives this node: the replica has applied it, or enough hint holders have it.
     #[inline]
     pub fn is_safe(&self, position: u64) -> bool {
         self.has(position) || self.kept() >= position && self.has(self.required.load(Ordering::Acquire))
@@ -353,18 +353,18 @@ impl ReplicationStream {
         self.has(self.kept()) && self.has(self.required.load(Ordering::Acquire))
     }
 
-    /// The position up to which enough keepers have all entries.
+    /// The position up to which enough hint holders have all entries.
     pub fn kept(&self) -> u64 {
         self.kept.load(Ordering::Acquire)
     }
 
-    /// Records that enough keepers have all entries up to `position`.
+    /// Records that enough hint holders have all entries up to `position`.
     pub fn keep(&self, position: u64) {
         self.kept.fetch_max(position, Ordering::AcqRel);
         self.wake(|at| at <= position);
     }
 
-    /// Makes what keepers have count for nothing until the node itself has the record at `position`.
+    /// Makes what hint holders have count for nothing until the node itself has the record at `position`.
     pub(super) fn require(&self, position: u64) {
         self.required.fetch_max(position, Ordering::AcqRel);
     }
@@ -413,7 +413,7 @@ impl ReplicationStream {
     }
 
     /// Forgets that a task waits for acknowledgements.
-    pub(in crate::state) fn stop_waking(&self, task: &Waker) {
+    pub(crate) fn stop_waking(&self, task: &Waker) {
         self.waiters.lock().retain(|(_, waker)| !waker.will_wake(task));
     }
 

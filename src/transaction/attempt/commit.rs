@@ -8,8 +8,8 @@
 
 use super::{Abort, Attempt, Member};
 use crate::cluster::metadata::NodeId;
-use crate::state::partition::PartitionSet;
-use crate::state::two_phase::{Answer, Ask, End, FORGET_DELAY_NS, TransactionId};
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::transaction::{Answer, Ask, End, FORGET_DELAY_NS, TransactionId};
 use crate::transaction::{ANSWER_TIMEOUT, Net, RETRY_DELAY, ask, ask_primary, join_all, within};
 use std::rc::Rc;
 use std::time::Duration;

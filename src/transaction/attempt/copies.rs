@@ -2,17 +2,18 @@
 //! copies of its keys, and has the changes applied to the real ones.
 
 use super::{Abort, Attempt, Pending, Reply, Request};
-use crate::command::engine::call;
-use crate::command::engine::client::Client;
-use crate::command::engine::needs::other_database;
-use crate::command::engine::replay::Replayer;
-use crate::command::keys::{Fetched, Needed, Routed};
-use crate::command::{database, table};
+use crate::engine::call;
+use crate::engine::client::Client;
+use crate::engine::keys::{Fetched, Needed, Routed};
+use crate::engine::needs;
+use crate::engine::needs::other_database;
+use crate::engine::replay::Replayer;
+use crate::engine::table;
 use crate::state::keyspace::ScratchPartitions;
-use crate::state::partition::PartitionSet;
-use crate::state::recording;
+use crate::state::keyspace::events::recording;
+use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::Replication;
-use crate::state::two_phase::{Ask, CopiedKeys, Output, PartitionChange, Values, Wanted, Work};
+use crate::state::transaction::{Ask, CopiedKeys, Output, PartitionChange, Values, Wanted, Work};
 use crate::transaction::ask;
 use shoal_protocol::resp;
 use std::collections::BTreeMap;
@@ -35,7 +36,7 @@ impl Attempt {
         let (command, args) = (request.row.command, request.args);
         let mut needed = Needed::default();
         if table::is_whole(command) {
-            needed.patterns.push(database::told_of(command, args).unwrap_or(b"*").into());
+            needed.patterns.push(needs::key_pattern(command, args).unwrap_or(b"*").into());
         }
         for spec in command.keys {
             // If the arguments do not fit the specification, the command itself refuses them.
@@ -128,11 +129,11 @@ impl Attempt {
         client.user = Arc::clone(&self.origin.user);
         (client.db, client.in_script, client.waiting) = (request.db, request.in_script, request.waiting);
         let mut out = resp::Output::new(request.proto);
-        let ((held, fetched), events) = worker.with_site(&mut client, &mut out, |site| {
-            let mut keys = site.keys(scratch.enter(), Routed::new()).copied(Fetched::new(needed));
+        let ((held, fetched), events) = worker.with_site(&mut client, &mut out, |context| {
+            let mut keys = context.keys(scratch.enter(), Routed::new()).copied(Fetched::new(needed));
             keys.set_time(self.now_ms);
             recording(|| {
-                let _written = call::execute(site, request.row, request.args, &mut keys);
+                let _written = call::execute(context, request.row, request.args, &mut keys);
                 keys.into_copies()
             })
         });

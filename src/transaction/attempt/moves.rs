@@ -3,10 +3,11 @@
 //! at the keys, and then send plain commands.
 
 use super::{Abort, Attempt, Pending, Request};
-use crate::command::parse::is;
-use crate::command::{Group, error, flag};
-use crate::state::partition::PartitionSet;
-use crate::state::two_phase::Expect;
+use crate::engine::command::{Group, flag};
+use crate::engine::error;
+use crate::engine::parse::is;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::transaction::Expect;
 use crate::text::number::parse_f64;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 use std::ops::Range;

@@ -6,13 +6,15 @@
 
 use super::{Abort, Attempt, Shares, Slot};
 use crate::cluster::metadata::NodeId;
-use crate::command::engine::client::Waiting;
-use crate::command::engine::merge::{self, Scanned};
-use crate::command::engine::needs::reach;
-use crate::command::table::{self, Row};
-use crate::command::{Merge, Spread, database, flag, scan};
-use crate::state::partition::{PartitionSet, partition_of};
-use crate::state::two_phase::{Call, Expect, Output, Work};
+use crate::engine::client::Waiting;
+use crate::engine::command::{Merge, Spread, flag};
+use crate::engine::merge::{self, Scanned};
+use crate::engine::needs;
+use crate::engine::needs::reach;
+use crate::engine::scan;
+use crate::engine::table::{self, Row};
+use crate::state::keyspace::partition::{PartitionSet, partition_of};
+use crate::state::transaction::{Call, Expect, Output, Work};
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 
 /// A command of a transaction.
@@ -85,7 +87,7 @@ impl Attempt {
         let is_open =
             self.sharding.home(request.db).is_none() && command.keys.iter().any(|spec| spec.is_open(args));
         let is_old = shares.iter().any(|(node, _)| self.nodes[node].mirror.is_some());
-        if is_old || is_open || database::moves_keys(self.sharding, command, args) {
+        if is_old || is_open || needs::moves_keys(self.sharding, command, args) {
             return self.run_on_copies(request).await;
         }
         match (command.spread, &*shares) {

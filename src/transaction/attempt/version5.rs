@@ -4,8 +4,8 @@
 //! its keys run on copies, and their changes are kept here meanwhile and added to later copies.
 
 use crate::cluster::metadata::NodeId;
-use crate::state::partition::PartitionSet;
-use crate::state::two_phase::{
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::transaction::{
     Answer, Ask, CopiedKeys, End, Output, PartitionChange, Reserve, Step, Stepped, Values, Wanted, Work,
 };
 use crate::transaction::Net;

@@ -1,14 +1,14 @@
 //! Copies the keys of a partition for a transaction that another node runs.
 
-use crate::command::keys::matches;
-use crate::command::stream_read::part_read;
-use crate::state::access::AccessClock;
-use crate::state::effect;
-use crate::state::partition::Partition;
-use crate::state::two_phase::{CopiedKeys, Values, Wanted};
+use crate::command::stream::read::part_read;
+use crate::engine::keys::matches;
+use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::partition::Partition;
+use crate::state::replication::effect;
+use crate::state::transaction::{CopiedKeys, Values, Wanted};
 use crate::store::entry::{Entry, Payload, ValueRef};
-use crate::store::excerpt::{Part, excerpt};
 use crate::store::hasher::hash;
+use crate::store::partial::{Part, excerpt};
 use crate::store::table::Keyed;
 use crate::store::types::Limits;
 use crate::store::types::stream::Stream;

@@ -2,8 +2,8 @@
 
 use super::answer;
 use crate::cluster::metadata::NodeId;
-use crate::state::partition::PartitionSet;
-use crate::state::two_phase::{
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::transaction::{
     ASK_OUTCOME_DELAY_NS, Answer, Ask, COORDINATOR_TIMEOUT_NS, FORGET_DELAY_NS, TELL_OUTCOME_DELAY_NS,
     TransactionId,
 };

@@ -2,18 +2,19 @@
 
 use super::copy::{copy_keys, touch_keys, wanted_of};
 use super::{Participant, is_unchanged, led};
-use crate::command::engine::call::{self, Site};
-use crate::command::engine::client::Client;
-use crate::command::engine::needs::reach;
-use crate::command::engine::replay::Replayer;
-use crate::command::keys::Routed;
-use crate::command::tracking::Tracked;
-use crate::command::{dump, table};
-use crate::state::access::AccessClock;
-use crate::state::effect;
+use crate::engine::call::{self, RequestContext};
+use crate::engine::client::Client;
+use crate::engine::encoding;
+use crate::engine::keys::Routed;
+use crate::engine::needs::reach;
+use crate::engine::replay::Replayer;
+use crate::engine::table;
+use crate::engine::tracking::Tracked;
 use crate::state::keyspace::Held;
-use crate::state::partition::{DbKey, Partition, PartitionSet};
-use crate::state::two_phase::{
+use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet};
+use crate::state::replication::effect;
+use crate::state::transaction::{
     Answer, Call, CopiedKeys, End, Expect, Output, PartitionChange, Step, Stepped, TransactionId, Values,
     Wanted, Work,
 };
@@ -112,9 +113,10 @@ impl<'w> Participant<'w> {
         let mut held = step.held;
         held.extend(&step.wanted);
         let mut stepped = Stepped { waited_ns, ..Stepped::default() };
-        let done = worker.with_site(&mut client, &mut resp::Output::default(), |site| {
-            stepped.now_ms = step.now_ms.unwrap_or(site.clock.unix_ms);
-            let mut running = Running { participant: self, site, id: step.id, held, stepped: &mut stepped };
+        let done = worker.with_site(&mut client, &mut resp::Output::default(), |context| {
+            stepped.now_ms = step.now_ms.unwrap_or(context.clock.unix_ms);
+            let mut running =
+                Running { participant: self, context, id: step.id, held, stepped: &mut stepped };
             step.work.into_iter().try_for_each(|work| running.work(work))
         });
         // They count at the client's node.
@@ -187,7 +189,7 @@ impl<'w> Participant<'w> {
 /// A step that is doing its work.
 struct Running<'r, 'w, 'c> {
     participant: &'r mut Participant<'w>,
-    site: &'r mut Site<'w, 'c>,
+    context: &'r mut RequestContext<'w, 'c>,
     id: TransactionId,
     /// All partitions of this node that the transaction has reserved.
     held: PartitionSet,
@@ -238,7 +240,7 @@ impl<'w> Running<'_, 'w, '_> {
     /// Has the clients that wait for `ready` keys served once their partitions are released.
     fn defer(&self, held: &mut Held, ready: Vec<DbKey>) {
         for (db, key) in ready {
-            let number = self.site.state.keyspace.partition_of(db, &key);
+            let number = self.context.state.keyspace.partition_of(db, &key);
             if let Some((_, partition)) = held.iter_mut().find(|(other, _)| *other == number) {
                 partition.with_ledger(|ledger| ledger.defer(db, &key));
             }
@@ -246,7 +248,7 @@ impl<'w> Running<'_, 'w, '_> {
     }
 
     fn call(&mut self, call: &Call) -> Option<Option<Output>> {
-        let (state, args) = (self.site.state, call.args.as_args());
+        let (state, args) = (self.context.state, call.args.as_args());
         let row = table::find(args).ok().filter(|_| call.db < state.keyspace.databases())?;
         let mut partitions =
             reach(state.keyspace.sharding(), call.db, state.keyspace.databases(), row.command, args);
@@ -255,40 +257,41 @@ impl<'w> Running<'_, 'w, '_> {
             partitions = partitions.without(&partitions.without(&self.held));
         }
         let held = self.enter(partitions)?;
-        (self.site.client.db, self.site.client.in_script) = (call.db, call.in_script);
-        self.site.out.proto = if call.resp3 { Proto::Resp3 } else { Proto::Resp2 };
-        let mut keys = self.site.keys(held, Routed::new());
+        (self.context.client.db, self.context.client.in_script) = (call.db, call.in_script);
+        self.context.out.proto = if call.resp3 { Proto::Resp3 } else { Proto::Resp2 };
+        let mut keys = self.context.keys(held, Routed::new());
         keys.set_time(self.stepped.now_ms);
         if table::is_whole(row.command) {
             keys.cover(partitions, u64::MAX);
         }
-        let began_ns = self.site.clock.now_ns();
-        let result = keys.undoably(row.command, args, |keys| call::execute(self.site, row, args, keys));
+        let began_ns = self.context.clock.now_ns();
+        let result = keys.undoably(row.command, args, |keys| call::execute(self.context, row, args, keys));
         let (mut held, ready) = keys.into_held_and_ready();
         self.defer(&mut held, ready);
         self.leave(held);
-        self.site.clock.lap();
-        let nanos = self.site.clock.now_ns() - began_ns;
+        self.context.clock.lap();
+        let nanos = self.context.clock.now_ns() - began_ns;
         let reply = (call.expect == Expect::Reply)
-            .then(|| Output::Reply { bytes: self.site.out.take_bytes(), nanos });
+            .then(|| Output::Reply { bytes: self.context.out.take_bytes(), nanos });
         self.stepped.has_failed = match call.expect {
             Expect::Success => result.is_err(),
-            Expect::Number(number) => self.site.out.contiguous().and_then(number_in) != Some(number),
+            Expect::Number(number) => self.context.out.contiguous().and_then(number_in) != Some(number),
             Expect::Reply | Expect::Nothing => false,
         };
-        self.site.out.clear();
+        self.context.out.clear();
         (!self.stepped.has_failed).then_some(reply)
     }
 
     fn copy(&mut self, wanted: &Wanted, values: &Values, dbs: &[usize]) -> Option<CopiedKeys> {
-        let (state, mut held) = (self.site.state, self.enter(PartitionSet::from_iter([wanted.partition]))?);
+        let (state, mut held) =
+            (self.context.state, self.enter(PartitionSet::from_iter([wanted.partition]))?);
         let (partition, is_wanted) = (&mut *held[0].1, |db: usize| dbs.contains(&db));
         let keys = wanted_of(partition, wanted, is_wanted);
-        let copies = copy_keys(partition, wanted, &keys, is_wanted, values, &dump::limits(state));
+        let copies = copy_keys(partition, wanted, &keys, is_wanted, values, &encoding::limits(state));
         if !wanted.reads.no_touch {
             touch_keys(partition, wanted, AccessClock::of(&state.config), self.stepped.now_ms);
         }
-        if let Some(Tracked { tracker, .. }) = &self.site.client.tracking {
+        if let Some(Tracked { tracker, .. }) = &self.context.client.tracking {
             wanted.keys.iter().for_each(|key| state.tracking.remember(partition, key, tracker.reader()));
         }
         self.leave(held);
@@ -296,11 +299,11 @@ impl<'w> Running<'_, 'w, '_> {
     }
 
     fn apply(&mut self, number: u8, mut change: PartitionChange) -> Option<()> {
-        let (state, stats) = (self.site.state, self.site.stats);
+        let (state, stats) = (self.context.state, self.context.stats);
         let (_, partition) = self.enter(PartitionSet::from_iter([number]))?.pop()?;
         let (mut replayer, mut ready, events) =
             (Replayer::new(state), Vec::new(), std::mem::take(&mut change.events));
-        replayer.author = self.site.client.author;
+        replayer.author = self.context.client.author;
         let mut partition = replayer.change(state, stats, number, partition, &change, &mut ready)?;
         partition.uncommitted.as_mut()?.events.extend(events);
         // A replica in full sync may lack the keys that the change builds on, so it gets their new state.

@@ -5,15 +5,16 @@
 
 use super::copy::{copy_keys, touch_keys, wanted_of};
 use super::{Participant, is_out_of_memory, is_unchanged, led};
-use crate::command::dump;
-use crate::command::engine::call;
-use crate::command::engine::client::Client;
-use crate::state::access::AccessClock;
+use crate::engine::call;
+use crate::engine::client::Client;
+use crate::engine::encoding;
+use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::partition::Partition;
 use crate::state::keyspace::{Guard, Held};
-use crate::state::partition::Partition;
-use crate::state::tracking::Author;
-use crate::state::two_phase::{Answer, PartitionChange, Replies, Requests, Reserve, TransactionId, Values};
-use crate::state::{effect, unix_ms};
+use crate::state::pubsub::tracking::Author;
+use crate::state::replication::effect;
+use crate::state::transaction::{Answer, PartitionChange, Replies, Requests, Reserve, TransactionId, Values};
+use crate::state::unix_ms;
 use shoal_protocol::resp::{Output, OwnedArgs, Proto};
 
 /// Maximum bytes of keys and values sent for patterns.
@@ -74,7 +75,7 @@ impl<'w> Participant<'w> {
             .zip(wanted)
             .map(|((_, partition), wanted)| wanted_of(partition, wanted, |_| true))
             .collect();
-        let limits = dump::limits(state);
+        let limits = encoding::limits(state);
         let mut copies = Vec::with_capacity(wanted.len());
         let mut bytes = 0;
         let brings = *values != Values::Nothing;
@@ -155,7 +156,7 @@ impl<'w> Participant<'w> {
             requests.all.iter().map(|args| args.iter().map(Vec::as_slice).collect()).collect();
         let held = Held::from_iter([(number, partition)]);
         let (held, replies, ready) =
-            worker.with_site(&mut client, &mut out, |site| call::run_each(site, held, &all));
+            worker.with_site(&mut client, &mut out, |context| call::run_each(context, held, &all));
         self.ready.extend(ready);
         let partition = held.into_iter().next().expect("as many are given back");
         (partition.1, replies)

@@ -162,7 +162,7 @@ pub fn slots(node: &Server) -> std::io::Result<Vec<(Vec<String>, i64)>> {
 /// Whether `node` serves `key`.
 pub fn serves(node: &Server, key: &str) -> bool {
     let id = node.connect().line("CLUSTER MYID").expect("a reply");
-    let slot = i64::from(shoal::state::partition::slot(key.as_bytes()));
+    let slot = i64::from(shoal::state::keyspace::partition::slot(key.as_bytes()));
     let all = slots(node).expect("a map");
     let (holders, _) = all.iter().rfind(|(_, first)| *first <= slot).expect("every slot is held");
     holders.first().map(String::as_bytes) == id.text()

@@ -1,0 +1,85 @@
+//! Tells the other nodes how many keys this node's partitions have: see `state/cluster/key_counts.rs`.
+
+use crate::cluster::link::Sender;
+use crate::cluster::metadata::NodeId;
+use crate::state::State;
+use crate::state::cluster::key_counts::{Counts, PartitionCount};
+use crate::transport::data::{kind, link};
+use crate::worker::Worker;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::task::{JoinHandle, spawn_local};
+
+/// How often the keys are counted.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The first version of the protocol between nodes that has [`kind::KEY_COUNTS`].
+const SINCE_VERSION: u16 = 6;
+
+/// Sends the counts whenever they have changed, as long as the node runs.
+pub(crate) async fn run(worker: Rc<Worker>) {
+    let (state, mut counts) = (&worker.state, Counts::new());
+    // The links over which the present counts were sent.
+    let mut told: BTreeMap<NodeId, Sender> = BTreeMap::new();
+    let mut connecting: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if !state.cluster.is_on() {
+            continue;
+        }
+        if recount(state, &mut counts) {
+            state.key_counts.learn(counts.clone());
+            told.clear();
+        }
+        told.retain(|_, sender| sender.closed().is_none());
+        connecting.retain(|_, task| !task.is_finished());
+        let map = state.cluster.map();
+        let is_to_tell =
+            |node: &NodeId| *node != state.cluster.me() && map.is_up(*node) && !counts.is_empty();
+        for node in map.members.keys().copied().filter(is_to_tell) {
+            let open = worker.links.borrow().get(&node).filter(|sender| sender.closed().is_none()).cloned();
+            match open {
+                Some(sender) if !told.contains_key(&node) && tell(&sender, &counts) => {
+                    drop(told.insert(node, sender))
+                }
+                Some(_) => {}
+                // A node that does not answer must not delay the others.
+                None => {
+                    let worker = Rc::clone(&worker);
+                    connecting
+                        .entry(node)
+                        .or_insert_with(|| spawn_local(async move { drop(link(&worker, node).await) }));
+                }
+            }
+        }
+    }
+}
+
+/// Updates the `counts` of the partitions that this node serves, unless they are locked; returns whether any has changed.
+fn recount(state: &State, counts: &mut Counts) -> bool {
+    let mut has_changed = false;
+    for number in 0..=u8::MAX {
+        let Some(mut partition) = state.keyspace.try_enter(number) else { continue };
+        if partition.is_led() {
+            let count = PartitionCount::of(&mut partition);
+            has_changed |= counts.get(&number) != Some(&count);
+            counts.insert(number, count);
+        } else {
+            counts.remove(&number);
+        }
+    }
+    has_changed
+}
+
+/// Sends `counts` to a node that knows of such; false if that has to be tried again.
+fn tell(sender: &Sender, counts: &Counts) -> bool {
+    sender.peer().version < SINCE_VERSION
+        || postcard::to_stdvec(counts).is_ok_and(|bytes| sender.try_send(kind::KEY_COUNTS, &bytes).is_ok())
+}
+
+/// Takes in what another node has sent.
+pub(crate) fn learn(state: &State, payload: &[u8]) {
+    if let Ok(counts) = postcard::from_bytes(payload) {
+        state.key_counts.learn(counts);
+    }
+}

@@ -1,0 +1,158 @@
+//! Applies the settings that all nodes share, and waits until all nodes have applied a change.
+//!
+//! `command/server/shared_settings.rs` defines the settings. A node applies them on its first worker, beside
+//! clients, as loading a library may take a while. A client that changes a setting gets its reply once every
+//! serving node has applied it; an unreachable node applies it before it serves again.
+
+use crate::cluster::link::{Frame, Sender};
+use crate::cluster::metadata::Outcome;
+use crate::command::server::shared_settings;
+use crate::engine::client::Client;
+use crate::state::State;
+use crate::state::cluster::SettingsProposal;
+use crate::transport::data::{NOT_UNDERSTOOD, kind, link, serves_no_more};
+use crate::worker::Worker;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout, timeout_at};
+
+/// How long to wait for the serving nodes. A node that has died is out of the map long before.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay before a retry while a script runs.
+const RETRY_DELAY: Duration = Duration::from_millis(2);
+
+/// Applies the settings of each new map, for ever.
+pub(crate) async fn run(worker: Rc<Worker>) {
+    let state = &*worker.state;
+    let mut held = None;
+    loop {
+        let map = state.cluster.map();
+        if state.cluster.take_founded() {
+            // Share this node's settings before applying the map's, which do not include them yet.
+            share(state).await;
+            continue;
+        }
+        if map.is_founded() && held.as_ref() != Some(&map.settings) {
+            let was_open = state.acl.default_user().is_open();
+            while !shared_settings::adopt(state, held.as_ref(), &map.settings) {
+                sleep(RETRY_DELAY).await;
+            }
+            // Clients that connected before this node knew of a password must connect again.
+            if held.is_none() && was_open && !state.acl.default_user().is_open() {
+                state.clients.all().iter().for_each(|client| state.clients.kill(client));
+            }
+            held = Some(map.settings.clone());
+        }
+        if map.is_founded() {
+            state.cluster.note_settled(map.version);
+        }
+        state.cluster.newer(map.version).await;
+    }
+}
+
+/// Proposes this node's settings to the cluster that it founded, until they are accepted.
+async fn share(state: &State) {
+    loop {
+        let Some(own) = shared_settings::own(state) else {
+            sleep(RETRY_DELAY).await;
+            continue;
+        };
+        let asked = state.cluster.propose_settings(own.clone());
+        // If a disk is slow, the proposal may fail, or be accepted late. Then others may have changed the
+        // settings since, and this node's must not be proposed again.
+        let is_answered = poll_fn(|task| asked.poll(task)).await.is_some();
+        let map = state.cluster.map();
+        if is_answered || own.iter().all(|(setting, _)| map.settings.contains_key(setting)) {
+            return;
+        }
+    }
+}
+
+/// Waits until this node knows its cluster's settings. Returns false for a client that connected before that
+/// and would have to log in now.
+pub(crate) async fn known(worker: &Worker, client: &Client, until: Instant) -> bool {
+    let cluster = &worker.state.cluster;
+    if cluster.is_settled() {
+        return true;
+    }
+    // If the node is still looking for its cluster, it cannot know the settings either.
+    let _ = timeout_at(until.into(), cluster.settled(1)).await;
+    client.user.is_open()
+}
+
+/// Waits until the requested changes are agreed on and applied by every node; false if that may never happen.
+pub(crate) async fn agreed(worker: &Rc<Worker>, asked: Vec<Arc<SettingsProposal>>) -> bool {
+    let mut version = 0;
+    for asked in asked {
+        match poll_fn(|task| asked.poll(task)).await {
+            Some(Outcome::Set(set)) => version = version.max(set),
+            Some(_) => {}
+            None => return false,
+        }
+    }
+    let _ = timeout(AGREEMENT_TIMEOUT, await_applied(worker, version)).await;
+    true
+}
+
+/// Waits until every serving node has applied the settings of the map's `version`.
+async fn await_applied(worker: &Rc<Worker>, version: u64) {
+    let cluster = &worker.state.cluster;
+    let mut replies = Vec::new();
+    for node in cluster.serving_nodes().into_iter().filter(|node| *node != cluster.me()) {
+        let sender = link(worker, node).await;
+        let asked = sender.and_then(|sender| sender.try_request(kind::SETTLED, &version.to_le_bytes()).ok());
+        replies.extend(asked.map(|reply| (node, reply)));
+    }
+    cluster.settled(version).await;
+    for (node, reply) in replies {
+        tokio::select! {
+            // If the link ends, the node is gone.
+            _ = reply => {}
+            () = serves_no_more(worker, node) => {}
+        }
+    }
+}
+
+/// Answers a peer once this node has applied the settings of the version it asks for.
+pub(crate) fn tell_settled(worker: &Rc<Worker>, sender: &Sender, frame: &Frame) {
+    let Some(version) = frame.payload.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)) else {
+        return sender.refuse(frame.id, NOT_UNDERSTOOD);
+    };
+    let (worker, sender, id) = (Rc::clone(worker), sender.clone(), frame.id);
+    tokio::task::spawn_local(async move {
+        worker.state.cluster.settled(version).await;
+        sender.reply(id, &[]);
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    /// A proposal can fail if the disk is slow. Unless it is repeated, the other nodes never receive the
+    /// founder's settings, which include its password.
+    #[test]
+    fn founder_proposes_its_settings_until_they_are_accepted() {
+        let state = State::new(Config::default(), 1, crate::command::server::acl::catalogue());
+        let answer = async {
+            for outcome in [None, None, Some(Outcome::Set(1))] {
+                let asked = state.cluster.settings_proposals.receive().await;
+                let (Some(asked), 1) = (asked.front(), asked.len()) else { panic!("it asks once at a time") };
+                assert!(!asked.settings.is_empty());
+                asked.answer(outcome);
+            }
+            std::future::pending().await
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            tokio::select! {
+                () = share(&state) => {}
+                () = answer => {}
+                () = sleep(Duration::from_secs(20)) => panic!("it gives up, or asks for ever"),
+            }
+        });
+    }
+}

@@ -1,0 +1,157 @@
+//! Which members keep entries for replicas that do not answer, and how many of them it takes (hinted handoff
+//! with quorums; `state/replication/hints.rs` describes the whole).
+//!
+//! The metadata name the hint holders. A primary may answer its clients without a replica if enough hint holders, counting
+//! itself, have the entry ([`suffices`]): a majority, which must be as many as a partition has copies. Whoever takes
+//! over for a failed primary first asks the hint holders, until those that are left could not have been a majority
+//! ([`may_lack`]).
+//!
+//! Invariants: at any time, the primary and its successor know sets of hint holders that differ by one member at most; and
+//! the process that the metadata name for a hint holder has everything that was ever sent to that hint holder and may still be
+//! needed. So the leader takes the next [`step`] only while no client's answer rests on hint holders, once all members
+//! know the last one. After a restart, a hint holder says that entries may be missing until the metadata name its new
+//! process.
+
+use super::metadata::{Change, Metadata, NodeId, Standing};
+use std::collections::BTreeSet;
+
+/// The number of hint holders in a cluster that has so many members, unless more are [`needed`].
+const USUAL: usize = 5;
+
+/// How many hint holders it takes for a majority of them to outlive as many failures as `copies` do.
+pub fn needed(copies: usize) -> usize {
+    2 * copies - 1
+}
+
+/// How many of `count` hint holders must have an entry: a majority, and never the primary alone.
+fn quorum(count: usize) -> usize {
+    (count / 2 + 1).max(2)
+}
+
+/// Whether an entry is as safe as in `copies` copies if `holders`, including its primary, have it.
+pub fn suffices(hint_holders: &BTreeSet<NodeId>, holders: &BTreeSet<NodeId>, copies: usize) -> bool {
+    hint_holders.len() >= needed(copies)
+        && hint_holders.intersection(holders).count() >= quorum(hint_holders.len())
+}
+
+/// Whether the hint holders that have not told what they have, including the failed primary, may have been enough to
+/// answer a client.
+pub fn may_lack(hint_holders: &BTreeSet<NodeId>, silent: &BTreeSet<NodeId>) -> bool {
+    // One of the hint holders may have been added since.
+    let least = quorum(hint_holders.len()).min(quorum(hint_holders.len().saturating_sub(1)));
+    hint_holders.intersection(silent).count() >= least
+}
+
+/// The next change towards living hint holders, if one is needed. `is_informed` tells of each member whether it knows of
+/// the last change of hint holders, primaries and the number of copies, and has no client's answer resting on hint holders.
+pub fn step(map: &Metadata, is_informed: impl Fn(NodeId) -> bool) -> Option<Change> {
+    let living = || map.members.values().filter(|member| member.standing == Standing::Up);
+    // With too few hint holders, failures that the copies outlive could take a majority of them along, and successors would
+    // wait for these. A single failure never does.
+    let is_too_few = map.copies > 2 && living().count() < needed(map.copies);
+    let most = if is_too_few { 0 } else { USUAL.max(needed(map.copies)) };
+    let dead = map.keepers.keys().find(|node| !map.is_up(**node));
+    let gone = dead.or(map.keepers.keys().nth(most));
+    let fresh = living().find(|member| match map.keepers.get(&member.id) {
+        Some(process) => *process != member.incarnation,
+        None => map.keepers.len() < most,
+    });
+    let change = match (gone, fresh) {
+        (Some(node), _) => Change::HintHolder { node: *node, keeps: false },
+        (None, Some(member)) => Change::HintHolder { node: member.id, keeps: true },
+        (None, None) => return None,
+    };
+    // A partition without a primary may yet need the hint holders that it had.
+    let is_calm = map.partitions.iter().all(|assignment| map.is_served(assignment))
+        && living().all(|member| is_informed(member.id));
+    is_calm.then_some(change)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::tests::member;
+
+    fn subsets(of: &BTreeSet<NodeId>) -> impl Iterator<Item = BTreeSet<NodeId>> {
+        (0..1_u32 << of.len()).map(|bits| {
+            of.iter().enumerate().filter(|(at, _)| bits >> at & 1 == 1).map(|(_, node)| *node).collect()
+        })
+    }
+
+    /// Whatever sufficed for the primary is found by its successor: one of the holders has answered.
+    #[test]
+    fn a_successor_finds_whatever_sufficed() {
+        const PRIMARY: NodeId = 0;
+        const SUCCESSOR: NodeId = 1;
+        for count in 1..=7 {
+            for first in [0, 1, 2] {
+                let known: BTreeSet<NodeId> = (first..first + count).collect();
+                // What the primary knew: the same hint holders, or one fewer.
+                let mut before = vec![known.clone()];
+                before
+                    .extend(known.iter().map(|added| known.iter().copied().filter(|n| n != added).collect()));
+                for silent in subsets(&known) {
+                    let told: BTreeSet<NodeId> = known.difference(&silent).copied().collect();
+                    if may_lack(&known, &silent) || told.contains(&PRIMARY) || silent.contains(&SUCCESSOR) {
+                        continue;
+                    }
+                    for hint_holders in &before {
+                        // The successor is the replica that did not answer.
+                        for mut holders in
+                            subsets(hint_holders).filter(|holders| !holders.contains(&SUCCESSOR))
+                        {
+                            holders.insert(PRIMARY);
+                            let found = holders.intersection(&told).next().is_some();
+                            assert!(
+                                found || !suffices(hint_holders, &holders, 1),
+                                "{holders:?} of {hint_holders:?} sufficed, {silent:?} of {known:?} did not answer"
+                            );
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn two_nodes_never_suffice_without_the_replica_and_never_wait_for_the_dead() {
+        let hint_holders = BTreeSet::from([1, 2]);
+        assert!(!suffices(&hint_holders, &BTreeSet::from([1]), 2));
+        assert!(!may_lack(&hint_holders, &BTreeSet::from([1])));
+        let hint_holders = BTreeSet::from([1, 2, 3]);
+        assert!(suffices(&hint_holders, &BTreeSet::from([1, 3]), 2));
+        assert!(!may_lack(&hint_holders, &BTreeSet::from([1])));
+        assert!(may_lack(&hint_holders, &BTreeSet::from([1, 3])));
+    }
+
+    #[test]
+    fn an_entry_is_kept_as_often_as_a_partition_and_outlives_as_many_failures() {
+        assert!(!suffices(&BTreeSet::from([1, 2, 3, 4]), &BTreeSet::from([1, 3, 4]), 3));
+        for copies in 2..=4 {
+            let hint_holders: BTreeSet<NodeId> = (1..=needed(copies) as NodeId).collect();
+            for some in subsets(&hint_holders) {
+                assert_eq!(suffices(&hint_holders, &some, copies), some.len() >= copies);
+                assert_eq!(may_lack(&hint_holders, &some), some.len() >= copies);
+            }
+        }
+    }
+
+    #[test]
+    fn three_copies_have_five_hint_holders_or_none_and_the_dead_go_first() {
+        let mut map = Metadata::default();
+        map.apply(Change::Found { cluster: 1, member: member(1), copies: 3 });
+        let settled = |map: &mut Metadata| {
+            while let Some(change) = step(map, |_| true) {
+                map.apply(change);
+            }
+            map.keepers.len()
+        };
+        for (node, hint_holders) in [(2, 0), (3, 0), (4, 0), (5, 5)] {
+            map.apply(Change::Admit { member: member(node), replaces: 0 });
+            assert_eq!(settled(&mut map), hint_holders);
+        }
+        map.apply(Change::Down(4));
+        assert_eq!(step(&map, |_| true), Some(Change::HintHolder { node: 4, keeps: false }));
+        assert_eq!(settled(&mut map), 0);
+    }
+}

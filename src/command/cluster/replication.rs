@@ -1,0 +1,260 @@
+//! Replication as seen by Redis commands. In Shoal, no node is a replica as a whole: each node reports itself
+//! as a primary, and the nodes that hold copies of its partitions as its replicas. The cluster manages the
+//! copies; these commands do not change them.
+
+use crate::cluster::metadata::NodeId;
+use crate::engine::blocking::{self, Nothing, Timeout};
+use crate::engine::client::{BackgroundJob, WaitRequest, Waiting};
+use crate::engine::command::{Command, Cx, Group, category, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse;
+use crate::state::replication::ReplicationStream;
+use crate::text::number::parse_i64;
+use shoal_protocol::resp::Args;
+use std::sync::Arc;
+
+const REPLICAOF: crate::engine::command::Flags =
+    flags([flag::ADMIN, flag::NOSCRIPT, flag::STALE, flag::NO_ASYNC_LOADING]);
+
+/// The commands of this family.
+pub const COMMANDS: &[Command] = &[
+    command("failover", -1, Group::Server, failover)
+        .flags(flags([flag::ADMIN, flag::NOSCRIPT, flag::STALE]))
+        .doc(
+            "6.2.0",
+            "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
+            "Refuses: there are no replicas to hand over to.",
+        ),
+    command("replicaof", 3, Group::Server, replicaof).flags(REPLICAOF).doc(
+        "5.0.0",
+        "<host port | NO ONE>",
+        "Accepts NO ONE; a node gets copies by joining a cluster.",
+    ),
+    command("role", 1, Group::Server, role)
+        .flags(flags([flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::FAST, flag::WHOLE]))
+        .categories(category::ADMIN.or(category::DANGEROUS))
+        .doc("2.8.12", "", "Returns the replication role."),
+    command("slaveof", 3, Group::Server, replicaof).flags(REPLICAOF).deprecated("5.0.0", "`REPLICAOF`").doc(
+        "1.0.0",
+        "<host port | NO ONE>",
+        "Accepts NO ONE; a node gets copies by joining a cluster.",
+    ),
+    command("wait", 3, Group::Generic, wait)
+        .flags(flag::BLOCKING)
+        .categories(category::CONNECTION)
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+        .doc(
+            "3.0.0",
+            "numreplicas timeout",
+            "Blocks until so many replicas have all earlier writes of the connection, or the time is up.",
+        ),
+    command("waitaof", 4, Group::Generic, waitaof)
+        .flags(flag::BLOCKING)
+        .categories(category::CONNECTION)
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+        .doc(
+            "7.2.0",
+            "numlocal numreplicas timeout",
+            "Blocks until all earlier writes of the connection are on so many disks, or the time is up.",
+        ),
+];
+
+/// A node that holds copies of partitions served by this node.
+pub struct Follower {
+    /// The id of the node.
+    pub node: NodeId,
+    /// The replication stream to the node.
+    pub stream: Arc<ReplicationStream>,
+    /// Number of partitions whose copy is complete.
+    pub in_sync: usize,
+    /// Number of partitions that are being copied.
+    pub joining: usize,
+}
+
+/// The nodes that hold copies of partitions served by this node. Visits all partitions.
+pub fn followers(cx: &mut Cx) -> Vec<Follower> {
+    let mut all: Vec<Follower> = Vec::new();
+    if !cx.state.cluster.is_on() {
+        return all;
+    }
+    cx.keys.look_at_each(|partition| {
+        let replicas = partition.replication.as_ref().map_or(&[][..], |own| &own.replicas);
+        for replica in replicas {
+            let at = all.iter().position(|known| Arc::ptr_eq(&known.stream, &replica.stream)).unwrap_or_else(
+                || {
+                    let (node, stream) = (replica.stream.node, Arc::clone(&replica.stream));
+                    all.push(Follower { node, stream, in_sync: 0, joining: 0 });
+                    all.len() - 1
+                },
+            );
+            all[at].in_sync += usize::from(replica.in_sync);
+            all[at].joining += usize::from(!replica.in_sync);
+        }
+    });
+    all.sort_by_key(|follower| follower.node);
+    all
+}
+
+/// The minimum number of in-sync replicas over all partitions of this node.
+fn copies(cx: &mut Cx) -> usize {
+    let mut fewest = None;
+    cx.keys.look_at_each(|partition| {
+        let replicas = partition.replication.as_ref().map_or(&[][..], |own| &own.replicas);
+        let copies = replicas.iter().filter(|replica| replica.in_sync && !replica.stream.is_broken()).count();
+        fewest = Some(fewest.map_or(copies, |fewest: usize| fewest.min(copies)));
+    });
+    fewest.unwrap_or(0)
+}
+
+/// A follower, described like a replica in Redis.
+pub struct Replica {
+    /// The host for clients.
+    pub host: String,
+    /// The port for RESP.
+    pub port: u16,
+    /// Whether its copies of all partitions are complete.
+    pub is_online: bool,
+    /// Number of records it has received, on the same scale as [`offset`].
+    pub offset: u64,
+    /// Whether it has not yet acknowledged all records.
+    pub is_behind: bool,
+}
+
+/// The nodes that hold copies of partitions served by this node, described like replicas in Redis. Their
+/// number is limited to the copies that every key has, because clients use it as the argument of WAIT. Empty
+/// if the cluster presents itself as a single server: a client that connected to such a replica would find a
+/// master that has this node as its replica.
+pub fn replicas(cx: &mut Cx) -> Vec<Replica> {
+    if !super::is_shown(cx.state) {
+        return Vec::new();
+    }
+    let copies = copies(cx);
+    let mut followers = followers(cx);
+    followers.retain(|follower| !follower.stream.is_broken());
+    // Each follower receives a stream of its own, so only the number of missing records is comparable.
+    let most = followers.iter().map(|follower| follower.stream.end()).max().unwrap_or(0);
+    let map = cx.state.cluster.map();
+    let known = followers.iter().filter_map(|follower| Some((follower, map.members.get(&follower.node)?)));
+    let replica = |(follower, member): (&Follower, &crate::cluster::metadata::Member)| {
+        let behind = follower.stream.behind();
+        Replica {
+            host: member.host.clone(),
+            port: member.port,
+            is_online: follower.joining == 0,
+            offset: most - behind.min(most),
+            is_behind: behind > 0,
+        }
+    };
+    let mut replicas: Vec<Replica> = known.map(replica).collect();
+    replicas.sort_by_key(|replica| !replica.is_online);
+    replicas.truncate(copies);
+    replicas
+}
+
+/// The replication offset of this node. Its difference from a replica's offset is the number of records that
+/// the replica is missing.
+pub fn offset(replicas: &[Replica]) -> u64 {
+    replicas.iter().map(|replica| replica.offset).max().unwrap_or(0)
+}
+
+/// ROLE
+fn role(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    if super::sentinel::port::is_used_by(cx.client) {
+        super::sentinel::write_role(cx);
+        return Ok(());
+    }
+    let replicas = replicas(cx);
+    cx.out.array(3);
+    cx.out.bulk(b"master");
+    cx.out.int(offset(&replicas) as i64);
+    cx.out.array(replicas.len());
+    for replica in replicas {
+        cx.out.array(3);
+        cx.out.bulk(replica.host.as_bytes());
+        cx.out.bulk_int(replica.port.into());
+        cx.out.bulk_int(replica.offset as i64);
+    }
+    Ok(())
+}
+
+/// REPLICAOF host port | NO ONE
+fn replicaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    if parse::is(&args[1], "no") && parse::is(&args[2], "one") {
+        cx.out.ok();
+        return Ok(());
+    }
+    if !parse_i64(&args[2]).is_some_and(|port| (0..=65_535).contains(&port)) {
+        return Err(CmdError::new("ERR Invalid master port"));
+    }
+    Err(CmdError::new("ERR REPLICAOF is not supported: start a node with --join host:port to give it copies"))
+}
+
+/// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]
+fn failover(_: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let (mut at, mut abort, mut other) = (1, false, false);
+    while let Some(option) = args.get(at) {
+        match &*option.to_ascii_lowercase() {
+            b"to" if at + 2 < args.len() => {
+                parse::int(&args[at + 2])?;
+                at += 2;
+                other = true;
+            }
+            b"timeout" if at + 1 < args.len() => {
+                if parse::int(&args[at + 1])? <= 0 {
+                    return Err(CmdError::new("ERR FAILOVER timeout must be greater than 0"));
+                }
+                at += 1;
+                other = true;
+            }
+            b"force" => other = true,
+            b"abort" => abort = true,
+            _ => return Err(error::SYNTAX),
+        }
+        at += 1;
+    }
+    match (abort, other) {
+        (true, true) => Err(error::SYNTAX),
+        (true, false) => Err(CmdError::new("ERR No failover in progress.")),
+        _ => Err(CmdError::new("ERR FAILOVER requires connected replicas.")),
+    }
+}
+
+/// WAIT numreplicas timeout
+fn wait(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let replicas = parse::int(&args[1])?;
+    let timeout = blocking::timeout_ms(args, 2)?;
+    if cx.state.cluster.is_on() && cx.client.waiting == Waiting::Allowed {
+        // The code that counts the replicas also replies after the timeout.
+        blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Zero);
+        let wanted = usize::try_from(replicas).unwrap_or(0);
+        cx.client.errand = Some(BackgroundJob::Count(WaitRequest { wanted, deadline: timeout.deadline() }));
+    } else if replicas <= 0 {
+        cx.out.int(0);
+    } else {
+        blocking::wait(cx, args, std::iter::empty(), timeout, Nothing::Zero);
+    }
+    Ok(())
+}
+
+/// WAITAOF numlocal numreplicas timeout
+fn waitaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let local = Some(parse::int(&args[1])?).filter(|local| (0..=1).contains(local));
+    let local = local.ok_or(CmdError::new("ERR value is out of range, value must between 0 and 1"))?;
+    let replicas = parse::non_negative(&args[2])?;
+    let timeout = blocking::timeout_ms(args, 3)?;
+    if local > 0 {
+        return Err(CmdError::new(
+            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
+        ));
+    }
+    if replicas == 0 {
+        Nothing::Zeros.reply(cx.out);
+    } else {
+        blocking::wait(cx, args, std::iter::empty(), timeout, Nothing::Zeros);
+    }
+    Ok(())
+}
+
+// Released paths.
+#[doc(hidden)]
+pub use crate::engine::min_replicas::{have_few_copies, lacks_copies, wants_copies};

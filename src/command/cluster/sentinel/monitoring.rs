@@ -1,0 +1,112 @@
+//! The subcommands of SENTINEL that inspect or steer how a sentinel monitors its masters. A node monitors none: the
+//! cluster's leader decides which nodes are down, and any other can take their clients.
+
+use super::{check_name, names};
+use crate::command::cluster::view::View;
+use crate::command::server::info;
+use crate::config::id;
+use crate::engine::command::Cx;
+use crate::engine::error::CmdError;
+use crate::engine::parse;
+use crate::text::glob::glob_match;
+use shoal_protocol::resp::Args;
+
+/// SENTINEL CONFIG GET pattern [pattern ...] | SET name value [name value ...]
+pub(super) fn config(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    if parse::is(&args[2], "set") && args.len() >= 5 {
+        return unsupported(cx, args);
+    }
+    if !parse::is(&args[2], "get") || args.len() < 4 {
+        return Err(CmdError::new(
+            "ERR Only SENTINEL CONFIG GET <option> / SET <option> <value> are supported.",
+        ));
+    }
+    let host = cx.state.config.text(id::CLUSTER_ANNOUNCE_IP);
+    let by_name = if host.is_empty() || host.parse::<std::net::IpAddr>().is_ok() { "no" } else { "yes" };
+    let all = [
+        ("resolve-hostnames", by_name),
+        ("announce-hostnames", by_name),
+        ("announce-ip", &host),
+        ("announce-port", "0"),
+        ("sentinel-user", ""),
+        ("sentinel-pass", ""),
+    ];
+    let is_wanted =
+        |name: &str| args.from(3).iter().any(|pattern| glob_match(pattern, name.as_bytes(), true));
+    let wanted = all.iter().filter(|(name, _)| is_wanted(name));
+    cx.out.map(wanted.clone().count());
+    for (name, value) in wanted {
+        cx.out.bulk(name.as_bytes());
+        cx.out.bulk(value.as_bytes());
+    }
+    Ok(())
+}
+
+/// SENTINEL FAILOVER master-name. Fails as for any master without replicas.
+pub(super) fn failover(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    check_name(cx, &args[2])?;
+    Err(CmdError::new("NOGOODSLAVE No suitable replica to promote"))
+}
+
+/// SENTINEL FLUSHCONFIG. Does nothing: what nodes know of each other takes effect only after it is on disk.
+pub(super) fn flushconfig(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    cx.out.ok();
+    Ok(())
+}
+
+/// SENTINEL INFO-CACHE master-name [master-name ...]: for each name, the age and the text of its master's INFO.
+pub(super) fn info_cache(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let mut names = names(cx.state);
+    names.retain(|name| args.from(2).iter().any(|wanted| wanted == name.as_bytes()));
+    let text = info::of_master(cx);
+    cx.out.array(2 * names.len());
+    for name in names {
+        cx.out.bulk(name.as_bytes());
+        cx.out.array(1);
+        cx.out.array(2);
+        cx.out.int(0);
+        cx.out.bulk(&text);
+    }
+    Ok(())
+}
+
+/// SENTINEL IS-MASTER-DOWN-BY-ADDR ip port current-epoch runid. A node gives no vote.
+pub(super) fn is_master_down(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let (port, _epoch) = (parse::int(&args[3])?, parse::int(&args[4])?);
+    let view = View::of(cx);
+    let mut named =
+        view.places.iter().filter(|place| place.host.as_bytes() == &args[2] && place.port == port).peekable();
+    let is_down = named.peek().is_some() && named.all(|place| !place.is_up);
+    cx.out.array(3);
+    cx.out.int(is_down.into());
+    cx.out.bulk(b"*");
+    cx.out.int(0);
+    Ok(())
+}
+
+/// SENTINEL PENDING-SCRIPTS. A node runs none.
+pub(super) fn pending_scripts(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    cx.out.array(0);
+    Ok(())
+}
+
+/// SENTINEL RESET pattern. Only counts the names: every answer is made from the present state of the cluster.
+pub(super) fn reset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let count = names(cx.state).iter().filter(|name| glob_match(&args[2], name.as_bytes(), false)).count();
+    cx.out.int(count as i64);
+    Ok(())
+}
+
+/// Rejects a subcommand that would change how the master of a name is monitored.
+pub(super) fn unsupported_for_name(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    check_name(cx, &args[2])?;
+    unsupported(cx, args)
+}
+
+/// Rejects a subcommand that would change what is monitored, or how.
+pub(super) fn unsupported(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    let name = cx.command.name.replace('|', " ").to_ascii_uppercase();
+    Err(CmdError::with(format!(
+        "ERR {name} is not supported: nodes monitor only each other, and sentinel-master-names has the names of their cluster"
+    )))
+}

@@ -1,0 +1,86 @@
+//! Connections to `sentinel-port`, on which a node has only the commands of a Redis Sentinel.
+//!
+//! They run like those of any connection. The few that answer differently ask [`is_used_by`].
+
+use crate::engine::call::{self, Flow, Prefetched, RequestContext};
+use crate::engine::client::Client;
+use crate::engine::error::CmdError;
+use crate::engine::table::{self, Row};
+use crate::engine::{permission, rename};
+use crate::state::clients::client_flag;
+use shoal_protocol::resp::{Args, OwnedArgs, Proto};
+
+/// The commands of a sentinel.
+const COMMANDS: [&str; 15] = [
+    "acl",
+    "auth",
+    "client",
+    "command",
+    "hello",
+    "info",
+    "ping",
+    "psubscribe",
+    "publish",
+    "punsubscribe",
+    "role",
+    "sentinel",
+    "shutdown",
+    "subscribe",
+    "unsubscribe",
+];
+/// Subcommands of these that a sentinel lacks.
+const LACKING: [&str; 3] = ["client|capa", "client|import-source", "client|no-touch"];
+/// The channel on which sentinels tell each other of themselves.
+const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
+const ONLY_HELLO: CmdError = CmdError::new("ERR Only HELLO messages are accepted by Sentinel instances.");
+
+/// Whether `client` is connected to `sentinel-port`.
+#[inline]
+pub(crate) fn is_used_by(client: &Client) -> bool {
+    client.shared.has_flag(client_flag::SENTINEL)
+}
+
+/// Whether the command of `row` exists for `client`.
+pub(crate) fn offers(client: &Client, row: &Row) -> bool {
+    let name = row.command.name;
+    !is_used_by(client)
+        || !LACKING.contains(&name) && name.split('|').next().is_some_and(|name| COMMANDS.contains(&name))
+}
+
+/// Runs one request.
+#[cold]
+pub(crate) fn call(context: &mut RequestContext, args: Args) -> Flow {
+    // Clients must find a master while its own are paused.
+    context.client.is_unpaused = true;
+    let own = rename::resolve(&context.state.config, args).ok().flatten();
+    let request = own.as_ref().map_or(args, OwnedArgs::as_args);
+    let container = request.get(0).and_then(table::by_name);
+    let refusal = match (container, table::find_any_count(request)) {
+        (Some(container), _) if !offers(context.client, container) => table::unknown(args),
+        (Some(container), Some(row)) if !offers(context.client, row) => {
+            table::unknown_subcommand(container, &args[1])
+        }
+        (_, Some(row))
+            if row.command.name == "publish" && row.command.takes(args.len()) && may_publish(context) =>
+        {
+            match permission::admit(context, row, request) {
+                // Nodes know each other without such messages.
+                Ok(()) if request[1] == *HELLO_CHANNEL => {
+                    context.out.int(1);
+                    return Flow::Next;
+                }
+                Ok(()) => ONLY_HELLO,
+                Err(error) => error,
+            }
+        }
+        _ => return call::call(context, args, &Prefetched::default()),
+    };
+    // It counts for none of the node's commands.
+    call::reject(context, args.first(0), &refusal);
+    Flow::Next
+}
+
+/// Whether the connection may send more than the commands for subscribers.
+fn may_publish(context: &RequestContext) -> bool {
+    context.client.subscriptions.is_empty() || context.out.proto == Proto::Resp3
+}

@@ -1,0 +1,477 @@
+//! Geospatial searches: GEOSEARCH, and the older GEORADIUS and GEORADIUSBYMEMBER.
+//!
+//! All six commands use the same query with different arguments. This file parses the arguments; the geometry
+//! is in `store/types/geohash.rs`.
+
+use super::{point, position, reply_distance, reply_point, unit};
+use crate::command::sorted_set::store;
+use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::encoding::sorted_set_limits;
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse::{self, is, operand};
+use crate::engine::{reply, spec};
+use crate::store::types::geohash::{Point, Search, Shape, Unit};
+use crate::store::types::listpack::Element;
+use crate::store::types::zset::{AddOptions, ScoreRange, ZSet, ZSetLimits};
+use shoal_protocol::resp::Args;
+use std::cmp::Ordering;
+
+const READ: Flags = flag::READONLY;
+const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM]);
+
+const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+    command(name, arity, Group::Geo, run)
+}
+
+/// The commands of this family.
+pub const COMMANDS: &[Command] = &[
+    row("georadius", -6, georadius)
+        .flags(WRITE)
+        .keys(spec::GEO_STORE_BY_POINT)
+        .complexity("O(N+log(M))")
+        .deprecated("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE` with `BYRADIUS`")
+        .history(&[
+            ("6.2.0", "Added the `ANY` option for `COUNT`."),
+            ("7.0.0", "Added support for uppercase unit names."),
+        ])
+        .doc(
+            "3.2.0",
+            "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
+            "Queries a geospatial index for members within a distance from a coordinate, optionally stores the result.",
+        ),
+    row("georadius_ro", -6, georadius_ro)
+        .flags(READ)
+        .keys(spec::READ)
+        .complexity("O(N+log(M))")
+        .deprecated("6.2.0", "`GEOSEARCH` with `BYRADIUS`")
+        .history(&[
+            ("6.2.0", "Added the `ANY` option for `COUNT`."),
+            ("7.0.0", "Added support for uppercase unit names."),
+        ])
+        .doc(
+            "3.2.10",
+            "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
+            "Returns members from a geospatial index that are within a distance from a coordinate.",
+        ),
+    row("georadiusbymember", -5, georadiusbymember)
+        .flags(WRITE)
+        .keys(spec::GEO_STORE_BY_MEMBER)
+        .complexity("O(N+log(M))")
+        .deprecated("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE` with `FROMMEMBER` and `BYRADIUS`")
+        .history(&[
+            ("6.2.0", "Added the `ANY` option for `COUNT`."),
+            ("7.0.0", "Added support for uppercase unit names."),
+        ])
+        .doc(
+            "3.2.0",
+            "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
+            "Queries a geospatial index for members within a distance from a member, optionally stores the result.",
+        ),
+    row("georadiusbymember_ro", -5, georadiusbymember_ro)
+        .flags(READ)
+        .keys(spec::READ)
+        .complexity("O(N+log(M))")
+        .deprecated("6.2.0", "`GEOSEARCH` with `FROMMEMBER` and `BYRADIUS`")
+        .history(&[
+            ("6.2.0", "Added the `ANY` option for `COUNT`."),
+            ("7.0.0", "Added support for uppercase unit names."),
+        ])
+        .doc(
+            "3.2.10",
+            "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
+            "Returns members from a geospatial index that are within a distance from a member.",
+        ),
+    row("geosearch", -7, geosearch)
+        .flags(READ)
+        .keys(spec::READ)
+        .complexity("O(N+log(M))")
+        .history(&[
+            ("7.0.0", "Added support for uppercase unit names."),
+            ("9.0.0", "Added support for the BYPOLYGON option."),
+        ])
+        .doc(
+            "6.2.0",
+            "key [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+            "Queries a geospatial index for members inside an area of a box, circle, or a polygon.",
+        ),
+    row("geosearchstore", -8, geosearchstore)
+        .flags(WRITE)
+        .keys(spec::STORE_ONE)
+        .complexity("O(N+log(M))")
+        .history(&[
+            ("7.0.0", "Added support for uppercase unit names."),
+            ("9.0.0", "Added support for the BYPOLYGON option."),
+        ])
+        .doc(
+            "6.2.0",
+            "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
+            "Queries a geospatial index for members inside an area of a box, circle, or a polygon, optionally stores the result.",
+        ),
+];
+
+/// How a command specifies the search area.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asked {
+    /// As two coordinates and a radius after the key.
+    Point,
+    /// As a member and a radius after the key.
+    Member,
+    /// As options.
+    Words,
+}
+
+/// What the options of GEOSEARCH name as the centre or the area; a polygon is both.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Given {
+    Member,
+    Point,
+    Circle,
+    Box,
+    Polygon,
+}
+
+/// The differences between the six commands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Kind {
+    asked: Asked,
+    /// Whether the command can store its result.
+    stores: bool,
+}
+
+/// The destination of a stored result.
+#[derive(Clone, Copy)]
+struct Destination<'a> {
+    key: &'a [u8],
+    /// Whether to store distances as scores instead of positions.
+    by_distance: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sort {
+    None,
+    Nearest,
+    Farthest,
+}
+
+/// A parsed query. Without a source, the fields that depend on it keep their defaults.
+struct Query<'a> {
+    search: Search,
+    destination: Option<Destination<'a>>,
+    with_distance: bool,
+    with_hash: bool,
+    with_point: bool,
+    sort: Sort,
+    /// Maximum number of results; 0 means all.
+    count: usize,
+    /// Whether any results will do, instead of the nearest.
+    any: bool,
+}
+
+/// GEORADIUS key longitude latitude radius <M | KM | FT | MI> ...
+fn georadius(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    run(cx, args, Kind { asked: Asked::Point, stores: true })
+}
+
+/// GEORADIUS_RO key longitude latitude radius <M | KM | FT | MI> ...
+fn georadius_ro(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    run(cx, args, Kind { asked: Asked::Point, stores: false })
+}
+
+/// GEORADIUSBYMEMBER key member radius <M | KM | FT | MI> ...
+fn georadiusbymember(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    run(cx, args, Kind { asked: Asked::Member, stores: true })
+}
+
+/// GEORADIUSBYMEMBER_RO key member radius <M | KM | FT | MI> ...
+fn georadiusbymember_ro(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    run(cx, args, Kind { asked: Asked::Member, stores: false })
+}
+
+/// GEOSEARCH key [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS ... | BYBOX ... | BYPOLYGON
+/// ...> ...
+fn geosearch(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    run(cx, args, Kind { asked: Asked::Words, stores: false })
+}
+
+/// GEOSEARCHSTORE destination source [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS ... |
+/// BYBOX ... | BYPOLYGON ...> ...
+fn geosearchstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    run(cx, args, Kind { asked: Asked::Words, stores: true })
+}
+
+fn run(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
+    let source = if kind == (Kind { asked: Asked::Words, stores: true }) { 2 } else { 1 };
+    // The source is read first, because members named as the centre are looked up while parsing.
+    let zset = cx.keys.read_as::<ZSet>(&args[source])?;
+    let query = Query::parse(args, kind, zset)?;
+    if let Some(destination) = query.destination
+        && !names(cx.command, args, destination.key)
+    {
+        return Err(error::SYNTAX);
+    }
+    let found = zset.map_or_else(Vec::new, |zset| query.find(zset));
+    if let Some(destination) = query.destination {
+        let result = query.build(&found, destination, sorted_set_limits(cx.state));
+        let event = if kind.asked == Asked::Words { "geosearchstore" } else { "georadiusstore" };
+        store(cx, destination.key, result, event);
+        return Ok(());
+    }
+    let out = &mut *cx.out;
+    out.array(found.len());
+    let more =
+        [query.with_distance, query.with_hash, query.with_point].into_iter().filter(|with| *with).count();
+    for found in found {
+        if more > 0 {
+            out.array(1 + more);
+        }
+        reply::element(out, found.member);
+        if query.with_distance {
+            reply_distance(out, found.distance_m, query.search.unit);
+        }
+        if query.with_hash {
+            out.int(found.score as i64);
+        }
+        if query.with_point {
+            reply_point(out, found.point);
+        }
+    }
+    Ok(())
+}
+
+/// Whether the key specifications of the command include `key`.
+fn names(command: &Command, args: Args, key: &[u8]) -> bool {
+    let mut named = false;
+    for spec in command.keys {
+        spec.visit(args, &mut |at| named |= std::ptr::eq(&args[at], key));
+    }
+    named
+}
+
+/// Parses the corners of a polygon, preceded by their number, after argument `at`.
+fn corners(args: &Args, at: &mut usize) -> Result<Box<[Point]>, CmdError> {
+    let count = parse::int(operand(args, at)?).ok().and_then(|count| i32::try_from(count).ok());
+    let count = count.ok_or(CmdError::new("ERR invalid number of vertices"))?;
+    if count < 3 || (args.len() - *at - 1) / 2 < count as usize {
+        return Err(CmdError::new("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"));
+    }
+    (0..count).map(|_| point(operand(args, at)?, operand(args, at)?)).collect()
+}
+
+/// A search result.
+struct Found<'z> {
+    member: Element<'z>,
+    score: f64,
+    distance_m: f64,
+    point: Point,
+}
+
+impl<'a> Query<'a> {
+    fn parse(args: Args<'a>, kind: Kind, zset: Option<&ZSet>) -> Result<Self, CmdError> {
+        let mut query = Query {
+            search: Search {
+                centre: Point { longitude: 0.0, latitude: 0.0 },
+                shape: Shape::Circle { radius: 0.0 },
+                unit: Unit::Metres,
+            },
+            destination: None,
+            with_distance: false,
+            with_hash: false,
+            with_point: false,
+            sort: Sort::None,
+            count: 0,
+            any: false,
+        };
+        match kind.asked {
+            Asked::Point => {
+                query.search.centre = point(&args[2], &args[3])?;
+                query.circle(&args[4], &args[5])?;
+                query.words(args, 6, kind, zset)?;
+            }
+            Asked::Member => {
+                // Without a source, Redis does not check the arguments that depend on it.
+                if let Some(zset) = zset {
+                    query.centre_on(zset, &args[2])?;
+                    query.circle(&args[3], &args[4])?;
+                }
+                query.words(args, 5, kind, zset)?;
+            }
+            Asked::Words if kind.stores => {
+                query.destination = args.get(1).map(|key| Destination { key, by_distance: false });
+                query.words(args, 3, kind, zset)?;
+            }
+            Asked::Words => query.words(args, 2, kind, zset)?,
+        }
+        if query.any && query.count == 0 {
+            return Err(CmdError::new("ERR the ANY argument requires COUNT argument"));
+        }
+        // COUNT without a sort order returns the nearest results.
+        if query.count > 0 && query.sort == Sort::None && !query.any {
+            query.sort = Sort::Nearest;
+        }
+        Ok(query)
+    }
+
+    /// Parses the options from argument `at` on.
+    fn words(
+        &mut self,
+        args: Args<'a>,
+        mut at: usize,
+        kind: Kind,
+        zset: Option<&ZSet>,
+    ) -> Result<(), CmdError> {
+        let by_words = kind.asked == Asked::Words;
+        let (mut centre, mut area): (Option<Given>, Option<Given>) = (None, None);
+        let may_be = |given: Option<Given>, kind| given.is_none_or(|given| given == kind);
+        while at < args.len() {
+            let (word, left) = (&args[at], args.len() - at - 1);
+            if is(word, "withdist") {
+                self.with_distance = true;
+            } else if is(word, "withhash") {
+                self.with_hash = true;
+            } else if is(word, "withcoord") {
+                self.with_point = true;
+            } else if is(word, "any") {
+                self.any = true;
+            } else if is(word, "asc") {
+                self.sort = Sort::Nearest;
+            } else if is(word, "desc") {
+                self.sort = Sort::Farthest;
+            } else if is(word, "count") {
+                self.count = match parse::int(operand(&args, &mut at)?)? {
+                    ..=0 => return Err(CmdError::new("ERR COUNT must be > 0")),
+                    count => count as usize,
+                };
+            } else if !by_words && kind.stores && (is(word, "store") || is(word, "storedist")) {
+                let key = operand(&args, &mut at)?;
+                self.destination = Some(Destination { key, by_distance: is(word, "storedist") });
+            } else if by_words && is(word, "frommember") && left >= 1 && may_be(centre, Given::Member) {
+                let member = operand(&args, &mut at)?;
+                if let Some(zset) = zset {
+                    self.centre_on(zset, member)?;
+                }
+                centre = Some(Given::Member);
+            } else if by_words && is(word, "fromlonlat") && left >= 2 && may_be(centre, Given::Point) {
+                self.search.centre = point(operand(&args, &mut at)?, operand(&args, &mut at)?)?;
+                centre = Some(Given::Point);
+            } else if by_words && is(word, "byradius") && left >= 2 && may_be(area, Given::Circle) {
+                self.circle(operand(&args, &mut at)?, operand(&args, &mut at)?)?;
+                area = Some(Given::Circle);
+            } else if by_words && is(word, "bybox") && left >= 3 && may_be(area, Given::Box) {
+                self.rectangle([
+                    operand(&args, &mut at)?,
+                    operand(&args, &mut at)?,
+                    operand(&args, &mut at)?,
+                ])?;
+                area = Some(Given::Box);
+            } else if by_words
+                && is(word, "bypolygon")
+                && left >= 2
+                && may_be(centre, Given::Polygon)
+                && may_be(area, Given::Polygon)
+            {
+                self.search = Search::polygon(corners(&args, &mut at)?);
+                (centre, area) = (Some(Given::Polygon), Some(Given::Polygon));
+            } else if let (true, true, Some(destination)) =
+                (by_words, is(word, "storedist"), &mut self.destination)
+            {
+                destination.by_distance = true;
+            } else {
+                return Err(error::SYNTAX);
+            }
+            at += 1;
+        }
+        self.check(&args[0], by_words, centre, area)
+    }
+
+    /// Checks that the options fit together, and for GEOSEARCH that there are both a centre and an area.
+    fn check(
+        &self,
+        name: &[u8],
+        by_words: bool,
+        centre: Option<Given>,
+        area: Option<Given>,
+    ) -> Result<(), CmdError> {
+        if self.destination.is_some() && (self.with_distance || self.with_hash || self.with_point) {
+            let what = if by_words { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
+            return Err(CmdError::with(format!(
+                "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+            )));
+        }
+        let missing: &[u8] = match (centre, area) {
+            (None, _) if by_words => b"FROMMEMBER or FROMLONLAT",
+            (_, None) if by_words => b"BYRADIUS and BYBOX",
+            _ => return Ok(()),
+        };
+        Err(CmdError::quoting(&[b"ERR exactly one of ", missing, b" can be specified for ", name]))
+    }
+
+    fn centre_on(&mut self, zset: &ZSet, member: &[u8]) -> Result<(), CmdError> {
+        let missing = || CmdError::new("ERR could not decode requested zset member");
+        self.search.centre = position(zset, member).ok_or_else(missing)?;
+        Ok(())
+    }
+
+    fn circle(&mut self, radius: &[u8], unit_name: &[u8]) -> Result<(), CmdError> {
+        let radius = parse::float(radius).map_err(|_| CmdError::new("ERR need numeric radius"))?;
+        if radius < 0.0 {
+            return Err(CmdError::new("ERR radius cannot be negative"));
+        }
+        self.search.shape = Shape::Circle { radius };
+        self.search.unit = unit(unit_name)?;
+        Ok(())
+    }
+
+    fn rectangle(&mut self, [width, height, unit_name]: [&[u8]; 3]) -> Result<(), CmdError> {
+        let width = parse::float(width).map_err(|_| CmdError::new("ERR need numeric width"))?;
+        let height = parse::float(height).map_err(|_| CmdError::new("ERR need numeric height"))?;
+        if width < 0.0 || height < 0.0 {
+            return Err(CmdError::new("ERR height or width cannot be negative"));
+        }
+        self.search.shape = Shape::Box { width, height };
+        self.search.unit = unit(unit_name)?;
+        Ok(())
+    }
+
+    /// The results in the requested order.
+    fn find<'z>(&self, zset: &'z ZSet) -> Vec<Found<'z>> {
+        let enough = if self.any { self.count } else { usize::MAX };
+        let inside = |(min, max): (f64, f64)| {
+            let range = ScoreRange { min, max, min_exclusive: false, max_exclusive: true };
+            zset.range_by_score(&range, false)
+        };
+        let measured = |(member, score): (Element<'z>, f64)| {
+            let (distance_m, point) = self.search.measure(score)?;
+            Some(Found { member, score, distance_m, point })
+        };
+        let mut found: Vec<_> =
+            self.search.ranges().flat_map(inside).filter_map(measured).take(enough).collect();
+        let nearest =
+            |a: &Found, b: &Found| a.distance_m.partial_cmp(&b.distance_m).unwrap_or(Ordering::Equal);
+        match self.sort {
+            Sort::None => {}
+            Sort::Nearest => found.sort_by(nearest),
+            Sort::Farthest => found.sort_by(|a, b| nearest(b, a)),
+        }
+        if self.count > 0 {
+            found.truncate(self.count);
+        }
+        found
+    }
+
+    /// Builds a sorted set of the results.
+    fn build(&self, found: &[Found<'_>], destination: Destination<'_>, limits: ZSetLimits) -> ZSet {
+        let mut zset = ZSet::new();
+        let longest = found.iter().map(|found| found.member.text_len()).max().unwrap_or(0);
+        zset.expect_members(found.len(), longest, limits);
+        let mut buffer = itoa::Buffer::new();
+        for found in found {
+            let score = if destination.by_distance {
+                found.distance_m / self.search.unit.metres()
+            } else {
+                found.score
+            };
+            zset.add(found.member.as_bytes(&mut buffer), score, AddOptions::default(), limits);
+        }
+        zset
+    }
+}

@@ -1,0 +1,334 @@
+//! Commands on whole databases: list keys, count them, delete or swap databases.
+//!
+//! KEYS, SCAN and RANDOMKEY visit one partition after another. The upper 32 bits of a SCAN cursor are the
+//! number of the partition, the lower 32 bits the cursor within it. Every key that is present during the
+//! whole scan is therefore returned exactly once, even if tables grow meanwhile. If a pattern can match only
+//! keys of one slot, only the partition of that slot is searched.
+
+use crate::config::id;
+use crate::engine::client::Waiting;
+use crate::engine::command::{
+    Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
+};
+use crate::engine::error::{self, CmdError};
+use crate::engine::keys::matches;
+use crate::engine::needs::partitions;
+use crate::engine::parse::{self, is, operand};
+use crate::engine::scan;
+use crate::state::keyspace::events::silently;
+use crate::state::keyspace::partition::{PARTITIONS, Sharding};
+use crate::store::table::Keyed;
+use crate::store::types::listpack::Element;
+use shoal_protocol::resp::Args;
+use std::ops::{Range, RangeInclusive};
+
+const ALL_AT_ONCE: Flags = flags([flag::WRITE, flag::WHOLE, flag::ATOMIC]);
+const EVERYWHERE: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
+
+/// The commands of this family.
+pub const COMMANDS: &[Command] = &[
+    command("dbsize", 1, Group::Server, dbsize)
+        .spread(Spread::Partitions(Merge::Sum))
+        .flags(flags([flag::READONLY, flag::FAST, flag::WHOLE]))
+        .categories(category::KEYSPACE)
+        .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
+        .doc("1.0.0", "", "Returns the number of keys in the database."),
+    command("flushall", -1, Group::Server, flushall)
+        .spread(Spread::Partitions(Merge::Same))
+        .flags(ALL_AT_ONCE)
+        .categories(category::KEYSPACE.or(category::DANGEROUS))
+        .tips(EVERYWHERE)
+        .databases(Databases::All)
+        .complexity("O(N)")
+        .history(&[
+            ("4.0.0", "Added the `ASYNC` flushing mode modifier."),
+            ("6.2.0", "Added the `SYNC` flushing mode modifier."),
+        ])
+        .doc("1.0.0", "[ASYNC | SYNC]", "Removes all keys from all databases."),
+    command("flushdb", -1, Group::Server, flushdb)
+        .spread(Spread::Partitions(Merge::Same))
+        .flags(ALL_AT_ONCE)
+        .categories(category::KEYSPACE.or(category::DANGEROUS))
+        .tips(EVERYWHERE)
+        .complexity("O(N)")
+        .history(&[
+            ("4.0.0", "Added the `ASYNC` flushing mode modifier."),
+            ("6.2.0", "Added the `SYNC` flushing mode modifier."),
+        ])
+        .doc("1.0.0", "[ASYNC | SYNC]", "Removes all keys from the current database."),
+    row("keys", 2, keys)
+        .spread(Spread::Partitions(Merge::Concat))
+        .categories(category::KEYSPACE.or(category::DANGEROUS))
+        .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
+        .complexity("O(N)")
+        .doc("1.0.0", "pattern", "Returns all key names that match a pattern."),
+    row("randomkey", 1, randomkey)
+        .spread(Spread::Partitions(Merge::Random))
+        .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
+        .doc("1.0.0", "", "Returns a random key name from the database."),
+    row("scan", -2, scan_)
+        .spread(Spread::Cursor)
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+        .complexity("O(1) for each call")
+        .history(&[("6.0.0", "Added the `TYPE` subcommand.")])
+        .doc(
+            "2.8.0",
+            "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+            "Iterates over the key names in the database.",
+        ),
+    command("swapdb", 3, Group::Server, swapdb)
+        .spread(Spread::Partitions(Merge::Same))
+        .flags(flags([ALL_AT_ONCE, flag::FAST]))
+        .categories(category::KEYSPACE.or(category::DANGEROUS))
+        .databases(Databases::At(&[1, 2]))
+        .complexity("O(N)")
+        .doc("4.0.0", "index1 index2", "Swaps two databases."),
+];
+
+const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+    command(name, arity, Group::Generic, run)
+        .flags(flags([flag::READONLY, flag::WHOLE]))
+        .categories(category::KEYSPACE)
+}
+
+/// DBSIZE
+fn dbsize(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    let (db, mut len) = (cx.keys.db, 0);
+    cx.keys.each_partition(|_, partition| len += partition.dbs[db].len());
+    cx.out.int(len as i64);
+    Ok(())
+}
+
+/// FLUSHALL [ASYNC | SYNC]
+fn flushall(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let all = 0..cx.state.keyspace.databases();
+    flush(cx, args, all)
+}
+
+/// FLUSHDB [ASYNC | SYNC]
+fn flushdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let db = cx.keys.db;
+    flush(cx, args, db..db + 1)
+}
+
+fn flush(cx: &mut Cx, args: Args, dbs: Range<usize>) -> Result<(), CmdError> {
+    let in_thread = match args.len() {
+        1 => cx.state.config.flag(id::LAZYFREE_LAZY_USER_FLUSH),
+        2 if is(&args[1], "async") => true,
+        2 if is(&args[1], "sync") => false,
+        _ => return Err(error::SYNTAX),
+    };
+    cx.keys.flush(dbs, in_thread);
+    // As in Redis 8, a client that has the reply has also been told to empty its own cache.
+    let is_awaited = !args.get(1).is_some_and(|word| is(word, "async"));
+    if is_awaited && cx.client.waiting == Waiting::Allowed && !cx.client.is_proxy {
+        cx.client.hear_less();
+    }
+    cx.out.ok();
+    Ok(())
+}
+
+/// SWAPDB index1 index2
+fn swapdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let number = |arg, error| match parse::int(arg).map(i32::try_from) {
+        Ok(Ok(number)) => Ok(number),
+        _ => Err(error),
+    };
+    let first = number(&args[1], CmdError::new("ERR invalid first DB index"))?;
+    let second = number(&args[2], CmdError::new("ERR invalid second DB index"))?;
+    let databases = cx.state.keyspace.databases();
+    let within = |number: i32| usize::try_from(number).ok().filter(|db| *db < databases);
+    let (Some(first), Some(second)) = (within(first), within(second)) else { return Err(error::BAD_DB) };
+    let sharding = cx.state.keyspace.sharding();
+    if sharding.home(first) != sharding.home(second) {
+        exchange_keys(cx, first, second);
+    } else if first != second {
+        reap_watched(cx, first, second);
+        if cx.keys.is_uncovered() {
+            // The request will be run again, which would undo a swap made now.
+            return Ok(());
+        }
+        let mut is_awaited = false;
+        cx.keys.each_partition(|_, partition| {
+            partition.swap(first, second);
+            is_awaited |= partition.awaited_len() > 0;
+        });
+        if is_awaited {
+            cx.keys.appeared([first, second]);
+        }
+    }
+    cx.keys.dirty += 1;
+    cx.out.ok();
+    Ok(())
+}
+
+/// Swaps two databases whose keys lie in different partitions, key by key.
+fn exchange_keys(cx: &mut Cx, first: usize, second: usize) {
+    let (own, mut moving) = (cx.keys.db, Vec::new());
+    for (from, to) in [(first, second), (second, first)] {
+        let mut names: Vec<Box<[u8]>> = Vec::new();
+        cx.keys
+            .each_partition(|_, partition| names.extend(partition.dbs[from].iter().map(|e| e.key().into())));
+        cx.keys.db = from;
+        for name in names {
+            moving.extend(cx.keys.take(&name).map(|entry| (to, entry)));
+            cx.keys.modified(0, "", &name);
+        }
+    }
+    for (to, entry) in moving {
+        let name = entry.key().to_vec();
+        cx.keys.db = to;
+        silently(|| cx.keys.insert(to, entry));
+        cx.keys.modified(0, "", &name);
+    }
+    cx.keys.db = own;
+}
+
+/// Removes expired keys that are watched in either database, so that a client that watches a key does not get
+/// an expired one from the swap.
+fn reap_watched(cx: &mut Cx, first: usize, second: usize) {
+    let mut watched: Vec<(u8, Box<[u8]>)> = Vec::new();
+    cx.keys.each_partition(|number, partition| {
+        let keys = partition.watched(first).chain(partition.watched(second));
+        watched.extend(keys.map(|key| (number, key.into())));
+    });
+    let own = cx.keys.db;
+    for (number, key) in watched {
+        for db in [first, second] {
+            cx.keys.db = db;
+            cx.keys.reap(number, &key);
+        }
+    }
+    cx.keys.db = own;
+}
+
+/// The partitions of a sharded database that may contain keys matching `pattern`.
+pub fn partitions_of(pattern: &[u8]) -> RangeInclusive<u8> {
+    partitions(Sharding::default(), 0, Some(pattern))
+}
+
+/// KEYS pattern
+fn keys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let pattern = Some(&args[1]).filter(|pattern| *pattern != b"*");
+    let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
+    let searched = partitions(cx.state.keyspace.sharding(), db, pattern);
+    let Cx { keys, out, .. } = cx;
+    let array = out.deferred_array();
+    let mut len = 0;
+    for partition in searched {
+        keys.visit(partition, |partition| {
+            for entry in partition.dbs[db].iter() {
+                let is_told = pattern.is_none_or(|pattern| matches(pattern, entry.key()));
+                if is_told && !entry.is_expired(due_ms) {
+                    out.bulk(entry.key());
+                    len += 1;
+                }
+            }
+        });
+    }
+    out.set_deferred(array, len);
+    Ok(())
+}
+
+/// Checks the name of a type, in any case.
+fn type_name(name: &[u8]) -> Result<&[u8], CmdError> {
+    if ["string", "list", "set", "zset", "hash", "stream"].iter().any(|known| is(name, known)) {
+        return Ok(name);
+    }
+    Err(CmdError::with(format!("ERR unknown type name '{}'", String::from_utf8_lossy(name))))
+}
+
+/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let cursor = scan::cursor(&args[1])?;
+    let mut wanted_type = None;
+    let options = scan::Options::parse(args, 2, |args, at| {
+        let known = is(&args[*at], "type");
+        if known {
+            wanted_type = Some(type_name(operand(args, at)?)?);
+        }
+        Ok(known)
+    })?;
+    let range = partitions(cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
+    let (mut partition, mut cursor) = ((cursor >> 32) as usize, cursor & u64::from(u32::MAX));
+    if partition < usize::from(*range.start()) {
+        (partition, cursor) = (usize::from(*range.start()), 0);
+    }
+    let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
+    // A client that receives redirections scans every node separately.
+    let is_alone = crate::engine::route::redirects(cx.state) && !cx.client.is_proxy;
+    let mut reply = scan::Reply::new(cx.out);
+    let (mut left, mut went_on) = (options.count, false);
+    let mut expired: Vec<Box<[u8]>> = Vec::new();
+    while left > 0 && partition <= usize::from(*range.end()) {
+        let number = partition as u8;
+        if !cx.keys.may_read(number) {
+            if is_alone && !cx.state.cluster.leads(number) {
+                (partition, cursor) = (partition + 1, 0);
+                continue;
+            }
+            // Another node serves this partition and continues from this cursor, or a transaction is changing it. If
+            // nothing was visited, the node that forwarded the request must ask again.
+            cx.client.refused = cx.client.is_proxy && !went_on;
+            break;
+        }
+        went_on = true;
+        cursor = cx.keys.with_partition(number, |partition| {
+            partition.dbs[db].scan(cursor, left, |entry| {
+                left = left.saturating_sub(1);
+                let wanted = wanted_type.is_none_or(|name| is(name, entry.type_name()));
+                if !wanted || !options.accepts(entry.key()) {
+                } else if entry.is_expired(due_ms) {
+                    expired.push(entry.key().into());
+                } else {
+                    reply.push(Element::Str(entry.key()));
+                }
+            })
+        });
+        expired.drain(..).for_each(|key| cx.keys.reap(number, &key));
+        partition += usize::from(cursor == 0);
+    }
+    let done = partition > usize::from(*range.end());
+    reply.send(cx.out, if done { 0 } else { (partition as u64) << 32 | cursor });
+    Ok(())
+}
+
+/// RANDOMKEY
+fn randomkey(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
+    let mut rng = fastrand::Rng::new();
+    loop {
+        // A partition is chosen with a probability equal to its share of all keys, so all keys are equally
+        // likely.
+        let mut lens = [0; PARTITIONS];
+        cx.keys.each_partition(|number, partition| lens[usize::from(number)] = partition.dbs[db].len());
+        let mut left = match lens.iter().sum() {
+            0 => {
+                cx.out.null();
+                return Ok(());
+            }
+            all => rng.usize(..all),
+        };
+        let mut number = 0;
+        while left >= lens[usize::from(number)] {
+            left -= lens[usize::from(number)];
+            number += 1;
+        }
+        let mut chosen = None;
+        cx.keys.visit(number, |partition| {
+            let entry = partition.dbs[db].random(&mut rng);
+            chosen = entry.map(|entry| (entry.key().to_vec(), entry.is_expired(due_ms)));
+        });
+        match chosen {
+            Some((key, true)) if cx.keys.may_expire() => cx.keys.reap(number, &key),
+            // An expired key that must not be removed yet is returned too; the alternative would be to retry
+            // until it is removed.
+            Some((key, _)) => {
+                cx.out.bulk(&key);
+                return Ok(());
+            }
+            // The partition has lost its keys since.
+            None => {}
+        }
+    }
+}

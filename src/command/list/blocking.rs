@@ -1,0 +1,135 @@
+//! The blocking list commands. Each does the same as its counterpart in [`list`](crate::command::list), but waits if
+//! there is no element.
+
+use super::{Several, popped_one_of_several};
+use crate::command::list;
+use crate::engine::blocking::{self, Nothing, Timeout};
+use crate::engine::client::Waiting;
+use crate::engine::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
+use crate::engine::encoding::list_limits;
+use crate::engine::error::CmdError;
+use crate::engine::{error, reply, spec};
+use crate::store::types::list::{End, List};
+use shoal_protocol::resp::Args;
+
+const POP: Flags = flags([flag::WRITE, flag::BLOCKING]);
+const MOVE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::BLOCKING]);
+
+/// The commands of this family.
+pub const COMMANDS: &[Command] = &[
+    command("blmove", 6, Group::List, blmove).spread(Spread::Together).flags(MOVE).keys(spec::MOVE).doc(
+        "6.2.0",
+        "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
+        "Pops an element from a list, pushes it to another list and returns it. Blocks until an element is available otherwise. Deletes the list if the last element was moved.",
+    ),
+    command("blmpop", -5, Group::List, blmpop)
+        .flags(flags([flag::WRITE, flag::BLOCKING, flag::MOVABLE_KEYS]))
+        .keys(spec::ACCESS_DELETE_COUNTED_SECOND)
+        .complexity("O(N+M)")
+        .doc(
+            "7.0.0",
+            "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
+            "Pops the first element from one of multiple lists. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
+        ),
+    command("blpop", -3, Group::List, blpop)
+        .flags(POP)
+        .keys(spec::ACCESS_DELETE_BUT_LAST)
+        .complexity("O(N)")
+        .history(&[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")])
+        .doc(
+            "2.0.0",
+            "key [key ...] timeout",
+            "Removes and returns the first element in a list. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
+        ),
+    command("brpop", -3, Group::List, brpop)
+        .flags(POP)
+        .keys(spec::ACCESS_DELETE_BUT_LAST)
+        .complexity("O(N)")
+        .history(&[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")])
+        .doc(
+            "2.0.0",
+            "key [key ...] timeout",
+            "Removes and returns the last element in a list. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
+        ),
+    command("brpoplpush", 4, Group::List, brpoplpush)
+        .spread(Spread::Together)
+        .flags(MOVE)
+        .keys(spec::MOVE)
+        .deprecated("6.2.0", "`BLMOVE` with `RIGHT` and `LEFT`")
+        .history(&[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")])
+        .doc(
+            "2.2.0",
+            "source destination timeout",
+            "Pops an element from a list, pushes it to another list and returns it. Block until an element is available otherwise. Deletes the list if the last element was popped.",
+        ),
+];
+
+/// BLPOP key [key ...] timeout
+fn blpop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    pop(cx, args, End::Front)
+}
+
+/// BRPOP key [key ...] timeout
+fn brpop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    pop(cx, args, End::Back)
+}
+
+fn pop(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
+    let last = args.len() - 1;
+    let timeout = blocking::timeout(args, last)?;
+    let limits = list_limits(cx.state);
+    let keys = args.first(last).from(1);
+    for key in keys {
+        let Some(list) = blocking::one_of_several::<List>(cx.keys, cx.client.waiting, key)? else {
+            continue;
+        };
+        cx.out.array(2);
+        cx.out.bulk(key);
+        list.pop(end, limits, |element| reply::element(cx.out, element));
+        let empty = list.is_empty();
+        popped_one_of_several(cx, key, end, 1, empty);
+        return Ok(());
+    }
+    blocking::wait(cx, args, keys, timeout, Nothing::Array);
+    Ok(())
+}
+
+/// BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout
+fn blmove(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let (from, to) = (list::end(&args[3])?, list::end(&args[4])?);
+    let timeout = blocking::timeout(args, 5)?;
+    move_or_wait(cx, args, from, to, timeout)
+}
+
+/// BRPOPLPUSH source destination timeout
+fn brpoplpush(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let timeout = blocking::timeout(args, 3)?;
+    move_or_wait(cx, args, End::Back, End::Front, timeout)
+}
+
+fn move_or_wait(cx: &mut Cx, args: Args, from: End, to: End, timeout: Timeout) -> Result<(), CmdError> {
+    let (source, destination) = (&args[1], &args[2]);
+    match list::move_element(cx, source, destination, from, to) {
+        Ok(true) => {}
+        // If blocking is not allowed, Redis replies with a null, but after a timeout with a null array.
+        Ok(false) if cx.client.waiting == Waiting::Denied => cx.out.null(),
+        Ok(false) => blocking::wait(cx, args, [source], timeout, Nothing::Array),
+        Err(wrong) if !cx.client.waiting.has_waited() || wrong != error::WRONG_TYPE => return Err(wrong),
+        // After waiting, the request fails if only the destination is not a list, and else waits on.
+        Err(wrong) => match cx.keys.update_as::<List>(source) {
+            Ok(Some(_)) => cx.out.error(wrong.text()),
+            _ => blocking::wait(cx, args, [source], timeout, Nothing::Array),
+        },
+    }
+    Ok(())
+}
+
+/// BLMPOP timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]
+fn blmpop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let several = Several::parse(args, 2)?;
+    let timeout = blocking::timeout(args, 1)?;
+    if !several.pop(cx)? {
+        blocking::wait(cx, args, several.keys, timeout, Nothing::Array);
+    }
+    Ok(())
+}

@@ -1,0 +1,173 @@
+//! CONFIG: reads and changes the configuration at runtime.
+
+use super::shared_settings;
+use crate::config::{Caller, SetError, acl_file, id, to_bytes};
+use crate::engine::client::Waiting;
+use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::route::sharded_value;
+use crate::error::Error;
+use crate::state::State;
+use crate::state::clients::limits;
+use shoal_protocol::resp::Args;
+
+const ADMIN: Flags = flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE]);
+
+const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+    command(name, arity, Group::Server, run).flags(ADMIN)
+}
+
+/// The commands of this family.
+pub const COMMANDS: &[Command] = &[command("config", -2, Group::Server, super::container)
+    .doc("2.0.0", "", "A container for server configuration commands.")
+    .subcommands(&[
+        sub("config|get", -3, get)
+            .complexity("O(N)")
+            .history(&[("7.0.0", "Added the ability to pass multiple pattern parameters in one call.")])
+            .doc(
+                "2.0.0",
+                "parameter [parameter ...]",
+                "Returns the effective values of configuration parameters.",
+            ),
+        sub("config|help", 2, help).flags(flags([flag::LOADING, flag::STALE])).doc(
+            "5.0.0",
+            "",
+            "Returns helpful text about the different subcommands.",
+        ),
+        sub("config|resetstat", 2, resetstat)
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+            .doc("2.0.0", "", "Resets the server's statistics."),
+        sub("config|rewrite", 2, rewrite)
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+            .doc("2.8.0", "", "Persists the effective configuration to file."),
+        sub("config|set", -4, set)
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+            .complexity("O(N)")
+            .history(&[("7.0.0", "Added the ability to set multiple parameters in one call.")])
+            .doc(
+                "2.0.0",
+                "parameter value [parameter value ...]",
+                "Sets configuration parameters in-flight.",
+            ),
+    ])];
+
+/// CONFIG GET parameter [parameter ...]
+fn get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let patterns: Vec<&[u8]> = args.from(2).iter().collect();
+    let mut found = cx.state.config.get(&patterns);
+    found.sort_unstable();
+    cx.out.map(found.len());
+    for (name, value) in found {
+        cx.out.bulk(name.as_bytes());
+        cx.out.bulk(&to_bytes(&value));
+    }
+    Ok(())
+}
+
+/// CONFIG SET parameter value [parameter value ...]
+fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    if !args.len().is_multiple_of(2) {
+        return Err(error::SYNTAX);
+    }
+    let pairs: Vec<(&[u8], &[u8])> =
+        (2..args.len()).step_by(2).map(|at| (&args[at], &args[at + 1])).collect();
+    if shared_settings::are_shared(&pairs) {
+        shared_settings::must_be_known(cx.state)?;
+    }
+    if sharded_value(args).is_some() && cx.client.waiting == Waiting::Denied {
+        return Err(CmdError::new("ERR sharded cannot be changed in a transaction"));
+    }
+    if is_password_of_another_node(cx.state, &pairs) {
+        return Err(PASSWORD_ELSEWHERE);
+    }
+    let caller = Caller { local: cx.client.is_local(), loading: false };
+    match cx.state.config.change(&pairs, caller) {
+        Ok(change) => {
+            if let Err((directive, reason)) = cx.state.reconfigure(&change) {
+                cx.state.config.roll_back(change);
+                let argument = directive.name().to_string();
+                let refused = SetError::Refused { argument, reason: reason.into() };
+                return Err(CmdError::with(format!("ERR {refused}")));
+            }
+            if change.touches(id::REQUIREPASS) {
+                cx.state.acl.set_default_password(&cx.state.config.text(id::REQUIREPASS));
+                let user = super::acl::setting_of(cx.state.acl.default_user());
+                shared_settings::agree(cx, vec![user]);
+            }
+            shared_settings::agree_on_directives(cx, &change);
+            if change.touches(id::MAXMEMORY) || change.touches(id::MAXMEMORY_CLIENTS) {
+                limits::evict_clients(cx.state, cx.stats);
+            }
+        }
+        Err(SetError::Loading) => {
+            return Err(CmdError::new("LOADING The server is loading the dataset in memory"));
+        }
+        Err(refused) => return Err(CmdError::with(format!("ERR {refused}"))),
+    }
+    cx.out.ok();
+    Ok(())
+}
+
+const PASSWORD_ELSEWHERE: CmdError = CmdError::new(
+    "ERR requirepass is shown only by the node where it was set: to remove the password of the whole cluster, use ACL SETUSER default nopass",
+);
+
+/// Whether `pairs` would remove a password that this node does not show: a program that writes back what it has
+/// read here does not mean that.
+fn is_password_of_another_node(state: &State, pairs: &[(&[u8], &[u8])]) -> bool {
+    let removes =
+        |(name, value): &(&[u8], &[u8])| name.eq_ignore_ascii_case(b"requirepass") && value.is_empty();
+    state.cluster.is_on()
+        && state.config.text(id::REQUIREPASS).is_empty()
+        && !state.acl.default_user().rules().no_password
+        && pairs.iter().any(removes)
+}
+
+/// CONFIG RESETSTAT
+fn resetstat(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    cx.state.stats.reset();
+    cx.state.errors.reset();
+    cx.state.rates.reset();
+    cx.state.lazyfree.reset_freed();
+    cx.state.acl.log.reset_counts();
+    cx.out.ok();
+    Ok(())
+}
+
+/// CONFIG REWRITE
+fn rewrite(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    let users = match acl_file::path(&cx.state.config) {
+        // Users are stored in the ACL file.
+        Some(_) => Some(Vec::new()),
+        None => super::acl::changed_user_lines(cx.state),
+    };
+    match cx.state.config.rewrite(users.as_deref()) {
+        Ok(()) => {
+            cx.out.ok();
+            Ok(())
+        }
+        Err(error @ Error::NoConfigFile) => Err(CmdError::with(format!("ERR {error}"))),
+        Err(error) => {
+            Err(CmdError::with(format!("ERR Rewriting config file: {}", crate::error::chain(&error))))
+        }
+    }
+}
+
+/// CONFIG HELP
+fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    crate::engine::command::reply_help(
+        cx.out,
+        "CONFIG",
+        &[
+            "GET <pattern>",
+            "    Return parameters matching the glob-like <pattern> and their values.",
+            "SET <directive> <value>",
+            "    Set the configuration <directive> to <value>.",
+            "RESETSTAT",
+            "    Reset statistics reported by the INFO command.",
+            "REWRITE",
+            "    Rewrite the configuration file.",
+        ],
+    );
+    Ok(())
+}

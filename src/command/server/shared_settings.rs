@@ -1,0 +1,112 @@
+//! Settings that all nodes of a cluster share: users, function libraries, and the directives marked as
+//! shared.
+//!
+//! The node where a setting is changed applies the change at once and has all members agree on the result
+//! ([`agree`]). The client gets its reply when every node has applied it. Each node applies the settings of
+//! the map ([`adopt`]) when they change, when it joins and when it comes back. A node's own configuration
+//! applies to everything the map does not mention.
+
+use super::acl;
+use crate::cluster::metadata::{Setting, Settings};
+use crate::command::script::function;
+use crate::config::table::{Id, Mutability};
+use crate::config::{self, Caller};
+use crate::engine::clock::Clock;
+use crate::engine::command::Cx;
+use crate::engine::error::{self, CmdError};
+use crate::state::State;
+use std::collections::BTreeMap;
+
+/// Shares `settings` with all nodes of the cluster.
+pub fn agree(cx: &mut Cx, settings: Settings) {
+    if cx.state.cluster.is_on() && !settings.is_empty() {
+        cx.client.conditions.asked.push(cx.state.cluster.propose_settings(settings));
+    }
+}
+
+/// Must be called before a shared setting is changed: a node that has just started does not know the present
+/// ones, and would overwrite them.
+pub fn must_be_known(state: &State) -> Result<(), CmdError> {
+    if state.cluster.is_learning() { Err(error::LEARNING) } else { Ok(()) }
+}
+
+/// Shares this node's values of those `changed` directives that are shared.
+pub fn agree_on_directives(cx: &mut Cx, changed: &config::ConfigChange) {
+    let settings = directives(cx.state, changed.ids());
+    agree(cx, settings);
+}
+
+/// Whether any of these directives is shared.
+pub fn are_shared(pairs: &[(&[u8], &[u8])]) -> bool {
+    let named = pairs.iter().filter_map(|(name, _)| Id::find(&String::from_utf8_lossy(name)));
+    named.into_iter().any(|id| id.row().shared)
+}
+
+/// This node's values of the shared directives among `ids`.
+fn directives(state: &State, ids: impl Iterator<Item = Id>) -> Settings {
+    let shared = ids.filter(|id| id.row().shared);
+    let values = shared.flat_map(|id| state.config.get(&[id.name().as_bytes()]));
+    values.map(|(name, value)| (Setting::Directive(name), Some(value.into_bytes()))).collect()
+}
+
+/// All settings that this node would share; `None` while a script runs.
+pub fn own(state: &State) -> Option<Settings> {
+    let mut settings = function::libraries(state)?;
+    settings.extend(acl::settings_of_users(state));
+    settings.extend(directives(state, Id::all()));
+    Some(settings)
+}
+
+/// Applies the cluster's value of a directive. Ignores directives that this node does not know or share.
+fn adopt_directive(state: &State, name: &str, value: &[u8]) {
+    let Some(id) = Id::find(name).filter(|id| id.row().shared) else { return };
+    let own = state.config.get(&[name.as_bytes()]).pop().map_or_else(String::new, |(_, own)| own);
+    if own.as_bytes() == value {
+        return;
+    }
+    let theirs = String::from_utf8_lossy(value);
+    if id.row().mutability == Mutability::Immutable {
+        return state.fail(format!(
+            "cannot be a member of the cluster: {name} is {own:?} at this node and {theirs:?} at the others. Start it with theirs"
+        ));
+    }
+    let caller = Caller { local: true, loading: false };
+    let changed = state.config.change(&[(name.as_bytes(), value)], caller).map_err(|error| error.to_string());
+    match changed.and_then(|change| state.reconfigure(&change).map_err(|(_, why)| why)) {
+        Ok(()) => tracing::info!("{name} is {theirs:?}, as in all of the cluster, and no longer {own:?}"),
+        Err(why) => tracing::warn!("the cluster's {name} {theirs:?} cannot be this node's: {why}"),
+    }
+}
+
+/// Applies the cluster's `settings`, which replace those `before`; false if a script is running, so that this must
+/// be tried again.
+pub fn adopt(
+    state: &State,
+    before: Option<&BTreeMap<Setting, Option<Vec<u8>>>>,
+    settings: &BTreeMap<Setting, Option<Vec<u8>>>,
+) -> bool {
+    for setting in before.into_iter().flat_map(BTreeMap::keys) {
+        if let Setting::User(name) = setting
+            && !settings.contains_key(setting)
+        {
+            acl::adopt(state, name, None);
+        }
+    }
+    // A cluster that was founded before this directive existed has sharded its keys, whatever this node's file says.
+    let is_shared = |id: Id| settings.contains_key(&Setting::Directive(id.name().into()));
+    if is_shared(config::id::ACK) && !is_shared(config::id::SHARDED) {
+        adopt_directive(state, config::id::SHARDED.name(), b"yes");
+    }
+    for (setting, value) in settings {
+        match (setting, value) {
+            (Setting::User(name), rules) => acl::adopt(state, name, rules.as_deref()),
+            (Setting::Directive(name), Some(value)) => adopt_directive(state, name, value),
+            (Setting::Directive(_) | Setting::Library(_), _) => {}
+        }
+    }
+    let libraries = settings.iter().filter_map(|(setting, code)| match setting {
+        Setting::Library(name) => Some((&**name, code.as_deref()?)),
+        _ => None,
+    });
+    function::adopt(state, &mut Clock::new(), libraries.collect())
+}

@@ -1,0 +1,242 @@
+//! Intersections, unions and differences of sets.
+//!
+//! All sources are first checked and counted as reads, then borrowed together. Stored results have the same
+//! encoding as in Redis: a union or difference grows member by member like any set, and an intersection is
+//! converted to an intset if it contains only integers.
+
+use super::reply_all;
+use crate::config::notify;
+use crate::engine::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::encoding::set_limits;
+use crate::engine::error::{self, CmdError};
+use crate::engine::keys::Keys;
+use crate::engine::parse::{self, is, operand};
+use crate::engine::{reply, spec};
+use crate::store::types::listpack::Element;
+use crate::store::types::set::{Set, SetLimits};
+use crate::store::value::Stored;
+use shoal_protocol::resp::Args;
+use smallvec::SmallVec;
+use std::collections::HashSet;
+
+const STORE: crate::engine::command::Flags = flags([flag::WRITE, flag::DENYOOM]);
+
+const ORDERLESS: &[&str] = &["nondeterministic_output_order"];
+
+/// The commands of this family.
+pub const COMMANDS: &[Command] = &[
+    command("sdiff", -2, Group::Set, sdiff)
+        .flags(flag::READONLY)
+        .keys(spec::READ_ALL)
+        .tips(ORDERLESS)
+        .complexity("O(N)")
+        .doc("1.0.0", "key [key ...]", "Returns the difference of multiple sets."),
+    command("sdiffstore", -3, Group::Set, sdiffstore)
+        .flags(STORE)
+        .keys(spec::STORE_ALL)
+        .complexity("O(N)")
+        .doc("1.0.0", "destination key [key ...]", "Stores the difference of multiple sets in a key."),
+    command("sinter", -2, Group::Set, sinter)
+        .flags(flag::READONLY)
+        .keys(spec::READ_ALL)
+        .tips(ORDERLESS)
+        .complexity("O(N*M)")
+        .doc("1.0.0", "key [key ...]", "Returns the intersect of multiple sets."),
+    command("sintercard", -3, Group::Set, sintercard)
+        .flags(flags([flag::READONLY, flag::MOVABLE_KEYS]))
+        .keys(spec::READ_COUNTED)
+        .complexity("O(N*M)")
+        .doc(
+            "7.0.0",
+            "numkeys key [key ...] [LIMIT limit]",
+            "Returns the number of members of the intersect of multiple sets.",
+        ),
+    command("sinterstore", -3, Group::Set, sinterstore)
+        .flags(STORE)
+        .keys(spec::UPDATE_STORE_ALL)
+        .complexity("O(N*M)")
+        .doc("1.0.0", "destination key [key ...]", "Stores the intersect of multiple sets in a key."),
+    command("sunion", -2, Group::Set, sunion)
+        .flags(flag::READONLY)
+        .keys(spec::READ_ALL)
+        .tips(ORDERLESS)
+        .complexity("O(N)")
+        .doc("1.0.0", "key [key ...]", "Returns the union of multiple sets."),
+    command("sunionstore", -3, Group::Set, sunionstore)
+        .flags(STORE)
+        .keys(spec::STORE_ALL)
+        .complexity("O(N)")
+        .doc("1.0.0", "destination key [key ...]", "Stores the union of multiple sets in a key."),
+];
+
+/// The source sets; `None` for a missing key.
+type Sources<'a> = SmallVec<[Option<&'a Set>; 4]>;
+
+/// The sets of `names`, each counted as a read; an error if one of the keys is not a set.
+fn sources<'k>(keys: &'k mut Keys<'_>, names: Args) -> Result<Sources<'k>, CmdError> {
+    for name in names {
+        keys.read_as::<Set>(name)?;
+    }
+    let keys = &*keys;
+    names.iter().map(|name| keys.peek_as(name)).collect()
+}
+
+/// Stores the set computed by the command `event` at `destination` and replies with its size.
+fn store(cx: &mut Cx, destination: &[u8], set: Set, event: &'static str) {
+    cx.out.int(set.len() as i64);
+    if !set.is_empty() {
+        cx.keys.put_object(destination, set.into_object(), None);
+        cx.keys.modified(notify::SET, event, destination);
+    } else if cx.keys.remove(destination) {
+        cx.keys.modified(notify::GENERIC, "del", destination);
+    }
+}
+
+// Intersections.
+
+/// Visits the members common to all `sources` until `visit` returns false.
+fn intersect(sources: Sources<'_>, mut visit: impl FnMut(Element<'_>) -> bool) {
+    let Some(mut sets) = sources.into_iter().collect::<Option<SmallVec<[&Set; 4]>>>() else { return };
+    // In ascending order of size: the smallest set requires the fewest lookups, and the next smallest is the
+    // most likely to lack a member.
+    sets.sort_by_key(|set| set.len());
+    let Some((smallest, others)) = sets.split_first() else { return };
+    for member in smallest.iter() {
+        if others.iter().all(|set| set.contains(member)) && !visit(member) {
+            return;
+        }
+    }
+}
+
+/// SINTER key [key ...]
+fn sinter(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let sources = sources(cx.keys, args.from(1))?;
+    let out = &mut *cx.out;
+    let (reply, mut len) = (out.deferred_set(), 0);
+    intersect(sources, |member| {
+        reply::element(out, member);
+        len += 1;
+        true
+    });
+    out.set_deferred(reply, len);
+    Ok(())
+}
+
+/// SINTERSTORE destination key [key ...]
+fn sinterstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let limits = set_limits(cx.state);
+    let mut result = None;
+    intersect(sources(cx.keys, args.from(2))?, |member| {
+        add(&mut result, member, limits);
+        true
+    });
+    let mut result = result.unwrap_or_default();
+    result.compact_ints(limits);
+    store(cx, &args[1], result, "sinterstore");
+    Ok(())
+}
+
+/// Adds a member to a set, creating the set in the encoding suited to its first member.
+fn add(set: &mut Option<Set>, member: Element<'_>, limits: SetLimits) {
+    let make = || Set::for_members(member.as_bytes(&mut itoa::Buffer::new()), 1, limits);
+    set.get_or_insert_with(make).add(member, limits);
+}
+
+/// SINTERCARD numkeys key [key ...] [LIMIT limit]
+fn sintercard(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let number = parse::at_least(1, &args[1], error::BAD_NUMKEYS)?;
+    if number > args.len() - 2 {
+        return Err(CmdError::new("ERR Number of keys can't be greater than number of args"));
+    }
+    let mut limit = 0;
+    let mut at = 2 + number;
+    while at < args.len() {
+        if !is(&args[at], "limit") {
+            return Err(error::SYNTAX);
+        }
+        limit = parse::at_least(0, operand(&args, &mut at)?, CmdError::new("ERR LIMIT can't be negative"))?;
+        at += 1;
+    }
+    let mut len = 0;
+    intersect(sources(cx.keys, args.from(2).first(number))?, |_| {
+        len += 1;
+        len != limit
+    });
+    cx.out.int(len as i64);
+    Ok(())
+}
+
+// Unions.
+
+fn union(sources: &Sources<'_>, limits: SetLimits) -> Set {
+    let mut result = Set::new();
+    for member in sources.iter().flatten().flat_map(|set| set.iter()) {
+        result.add(member, limits);
+    }
+    result
+}
+
+/// SUNION key [key ...]
+fn sunion(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let limits = set_limits(cx.state);
+    let sources = sources(cx.keys, args.from(1))?;
+    match *sources {
+        [Some(only)] => reply_all(cx.out, only),
+        _ => reply_all(cx.out, &union(&sources, limits)),
+    }
+    Ok(())
+}
+
+/// SUNIONSTORE destination key [key ...]
+fn sunionstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let limits = set_limits(cx.state);
+    let result = union(&sources(cx.keys, args.from(2))?, limits);
+    store(cx, &args[1], result, "sunionstore");
+    Ok(())
+}
+
+// Differences.
+
+/// Visits the members of the first source that are in no other.
+fn subtract<'a>(sources: &Sources<'a>, visit: impl FnMut(Element<'a>)) {
+    let Some((first, others)) = sources.split_first() else { return };
+    // The largest set is the most likely to contain the member.
+    let mut others: SmallVec<[&Set; 4]> = others.iter().flatten().copied().collect();
+    if first.is_some_and(|first| others.iter().any(|other| std::ptr::eq(*other, first))) {
+        return;
+    }
+    let members = first.iter().flat_map(|set| set.iter());
+    // Many small sets are merged, so that each member is looked up once and not in every one of them.
+    let others_len: usize = others.iter().map(|set| set.len()).sum();
+    if others.len() > 2 && others_len < first.map_or(0, Set::len) {
+        let gone: HashSet<Element<'a>, ahash::RandomState> =
+            others.iter().flat_map(|set| set.iter()).collect();
+        return members.filter(|member| !gone.contains(member)).for_each(visit);
+    }
+    others.sort_by_key(|set| std::cmp::Reverse(set.len()));
+    members.filter(|&member| !others.iter().any(|set| set.contains(member))).for_each(visit);
+}
+
+/// SDIFF key [key ...]
+fn sdiff(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let sources = sources(cx.keys, args.from(1))?;
+    let out = &mut *cx.out;
+    let (reply, mut len) = (out.deferred_set(), 0);
+    subtract(&sources, |member| {
+        reply::element(out, member);
+        len += 1;
+    });
+    out.set_deferred(reply, len);
+    Ok(())
+}
+
+/// SDIFFSTORE destination key [key ...]
+fn sdiffstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let limits = set_limits(cx.state);
+    let mut result = Set::new();
+    subtract(&sources(cx.keys, args.from(2))?, |member| {
+        result.add(member, limits);
+    });
+    store(cx, &args[1], result, "sdiffstore");
+    Ok(())
+}

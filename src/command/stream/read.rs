@@ -1,0 +1,282 @@
+//! XREAD, and what it shares with XREADGROUP: the arguments, and what they need of a stream.
+
+use super::{reply_entry, stream_id};
+use crate::engine::blocking::{self, Nothing};
+use crate::engine::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse::{self, is, operand};
+use crate::engine::spec::{Begin, Find, KeySpec, Usage};
+use crate::store::types::stream::{Stream, StreamId};
+use shoal_protocol::resp::{Args, Deferred, Output, OwnedArgs, Proto};
+use smallvec::SmallVec;
+
+/// The keys after the word STREAMS: the first half of the remaining arguments.
+pub(crate) const fn behind_streams(from: i32) -> KeySpec {
+    KeySpec {
+        begin: Begin::Keyword("STREAMS", from),
+        find: Find::Range { last: -1, step: 1, limit: 2 },
+        usage: &[Usage::RO, Usage::Access],
+    }
+}
+
+/// The commands of this family.
+pub const COMMANDS: &[Command] = &[
+    command("xread", -4, Group::Stream, xread)
+        .flags(flags([flag::READONLY, flag::BLOCKING, flag::MOVABLE_KEYS]))
+        .keys(&[behind_streams(1)])
+        .complexity("O(N)")
+        .doc(
+            "5.0.0",
+            "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
+            "Returns messages from multiple streams with IDs greater than the ones requested. Blocks until a message is available otherwise.",
+        ),
+];
+
+/// Begins a reply with several streams: a map by key, or in RESP2 an array of pairs.
+pub(super) fn open_streams(out: &mut Output) -> Deferred {
+    if out.proto == Proto::Resp3 { out.deferred_map() } else { out.deferred_array() }
+}
+
+/// Begins a stream in such a reply.
+pub(super) fn reply_stream_key(out: &mut Output, key: &[u8]) {
+    if out.proto == Proto::Resp2 {
+        out.array(2);
+    }
+    out.bulk(key);
+}
+
+/// The arguments of XREAD and XREADGROUP.
+pub(super) struct ReadArgs<'a> {
+    pub count: usize,
+    pub block: Option<blocking::Timeout>,
+    pub group: Option<(&'a [u8], &'a [u8])>,
+    pub no_ack: bool,
+    /// The idle time in ms from which on XREADGROUP takes over pending entries, if it does.
+    pub claim: Option<i64>,
+    pub keys: Args<'a>,
+    pub ids: Args<'a>,
+    /// The index of the first id among the arguments.
+    pub ids_at: usize,
+}
+
+impl<'a> ReadArgs<'a> {
+    /// Parses the arguments of XREAD or, `with_group`, of XREADGROUP.
+    pub fn parse(args: Args<'a>, with_group: bool) -> Result<ReadArgs<'a>, CmdError> {
+        let (mut count, mut block, mut group, mut no_ack) = (usize::MAX, None, None, false);
+        let mut claim = None;
+        let mut at = 1;
+        while at < args.len() {
+            let word = &args[at];
+            let more = args.len() - at - 1;
+            if is(word, "block") && more >= 1 {
+                block = Some({
+                    operand(&args, &mut at)?;
+                    blocking::timeout_ms(args, at)?
+                });
+            } else if is(word, "count") && more >= 1 {
+                let n = parse::int(operand(&args, &mut at)?)?;
+                count = usize::try_from(n).ok().filter(|n| *n > 0).unwrap_or(usize::MAX);
+            } else if is(word, "group") && more >= 2 {
+                only_for_groups("GROUP", with_group)?;
+                group = Some((operand(&args, &mut at)?, operand(&args, &mut at)?));
+            } else if is(word, "noack") {
+                only_for_groups("NOACK", with_group)?;
+                no_ack = true;
+            } else if is(word, "claim") && more >= 1 {
+                only_for_groups("CLAIM", with_group)?;
+                claim = Some(min_idle(operand(&args, &mut at)?)?);
+            } else if is(word, "streams") && more >= 1 {
+                if !more.is_multiple_of(2) {
+                    let name = if with_group { "xreadgroup" } else { "xread" };
+                    let sign = if with_group { ">" } else { "$" };
+                    return Err(CmdError::with(format!(
+                        "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{sign}' must be specified."
+                    )));
+                }
+                if with_group && group.is_none() {
+                    return Err(CmdError::new("ERR Missing GROUP option for XREADGROUP"));
+                }
+                let ids_at = at + 1 + more / 2;
+                let keys = args.first(ids_at).from(at + 1);
+                let ids = args.from(ids_at);
+                return Ok(ReadArgs { count, block, group, no_ack, claim, keys, ids, ids_at });
+            } else {
+                return Err(error::SYNTAX);
+            }
+            at += 1;
+        }
+        Err(error::SYNTAX)
+    }
+
+    /// The request for the stream `key` alone, from `id` on.
+    pub fn alone(&self, args: Args<'a>, key: &'a [u8], id: &'a [u8]) -> SmallVec<[&'a [u8]; 16]> {
+        args.first(self.ids_at - self.keys.len()).iter().chain([key, id]).collect()
+    }
+
+    /// The request with all ids resolved, to be run again when entries have been added.
+    pub fn definite(&self, args: Args, ids: &[Vec<u8>]) -> OwnedArgs {
+        let mut request = OwnedArgs::new();
+        args.first(self.ids_at).iter().for_each(|arg| request.push(arg));
+        ids.iter().for_each(|id| request.push(id));
+        request
+    }
+}
+
+fn only_for_groups(option: &str, with_group: bool) -> Result<(), CmdError> {
+    if with_group {
+        return Ok(());
+    }
+    Err(CmdError::with(format!(
+        "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
+    )))
+}
+
+fn min_idle(arg: &[u8]) -> Result<i64, CmdError> {
+    match parse::int(arg) {
+        Ok(ms @ 0..) => Ok(ms),
+        Ok(_) => Err(CmdError::new("ERR min-idle-time must be a positive integer")),
+        Err(_) => Err(CmdError::new("ERR min-idle-time is not an integer or out of range")),
+    }
+}
+
+/// The group of an XREADGROUP request that asks only for new entries.
+pub(crate) fn group_reading_on(request: Args<'_>) -> Option<&[u8]> {
+    let read = ReadArgs::parse(request, true).ok()?;
+    let (group, _) = read.group?;
+    (read.claim.is_none() && read.ids.iter().all(|id| id == b">")).then_some(group)
+}
+
+/// The part of `stream`, stored at `key`, that an XREAD or XREADGROUP request reads; `None` if it may need
+/// everything, or there is no request.
+pub fn part_read(stream: &Stream, key: &[u8], request: Args) -> Option<Stream> {
+    let with_group = is(request.get(0)?, "xreadgroup");
+    let read = ReadArgs::parse(request, with_group).ok()?;
+    let group = read.group.map(|(group, _)| group);
+    let (mut least, mut count) = (stream.last_id, 0usize);
+    for (_, id) in read.keys.iter().zip(read.ids).filter(|(other, _)| *other == key) {
+        let after = match id {
+            b"$" => stream.last_id,
+            b"+" => stream.last_entry_id().and_then(StreamId::prev).unwrap_or_default(),
+            b">" if read.claim.is_none() => {
+                stream.groups().get(group?).map_or(stream.last_id, |group| group.last_id)
+            }
+            // A consumer asks for what is pending.
+            _ if with_group => return None,
+            id => StreamId::parse(id, 0)?,
+        };
+        (least, count) = (least.min(after), count.saturating_add(read.count));
+    }
+    Some(stream.excerpt(least, count, group))
+}
+
+/// Whether `stream`, stored at `key`, may have entries for a waiting XREAD or, `with_group`, XREADGROUP
+/// request.
+pub(crate) fn has_news(stream: &Stream, key: &[u8], request: Args, with_group: bool) -> bool {
+    let Ok(read) = ReadArgs::parse(request, with_group) else { return true };
+    if let Some((group, _)) = read.group {
+        // The client must also be woken if the group no longer exists, or if entries were given back.
+        let has_more = stream.groups().get(group).is_none_or(|group| group.last_id < stream.last_id);
+        return has_more || read.claim.is_some();
+    }
+    let is_behind = |id: &[u8]| StreamId::parse(id, 0).is_none_or(|id| id < stream.last_id);
+    read.keys.iter().zip(read.ids).any(|(other, id)| other == key && is_behind(id))
+}
+
+/// The stream, if any. A request that has `waited` ignores keys of another type.
+fn unless_waited(
+    found: Result<Option<&Stream>, CmdError>,
+    waited: bool,
+) -> Result<Option<&Stream>, CmdError> {
+    match found {
+        Err(wrong) if waited && wrong == error::WRONG_TYPE => Ok(None),
+        found => found,
+    }
+}
+
+/// XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
+fn xread(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let read = ReadArgs::parse(args, false)?;
+    let mut after = Vec::with_capacity(read.ids.len());
+    let waited = cx.client.waiting.has_waited();
+    for (key, arg) in read.keys.iter().zip(read.ids) {
+        let stream = unless_waited(cx.keys.read_as::<Stream>(key), waited)?;
+        after.push(match arg {
+            b"$" => stream.map_or(StreamId::MIN, |stream| stream.last_id),
+            // `+` is the last entry itself.
+            b"+" => {
+                let last = stream.and_then(Stream::last_entry_id).and_then(StreamId::prev);
+                last.or_else(|| stream.map(|stream| stream.last_id)).unwrap_or_default()
+            }
+            b">" => {
+                return Err(CmdError::new(
+                    "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+                ));
+            }
+            arg => stream_id(arg, 0)?,
+        });
+    }
+    let reply = cx.out.mark();
+    let map = open_streams(cx.out);
+    let mut streams = 0;
+    for (key, after) in read.keys.iter().zip(&after) {
+        let stream = unless_waited(cx.keys.peek_as::<Stream>(key), waited)?;
+        let (Some(stream), Some(start)) = (stream, after.next()) else { continue };
+        if stream.is_empty() || stream.last_id <= *after {
+            continue;
+        }
+        let mut entries = stream.range(start, StreamId::MAX).take(read.count).peekable();
+        if entries.peek().is_none() {
+            continue;
+        }
+        streams += 1;
+        reply_stream_key(cx.out, key);
+        let list = cx.out.deferred_array();
+        let mut len = 0;
+        entries.for_each(|entry| {
+            reply_entry(cx.out, &entry);
+            len += 1;
+        });
+        cx.out.set_deferred(list, len);
+    }
+    cx.out.set_deferred(map, streams);
+    if streams > 0 {
+        return Ok(());
+    }
+    cx.out.truncate(reply);
+    match read.block {
+        None => cx.out.null_array(),
+        Some(timeout) => {
+            let ids: Vec<Vec<u8>> = after.iter().map(|id| id.to_string().into_bytes()).collect();
+            let request = read.definite(args, &ids);
+            blocking::wait(cx, request.as_args(), read.keys.iter(), timeout, Nothing::Array);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::types::stream::{Group, StreamLimits};
+
+    /// Each change of a stream used to rerun the requests of all waiting clients, even of those that had read
+    /// it to its end.
+    #[test]
+    fn only_who_has_something_to_read_is_told_of_a_stream() {
+        let mut stream = Stream::new();
+        let id = |ms| StreamId { ms, seq: 0 };
+        stream.add(id(5), [(&b"a"[..], &b"1"[..])].into_iter(), StreamLimits::default());
+        stream.groups_mut().insert(b"done"[..].into(), Group::new(id(5), None));
+        stream.groups_mut().insert(b"new"[..].into(), Group::new(id(4), None));
+        let hears = |request: &str| {
+            let mut args = OwnedArgs::new();
+            request.split(' ').for_each(|arg| args.push(arg.as_bytes()));
+            has_news(&stream, b"x", args.as_args(), request.starts_with("XREADGROUP"))
+        };
+        assert!(hears("XREAD BLOCK 0 STREAMS x 4-9") && !hears("XREAD BLOCK 0 STREAMS x 5-0"));
+        assert!(!hears("XREAD BLOCK 0 STREAMS y x 0-0 5-0") && hears("XREAD BLOCK 0 STREAMS x x 5-0 4-0"));
+        let of_group = |group: &str| hears(&format!("XREADGROUP GROUP {group} c BLOCK 0 STREAMS x >"));
+        assert!(of_group("new") && !of_group("done"));
+        assert!(of_group("gone"), "to hear that there is no such group");
+    }
+}

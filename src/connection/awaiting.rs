@@ -1,0 +1,218 @@
+//! Waits for other nodes before a connection's replies are sent: for their answers to forwarded requests, for
+//! replicas, and for what all nodes must know.
+
+use super::socket::Stream;
+use super::{Connection, MAX_IDLE_BUFFER_BYTES, note_too_much};
+use crate::broadcast::{settings, subscriptions};
+use crate::config::id;
+use crate::engine::client::{Conditions, Ending};
+use crate::engine::command::Merge;
+use crate::engine::route::Forwarded;
+use crate::engine::unconfirmed::{Answered, Revised};
+use crate::routing;
+use crate::state::clients::limits;
+use crate::state::clients::{ClientShared, client_flag};
+use crate::state::{State, unix_ms};
+use crate::worker::codec::Turn;
+use crate::worker::proxy;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+use tokio::time::timeout_at;
+
+impl Connection {
+    /// Waits for other nodes, sends the output and continues according to how the turn ended.
+    pub(super) async fn await_nodes(&mut self) -> Turn {
+        let mut until = Instant::now() + proxy::REQUEST_TIMEOUT;
+        // Reads that this node cannot confirm are forwarded in a further round.
+        loop {
+            self.confirm(&mut until).await;
+            // Output limits also apply to other nodes' answers.
+            if self.client.ending == Ending::Now || self.is_over_output_limit(unix_ms()) {
+                return self.kill();
+            }
+            if self.client.forwarded.is_empty() {
+                break;
+            }
+        }
+        let after = std::mem::replace(&mut self.after, Turn::Done);
+        let flushed = self.send_on();
+        self.account();
+        match after {
+            _ if self.client.ending == Ending::Now => Turn::Close,
+            Turn::Done | Turn::AwaitNodes => flushed,
+            Turn::Full if self.output.is_empty() => Turn::Again,
+            _ if self.client.is_closing() => Turn::Close,
+            after => after,
+        }
+    }
+
+    /// Waits for the answers to forwarded requests and for all that the replies depend on, and completes the output.
+    async fn confirm(&mut self, until: &mut Instant) {
+        let was_in_time = self.client.conditions.lease.end(&self.worker.state.cluster);
+        let mut answered = Answered::default();
+        if !self.client.forwarded.is_empty() && !self.fetch_answers(&mut answered, until).await {
+            self.kill();
+        }
+        if self.client.ending == Ending::Now {
+            return;
+        }
+        let Conditions { mut waits, asked, interest, .. } = std::mem::take(&mut self.client.conditions);
+        if !asked.is_empty() && !settings::agreed(&self.worker, asked).await {
+            // Earlier replies stay: one of them may be half sent.
+            self.output.truncate(self.confirmed);
+            self.answer_unknown(routing::UNCONFIRMED, true);
+            return;
+        }
+        if let Some(version) = interest {
+            subscriptions::told(&self.worker, version).await;
+        }
+        // A replica that does not keep up is cut off long before, unless a majority of voters is gone.
+        let arrived = timeout_at((*until).into(), poll_fn(|task| waits.poll(task))).await.ok();
+        if arrived == Some(true) && was_in_time && !answered.has_lapsed {
+            self.client.unconfirmed.clear();
+            return routing::insert(answered, &mut self.client, &mut self.output);
+        }
+        let may_ask = !routing::is_overdue(&self.worker, *until);
+        if may_ask && arrived.is_none() {
+            *until = Instant::now() + proxy::REQUEST_TIMEOUT;
+        }
+        self.revise(
+            answered,
+            if arrived.is_none() { routing::UNCONFIRMED } else { routing::UNKNOWN },
+            may_ask,
+        );
+    }
+
+    /// Replaces the replies that could not be confirmed: changes get the error `unknown`, and reads are forwarded if
+    /// there is still time to ask.
+    #[cold]
+    fn revise(&mut self, answered: Answered, unknown: &[u8], may_ask: bool) {
+        let unconfirmed = std::mem::take(&mut self.client.unconfirmed);
+        let revised = unconfirmed.revise(&self.worker.state, &self.output, answered);
+        let written = self.output.take_bytes();
+        // No reply that is half sent may be cut off.
+        let sent = revised.first().map_or(0, |(place, _)| place.start);
+        self.output.raw(&written[..sent]);
+        self.confirmed = self.output.mark();
+        let mut done = sent;
+        for (place, revised) in revised {
+            self.output.raw(&written[done..place.start]);
+            done = place.end;
+            let is_last = match revised {
+                Revised::Reply(reply) => {
+                    self.output.raw(&reply);
+                    false
+                }
+                Revised::Again(request) if may_ask => {
+                    self.client.forwarded.push(Forwarded { mark: self.output.mark(), ..*request });
+                    false
+                }
+                Revised::Again(request) => {
+                    let error = routing::unserved_error(&self.worker, &[]);
+                    self.answer_error(&error, request.merge == Merge::MoreItems)
+                }
+                Revised::Unknown { is_partial } => self.answer_unknown(unknown, is_partial),
+            };
+            if is_last {
+                return;
+            }
+        }
+        self.output.raw(&written[done..]);
+    }
+
+    /// [`Connection::answer_error`] for an unknown outcome, unless the connection is to be closed instead.
+    fn answer_unknown(&mut self, error: &[u8], is_last: bool) -> bool {
+        if routing::closes_unknown(&self.worker) {
+            self.kill();
+            return true;
+        }
+        self.answer_error(error, is_last)
+    }
+
+    /// Writes an error in the connection's protocol. Closes the connection, and returns true, if no reply may follow.
+    fn answer_error(&mut self, error: &[u8], is_last: bool) -> bool {
+        let error = self.codec.error(error);
+        self.output.raw(&error);
+        // Clients may tell replies by their order alone, so none may follow one that is missing.
+        let is_last = is_last || error.is_empty();
+        if is_last {
+            self.client.close();
+        }
+        is_last
+    }
+
+    /// Waits until the forwarded requests are `answered`. Returns false if the client has gone meanwhile. `until` is the
+    /// deadline, which a request that blocks puts off.
+    async fn fetch_answers(&mut self, answered: &mut Answered, until: &mut Instant) -> bool {
+        let parts = self.client.forwarded.iter().flat_map(|request| &request.parts);
+        let tokens: Vec<u64> = parts.filter_map(|part| part.form.token()).collect();
+        let mut distributed = self.client.forwarded.iter().filter_map(|request| request.distributed.as_ref());
+        let may_wait = distributed.any(|distributed| distributed.may_wait());
+        let shared = Arc::clone(&self.client.shared);
+        let answered = routing::answer(&self.worker, &mut self.client, answered, until);
+        if tokens.is_empty() && !may_wait {
+            answered.await;
+            return true;
+        }
+        let (worker, others) = (&self.worker, shared.figures.memory.load(Ordering::Relaxed));
+        let others = others.saturating_sub(self.input.capacity());
+        let may_go_on = |input: &Vec<u8>| {
+            shared.figures.input.store(input.len(), Ordering::Relaxed);
+            limits::account(&worker.state, worker.stats(), &shared, others + input.capacity());
+            let limit = worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
+            input.len() <= limit || {
+                note_too_much(worker, &shared);
+                false
+            }
+        };
+        // A request that may block for long ends when its client disconnects.
+        let is_there = {
+            let _waits = WaitElsewhere::begin(&self.worker.state, &shared);
+            tokio::select! {
+                () = answered => true,
+                () = until_closed(&mut self.stream, &mut self.input, may_go_on) => false,
+                () = routing::pass_on_unblock(&self.worker, &shared, &tokens), if !may_wait => true,
+            }
+        };
+        if !is_there {
+            routing::cancel(&self.worker, &tokens);
+        }
+        is_there
+    }
+}
+
+/// Marks a connection whose request may be blocked on a key of other nodes.
+struct WaitElsewhere<'a> {
+    state: &'a State,
+    client: &'a ClientShared,
+}
+
+impl<'a> WaitElsewhere<'a> {
+    fn begin(state: &'a State, client: &'a ClientShared) -> WaitElsewhere<'a> {
+        client.set_flag(client_flag::WAITS_ELSEWHERE, true);
+        state.clients.blocked.fetch_add(1, Ordering::Relaxed);
+        WaitElsewhere { state, client }
+    }
+}
+
+impl Drop for WaitElsewhere<'_> {
+    fn drop(&mut self) {
+        self.client.set_flag(client_flag::WAITS_ELSEWHERE, false);
+        // An unblock that came too late must not affect the next blocked request.
+        let _ = self.client.take_unblock();
+        self.state.clients.blocked.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Reads more input until the client disconnects, or has sent more than `may_go_on` accepts.
+async fn until_closed(stream: &mut Stream, input: &mut Vec<u8>, may_go_on: impl Fn(&Vec<u8>) -> bool) {
+    while may_go_on(input) {
+        input.reserve(MAX_IDLE_BUFFER_BYTES);
+        let start = input.len();
+        if poll_fn(|task| stream.poll_append(task, input)).await.is_err() || input.len() == start {
+            return;
+        }
+    }
+}

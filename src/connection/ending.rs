@@ -1,0 +1,73 @@
+//! The end of a connection: its last replies are sent, and everything that refers to it is undone.
+
+use super::{Connection, MAX_IDLE_BUFFER_BYTES};
+use crate::command::connection::tracking;
+use crate::command::pubsub;
+use crate::command::server::debug;
+use crate::engine::blocking;
+use crate::engine::client::Ending;
+use crate::engine::multi;
+use crate::state::clients::limits;
+use crate::worker::mail;
+use std::future::poll_fn;
+use std::io;
+use std::time::Duration;
+use tokio::io::ReadBuf;
+use tokio::time::timeout;
+
+/// How long a client may leave its last replies unread.
+const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a client that has been told to leave may go on sending.
+const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Connection {
+    /// Sends the last replies of a connection that this node closes, as long as the client reads them.
+    pub(super) async fn drain(&mut self) {
+        while self.client.ending != Ending::Now && !self.output.is_empty() {
+            let Ok(Ok(())) = timeout(UNREAD_TIMEOUT, self.stream.writable()).await else { return };
+            self.flush();
+        }
+        if self.client.ending != Ending::Now && !self.input.is_empty() {
+            // Few connections come here, and all would have to hold the state of this call.
+            let _ = Box::pin(timeout(LAST_INPUT_TIMEOUT, self.ignore_input())).await;
+        }
+    }
+
+    /// Ends the sending direction and reads on until the client has closed the connection. If a socket closes
+    /// while input arrives, the kernel resets the connection, and the client may lose the replies that say why.
+    async fn ignore_input(&mut self) -> io::Result<()> {
+        self.input = vec![0; MAX_IDLE_BUFFER_BYTES];
+        poll_fn(|task| self.stream.poll_shutdown(task)).await?;
+        loop {
+            let read = poll_fn(|task| {
+                let mut buf = ReadBuf::new(&mut self.input);
+                self.stream.poll_read(task, &mut buf).map_ok(|()| buf.filled().len())
+            });
+            if read.await? == 0 {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Runs however the connection ends, even by a panic in a command, so that no shared state still refers to
+/// it.
+impl Drop for Connection {
+    fn drop(&mut self) {
+        while !blocking::cancel(&self.worker.state, &mut self.client) {
+            // Another task is serving the request at this moment, which takes microseconds.
+            mail::open(&self.worker.state, self.worker.stats(), &mut self.client, &mut self.output);
+            std::thread::yield_now();
+        }
+        self.let_go();
+        self.has_gone_on();
+        self.worker.state.monitors.remove(&self.client.shared);
+        self.worker.state.memcache.watchers.remove(&self.client.shared);
+        debug::leave(&self.worker.state, &self.client);
+        multi::leave(&self.worker.state, &mut self.client);
+        tracking::stop(&self.worker.state, &mut self.client);
+        pubsub::leave_all(&self.worker.state, &mut self.client);
+        limits::account(&self.worker.state, self.worker.stats(), &self.client.shared, 0);
+        self.worker.state.clients.remove(self.client.shared.id);
+    }
+}

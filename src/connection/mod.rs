@@ -1,0 +1,454 @@
+//! A connection's life: read, run every complete request, write once, wait.
+//!
+//! A connection stays on one worker, whose other connections take each of these steps along with it (`connection/batch.rs`). It
+//! reads and writes in the worker's buffers, and has its own only for what must outlast a step. A turn never awaits
+//! anything, and no lock is held across an await.
+//!
+//! Invariant: a connection with unsent output never waits for input alone.
+
+mod awaiting;
+mod batch;
+mod ending;
+mod migrate;
+pub(crate) mod socket;
+mod turn;
+
+pub use batch::Batches;
+
+use crate::engine::blocking;
+use crate::engine::client::{BackgroundJob, Blocked, Client, Ending};
+use crate::memory;
+use crate::routing::network;
+use crate::state::clients::limits;
+use crate::state::clients::{ClientShared, client_flag};
+use crate::state::memcache::watchers::Topic;
+use crate::state::unix_ms;
+use crate::worker::Worker;
+use crate::worker::codec::{Codec, Protocol, Turn};
+use crate::worker::mail;
+use crate::worker::on_stack;
+use shoal_protocol::resp::{Mark, Output};
+use socket::Stream;
+use std::cell::RefCell;
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use tokio::time::{Sleep, timeout};
+
+/// Bytes read from a paused client before further input is left in the kernel.
+const MAX_PAUSED_INPUT_BYTES: usize = 1 << 20;
+/// How long after the start clients wait for the cluster's shared settings.
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(1);
+/// A connection's own buffers above this size are freed once they are empty.
+const MAX_IDLE_BUFFER_BYTES: usize = 16 * 1024;
+
+/// A connection, as its task and its batch share it. The task leaves it alone while it [`Connection::is_joined`].
+type Shared = Rc<RefCell<Connection>>;
+
+/// One connection.
+pub struct Connection {
+    worker: Rc<Worker>,
+    stream: Stream,
+    client: Client,
+    codec: Codec,
+    /// Input that has not run yet: half a request, or what follows a waiting request.
+    input: Vec<u8>,
+    /// Replies that the socket has not taken yet.
+    output: Output,
+    /// The end of those replies that may be sent, whatever other nodes answer.
+    confirmed: Mark,
+    /// Fires at the deadline of a blocked request, or at the end of the pause that holds one.
+    timer: Option<Pin<Box<Sleep>>>,
+    /// Whether CLIENT PAUSE holds the next request.
+    is_paused: bool,
+    /// Whether the next request was held by a pause and is about to run.
+    released: bool,
+    /// Whether the output must be sent before anything else runs.
+    full: bool,
+    /// Whether the client has closed its sending direction, but may still read.
+    has_ended: bool,
+    /// Whether it waits for a batch, or is part of one.
+    is_joined: bool,
+    /// Wakes the connection's task.
+    waker: Waker,
+    /// How the last turn ended, if that still has to be acted on.
+    next: Option<Turn>,
+    /// How the turn ended whose output is waiting for other nodes.
+    after: Turn,
+}
+
+/// Why the connection's task stops acting on an event.
+enum End {
+    /// It waits for the next.
+    Wait,
+    /// A request needs to run on its own stack.
+    OnStack,
+    Closed,
+}
+
+/// What ended a wait.
+#[derive(Clone, Copy)]
+enum Event {
+    /// A turn has ended this way.
+    Ended(Turn),
+    Readable,
+    Writable,
+    Mail,
+    TimeUp,
+    /// The pause is over.
+    Released,
+    Closed,
+}
+
+impl Connection {
+    /// Creates the state of a newly accepted connection.
+    pub fn new(worker: Rc<Worker>, stream: Stream, protocol: Protocol, client: Client) -> Connection {
+        Connection {
+            worker,
+            stream,
+            client,
+            codec: Codec::new(protocol),
+            input: Vec::new(),
+            output: Output::default(),
+            confirmed: Mark::default(),
+            timer: None,
+            is_paused: false,
+            released: false,
+            full: false,
+            has_ended: false,
+            is_joined: false,
+            waker: Waker::noop().clone(),
+            next: None,
+            after: Turn::Done,
+        }
+    }
+
+    /// Serves the connection until it ends.
+    pub fn serve(self, batches: Rc<Batches>) -> impl Future<Output = ()> {
+        let this = Rc::new(RefCell::new(self));
+        #[expect(clippy::await_holding_refcell_ref, reason = "no batch has the connection meanwhile")]
+        async move {
+            this.borrow_mut().begin().await;
+            loop {
+                let event = poll_fn(|task| Connection::poll_task(&this, &batches, task)).await;
+                let end = this.borrow_mut().act_on(event, &batches).await;
+                match end {
+                    End::Wait => {}
+                    End::OnStack => {
+                        let this = Rc::clone(&this);
+                        let turn = on_stack::run(Rc::clone(&batches.worker), move |buffers, pause| {
+                            let mut this = this.borrow_mut();
+                            this.next = Some(this.turn_in(buffers, Some(pause)));
+                        });
+                        turn.await;
+                    }
+                    End::Closed => break,
+                }
+            }
+            let this = this.borrow();
+            this.tell_watchers(Some(if this.client.is_lost { "error" } else { "normal" }));
+        }
+    }
+
+    async fn begin(&mut self) {
+        self.waker = poll_fn(|task| Poll::Ready(task.waker().clone())).await;
+        self.client.shared.wake_with(&self.waker);
+        self.account();
+        self.tell_watchers(None);
+        let state = &self.worker.state;
+        if state.cluster.is_learning() {
+            // This usually takes milliseconds. Until then no password can be checked.
+            let left = SETTINGS_TIMEOUT.saturating_sub(state.started.elapsed());
+            let _ = timeout(left, state.cluster.settled(1)).await;
+        }
+    }
+
+    /// Tells the watchers of memcached's connections that this one has begun or, given a `reason`, ended.
+    fn tell_watchers(&self, reason: Option<&str>) {
+        let watchers = &self.worker.state.memcache.watchers;
+        if watchers.want(Topic::Connections) && matches!(self.codec, Codec::Memcache(_)) {
+            watchers.connection(&self.client.shared, reason);
+        }
+    }
+
+    /// Ready with the next event for the connection's task. Input is left to a batch.
+    fn poll_task(this: &Shared, batches: &Batches, task: &mut Context<'_>) -> Poll<Event> {
+        let mut connection = this.borrow_mut();
+        if connection.is_joined {
+            return Poll::Pending;
+        }
+        let event = std::task::ready!(connection.poll_event(task));
+        if !matches!(event, Event::Readable) {
+            return Poll::Ready(event);
+        }
+        connection.is_joined = true;
+        batches.join(Rc::clone(this));
+        Poll::Pending
+    }
+
+    /// Returns from a batch in which the `turn` has ended this way. Mostly the connection then waits for input,
+    /// for which its task need not wake up.
+    fn leave_batch(&mut self, turn: Turn) {
+        self.is_joined = false;
+        self.next = (turn != Turn::Done || self.client.errand.is_some()).then_some(turn);
+        let waker = std::mem::replace(&mut self.waker, Waker::noop().clone());
+        if self.poll_event(&mut Context::from_waker(&waker)).is_ready() {
+            waker.wake_by_ref();
+        }
+        self.waker = waker;
+    }
+
+    /// Does what `event` calls for, and all that follows from it.
+    async fn act_on(&mut self, event: Event, batches: &Rc<Batches>) -> End {
+        self.next = None;
+        let mut turn = match event {
+            Event::Ended(turn) => turn,
+            Event::Readable => unreachable!("input is left to a batch"),
+            Event::Writable => self.send_on(),
+            Event::Mail => self.deliver(),
+            Event::TimeUp => self.give_up_waiting(),
+            Event::Released => self.release(),
+            Event::Closed => return End::Closed,
+        };
+        loop {
+            match turn {
+                Turn::Again => self.worker.give_way().await,
+                Turn::Reserved => network::released(&self.worker.state).await,
+                Turn::AwaitNodes => {
+                    turn = self.await_nodes().await;
+                    continue;
+                }
+                _ => break,
+            }
+            turn = self.turn();
+            if self.released && !matches!(turn, Turn::Again | Turn::Reserved) {
+                self.has_gone_on();
+            }
+        }
+        if let Some(errand) = self.client.errand.take()
+            && let Some(blocked) = &self.client.blocked
+        {
+            let (worker, waiter) = (Rc::clone(&self.worker), Arc::clone(&blocked.waiter));
+            let written = self.client.written;
+            match errand {
+                BackgroundJob::Count(request) => {
+                    tokio::task::spawn_local(crate::replication::wait::answer(
+                        worker, waiter, request, written,
+                    ));
+                }
+                BackgroundJob::Migrate(migration) => {
+                    tokio::task::spawn_local(migrate::answer(Rc::clone(batches), waiter, migration));
+                }
+            }
+        }
+        match turn {
+            Turn::Close => {
+                self.drain().await;
+                return End::Closed;
+            }
+            Turn::OnStack => return End::OnStack,
+            Turn::Paused => self.pause(),
+            Turn::Full => self.full = true,
+            Turn::Done | Turn::Again | Turn::Reserved | Turn::AwaitNodes => {}
+        }
+        End::Wait
+    }
+
+    /// Ready with the most urgent event, which stays until it is acted on. An error of the socket shows once it is
+    /// used.
+    fn poll_event(&mut self, task: &mut Context<'_>) -> Poll<Event> {
+        if let Some(turn) = self.next {
+            return Poll::Ready(Event::Ended(turn));
+        }
+        if self.client.shared.has_mail() {
+            return Poll::Ready(Event::Mail);
+        }
+        if !self.output.is_empty() && self.stream.poll_write_ready(task).is_ready() {
+            return Poll::Ready(Event::Writable);
+        }
+        if self.is_paused && self.poll_pause(task).is_ready() {
+            return Poll::Ready(Event::Released);
+        }
+        if self.waits() {
+            if self.client.blocked.is_some() && self.poll_timer(task).is_ready() {
+                return Poll::Ready(Event::TimeUp);
+            }
+            // Reading on is the only way to notice that a blocked client has gone, and lets a client finish
+            // that sends all its requests before it reads a reply. `client-query-buffer-limit` applies.
+            if self.input.len() >= MAX_PAUSED_INPUT_BYTES && self.is_paused {
+                return Poll::Pending;
+            }
+        }
+        if self.has_ended {
+            return if self.output.is_empty() || self.client.blocked.is_some() {
+                Poll::Ready(Event::Closed)
+            } else {
+                Poll::Pending
+            };
+        }
+        self.stream.poll_read_ready(task).map(|_| Event::Readable)
+    }
+
+    /// Whether incoming requests are set aside instead of run.
+    fn waits(&self) -> bool {
+        self.is_paused || self.full || self.client.blocked.is_some()
+    }
+
+    /// Holds the next request until the pause is over.
+    fn pause(&mut self) {
+        self.is_paused = true;
+        self.client.shared.set_flag(client_flag::PAUSED, true);
+        self.worker.state.pause.hold(&self.client.shared);
+        self.worker.state.clients.blocked.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn let_go(&mut self) {
+        if std::mem::take(&mut self.is_paused) {
+            self.timer = None;
+            self.client.shared.set_flag(client_flag::PAUSED, false);
+            self.worker.state.clients.blocked.fetch_sub(1, Ordering::Relaxed);
+            self.released = true;
+        }
+    }
+
+    /// Releases the pause's hold once the held request has run or never will.
+    fn has_gone_on(&mut self) {
+        if std::mem::take(&mut self.released) && !self.is_paused {
+            self.worker.state.pause.release(self.client.shared.id);
+        }
+    }
+
+    /// Ready when the pause is over.
+    fn poll_pause(&mut self, task: &mut Context<'_>) -> Poll<()> {
+        let now_ms = unix_ms();
+        let Some((_, until_ms)) = self.worker.state.pause.at(now_ms) else { return Poll::Ready(()) };
+        let left = Duration::from_millis((until_ms - now_ms) as u64);
+        let timer = self.timer.insert(Box::pin(tokio::time::sleep(left)));
+        timer.as_mut().poll(task)
+    }
+
+    /// Continues with the request that was held.
+    fn release(&mut self) -> Turn {
+        self.let_go();
+        Turn::Again
+    }
+
+    /// Ready when the wait of the blocked request is due to end.
+    fn poll_timer(&mut self, task: &mut Context<'_>) -> Poll<()> {
+        let Some(due) = self.client.blocked.as_ref().and_then(Blocked::due) else { return Poll::Pending };
+        let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due.into())));
+        timer.as_mut().poll(task)
+    }
+
+    /// Ends the wait of a blocked request, which is due.
+    fn give_up_waiting(&mut self) -> Turn {
+        self.timer = None;
+        if self.client.blocked.is_none() {
+            return Turn::Done;
+        }
+        let worker = &self.worker;
+        if !blocking::end_due(&worker.state, worker.stats(), &mut self.client, &mut self.output) {
+            // Another task is serving the request at this moment: check again soon, unless the reply arrives
+            // first.
+            let soon = tokio::time::sleep(Duration::from_millis(1));
+            self.timer = Some(Box::pin(soon));
+            return Turn::Done;
+        }
+        self.resume()
+    }
+
+    /// Sends pending output, then continues with the input set aside unless the connection still waits.
+    fn resume(&mut self) -> Turn {
+        if let Some(request) = self.client.again.take() {
+            let rest = std::mem::take(&mut self.input);
+            request.as_args().write_request(&mut self.input);
+            self.input.extend_from_slice(&rest);
+        }
+        let turn = self.send_on();
+        if self.waits() {
+            return turn;
+        }
+        self.timer = None;
+        if self.input.is_empty() {
+            return turn;
+        }
+        if turn == Turn::AwaitNodes {
+            self.after = Turn::Again;
+        }
+        if turn == Turn::Done { Turn::Again } else { turn }
+    }
+
+    /// Whether the unread replies exceed the limit of the connection's class.
+    fn is_over_output_limit(&self, now_ms: i64) -> bool {
+        let (state, shared) = (&self.worker.state, &self.client.shared);
+        let over = limits::overflows(state, shared, self.output.len(), now_ms);
+        if over {
+            limits::note_overflow(self.worker.stats(), shared, self.output.len());
+        }
+        over
+    }
+
+    fn kill(&mut self) -> Turn {
+        self.client.ending = Ending::Now;
+        Turn::Close
+    }
+
+    /// Ends a connection that has failed.
+    fn lose(&mut self) -> Turn {
+        self.client.is_lost = true;
+        self.kill()
+    }
+
+    /// Publishes the connection's figures and accounts for its memory.
+    fn account(&mut self) {
+        let figures = &self.client.shared.figures;
+        figures.input.store(self.input.len().saturating_sub(self.codec.parsed()), Ordering::Relaxed);
+        figures.input_spare.store(self.input.capacity() - self.input.len(), Ordering::Relaxed);
+        figures.output.store(self.output.len(), Ordering::Relaxed);
+        let output = self.output.memory().max(self.output.len());
+        let buffers = memory::taken(self.input.capacity()) + memory::taken(output);
+        let bytes = size_of::<Connection>() + size_of::<ClientShared>() + buffers + self.client.memory();
+        limits::account(&self.worker.state, self.worker.stats(), &self.client.shared, bytes);
+    }
+
+    /// Sends more output, and continues with what had to wait for that.
+    fn send_on(&mut self) -> Turn {
+        let turn = self.flush();
+        // A client that reads replies is not idle.
+        self.client.shared.active_ms.store(unix_ms(), Ordering::Relaxed);
+        let figures = &self.client.shared.figures;
+        figures.output.store(self.output.len(), Ordering::Relaxed);
+        if self.output.is_empty() {
+            figures.over_soft_limit_since_ms.store(0, Ordering::Relaxed);
+            if self.output.free_above(MAX_IDLE_BUFFER_BYTES) {
+                self.account();
+            }
+        }
+        if turn == Turn::Done && self.full && self.output.is_empty() {
+            self.full = false;
+            return Turn::Again;
+        }
+        turn
+    }
+
+    /// Delivers incoming mail.
+    fn deliver(&mut self) -> Turn {
+        mail::open(&self.worker.state, self.worker.stats(), &mut self.client, &mut self.output);
+        if self.client.ending == Ending::Now || self.is_over_output_limit(unix_ms()) {
+            return self.kill();
+        }
+        let turn = self.resume();
+        self.account();
+        turn
+    }
+}
+
+/// Records that a client is disconnected as it has sent more than `client-query-buffer-limit`.
+fn note_too_much(worker: &Worker, client: &ClientShared) {
+    worker.stats().input_limit_disconnections.add(1);
+    tracing::warn!("closing client {} ({}) that reached max query buffer length", client.id, client.addr);
+}

@@ -1,0 +1,278 @@
+//! The steps of a connection's turn: read, run, send. None of them waits.
+
+use super::socket::Stream;
+use super::{Connection, MAX_IDLE_BUFFER_BYTES, note_too_much};
+use crate::config::id;
+use crate::engine::call::RequestContext;
+use crate::engine::client::Ending;
+use crate::worker::Buffers;
+use crate::worker::codec::Turn;
+use crate::worker::mail;
+use crate::worker::prefetch::{Ahead, Input};
+use shoal_protocol::resp::{Mark, Output};
+use std::io;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+use tokio::io::ReadBuf;
+
+/// Input up to this length that has not run yet moves back into the batch's buffer when more is read.
+const MAX_MOVED_BYTES: usize = 4096;
+/// Longer replies are sent at once, as copying them would cost more than waiting for other connections saves.
+const MAX_HELD_BYTES: usize = 4096;
+/// The worker's output buffer is freed above this size once it is empty.
+const MAX_IDLE_SCRATCH_BYTES: usize = 1 << 20;
+/// Maximum bytes of unread replies of a connection that has not authenticated.
+const UNAUTHENTICATED_OUTPUT: usize = 1024;
+
+impl Connection {
+    /// Reads once, into the batch's `room` unless the connection has much input of its own. Returns how many bytes
+    /// are new, and how many are in `room` now: if any, these are all of its input.
+    #[inline(always)]
+    pub(super) fn read(&mut self, room: &mut [u8]) -> (usize, usize) {
+        let kept = self.input.len();
+        if kept > MAX_MOVED_BYTES {
+            return (self.read_on(), 0);
+        }
+        let mut buf = ReadBuf::new(&mut room[kept..]);
+        let polled = self.stream.poll_read(&mut Context::from_waker(&self.waker), &mut buf);
+        let read = self.count_read(polled, buf.filled().len());
+        if kept > 0 {
+            room[..kept].copy_from_slice(&std::mem::take(&mut self.input));
+        }
+        (read, kept + read)
+    }
+
+    /// Appends to the connection's own input; returns how many bytes.
+    #[inline(never)]
+    fn read_on(&mut self) -> usize {
+        let start = self.input.len();
+        // Grow by what is missing, not by doubling: the memory limit would count half of a long request as a whole
+        // one.
+        let (missing, spare) = (self.codec.missing(), self.input.capacity() - start);
+        if spare < missing.clamp(1, MAX_IDLE_BUFFER_BYTES) {
+            // What is announced counts as used memory, and may never come.
+            let most = start.clamp(1 << 20, 64 << 20);
+            self.input.reserve_exact(missing.clamp(MAX_IDLE_BUFFER_BYTES, most).max(start / 8));
+        }
+        let polled = self.stream.poll_append(&mut Context::from_waker(&self.waker), &mut self.input);
+        self.count_read(polled, self.input.len() - start)
+    }
+
+    /// Notes the outcome of a read that has brought `len` bytes, and returns that.
+    #[inline(always)]
+    fn count_read(&mut self, polled: Poll<io::Result<()>>, len: usize) -> usize {
+        match polled {
+            // The client may have closed only its sending direction: `nc -N` reads on, and gets all its replies.
+            Poll::Ready(Ok(())) => self.has_ended = len == 0,
+            Poll::Ready(Err(_)) => _ = self.lose(),
+            Poll::Pending => {}
+        }
+        len
+    }
+
+    /// Describes the connection's input, which is this `range` of some bytes.
+    #[inline]
+    pub(super) fn input_at(&self, range: Range<usize>) -> Input {
+        Input { range, protocol: self.codec.protocol(), db: self.client.db }
+    }
+
+    /// Counts `read` bytes of new input, and runs all input unless the connection waits. It is the present input of
+    /// `ahead`, or else the connection's own. Short replies are not sent but appended to `held`.
+    #[inline]
+    pub(super) fn take_in(&mut self, read: usize, ahead: &mut Ahead, held: &mut Vec<u8>) -> Turn {
+        let (stats, figures) = (self.worker.stats(), &self.client.shared.figures);
+        stats.input_bytes.add(read as u64);
+        stats.reads.add(u64::from(read > 0));
+        let before = figures.net_in.load(Ordering::Relaxed);
+        figures.net_in.store(before + read as u64, Ordering::Relaxed);
+        let lent = ahead.input();
+        if self.has_sent_too_much(self.input.len() + lent.len()) {
+            return self.kill();
+        }
+        let runs = read > 0 && !self.waits();
+        let runs_in_place = runs && !lent.is_empty();
+        if !runs_in_place {
+            self.input.extend_from_slice(lent);
+            // The memory limit is checked before a large request runs.
+            self.account();
+        }
+        if self.client.shared.is_closed() || self.client.ending == Ending::Now {
+            return self.kill();
+        }
+        if !runs_in_place {
+            return if runs { self.turn() } else { Turn::Done };
+        }
+        let worker = Rc::clone(&self.worker);
+        let buffers = &mut *worker.buffers.borrow_mut();
+        let (consumed, turn) = self.run(buffers, ahead, None);
+        if consumed < lent.len() {
+            self.input = lent[consumed..].to_vec();
+        }
+        self.conclude(turn, buffers, Some(held))
+    }
+
+    /// Whether `len` bytes of input exceed `client-query-buffer-limit`.
+    fn has_sent_too_much(&self, len: usize) -> bool {
+        let queued = self.client.multi.as_ref().map_or(0, |multi| multi.bytes);
+        let too_much = len + queued > self.worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
+        if too_much {
+            note_too_much(&self.worker, &self.client.shared);
+        }
+        too_much
+    }
+
+    /// Runs the connection's own input, and sends the replies unless they have to wait.
+    #[inline(never)]
+    pub(super) fn turn(&mut self) -> Turn {
+        let worker = Rc::clone(&self.worker);
+        self.turn_in(&mut worker.buffers.borrow_mut(), None)
+    }
+
+    /// [`Connection::turn`] in other `buffers`, and with `pause` if that happens on a separate stack.
+    pub(super) fn turn_in(&mut self, buffers: &mut Buffers, pause: Option<&dyn Fn()>) -> Turn {
+        let mut bytes = std::mem::take(&mut self.input);
+        let input = [self.input_at(0..bytes.len())];
+        let (consumed, turn) = self.run(buffers, &mut Ahead::new(&bytes, &input), pause);
+        if consumed < bytes.len() {
+            bytes.drain(..consumed);
+            self.input = bytes;
+        }
+        self.conclude(turn, buffers, None)
+    }
+
+    /// Runs the present input of `ahead`; returns how many bytes were consumed.
+    fn run(&mut self, buffers: &mut Buffers, ahead: &mut Ahead, pause: Option<&dyn Fn()>) -> (usize, Turn) {
+        let Buffers { output, clock } = buffers;
+        let (state, stats) = (&*self.worker.state, self.worker.stats());
+        // Invalidations of keys evicted for a request precede its reply.
+        if self.client.shared.has_mail() {
+            mail::open(state, stats, &mut self.client, &mut self.output);
+        }
+        if self.client.ending == Ending::Now {
+            return (0, Turn::Close);
+        }
+        clock.sync();
+        self.client.conditions.lease.begin(&state.cluster);
+        self.client.shared.active_ms.store(clock.unix_ms, Ordering::Relaxed);
+        // Replies are appended to unsent ones, if any; otherwise they go into the worker's buffer.
+        if self.output.is_empty() {
+            output.proto = self.output.proto;
+            std::mem::swap(&mut self.output, output);
+            self.confirmed = Mark::default();
+        }
+        let mut context =
+            RequestContext { state, stats, client: &mut self.client, out: &mut self.output, clock, pause };
+        let ran = self.codec.run(&mut context, ahead);
+        self.client.conditions.lease.try_pass(&state.cluster);
+        ran
+    }
+
+    /// Sends the replies of a `turn` that has run, unless they have to wait for other nodes or may be `held`.
+    fn conclude(&mut self, turn: Turn, buffers: &mut Buffers, held: Option<&mut Vec<u8>>) -> Turn {
+        if self.input.is_empty() {
+            self.codec.shrink(MAX_IDLE_BUFFER_BYTES);
+        }
+        if self.client.ending == Ending::Now || self.is_over_output_limit(buffers.clock.unix_ms) {
+            return self.kill();
+        }
+        if !self.is_settled() {
+            self.after = turn;
+            return Turn::AwaitNodes;
+        }
+        self.client.unconfirmed.clear();
+        let is_short = |replies: &&[u8]| (1..=MAX_HELD_BYTES).contains(&replies.len());
+        if let Some(held) = held.filter(|_| turn == Turn::Done && !self.client.is_closing())
+            && let Some(replies) = self.output.contiguous().filter(is_short)
+        {
+            held.extend_from_slice(replies);
+            self.client.tell_figures();
+            self.return_buffer(&mut buffers.output);
+            return Turn::Done;
+        }
+        let flushed = self.flush();
+        if self.output.is_empty() {
+            self.return_buffer(&mut buffers.output);
+        }
+        self.has_sent(match turn {
+            Turn::Done => flushed,
+            Turn::Full if self.output.is_empty() => Turn::Again,
+            turn => turn,
+        })
+    }
+
+    /// Makes the connection's output buffer, whose replies are dealt with, the worker's again.
+    #[inline]
+    fn return_buffer(&mut self, scratch: &mut Output) {
+        scratch.proto = self.output.proto;
+        std::mem::swap(&mut self.output, scratch);
+        scratch.clear();
+        scratch.free_above(MAX_IDLE_SCRATCH_BYTES);
+        self.output.free_above(MAX_IDLE_BUFFER_BYTES);
+    }
+
+    /// Sends `replies` that were held, and keeps what the socket does not take.
+    #[inline(always)]
+    pub(super) fn send_held(&mut self, replies: &[u8]) {
+        let sent = self.write(replies.len(), |stream, _| stream.try_write(replies));
+        if sent < replies.len() {
+            self.output.raw(&replies[sent..]);
+        }
+        self.confirmed = self.output.mark();
+    }
+
+    /// Ends a `turn` once the socket has taken what it could.
+    pub(super) fn has_sent(&mut self, turn: Turn) -> Turn {
+        let is_too_much = self.output.len() > UNAUTHENTICATED_OUTPUT && self.client.needs_login();
+        if is_too_much || self.client.ending == Ending::Now {
+            return self.kill();
+        }
+        self.account();
+        turn
+    }
+
+    /// Whether the output may be sent: it depends on no other node, or all of them have answered.
+    #[inline]
+    fn is_settled(&self) -> bool {
+        !self.worker.state.cluster.is_on()
+            || self.client.forwarded.is_empty() && self.client.conditions.is_empty()
+    }
+
+    /// Sends what the socket takes.
+    pub(super) fn flush(&mut self) -> Turn {
+        self.client.tell_figures();
+        if !self.is_settled() {
+            return Turn::AwaitNodes;
+        }
+        self.client.unconfirmed.clear();
+        while !self.output.is_empty()
+            && let sent @ 1.. = self.write(self.output.len(), Stream::try_write_output)
+        {
+            self.output.advance(sent);
+        }
+        self.confirmed = self.output.mark();
+        if self.client.is_closing() { Turn::Close } else { Turn::Done }
+    }
+
+    /// Calls `write` with the socket and the output to send `due` bytes; returns how many it has sent. They are
+    /// counted first, as a client that has read the reply may ask for the figures.
+    #[inline(always)]
+    fn write(&mut self, due: usize, write: impl FnOnce(&mut Stream, &Output) -> io::Result<usize>) -> usize {
+        let net_out = &self.client.shared.figures.net_out;
+        let before = net_out.load(Ordering::Relaxed);
+        net_out.store(before + due as u64, Ordering::Relaxed);
+        let written = write(&mut self.stream, &self.output);
+        let sent = *written.as_ref().unwrap_or(&0);
+        if sent < due {
+            net_out.store(before + sent as u64, Ordering::Relaxed);
+        }
+        let stats = self.worker.stats();
+        stats.output_bytes.add(sent as u64);
+        stats.writes.add(u64::from(sent > 0));
+        if written.is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
+            self.lose();
+        }
+        sent
+    }
+}

@@ -1,0 +1,129 @@
+//! EXEC: locks the partitions of all queued commands, and runs these.
+
+use super::{
+    Flow, Needs, RequestContext, claim, end_caching, run, run_inner, run_undoable, selected, unlock,
+};
+use crate::engine::client::Waiting;
+use crate::engine::command::flag;
+use crate::engine::distributed::Distributed;
+use crate::engine::error;
+use crate::engine::keys::{Keys, Routed};
+use crate::engine::needs::needs;
+use crate::engine::record::{self, Cost};
+use crate::engine::table::{self, Row};
+use crate::engine::{permission, route};
+use crate::state::keyspace::Held;
+use shoal_protocol::resp::{Args, OwnedArgs};
+use smallvec::SmallVec;
+
+/// EXEC: runs all queued commands under the locks of all their keys.
+#[inline(never)]
+pub(super) fn exec(context: &mut RequestContext, row: &'static Row, args: Args) -> Flow {
+    let Some(multi) = context.client.multi.as_ref().filter(|multi| !multi.aborted) else {
+        // The command's function writes the error.
+        let mut keys = context.keys(Held::new(), Routed::new());
+        run(context, row, args, &mut keys);
+        drop(keys);
+        if context.client.multi.is_some() {
+            crate::engine::multi::leave(context.state, context.client);
+        }
+        return Flow::Next;
+    };
+    let scripted = multi.queue.iter().any(|(row, _)| row.command.flags.has(flag::SCRIPT));
+    if scripted && context.pause.is_none() {
+        return Flow::OnStack;
+    }
+    let Some(_claim) = claim(context.state, scripted) else { return Flow::Contended };
+    let (began_ns, mark) = (context.clock.now_ns(), context.out.mark());
+    let mut partitions: SmallVec<[u8; 8]> = SmallVec::new();
+    let (sharding, mut db, mut all) = (context.state.keyspace.sharding(), context.client.db, false);
+    for (row, args) in &multi.queue {
+        match needs(sharding, db, row.command, args.as_args(), None) {
+            Needs::Nothing => all |= table::is_whole(row.command),
+            Needs::Keys(routed) => partitions.extend(routed.iter().map(|key| key.partition)),
+            Needs::All => all = true,
+        }
+        // The user may have lost the right to select a database since.
+        all |= !sharding.is_default() && row.command.name == "select" && !context.client.is_free();
+        db = selected(context.state, row.command, args.as_args()).unwrap_or(db);
+    }
+    let watching = &context.client.watching;
+    let elsewhere = watching.elsewhere.iter().map(|watched| (watched.db, &*watched.key));
+    for (db, key) in watching.keys.iter().map(|(db, key)| (*db, &**key)).chain(elsewhere) {
+        partitions.push(sharding.partition_of(db, key));
+    }
+    partitions.sort_unstable();
+    partitions.dedup();
+    let held = if all {
+        context.state.keyspace.try_enter_all(0..=u8::MAX)
+    } else {
+        context.state.keyspace.try_enter_all(partitions.iter().copied())
+    };
+    let Some(held) = held.filter(|_| context.state.keyspace.sharding() == sharding) else {
+        return Flow::Contended;
+    };
+    if let Some(multi) = context.client.multi.take() {
+        let asked = context.client.forwarded.len();
+        let forwarded = route::forward_transaction(context, &multi, &held);
+        context.client.multi = Some(multi);
+        if let Some(flow) = forwarded {
+            drop(held);
+            if context.client.forwarded.get(asked).is_some_and(|request| request.distributed.is_none()) {
+                record::passed_on(context, row, args);
+            }
+            if flow == Flow::Next {
+                crate::engine::multi::leave(context.state, context.client);
+            }
+            return flow;
+        }
+    }
+    let mut keys = context.keys(held, Routed::new());
+    let valid = crate::engine::multi::watches_hold(&context.client.watching, &keys);
+    // Take the watches first: an UNWATCH in the queue must find nothing to end while partitions are held.
+    let watching = std::mem::take(&mut context.client.watching);
+    let queue = context.client.multi.take().map_or_else(Vec::new, |multi| multi.queue);
+    if !valid {
+        context.out.null_array();
+    } else if !scripted || !context.state.cluster.is_on() {
+        run_queue(context, &queue, &mut keys);
+    } else if !run_undoable(context, &mut keys, |context, keys| run_queue(context, &queue, keys)) {
+        route::strayed(context, Distributed::transaction(&queue, watching));
+        unlock(context, &mut keys);
+        return Flow::Next;
+    }
+    context.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
+    let nanos = context.clock.now_ns() - began_ns;
+    let cost = Cost { nanos, reply: context.out.len_since(mark) };
+    record::count(context, row, cost);
+    record::ran(context, row, args, cost);
+    unlock(context, &mut keys);
+    end_caching(context, row);
+    crate::engine::multi::end_watches(context.state, watching);
+    Flow::Next
+}
+
+/// Runs the queued commands of a transaction, under the locks of all its keys.
+fn run_queue<'s>(
+    context: &mut RequestContext<'s, '_>,
+    queue: &[(&'static Row, OwnedArgs)],
+    keys: &mut Keys<'s>,
+) {
+    context.client.waiting = Waiting::Denied;
+    context.out.array(queue.len());
+    let growth = crate::memory::Growth::from_now();
+    for (row, args) in queue {
+        let args = args.as_args();
+        match permission::admit_queued(context, row, args) {
+            Ok(()) if keys.has_strayed() => break,
+            Ok(()) if row.command.flags.has(flag::DENYOOM) && growth.exceeded_limit().is_some() => {
+                context.answer_error(&error::TAKES_TOO_MUCH);
+            }
+            Ok(()) => run_inner(context, row, args, keys),
+            Err(error) => {
+                record::rejected(context.stats, context.client, row);
+                context.answer_error(&error);
+            }
+        }
+    }
+    context.client.waiting = Waiting::Allowed;
+}

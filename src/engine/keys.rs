@@ -1,0 +1,706 @@
+//! The keys a command may access: the partitions locked for it, and the rules that apply to every access.
+//!
+//! An expired key does not exist, and an access that could change it removes it. A read counts as a hit or a
+//! miss and updates the access clock. Every change of a key calls [`Keys::modified`], which triggers WATCH
+//! and publishes keyspace events. Functions that take a key use the connection's current database.
+//!
+//! Invariant: every key accessed lies in a held partition, as the key specifications of the command's row
+//! ensure. A script on a node outside any cluster may access further keys; their partitions are locked on the
+//! way.
+
+mod changes;
+mod copied;
+mod effects;
+mod fields;
+mod long;
+mod scripted;
+mod text;
+mod undo;
+mod whole;
+
+pub use copied::{Fetched, Needed, matches};
+pub use long::Longs;
+pub use text::{Text, edit, text};
+
+use super::error::{CmdError, WRONG_TYPE};
+use crate::config::id;
+use crate::state::State;
+use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::expiry::Expiry;
+use crate::state::keyspace::lazyfree::Garbage;
+use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet, partition_of};
+use crate::state::keyspace::{Guard, Held};
+use crate::state::pubsub::tracking::{Author, NOBODY};
+use crate::state::replication::Waits;
+use crate::state::stats::WorkerStats;
+use crate::store::db::Previous;
+use crate::store::entry::{Entry, Extras, Payload, ValueRef};
+use crate::store::hasher::hash;
+use crate::store::table::Place;
+use crate::store::value::{Object, Stored};
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+use std::ptr::NonNull;
+
+/// A key with what routing has computed for it.
+#[derive(Clone, Copy, Debug)]
+pub struct Located {
+    /// Its partition.
+    pub partition: u8,
+    /// Its hash.
+    pub hash: u32,
+    /// The index of its partition among those held, once they are.
+    pub held_at: u8,
+    /// Where its entry seemed to be at the last lookup.
+    pub seen: Place,
+    at: NonNull<u8>,
+    len: usize,
+}
+
+impl Located {
+    /// Computes the partition and hash of `key`.
+    // Inlined, as a caller that copies the result from memory would wait for its single bytes to be stored.
+    #[inline(always)]
+    pub fn new(key: &[u8]) -> Located {
+        Located {
+            partition: partition_of(key),
+            hash: hash(key),
+            held_at: 0,
+            seen: Place::NOWHERE,
+            at: NonNull::from(key).cast(),
+            len: key.len(),
+        }
+    }
+
+    /// No key, but a reason to lock `partition`.
+    pub(crate) fn of_partition(partition: u8) -> Located {
+        let (seen, at) = (Place::NOWHERE, NonNull::dangling());
+        Located { partition, hash: 0, held_at: 0, seen, at, len: usize::MAX }
+    }
+
+    /// Whether this was made from these very bytes, not from equal bytes elsewhere.
+    #[inline]
+    pub fn is(&self, key: &[u8]) -> bool {
+        self.at == NonNull::from(key).cast() && self.len == key.len()
+    }
+}
+
+/// The keys of a request, in its order, with what routing has computed for them.
+pub type Routed = SmallVec<[Located; 1]>;
+
+/// The keys of one command, transaction or script.
+pub struct Keys<'a> {
+    /// The database in which keys are looked up.
+    pub db: usize,
+    /// Unix time in ms, constant during a command.
+    pub now_ms: i64,
+    /// Keys that expire at this Unix time in ms or earlier do not exist. It is `now_ms`, except for a
+    /// connection that imports another server's data: this sees all keys.
+    pub due_ms: i64,
+    /// Number of changes so far.
+    pub dirty: u64,
+    /// The client that runs the command.
+    pub author: Author,
+    /// Whether reads leave the access clock alone (CLIENT NO-TOUCH).
+    pub no_touch: bool,
+    /// Whether this reads a replica's copy, in which nothing may change: expired keys are ignored, not
+    /// removed.
+    pub looks_only: bool,
+    state: &'a State,
+    stats: &'a WorkerStats,
+    held: Held<'a>,
+    /// The keys with what routing has computed for them, in the order in which commands mostly access them.
+    routed: Routed,
+    /// The index of the one accessed last.
+    at: usize,
+    grows: bool,
+    /// Whether all keys lie in the only partition that is held.
+    is_confined: bool,
+    /// The version of the map under which the request was sent.
+    known: u64,
+    /// State that most commands do not need, kept apart so that it costs them nothing.
+    rare: Option<Box<Rare>>,
+}
+
+/// Those parts of [`Keys`] that few commands need.
+#[derive(Default)]
+struct Rare {
+    /// Keys that blocked clients wait for and that are now ready.
+    ready: Vec<DbKey>,
+    /// For a command on whole partitions from another node: the partitions it covers.
+    cover: Option<PartitionSet>,
+    /// Whether this node does not serve one of these.
+    is_uncovered: bool,
+    /// What the answer has to wait for in partitions that were visited and left.
+    waits: Waits,
+    /// If the held partitions are scratch copies: the keys they contain.
+    fetched: Option<Fetched>,
+    /// What a run that may yet be given up has left to do.
+    tentative: Option<undo::Tentative>,
+    /// Removed values that are too large to drop while partitions are locked.
+    dead: Vec<Garbage>,
+    /// Long strings of the request, copied in advance.
+    longs: Longs,
+    /// For a request whose partitions could answer it one by one: the number that each has counted.
+    shares: Option<BTreeMap<u8, i64>>,
+}
+
+/// The object of an entry as the type `T`, or WRONGTYPE.
+fn object<T: Stored>(entry: &Entry) -> Result<&T, CmdError> {
+    match entry.value() {
+        ValueRef::Object(object) => T::of(object).ok_or(WRONG_TYPE),
+        _ => Err(WRONG_TYPE),
+    }
+}
+
+/// The object of an entry as the type `T`, to change it, or WRONGTYPE.
+fn object_mut<T: Stored>(entry: &mut Entry) -> Result<&mut T, CmdError> {
+    entry.object_mut().and_then(|object| T::of_mut(object)).ok_or(WRONG_TYPE)
+}
+
+impl<'a> Keys<'a> {
+    /// Creates the keys for the `held` partitions. `routed` is what routing has already computed for them.
+    #[inline(always)]
+    pub fn new(
+        state: &'a State,
+        stats: &'a WorkerStats,
+        held: Held<'a>,
+        routed: Routed,
+        db: usize,
+        now_ms: i64,
+    ) -> Self {
+        Keys {
+            db,
+            now_ms,
+            due_ms: now_ms,
+            dirty: 0,
+            author: NOBODY,
+            no_touch: false,
+            looks_only: false,
+            state,
+            stats,
+            held,
+            routed,
+            at: 0,
+            grows: false,
+            is_confined: false,
+            known: u64::MAX,
+            rare: None,
+        }
+    }
+
+    /// Makes `key` the only one, with the `guard` of its partition. There must be no keys yet.
+    #[inline(always)]
+    pub fn hold_only(&mut self, key: Located, guard: Guard<'a>) {
+        debug_assert!(self.held.is_empty() && self.routed.is_empty());
+        self.held.push((key.partition, guard));
+        self.routed.push(key);
+    }
+
+    /// Takes all keys for those of the only partition that is held. A replica needs no more than that to run a
+    /// command, not even to know yet which databases are sharded.
+    pub(crate) fn confine(&mut self) {
+        debug_assert_eq!(self.held.len(), 1);
+        self.is_confined = true;
+    }
+
+    /// The partition of `key` in the present database.
+    pub(crate) fn partition_of(&self, key: &[u8]) -> u8 {
+        if self.is_confined { self.held[0].0 } else { self.state.keyspace.partition_of(self.db, key) }
+    }
+
+    /// The partitions that are held.
+    #[inline]
+    pub fn held(&self) -> &Held<'a> {
+        &self.held
+    }
+
+    #[cold]
+    fn rare(&mut self) -> &mut Rare {
+        self.rare.get_or_insert_default()
+    }
+
+    /// The node.
+    #[inline]
+    pub fn state(&self) -> &'a State {
+        self.state
+    }
+
+    /// The worker's counters.
+    #[inline]
+    pub fn stats(&self) -> &'a WorkerStats {
+        self.stats
+    }
+
+    /// Prefetches the entries of all keys if there are several, which would otherwise be waited for one after
+    /// the other (MGET of 10 keys out of 100,000: 0.44 us a key without, 0.28 with).
+    #[inline(always)]
+    pub fn prefetch(&self) {
+        if self.routed.len() > 1 {
+            for key in &self.routed {
+                self.held[key.held_at as usize].1.dbs[self.db].prefetch(key.hash);
+            }
+        }
+    }
+
+    /// Forgets the routed keys, as the next command on the same partitions has others.
+    pub fn forget_routed(&mut self) {
+        self.routed.clear();
+    }
+
+    /// Checks for keys of `dbs` that blocked clients wait for and that appeared without [`Keys::modified`].
+    pub fn appeared(&mut self, dbs: impl IntoIterator<Item = usize> + Clone) {
+        let mut ready = Vec::new();
+        self.each_partition(|_, partition| {
+            for db in dbs.clone() {
+                ready.extend(partition.awaited(db).map(|key| (db, key.into())));
+            }
+        });
+        if !ready.is_empty() {
+            self.rare().ready.append(&mut ready);
+        }
+    }
+
+    /// Unlocks the partitions and returns the keys that are now ready for blocked clients. Adds to `waits`
+    /// what the answer has to wait for.
+    #[inline(always)]
+    #[must_use]
+    pub fn leave(&mut self, waits: &mut Waits) -> Vec<DbKey> {
+        if self.state.cluster.is_on() {
+            self.commit(waits);
+        }
+        self.stats.changes.add(self.dirty);
+        // Mostly there is one partition, and popping it is cheaper than clearing the list.
+        if self.held.pop().is_some() && !self.held.is_empty() {
+            self.held.clear();
+        }
+        match self.rare.take() {
+            None => Vec::new(),
+            Some(rare) => {
+                waits.append(rare.waits);
+                // Values that were too large to drop under the locks are dropped here with the rest of
+                // `rare`.
+                rare.ready
+            }
+        }
+    }
+
+    // Access.
+
+    /// The entry of `key`, to read its value. Counts a hit or miss and updates the access clock.
+    #[inline(always)]
+    pub fn read(&mut self, key: &[u8]) -> Option<&Entry> {
+        self.look_up(key, !self.no_touch).map(|entry| &*entry)
+    }
+
+    /// The entry of `key`, to report on it. Counts no hit or miss and leaves the access clock alone.
+    pub fn peek_and_expire(&mut self, key: &[u8]) -> Option<&Entry> {
+        self.alive(key, false, false).map(|entry| &*entry)
+    }
+
+    /// Counts an access to `key` and updates its access clock, even with CLIENT NO-TOUCH; false if there is
+    /// no such key.
+    pub fn touch(&mut self, key: &[u8]) -> bool {
+        self.look_up(key, true).is_some()
+    }
+
+    /// The entry of `key`, to read something other than its value, or if the caller updates the access clock
+    /// itself. Counts a hit or miss.
+    #[inline]
+    pub fn read_untouched(&mut self, key: &[u8]) -> Option<&mut Entry> {
+        self.look_up(key, false)
+    }
+
+    #[inline(always)]
+    fn look_up(&mut self, key: &[u8], touch: bool) -> Option<&mut Entry> {
+        self.alive(key, true, touch)
+    }
+
+    /// The entry of `key` if it has not expired. Updates the access clock if `touch`, and counts a hit or
+    /// miss if `counted`. Removes an expired entry.
+    #[inline(always)]
+    fn alive(&mut self, key: &[u8], counted: bool, touch: bool) -> Option<&mut Entry> {
+        let (at, h) = self.enter_at(key);
+        let (clock, now_ms, stats, seen) = (self.clock(), self.now_ms, self.stats, self.seen());
+        let due_ms = self.due_ms;
+        let db = &mut self.held[at].1.dbs[self.db];
+        let place = db.locate_near(h, key, seen);
+        if let Some(entry) = place.and_then(|place| db.at_mut(place)).map(std::ptr::from_mut) {
+            // SAFETY: the entry lies in a held partition, which `self` borrows for longer than the returned
+            // reference lives, and `self` is not used while that exists. The compiler cannot see the latter.
+            // Looking up the entry's place again, which it accepts, took 60 instructions of every command.
+            let entry = unsafe { &mut *entry };
+            if !entry.is_expired(due_ms) {
+                if counted {
+                    stats.hits.add(1);
+                }
+                if touch {
+                    clock.touch(entry, now_ms);
+                }
+                return Some(entry);
+            }
+            self.expire(key);
+        }
+        if counted {
+            self.missed(key);
+        }
+        None
+    }
+
+    /// Counts a read of `key`, which was `found` there or does not exist.
+    #[inline(always)]
+    fn count(&mut self, key: &[u8], found: Option<(usize, Place)>, touch: bool) -> Option<&mut Entry> {
+        let Some((at, place)) = found else {
+            self.missed(key);
+            return None;
+        };
+        self.stats.hits.add(1);
+        self.entry_at(at, place, touch)
+    }
+
+    #[cold]
+    fn missed(&mut self, key: &[u8]) {
+        self.stats.misses.add(1);
+        self.event(crate::config::notify::KEY_MISS, "keymiss", key);
+    }
+
+    /// The entry of `key`, to look at it while other entries are borrowed. Counts no hit or miss and leaves
+    /// the access clock alone.
+    pub fn peek(&self, key: &[u8]) -> Option<&Entry> {
+        let (at, h) = self.held_at(key)?;
+        self.held[at].1.dbs[self.db].find(h, key).filter(|entry| !entry.is_expired(self.due_ms))
+    }
+
+    /// The entry of `key`, to change it in place. Updates the access clock. Call [`Keys::modified`]
+    /// afterwards.
+    #[inline]
+    pub fn entry_mut(&mut self, key: &[u8]) -> Option<&mut Entry> {
+        self.alive(key, false, !self.no_touch)
+    }
+
+    /// Whether `key` exists. Counts no hit or miss.
+    pub fn exists(&mut self, key: &[u8]) -> bool {
+        self.place(key).is_some()
+    }
+
+    /// The string of `key`, to read it.
+    pub fn read_text(&mut self, key: &[u8]) -> Result<Option<Text<'_>>, CmdError> {
+        self.read(key).map(text).transpose()
+    }
+
+    /// The object of `key`, to read it.
+    pub fn read_as<T: Stored>(&mut self, key: &[u8]) -> Result<Option<&T>, CmdError> {
+        self.read(key).map(object).transpose()
+    }
+
+    /// The object of `key`, to look at it while others are borrowed. Counts no hit or miss.
+    pub fn peek_as<T: Stored>(&self, key: &[u8]) -> Result<Option<&T>, CmdError> {
+        self.peek(key).map(object).transpose()
+    }
+
+    /// The object of `key`, to change it. Call [`Keys::modified`] afterwards, and [`Keys::remove`] if it is
+    /// empty then.
+    pub fn update_as<T: Stored>(&mut self, key: &[u8]) -> Result<Option<&mut T>, CmdError> {
+        match self.entry_mut(key) {
+            None => Ok(None),
+            Some(entry) => object_mut(entry).map(Some),
+        }
+    }
+
+    /// The object of `key`, to change it. Creates an empty one if there is none; the caller must not leave it
+    /// empty.
+    pub fn create_as<T: Stored>(&mut self, key: &[u8]) -> Result<&mut T, CmdError> {
+        self.create_with(key, T::default)
+    }
+
+    /// The object of `key`, to change it. If there is none, `make` creates one; the caller must not leave it
+    /// empty.
+    #[inline]
+    pub fn create_with<T: Stored>(
+        &mut self,
+        key: &[u8],
+        make: impl FnOnce() -> T,
+    ) -> Result<&mut T, CmdError> {
+        let (at, place) = match self.place(key) {
+            Some(found) => found,
+            None => self.create(key, make),
+        };
+        object_mut(self.entry_at(at, place, !self.no_touch).expect("nothing moved since"))
+    }
+
+    /// Creates an object for `key`, which must not exist, and returns where it lies.
+    fn create<T: Stored>(&mut self, key: &[u8], make: impl FnOnce() -> T) -> (usize, Place) {
+        self.put(key, Payload::Object(make().into_object()), Extras::default());
+        self.place(key).expect("just made")
+    }
+
+    // Change.
+
+    /// Sets the value of `key`, replacing any old one.
+    #[inline]
+    pub fn put(&mut self, key: &[u8], payload: Payload<'_>, extras: Extras) {
+        let (clock, now_ms, db) = (self.clock(), self.now_ms, self.db);
+        let (at, h) = self.enter_at(key);
+        let stand_in =
+            if self.held[at].1.uncommitted.is_some() { self.save_before_put(at, h, key) } else { None };
+        let clock = |old| match old {
+            Some(old) => clock.next(old, now_ms),
+            None => clock.fresh(now_ms),
+        };
+        match (self.held[at].1.dbs[db].put(h, key, payload, extras, clock, now_ms), stand_in) {
+            (Previous::Nothing, _) => self.event(crate::config::notify::NEW_KEY, "new", key),
+            (Previous::String, _) => {}
+            (Previous::Object(old), Some(mut entry)) => {
+                entry.assign(Payload::Object(old), entry.extras());
+                self.bury_entry(at, db, entry, self.lazy_server_del());
+            }
+            (Previous::Object(old), None) => {
+                let in_thread = self.lazy_server_del();
+                if let Some(dead) = self.state.lazyfree.dispose(old, in_thread) {
+                    self.rare().dead.push(dead);
+                }
+            }
+        }
+    }
+
+    /// Sets the object of `key`, replacing any old value.
+    pub fn put_object(&mut self, key: &[u8], object: Object, expires_at: Option<i64>) {
+        let extras = Extras { expires_at, ..Extras::default() };
+        self.put(key, Payload::Object(object), extras);
+    }
+
+    /// Inserts an entry taken from elsewhere, under its own key, into database `db`.
+    pub fn insert(&mut self, db: usize, entry: Entry) {
+        use crate::store::table::Keyed;
+        let own = std::mem::replace(&mut self.db, db);
+        self.forget_routed();
+        let (at, h) = self.enter_at(entry.key());
+        self.db = own;
+        let partition = &mut *self.held[at].1;
+        let old = partition.dbs[db].remove(h, entry.key());
+        if let (Some(uncommitted), None) = (&mut partition.uncommitted, &old) {
+            uncommitted.save(db, entry.key(), None);
+        }
+        self.state.notify(crate::config::notify::NEW_KEY, "new", db, entry.key());
+        partition.dbs[db].insert(entry, self.now_ms);
+        if let Some(old) = old {
+            self.bury_entry(at, db, old, self.lazy_server_del());
+        }
+    }
+
+    /// Removes `key`; false if there is no such key.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        self.discard(key, self.lazy_server_del())
+    }
+
+    /// Removes `key`; false if there is no such key. With `in_thread`, the lazy-free thread drops a large
+    /// value.
+    pub fn discard(&mut self, key: &[u8], in_thread: bool) -> bool {
+        let Some((at, entry)) = self.take_out(key) else { return false };
+        self.bury_entry(at, self.db, entry, in_thread);
+        true
+    }
+
+    /// Removes `key` after a change took its last element. That change has already been announced.
+    pub fn remove_emptied(&mut self, key: &[u8]) {
+        self.remove(key);
+        self.event(crate::config::notify::GENERIC, "del", key);
+    }
+
+    /// [`Keys::remove_emptied`] if a change left the object at `key` `empty`.
+    pub fn remove_if_emptied(&mut self, key: &[u8], empty: bool) {
+        if empty {
+            self.remove_emptied(key);
+        }
+    }
+
+    /// Drops `garbage` in the lazy-free thread, or here once the partitions are unlocked.
+    pub fn dispose(&mut self, garbage: Garbage, in_thread: bool) {
+        if in_thread { self.state.lazyfree.add(garbage) } else { self.rare().dead.push(garbage) }
+    }
+
+    /// Removes the entry of `key` and returns it.
+    pub fn take(&mut self, key: &[u8]) -> Option<Entry> {
+        let (at, entry) = self.take_out(key)?;
+        if let Some(uncommitted) = &mut self.held[at].1.uncommitted {
+            uncommitted.save_copy(self.db, &entry);
+        }
+        Some(entry)
+    }
+
+    /// Removes the entry of `key`, and returns it with the index of its partition.
+    fn take_out(&mut self, key: &[u8]) -> Option<(usize, Entry)> {
+        self.place(key)?;
+        let (at, h) = self.enter_at(key);
+        Some((at, self.held[at].1.dbs[self.db].remove(h, key)?))
+    }
+
+    /// Sets or clears the expiry time of `key`; false if there is no such key.
+    pub fn set_expiry(&mut self, key: &[u8], expires_at: Option<i64>) -> bool {
+        let Some(extras) = self.entry_mut(key).map(|entry| entry.extras()) else { return false };
+        self.set_extras(key, Extras { expires_at, ..extras })
+    }
+
+    /// Sets the extras of `key`; false if there is no such key.
+    pub fn set_extras(&mut self, key: &[u8], extras: Extras) -> bool {
+        let (db, now_ms) = (self.db, self.now_ms);
+        let (partition, h) = self.enter(key);
+        partition.dbs[db].set_extras(h, key, extras, now_ms)
+    }
+
+    /// The version number of `key`, assigned now if it has none; `None` if there is no such key.
+    pub fn version(&mut self, key: &[u8]) -> Option<u64> {
+        let (db, state, number) = (self.db, self.state, self.partition_of(key));
+        let (partition, h) = self.enter(key);
+        partition.dbs[db].version(h, key, || state.versions.next(number))
+    }
+
+    /// A new version number for the value of `key`.
+    pub(crate) fn next_version(&self, key: &[u8]) -> u64 {
+        self.state.versions.next(self.partition_of(key))
+    }
+
+    /// Fixes the time of the commands that follow.
+    pub(crate) fn set_time(&mut self, now_ms: i64) {
+        // A client that imports data sees expired keys.
+        if self.due_ms == self.now_ms {
+            self.due_ms = now_ms;
+        }
+        self.now_ms = now_ms;
+    }
+
+    /// Whether `key` of database `db` is present but expired.
+    pub fn is_expired_in(&self, db: usize, key: &[u8]) -> bool {
+        let Some(at) = self.index_of(self.state.keyspace.partition_of(db, key)) else { return false };
+        self.held[at].1.dbs[db].find(hash(key), key).is_some_and(|entry| entry.is_expired(self.due_ms))
+    }
+
+    /// Whether expired keys may be removed. During a pause nothing may change, and during an import nothing
+    /// may be removed: then they are only ignored.
+    pub fn may_expire(&self) -> bool {
+        !self.looks_only
+            && self.state.pause.at(self.now_ms).is_none()
+            && !self.state.config.flag(id::IMPORT_MODE)
+    }
+
+    /// Whether a key with this expiry time, a Unix time in ms, is gone at once. During an import it stays, as
+    /// the source decides when it is removed.
+    pub fn is_past(&self, at_ms: i64) -> bool {
+        at_ms <= self.now_ms && !self.state.config.flag(id::IMPORT_MODE)
+    }
+
+    /// Keeps values to drop once the partitions are unlocked.
+    fn bury(&mut self, dead: Vec<Garbage>) {
+        if !dead.is_empty() {
+            self.rare().dead.extend(dead);
+        }
+    }
+
+    /// Takes over what must be done about keys that have expired once the partitions are left.
+    fn conclude(&mut self, expiry: Expiry) {
+        if !expiry.ready.is_empty() {
+            self.rare().ready.extend(expiry.ready);
+        }
+        self.bury(expiry.dead);
+    }
+
+    /// The clock that records accesses.
+    #[inline]
+    pub fn clock(&self) -> AccessClock {
+        AccessClock::of(&self.state.config)
+    }
+
+    // Helpers.
+
+    fn lazy_server_del(&self) -> bool {
+        self.state.config.flag(id::LAZYFREE_LAZY_SERVER_DEL)
+    }
+
+    /// The index of `key` among the routed keys, if it is the one accessed last or the next.
+    #[inline(always)]
+    fn routed_at(&self, key: &[u8]) -> Option<usize> {
+        let is = |at: usize| self.routed.get(at).is_some_and(|routed| routed.is(key));
+        if is(self.at) { Some(self.at) } else { is(self.at + 1).then_some(self.at + 1) }
+    }
+
+    /// Where the entry of the routed key accessed last seemed to be; meaningless for any other key.
+    #[inline(always)]
+    fn seen(&self) -> Place {
+        self.routed.get(self.at).map_or(Place::NOWHERE, |key| key.seen)
+    }
+
+    /// The index of `key`'s partition among those held, and the key's hash.
+    #[inline]
+    fn held_at(&self, key: &[u8]) -> Option<(usize, u32)> {
+        match self.routed_at(key) {
+            Some(at) => Some((self.routed[at].held_at as usize, self.routed[at].hash)),
+            None => self.search(key),
+        }
+    }
+
+    fn search(&self, key: &[u8]) -> Option<(usize, u32)> {
+        let partition = self.partition_of(key);
+        let at = self.held.binary_search_by_key(&partition, |(held, _)| *held);
+        if let Some(fetched) = self.fetched() {
+            fetched.note(key);
+            return Some((at.unwrap_or(0), hash(key)));
+        }
+        Some((at.ok()?, hash(key)))
+    }
+
+    /// The held partition of `key`, and the key's hash.
+    #[inline]
+    fn enter(&mut self, key: &[u8]) -> (&mut Partition, u32) {
+        let (at, h) = self.enter_at(key);
+        (&mut self.held[at].1, h)
+    }
+
+    /// The index of `key`'s partition among those held, and the key's hash. Scripts lock a missing partition.
+    #[inline(always)]
+    fn enter_at(&mut self, key: &[u8]) -> (usize, u32) {
+        if let Some(at) = self.routed_at(key) {
+            self.at = at;
+            return (self.routed[at].held_at as usize, self.routed[at].hash);
+        }
+        match self.search(key) {
+            Some(found) => found,
+            None => self.enter_more(key),
+        }
+    }
+
+    /// Where `key` lies, if it has not expired: the index of its partition, and the place in its table.
+    /// Removes an expired entry.
+    #[inline(always)]
+    fn place(&mut self, key: &[u8]) -> Option<(usize, Place)> {
+        let (at, h) = self.enter_at(key);
+        let db = &self.held[at].1.dbs[self.db];
+        let place = db.locate_near(h, key, self.seen())?;
+        if db.at(place)?.is_expired(self.due_ms) {
+            self.expire(key);
+            return None;
+        }
+        Some((at, place))
+    }
+
+    /// The entry at `place` of a held partition. Updates its access clock if `touch`.
+    #[inline(always)]
+    fn entry_at(&mut self, at: usize, place: Place, touch: bool) -> Option<&mut Entry> {
+        let (clock, now_ms) = (self.clock(), self.now_ms);
+        let entry = self.held[at].1.dbs[self.db].at_mut(place)?;
+        if touch {
+            clock.touch(entry, now_ms);
+        }
+        Some(entry)
+    }
+
+    #[cold]
+    fn expire(&mut self, key: &[u8]) {
+        if !self.may_expire() {
+            return;
+        }
+        let (at, h) = self.enter_at(key);
+        let mut expiry = Expiry::new(self.state, self.stats, self.now_ms);
+        expiry.remove_key(&mut self.held[at].1, self.db, h, key);
+        self.conclude(expiry);
+    }
+}

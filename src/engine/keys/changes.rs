@@ -1,0 +1,65 @@
+//! Announces changes of keys: to WATCH, client-side caches, blocked clients, and as keyspace events.
+
+use super::Keys;
+use crate::state::pubsub::tracking::Reader;
+
+impl Keys<'_> {
+    /// Announces a change of `key`: counts it, clears its version number, tells its watchers, and publishes
+    /// `event` of `class`.
+    #[inline]
+    pub fn modified(&mut self, class: i64, event: &'static str, key: &[u8]) {
+        self.note(class, event, key, true);
+    }
+
+    /// Records a change of `key` for replicas only. As in Redis, watchers and blocked clients do not hear of
+    /// what consumers are given and acknowledge.
+    pub fn noted(&mut self, changes: u64, key: &[u8]) {
+        self.dirty += changes;
+        let db = self.db;
+        self.enter(key).0.note_change(db, key);
+    }
+
+    /// Lets the clients that are blocked on `key` look at it again.
+    pub fn awake(&mut self, key: &[u8]) {
+        let db = self.db;
+        if self.enter(key).0.is_awaited(db, key) {
+            self.rare().ready.push((db, key.into()));
+        }
+    }
+
+    /// Announces a change that keeps the version number: the value is the same, or was set together with its
+    /// number.
+    #[inline]
+    pub fn announce(&mut self, class: i64, event: &'static str, key: &[u8]) {
+        self.note(class, event, key, false);
+    }
+
+    #[inline]
+    fn note(&mut self, class: i64, event: &'static str, key: &[u8], voids_version: bool) {
+        self.dirty += 1;
+        let (state, db, by) = (self.state, self.db, self.author);
+        let (at, h) = self.enter_at(key);
+        let partition = &mut *self.held[at].1;
+        state.key_changed(partition, db, key, by);
+        if voids_version {
+            partition.dbs[db].changed(h, key);
+        }
+        if partition.is_awaited(db, key) {
+            self.rare().ready.push((db, key.into()));
+        }
+        self.event(class, event, key);
+    }
+
+    /// Publishes an event that is not a change of its own.
+    #[inline]
+    pub fn event(&mut self, class: i64, event: &'static str, key: &[u8]) {
+        self.state.notify(class, event, self.db, key);
+    }
+
+    /// Records that `reader` has read `key`.
+    pub fn remember(&mut self, key: &[u8], reader: Reader) {
+        let state = self.state;
+        let (partition, _) = self.enter(key);
+        state.tracking.remember(partition, key, reader);
+    }
+}

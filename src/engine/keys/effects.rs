@@ -1,0 +1,134 @@
+//! Writes the effects of commands for the replicas of the held partitions.
+
+use super::Keys;
+use crate::engine::command::Command;
+use crate::engine::replay;
+use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::DbKey;
+use crate::state::replication::Waits;
+use crate::state::replication::completions::MAX_ANSWER_BYTES;
+use shoal_protocol::resp::{Args, Output};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+impl<'a> Keys<'a> {
+    /// Records the effects of a command for the replicas of the partitions it changed.
+    #[inline]
+    pub fn note_effects(&mut self, command: &Command, args: Args) {
+        if self.state.cluster.is_on() && self.has_changed() {
+            // A connection that imports data also sees expired keys, which replicas would not.
+            let sees_all = self.due_ms != self.now_ms;
+            let sharding = self.state.keyspace.sharding();
+            let partition = replay::replayed_in(sharding, self.db, command, args).filter(|_| !sees_all);
+            let replayed = partition.map(|number| (number, command));
+            self.write_effects(replayed, args);
+        }
+    }
+
+    /// Records the new state of changed keys, if no command describes the change.
+    #[inline]
+    pub fn note_states(&mut self) {
+        if self.state.cluster.is_on() && self.has_changed() {
+            self.write_effects(None, Args::new(&[], &[]));
+        }
+    }
+
+    /// Lets replicas run this command in place of the present one, which is not deterministic or also concerns
+    /// other partitions, if that has changed anything. `key` must be the command's key.
+    pub fn replay_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
+        let (db, now_ms) = (self.db, self.now_ms);
+        if let Some((at, _)) = self.held_at(key) {
+            self.held[at].1.note_command(db, now_ms, args, || Some(vec![(db, key.into())]));
+        }
+    }
+
+    fn has_changed(&self) -> bool {
+        self.held.iter().any(|(_, p)| p.replication.as_ref().is_some_and(|r| r.has_changed()))
+    }
+
+    #[cold]
+    fn write_effects(&mut self, replayed: Option<(u8, &Command)>, args: Args) {
+        let (db, now_ms) = (self.db, self.now_ms);
+        for (number, partition) in &mut self.held {
+            match replayed {
+                Some((at, command)) if at == *number => {
+                    partition.note_command(db, now_ms, args.iter(), || keys_of(db, command, args));
+                }
+                _ => partition.note_states(),
+            }
+        }
+    }
+
+    /// Lets [`Keys::record`] record an answer for each partition, as if that had been asked alone: OK, or the number of
+    /// keys that [`Keys::count_share`] has counted.
+    pub fn answer_in_shares(&mut self) {
+        if self.held.len() > 1 {
+            self.rare().shares = Some(BTreeMap::new());
+        }
+    }
+
+    /// Counts `key` in the answer of its partition.
+    #[inline]
+    pub fn count_share(&mut self, key: &[u8]) {
+        if let Some(shares) = self.rare.as_mut().and_then(|rare| rare.shares.as_mut()) {
+            *shares.entry(self.state.keyspace.partition_of(self.db, key)).or_default() += 1;
+        }
+    }
+
+    /// Records the answer to a request of another node's client, all of `out`, with what the request has changed, if
+    /// anything.
+    pub fn record(&mut self, request: u64, out: &Output) {
+        let shares = self.rare.as_ref().and_then(|rare| rare.shares.as_ref());
+        let is_one = self.held.len() == 1;
+        for (number, partition) in &mut self.held {
+            if let Some(own) = &mut partition.replication
+                && (self.dirty > 0 || !own.effects().is_empty())
+            {
+                let join = || Cow::Owned(out.chunks().collect::<Vec<_>>().concat());
+                let answer = match (out.contiguous(), shares) {
+                    _ if out.len() > MAX_ANSWER_BYTES => None,
+                    (Some([b':', ..]), Some(shares)) if !is_one => {
+                        let share = shares.get(number).copied().unwrap_or_default();
+                        Some(Cow::Owned(format!(":{share}\r\n").into_bytes()))
+                    }
+                    // The partitions' entries may be lost separately.
+                    (_, None) if !is_one => None,
+                    (answer, _) => Some(answer.map_or_else(join, Cow::Borrowed)),
+                };
+                own.complete(request, answer.as_deref(), || self.state.cluster.now_ns());
+            }
+        }
+    }
+
+    /// Ends a command, transaction or script: sends its effects, and adds to `waits` what its answer has to
+    /// wait for.
+    pub(super) fn commit(&mut self, waits: &mut Waits) {
+        let at_once = self.state.cluster.acknowledges_at_once(self.db);
+        for (number, partition) in &mut self.held {
+            if let Some(replication) = &mut partition.replication {
+                replication.commit(*number);
+                replication.add_waits(waits, at_once);
+            }
+        }
+    }
+
+    /// Returns the held partitions to a caller that continues with them. Serves no blocked clients and sends
+    /// nothing.
+    pub fn into_held(self) -> Held<'a> {
+        self.held
+    }
+
+    /// Returns the held partitions and the keys that are ready for blocked clients.
+    pub fn into_held_and_ready(mut self) -> (Held<'a>, Vec<DbKey>) {
+        self.stats.changes.add(self.dirty);
+        let ready = self.rare.as_mut().map_or_else(Vec::new, |rare| std::mem::take(&mut rare.ready));
+        (self.held, ready)
+    }
+}
+
+/// The keys of a command on database `db`; `None` if it does not name them all.
+fn keys_of(db: usize, command: &Command, args: Args) -> Option<Vec<DbKey>> {
+    let mut keys = Vec::new();
+    let mut add = |at: usize| keys.push((db, args[at].into()));
+    command.keys.iter().all(|spec| spec.visit(args, &mut add)).then_some(keys)
+}

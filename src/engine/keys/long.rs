@@ -1,0 +1,68 @@
+//! Copies long strings of a request before the partitions of its keys are locked, as a copy under the lock
+//! would block all others for that time.
+
+use super::Keys;
+use crate::state::keyspace::Keyspace;
+use crate::state::keyspace::partition::partition_of;
+use crate::store::entry::Payload;
+use std::sync::Arc;
+
+/// Length in bytes above which copying takes longer than most commands.
+const LONG: usize = 16 * 1024;
+
+/// Copies made in advance.
+#[derive(Default)]
+pub struct Longs(Vec<(*const [u8], Arc<Vec<u8>>)>);
+
+impl Longs {
+    /// Copies the long ones among the strings `sent` for `key`, which take `extent` bytes together. `None` if
+    /// the partition is locked, as the copies would be useless.
+    #[inline]
+    pub fn copy<'v>(
+        keyspace: &Keyspace,
+        key: &[u8],
+        extent: usize,
+        sent: impl IntoIterator<Item = &'v [u8]>,
+    ) -> Option<Longs> {
+        if extent > LONG { Longs::copy_each(keyspace, key, sent) } else { Some(Longs::default()) }
+    }
+
+    #[cold]
+    fn copy_each<'v>(
+        keyspace: &Keyspace,
+        key: &[u8],
+        sent: impl IntoIterator<Item = &'v [u8]>,
+    ) -> Option<Longs> {
+        keyspace.try_enter(partition_of(key))?;
+        let long = sent.into_iter().filter(|text| text.len() > LONG);
+        Some(Longs(long.map(|text| (std::ptr::from_ref(text), Arc::new(text.to_vec()))).collect()))
+    }
+}
+
+impl Keys<'_> {
+    /// Provides the copies for the next command.
+    #[inline]
+    pub fn bring(&mut self, longs: Longs) {
+        if !longs.0.is_empty() {
+            self.rare().longs = longs;
+        }
+    }
+
+    /// The payload to store for a string that a client `sent`: the copy made in advance, if there is one.
+    #[inline]
+    pub fn string<'v>(&mut self, sent: &'v [u8]) -> Payload<'v> {
+        if sent.len() > LONG
+            && let Some(copy) = self.take_copy(sent)
+        {
+            return Payload::Shared(copy);
+        }
+        Payload::string(sent)
+    }
+
+    #[cold]
+    fn take_copy(&mut self, sent: &[u8]) -> Option<Arc<Vec<u8>>> {
+        let Longs(longs) = &mut self.rare.as_mut()?.longs;
+        let at = longs.iter().position(|(of, _)| std::ptr::eq(*of, sent))?;
+        Some(longs.swap_remove(at).1)
+    }
+}

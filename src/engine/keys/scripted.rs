@@ -1,0 +1,75 @@
+//! The partitions of the script that runs in place, of which there is one at a time: outside a cluster it may lock
+//! more while it runs, and it unlocks all of them during a pause.
+
+use super::Keys;
+use crate::state::keyspace::Guard;
+use crate::state::keyspace::partition::Partition;
+use crate::store::hasher::hash;
+
+impl<'a> Keys<'a> {
+    /// Allows accesses to lock further partitions, waiting for them. Only for the running script; `known` is
+    /// the version of the map under which it was sent.
+    pub fn grow_as_needed(&mut self, known: u64) {
+        (self.grows, self.known) = (true, known);
+    }
+
+    /// Unlocks the partitions while `pause` runs and locks them again; returns whether this node still serves
+    /// them. Only for the running script, while other requests are refused and housekeeping rests.
+    pub fn pause(&mut self, pause: &dyn Fn()) -> bool {
+        let left: Vec<Left> = self.held.drain(..).map(|(number, guard)| Left::new(number, guard)).collect();
+        pause();
+        let mut are_ours = true;
+        for left in left {
+            let number = left.number;
+            let mut partition = self.state.keyspace.enter(number);
+            are_ours &= left.take_back(&mut partition);
+            self.held.push((number, partition));
+        }
+        are_ours
+    }
+
+    #[cold]
+    pub(super) fn enter_more(&mut self, key: &[u8]) -> (usize, u32) {
+        assert!(self.grows, "a command touched a key that its row does not name");
+        // The indexes of held partitions change.
+        self.forget_routed();
+        let (partition, h) = (self.partition_of(key), hash(key));
+        let at = self.held.partition_point(|(held, _)| *held < partition);
+        self.held.insert(at, (partition, self.state.keyspace.enter(partition)));
+        (at, h)
+    }
+}
+
+/// The state of a partition that its script has left for a pause.
+struct Left {
+    number: u8,
+    epoch: Option<u64>,
+    is_undoable: bool,
+    /// The script's effects so far. Replicas must get all of them or none, but another entry may be sent
+    /// meanwhile.
+    effects: Vec<u8>,
+}
+
+impl Left {
+    fn new(number: u8, mut partition: Guard<'_>) -> Left {
+        partition.is_paused = true;
+        partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.is_running = false);
+        let is_undoable = partition.uncommitted.is_some();
+        let own = partition.replication.as_mut();
+        let (epoch, effects) = own.map(|own| (own.epoch, std::mem::take(own.effects()))).unzip();
+        Left { number, epoch, is_undoable, effects: effects.unwrap_or_default() }
+    }
+
+    /// Restores the state of the partition; returns whether this node still serves it.
+    fn take_back(self, partition: &mut Partition) -> bool {
+        partition.is_paused = false;
+        partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.is_running = true);
+        let is_ours = partition.is_led()
+            && partition.replication.as_ref().map(|own| own.epoch) == self.epoch
+            && partition.uncommitted.is_some() == self.is_undoable;
+        if let Some(own) = partition.replication.as_mut().filter(|_| is_ours) {
+            *own.effects() = self.effects;
+        }
+        is_ours
+    }
+}

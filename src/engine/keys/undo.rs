@@ -1,0 +1,211 @@
+//! Commands whose changes can be undone: those of distributed transactions, and of scripts in a cluster.
+//!
+//! What a command creates, replaces or removes is saved where that happens. What it changes in place is saved before it
+//! runs: a small value as a whole, of a large one the part that the request names (`undo/part.rs`).
+
+mod part;
+
+use super::Keys;
+use crate::engine::command::{Command, flag};
+use crate::engine::pubsub::Message;
+use crate::engine::script_run::Remote;
+use crate::engine::spec::Usage;
+use crate::state::keyspace::events::recording;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::store::entry::Entry;
+use crate::store::table::Keyed;
+use crate::store::undo::Part;
+use part::Before;
+use shoal_protocol::resp::Args;
+use std::rc::Rc;
+
+/// The state of a run that may yet be given up.
+#[derive(Default)]
+pub(super) struct Tentative {
+    /// The messages to publish if it is not.
+    messages: Vec<Message>,
+    /// Whether a script has needed a partition that it does not hold.
+    has_strayed: bool,
+    /// The distributed transaction that runs the commands on keys, if there is one.
+    remote: Option<Rc<dyn Remote>>,
+}
+
+impl Keys<'_> {
+    /// Makes all changes of the held partitions undoable, and confines the run to them. It ends with
+    /// [`Keys::end_undoable`].
+    pub(crate) fn begin_undoable(&mut self, known: u64) {
+        self.held.iter_mut().for_each(|(number, partition)| partition.begin_undoable(*number, None));
+        self.cover(self.held_set(), known);
+        self.rare().tentative = Some(Tentative::default());
+    }
+
+    /// Keeps the changes of an undoable run and tells of them, unless it has strayed; returns whether it kept them.
+    pub(crate) fn end_undoable(&mut self) -> bool {
+        let Some(tentative) = self.rare.as_mut().and_then(|rare| rare.tentative.take()) else { return true };
+        if tentative.has_strayed {
+            self.held.iter_mut().for_each(|(_, partition)| partition.roll_back());
+            self.dirty = 0;
+            return false;
+        }
+        let state = self.state;
+        self.held.iter_mut().for_each(|(_, partition)| drop(partition.keep_changes(state)));
+        tentative.messages.iter().for_each(|message| message.publish(state));
+        true
+    }
+
+    /// Makes these the keys of a command or script that the coordinator of a distributed transaction runs itself. They
+    /// hold no partition; a script's commands on keys go to `remote`.
+    pub(crate) fn coordinate(&mut self, remote: Option<Rc<dyn Remote>>) {
+        self.rare().tentative = Some(Tentative { remote, ..Tentative::default() });
+    }
+
+    /// Takes the messages that wait for the end of a distributed transaction.
+    pub(crate) fn take_messages(&mut self) -> Vec<Message> {
+        self.tentative_mut().map(|tentative| std::mem::take(&mut tentative.messages)).unwrap_or_default()
+    }
+
+    #[inline]
+    fn tentative(&self) -> Option<&Tentative> {
+        self.rare.as_ref()?.tentative.as_ref()
+    }
+
+    fn tentative_mut(&mut self) -> Option<&mut Tentative> {
+        self.rare.as_mut()?.tentative.as_mut()
+    }
+
+    /// Whether the run may yet be given up.
+    #[inline]
+    pub(crate) fn is_tentative(&self) -> bool {
+        self.tentative().is_some()
+    }
+
+    /// The distributed transaction that a script is part of, if any.
+    #[inline]
+    pub(crate) fn remote(&self) -> Option<Rc<dyn Remote>> {
+        self.tentative()?.remote.clone()
+    }
+
+    /// Publishes a message once the run is certain.
+    pub fn defer(&mut self, message: Message) {
+        match self.tentative_mut() {
+            Some(tentative) => tentative.messages.push(message),
+            None => message.publish(self.state),
+        }
+    }
+
+    /// Gives up the run of a script: it must run again as a distributed transaction.
+    pub(crate) fn stray(&mut self) {
+        self.tentative_mut().into_iter().for_each(|tentative| tentative.has_strayed = true);
+    }
+
+    /// Whether the run was given up.
+    #[inline]
+    pub(crate) fn has_strayed(&self) -> bool {
+        self.tentative().is_some_and(|tentative| tentative.has_strayed)
+    }
+
+    /// The numbers of the held partitions.
+    pub(crate) fn held_set(&self) -> PartitionSet {
+        self.held.iter().map(|(number, _)| *number).collect()
+    }
+
+    /// Calls `run`, which runs this command on undoable partitions, and keeps its events for their commit.
+    pub(crate) fn undoably<R>(
+        &mut self,
+        command: &Command,
+        args: Args,
+        run: impl FnOnce(&mut Self) -> R,
+    ) -> R {
+        self.save_before(command, args);
+        let (result, events) = recording(|| run(self));
+        let sharding = self.state.keyspace.sharding();
+        for event in events {
+            let at = self.index_of(sharding.partition_of(event.db, &event.key));
+            match at.and_then(|at| self.held[at].1.uncommitted.as_mut()) {
+                Some(uncommitted) => uncommitted.events.push(event),
+                None => self.state.notify(event.class, &event.name, event.db, &event.key),
+            }
+        }
+        result
+    }
+
+    /// Saves what a command may change in place, in those partitions that are undoable.
+    pub(crate) fn save_before(&mut self, command: &Command, args: Args) {
+        if !command.may_change() || command.flags.has(flag::SCRIPT) {
+            return;
+        }
+        for spec in command.keys {
+            // XREADGROUP calls its keys read-only, as in Redis. Overwritten keys are saved when that happens.
+            let is_source = command.keys.len() > 1 && spec.usage.contains(&Usage::RO);
+            if !is_source && !spec.usage.contains(&Usage::NotKey) {
+                let is_replaced = spec.usage.iter().any(|usage| matches!(usage, Usage::OW | Usage::RM));
+                spec.visit(args, &mut |at| self.save_key(command, args, at, is_replaced));
+            }
+        }
+    }
+
+    fn save_key(&mut self, command: &Command, args: Args, at: usize, is_replaced: bool) {
+        let (key, db) = (&args[at], self.db);
+        let Some((place, h)) = self.held_at(key) else { return };
+        let partition = &mut *self.held[place].1;
+        let (Some(uncommitted), Some(entry)) = (&mut partition.uncommitted, partition.dbs[db].find(h, key))
+        else {
+            return;
+        };
+        if entry.is_expired(self.due_ms) || uncommitted.has_saved(db, key) {
+            return;
+        }
+        if entry.field_expiry().is_some_and(|at_ms| at_ms <= self.now_ms) {
+            uncommitted.note_expired(db, key);
+        }
+        match part::before(self.state, command, args, at, entry, is_replaced) {
+            Before::Whole => uncommitted.save_copy(db, entry),
+            Before::Parts(parts) => parts.into_iter().for_each(|part| uncommitted.save_part(db, entry, part)),
+        }
+    }
+
+    /// Saves that the running command has removed `members` from the set at `key`, which it still has to remove if that
+    /// is empty.
+    pub(crate) fn save_removed_members(&mut self, key: &[u8], members: &[Vec<u8>]) {
+        let db = self.db;
+        let (partition, h) = self.enter(key);
+        if let (Some(uncommitted), Some(entry)) = (&mut partition.uncommitted, partition.dbs[db].find(h, key))
+        {
+            let members = members.iter().map(|member| (member.clone(), true)).collect();
+            uncommitted.save_part(db, entry, Part::Members(members));
+        }
+    }
+
+    /// Saves `key` of the held partition `at`, which is undoable, before [`Keys::put`] replaces its value. An object is
+    /// saved once it is displaced: this returns a stand-in for its entry.
+    #[cold]
+    pub(super) fn save_before_put(&mut self, at: usize, h: u32, key: &[u8]) -> Option<Entry> {
+        let partition = &mut *self.held[at].1;
+        let uncommitted = partition.uncommitted.as_mut()?;
+        match partition.dbs[self.db].find(h, key) {
+            None => uncommitted.save(self.db, key, None),
+            Some(entry) if part::is_string(entry) => {
+                uncommitted.save_copy(self.db, entry);
+                None
+            }
+            Some(entry) => {
+                let mut stand_in = Entry::new(key, crate::store::entry::Payload::Int(0), entry.extras());
+                stand_in.set_clock(entry.clock());
+                Some(stand_in)
+            }
+        }
+    }
+
+    /// Disposes of an entry of database `db` that was taken out of the held partition `at`, unless it is needed to
+    /// undo that.
+    #[inline]
+    pub(super) fn bury_entry(&mut self, at: usize, db: usize, entry: Entry, in_thread: bool) {
+        let entry = match &mut self.held[at].1.uncommitted {
+            Some(uncommitted) => uncommitted.save(db, &Box::<[u8]>::from(entry.key()), Some(entry)),
+            None => Some(entry),
+        };
+        if let Some(dead) = entry.and_then(|entry| self.state.lazyfree.dispose_entry(entry, in_thread)) {
+            self.rare().dead.push(dead);
+        }
+    }
+}

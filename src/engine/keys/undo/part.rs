@@ -1,0 +1,222 @@
+//! Which part of a large value a request may change in place. A command that is not known here gets the whole value
+//! saved, which is slow and right. Saving more than a command changes does no harm, except at the ends of a list.
+
+use crate::command::sorted_set::range::ranks_removed;
+use crate::engine::command::{Command, Group};
+use crate::engine::encoding;
+use crate::engine::parse::is;
+use crate::state::State;
+use crate::store::entry::{Entry, ValueRef};
+use crate::store::types::index_range;
+use crate::store::types::list::{End, List, ListLimits};
+use crate::store::types::stream::{Groups, Keep, Stream, StreamId};
+use crate::store::types::zset::ZSet;
+use crate::store::undo::Part;
+use crate::store::value::Object;
+use crate::text::number::parse_i64;
+use shoal_protocol::resp::Args;
+use smallvec::{SmallVec, smallvec};
+use std::ops::Range;
+
+/// Elements of a list are saved one by one if they are fewer than one in so many: its listpacks are copied faster.
+const FEW_OF_LIST: usize = 8;
+
+/// What to save of a value.
+pub(super) enum Before {
+    Whole,
+    /// These parts, in the order in which they change.
+    Parts(SmallVec<[Part; 2]>),
+}
+
+/// Whether the value of `entry` is a string.
+pub(super) fn is_string(entry: &Entry) -> bool {
+    !matches!(entry.value(), ValueRef::Object(_))
+}
+
+/// What to save of `entry`, whose key is argument `at`. `is_replaced` says that the command only overwrites or removes
+/// the key.
+pub(super) fn before(
+    state: &State,
+    command: &Command,
+    args: Args,
+    at: usize,
+    entry: &Entry,
+    is_replaced: bool,
+) -> Before {
+    let names = |step: usize| args.iter().skip(2).step_by(step);
+    let part = match (entry.value(), command.group) {
+        (ValueRef::Shared(bytes), _) => of_string(command.name, args, bytes),
+        (ValueRef::Inline(_) | ValueRef::Int(_), _) => None,
+        (ValueRef::Object(_), _) if is_replaced => return Before::Parts(SmallVec::new()),
+        (ValueRef::Object(Object::List(list)), Group::List) if list.as_listpack().is_none() => {
+            return of_list(command.name, args, at, list, encoding::limits(state).list)
+                .unwrap_or(Before::Whole);
+        }
+        (ValueRef::Object(Object::Hash(hash)), Group::Hash) if hash.as_listpack().is_none() => {
+            Some(Part::of_hash(hash, names(if matches!(command.name, "hset" | "hmset") { 2 } else { 1 })))
+        }
+        (ValueRef::Object(Object::Set(set)), Group::Set) if set.encoding() == "hashtable" => {
+            match command.name {
+                "sadd" | "srem" | "smove" => Some(Part::of_set(set, names(1))),
+                // It saves the members that it has drawn.
+                "spop" => Some(Part::Nothing),
+                _ => None,
+            }
+        }
+        (ValueRef::Object(Object::ZSet(zset)), Group::SortedSet | Group::Geo) if !zset.is_small() => {
+            of_zset(command.name, args, zset)
+        }
+        (ValueRef::Object(Object::Stream(stream)), Group::Stream) => of_stream(command.name, args, stream),
+        (ValueRef::Object(Object::List(_)), Group::List)
+        | (ValueRef::Object(Object::Hash(_)), Group::Hash)
+        | (ValueRef::Object(Object::Set(_)), Group::Set)
+        | (ValueRef::Object(Object::ZSet(_)), Group::SortedSet | Group::Geo) => None,
+        // A command of another type, or one on keys of any type, leaves the contents alone.
+        (ValueRef::Object(_), _) => Some(Part::Nothing),
+    };
+    part.map_or(Before::Whole, |part| Before::Parts(smallvec![part]))
+}
+
+/// An argument as a count or an offset.
+fn number(arg: Option<&[u8]>) -> Option<usize> {
+    usize::try_from(parse_i64(arg?)?).ok()
+}
+
+/// A copy of a long string shares its bytes, so it costs something only if they are then changed in place.
+fn of_string(command: &str, args: Args, bytes: &[u8]) -> Option<Part> {
+    let bits = |first: usize, count: usize| first / 8..first.saturating_add(count) / 8 + 1;
+    let ranges: Vec<Range<usize>> = match command {
+        "append" => Vec::new(),
+        "setrange" => {
+            number(args.get(2)).map(|at| at..at.saturating_add(args[3].len())).into_iter().collect()
+        }
+        "setbit" => number(args.get(2)).map(|at| bits(at, 1)).into_iter().collect(),
+        "bitfield" => {
+            let field = |at: usize| {
+                let (width, offset) = (number(args[at].get(1..))?, args.get(at + 1)?);
+                match offset.strip_prefix(b"#") {
+                    Some(index) => Some(bits(number(Some(index))?.saturating_mul(width), width)),
+                    None => Some(bits(number(Some(offset))?, width)),
+                }
+            };
+            (2..args.len()).filter_map(field).collect()
+        }
+        _ => return None,
+    };
+    Some(Part::of_bytes(bytes, ranges.into_iter()))
+}
+
+/// The count of LMPOP and ZMPOP, or of a pop from a single key.
+fn pop_count(command: &str, args: Args) -> Option<usize> {
+    let last = args.len() - 1;
+    let has_count = match command {
+        "lpop" | "rpop" | "zpopmin" | "zpopmax" => last == 2,
+        _ => command.ends_with("mpop") && is(&args[last - 1], "count"),
+    };
+    if has_count { number(args.get(last)) } else { Some(1) }
+}
+
+fn of_list(command: &str, args: Args, at: usize, list: &List, limits: ListLimits) -> Option<Before> {
+    let len = list.len();
+    let side = |arg: &[u8]| {
+        [("left", End::Front), ("right", End::Back)]
+            .into_iter()
+            .find(|(word, _)| is(arg, word))
+            .map(|(_, end)| end)
+    };
+    // The nearer end, and how many elements lie between it and `index`, inclusive.
+    let up_to =
+        |index: usize| if index < len / 2 { (End::Front, index + 1) } else { (End::Back, len - index) };
+    // For each end that changes, in order: how many elements there may change or go.
+    let ends: SmallVec<[(End, usize); 2]> = match command {
+        "lpush" | "lpushx" => smallvec![(End::Front, 0)],
+        "rpush" | "rpushx" => smallvec![(End::Back, 0)],
+        "lpop" | "blpop" => smallvec![(End::Front, pop_count(command, args)?)],
+        "rpop" | "brpop" => smallvec![(End::Back, pop_count(command, args)?)],
+        "lmpop" | "blmpop" => {
+            let keys_at = 1 + usize::from(command == "blmpop");
+            let end = side(args.get(number(args.get(keys_at))?.checked_add(keys_at + 1)?)?)?;
+            smallvec![(end, pop_count(command, args)?)]
+        }
+        "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
+            let has_sides = command.ends_with("move");
+            let (from, to) =
+                if has_sides { (side(&args[3])?, side(&args[4])?) } else { (End::Back, End::Front) };
+            match (args[1] == args[2], at) {
+                (false, 1) => smallvec![(from, 1)],
+                (false, _) => smallvec![(to, 0)],
+                // With an invalid timeout nothing would move.
+                (true, _) if command.starts_with('b') => return None,
+                (true, 1) => smallvec![(from, 1), (to, 0)],
+                (true, _) => SmallVec::new(),
+            }
+        }
+        "ltrim" => {
+            let kept = index_range(len, parse_i64(&args[2])?, parse_i64(&args[3])?);
+            smallvec![(End::Front, kept.start), (End::Back, len - kept.end)]
+        }
+        "lset" => list.resolve(parse_i64(&args[2])?).map(up_to).into_iter().collect(),
+        "linsert" => list.positions(&args[3], 1, 1, usize::MAX).into_iter().map(up_to).collect(),
+        "lrem" => {
+            let count = parse_i64(&args[2])?;
+            let most = usize::try_from(count.unsigned_abs()).ok().filter(|most| *most > 0);
+            let found = list.positions(&args[3], count.signum() | 1, most.unwrap_or(usize::MAX), usize::MAX);
+            let (first, last) = (found.iter().min(), found.iter().max());
+            let both =
+                first.zip(last).map(|(first, last)| [(End::Front, last + 1), (End::Back, len - first)]);
+            both.and_then(|both| both.into_iter().min_by_key(|(_, count)| *count)).into_iter().collect()
+        }
+        _ => return None,
+    };
+    let total = ends.iter().fold(0usize, |total, (_, count)| total.saturating_add(*count));
+    let mut rest = len;
+    let part = |(end, count): (End, usize)| {
+        rest -= count;
+        Part::of_list(list, end, count, rest, limits)
+    };
+    (total <= len / FEW_OF_LIST).then(|| Before::Parts(ends.into_iter().map(part).collect()))
+}
+
+fn of_zset(command: &str, args: Args, zset: &ZSet) -> Option<Part> {
+    Some(match command {
+        "zadd" | "zincrby" | "zrem" | "geoadd" => Part::of_zset(zset, args.iter().skip(2)),
+        "zpopmin" | "zpopmax" | "bzpopmin" | "bzpopmax" | "zmpop" | "bzmpop" => {
+            let (len, count) = (zset.len(), pop_count(command, args)?.min(zset.len()));
+            let ends = [("max", 0..count), ("min", len - count..len)].into_iter();
+            Part::of_ranks(zset, ends.filter(|(other, _)| !command.ends_with(other)).map(|(_, ranks)| ranks))
+        }
+        _ => Part::of_ranks(zset, [ranks_removed(command, args, zset)?]),
+    })
+}
+
+fn of_stream(command: &str, args: Args, stream: &Stream) -> Option<Part> {
+    let has = |word: &str| args.iter().any(|arg| is(arg, word));
+    let keep = |at: usize| {
+        let is_length = is(&args[at], "maxlen");
+        let threshold = args.from(at + 1).iter().find(|arg| !matches!(*arg, b"~" | b"="));
+        match threshold.filter(|_| is_length || is(&args[at], "minid"))? {
+            most if is_length => Some(Keep::Newest(u64::try_from(parse_i64(most)?).ok()?)),
+            first => Some(Keep::From(StreamId::parse(first, 0)?)),
+        }
+    };
+    let ids = || -> Vec<StreamId> { args.iter().skip(2).filter_map(|arg| StreamId::parse(arg, 0)).collect() };
+    let checkpoint = match command {
+        // Entries that are still pending stay, so the trim may go on anywhere.
+        "xadd" | "xtrim" if has("acked") => return None,
+        "xadd" | "xtrim" => {
+            let keeps: Vec<Keep> = (2..args.len()).filter_map(keep).collect();
+            stream.checkpoint(&keeps, &[], if has("delref") { Groups::All } else { Groups::None })
+        }
+        "xdel" => stream.checkpoint(&[], &ids(), Groups::None),
+        "xdelex" | "xackdel" => stream.checkpoint(&[], &ids(), Groups::All),
+        "xack" => stream.checkpoint(&[], &ids(), Groups::Read(&args[2])),
+        "xreadgroup" => {
+            let group = crate::command::stream::read::group_reading_on(args);
+            stream.checkpoint(&[], &[], group.map_or(Groups::All, Groups::Read))
+        }
+        "xsetid" | "xclaim" | "xautoclaim" | "xnack" => stream.checkpoint(&[], &[], Groups::All),
+        _ if command.starts_with("xgroup|") => stream.checkpoint(&[], &[], Groups::All),
+        _ => return None,
+    };
+    Some(Part::Stream(Box::new(checkpoint)))
+}

@@ -1,0 +1,171 @@
+//! Commands on whole partitions, which visit these one after the other.
+
+use super::Keys;
+use crate::state::keyspace::expiry::Expiry;
+use crate::state::keyspace::lazyfree::Garbage;
+use crate::state::keyspace::partition::{Partition, PartitionSet};
+use crate::store::hasher::hash;
+use std::ops::Range;
+
+impl Keys<'_> {
+    /// Whether any partition is held.
+    #[inline]
+    pub fn is_holding(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Restricts the command to some partitions, all of which this node must serve ([`Keys::is_uncovered`]).
+    /// `known` is the version of the map by which they were chosen.
+    pub fn cover(&mut self, cover: PartitionSet, known: u64) {
+        self.known = known;
+        self.rare().cover = Some(cover);
+    }
+
+    /// Whether the command may visit `partition`.
+    pub(crate) fn covers(&self, partition: u8) -> bool {
+        self.rare.as_ref().and_then(|rare| rare.cover).is_none_or(|cover| cover.contains(partition))
+    }
+
+    /// Whether `partition` is served here, and has no uncommitted changes but those of this command's own run.
+    pub(crate) fn may_read(&mut self, partition: u8) -> bool {
+        let is_held = self.index_of(partition).is_some();
+        self.covers(partition)
+            && self.with_partition(partition, |found| found.is_led() && (is_held || !found.is_dirty()))
+    }
+
+    /// Whether this node did not serve a partition that the command had to visit, or a transaction was changing it.
+    pub fn is_uncovered(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| rare.is_uncovered)
+    }
+
+    /// Visits every partition that the command covers, in order: those held, and the others one at a time.
+    pub fn each_partition(&mut self, mut visit: impl FnMut(u8, &mut Partition)) {
+        for partition in 0..=u8::MAX {
+            self.visit(partition, |found| visit(partition, found));
+        }
+    }
+
+    /// Looks at every partition that this node serves, for statistics. Answers that reveal no keys do not
+    /// wait for replicas, so they work even if replicas are unreachable.
+    pub fn look_at_each(&mut self, mut look: impl FnMut(&mut Partition)) {
+        self.look_at_numbered(|_, partition| look(partition));
+    }
+
+    /// [`Keys::look_at_each`] with the numbers of the partitions.
+    pub(crate) fn look_at_numbered(&mut self, mut look: impl FnMut(u8, &mut Partition)) {
+        let mut look = |number, partition: &mut Partition| {
+            if partition.is_led() {
+                look(number, partition);
+            }
+        };
+        let is_copy = self.is_copy();
+        for partition in 0..=u8::MAX {
+            match self.index_of(partition) {
+                Some(at) if !is_copy => look(partition, &mut self.held[at].1),
+                _ => look(partition, &mut self.state.keyspace.enter(partition)),
+            }
+        }
+    }
+
+    /// Visits one partition, if the command covers it and this node serves it.
+    pub fn visit(&mut self, partition: u8, visit: impl FnOnce(&mut Partition)) {
+        let cover = self.rare.as_ref().and_then(|rare| rare.cover);
+        if cover.is_some_and(|cover| !cover.contains(partition)) {
+            return;
+        }
+        // Without a cover the command cannot be sent again, and takes the rare transaction that has begun meanwhile as
+        // it is.
+        let (known, sees_all) = (self.known, cover.is_none() || self.index_of(partition).is_some());
+        let is_led = self.with_partition(partition, |found| {
+            let is_led = found.is_led() && !found.is_newer_than(known) && (sees_all || !found.is_dirty());
+            if is_led {
+                visit(found);
+            }
+            is_led
+        });
+        if !is_led && cover.is_some() {
+            self.rare().is_uncovered = true;
+        }
+    }
+
+    /// The index of a partition among those held.
+    pub(super) fn index_of(&self, partition: u8) -> Option<usize> {
+        // Most commands that come here hold all partitions or none.
+        match self.held.get(usize::from(partition)) {
+            Some((held, _)) if *held == partition => Some(partition.into()),
+            _ => self.held.binary_search_by_key(&partition, |(held, _)| *held).ok(),
+        }
+    }
+
+    /// Visits one partition, held or not, whichever node serves it. Only for commands that hold all
+    /// partitions or none.
+    pub fn with_partition<R>(&mut self, partition: u8, visit: impl FnOnce(&mut Partition) -> R) -> R {
+        if let Some(at) = self.index_of(partition) {
+            return visit(&mut self.held[at].1);
+        }
+        let mut entered = self.state.keyspace.enter(partition);
+        let result = visit(&mut entered);
+        if let Some(replication) = &mut entered.replication {
+            replication.commit(partition);
+            let at_once = self.state.cluster.acknowledges_at_once(self.db);
+            replication.add_waits(&mut self.rare().waits, at_once);
+        }
+        result
+    }
+
+    /// Removes all keys of some databases. With `in_thread`, the lazy-free thread frees their memory, else it
+    /// is freed once the partitions are unlocked.
+    pub fn flush(&mut self, dbs: Range<usize>, in_thread: bool) {
+        let (mut tables, mut forgotten) = (Vec::new(), 0);
+        // This also covers keys of other nodes, which invalidate them as well, and clients that have
+        // disconnected since.
+        if self.state.tracking.is_active() {
+            for number in 0..=u8::MAX {
+                // Whoever holds a partition may wait for one that is held here. What stays tracked does no harm.
+                forgotten += match self.index_of(number) {
+                    Some(at) => self.held[at].1.untrack_all(),
+                    None => self.state.keyspace.try_enter(number).map_or(0, |mut other| other.untrack_all()),
+                };
+            }
+        }
+        let mut removed = 0;
+        self.each_partition(|_, partition| {
+            for db in dbs.clone() {
+                if partition.dbs[db].is_empty() {
+                    continue;
+                }
+                let table = partition.clear(db);
+                removed += table.len() as u64;
+                match &mut partition.uncommitted {
+                    Some(uncommitted) => uncommitted.save_table(db, table),
+                    None => tables.push(table),
+                }
+            }
+        });
+        self.state.tracking.flushed(forgotten);
+        // A flush counts as a change even if there were no keys.
+        self.dirty += 1 + removed;
+        if !tables.is_empty() {
+            self.dispose(Garbage::Tables(tables), in_thread);
+        }
+        if removed > 0 {
+            self.appeared(dbs);
+        }
+    }
+
+    /// Removes `key` of `partition` if it has expired; for commands that find it while visiting partitions.
+    pub fn reap(&mut self, partition: u8, key: &[u8]) {
+        if !self.may_expire() {
+            return;
+        }
+        let (db, now_ms) = (self.db, self.now_ms);
+        let mut expiry = Expiry::new(self.state, self.stats, now_ms);
+        self.with_partition(partition, |partition| {
+            let h = hash(key);
+            if partition.dbs[db].find(h, key).is_some_and(|entry| entry.is_expired(now_ms)) {
+                expiry.remove_key(partition, db, h, key);
+            }
+        });
+        self.conclude(expiry);
+    }
+}

@@ -1,0 +1,40 @@
+//! What subscriptions change about running a request: which commands are allowed, and messages that wait for a commit.
+
+use super::command::Command;
+use super::error::CmdError;
+use crate::state::State;
+use crate::state::pubsub::Kind;
+
+/// A message to publish once its transaction or script is committed.
+pub struct Message {
+    pub(crate) kind: Kind,
+    pub(crate) channel: Box<[u8]>,
+    pub(crate) text: Vec<u8>,
+}
+
+impl Message {
+    /// Sends the message to the subscribers on all nodes.
+    pub fn publish(&self, state: &State) {
+        state.remote_subscribers.tell_message(&self.channel, &self.text, self.kind == Kind::Shard);
+        state.pubsub.publish(self.kind, &self.channel, &self.text);
+    }
+}
+
+/// Whether a command is allowed on a RESP2 connection with subscriptions, where other replies could not be
+/// distinguished from messages.
+pub fn allowed_while_subscribed(command: &Command) -> bool {
+    command.name.ends_with("subscribe") || matches!(command.name, "ping" | "quit" | "reset")
+}
+
+/// The error for any other command.
+pub fn not_while_subscribed(command: &Command) -> CmdError {
+    let name = command.name;
+    CmdError::with(format!(
+        "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+    ))
+}
+
+/// Whether a command replies with messages, which are sent even if the client has disabled replies.
+pub fn answers_by_messages(command: &Command) -> bool {
+    command.name.ends_with("subscribe")
+}

@@ -1,0 +1,44 @@
+//! Commands that an administrator has renamed or disabled (`rename-command`).
+//!
+//! The new names apply to clients of this node and to scripts that run here. Nodes use the original names
+//! among themselves.
+
+use super::error::CmdError;
+use super::table;
+use crate::config::{Config, to_bytes};
+use crate::error::Error;
+use shoal_protocol::resp::{Args, OwnedArgs};
+
+/// The request with the command's original name; `None` if it already uses that.
+pub fn resolve(config: &Config, args: Args) -> Result<Option<OwnedArgs>, CmdError> {
+    let Some(name) = args.get(0) else { return Ok(None) };
+    let is = |other: &str| {
+        !other.is_empty() && {
+            if other.is_ascii() {
+                name.eq_ignore_ascii_case(other.as_bytes())
+            } else {
+                name.eq_ignore_ascii_case(&to_bytes(other))
+            }
+        }
+    };
+    if let Some((own, _)) = config.renamed().iter().rfind(|(_, new)| is(new)) {
+        return Ok(Some(OwnedArgs::from_iter(std::iter::once(own.as_bytes()).chain(args.iter().skip(1)))));
+    }
+    if config.renamed().iter().any(|(own, _)| is(own)) { Err(table::unknown(args)) } else { Ok(None) }
+}
+
+/// Checks that the renamed commands exist and that no new name is taken by another command.
+pub fn check(config: &Config) -> Result<(), Error> {
+    let is_known = |name: &str| table::by_name(name.as_bytes()).is_some();
+    for (own, new) in config.renamed() {
+        if !is_known(own) {
+            return Err(Error::Conflict(format!("rename-command: there is no command {own}")));
+        }
+        if is_known(new) && !config.renamed().iter().any(|(own, _)| own == new) {
+            return Err(Error::Conflict(format!(
+                "rename-command: there is a command of the new name of {own}"
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,270 @@
+//! Applies the effects that a primary sends to its replicas (see `state/replication/effect.rs`), and decides which
+//! commands are replicated as they stand.
+
+use super::client::{Client, Waiting};
+use super::clock::Clock;
+use super::command::{Command, Cx, flag};
+use super::encoding;
+use super::keys::{Keys, Routed};
+use super::needs;
+use super::table;
+use crate::state::State;
+use crate::state::keyspace::events::silently;
+use crate::state::keyspace::lazyfree::Garbage;
+use crate::state::keyspace::partition::{DbKey, Partition, Sharding};
+use crate::state::keyspace::{Guard, Held};
+use crate::state::pubsub::tracking::{Author, NOBODY};
+use crate::state::replication::effect::Reader;
+use crate::state::replication::effect::kind::{
+    CLEAR, COMMAND, COMPLETE, DECIDE, EXPIRE_FIELDS, FINISH, FORGET, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT,
+    REMOVE, SWAP,
+};
+use crate::state::stats::WorkerStats;
+use crate::state::transaction::PartitionChange;
+use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
+use crate::store::hasher::hash;
+use crate::store::rdb::{self, Value};
+use crate::store::table::Keyed;
+use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
+use std::sync::Arc;
+
+mod staged;
+#[cfg(test)]
+mod tests;
+
+/// The partition on which replicas can run this request themselves with the same result: everything it reads
+/// lies in that partition, and it is deterministic.
+pub fn is_replayed(command: &Command, args: Args) -> Option<u8> {
+    replayed_in(Sharding::default(), 0, command, args)
+}
+
+/// [`is_replayed`] for a request in database `db`, which may be unsharded.
+pub(crate) fn replayed_in(sharding: Sharding, db: usize, command: &Command, args: Args) -> Option<u8> {
+    if !command.flags.has(flag::WRITE) || command.flags.any(flag::SCRIPT | flag::BY_RESULT) {
+        return None;
+    }
+    needs::needs(sharding, db, command, args, None).only_partition()
+}
+
+/// Applies effects to partitions this node keeps copies of.
+pub struct Replayer {
+    client: Client,
+    out: Output,
+    /// The client whose changes these are.
+    pub author: Author,
+}
+
+/// An effect that cannot be decoded: the copy is useless from here on.
+#[derive(Debug, PartialEq, Eq)]
+pub struct BadEffect;
+
+impl Replayer {
+    /// Creates a replayer for `state`.
+    pub fn new(state: &State) -> Replayer {
+        let client = Client::detached(state);
+        Replayer { client, out: Output::new(Proto::Resp2), author: NOBODY }
+    }
+
+    /// Applies the effects of one entry to a locked partition. Publishes nothing, as the primary does that.
+    /// `stats` are discarded, as no client asked this node.
+    pub fn apply<'s>(
+        &mut self,
+        state: &'s State,
+        stats: &'s WorkerStats,
+        number: u8,
+        guard: Guard<'s>,
+        effects: &[u8],
+    ) -> Result<(), BadEffect> {
+        let held = Held::from_iter([(number, guard)]);
+        let applied = silently(|| self.apply_all(state, stats, held, effects));
+        applied.map(drop).ok_or(BadEffect)
+    }
+
+    /// Applies the change of a distributed transaction at the partition's primary, including events and
+    /// invalidations. Adds keys that clients wait for to `ready`. The caller informs the replicas. `None` if
+    /// the change cannot be decoded.
+    pub fn change<'s>(
+        &mut self,
+        state: &'s State,
+        stats: &'s WorkerStats,
+        number: u8,
+        guard: Guard<'s>,
+        change: &PartitionChange,
+        ready: &mut Vec<DbKey>,
+    ) -> Option<Guard<'s>> {
+        let held = Held::from_iter([(number, guard)]);
+        let held = silently(|| self.apply_all(state, stats, held, &change.effects))?;
+        let (_, mut guard) = held.into_iter().next()?;
+        for (db, key) in change.keys.iter().filter(|(db, _)| *db < state.keyspace.databases()) {
+            state.key_changed(&mut guard, *db, key, self.author);
+            if guard.is_awaited(*db, key) {
+                ready.push((*db, key.as_slice().into()));
+            }
+        }
+        if let Some(own) = &mut guard.replication {
+            own.take_changed();
+            own.effects().clear();
+        }
+        for event in &change.events {
+            state.notify(event.class, &event.name, event.db, &event.key);
+        }
+        stats.changes.add(change.keys.len() as u64);
+        Some(guard)
+    }
+
+    fn apply_all<'s>(
+        &mut self,
+        state: &'s State,
+        stats: &'s WorkerStats,
+        mut held: Held<'s>,
+        effects: &[u8],
+    ) -> Option<Held<'s>> {
+        let mut reader = Reader(effects);
+        let mut clock = Clock::new();
+        while let Some(kind) = reader.byte() {
+            match kind {
+                COMMAND => {
+                    let db = reader.db(state)?;
+                    clock.unix_ms = reader.number()? as i64;
+                    let mut args = OwnedArgs::new();
+                    for _ in 0..reader.number()? {
+                        args.push(reader.bytes()?);
+                    }
+                    held = self.run(state, stats, held, &mut clock, db, args.as_args())?;
+                }
+                PUT_TEXT | PUT_RAW | PUT_OBJECT => {
+                    let (db, entry) = read_put(state, &mut reader, kind)?;
+                    state.versions.observe(held[0].0, entry.cas());
+                    remove(state, &mut held[0].1, db, entry.key());
+                    held[0].1.dbs[db].insert(entry, clock.unix_ms);
+                }
+                REMOVE => {
+                    let (db, key) = (reader.db(state)?, reader.bytes()?);
+                    remove(state, &mut held[0].1, db, key);
+                }
+                EXPIRE_FIELDS => {
+                    let (db, key, now_ms) = (reader.db(state)?, reader.bytes()?, reader.number()? as i64);
+                    let count = usize::try_from(reader.number()?).ok()?;
+                    held[0]
+                        .1
+                        .uncommitted
+                        .iter_mut()
+                        .for_each(|uncommitted| uncommitted.note_expired(db, key));
+                    let _gone = held[0].1.dbs[db].expire_fields(hash(key), key, now_ms, count);
+                }
+                CLEAR => {
+                    let (db, partition) = (reader.db(state)?, &mut *held[0].1);
+                    // A full sync is sent the state of the changed keys in place of these effects, and would keep the
+                    // others: it starts over.
+                    partition.replication.iter_mut().for_each(|own| own.replicas.retain(|r| !r.is_syncing()));
+                    let table = partition.clear(db);
+                    match &mut partition.uncommitted {
+                        Some(uncommitted) => uncommitted.save_table(db, table),
+                        None => state.lazyfree.add(Garbage::Tables(vec![table])),
+                    }
+                }
+                SWAP => {
+                    let (a, b) = (reader.db(state)?, reader.db(state)?);
+                    held[0].1.swap(a, b);
+                }
+                PREPARE => {
+                    let (id, decider) = (reader.transaction()?, reader.byte()?);
+                    let change: PartitionChange = postcard::from_bytes(reader.bytes()?).ok()?;
+                    let now_ns = state.cluster.now_ns();
+                    held[0].1.with_ledger(|ledger| ledger.keep(id, decider, change, now_ns));
+                }
+                FINISH => {
+                    let (id, commit) = (reader.transaction()?, reader.byte()? == 1);
+                    let prepared = held[0].1.with_ledger(|ledger| ledger.finish(id))?;
+                    if commit {
+                        held = self.apply_all(state, stats, held, &prepared.change.effects)?;
+                    }
+                }
+                DECIDE => {
+                    let (id, prepared) = (reader.transaction()?, reader.bytes()?.to_vec());
+                    let now_ns = state.cluster.now_ns();
+                    held[0].1.with_ledger(|ledger| ledger.note_decision(id, prepared, now_ns));
+                }
+                COMPLETE => {
+                    let (request, answer) = reader.complete()?;
+                    if let Some(own) = &mut held[0].1.replication {
+                        own.completions.add(request, answer, || state.cluster.now_ns());
+                    }
+                }
+                FORGET => {
+                    let id = reader.transaction()?;
+                    held[0].1.with_ledger(|ledger| ledger.forget(id));
+                }
+                _ => held = self.apply_staged(state, stats, held, &mut clock, kind, &mut reader)?,
+            }
+        }
+        Some(held)
+    }
+
+    /// Runs a command; returns the partitions held. `clock` shows the primary's time.
+    fn run<'s>(
+        &mut self,
+        state: &'s State,
+        stats: &'s WorkerStats,
+        held: Held<'s>,
+        clock: &mut Clock,
+        db: usize,
+        args: Args,
+    ) -> Option<Held<'s>> {
+        let row = table::find(args).ok()?;
+        self.client.db = db;
+        let mut keys = Keys::new(state, stats, held, Routed::new(), db, clock.unix_ms);
+        keys.author = self.author;
+        keys.confine();
+        keys.save_before(row.command, args);
+        // The command changed something on the primary, so it does not block here. Like a request that has
+        // waited, it ignores keys of another type.
+        let blocks = row.command.flags.has(flag::BLOCKING);
+        self.client.waiting = if blocks { Waiting::Served { again: false } } else { Waiting::Denied };
+        let (client, out) = (&mut self.client, &mut self.out);
+        let mut cx =
+            Cx { state, stats, client, keys: &mut keys, out, clock, pause: None, command: row.command };
+        // A command that fails here failed on the primary, too.
+        let _ = super::reply::run_bounded(&mut cx, args);
+        let held = keys.into_held();
+        self.out.clear();
+        Some(held)
+    }
+}
+
+/// Removes `key`. A large value is dropped on a separate thread: the settings for this node's clients do not apply.
+fn remove(state: &State, partition: &mut Partition, db: usize, key: &[u8]) {
+    let mut old = partition.dbs[db].remove(hash(key), key);
+    if let Some(uncommitted) = &mut partition.uncommitted {
+        old = uncommitted.save(db, key, old);
+    }
+    drop(old.and_then(|old| state.lazyfree.dispose_entry(old, true)));
+}
+
+fn read_put(state: &State, reader: &mut Reader<'_>, kind: u8) -> Option<(usize, Entry)> {
+    let (db, key) = (reader.db(state)?, reader.bytes()?);
+    let expires_at = match reader.number()? {
+        0 => None,
+        at => Some((at - 1) as i64),
+    };
+    let (client_flags, cas) = (u32::try_from(reader.number()?).ok()?, reader.number()?);
+    let clock = u32::try_from(reader.number()?).ok()?;
+    let marks = Marks::from_bits(reader.byte()?);
+    let value = reader.bytes()?;
+    let payload = match kind {
+        PUT_OBJECT => match rdb::take_value(&mut rdb::Reader::new(value), &encoding::limits(state))? {
+            Value::Object(object) => Payload::Object(object),
+            Value::String(_) => return None,
+        },
+        _ if value.len() > INLINE_MAX => Payload::Shared(Arc::new(value.to_vec())),
+        PUT_RAW => Payload::Inline(value),
+        _ => Payload::string(value),
+    };
+    let mut entry = Entry::new(key, payload, Extras { expires_at, client_flags, cas });
+    entry.set_clock(clock);
+    entry.set_marks(marks);
+    if kind == PUT_RAW && value.len() <= INLINE_MAX {
+        entry.set_raw();
+    }
+    Some((db, entry))
+}

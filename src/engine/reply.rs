@@ -1,0 +1,77 @@
+//! Replies shared by commands on several types.
+
+use super::command::Cx;
+use super::error::{self, CmdError};
+use crate::memory;
+use crate::state::clients::limits;
+use crate::store::types::listpack::Element;
+use shoal_protocol::resp::{Args, Output};
+
+/// Writes an element of a collection as a bulk string.
+#[inline]
+pub fn element(out: &mut Output, element: Element<'_>) {
+    match element {
+        Element::Str(text) => out.bulk(text),
+        Element::Int(number) => out.bulk_int(number),
+    }
+}
+
+/// Runs the command of `cx`. A reply for which there is no memory becomes an error.
+#[inline(always)]
+pub(super) fn run_bounded(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    cx.out.bound();
+    let result = (cx.command.run)(cx, args);
+    // Large values are sent from where they are stored, unless the reply goes to a script or through the cluster.
+    let is_copied = |cx: &Cx| cx.client.is_proxy || cx.client.in_script || cx.keys.is_copy();
+    if cx.out.unbound() && (memory::may_copy(cx.out.len()) || !is_copied(cx)) {
+        result
+    } else {
+        Err(error::REPLY_TOO_LARGE)
+    }
+}
+
+/// The size limit of a reply whose number of elements the client chooses freely. Without it, a short request
+/// could exhaust the memory.
+pub struct Bound {
+    /// Output size at which the connection is closed, if such a limit applies to this output.
+    closing: Option<usize>,
+}
+
+impl Bound {
+    /// Maximum number of bytes without such a limit.
+    const MAX_BYTES: usize = 1 << 30;
+    /// Maximum number of elements without such a limit.
+    const MAX_ELEMENTS: u64 = 1 << 24;
+
+    /// The limit for the current command.
+    pub fn of(cx: &Cx) -> Bound {
+        let is_own = !cx.client.is_proxy && !cx.client.in_script;
+        Bound { closing: limits::hard_limit(cx.state, &cx.client.shared).filter(|_| is_own) }
+    }
+
+    /// Number of random elements to draw from `len` for the count of HRANDFIELD and similar commands. A
+    /// negative count allows repetitions.
+    pub fn draws(&self, count: i64, len: usize) -> Result<usize, CmdError> {
+        match (count.unsigned_abs(), usize::try_from(count)) {
+            (_, Ok(count)) => Ok(count.min(len)),
+            (count, Err(_)) if count <= Bound::MAX_ELEMENTS || self.closing.is_some() => Ok(count as usize),
+            _ => Err(error::VALUE_OUT_OF_RANGE),
+        }
+    }
+
+    /// Whether the reply may still grow.
+    #[inline]
+    pub fn has_room(&self, out: &Output) -> bool {
+        !out.is_cut() && out.len() < Bound::MAX_BYTES.min(self.closing.unwrap_or(usize::MAX))
+    }
+
+    /// Completes the reply; returns an error if it was cut off. If the connection is closed for exceeding its
+    /// limit, no error is needed.
+    pub fn end(&self, out: &Output) -> Result<(), CmdError> {
+        if self.has_room(out) || self.closing.is_some_and(|most| out.len() >= most) {
+            Ok(())
+        } else {
+            Err(error::VALUE_OUT_OF_RANGE)
+        }
+    }
+}

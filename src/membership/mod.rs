@@ -1,0 +1,277 @@
+//! A node's membership: the thread that manages the cluster together with the other nodes.
+//!
+//! This module does the I/O (sockets, files, timers) and decides as little as possible. `cluster/lead.rs`
+//! decides what a leader does, `replication/reconciler.rs` what a node does about its partitions and their replicas;
+//! the data itself travels through the streams of `state/replication.rs`. Membership has its own thread, so
+//! that no command, however long, can make a lease expire.
+//!
+//! A node accepts links from other nodes from its start. It founds a cluster when the first of them joins.
+
+mod joining;
+mod leading;
+mod leaving;
+mod news;
+mod peers;
+mod proposals;
+mod replicas;
+mod setup;
+mod watching;
+
+use crate::cluster::consensus::{self, Consensus, Owner};
+use crate::cluster::joining::BootstrapState;
+use crate::cluster::lead::Leader;
+use crate::cluster::link::{Identity, VERSIONS};
+use crate::cluster::metadata::{Member, Metadata, NodeId, Standing};
+use crate::config::id;
+use crate::replication::reconciler::{Pace, Reconciler};
+use crate::server::jobs::Jobs;
+use crate::server::listeners::Listeners;
+use crate::state::State;
+use crate::transport::LOOKUP_TIMEOUT;
+use crate::transport::control::{ControlLinks, Incoming};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+pub(crate) use setup::{Setup, set_up};
+use std::cell::{Cell, RefCell};
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
+use tokio::sync::Mutex;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+/// The kinds of frames on control links, besides those of the Raft group and the parts of large requests.
+mod kind {
+    /// Asks for the cluster's name; the receiver founds a cluster if it has none.
+    pub const PREPARE: u8 = 0x10;
+    /// Asks to become a member.
+    pub const JOIN: u8 = 0x11;
+    /// Asks for a lease.
+    pub const LEASE: u8 = 0x12;
+    /// Asks the leader for a change.
+    pub const PROPOSE: u8 = 0x13;
+    /// Asks a replica which entries it has.
+    pub const POSITIONS: u8 = 0x14;
+}
+
+/// How often a primary checks its replicas while something is in flight.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a stopping node waits for the replies to its clients.
+const CLOSE_CLIENTS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Why a member cannot do what it was asked.
+type Failure = Box<dyn std::error::Error>;
+
+/// Runs a node's membership until the node stops. `clients` are the listeners for clients.
+pub(crate) fn run(state: &Arc<State>, setup: Setup, clients: &Listeners, jobs: Arc<Jobs>) {
+    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
+    let local = tokio::task::LocalSet::new();
+    local.block_on(&runtime, async {
+        let own = Rc::new(Membership::new(Arc::clone(state), &setup, clients, jobs));
+        let body = Rc::clone(&own).run(setup);
+        tokio::select! {
+            () = body => {}
+            () = state.asked_to_leave() => {
+                own.leave().await;
+                clients.close();
+                let _ = timeout(CLOSE_CLIENTS_TIMEOUT, dismiss(state)).await;
+                state.stop();
+            }
+            () = state.stopped() => {}
+        }
+        let consensus = own.consensus.borrow_mut().take();
+        if let Some(consensus) = consensus {
+            let _ = timeout(Duration::from_secs(1), consensus.shutdown()).await;
+        }
+    });
+    drop(local);
+    runtime.shutdown_timeout(LOOKUP_TIMEOUT);
+}
+
+/// Closes all client connections, each after its pending requests are answered; otherwise clients would miss
+/// the outcome of what was done on other nodes.
+async fn dismiss(state: &State) {
+    while !state.clients.is_empty() {
+        state.clients.dismiss();
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The state of the membership thread.
+struct Membership {
+    state: Arc<State>,
+    jobs: Arc<Jobs>,
+    dir: PathBuf,
+    me: RefCell<Member>,
+    secret: Vec<u8>,
+    /// Where this node listens for other nodes.
+    listens_at: Vec<IpAddr>,
+    links: ControlLinks,
+    incoming: RefCell<Option<UnboundedReceiver<Incoming>>>,
+    consensus: RefCell<Option<Consensus>>,
+    /// Its state as a leader.
+    leader: RefCell<Leader>,
+    /// The state of its partitions and their replicas: see [`Membership::with_reconciler`].
+    reconciler: Arc<Mutex<Reconciler>>,
+    /// Whether the node is leaving: then it asks for no lease and follows no map.
+    is_leaving: Cell<bool>,
+    founding: Mutex<()>,
+    /// What it knows of other nodes that wait for a cluster, while it waits itself.
+    bootstrap: RefCell<Option<BootstrapState>>,
+}
+
+impl Membership {
+    fn new(state: Arc<State>, setup: &Setup, clients: &Listeners, jobs: Arc<Jobs>) -> Membership {
+        let (links, incoming) = ControlLinks::new(Arc::clone(&state));
+        let config = &state.config;
+        let port = |directive| clients.addresses(directive).first().map_or(0, SocketAddr::port);
+        let announced = |directive, port| match config.int(directive) {
+            0 => port,
+            announced => announced as u16,
+        };
+        let tls_port = announced(id::CLUSTER_ANNOUNCE_TLS_PORT, port(id::TLS_PORT));
+        let me = Member {
+            id: setup.node,
+            incarnation: fastrand::u64(1..),
+            host: config.text(id::CLUSTER_ANNOUNCE_IP).to_string(),
+            port: match announced(id::CLUSTER_ANNOUNCE_PORT, port(id::PORT)) {
+                0 => tls_port,
+                port => port,
+            },
+            tls_port,
+            memcached_port: port(id::MEMCACHED_PORT),
+            cluster_port: setup.port,
+            zone: config.text(id::AVAILABILITY_ZONE).to_string(),
+            witness: config.flag(id::WITNESS),
+            standing: Standing::Up,
+        };
+        let reconciler = Reconciler::new(me.id, me.incarnation, Pace::default());
+        let secret = config.text(id::CLUSTER_SECRET).as_bytes().to_vec();
+        Membership {
+            jobs,
+            dir: setup.dir.clone(),
+            me: RefCell::new(me),
+            secret,
+            listens_at: setup.listeners.iter().filter_map(|own| Some(own.local_addr().ok()?.ip())).collect(),
+            links,
+            incoming: RefCell::new(Some(incoming)),
+            consensus: RefCell::default(),
+            leader: RefCell::default(),
+            reconciler: Arc::new(Mutex::new(reconciler)),
+            is_leaving: Cell::new(false),
+            founding: Mutex::default(),
+            bootstrap: RefCell::default(),
+            state,
+        }
+    }
+
+    async fn run(self: Rc<Self>, setup: Setup) {
+        self.identify(setup.owner.map_or((0, 0), |owner| (owner.cluster, owner.key)));
+        if let Some(mut incoming) = self.incoming.borrow_mut().take() {
+            let this = Rc::clone(&self);
+            spawn_local(async move {
+                while let Some(came) = incoming.recv().await {
+                    let this = Rc::clone(&this);
+                    // Each message gets a task, and the tasks start in this order. So a message that a node
+                    // sent before its links ended does not count as a later sign of life.
+                    match came {
+                        Incoming::Asked(sender, frame) => drop(spawn_local(this.answer(sender, frame))),
+                        Incoming::Gone(node) => drop(spawn_local(async move {
+                            if let Some(consensus) = this.consensus() {
+                                consensus.note_gone(node);
+                            }
+                        })),
+                    }
+                }
+            });
+        }
+        for listener in setup.listeners {
+            match TcpListener::from_std(listener) {
+                Ok(listener) => drop(spawn_local(Rc::clone(&self).listen(listener))),
+                Err(error) => tracing::error!("cannot listen for other nodes: {error}"),
+            }
+        }
+        if let Some(owner) = setup.owner
+            && let Err(error) = self.open(owner).await
+        {
+            return self.state.fail(format!("cannot go on as a member of the cluster: {error}"));
+        }
+        if !setup.join.is_empty() {
+            self.join(&setup.join).await;
+        } else if setup.owner.is_some() {
+            self.announce_process(&[]).await;
+        }
+        std::future::pending::<()>().await;
+    }
+
+    fn id(&self) -> NodeId {
+        self.me.borrow().id
+    }
+
+    fn now_ns(&self) -> u64 {
+        self.state.cluster.now_ns()
+    }
+
+    fn consensus(&self) -> Option<Consensus> {
+        self.consensus.borrow().clone()
+    }
+
+    fn map(&self) -> Arc<Metadata> {
+        self.consensus()
+            .map_or_else(|| self.state.cluster.map(), |consensus| consensus.metadata().borrow().clone())
+    }
+
+    fn identify(&self, (cluster, key): (u64, u128)) {
+        let me = self.me.borrow();
+        let secret = self.secret.clone();
+        let identity = Identity {
+            cluster,
+            node: me.id,
+            incarnation: me.incarnation,
+            secret,
+            key,
+            is_open: false,
+            password: Vec::new(),
+            versions: VERSIONS,
+            tls: None,
+        };
+        self.state.cluster.identify(identity);
+    }
+
+    async fn open_store(&self, owner: Owner) -> Result<Consensus, Failure> {
+        let config = consensus::Config::default();
+        Ok(Consensus::open(&self.dir, owner, config, self.links.clone()).await?)
+    }
+
+    /// Opens the store and starts to take part in the Raft group.
+    async fn open(self: &Rc<Self>, owner: Owner) -> Result<(), Failure> {
+        let consensus = self.open_store(owner).await?;
+        self.begin(consensus);
+        Ok(())
+    }
+
+    fn begin(self: &Rc<Self>, consensus: Consensus) {
+        *self.consensus.borrow_mut() = Some(consensus);
+        spawn_local(Rc::clone(self).apply_maps());
+        spawn_local(Rc::clone(self).renew_leases());
+        spawn_local(Rc::clone(self).watch_members());
+        spawn_local(Rc::clone(self).confirm_leadership());
+        spawn_local(Rc::clone(self).propose_plan());
+        spawn_local(Rc::clone(self).maintain_replicas());
+        spawn_local(Rc::clone(self).propose_settings());
+        spawn_local(Rc::clone(self).propose_for_admins());
+    }
+}
+
+fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, Failure> {
+    Ok(postcard::to_stdvec(value)?)
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
+    Ok(postcard::from_bytes(bytes)?)
+}

@@ -1,0 +1,131 @@
+//! Control requests between members: accepts links on the cluster port, answers requests, and sends them.
+
+use super::{Failure, Membership, decode, encode, kind};
+use crate::cluster::consensus::{self};
+use crate::cluster::joining::address_of;
+use crate::cluster::lease::{self, LEASE_MS};
+use crate::cluster::link::{Frame, LinkError, Peer, Sender};
+use crate::cluster::metadata::{Change, Member, NodeId};
+use crate::server::jobs::Job;
+use crate::transport::{self, Begin, HANDSHAKE_TIMEOUT, Purpose, log_refused_link};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+impl Membership {
+    pub(super) async fn listen(self: Rc<Self>, listener: TcpListener) {
+        loop {
+            match listener.accept().await {
+                Ok((stream, from)) => drop(spawn_local(Rc::clone(&self).accept_link(stream, from))),
+                Err(error) => {
+                    tracing::debug!("cannot accept a link: {error}");
+                    sleep(Duration::from_millis(10)).await;
+                }
+            }
+        }
+    }
+
+    /// Reads what a peer has connected for.
+    async fn accept_link(self: Rc<Self>, mut stream: TcpStream, from: SocketAddr) {
+        let Ok(Ok(byte)) = timeout(HANDSHAKE_TIMEOUT, stream.read_u8()).await else { return };
+        match Begin::from_byte(byte) {
+            Some(Begin::Relay) => {
+                let Ok(stream) = stream.into_std() else { return };
+                self.jobs.hand_out(Job::Relay(stream));
+            }
+            Some(Begin::Link { purpose: Purpose::Data, is_relayed }) => {
+                let Ok(stream) = stream.into_std() else { return };
+                self.jobs.hand_out(Job::Peer { stream, is_relayed });
+            }
+            Some(Begin::Link { purpose: Purpose::Control, is_relayed }) => {
+                let local = stream.local_addr().ok();
+                match transport::admit(&self.state, stream, is_relayed).await {
+                    Ok(connection) => {
+                        let link = transport::accept(&self.state, connection, Purpose::Control);
+                        // The address at which the first peer reached this node is used for all.
+                        if let Some(local) = local.filter(|_| self.me.borrow().host.is_empty()) {
+                            self.me.borrow_mut().host = local.ip().to_canonical().to_string();
+                        }
+                        let node = link.peer().node;
+                        tracing::debug!("node {node:016x} at {from} has connected");
+                        tokio::spawn(self.links.clone().carry(link));
+                    }
+                    // `join` may include this node itself, so that all nodes can have the same list.
+                    Err(LinkError::Itself) => {}
+                    Err(error) => log_refused_link(&self.state, from, &error),
+                }
+            }
+            Some(Begin::Resume { is_relayed }) => {
+                match transport::admit(&self.state, stream, is_relayed).await {
+                    Ok(connection) => transport::resume(&self.state, connection).await,
+                    Err(error) => log_refused_link(&self.state, from, &error),
+                }
+            }
+            None => log_refused_link(&self.state, from, &LinkError::NotShoal),
+        }
+    }
+
+    pub(super) async fn answer(self: Rc<Self>, sender: Sender, frame: Frame) {
+        let (id, payload) = (frame.id, frame.payload);
+        let answer: Result<Vec<u8>, Failure> = match frame.kind {
+            kind if consensus::is_candidacy(kind) && !self.respects_leases(sender.peer()) => {
+                Err("its version would not wait for leases as long as cluster-lease-time".into())
+            }
+            kind if consensus::is_own_kind(kind) => match self.consensus() {
+                Some(consensus) => consensus.handle(kind, &payload).await.map_err(Into::into),
+                None => Err("not a member".into()),
+            },
+            kind::PREPARE => self.prepare(&payload).await.and_then(|prepared| encode(&prepared)),
+            kind::JOIN => match decode::<(Member, u64)>(&payload) {
+                Ok((member, replaces)) => self.admit(member, replaces).await,
+                Err(error) => Err(error),
+            },
+            kind::LEASE => self.grant(&payload),
+            // What an ended process has asked for may arrive late, and would hit its successor.
+            kind::PROPOSE if self.is_replaced(sender.peer()) => Err("another process has its place".into()),
+            kind::PROPOSE => match decode::<Change>(&payload) {
+                Ok(change) => self.propose_here(change).await.and_then(|outcome| encode(&outcome)),
+                Err(error) => Err(error),
+            },
+            kind::POSITIONS => self.positions(&payload).await,
+            _ => Err("unknown kind of request".into()),
+        };
+        match answer {
+            Ok(bytes) => sender.reply(id, &bytes),
+            Err(why) => sender.refuse(id, &why.to_string()),
+        }
+    }
+
+    /// Whether `peer`, as the leader, would wait for all leases to end.
+    fn respects_leases(&self, peer: &Peer) -> bool {
+        peer.version >= lease::BOUND_SINCE_VERSION || lease::bound_ms(&self.map()) == LEASE_MS
+    }
+
+    fn is_replaced(&self, peer: &Peer) -> bool {
+        self.map().members.get(&peer.node).is_some_and(|member| member.incarnation != peer.incarnation)
+    }
+
+    /// Sends a request to the leader, which may be this node, and returns its answer.
+    pub(super) async fn ask_leader(&self, kind: u8, payload: &[u8]) -> Result<Vec<u8>, Failure> {
+        let consensus = self.consensus().ok_or("not a member")?;
+        let mut status = consensus.status();
+        let leader = status.borrow().leader.ok_or("no leader is known")?;
+        tokio::select! {
+            answer = self.ask(leader, kind, payload) => answer,
+            // The leader fell silent and has been replaced.
+            _ = status.wait_for(|status| status.leader.is_some_and(|now| now != leader)) => {
+                Err("another leads by now".into())
+            }
+        }
+    }
+
+    /// Sends a request to another member and returns its answer.
+    pub(super) async fn ask(&self, node: NodeId, kind: u8, payload: &[u8]) -> Result<Vec<u8>, Failure> {
+        let address = address_of(&self.map(), node).ok_or("its address is unknown")?;
+        Ok(self.links.ask(&address, Some(node), kind, payload).await?)
+    }
+}

@@ -1,0 +1,101 @@
+//! Proposes changes of the metadata to the leader, for clients, administrators and this node.
+
+use super::leading::HEARTBEAT_INTERVAL;
+use super::{Failure, Membership, decode, encode, kind};
+use crate::cluster::consensus::{self};
+use crate::cluster::metadata::{self, Change, NodeId, Outcome};
+use crate::state::cluster::AdminProposal;
+use crate::transport::control::ANSWER_TIMEOUT;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+/// Maximum bytes of settings that are combined into one change.
+const MAX_SETTINGS_CHANGE_BYTES: usize = 256 * 1024;
+
+impl Membership {
+    /// Proposes the settings that clients change, one after the other, so that they are changed in the order
+    /// of the replies.
+    pub(super) async fn propose_settings(self: Rc<Self>) {
+        loop {
+            let mut proposals = self.state.cluster.settings_proposals.receive().await;
+            while let Some(first) = proposals.pop_front() {
+                let (mut settings, mut together) = (first.settings.clone(), vec![first]);
+                let mut size = metadata::size_of_settings(&settings);
+                // They are combined into one change: there may be thousands of users, for example.
+                while let Some(next) = proposals.front()
+                    && size + metadata::size_of_settings(&next.settings) <= MAX_SETTINGS_CHANGE_BYTES
+                {
+                    size += metadata::size_of_settings(&next.settings);
+                    settings.extend_from_slice(&next.settings);
+                    together.extend(proposals.pop_front());
+                }
+                // The deadline counts from the latest of them.
+                let since_ns = together.last().map_or(0, |proposal| proposal.since_ns);
+                let until_ns = since_ns + ANSWER_TIMEOUT.as_nanos() as u64;
+                let (node, number) = (self.id(), fastrand::u64(..));
+                let change = Change::Once { node, number, change: Box::new(Change::Set(settings)) };
+                // To the leader, and from there to the others.
+                let travel = 2 * consensus::transfer_time(size);
+                // Retry while there is no leader.
+                let outcome = loop {
+                    let left =
+                        Duration::from_nanos(until_ns.saturating_sub(self.now_ns())).max(HEARTBEAT_INTERVAL);
+                    match timeout(left + travel, self.propose(change.clone())).await {
+                        Ok(Ok(outcome)) => break Some(outcome),
+                        _ if self.now_ns() > until_ns => break None,
+                        _ => sleep(HEARTBEAT_INTERVAL).await,
+                    }
+                };
+                together.iter().for_each(|proposal| proposal.answer(outcome));
+            }
+        }
+    }
+
+    /// Makes the changes that administrators ask for.
+    pub(super) async fn propose_for_admins(self: Rc<Self>) {
+        loop {
+            for proposal in self.state.cluster.admin_proposals.receive().await {
+                spawn_local(Rc::clone(&self).propose_for_admin(proposal));
+            }
+        }
+    }
+
+    async fn propose_for_admin(self: Rc<Self>, proposal: AdminProposal) {
+        let until_ns = self.now_ns() + ANSWER_TIMEOUT.as_nanos() as u64;
+        loop {
+            match self.propose(proposal.change.clone()).await {
+                // A new leader may be about to be elected.
+                Err(_) if self.now_ns() < until_ns => sleep(HEARTBEAT_INTERVAL).await,
+                outcome => return (proposal.done)(outcome.map_err(|error| error.to_string())),
+            }
+        }
+    }
+
+    pub(super) async fn propose_here(&self, change: Change) -> Result<Outcome, Failure> {
+        let consensus = self.consensus().ok_or("not a member")?;
+        let gone = match &change {
+            Change::Leave(node) => Some(*node),
+            Change::Several(changes) => match changes.last() {
+                Some(Change::Leave(node)) => Some(*node),
+                _ => None,
+            },
+            _ => None,
+        };
+        let outcome = consensus.propose(change).await?;
+        let is_gone = |node: &NodeId| !consensus.metadata().borrow().members.contains_key(node);
+        if let Some(node) = gone.filter(is_gone) {
+            consensus.remove(node).await?;
+        }
+        Ok(outcome)
+    }
+
+    /// Has a change made, by this node if it leads, else by the leader.
+    pub(super) async fn propose(&self, change: Change) -> Result<Outcome, Failure> {
+        match self.propose_here(change.clone()).await {
+            Ok(outcome) => Ok(outcome),
+            Err(_) => decode(&self.ask_leader(kind::PROPOSE, &encode(&change)?).await?),
+        }
+    }
+}

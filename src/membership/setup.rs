@@ -1,0 +1,83 @@
+//! What a node does before it contacts the cluster: finds out whose its directory is, and opens the cluster port.
+
+use crate::cluster::consensus::{self, Owner, StoreError};
+use crate::cluster::metadata::NodeId;
+use crate::config::id;
+use crate::error::Error;
+use crate::server::listeners::{self, Unavailable};
+use crate::state::State;
+use std::path::PathBuf;
+
+/// What a node knows about itself before it contacts the cluster.
+pub(crate) struct Setup {
+    pub(super) listeners: Vec<std::net::TcpListener>,
+    /// The port that other nodes are told to connect to.
+    pub(super) port: u16,
+    pub(super) join: Vec<String>,
+    pub(super) dir: PathBuf,
+    pub(super) owner: Option<Owner>,
+    pub(super) node: NodeId,
+}
+
+/// Opens the ports for other nodes, as far as `config` asks for them.
+pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
+    let config = &state.config;
+    let dir = PathBuf::from(&*config.text(id::DIR));
+    let join: Vec<String> = config.text(id::JOIN).split_whitespace().map(String::from).collect();
+    // The owner of the directory must be known: a member of a cluster must not serve as if it were alone.
+    let unusable = |error| match error {
+        StoreError::File { path, source } => Error::Read { path, source },
+        error => Error::Failed(error.to_string()),
+    };
+    let mut owner = consensus::owner(&dir).map_err(unusable)?;
+    if owner.is_some_and(|owner| owner.cluster == 0) {
+        // The node was stopped while it founded a cluster, which no other node knows yet.
+        consensus::erase(&dir).map_err(unusable)?;
+        owner = None;
+    }
+    let is_wanted = config.int(id::CLUSTER_PORT) != 0 || !join.is_empty() || owner.is_some();
+    let port = config.cluster_port();
+    let listeners = match port.map(|port| listeners::open_all(config, id::CLUSTER_PORT, port, 1, &[])) {
+        Some(Ok((_, mut sockets))) => sockets.pop().unwrap_or_default(),
+        Some(Err(unavailable)) if is_wanted => return Err(unavailable.into()),
+        None if is_wanted => {
+            return Err(Error::Conflict(
+                "cluster-port must be set: it is port + 10000 otherwise, and there is no such port".into(),
+            ));
+        }
+        // Without the port other nodes cannot join this one, which may be intended.
+        Some(Err(Unavailable { directive, address, source })) => {
+            tracing::warn!(
+                "no other node can join this one: {directive}: cannot listen on {address}: {source}"
+            );
+            Vec::new()
+        }
+        None => Vec::new(),
+    };
+    let port = match config.int(id::CLUSTER_ANNOUNCE_BUS_PORT) {
+        0 => listeners.first().and_then(|l| l.local_addr().ok()).map_or(0, |addr| addr.port()),
+        announced => announced as u16,
+    };
+    state.cluster.announce_port(port);
+    state.cluster.note_lease_time(config.int(id::CLUSTER_LEASE_TIME) as u64);
+    let node = owner.map_or_else(|| fastrand::u64(1..), |owner| owner.node);
+    if owner.is_some() || !join.is_empty() {
+        match owner {
+            Some(owner) => tracing::info!(
+                "This node is a member of cluster {:016x}, as {} says, and joins no other while that file is there. It serves \
+                 requests once it hears of enough members",
+                owner.cluster,
+                consensus::file_in(&dir).display()
+            ),
+            None => tracing::info!(
+                "This node serves requests once it has joined a cluster by {}",
+                join.join(" or ")
+            ),
+        }
+        // This precedes the first client, which must not find a node that serves as if it were alone.
+        state.cluster.turn_on(node);
+        state.clients.number_for(node);
+        state.cluster.learn_settings();
+    }
+    Ok(Setup { listeners, port, join, dir, owner, node })
+}

@@ -1,0 +1,366 @@
+//! A running node: its state and its worker threads.
+
+pub mod log;
+mod reconfigure;
+pub mod service;
+
+use super::connection::Batches;
+use crate::broadcast::{sentinel, settings, subscriptions};
+use crate::config::{Config, id};
+use crate::engine::rename;
+use crate::error::Error;
+use crate::membership;
+use crate::replication::eviction;
+use crate::routing::network;
+use crate::server::jobs::{self, Job, Jobs};
+use crate::server::listen::Arrival;
+use crate::server::listeners::{Listeners, Unavailable, note_open};
+use crate::server::{listen, tls, unix};
+use crate::state::State;
+use crate::state::memcache::logins;
+use crate::store::hasher;
+use crate::transaction::participant;
+use crate::transport::LOOKUP_TIMEOUT;
+use crate::worker::codec::Protocol;
+use crate::worker::{Worker, tick};
+use sha2::{Digest, Sha256};
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Barrier};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use tokio::net::UnixListener;
+use tokio::runtime::{LocalOptions, Runtime};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc::UnboundedReceiver;
+
+/// Pause between two portions of memory freed in the background, long enough for workers to reuse the first.
+const LAZYFREE_DELAY: Duration = Duration::from_micros(100);
+
+/// A node, which runs in its own threads until it is stopped or dropped.
+pub struct Node {
+    state: Arc<State>,
+    threads: Vec<JoinHandle<()>>,
+    jobs: Arc<Jobs>,
+    listeners: Arc<Listeners>,
+    /// The files of its Unix sockets, removed at the end.
+    unix_paths: Vec<String>,
+}
+
+/// A worker's Unix sockets, with their protocol and path.
+type UnixSockets = Vec<(Protocol, String, std::os::unix::net::UnixListener)>;
+
+impl Node {
+    /// Starts a node with the given `config` and returns once it accepts connections.
+    pub fn start(mut config: Config) -> Result<Node, Error> {
+        rename::check(&config)?;
+        fit_descriptors(&mut config)?;
+        if let Err(error) = reconfigure::apply_oom_score(&config) {
+            tracing::warn!("cannot adjust the OOM score: {error}");
+        }
+        let workers = config.workers();
+        let tls = tls::load(&config)?;
+        // The ports come first: if another node has them, the Unix sockets are its own, too.
+        let listeners = Arc::new(Listeners::new(workers));
+        *listeners.tls.write() = tls.clients;
+        listeners.move_to(listeners.open(&config, |_| true)?);
+        let (sockets, unix_paths) = open_unix_sockets(&config, workers)?;
+        seed_hash(&config);
+        let state = Arc::new(State::new(config, workers, crate::command::server::acl::catalogue()));
+        crate::command::server::acl::load_users(&state)?;
+        state.memcache.logins.replace(logins::Lines::read(&state.config)?);
+        reconfigure::install(&state, &listeners);
+        state.clients.hang_up_with(crate::connection::socket::hang_up);
+        state.cluster.encrypt(tls.links);
+        let setup = membership::set_up(&state)?;
+        let (jobs, given) = Jobs::new(workers);
+        let jobs = Arc::new(jobs);
+        let mut threads = Vec::with_capacity(workers + 2);
+        let set_up = Arc::new(Barrier::new(workers));
+        for (index, (sockets, given)) in sockets.into_iter().zip(given).enumerate() {
+            let (state, listeners, jobs) = (Arc::clone(&state), Arc::clone(&listeners), Arc::clone(&jobs));
+            let set_up = Arc::clone(&set_up);
+            let run = move || run_worker(state, index, &set_up, listeners, sockets, jobs, given);
+            threads.push(spawn(format!("worker-{index}"), run)?);
+        }
+        let member = {
+            let (state, listeners, jobs) = (Arc::clone(&state), Arc::clone(&listeners), Arc::clone(&jobs));
+            move || membership::run(&state, setup, &listeners, jobs)
+        };
+        threads.push(spawn("member".into(), member)?);
+        let lazyfree = {
+            let state = Arc::clone(&state);
+            move || {
+                state.lazyfree.run(|| {
+                    if !state.is_stopping() {
+                        std::thread::sleep(LAZYFREE_DELAY);
+                    }
+                });
+            }
+        };
+        threads.push(spawn("lazyfree".into(), lazyfree)?);
+        reconfigure::warn_of_little_memory(&state.config);
+        Ok(Node { state, threads, jobs, listeners, unix_paths })
+    }
+
+    /// Opens a connection from within the program, which needs no port. It speaks RESP, so any Redis client
+    /// library that accepts a stream can use it.
+    pub fn connect(&self) -> io::Result<UnixStream> {
+        let (ours, theirs) = UnixStream::pair()?;
+        if self.jobs.welcome(Arrival::within(theirs)?) {
+            Ok(ours)
+        } else {
+            Err(io::Error::new(io::ErrorKind::NotConnected, "the node has stopped"))
+        }
+    }
+
+    /// Its addresses for RESP; empty if that is turned off.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.listeners.addresses(id::PORT)
+    }
+
+    /// Its addresses for RESP over TLS.
+    pub fn tls_addresses(&self) -> Vec<SocketAddr> {
+        self.listeners.addresses(id::TLS_PORT)
+    }
+
+    /// Its addresses for the memcached protocols.
+    pub fn memcached_addresses(&self) -> Vec<SocketAddr> {
+        self.listeners.addresses(id::MEMCACHED_PORT)
+    }
+
+    /// Its addresses for the memcached protocols over TLS.
+    pub fn memcached_tls_addresses(&self) -> Vec<SocketAddr> {
+        self.listeners.addresses(id::MEMCACHED_TLS_PORT)
+    }
+
+    /// Its state.
+    #[doc(hidden)]
+    pub fn state(&self) -> &Arc<State> {
+        &self.state
+    }
+
+    /// Hands the partitions over to other nodes, if there are any, then stops the node and waits until it has
+    /// stopped.
+    pub fn leave(self) {
+        self.state.leave();
+        self.join();
+    }
+
+    /// Stops the node at once, as if it had failed.
+    pub fn stop(&self) {
+        self.state.stop();
+    }
+
+    /// Waits until it has stopped.
+    pub fn join(mut self) {
+        self.join_threads();
+    }
+
+    /// Serves until one of `signals` arrives or [`Node::stop`] is called, then shuts down in order.
+    pub fn run_until(self, signals: Signals) {
+        let Signals { runtime, mut terminate, mut interrupt } = signals;
+        runtime.block_on(async {
+            tokio::select! {
+                _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
+                _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
+                () = self.state.stopped() => {}
+            }
+            // In a cluster the node first hands over its partitions; a second signal skips that.
+            self.state.leave();
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+                () = self.state.stopped() => {}
+            }
+        });
+        self.stop();
+        self.join();
+        // Scripts that stop redis-server wait for these words.
+        tracing::info!("Shoal is now ready to exit, bye bye...");
+    }
+
+    fn join_threads(&mut self) {
+        for thread in self.threads.drain(..) {
+            if thread.join().is_err() {
+                tracing::error!("a thread ended by a panic");
+            }
+        }
+        for path in self.unix_paths.drain(..) {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+/// SIGTERM, SIGINT and SIGHUP. While this exists, the first two ask the node to stop, and SIGHUP, which log rotation
+/// sends, leaves it running. Before, they end the process.
+pub struct Signals {
+    runtime: Runtime,
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Signals {
+    /// Starts to catch the signals. Call this before the node becomes visible to others.
+    pub fn catch() -> Result<Signals, Error> {
+        let thread = |source| Error::Thread { source };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(thread)?;
+        let within = runtime.enter();
+        let terminate = signal(SignalKind::terminate()).map_err(thread)?;
+        let interrupt = signal(SignalKind::interrupt()).map_err(thread)?;
+        let mut hangup = signal(SignalKind::hangup()).map_err(thread)?;
+        runtime.spawn(async move {
+            // The log file is opened for each line, so this one creates it anew.
+            while hangup.recv().await.is_some() {
+                tracing::info!("SIGHUP: the log is reopened");
+            }
+        });
+        drop(within);
+        Ok(Signals { runtime, terminate, interrupt })
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        if !self.threads.is_empty() {
+            self.stop();
+            self.join_threads();
+        }
+    }
+}
+
+/// Starts a thread.
+fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Error> {
+    std::thread::Builder::new().name(name).spawn(work).map_err(|source| Error::Thread { source })
+}
+
+/// Opens the Unix sockets for each of `workers` workers; also returns their paths.
+fn open_unix_sockets(config: &Config, workers: usize) -> Result<(Vec<UnixSockets>, Vec<String>), Error> {
+    let mut sockets: Vec<UnixSockets> = (0..workers).map(|_| Vec::new()).collect();
+    let mut paths = Vec::new();
+    for (protocol, id) in [(Protocol::Resp, id::UNIXSOCKET), (Protocol::Memcache, id::MEMCACHED_UNIXSOCKET)] {
+        let Some(path) = config.path(id).map(|path| path.display().to_string()) else { continue };
+        let fail = |source| Error::Listen { directive: id.name().into(), address: path.clone(), source };
+        let listener = unix::listen(config, &path).map_err(fail)?;
+        for own in &mut sockets {
+            own.push((protocol, path.clone(), listener.try_clone().map_err(fail)?));
+        }
+        paths.push(path);
+    }
+    Ok((sockets, paths))
+}
+
+/// Seeds the hash function from the cluster's secret, if there is one, so that all members hash alike.
+fn seed_hash(config: &Config) {
+    let secret = config.text(id::CLUSTER_SECRET);
+    if !secret.is_empty() {
+        let digest =
+            Sha256::new().chain_update(b"the hash of keys").chain_update(secret.as_bytes()).finalize();
+        let mut seed = [0; 4];
+        for (word, bytes) in seed.iter_mut().zip(digest.as_chunks().0) {
+            *word = u64::from_le_bytes(*bytes);
+        }
+        hasher::seed(seed);
+    }
+}
+
+/// Checks that clients can connect at all. An embedded node needs no port: see [`Node::connect`].
+pub fn must_be_reached(config: &Config) -> Result<(), Error> {
+    let ports = [id::PORT, id::TLS_PORT, id::MEMCACHED_PORT, id::MEMCACHED_TLS_PORT];
+    let has_port = ports.into_iter().any(|port| config.int(port) != 0);
+    let has_socket =
+        [id::UNIXSOCKET, id::MEMCACHED_UNIXSOCKET].into_iter().any(|path| config.path(path).is_some());
+    if has_port || has_socket {
+        return Ok(());
+    }
+    Err(Error::Conflict(
+        "port, tls-port, memcached-port and memcached-tls-port are all 0, and neither unixsocket nor memcached-unixsocket is set: \
+         nobody could reach this node"
+            .into(),
+    ))
+}
+
+/// Reserves descriptors for `maxclients` connections, or lowers `maxclients` to what is possible.
+fn fit_descriptors(config: &mut Config) -> Result<(), Error> {
+    let Err(clients) = reconfigure::reserve_descriptors(config) else { return Ok(()) };
+    tracing::warn!(
+        "maxclients is lowered to {clients}, as this process may not open more files: raise `ulimit -n`, or LimitNOFILE in \
+         its systemd unit"
+    );
+    config.set("maxclients", &clients.to_string()).map(|_| ())
+}
+
+impl From<Unavailable> for Error {
+    fn from(Unavailable { directive, address, source }: Unavailable) -> Error {
+        Error::Listen { directive: directive.into(), address, source }
+    }
+}
+
+/// Runs the worker with number `index`. It serves once all workers are `set_up`: clients that set `maxmemory` to
+/// little more than a new node uses would otherwise leave no room for what the others allocate.
+fn run_worker(
+    state: Arc<State>,
+    index: usize,
+    set_up: &Barrier,
+    listeners: Arc<Listeners>,
+    sockets: UnixSockets,
+    jobs: Arc<Jobs>,
+    given: UnboundedReceiver<Job>,
+) {
+    let (begins, ends) = (Arc::clone(&state), Arc::clone(&state));
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .on_thread_unpark(move || begins.stats.worker(index).begin_round(Instant::now()))
+        .on_thread_park(move || ends.stats.worker(index).end_round(Instant::now()))
+        .build_local(LocalOptions::default());
+    let worker = Worker::new(Arc::clone(&state), index);
+    let (batches, serve_batches) = Batches::new(worker.clone());
+    crate::memory::report();
+    set_up.wait();
+    let runtime = match runtime {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            tracing::error!(%error, "cannot start a worker");
+            return state.stop();
+        }
+    };
+    runtime.block_on(async {
+        for (protocol, path, socket) in sockets {
+            match UnixListener::from_std(socket) {
+                Ok(listener) => {
+                    note_open(&state, protocol, listener.as_raw_fd(), format!("unix:{path}"));
+                    let accept = listen::accept_unix(Arc::clone(&jobs), protocol, path, listener);
+                    drop(tokio::task::spawn_local(accept));
+                }
+                Err(error) => tracing::error!(%error, "cannot listen on the Unix socket"),
+            }
+        }
+        listeners.serve(&state, index, &jobs);
+        let serving = tokio::task::spawn_local(serve_batches);
+        tokio::task::spawn_local(jobs::work(batches, Arc::clone(&listeners), given));
+        if index == 0 {
+            tokio::task::spawn_local(settings::run(worker.clone()));
+            tokio::task::spawn_local(subscriptions::run(worker.clone()));
+            tokio::task::spawn_local(crate::broadcast::key_counts::run(worker.clone()));
+            tokio::task::spawn_local(eviction::run(worker.clone()));
+            tokio::task::spawn_local(sentinel::run(worker.clone()));
+            tokio::task::spawn_local(sentinel::share_port(worker.clone()));
+        }
+        let freed = Arc::clone(&state);
+        tokio::task::spawn_local(async move { freed.lazyfree.take_back().await });
+        tokio::task::spawn_local(tick::run(worker.clone(), jobs.workers()));
+        if index == 0 {
+            tokio::task::spawn_local(participant::keep(network::of(&worker)));
+        }
+        tokio::select! {
+            () = state.stopped() => {}
+            // Its clients would wait for ever.
+            Err(panic) = serving => state.fail(format!("worker {index} can serve no more clients: {panic}")),
+        }
+        // A client that is hung up on must not be able to connect to another worker, which is about to stop.
+        listeners.close();
+    });
+    runtime.shutdown_timeout(LOOKUP_TIMEOUT);
+}

@@ -1,0 +1,107 @@
+//! Applies configuration changes that affect more than the configuration: listeners, descriptors, the log.
+
+use super::log;
+use crate::config::table::Id;
+use crate::config::{Config, ConfigChange, id};
+use crate::server::listeners::{Listeners, Unavailable};
+use crate::server::tls;
+use crate::state::{State, unix_ms};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Descriptors a node needs besides those of its clients and workers.
+const OWN_DESCRIPTORS: u64 = 64;
+/// Descriptors a worker needs for its listeners, and for its links to other nodes.
+const WORKER_DESCRIPTORS: u64 = 32;
+
+/// Applies changes of directives as long as `state` exists.
+pub fn install(state: &State, listeners: &Arc<Listeners>) {
+    let listeners = Arc::clone(listeners);
+    state.set_reconfigure(Box::new(move |state, change| carry_out(state, change, &listeners)));
+}
+
+/// Applies `change`. On failure nothing has changed; the error names the directive and the reason.
+fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Result<(), (Id, String)> {
+    let config = &state.config;
+    if change.touches(id::MAXCLIENTS)
+        && let Err(clients) = reserve_descriptors(config)
+    {
+        let text = format!(
+            "The operating system is not able to handle the specified number of clients, try with {clients}"
+        );
+        return Err((id::MAXCLIENTS, text));
+    }
+    let encrypted = match tls::touched(change) {
+        Some(directive) => Some(tls::load(config).map_err(|error| {
+            tracing::warn!("TLS stays as it was: {error}");
+            (directive, "Unable to update TLS configuration. Check server logs.".to_string())
+        })?),
+        None => None,
+    };
+    let moved = [
+        (id::PORT, "Unable to listen on this port. Check server logs."),
+        (id::TLS_PORT, "Unable to listen on this port. Check server logs."),
+        (id::SENTINEL_PORT, "Unable to listen on this port. Check server logs."),
+        (id::BIND, "Failed to bind to specified addresses."),
+    ];
+    let opened = match moved.into_iter().find(|(directive, _)| change.touches(*directive)) {
+        Some((directive, text)) => {
+            let is_wanted = |port| change.touches(id::BIND) || change.touches(port);
+            Some(listeners.open(config, is_wanted).map_err(|unavailable| {
+                let Unavailable { directive: port, address, source } = unavailable;
+                tracing::warn!("{port}: cannot listen on {address}: {source}");
+                (directive, text.to_string())
+            })?)
+        }
+        None => None,
+    };
+    if change.touches(id::OOM_SCORE_ADJ) || change.touches(id::OOM_SCORE_ADJ_VALUES) {
+        apply_oom_score(config).map_err(|error| {
+            tracing::warn!("cannot adjust the OOM score: {error}");
+            let text = "Failed to set current oom_score_adj. Check server logs.";
+            (id::OOM_SCORE_ADJ, text.to_string())
+        })?;
+    }
+    // Nothing fails from here on. TLS is set up before the ports that need it open.
+    if let Some(tls::Tls { clients, links }) = encrypted {
+        *listeners.tls.write() = clients;
+        state.cluster.encrypt(links);
+        state.memcache.certificates_ms.store(unix_ms(), Ordering::Relaxed);
+    }
+    if let Some(opened) = opened {
+        listeners.move_to(opened);
+    }
+    if change.touches(id::LOGLEVEL) {
+        log::set_level(config);
+    }
+    if change.touches(id::MAXMEMORY) {
+        warn_of_little_memory(config);
+    }
+    Ok(())
+}
+
+/// Logs that `maxmemory` is used up already, as when its unit was forgotten.
+pub fn warn_of_little_memory(config: &Config) {
+    let (limit, used) = (config.size(id::MAXMEMORY), crate::memory::used());
+    if limit != 0 && limit < used {
+        tracing::warn!(
+            "maxmemory is {limit} bytes, and {used} are in use: keys are evicted if maxmemory-policy allows it, and writes refused"
+        );
+    }
+}
+
+/// Sets the process's OOM score as `config` says.
+pub fn apply_oom_score(config: &Config) -> io::Result<()> {
+    let values = config.text(id::OOM_SCORE_ADJ_VALUES);
+    let value = values.split(' ').next().and_then(|value| value.parse().ok()).unwrap_or(0);
+    crate::process::adjust_oom_score(config.choice(id::OOM_SCORE_ADJ), value)
+}
+
+/// Reserves descriptors for `maxclients` connections; the error says for how many there are enough.
+pub fn reserve_descriptors(config: &Config) -> Result<(), u64> {
+    let own = OWN_DESCRIPTORS + WORKER_DESCRIPTORS * config.workers() as u64;
+    let wanted = config.size(id::MAXCLIENTS) as u64 + own;
+    let limit = crate::process::raise_descriptor_limit(wanted);
+    if limit >= wanted { Ok(()) } else { Err(limit.saturating_sub(own).max(1)) }
+}

@@ -1,0 +1,46 @@
+//! When this node's memory is used up, asks the primaries of its copies to evict their share: see
+//! `state/keyspace/evict.rs`.
+
+use crate::cluster::metadata::NodeId;
+use crate::config::id;
+use crate::state::keyspace::evict::{self, Room};
+use crate::state::unix_ms;
+use crate::transport::data::{kind, link};
+use crate::worker::Worker;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// How often primaries are asked, and the maximum time a primary spends on one request.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Sends such requests as long as the node runs.
+pub(crate) async fn run(worker: Rc<Worker>) {
+    let mut interval = tokio::time::interval(EVICTION_INTERVAL);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        interval.tick().await;
+        if !worker.state.cluster.is_on() || worker.state.config.size(id::MAXMEMORY) == 0 {
+            continue;
+        }
+        for (node, bytes) in evict::shares(&worker.state) {
+            // A node that is unreachable now is asked again later.
+            if let Some(sender) = link(&worker, node).await {
+                let _ = sender.try_send(kind::EVICT, &(bytes as u64).to_le_bytes());
+            }
+        }
+    }
+}
+
+/// Evicts the bytes that `node` asked for in [`follow`], letting others run in between.
+pub(crate) async fn relieve(worker: Rc<Worker>, node: NodeId, mut bytes: u64) {
+    let (state, began) = (&worker.state, Instant::now());
+    while began.elapsed() < EVICTION_INTERVAL {
+        let (freed, room) = evict::make_room_at(state, worker.stats(), unix_ms(), node, bytes as usize);
+        state.settle_tracking();
+        bytes = bytes.saturating_sub(freed as u64);
+        if room != Room::Wanted {
+            return;
+        }
+        worker.give_way().await;
+    }
+}

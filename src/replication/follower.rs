@@ -1,0 +1,165 @@
+//! The replica's side of replication: applies the records of a primary's stream in order.
+//!
+//! A record is applied if it comes from the partition's primary, in the current epoch, and directly follows
+//! the present state. If this node's map is too old for a record, the record must be sent again later.
+//! `server/peer.rs` receives the records from the network.
+
+use super::reconciler::{Position, Question};
+use crate::cluster::metadata::NodeId;
+use crate::engine::replay::Replayer;
+use crate::engine::table;
+use crate::state::State;
+use crate::state::keyspace::Guard;
+use crate::state::replication::recent::{EntryId, LogEntry, Recent};
+use crate::state::replication::staging;
+use crate::state::replication::{Record, Replication, Role};
+use crate::state::stats::Stats;
+
+/// The result of applying a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The record was applied, or nothing depends on this copy any more.
+    Applied,
+    /// This node does not have the record's map yet.
+    Early,
+    /// The sender is not this partition's primary, or the record does not follow the present state.
+    Wrong,
+}
+
+/// Applies the records of one stream.
+pub struct Follower {
+    /// The node that sends the stream.
+    node: NodeId,
+    replayer: Replayer,
+    /// Discarded counters.
+    stats: Stats,
+}
+
+impl Follower {
+    /// Creates a follower of `node`'s stream.
+    pub fn new(state: &State, node: NodeId) -> Follower {
+        let (replayer, stats) = (Replayer::new(state), Stats::new(0, table::len()));
+        Follower { node, replayer, stats }
+    }
+
+    /// Applies a record with its effects.
+    pub fn apply(&mut self, state: &State, record: Record, effects: &[u8]) -> Verdict {
+        let (Record::Entry(head) | Record::Begin(head) | Record::Part(head) | Record::Last(head)) = record;
+        let is_syncing = !matches!(record, Record::Entry(_));
+        // Under an older map, this node may have a copy that is about to be given up, together with what was
+        // synced into it.
+        if is_syncing && state.cluster.version() < head.origin {
+            return Verdict::Early;
+        }
+        let mut guard = state.keyspace.enter(head.partition);
+        match guard.replication.as_deref() {
+            None => return Verdict::Early,
+            Some(own) if own.epoch < head.epoch => return Verdict::Early,
+            Some(own) if own.epoch > head.epoch || own.stream > head.stream || own.role == Role::None => {
+                return match record {
+                    // The sender had not yet heard that this copy was given up. Nothing depends on it any
+                    // more.
+                    Record::Entry(_) if own.epoch == head.epoch && own.role == Role::None => Verdict::Applied,
+                    Record::Entry(_) => Verdict::Wrong,
+                    // This copy was to be filled, but has been given up since.
+                    Record::Begin(_) | Record::Part(_) | Record::Last(_) => Verdict::Applied,
+                };
+            }
+            Some(own) if own.role != Role::Replica => return Verdict::Wrong,
+            Some(_) => {}
+        }
+        let map = state.cluster.map();
+        // Partitions get their roles before the map is published.
+        if map.partitions[usize::from(head.partition)].epoch < head.epoch {
+            return Verdict::Early;
+        }
+        if map.primary(head.partition) != Some(self.node) {
+            return Verdict::Wrong;
+        }
+        let is_counted = || map.partitions[usize::from(head.partition)].in_sync.contains(&state.cluster.me());
+        let Some(own) = &mut guard.replication else { return Verdict::Early };
+        own.staged.follow(head.stream, &state.lazyfree);
+        let is_synced = !own.is_whole && own.stream == head.stream;
+        match record {
+            Record::Entry(_) if own.is_whole && own.sequence + 1 == head.sequence => {
+                own.stream = head.stream;
+                // Whether there are in-sync replicas besides the primary and this node.
+                let are_others = map.partitions[usize::from(head.partition)].in_sync.len() > 2;
+                let epoch = if head.origin == 0 { head.epoch } else { head.origin };
+                note_applied(own, EntryId { epoch, sequence: head.sequence }, effects, are_others);
+                self.replay(state, guard, head.partition, effects)
+            }
+            Record::Begin(_) => {
+                guard.begin_resync(&state.lazyfree);
+                if let Some(own) = &mut guard.replication {
+                    (own.is_whole, own.stream) = (false, head.stream);
+                    own.staged.clear(&state.lazyfree);
+                    own.completions.restart(state.cluster.now_ns());
+                }
+                self.replay(state, guard, head.partition, effects)
+            }
+            Record::Entry(_) | Record::Part(_) if is_synced => {
+                self.replay(state, guard, head.partition, effects)
+            }
+            Record::Part(_) if own.is_whole && staging::refers(effects) => {
+                self.replay(state, guard, head.partition, effects)
+            }
+            Record::Last(_) if is_synced => {
+                let Ok(made_in) = effects.try_into().map(u64::from_le_bytes) else { return Verdict::Wrong };
+                (own.sequence, own.made_in, own.is_whole) = (head.sequence, made_in, true);
+                guard.drop_fallback(&state.lazyfree);
+                Verdict::Applied
+            }
+            // These records belong to a copy that was given up and will be synced again: nothing depends on
+            // it.
+            Record::Entry(_) if own.is_whole || own.stream != 0 || is_counted() => Verdict::Wrong,
+            Record::Entry(_) | Record::Part(_) | Record::Last(_) => Verdict::Applied,
+        }
+    }
+
+    fn take_over(&mut self, state: &State, question: Question, further: &[LogEntry]) {
+        let mut before = question.last;
+        for entry in further {
+            let mut guard = state.keyspace.enter(question.partition);
+            let Some(own) = &mut guard.replication else { return };
+            if own.role != Role::Promoting || own.epoch != question.epoch {
+                return;
+            }
+            // Another replica may have had this entry, too, and further ones.
+            if own.last_entry() == before {
+                note_applied(own, entry.id, &entry.effects, true);
+                if self.replay(state, guard, question.partition, &entry.effects) != Verdict::Applied {
+                    return;
+                }
+            }
+            before = entry.id;
+        }
+    }
+
+    fn replay(&mut self, state: &State, guard: Guard<'_>, partition: u8, effects: &[u8]) -> Verdict {
+        let stats = self.stats.worker(0);
+        match self.replayer.apply(state, stats, partition, guard, effects) {
+            Ok(()) => Verdict::Applied,
+            Err(_) => Verdict::Wrong,
+        }
+    }
+}
+
+/// Applies the entries that replicas on `node` have and this new primary lacks, before it serves the
+/// partitions.
+pub fn take_over(state: &State, node: NodeId, asked: &[Question], told: &[Position]) {
+    let mut follower = Follower::new(state, node);
+    for (question, position) in asked.iter().zip(told) {
+        follower.take_over(state, *question, &position.further);
+    }
+}
+
+/// Records the last entry of a copy. Also keeps the entry itself if other replicas may lack it later.
+fn note_applied(own: &mut Replication, id: EntryId, effects: &[u8], are_others: bool) {
+    if are_others && Recent::keeps(effects) {
+        own.recent.push(own.last_entry(), LogEntry { id, effects: effects.to_vec() });
+    } else {
+        own.recent.clear();
+    }
+    (own.made_in, own.sequence) = (id.epoch, id.sequence);
+}

@@ -1,0 +1,243 @@
+//! A member's work on the partitions it serves and on their copies: it takes the roles that the map assigns
+//! to it, and does what a primary must do for its replicas.
+//!
+//! This is a state machine. Its inputs are maps ([`Reconciler::adopt`]), acknowledgements and the current time
+//! ([`Reconciler::look`]), and answers to its own requests; it returns [`Action`]s for its caller to carry out.
+//! It knows neither sockets nor a clock: `membership/mod.rs` drives it in production, `tests/sim` in a
+//! simulation.
+//!
+//! Invariants: of the changes that are proposed in sequence, only one is pending at a time. This node treats
+//! a replica as in sync before it asks the control plane to do so, and until the control plane stops doing
+//! so.
+
+mod leaving;
+mod maintenance;
+mod pace;
+mod promoting;
+mod roles;
+mod room;
+// Released paths.
+#[doc(hidden)]
+pub use Reconciler as Copies;
+
+#[cfg(test)]
+mod tests;
+
+pub use pace::Pace;
+pub use promoting::positions;
+
+use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Period};
+use crate::state::State;
+use crate::state::replication::ReplicationStream;
+use crate::state::replication::recent::{EntryId, LogEntry};
+use promoting::Promotion;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+/// A replica that acknowledges nothing for this long, while records are unacknowledged, is cut off; in ns.
+const ACK_TIMEOUT_NS: u64 = 1_500_000_000;
+/// How much longer it may take for each byte of a large record, in ns: 10 MB/s. A value of hundreds of megabytes
+/// is one record.
+const ACK_TIMEOUT_NS_PER_BYTE: u64 = 100;
+/// For this long after a client's call, the node counts as serving clients, in ns.
+const SERVING_TIMEOUT_NS: u64 = 10_000_000;
+
+/// What a new primary asks a replica about a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Question {
+    /// The partition.
+    pub partition: u8,
+    /// The epoch of the new primary.
+    pub epoch: u64,
+    /// The last entry of the new primary's copy.
+    pub last: EntryId,
+}
+
+/// What a replica or hint holder has of a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The last entry of the replica's copy, if the copy is complete.
+    pub last: Option<EntryId>,
+    /// Entries that the asking primary's copy lacks, as far as the replica still knows them.
+    pub further: Vec<LogEntry>,
+    /// Whether these are all entries that it keeps for other replicas.
+    pub recall: Recall,
+}
+
+/// Whether a hint holder has told all entries that it keeps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Recall {
+    /// It has.
+    All,
+    /// There are more: ask again.
+    Part,
+    /// Its process is too new: what its predecessor kept is lost.
+    #[default]
+    Lost,
+}
+
+/// What the caller must do.
+pub enum Action {
+    /// Send this stream to its node.
+    Send(Arc<ReplicationStream>),
+    /// Propose a change to the control plane. The outcome goes to [`Reconciler::proposed`].
+    Propose(Reason, Change),
+    /// Ask a replica or hint holder what it has (it answers with [`positions`]). The answer goes to
+    /// [`Reconciler::told_positions`].
+    AskPositions {
+        /// The node to ask.
+        node: NodeId,
+        /// The partitions to ask about.
+        questions: Vec<Question>,
+    },
+}
+
+/// Why a change is proposed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// The change is one of those proposed in sequence.
+    Care,
+    /// This node cannot serve a partition while the given replica does not say what it has.
+    Promote(NodeId),
+}
+
+/// The partitions of a member and their copies.
+pub struct Reconciler {
+    me: NodeId,
+    incarnation: u64,
+    /// The initial pace of every full sync.
+    pace: Pace,
+    /// The number of client calls answered as of the last look, and when a look last found that it had grown.
+    calls: u64,
+    served_ns: Option<u64>,
+    streams: BTreeMap<NodeId, StreamProgress>,
+    /// The partition that is being synced to each node: one at a time.
+    syncing: BTreeMap<NodeId, u8>,
+    /// Partitions that this node will serve once it knows what their replicas have.
+    promoting: BTreeMap<u8, Promotion>,
+    /// Questions to send to each replica next.
+    questions: BTreeMap<NodeId, Vec<Question>>,
+    /// Replicas that have caught up, and so may count as in sync at any moment: replies wait for them even
+    /// during another full sync.
+    reported: BTreeSet<(u8, Period, NodeId)>,
+    /// Those of them whose report is yet to be proposed.
+    finished: Finished,
+    /// Partitions that this node continues to lead, for which the new map has not been applied yet.
+    deferred: BTreeSet<u8>,
+    /// Nodes that have been cut off, though the map does not say so yet.
+    cut: BTreeSet<NodeId>,
+    /// Changes to propose; the first of them is pending.
+    wishes: VecDeque<Change>,
+    /// Whether a map has arrived since that one was proposed, which may include it.
+    is_overtaken: bool,
+    /// Whether the node is being stopped. What it has not copied in time is lost, so delaying clients is the lesser evil.
+    is_leaving: bool,
+    room: room::Room,
+    actions: Vec<Action>,
+}
+
+/// Replicas that have caught up, and since when.
+type Finished = BTreeMap<(u8, Period, NodeId), u64>;
+
+/// A stream, and when its last acknowledgement came.
+struct StreamProgress {
+    stream: Arc<ReplicationStream>,
+    acked: u64,
+    since_ns: u64,
+    /// How many [turns](ReplicationStream::turns) its sender had had by then.
+    turns: u64,
+    /// The pace of full syncs over this stream.
+    pace: Pace,
+}
+
+/// Parts of full syncs, each as the position in its stream where it ends.
+#[derive(Default)]
+pub struct Awaited(Vec<(Arc<ReplicationStream>, u64)>);
+
+impl Awaited {
+    /// Ready once any of them has been acknowledged.
+    pub async fn any(&self) {
+        let has = |task: &mut Context<'_>| {
+            self.0.iter().any(|(stream, end)| {
+                // This task waits again and again for the same part.
+                stream.stop_waking(task.waker());
+                stream.poll_has(*end, task).is_ready()
+            })
+        };
+        std::future::poll_fn(|task| if has(task) { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+}
+
+impl Reconciler {
+    /// The copies of node `me`, running as process `incarnation`.
+    pub fn new(me: NodeId, incarnation: u64, pace: Pace) -> Reconciler {
+        Reconciler {
+            me,
+            incarnation,
+            pace,
+            calls: 0,
+            served_ns: None,
+            streams: BTreeMap::new(),
+            syncing: BTreeMap::new(),
+            promoting: BTreeMap::new(),
+            questions: BTreeMap::new(),
+            reported: BTreeSet::new(),
+            finished: BTreeMap::new(),
+            deferred: BTreeSet::new(),
+            cut: BTreeSet::new(),
+            wishes: VecDeque::new(),
+            is_overtaken: false,
+            is_leaving: false,
+            room: room::Room::default(),
+            actions: Vec::new(),
+        }
+    }
+
+    /// Whether copies or partitions are in motion, so that [`Reconciler::look`] should be called often.
+    pub fn is_busy(&self, map: &Metadata) -> bool {
+        let moves = |a: &Assignment| a.primary() == Some(self.me) && a.is_moving();
+        !self.promoting.is_empty() || map.partitions.iter().any(moves)
+    }
+
+    /// The parts of full syncs after whose acknowledgement [`Reconciler::look`] may send others.
+    pub fn awaited(&self) -> Awaited {
+        let part = |progress: &StreamProgress| Some((Arc::clone(&progress.stream), progress.pace.awaited()?));
+        Awaited(self.streams.values().filter_map(part).collect())
+    }
+
+    /// Takes the outcome of a proposed change; `None` if it is unknown.
+    pub fn proposed(&mut self, reason: Reason, change: &Change, outcome: Option<Outcome>) -> Vec<Action> {
+        match reason {
+            Reason::Promote(node) => self.promoting.values_mut().for_each(|promotion| promotion.forget(node)),
+            Reason::Care => {
+                if let Change::Cut { replica, .. } = change {
+                    self.note_cut(*replica, outcome);
+                }
+                self.wishes.pop_front();
+                self.propose_next();
+            }
+        }
+        std::mem::take(&mut self.actions)
+    }
+
+    /// Proposes the next change, if there is one.
+    fn propose_next(&mut self) {
+        if let Some(change) = self.wishes.front() {
+            self.is_overtaken = false;
+            self.actions.push(Action::Propose(Reason::Care, change.clone()));
+        }
+    }
+
+    /// The stream to `node`, which is created if there is none.
+    fn stream(&mut self, state: &State, node: NodeId, now_ns: u64) -> Arc<ReplicationStream> {
+        let (actions, pace) = (&mut self.actions, &self.pace);
+        let progress = self.streams.entry(node).or_insert_with(|| {
+            let stream = state.cluster.begin_stream(node, now_ns);
+            actions.push(Action::Send(Arc::clone(&stream)));
+            StreamProgress { stream, acked: 0, since_ns: now_ns, turns: 0, pace: pace.clone() }
+        });
+        Arc::clone(&progress.stream)
+    }
+}

@@ -1,0 +1,237 @@
+//! Maintenance of replicas: replicas that do not keep up are cut off, joining nodes get copies, and
+//! partitions are handed over.
+
+use super::{ACK_TIMEOUT_NS, ACK_TIMEOUT_NS_PER_BYTE, Action, Finished, Reconciler, SERVING_TIMEOUT_NS};
+use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome};
+use crate::state::State;
+use crate::state::replication::{ReplicationStream, Role};
+use std::collections::BTreeSet;
+
+/// For how long at most a finished copy waits to be reported along with the next ones, in ns. Each change of the map
+/// makes every node write to its disk and look at all partitions; with one for each copy, these delayed clients more than
+/// the copying did.
+const REPORT_DELAY_NS: u64 = 1_000_000_000;
+
+/// A sender that has had fewer turns while nothing was acknowledged was held up itself.
+const FEW_TURNS: u64 = 10;
+
+/// How long the node of `stream` may take to acknowledge anything.
+fn ack_timeout_ns(state: &State, stream: &ReplicationStream) -> u64 {
+    state.cluster.stretched_ns(ACK_TIMEOUT_NS) + stream.awaited_bytes() as u64 * ACK_TIMEOUT_NS_PER_BYTE
+}
+
+impl Reconciler {
+    /// Maintains the replicas of the partitions that this node serves. Call this whenever the map has
+    /// changed, and periodically.
+    pub fn look(&mut self, state: &State, now_ns: u64) -> Vec<Action> {
+        let map = state.cluster.map();
+        state.hints.expire(now_ns);
+        if map.is_founded() {
+            self.catch_up(state, &map, now_ns);
+            let calls = state.stats.commands_processed();
+            if calls != self.calls {
+                (self.calls, self.served_ns) = (calls, Some(now_ns));
+            }
+            let mut wishes = if map.serves(self.me) { self.cut_down(&map) } else { Vec::new() };
+            let stuck = self.cut_stuck(state, &map, now_ns);
+            wishes.extend(stuck.into_iter().filter(|cut| !wishes.contains(cut)).collect::<Vec<_>>());
+            let (mut handed_over, finished) = (Vec::new(), std::mem::take(&mut self.finished));
+            self.forget_refused();
+            self.syncing.retain(|node, number| {
+                let Some(mut partition) = state.keyspace.enter_unless_scripted(*number) else { return true };
+                let replica = partition.replication.as_mut().and_then(|own| own.replica(*node));
+                replica.is_some_and(|replica| replica.is_syncing())
+            });
+            for (number, assignment) in map.numbered() {
+                // The role of a deferred partition may not match the map yet.
+                if assignment.primary() != Some(self.me) || self.deferred.contains(&number) {
+                    continue;
+                }
+                self.promote(state, &map, number, now_ns);
+                self.bring_in(state, number, assignment, map.version, now_ns, &finished);
+                // A partition is not served during its hand-over, so this starts only when the change can be
+                // proposed at once.
+                if self.wishes.is_empty() {
+                    handed_over.extend(self.demote(state, number, assignment, now_ns));
+                }
+            }
+            if !handed_over.is_empty() {
+                wishes.push(Change::Several(handed_over));
+            }
+            if self.wishes.is_empty() {
+                wishes.extend(self.report(now_ns));
+                wishes.extend(self.mind_memory(state, &map, now_ns));
+            }
+            let asked = std::mem::take(&mut self.questions).into_iter();
+            self.actions.extend(asked.map(|(node, questions)| Action::AskPositions { node, questions }));
+            // Changes found while others are pending are dropped here, and found again by a later call.
+            if self.wishes.is_empty() {
+                self.wishes.extend(wishes);
+                self.propose_next();
+            }
+        }
+        std::mem::take(&mut self.actions)
+    }
+
+    /// The change that makes finished copies count as in sync, unless it can wait for one that is being made.
+    fn report(&mut self, now_ns: u64) -> Option<Change> {
+        let first_ns = *self.finished.values().min()?;
+        (self.syncing.is_empty() || self.is_leaving || now_ns - first_ns >= REPORT_DELAY_NS).then(|| {
+            Change::InSync {
+                primary: self.me,
+                caught_up: std::mem::take(&mut self.finished).into_keys().collect(),
+            }
+        })
+    }
+
+    /// Marks streams that make no progress as broken; returns the changes that cut off their nodes.
+    fn cut_stuck(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Vec<Change> {
+        let (me, incarnation) = (self.me, self.incarnation);
+        let serves = !self.is_leaving
+            && self.served_ns.is_some_and(|served_ns| now_ns - served_ns < SERVING_TIMEOUT_NS);
+        let mut cuts = Vec::new();
+        for (node, progress) in &mut self.streams {
+            let acked = progress.stream.acked();
+            progress.pace.arrived(acked, now_ns, serves);
+            if acked != progress.acked || acked >= progress.stream.end() {
+                (progress.acked, progress.since_ns, progress.turns) =
+                    (acked, now_ns, progress.stream.turns());
+            } else if now_ns - progress.since_ns > ack_timeout_ns(state, &progress.stream)
+                && !progress.stream.is_broken()
+            {
+                let name = map.name(*node);
+                if progress.stream.turns() - progress.turns < FEW_TURNS {
+                    tracing::warn!(
+                        "a long command or script keeps this node from replicating to node {name}"
+                    );
+                } else {
+                    tracing::warn!("node {name} no longer acknowledges replication");
+                }
+                progress.stream.break_off();
+            }
+            let involved = |a: &Assignment| a.primary() == Some(me) && a.involves(*node);
+            if progress.stream.is_broken() && !self.cut.contains(node) && map.partitions.iter().any(involved)
+            {
+                cuts.push(Change::Cut { primary: me, incarnation, replica: *node });
+            }
+        }
+        cuts
+    }
+
+    /// The changes that cut off replicas that are down. Only now that a living primary asks for it, they no longer
+    /// count as in sync.
+    fn cut_down(&self, map: &Metadata) -> Vec<Change> {
+        let led = map.partitions.iter().filter(|a| a.primary() == Some(self.me));
+        let replicas: BTreeSet<NodeId> = led.flat_map(|a| a.replicas()).copied().collect();
+        let is_down = |node: &NodeId| !map.serves(*node) && !self.cut.contains(node);
+        let cut = |replica| Change::Cut { primary: self.me, incarnation: self.incarnation, replica };
+        replicas.into_iter().filter(is_down).map(cut).collect()
+    }
+
+    /// Records the outcome of cutting off `replica`. This node stops waiting for the replica only once the
+    /// map says so: until then, this node may itself have been replaced without knowing, and the outcome does
+    /// not tell.
+    pub(super) fn note_cut(&mut self, replica: NodeId, outcome: Option<Outcome>) {
+        match outcome {
+            Some(Outcome::Refused(_)) | None => {}
+            // The replica may have a new copy by now, which may have to be cut off as well.
+            Some(_) if self.is_overtaken => {}
+            Some(_) => drop(self.cut.insert(replica)),
+        }
+    }
+
+    /// Syncs the copies of joining nodes, and records which of them have caught up: now, or as `finished` at the last
+    /// look and still attached.
+    fn bring_in(
+        &mut self,
+        state: &State,
+        number: u8,
+        assignment: &Assignment,
+        version: u64,
+        now_ns: u64,
+        finished: &Finished,
+    ) {
+        for node in &assignment.joining {
+            let copy = (number, assignment.period(), *node);
+            if self.streams.get(node).is_some_and(|progress| progress.stream.is_broken()) {
+                continue;
+            }
+            let stream = self.stream(state, *node, now_ns);
+            // A script may hold the partition for long, and this thread must not wait: it also renews leases.
+            let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { continue };
+            if self.is_short(&mut partition, number, *node) {
+                continue;
+            }
+            let is_dirty = partition.is_dirty();
+            let Some(own) = &mut partition.replication else { continue };
+            if own.role != Role::Primary || own.epoch != assignment.epoch {
+                continue;
+            }
+            match own.replica(*node) {
+                // From now on replies wait for this replica, so it may be counted as in sync.
+                Some(replica)
+                    if replica.has_caught_up() || replica.in_sync && finished.contains_key(&copy) =>
+                {
+                    replica.count_in_sync();
+                    self.reported.insert(copy);
+                    self.finished.insert(copy, finished.get(&copy).map_or(now_ns, |since_ns| *since_ns));
+                    continue;
+                }
+                Some(_) => {}
+                // Replies wait for this replica, so it is synced at once.
+                None if self.reported.contains(&copy) => {
+                    partition.full_sync(number, stream, assignment.given_up, version, self.pace.part());
+                    continue;
+                }
+                None if self.syncing.contains_key(node) || is_dirty => continue,
+                None => {
+                    partition.begin_full_sync(number, stream, assignment.given_up, version);
+                    self.syncing.insert(*node, number);
+                }
+            }
+            drop(partition);
+            self.continue_full_sync(state, number, *node, now_ns);
+        }
+    }
+
+    /// Sends further parts of a partition to a node in a full sync. The partition is served in between.
+    fn continue_full_sync(&mut self, state: &State, number: u8, node: NodeId, now_ns: u64) {
+        let Some(progress) = self.streams.get_mut(&node) else { return };
+        while progress.pace.has_room(now_ns) {
+            let entered = state.keyspace.enter_unless_scripted(number);
+            let Some(mut partition) = entered.filter(|partition| !partition.is_dirty()) else { return };
+            if partition.lacks_room(node).is_some() {
+                return;
+            }
+            let Some((end, bytes)) = partition.continue_full_sync(number, node, progress.pace.part()) else {
+                // The next partition may be synced, if this was the one.
+                let replica = partition.replication.as_mut().and_then(|own| own.replica(node));
+                let waits = replica.is_some_and(|replica| replica.is_syncing());
+                if !waits && self.syncing.get(&node) == Some(&number) {
+                    self.syncing.remove(&node);
+                }
+                return;
+            };
+            progress.pace.sent(end, bytes, now_ns);
+        }
+    }
+
+    /// Stops serving a partition that is to be handed over, between two distributed transactions, and returns
+    /// the change that reports it as handed over once every entry is acknowledged.
+    fn demote(&mut self, state: &State, number: u8, assignment: &Assignment, now_ns: u64) -> Option<Change> {
+        let to = assignment.hand_over?;
+        let mut partition = state.keyspace.enter_unless_scripted(number)?;
+        let is_in_use = partition.ledger().is_some_and(|ledger| ledger.is_in_use(now_ns));
+        let own = partition.replication.as_mut().filter(|own| own.epoch == assignment.epoch)?;
+        if own.role == Role::Primary
+            && own.replicas.iter().any(|replica| replica.stream.node == to && replica.in_sync)
+        {
+            own.is_closing = true;
+            if !is_in_use {
+                own.role = Role::Demoting;
+            }
+        }
+        let handed_over = Change::HandedOver { partition: number, period: assignment.period(), to };
+        (own.role == Role::Demoting && own.has_all_arrived()).then_some(handed_over)
+    }
+}

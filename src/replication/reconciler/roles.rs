@@ -1,0 +1,252 @@
+//! The role of each partition on this node under a new map.
+
+use super::promoting::Promotion;
+use super::{Action, Reconciler};
+use crate::cluster::metadata::{Assignment, Metadata, NodeId};
+use crate::state::State;
+use crate::state::keyspace::partition::Partition;
+use crate::state::replication::{ReplicaLink, Replication, Role};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Reconciler {
+    /// Gives each partition its role under `map`, then publishes the map.
+    pub fn adopt(&mut self, state: &State, map: Arc<Metadata>, now_ns: u64) -> Vec<Action> {
+        let (mut was_deposed, mut receivers) = (false, BTreeSet::new());
+        let before = state.cluster.map();
+        for (number, assignment) in map.numbered() {
+            let old = before.partitions.get(usize::from(number));
+            let leads = |a: &Assignment| a.primary() == Some(self.me) && a.epoch == assignment.epoch;
+            let stays = old.is_some_and(|old| old == assignment || leads(old) && leads(assignment));
+            // A script may hold the partition for long, and this thread must not wait: it also renews leases.
+            let entered = if stays {
+                state.keyspace.enter_unless_scripted(number)
+            } else {
+                Some(state.keyspace.enter(number))
+            };
+            let Some(mut partition) = entered else {
+                receivers.extend(assignment.replicas().iter().chain(&assignment.joining));
+                self.deferred.insert(number);
+                continue;
+            };
+            self.deferred.remove(&number);
+            was_deposed |= self.assign(state, &mut partition, number, &map, now_ns);
+            if let Some(own) = &partition.replication {
+                receivers.extend(own.replicas.iter().map(|replica| replica.stream.node));
+            }
+        }
+        if was_deposed {
+            self.lose_streams(state, &map, now_ns);
+        } else {
+            self.keep_streams(&map, &receivers);
+        }
+        self.cut.clear();
+        self.is_overtaken = true;
+        self.reported
+            .retain(|(partition, period, _)| map.partitions[usize::from(*partition)].period() == *period);
+        for promotion in self.promoting.values_mut() {
+            promotion.asking.get_or_insert_with(|| state.cluster.rely_on_keepers());
+        }
+        state.cluster.publish(map);
+        std::mem::take(&mut self.actions)
+    }
+
+    /// Applies the map to the partitions that [`Reconciler::adopt`] skipped because a script was using them.
+    pub(super) fn catch_up(&mut self, state: &State, map: &Metadata, now_ns: u64) {
+        for number in std::mem::take(&mut self.deferred) {
+            match state.keyspace.enter_unless_scripted(number) {
+                Some(mut partition) => {
+                    self.assign(state, &mut partition, number, map, now_ns);
+                }
+                None => {
+                    self.deferred.insert(number);
+                }
+            }
+        }
+    }
+
+    /// Gives a partition its role. Returns whether this node was deposed as its primary while entries may
+    /// still have been on their way to replicas.
+    fn assign(
+        &mut self,
+        state: &State,
+        partition: &mut Partition,
+        number: u8,
+        map: &Metadata,
+        now_ns: u64,
+    ) -> bool {
+        let assignment = &map.partitions[usize::from(number)];
+        state.versions.enter_epoch(number, assignment.epoch);
+        let is_same_epoch = partition.replication.as_ref().is_some_and(|own| own.epoch == assignment.epoch);
+        if assignment.primary() != Some(self.me) || !is_same_epoch {
+            partition.roll_back();
+        }
+        if !assignment.involves(self.me) {
+            partition.drop_fallback(&state.lazyfree);
+        } else if partition.replication.as_ref().is_some_and(|own| own.epoch != assignment.epoch) {
+            partition.fall_back(&state.lazyfree, now_ns);
+        }
+        let mut own =
+            partition.replication.take().unwrap_or_else(|| Box::new(Replication::new(Role::None, 0)));
+        // No request waits for a partition that is no longer served and whose entries have all been
+        // acknowledged.
+        let led = own.role == Role::Primary || (own.role == Role::Demoting && !own.has_all_arrived());
+        let was_deposed = led && (assignment.primary() != Some(self.me) || assignment.epoch != own.epoch);
+        if was_deposed {
+            self.keep_unacked(state, &own, number, now_ns);
+        }
+        if assignment.primary() != Some(self.me) {
+            self.promoting.remove(&number);
+            partition.send_waiters_on();
+        }
+        if own.epoch != assignment.epoch || !assignment.involves(self.me) {
+            own.staged.clear(&state.lazyfree);
+        }
+        if own.epoch != assignment.epoch {
+            own.since = map.version;
+        }
+        if assignment.primary() == Some(self.me) {
+            if own.epoch != assignment.epoch {
+                // Changes that were made elsewhere meanwhile raised no flags here.
+                partition.touch_all_watched();
+            }
+            if self.lead(state, &mut own, number, map, now_ns) {
+                tracing::debug!("partition {number} begins anew, empty");
+                partition.empty(&state.lazyfree);
+            }
+        } else if assignment.involves(self.me) {
+            if !assignment.in_sync.contains(&self.me) && own.role != Role::Replica {
+                own.is_whole = false;
+            }
+            own.replicas.clear();
+            if own.epoch != assignment.epoch {
+                own.stream = 0;
+            }
+            (own.role, own.epoch) = (Role::Replica, assignment.epoch);
+        } else {
+            own.replicas.clear();
+            (own.is_whole, own.stream) = (false, 0);
+            (own.role, own.epoch) = (Role::None, assignment.epoch);
+            partition.empty(&state.lazyfree);
+        }
+        partition.replication = Some(own);
+        was_deposed
+    }
+
+    /// Keeps the entries that replicas have not acknowledged. The next primary may lack them, and answers to clients may
+    /// rest on this node as one of their hint holders: see `state/replication/hints.rs`.
+    fn keep_unacked(&self, state: &State, own: &Replication, number: u8, now_ns: u64) {
+        for stream in own.replicas.iter().map(|replica| &replica.stream) {
+            state.hints.add((self.me, stream.number), stream.unacked(number), now_ns);
+        }
+    }
+
+    /// Makes this node the primary, or keeps it so; returns whether the partition starts over, empty.
+    fn lead(
+        &mut self,
+        state: &State,
+        own: &mut Replication,
+        number: u8,
+        map: &Metadata,
+        now_ns: u64,
+    ) -> bool {
+        let assignment = &map.partitions[usize::from(number)];
+        let mut begins_anew = false;
+        if own.epoch != assignment.epoch || own.role == Role::None || own.role == Role::Replica {
+            begins_anew = own.epoch != 0 && (!own.is_whole || own.epoch < assignment.empty_since);
+            own.epoch = assignment.epoch;
+            own.is_whole = true;
+            if begins_anew {
+                // A copy elsewhere with the same entry number has other entries; the epoch tells them apart.
+                (own.made_in, own.sequence) = (assignment.epoch, 0);
+                own.completions.restart(now_ns);
+            }
+            let has_all = begins_anew || assignment.was_handed_over;
+            let hint_holders = map.keepers.keys().copied().filter(|_| !has_all).collect();
+            self.begin_rise(own, number, assignment, hint_holders, now_ns);
+        }
+        if assignment.hand_over.is_none() {
+            own.is_closing = false;
+            if own.role == Role::Demoting {
+                own.role = Role::Primary;
+            }
+        }
+        self.rise_anew(state, own, number, map, now_ns);
+        // A copy that was given up and restarted since is a new copy, and has nothing yet.
+        let stays = |node: NodeId, begun: u64| {
+            let is_same = begun == assignment.given_up && assignment.joining.contains(&node);
+            is_same || assignment.in_sync.contains(&node)
+        };
+        own.replicas.retain(|replica| stays(replica.stream.node, replica.begun));
+        let counted =
+            own.replicas.iter_mut().filter(|replica| assignment.in_sync.contains(&replica.stream.node));
+        counted.for_each(ReplicaLink::count_in_sync);
+        begins_anew
+    }
+
+    /// Starts a promotion: the partition is served once it is known what its replicas and the hint holders have.
+    fn begin_rise(
+        &mut self,
+        own: &mut Replication,
+        number: u8,
+        assignment: &Assignment,
+        hint_holders: BTreeSet<NodeId>,
+        now_ns: u64,
+    ) {
+        own.replicas.clear();
+        let promotion = Promotion::new(own.epoch, own.last_entry(), now_ns, hint_holders);
+        if assignment.replicas().is_empty() && !promotion.may_lack(self.me, now_ns) {
+            own.begin_to_serve(number);
+            self.promoting.remove(&number);
+        } else {
+            own.role = Role::Promoting;
+            self.promoting.insert(number, promotion);
+        }
+    }
+
+    /// Ends the streams that are no longer needed: those to nodes without a copy, and broken ones that no
+    /// partition uses.
+    fn keep_streams(&mut self, map: &Metadata, receivers: &BTreeSet<NodeId>) {
+        let me = self.me;
+        self.streams.retain(|node, progress| {
+            let involved = map.partitions.iter().any(|a| a.primary() == Some(me) && a.involves(*node));
+            let stays = involved && (receivers.contains(node) || !progress.stream.is_broken());
+            if !stays {
+                progress.stream.release();
+            }
+            stays
+        });
+    }
+
+    /// Ends all streams, since this node lost a partition whose records they may still carry. Partitions that
+    /// are still served here find out again what their replicas have.
+    fn lose_streams(&mut self, state: &State, map: &Metadata, now_ns: u64) {
+        for progress in std::mem::take(&mut self.streams).into_values() {
+            progress.stream.lose();
+        }
+        // A replica that is to be reported as caught up may not be so any more.
+        self.wishes.truncate(1);
+        self.finished.clear();
+        for number in (0..=u8::MAX).take(map.partitions.len()) {
+            // Until then, the script's changes go to a lost stream and are not acknowledged.
+            let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else {
+                self.deferred.insert(number);
+                continue;
+            };
+            if let Some(own) = &mut partition.replication {
+                self.rise_anew(state, own, number, map, now_ns);
+            }
+        }
+    }
+
+    /// Restarts the promotion of a partition that is served here if the streams to its replicas are lost.
+    fn rise_anew(&mut self, state: &State, own: &mut Replication, number: u8, map: &Metadata, now_ns: u64) {
+        // A partition that is ready to be handed over stays so: the control plane may have been told already.
+        let is_done = own.role == Role::Demoting && own.has_all_arrived();
+        if !is_done && own.replicas.iter().any(|replica| replica.stream.is_lost()) {
+            self.keep_unacked(state, own, number, now_ns);
+            let assignment = &map.partitions[usize::from(number)];
+            self.begin_rise(own, number, assignment, BTreeSet::new(), now_ns);
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Sends a replication stream to its node and records what that node has acknowledged. While the node does not
+//! answer, also sends the stream's entries to hint holders (`state/replication/hints.rs`).
+//!
+//! Each stream has one task, on some worker. When its link ends or the other node refuses a record, the
+//! stream is broken for good, and the control thread has that node removed from the in-sync replicas. A new
+//! stream starts with a full sync.
+
+use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender};
+use crate::cluster::metadata::NodeId;
+use crate::state::replication::ReplicationStream;
+use crate::state::replication::hints::{Hint, HintSender};
+use crate::transport::data::{connect, kind, link};
+use crate::worker::Worker;
+use std::collections::VecDeque;
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::time::{Interval, MissedTickBehavior, interval};
+
+/// Maximum frames in flight.
+const UNDER_WAY: usize = 64;
+/// Delay between attempts to connect.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const TRIES: usize = 10;
+/// How often to check that the node answers. After one to two intervals without an answer, hint holders are sent what it
+/// should have.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Sends `stream` until it ends or breaks.
+pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
+    let mut link = None;
+    for _ in 0..TRIES {
+        link = connect(&worker, stream.node).await;
+        if link.is_some() || stream.is_over() {
+            break;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    let Some(link) = link else { return break_off(&worker, &stream) };
+    stream.note_version(link.peer().version);
+    let mut checks = interval(CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut sending = Sending {
+        to: worker.state.cluster.map().name(stream.node),
+        sender: link.sender(),
+        under_way: VecDeque::new(),
+        sent: 0,
+        in_parts: 0,
+        hints: HintSender::new(worker.state.cluster.me(), Arc::clone(&stream)),
+        hinted: Vec::new(),
+        checks,
+        stream: Arc::clone(&stream),
+        worker: Rc::clone(&worker),
+    };
+    tokio::select! {
+        end = link.run(|_, _| {}) => {
+            tracing::debug!("the replication stream to node {:016x} has ended: {end}", stream.node);
+        }
+        () = poll_fn(|task| sending.poll(task)) => {}
+    }
+    if !stream.is_over() {
+        break_off(&worker, &stream);
+    }
+}
+
+fn break_off(worker: &Worker, stream: &ReplicationStream) {
+    stream.break_off();
+    worker.state.cluster.note_broken();
+}
+
+struct Sending {
+    worker: Rc<Worker>,
+    stream: Arc<ReplicationStream>,
+    /// The receiving node's name for log messages.
+    to: String,
+    sender: Sender,
+    /// Unacknowledged frames, each with the position after it.
+    under_way: VecDeque<(u64, Reply)>,
+    /// The position up to which frames were sent.
+    sent: u64,
+    /// The position after the last frame that was sent in parts. Later frames would overtake it.
+    in_parts: u64,
+    hints: HintSender,
+    /// Unanswered messages to hint holders, with their numbers.
+    hinted: Vec<(NodeId, u64, Reply)>,
+    checks: Interval,
+}
+
+impl Sending {
+    /// Ready when the stream has ended or is broken.
+    fn poll(&mut self, task: &mut Context<'_>) -> Poll<()> {
+        loop {
+            while let Some((position, reply)) = self.under_way.front_mut() {
+                match Pin::new(reply).poll(task) {
+                    Poll::Pending => break,
+                    Poll::Ready(Ok(room)) => {
+                        self.stream
+                            .note_room(room.first_chunk().map_or(u64::MAX, |room| u64::from_le_bytes(*room)));
+                        self.stream.ack(*position);
+                    }
+                    Poll::Ready(Err(error)) => {
+                        tracing::warn!("node {} does not follow: {error}", self.to);
+                        return Poll::Ready(());
+                    }
+                }
+                self.under_way.pop_front();
+            }
+            if self.stream.is_over() {
+                return Poll::Ready(());
+            }
+            match self.send(task) {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => {
+                    tracing::warn!("cannot send to node {}: {error}", self.to);
+                    return Poll::Ready(());
+                }
+            }
+        }
+        self.hint(task);
+        Poll::Pending
+    }
+
+    /// Sends the next frame; returns false if there is none, or no room for it.
+    fn send(&mut self, task: &mut Context<'_>) -> Result<bool, CallError> {
+        if self.under_way.len() >= UNDER_WAY || !self.stream.has(self.in_parts) {
+            return Ok(false);
+        }
+        let Poll::Ready(frame) = self.stream.poll_frame(self.sent, task) else { return Ok(false) };
+        // Frames of small records end a little after `LARGE_BYTES`.
+        let is_large = frame.records.len() > 4 * LARGE_BYTES;
+        let sent = if is_large {
+            self.sender.try_request_in_parts(kind::REPLICATION, frame.records)
+        } else {
+            self.sender.try_request(kind::REPLICATION, &frame.records)
+        };
+        match sent {
+            Ok(reply) => {
+                if is_large {
+                    self.in_parts = frame.end;
+                }
+                self.under_way.push_back((frame.end, reply));
+                self.sent = frame.end;
+                Ok(true)
+            }
+            // Acknowledgements of earlier frames will make room.
+            Err(CallError::Full) if !self.under_way.is_empty() => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Has hint holders keep what the node does not acknowledge.
+    fn hint(&mut self, task: &mut Context<'_>) {
+        while self.checks.poll_tick(task).is_ready() {
+            self.stream.note_turn();
+            let over = self.hints.tick(&self.worker.state.cluster);
+            over.iter().for_each(|hint| drop(self.send_hint(hint)));
+        }
+        if !self.hints.is_on() {
+            return self.hinted.clear();
+        }
+        // With many frames in flight, nothing has asked for the next one yet.
+        drop(self.stream.poll_frame(self.stream.end(), task));
+        let map = self.worker.state.cluster.map();
+        loop {
+            for (hint_holder, number, mut reply) in std::mem::take(&mut self.hinted) {
+                match Pin::new(&mut reply).poll(task) {
+                    Poll::Pending => self.hinted.push((hint_holder, number, reply)),
+                    Poll::Ready(answer) => self.hints.answered(&map, hint_holder, number, answer.is_ok()),
+                }
+            }
+            let due = self.hints.due(&map, |hint_holder| reaches(&self.worker, hint_holder));
+            if due.is_empty() {
+                return;
+            }
+            for hint in due {
+                match self.send_hint(&hint) {
+                    Some(reply) => self.hinted.push((hint.to, hint.number, reply)),
+                    None => self.hints.answered(&map, hint.to, hint.number, false),
+                }
+            }
+        }
+    }
+
+    fn send_hint(&self, hint: &Hint) -> Option<Reply> {
+        let sender = self.worker.links.borrow().get(&hint.to).cloned();
+        sender.and_then(|sender| sender.try_request(kind::HINT, &hint.message).ok())
+    }
+}
+
+/// Whether there is a link to a hint holder. If not, one is opened.
+fn reaches(worker: &Rc<Worker>, hint_holder: NodeId) -> bool {
+    let is_open = worker.links.borrow().get(&hint_holder).is_some_and(|sender| sender.closed().is_none());
+    if !is_open {
+        let worker = Rc::clone(worker);
+        tokio::task::spawn_local(async move { link(&worker, hint_holder).await });
+    }
+    is_open
+}

@@ -1,0 +1,106 @@
+//! Stages the large arguments of a request at the replicas of its partition, before the request runs here: see
+//! `state/replication/staging.rs`. If that fails, the request's effects contain the arguments themselves.
+
+use crate::engine::command::flag;
+use crate::engine::table;
+use crate::state::keyspace::partition::Sharding;
+use crate::state::replication::staging::{Argument, is_worth_staging};
+use crate::store::prepared;
+use crate::worker::Worker;
+use shoal_protocol::memcache::{self, binary};
+use shoal_protocol::resp::Args;
+use std::collections::{BTreeSet, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::yield_now;
+use tokio::time::timeout;
+
+/// The number of parts in flight. Other clients' changes queue behind them.
+const UNDER_WAY: usize = 8;
+/// How long a replica may take to acknowledge a part. A silent one is cut off long before.
+const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many bytes are copied before others get a turn.
+const COPIED_AT_ONCE: usize = 1 << 20;
+
+/// The large arguments of a request that may store them, each with the partition of its keys.
+pub(crate) fn of_request(sharding: Sharding, db: usize, args: Args<'_>) -> impl Iterator<Item = (u8, &[u8])> {
+    let row = table::find(args).ok().filter(|_| args.iter().any(|arg| is_worth_staging(arg.len())));
+    let row = row.filter(|row| row.command.flags.any(flag::WRITE.or(flag::SCRIPT)));
+    let partition = row.and_then(|row| {
+        let mut partitions = BTreeSet::new();
+        for spec in row.command.keys {
+            spec.visit(args, &mut |at| _ = partitions.insert(sharding.partition_of(db, &args[at])));
+        }
+        partitions.pop_first().filter(|_| partitions.is_empty())
+    });
+    partition.into_iter().flat_map(move |partition| {
+        args.iter().filter(|arg| is_worth_staging(arg.len())).map(move |arg| (partition, arg))
+    })
+}
+
+/// The value of a memcached request, if it is large, and the partition of its key.
+pub(crate) fn of_memcached(sharding: Sharding, db: usize, raw: &[u8]) -> Option<(u8, &[u8])> {
+    let (key, value) = match *raw.first_chunk()? {
+        [binary::MAGIC, _, key_high, key_low, extras] => {
+            const HEADER: usize = 24;
+            let key_len = usize::from(u16::from_be_bytes([key_high, key_low]));
+            raw.get(HEADER + usize::from(extras)..)?.split_at_checked(key_len)?
+        }
+        _ => (memcache::peek(raw)?.0, raw[memchr::memchr(b'\n', raw)? + 1..].strip_suffix(b"\r\n")?),
+    };
+    is_worth_staging(value.len()).then(|| (sharding.partition_of(db, key), value))
+}
+
+/// A large argument that a command can store without copying it, here and at the replicas, until this is dropped.
+pub(crate) struct Prepared {
+    text: Arc<Vec<u8>>,
+    _staged: Option<Arc<Argument>>,
+}
+
+impl Drop for Prepared {
+    fn drop(&mut self) {
+        prepared::withdraw(&self.text);
+    }
+}
+
+/// Prepares an argument of a request for `partition`.
+pub(crate) async fn prepare(worker: &Worker, partition: u8, bytes: &[u8]) -> Prepared {
+    let mut text = Vec::with_capacity(bytes.len());
+    copy_slowly(bytes, &mut text).await;
+    let text = Arc::new(text);
+    let staged = stage(worker, partition, Arc::clone(&text)).await;
+    prepared::offer(&text);
+    Prepared { text, _staged: staged }
+}
+
+async fn stage(worker: &Worker, partition: u8, bytes: Arc<Vec<u8>>) -> Option<Arc<Argument>> {
+    let argument = loop {
+        if let Some(mut guard) = worker.state.keyspace.try_enter(partition) {
+            break guard.replication.as_mut()?.stage(partition, bytes)?;
+        }
+        worker.give_way().await;
+    };
+    let mut under_way = VecDeque::new();
+    for positions in argument.send() {
+        under_way.push_back(positions);
+        if under_way.len() > UNDER_WAY {
+            for (stream, position) in under_way.pop_front()? {
+                timeout(ACK_TIMEOUT, poll_fn(|task| stream.poll_has(position, task))).await.ok()?;
+            }
+        }
+        yield_now().await;
+    }
+    Some(argument)
+}
+
+/// Appends `bytes` to `out`, which has the capacity, letting others run in between.
+pub(crate) async fn copy_slowly(bytes: &[u8], out: &mut Vec<u8>) {
+    for chunk in bytes.chunks(COPIED_AT_ONCE) {
+        let before = out.len();
+        out.extend_from_slice(chunk);
+        if before / COPIED_AT_ONCE != out.len() / COPIED_AT_ONCE {
+            yield_now().await;
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! WAIT: counts the replicas that have everything a connection wrote.
+//!
+//! The primary of a partition knows what its replicas have acknowledged; other nodes are asked over the
+//! worker's link. The result is the lowest count of all partitions. The connection is blocked meanwhile; a
+//! separate task repeats the count until it suffices or the time is up, and mails the answer.
+
+use crate::cluster::metadata::NodeId;
+use crate::engine::client::WaitRequest;
+use crate::engine::route::by_primary;
+use crate::state::State;
+use crate::state::clients::waiting::Waiter;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::replication::{ReplicationStream, Role};
+use crate::transport::data::{kind, link};
+use crate::worker::Worker;
+use crate::worker::mail;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long to ask one node at a time, before checking that the client still waits.
+const ROUND_TIMEOUT: Duration = Duration::from_millis(50);
+/// How often to check the acknowledgements.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How much longer than its time limit another node's answer may take.
+const ANSWER_DELAY: Duration = Duration::from_millis(500);
+
+/// Answers `waiter`, whose `request` concerns the partitions in `written`.
+pub(crate) async fn answer(
+    worker: Rc<Worker>,
+    waiter: Arc<Waiter>,
+    request: WaitRequest,
+    written: PartitionSet,
+) {
+    let cluster = &worker.state.cluster;
+    // Keep the highest count: while a partition moves, its count is briefly unknown.
+    let mut most = 0;
+    loop {
+        let seen = cluster.version();
+        let until = request
+            .deadline
+            .map_or(Instant::now() + ROUND_TIMEOUT, |end| end.min(Instant::now() + ROUND_TIMEOUT));
+        most = most.max(count(&worker, written, request.wanted, until).await);
+        let is_over = request.deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        if most >= request.wanted || is_over {
+            return mail::answer(&worker, &waiter, Duration::ZERO, |out| out.int(most as i64));
+        }
+        if waiter.is_over() {
+            return;
+        }
+        // Only another copy, or a link that was down, can raise the count now.
+        let newer = cluster.newer(seen);
+        let _ = tokio::time::timeout_at((until.max(Instant::now() + POLL_INTERVAL)).into(), newer).await;
+    }
+}
+
+/// The number of replicas that have everything written, once that suffices or at `until`.
+async fn count(worker: &Rc<Worker>, written: PartitionSet, wanted: usize, until: Instant) -> usize {
+    let map = worker.state.cluster.map();
+    if written.is_empty() {
+        return map.partitions.iter().map(|assignment| assignment.replicas().len()).min().unwrap_or(0);
+    }
+    let mut least = usize::MAX;
+    for (node, partitions) in by_primary(written, &map) {
+        let partitions: Vec<u8> = partitions.iter().collect();
+        let count = match node {
+            None => 0,
+            Some(node) if node == worker.state.cluster.me() => {
+                here(&worker.state, &partitions, wanted, until).await
+            }
+            Some(node) => there(worker, node, &partitions, wanted, until).await.unwrap_or(0),
+        };
+        least = least.min(count);
+    }
+    least
+}
+
+async fn there(
+    worker: &Rc<Worker>,
+    node: NodeId,
+    partitions: &[u8],
+    wanted: usize,
+    until: Instant,
+) -> Option<usize> {
+    let sender = link(worker, node).await?;
+    let left = until.saturating_duration_since(Instant::now());
+    let mut question = Vec::with_capacity(8 + partitions.len());
+    question.extend_from_slice(&u32::try_from(wanted).unwrap_or(u32::MAX).to_le_bytes());
+    question.extend_from_slice(&(left.as_millis() as u32).to_le_bytes());
+    question.extend_from_slice(partitions);
+    let asked = sender.try_request(kind::COUNT, &question).ok()?;
+    let answer = tokio::time::timeout(left + ANSWER_DELAY, asked).await.ok()?.ok()?;
+    Some(u32::from_le_bytes(answer.first_chunk().copied()?) as usize)
+}
+
+/// Answers the question that another node sends in [`there`].
+pub(crate) async fn asked(state: &State, question: &[u8]) -> Vec<u8> {
+    let head =
+        |at: usize| question.get(at..at + 4).and_then(|bytes| bytes.try_into().ok()).map(u32::from_le_bytes);
+    let (Some(wanted), Some(left_ms)) = (head(0), head(4)) else { return Vec::new() };
+    let until = Instant::now() + Duration::from_millis(left_ms.into()).min(ROUND_TIMEOUT);
+    let count = here(state, &question[8..], wanted as usize, until).await;
+    u32::try_from(count).unwrap_or(u32::MAX).to_le_bytes().to_vec()
+}
+
+/// The number of replicas that have everything `partitions` contained at the time of the call. This node must
+/// serve them.
+async fn here(state: &State, partitions: &[u8], wanted: usize, until: Instant) -> usize {
+    let mut goals: Vec<Vec<(Arc<ReplicationStream>, u64)>> = Vec::with_capacity(partitions.len());
+    for number in partitions {
+        let partition = loop {
+            match state.keyspace.try_enter(*number) {
+                Some(partition) => break partition,
+                None if Instant::now() >= until => return 0,
+                // A script may hold the partition for long, so let others run.
+                None => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        };
+        match partition.replication.as_ref().filter(|own| matches!(own.role, Role::Primary | Role::Demoting))
+        {
+            Some(own) => goals.push(own.goals()),
+            None => return 0,
+        }
+    }
+    // A copy that was given up does not count, whatever it acknowledged.
+    let has =
+        |(stream, position): &&(Arc<ReplicationStream>, u64)| !stream.is_over() && stream.has(*position);
+    loop {
+        let count = goals.iter().map(|copies| copies.iter().filter(has).count()).min().unwrap_or(0);
+        if count >= wanted || Instant::now() >= until {
+            return count;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,52 @@
+//! Requests that another node sends again, as their link ended before the answer arrived: finds out what became of them.
+//! See `state/replication/completions.rs`.
+
+use crate::engine::call::Flow;
+use crate::engine::client::Client;
+use crate::state::State;
+use crate::state::replication::completions::Found;
+use shoal_protocol::resp::Output;
+
+/// A request that is sent again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Again {
+    /// The partition that may have run it.
+    pub partition: u8,
+    /// The time since it was first sent, in ms.
+    pub age_ms: u32,
+}
+
+/// It is unknown whether a request that is sent again has run.
+pub struct Forgotten;
+
+/// Answers `client`'s request if that is sent again and has run, as running it would. `None` if it must run now.
+pub fn recall(
+    state: &State,
+    client: &mut Client,
+    out: &mut Output,
+    again: Again,
+) -> Result<Option<Flow>, Forgotten> {
+    if client.attempt.before == 0 {
+        return Ok(None);
+    }
+    let Some(mut partition) = state.keyspace.try_enter(again.partition) else {
+        return Ok(Some(Flow::Contended));
+    };
+    if !partition.is_led() || partition.is_newer_than(client.known) || !state.cluster.has_lease() {
+        client.refused = true;
+        return Ok(Some(Flow::Next));
+    }
+    let Some(own) = &mut partition.replication else { return Ok(None) };
+    let age_ns = u64::from(again.age_ms) * 1_000_000;
+    match own.completions.find(client.attempt, age_ns, state.cluster.now_ns()) {
+        Found::Answer(answer) => {
+            // It may rest on an entry that not all replicas have yet.
+            own.add_waits(&mut client.conditions.waits, false);
+            client.conditions.lease.is_due = true;
+            out.raw(&answer);
+            Ok(Some(Flow::Next))
+        }
+        Found::Nothing => Ok(None),
+        Found::Unknown => Err(Forgotten),
+    }
+}

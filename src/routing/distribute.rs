@@ -1,0 +1,197 @@
+//! A client's request that runs as a distributed transaction (`transaction/`): what comes before, between and after the
+//! attempts at it.
+
+mod keys;
+mod watch;
+
+pub(crate) use keys::{cancel, wait_here};
+
+use super::network;
+use super::{PendingRequest, UNKNOWN, unserved_error};
+use crate::broadcast::settings;
+use crate::cluster::link::Sender;
+use crate::command::script;
+use crate::config::{id, unsharded_by};
+use crate::engine::call;
+use crate::engine::client::{Client, WouldWait};
+use crate::engine::distributed::{Distributed, RequestKind, runs_script};
+use crate::engine::error::CmdError;
+use crate::engine::keys::Routed;
+use crate::engine::multi;
+use crate::engine::route;
+use crate::engine::route::{Form, Part, Target};
+use crate::engine::table::Row;
+use crate::engine::{blocking, record};
+use crate::state::clients::Unblock;
+use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::Sharding;
+use crate::transaction::coordinator::{Coordinator, Outcome, pop_first};
+use crate::transport::data::kind;
+use crate::worker::Worker;
+use crate::worker::proxy::REQUEST_TIMEOUT;
+use shoal_protocol::resp::{Args, Output};
+use smallvec::smallvec;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Delay before another look at this node's scripts, while one runs.
+const SCRIPTS_DELAY: Duration = Duration::from_millis(1);
+
+impl PendingRequest<'_> {
+    /// Runs a distributed request and returns its reply.
+    pub async fn distribute(&mut self, mut distributed: Distributed) -> Vec<u8> {
+        // The client may have selected another database since it sent a request that was first forwarded.
+        let later_db = (self.client.db != self.request.db).then_some(self.client.db);
+        self.client.select(self.request.db);
+        for (_, args) in &distributed.requests {
+            self.learn_script(args.as_args()).await;
+        }
+        let reply = match (distributed.kind, distributed.requests.first()) {
+            (RequestKind::Watch, _) => self.watch(&mut distributed).await,
+            (RequestKind::Single, Some((row, args))) if row.command.name == "config|set" => {
+                self.set_sharding(row, args.as_args()).await
+            }
+            _ => self.run_distributed(&mut distributed).await,
+        };
+        later_db.into_iter().for_each(|db| self.client.select(db));
+        multi::end_watches(&self.worker.state, std::mem::take(&mut distributed.watching));
+        reply
+    }
+
+    /// Fetches the script that a request calls by its digest, if only other nodes know it.
+    async fn learn_script(&mut self, args: Args<'_>) {
+        let (state, Some(digest)) = (&self.worker.state, script::digest(args)) else { return };
+        if !when_free(self.worker, || script::is_known(state, digest)).await
+            && let Some(source) = self.find_script(digest).await
+        {
+            when_free(self.worker, || script::learn(state, &source)).await;
+        }
+    }
+
+    /// Runs a command, script or transaction, and waits for its keys whenever it would block.
+    async fn run_distributed(&mut self, distributed: &mut Distributed) -> Vec<u8> {
+        let (worker, request, began) = (self.worker, self.request, Instant::now());
+        let (net, mut has_waited) = (network::of(worker), false);
+        loop {
+            if let Some(reply) = self.pop_from_first_key(distributed).await {
+                return reply;
+            }
+            let mut coordinator =
+                Coordinator::new(&net, self.client, request.proto, request.caller.tracker.clone());
+            let (id, reserved, blocked) = match coordinator.run(distributed, has_waited).await {
+                Outcome::Waits { id, reserved, request } => (id, reserved, request),
+                outcome => return reply_of(worker, outcome),
+            };
+            let WouldWait { request: again, timeout, nothing } = blocked;
+            distributed.shown = 1;
+            // Use the request in its present form: from here on, only new entries count for it.
+            let (row, args) = &mut distributed.requests[0];
+            (*args, has_waited) = (again, true);
+            let ends = timeout.and_then(|timeout| began.checked_add(timeout));
+            let wait = keys::Wait { id, reserved, db: request.db, ends };
+            let unblocked = wait.for_keys(&net, &self.client.shared, row, args.as_args()).await;
+            // A node serves the keys; the deadline limits only the time during which none does.
+            self.until = Instant::now() + REQUEST_TIMEOUT;
+            if let Some(how) =
+                unblocked.or(ends.filter(|ends| *ends <= Instant::now()).map(|_| Unblock::TimeUp))
+            {
+                let mut out = Output::new(request.proto);
+                blocking::answer_unblocked(&worker.state, worker.stats(), how, nothing, &mut out);
+                let counts = |context: &mut call::RequestContext| {
+                    record::answered(context, row, args.as_args(), &[], 0, true)
+                };
+                worker.with_site(self.client, &mut Output::default(), counts);
+                return out.take_bytes();
+            }
+        }
+    }
+
+    /// The reply to a pop from several keys if the first has an element. The others do not matter then, so a busy queue
+    /// is served in one round trip.
+    async fn pop_from_first_key(&mut self, distributed: &Distributed) -> Option<Vec<u8>> {
+        let ([(row, args)], RequestKind::Single) = (&*distributed.requests, distributed.kind) else {
+            return None;
+        };
+        let (key, alone) = pop_first(row.command.name, args.as_args())?;
+        let partition = self.worker.state.keyspace.partition_of(self.request.db, key);
+        let mut part = Part::new(Target::Partition(partition), row.command, alone.as_args());
+        // In a transaction it does not block.
+        (part.form, part.is_recorded, part.requests) = (Form::Transaction, true, smallvec![alone]);
+        let answer = self.resolve(&part, None).await;
+        let reply = answer.strip_prefix(b"*1\r\n").unwrap_or(&answer);
+        let is_nothing = [&b"*-1\r\n"[..], b"_\r\n"].contains(&reply);
+        // The command itself has to word its errors, and ignores keys of another type once it has waited.
+        if is_nothing || answer.starts_with(b"-EXECABORT") || answer.starts_with(b"*1\r\n-") {
+            return None;
+        }
+        self.client.written.insert(partition);
+        self.worker.with_site(self.client, &mut Output::default(), |context| {
+            if distributed.shown == 0 {
+                record::passed_on(context, row, args.as_args());
+            }
+            record::answered(context, row, args.as_args(), reply, 0, false);
+        });
+        Some(reply.to_vec())
+    }
+
+    /// CONFIG SET with `sharded`: no key may be written to the databases that change until all nodes know.
+    async fn set_sharding(&mut self, row: &'static Row, args: Args<'_>) -> Vec<u8> {
+        let (worker, proto) = (self.worker, self.request.proto);
+        let (keyspace, net, mut out) = (&worker.state.keyspace, network::of(worker), Output::new(proto));
+        let wanted = route::sharded_value(args).and_then(unsharded_by).map_or(keyspace.sharding(), Sharding);
+        let dbs: Vec<usize> = wanted.differences(keyspace.sharding(), keyspace.databases()).collect();
+        let frozen = if dbs.is_empty() {
+            Ok(None)
+        } else {
+            Coordinator::new(&net, self.client, proto, None).freeze_empty(&dbs).await.map(Some)
+        };
+        worker.with_site(self.client, &mut out, |context| match &frozen {
+            Ok(_) => call::run(context, row, args, &mut context.keys(Held::new(), Routed::new())),
+            Err(why) => {
+                let name = id::SHARDED.name();
+                let why = format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}");
+                context.answer_error(&CmdError::with(why));
+            }
+        });
+        let asked = std::mem::take(&mut self.client.conditions.asked);
+        if settings::agreed(worker, asked).await { out.take_bytes() } else { UNKNOWN.to_vec() }
+    }
+}
+
+/// Runs the forwarded request of `client` if it has strayed, as its node speaks version 5 of the protocol and would only
+/// send it again.
+pub(crate) async fn run_for_peer(
+    worker: &Rc<Worker>,
+    sender: &Sender,
+    client: &mut Client,
+    out: &mut Output,
+) {
+    let Some(request) = client.strayed.take() else { return };
+    for (_, args) in request.requests.iter().filter(|(row, _)| runs_script(row.command)) {
+        // From now on, that node coordinates it.
+        let _ = sender.try_send(kind::STRAY, &args.as_args()[1]);
+    }
+    let (net, tracker) = (network::of(worker), client.tracking.as_ref().map(|own| Arc::clone(&own.tracker)));
+    client.refused = false;
+    out.raw(&reply_of(worker, Coordinator::new(&net, client, out.proto, tracker).run(&request, false).await));
+}
+
+fn reply_of(worker: &Worker, outcome: Outcome) -> Vec<u8> {
+    match outcome {
+        Outcome::Answered(reply) => reply,
+        Outcome::Unserved(partitions) => unserved_error(worker, &partitions.iter().collect::<Vec<_>>()),
+        Outcome::Unknown | Outcome::Waits { .. } => UNKNOWN.to_vec(),
+    }
+}
+
+/// The result of `work` on this node's scripts, once none runs.
+pub(crate) async fn when_free<R>(worker: &Worker, work: impl Fn() -> Result<R, script::Busy>) -> R {
+    loop {
+        match work() {
+            Ok(result) => return result,
+            Err(script::Busy) if worker.state.scripts.is_busy() => tokio::time::sleep(SCRIPTS_DELAY).await,
+            Err(script::Busy) => worker.give_way().await,
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! The header of a request that is forwarded to another node. The request itself follows it.
+
+use super::dedup::Again;
+use crate::engine::report::Detail;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::replication::completions::Attempt;
+use shoal_protocol::resp::Proto;
+
+/// Flag: the keys that the request reads are tracked for the client.
+pub(crate) const TRACKS: u8 = 1;
+/// Flag: the request's reads do not update the access clock.
+pub(crate) const NO_TOUCH: u8 = 2;
+/// Flag: the request imports another server's data.
+pub(crate) const IMPORTS: u8 = 4;
+/// Flag: the request was sent after another one of the same connection, and may run only if that one did.
+pub(crate) const FOLLOWS: u8 = 8;
+/// Flag: no other request of the same connection is on its way, so this one may wait while later frames are handled.
+pub(crate) const ALONE: u8 = 128;
+/// Flag: the request is counted at its client's node, and its answer ends with a report for that.
+pub(crate) const REPORTS: u8 = 16;
+/// Flag, with [`REPORTS`]: the report includes the arguments of all commands that a script runs.
+pub(crate) const REPORTS_COMMANDS: u8 = 32;
+/// The first version of the protocol between nodes that has [`REPORTS`].
+pub(crate) const REPORTS_SINCE_VERSION: u16 = 6;
+
+/// The kind of a forwarded request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    /// A command.
+    Single,
+    /// The queued commands of a transaction.
+    Transaction,
+    /// A memcached request, as the client sent it.
+    Memcached,
+}
+
+/// What the node that answers a forwarded request must know besides the request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct RequestHeader<'h> {
+    /// The database.
+    pub db: u32,
+    /// The version of the map that the request is sent under.
+    pub known: u64,
+    /// The protocol version of the reply.
+    pub proto: Proto,
+    /// The kind of request.
+    pub kind: Kind,
+    /// Flags of its connection: [`TRACKS`] and the following.
+    pub flags: u8,
+    /// The id of its connection at the sending node.
+    pub client: u64,
+    /// Which request this is, if it is recorded.
+    pub attempt: Attempt,
+    /// Where to look for the record, if it is sent again.
+    pub again: Again,
+    /// The user whose rights apply to what the request runs, of at most 65535 bytes; empty if everything is
+    /// allowed.
+    pub user: &'h [u8],
+    /// The partitions to which the request is restricted, if any. Never set for a transaction.
+    pub cover: Option<PartitionSet>,
+}
+
+impl<'h> RequestHeader<'h> {
+    /// Length of the header without the user's name and the partitions, which follow in this order.
+    pub const LEN: usize = 4 + 8 + 1 + 1 + 1 + 8 + 8 + 1 + 1 + 4 + 2;
+    /// Offset of the client's id.
+    const CLIENT_AT: usize = 4 + 8 + 1 + 1 + 1;
+
+    /// How much the answer must report.
+    pub fn detail(&self) -> Detail {
+        match (self.flags & REPORTS, self.flags & REPORTS_COMMANDS) {
+            (0, _) => Detail::Off,
+            (_, 0) => Detail::Figures,
+            _ => Detail::Commands,
+        }
+    }
+
+    /// Appends the header to `out`.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.db.to_le_bytes());
+        out.extend_from_slice(&self.known.to_le_bytes());
+        out.push(u8::from(self.proto == Proto::Resp3));
+        out.push(match (self.kind, self.cover) {
+            (Kind::Single, None) => 0,
+            (Kind::Transaction, _) => 1,
+            (Kind::Memcached, None) => 2,
+            (Kind::Single, Some(_)) => 3,
+            (Kind::Memcached, Some(_)) => 4,
+        });
+        out.push(self.flags);
+        out.extend_from_slice(&self.client.to_le_bytes());
+        out.extend_from_slice(&self.attempt.request.to_le_bytes());
+        out.extend_from_slice(&[self.attempt.before, self.again.partition]);
+        out.extend_from_slice(&self.again.age_ms.to_le_bytes());
+        out.extend_from_slice(&(self.user.len() as u16).to_le_bytes());
+        out.extend_from_slice(self.user);
+        if let Some(partitions) = self.cover {
+            out.extend_from_slice(&partitions.to_bytes());
+        }
+    }
+
+    /// Splits a forwarded request into its header and the request itself.
+    pub fn read(bytes: &'h [u8]) -> Option<(RequestHeader<'h>, &'h [u8])> {
+        let (db, bytes) = bytes.split_first_chunk()?;
+        let (known, bytes) = bytes.split_first_chunk()?;
+        let ([proto, kind, flags], bytes) = bytes.split_first_chunk()?;
+        let (client, bytes) = bytes.split_first_chunk()?;
+        let (request, bytes) = bytes.split_first_chunk()?;
+        let (&[before, partition], bytes) = bytes.split_first_chunk()?;
+        let (age_ms, bytes) = bytes.split_first_chunk()?;
+        let (len, bytes) = bytes.split_first_chunk()?;
+        let (user, mut bytes) = bytes.split_at_checked(usize::from(u16::from_le_bytes(*len)))?;
+        let (kind, is_restricted) = match kind {
+            0 => (Kind::Single, false),
+            1 => (Kind::Transaction, false),
+            2 => (Kind::Memcached, false),
+            3 => (Kind::Single, true),
+            4 => (Kind::Memcached, true),
+            _ => return None,
+        };
+        let mut cover = None;
+        if is_restricted {
+            let partitions;
+            (partitions, bytes) = bytes.split_first_chunk()?;
+            cover = Some(PartitionSet::from_bytes(partitions));
+        }
+        let header = RequestHeader {
+            db: u32::from_le_bytes(*db),
+            known: u64::from_le_bytes(*known),
+            proto: if *proto == 1 { Proto::Resp3 } else { Proto::Resp2 },
+            kind,
+            flags: *flags,
+            client: u64::from_le_bytes(*client),
+            attempt: Attempt { request: u64::from_le_bytes(*request), before },
+            again: Again { partition, age_ms: u32::from_le_bytes(*age_ms) },
+            user,
+            cover,
+        };
+        Some((header, bytes))
+    }
+
+    /// Whether a forwarded request has the flag [`ALONE`], without reading the rest.
+    pub fn is_alone(bytes: &[u8]) -> bool {
+        bytes.get(Self::CLIENT_AT - 1).is_some_and(|flags| flags & ALONE != 0)
+    }
+
+    /// The id of the client that sent a forwarded request, without reading the rest; 0 if the request is too
+    /// short.
+    pub fn client_of(bytes: &[u8]) -> u64 {
+        let client = bytes.get(Self::CLIENT_AT..).and_then(|bytes| bytes.first_chunk());
+        client.map_or(0, |client| u64::from_le_bytes(*client))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_is_read_as_it_was_written() {
+        let kinds = [
+            (Kind::Single, None),
+            (Kind::Single, Some(PartitionSet::ALL)),
+            (Kind::Transaction, None),
+            (Kind::Memcached, None),
+            (Kind::Memcached, Some(PartitionSet::default())),
+        ];
+        for (kind, cover) in kinds {
+            for (proto, user) in [(Proto::Resp2, &b""[..]), (Proto::Resp3, b"alice")] {
+                let flags = TRACKS | FOLLOWS;
+                let (db, known, client) = (3, 1 << 40, u64::MAX - 1);
+                let (attempt, again) =
+                    (Attempt { request: 1 << 50, before: 2 }, Again { partition: 7, age_ms: 70_000 });
+                let header =
+                    RequestHeader { db, known, proto, kind, flags, client, attempt, again, user, cover };
+                let mut bytes = Vec::new();
+                header.write(&mut bytes);
+                let len = bytes.len();
+                assert_eq!(
+                    len,
+                    RequestHeader::LEN + user.len() + cover.map_or(0, |set| set.to_bytes().len())
+                );
+                bytes.extend_from_slice(b"PING\r\n");
+                assert_eq!(RequestHeader::read(&bytes), Some((header, &b"PING\r\n"[..])));
+                assert_eq!(RequestHeader::client_of(&bytes), client);
+                assert_eq!(RequestHeader::read(&bytes[..len - 1]), None);
+            }
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Runs this node's part of a request that other nodes answer, too, as if another node had sent it.
+
+use super::dedup::{Forgotten, recall};
+use super::network;
+use super::{Run, again, proto};
+use crate::cluster::link::CallError;
+use crate::engine::blocking;
+use crate::engine::call::{self, Flow, Prefetched, RequestContext};
+use crate::engine::client::{Client, Multi};
+use crate::engine::report::{self, Detail};
+use crate::engine::route::{Form, Forwarded, Part, Target};
+use crate::engine::table;
+use crate::engine::tracking::Tracked;
+use crate::state::replication::completions::Attempt;
+use crate::transport::data::{FORGOTTEN, STRAYS};
+use crate::worker::run_memcache;
+use crate::worker::{Buffers, Worker, on_stack};
+use bytes::Bytes;
+use shoal_protocol::resp::{Output, OwnedArgs};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Runs a part on this node. The error says whether this node no longer serves the keys, or cannot tell whether the part
+/// has run before.
+pub(super) async fn run_here(
+    worker: &Rc<Worker>,
+    client: &mut Client,
+    request: &Forwarded,
+    part: &Part,
+    run: Run,
+) -> Result<Vec<u8>, CallError> {
+    let mut out = Output::new(proto(request));
+    let db = std::mem::replace(&mut client.db, request.db);
+    let was_proxy = std::mem::replace(&mut client.is_proxy, true);
+    let multi = client.multi.take();
+    let cover = match part.target {
+        Target::Partitions(partitions) => Some(partitions),
+        Target::Partition(_) | Target::Node(_) => None,
+    };
+    client.cover = cover;
+    let caching = client.tracking.as_ref().map(|tracked| tracked.caching);
+    // Whether an earlier write is still to be checked.
+    let was_due = client.conditions.lease.is_due;
+    let mut is_forgotten = false;
+    client.attempt = run.attempt;
+    let mut earlier = std::mem::take(&mut client.report);
+    loop {
+        client.report.begin(Detail::wanted(&worker.state));
+        // A `get` of many keys may have been partly answered before it met a locked partition.
+        out.clear();
+        if let Some(tracked) = &mut client.tracking {
+            tracked.remember_if(request.caller.tracker.is_some());
+        }
+        // The part may have waited for longer than a lease lasts.
+        client.conditions.lease.begin(&worker.state.cluster);
+        let again = again(part, run);
+        let flow = match recall(&worker.state, client, &mut out, again) {
+            Ok(Some(flow)) => flow,
+            Ok(None) => worker.with_site(client, &mut out, |context| {
+                report::capture(context, part.form == Form::Memcached, |context| match part.form {
+                    Form::Memcached => run_memcache::run_one(context, &part.requests[0].as_args()[0]),
+                    form => run_all(context, form == Form::Transaction, &part.requests),
+                })
+            }),
+            Err(Forgotten) => {
+                is_forgotten = true;
+                break;
+            }
+        };
+        let flow = match flow {
+            Flow::OnStack => run_as_proxy(worker, client, request, part, &mut out).await,
+            flow => flow,
+        };
+        if client.refused {
+            break;
+        }
+        blocking::wait_less(client, Duration::from_millis(again.age_ms.into()));
+        match flow {
+            Flow::Next => break,
+            Flow::Reserved => network::released(&worker.state).await,
+            _ => worker.give_way().await,
+        }
+    }
+    (client.db, client.is_proxy, client.multi, client.cover) = (db, was_proxy, multi, None);
+    client.attempt = Attempt::default();
+    if let (Some(tracked), Some(caching)) = (&mut client.tracking, caching) {
+        tracked.caching = caching;
+    }
+    let mut refused = std::mem::take(&mut client.refused);
+    // What was read is up to date if the lease has lasted until now. Check before waiting for others, as the
+    // lease may lapse then.
+    let in_time = client.conditions.lease.passes(&worker.state.cluster);
+    client.conditions.lease.is_due = was_due || !in_time && !part.is_repeatable;
+    refused |= !in_time && part.is_repeatable;
+    if !refused {
+        earlier.append(&client.report);
+    }
+    client.report = earlier;
+    if is_forgotten {
+        return Err(CallError::Refused(Bytes::from_static(FORGOTTEN.as_bytes())));
+    }
+    if client.strayed.take().is_some() {
+        return Err(CallError::Refused(Bytes::from_static(STRAYS.as_bytes())));
+    }
+    if refused { Err(CallError::Full) } else { Ok(out.take_bytes()) }
+}
+
+/// Runs scripts, which may pause, on a separate stack. A proxy client acts for `client`, which may disconnect
+/// before they end.
+async fn run_as_proxy(
+    worker: &Rc<Worker>,
+    client: &mut Client,
+    request: &Forwarded,
+    part: &Part,
+    out: &mut Output,
+) -> Flow {
+    let mut proxy = Client::proxy(&worker.state);
+    (proxy.db, proxy.known, proxy.author) = (request.db, client.known, client.author);
+    proxy.report.begin(client.report.detail);
+    proxy.user = Arc::clone(&client.user);
+    (proxy.no_touch, proxy.imports) = (client.no_touch, client.imports);
+    proxy.tracking = request.caller.tracker.clone().map(|tracker| {
+        let mut tracked = Tracked { tracker, caching: false };
+        tracked.remember_if(true);
+        tracked
+    });
+    let reply = std::mem::take(out);
+    let flow;
+    (proxy, *out, flow) =
+        run_on_stack(Rc::clone(worker), proxy, reply, part.form == Form::Transaction, part.requests.to_vec())
+            .await;
+    client.conditions.append(proxy.conditions);
+    client.report.append(&proxy.report);
+    client.refused |= proxy.refused;
+    client.strayed = proxy.strayed;
+    flow
+}
+
+/// Runs the requests of a part for `client` on a separate stack; returns `client` and `out` with the result.
+pub(crate) async fn run_on_stack(
+    worker: Rc<Worker>,
+    mut client: Client,
+    mut out: Output,
+    is_transaction: bool,
+    requests: Vec<OwnedArgs>,
+) -> (Client, Output, Flow) {
+    let node = Rc::clone(&worker);
+    let work = move |buffers: &mut Buffers, pause: &dyn Fn()| {
+        buffers.clock.sync();
+        let (state, stats, clock) = (&*node.state, node.stats(), &mut buffers.clock);
+        let mut context =
+            RequestContext { state, stats, client: &mut client, out: &mut out, clock, pause: Some(pause) };
+        let flow =
+            report::capture(&mut context, false, |context| run_all(context, is_transaction, &requests));
+        (client, out, flow)
+    };
+    // A coroutine takes at most 1 KB with it, and a client is about that large.
+    on_stack::run(worker, Box::new(work)).await
+}
+
+/// Runs the requests of a part.
+pub(crate) fn run_all(context: &mut RequestContext, is_transaction: bool, requests: &[OwnedArgs]) -> Flow {
+    if !is_transaction {
+        return requests
+            .first()
+            .map_or(Flow::Next, |args| call::call(context, args.as_args(), &Prefetched::default()));
+    }
+    let mut multi = Multi::default();
+    for args in requests {
+        match table::find(args.as_args()) {
+            Ok(row) => multi.queue.push((row, args.clone())),
+            Err(_) => multi.aborted = true,
+        }
+    }
+    context.client.multi = Some(multi);
+    let exec = OwnedArgs::from_iter([b"EXEC".as_slice()]);
+    let flow = call::call(context, exec.as_args(), &Prefetched::default());
+    if flow != Flow::Next {
+        // The transaction runs again from the start. Meanwhile `client` may act for other clients, whose
+        // requests would be queued.
+        context.client.multi = None;
+    }
+    flow
+}

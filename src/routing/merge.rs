@@ -1,0 +1,28 @@
+//! Makes one reply of the answers to the parts of a forwarded request, in either protocol. Pure.
+
+use super::{UNSERVED, multiget, size};
+use crate::engine::command::Merge;
+use crate::engine::merge;
+use crate::engine::route::{Form, Forwarded};
+use crate::memory;
+use shoal_protocol::resp::Proto;
+
+/// Merges the answers to all parts. Empty answers are ignored.
+pub(super) fn merge(request: &Forwarded, proto: Proto, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
+    match request.merge {
+        Merge::Only | Merge::Scan(_) | Merge::MoreItems => return answers.pop().unwrap_or_default(),
+        Merge::Items if answers.len() > 1 && !memory::may_copy(answers.iter().map(Vec::len).sum()) => {
+            return size::too_large(request);
+        }
+        Merge::Items => return memory::aside(|| multiget::merge(&request.parts, &answers)),
+        _ => {}
+    }
+    // Nodes that are gone give empty answers, and so do memcached requests without a reply.
+    answers.retain(|answer| !answer.is_empty());
+    if answers.is_empty() {
+        let wants_one = request.parts.first().is_none_or(|part| part.form != Form::Memcached);
+        return if wants_one { [UNSERVED, b"\r\n"].concat() } else { Vec::new() };
+    }
+    let places: Vec<&[usize]> = request.parts.iter().map(|part| &*part.places).collect();
+    merge::merge(request.merge, &places, proto, answers)
+}

@@ -1,0 +1,501 @@
+//! Forwarding: sends requests to the nodes that serve their keys, waits, and puts the answers in place of the
+//! replies.
+//!
+//! All requests that one batch of a connection forwards are sent at once, or in waves (`engine/waves.rs`); the answers
+//! are awaited in order.
+//! While no node serves a key (its primary is dead, or the partition is moving), the request is held and sent
+//! again under the next map, up to a deadline (`pending.rs`). A request that may have run is sent again only if it
+//! changes nothing, or if its partition would know that it has run (`state/replication/completions.rs`).
+
+pub mod dedup;
+pub(crate) mod distribute;
+pub(crate) mod header;
+pub(crate) mod here;
+mod large;
+mod merge;
+mod multiget;
+pub(crate) mod network;
+mod pending;
+mod size;
+
+pub(crate) use pending::PendingRequest;
+
+use crate::cluster::link::{CallError, Reply, Sender};
+use crate::cluster::metadata::{Metadata, NodeId};
+use crate::command::connection::tracking::remember_elsewhere;
+use crate::command::script;
+use crate::config::id;
+use crate::engine::client::{Client, Ending};
+use crate::engine::command::{Merge, flag};
+use crate::engine::distributed::Distributed;
+use crate::engine::footprint::{self, Footprint};
+use crate::engine::report::{self, Detail, Report};
+use crate::engine::route::{Form, Forwarded, Part, Target, by_primary};
+use crate::engine::unconfirmed::Answered;
+use crate::state::State;
+use crate::state::clients::{ClientShared, Unblock};
+use crate::state::replication::completions::{Attempt, number};
+use crate::transaction::STEPS_SINCE_VERSION;
+use crate::transport::data::{STRAYS, kind, tell_all};
+use crate::worker::Worker;
+use crate::worker::codec::MEMCACHED_ERROR;
+use crate::worker::proxy::REQUEST_TIMEOUT;
+use bytes::Bytes;
+use dedup::Again;
+use header::{
+    FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, REPORTS_SINCE_VERSION, RequestHeader, TRACKS,
+};
+use shoal_protocol::resp::{Limits, Mark, Output, OwnedArgs, Proto};
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+/// Delay before a retry under the same map: at first, and at most.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// For how many forwarded requests a connection keeps room between two batches.
+const MAX_KEPT_REQUESTS: usize = 16;
+/// First byte of an answer to [`kind::BLOCKING`]: the reply follows.
+pub(crate) const ANSWERED: u8 = 0;
+/// First byte of an answer to [`kind::BLOCKING`]: the node has stopped waiting, and the request that follows
+/// must be sent to the node that serves the keys now.
+pub(crate) const SENT_ON: u8 = 1;
+
+/// The client's reply when a request was sent and no answer came.
+pub(crate) const UNKNOWN: &[u8] =
+    b"-UNKNOWN the node that was asked went away before it answered: the command may or may not have run\r\n";
+/// The client's reply when voters or replicas did not confirm a change in time.
+pub(crate) const UNCONFIRMED: &[u8] =
+    b"-UNKNOWN other nodes did not confirm it in time: the command may or may not have run; see CLUSTER STATUS\r\n";
+/// Start of the client's reply when no node served the keys for too long; the reason follows.
+const UNSERVED: &[u8] = b"-CLUSTERDOWN no node serves these keys at present";
+
+/// A request in flight.
+pub(crate) struct Asked {
+    /// The node it was sent to.
+    node: NodeId,
+    reply: Reply,
+    /// Whether the answer ends with a report.
+    has_report: bool,
+    run: Run,
+}
+
+impl Asked {
+    fn new(sender: &Sender, reply: Reply, run: Run) -> Asked {
+        Asked { node: sender.peer().node, reply, has_report: sends_reports(sender), run }
+    }
+}
+
+/// Whether the node at the other end of a link can report what a request did.
+fn sends_reports(sender: &Sender) -> bool {
+    sender.peer().version >= REPORTS_SINCE_VERSION
+}
+
+/// The attempts to have a part run.
+#[derive(Clone, Copy)]
+struct Run {
+    /// The latest attempt.
+    attempt: Attempt,
+    /// When the part was first sent.
+    began: Instant,
+}
+
+impl Run {
+    fn of(part: &Part, began: Instant) -> Run {
+        let request = if part.is_recorded { number(part.form.token().is_some()) } else { 0 };
+        Run { attempt: Attempt { request, before: 0 }, began }
+    }
+}
+
+/// Has everything that `client` forwarded `answered`. Requests whose keys no node serves wait up to `until`. Time that
+/// a node took to answer extends `until`.
+pub(crate) async fn answer(
+    worker: &Rc<Worker>,
+    client: &mut Client,
+    answered: &mut Answered,
+    until: &mut Instant,
+) {
+    let mut forwarded = std::mem::take(&mut client.forwarded);
+    (client.is_owed, client.waves) = Default::default();
+    if !crate::broadcast::settings::known(worker, client, *until).await {
+        client.ending = Ending::Now;
+        return;
+    }
+    // The transactions that are sent otherwise than the client has queued them, by index.
+    let mut queues = BTreeMap::new();
+    for (at, request) in forwarded.iter_mut().enumerate() {
+        if let [part @ Part { form: Form::Transaction, .. }] = &mut *request.parts
+            && part.requests.iter().any(|args| script::digest(args.as_args()).is_some())
+        {
+            queues.insert(at, part.requests.clone());
+            take_scripts_along(worker, part).await;
+        }
+    }
+    for request in &forwarded {
+        if let Some(tracker) = &request.caller.tracker {
+            // Track the keys before they are read: they may change right after.
+            let requests = request.parts.iter().flat_map(|part| &part.requests);
+            requests.for_each(|args| remember_elsewhere(&worker.state, tracker, args.as_args()));
+        }
+    }
+    let mut inserts: Vec<(Mark, Bytes)> =
+        forwarded.iter().map(|request| (request.mark, Bytes::new())).collect();
+    // The places of the requests, in the order in which they run.
+    let mut places: SmallVec<[usize; 16]> = (0..forwarded.len()).collect();
+    let has_waves = forwarded.iter().any(|request| request.wave > 0);
+    if has_waves {
+        places.sort_by_key(|place| forwarded[*place].wave);
+        forwarded.sort_by_key(|request| request.wave);
+    }
+    let (mut rest, mut bytes) = (&mut forwarded[..], 0);
+    let (mut wave, mut asked, mut sent) = (None, Vec::new(), 0);
+    for place in places.iter().copied() {
+        if wave.replace(rest[0].wave) != Some(rest[0].wave) {
+            let len = rest.partition_point(|request| Some(request.wave) == wave);
+            (asked, sent) = (ask_all(worker, &rest[..len]), 0);
+        }
+        let (request, later) = std::mem::take(&mut rest).split_first_mut().expect("one for each place");
+        let (own, queue) = (&mut asked[sent..sent + request.parts.len()], queues.remove(&place));
+        (rest, sent) = (later, sent + own.len());
+        let answer = match ready_answer(request, own, &mut client.report) {
+            Some(answer) => answer,
+            None => {
+                let began = Instant::now();
+                let distributed = request.distributed.take();
+                let waits = client.conditions.waits.additions();
+                if let Some(distributed) = distributed.as_ref().filter(|_| client.unconfirmed.has_reads()) {
+                    note_changes(&worker.state, distributed, &mut answered.footprints);
+                }
+                let mut pending = PendingRequest { worker, client, request, later: rest, until: *until };
+                let answer = match distributed {
+                    Some(distributed) => Box::pin(pending.distribute(*distributed)).await,
+                    None => pending.resolve_parts(own).await,
+                };
+                // This node may have answered parts of it.
+                let has_lapsed = !client.conditions.lease.end(&worker.state.cluster);
+                if has_lapsed || client.conditions.waits.additions() != waits {
+                    answered.has_lapsed |= has_lapsed;
+                    answered.unconfirmed.push(place);
+                }
+                extend_deadline(until, began, &answer);
+                answer.into()
+            }
+        };
+        count(worker, client, request, queue.as_deref(), &answer);
+        // A script that has failed may have stopped before it reached an undeclared key.
+        if let Some(called) = request.untried.filter(|_| !answer.starts_with(b"-")) {
+            worker.state.scripts.note_wandering(called, false);
+        }
+        if !request.is_silent {
+            inserts[place].1 = size::keep(client, request, answer, &mut bytes);
+        }
+    }
+    if has_waves {
+        let mut placed: Vec<_> = places.into_iter().zip(forwarded).collect();
+        placed.sort_unstable_by_key(|(place, _)| *place);
+        forwarded = placed.into_iter().map(|(_, request)| request).collect();
+        answered.unconfirmed.sort_unstable();
+    }
+    client.answer_bytes = (bytes / inserts.len().max(1)).max(client.answer_bytes / 2).max(64);
+    if inserts.iter().any(|(_, answer)| is_error(answer, b"-UNKNOWN ")) && closes_unknown(worker) {
+        client.ending = Ending::Now;
+    }
+    (answered.requests, answered.answers) = (forwarded, inserts);
+}
+
+/// Sends the parts of these requests without waiting, as far as links take them.
+fn ask_all(worker: &Worker, requests: &[Forwarded]) -> Vec<Option<Asked>> {
+    let (map, began, mut asked) =
+        (worker.state.cluster.map(), Instant::now(), Vec::with_capacity(requests.len()));
+    // The nodes that were sent something, and whether they were sent everything so far. Later requests
+    // must not overtake one that could not be sent.
+    let mut nodes: SmallVec<[(NodeId, bool); 4]> = SmallVec::new();
+    let parts = requests.iter().flat_map(|request| request.parts.iter().map(move |part| (request, part)));
+    for (request, part) in parts {
+        let Some(node) = node_of(&map, part) else {
+            asked.push(None);
+            continue;
+        };
+        let known = nodes.iter().position(|(other, _)| *other == node);
+        let at = known.unwrap_or_else(|| {
+            nodes.push((node, true));
+            nodes.len() - 1
+        });
+        let run = Run::of(part, began);
+        let sent =
+            if nodes[at].1 { ask_now(worker, node, request, part, run, known.is_some()) } else { None };
+        nodes[at].1 = sent.is_some();
+        asked.push(sent);
+    }
+    asked
+}
+
+/// Counts a request that has got its `answer`. `queue` is what the client has queued, if that is not what was sent.
+fn count(
+    worker: &Worker,
+    client: &mut Client,
+    request: &Forwarded,
+    queue: Option<&[OwnedArgs]>,
+    answer: &[u8],
+) {
+    let sent =
+        request.parts.first().filter(|part| part.form == Form::Transaction).map(|part| &*part.requests);
+    let queue = queue.or(sent).unwrap_or_default();
+    report::answered(&worker.state, worker.stats(), client, request, queue, answer);
+}
+
+/// Appends what a distributed transaction may change.
+fn note_changes(state: &State, distributed: &Distributed, all: &mut Vec<Footprint>) {
+    for (row, args) in distributed.requests.iter().filter(|(row, _)| !footprint::only_reads(row.command)) {
+        if row.command.flags.has(flag::SCRIPT) {
+            all.push(Footprint::All);
+        } else {
+            footprint::of_request(state.keyspace.sharding(), row.command, args.as_args(), all);
+        }
+    }
+}
+
+/// Puts the answers in their places among the replies.
+pub(crate) fn insert(answered: Answered, client: &mut Client, out: &mut Output) {
+    let Answered { requests: mut forwarded, answers, .. } = answered;
+    if forwarded.is_empty() {
+        return;
+    }
+    out.splice(&answers);
+    // The next batch is likely to be as long.
+    if forwarded.capacity() <= MAX_KEPT_REQUESTS && client.forwarded.is_empty() {
+        forwarded.clear();
+        client.forwarded = forwarded;
+    }
+}
+
+/// Whether requests with the deadline `until` have been held for long enough. The time for which this node stood still
+/// does not count.
+pub(crate) fn is_overdue(worker: &Worker, until: Instant) -> bool {
+    Instant::now() > until && !worker.state.cluster.has_stood_still_within(REQUEST_TIMEOUT)
+}
+
+/// Whether the client's connection is closed instead of answering UNKNOWN.
+pub(crate) fn closes_unknown(worker: &Worker) -> bool {
+    worker.state.config.choice(id::UNKNOWN_OUTCOME) == "close"
+}
+
+/// Extends the deadline by the time since `began`, unless no node served the keys.
+fn extend_deadline(until: &mut Instant, began: Instant, answer: &[u8]) {
+    if !is_error(answer, UNSERVED) {
+        *until += began.elapsed();
+    }
+}
+
+/// Whether an answer begins with `error`, in RESP or in memcached's text protocol.
+fn is_error(answer: &[u8], error: &[u8]) -> bool {
+    answer.starts_with(error)
+        || answer.strip_prefix(MEMCACHED_ERROR).is_some_and(|rest| rest.starts_with(&error[1..]))
+}
+
+/// The answer to a request that was forwarded unmodified, if it has already arrived. After the first answer
+/// of a batch, that is nearly always so.
+fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut Report) -> Option<Bytes> {
+    let ([part], [Some(Asked { reply, has_report, .. })], Merge::Only) =
+        (&*request.parts, asked, request.merge)
+    else {
+        return None;
+    };
+    if request.is_silent || part.form.token().is_some() {
+        return None;
+    }
+    match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(Ok(answer)) if !answer.starts_with(b"-NOSCRIPT ") => {
+            Some(without_report(answer, *has_report, report))
+        }
+        _ => None,
+    }
+}
+
+/// Moves the report at the end of an answer, if it has one, into `report`.
+fn without_report(mut answer: Bytes, has_report: bool, report: &mut Report) -> Bytes {
+    if has_report {
+        answer.truncate(report.read(&answer));
+    }
+    answer
+}
+
+/// Tells the other nodes that the client no longer waits for these blocking requests.
+pub(crate) fn cancel(worker: &Worker, tokens: &[u64]) {
+    tokens.iter().for_each(|token| tell_all(worker, kind::CANCEL, &token.to_le_bytes()));
+}
+
+/// Forwards a CLIENT UNBLOCK to the nodes where the client's requests are blocked; never returns.
+pub(crate) async fn pass_on_unblock(worker: &Worker, client: &ClientShared, tokens: &[u64]) {
+    let how = unblocked(client).await;
+    loop {
+        for token in tokens {
+            tell_all(worker, kind::UNBLOCK, &[&token.to_le_bytes()[..], &[how as u8]].concat());
+        }
+        // A request may be on its way from one node to another.
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Waits for a CLIENT UNBLOCK, and says how the wait on other nodes is to end.
+pub(crate) async fn unblocked(client: &ClientShared) -> Unblock {
+    // CLIENT UNBLOCK wakes the connection's task.
+    poll_fn(|_| client.take_unblock().map_or(Poll::Pending, Poll::Ready)).await
+}
+
+/// The protocol version in which a part is requested: RESP2 if the answers are merged, as that has to decode
+/// them.
+fn proto(request: &Forwarded) -> Proto {
+    if request.merge == Merge::Only { request.proto } else { Proto::Resp2 }
+}
+
+fn node_of(map: &Metadata, part: &Part) -> Option<NodeId> {
+    match part.target {
+        Target::Node(node) => Some(node),
+        Target::Partition(partition) => map.primary(partition),
+        // If several nodes serve them, `resolve` splits the part.
+        Target::Partitions(partitions) => by_primary(partitions, map).into_keys().next().flatten(),
+    }
+}
+
+/// Sends a part if there is a link that accepts it at once.
+fn ask_now(
+    worker: &Worker,
+    node: NodeId,
+    request: &Forwarded,
+    part: &Part,
+    run: Run,
+    follows: bool,
+) -> Option<Asked> {
+    if large::is_large(part) {
+        return None;
+    }
+    let links = worker.links.borrow();
+    send(worker, links.get(&node)?, request, part, run, follows).ok()
+}
+
+fn send(
+    worker: &Worker,
+    sender: &Sender,
+    request: &Forwarded,
+    part: &Part,
+    run: Run,
+    follows: bool,
+) -> Result<Asked, CallError> {
+    let header = header(worker, sender, request, part, run, if follows { FOLLOWS } else { 0 })?;
+    let size =
+        header.user.len() + part.requests.iter().map(|args| args.as_args().extent() + 64).sum::<usize>();
+    let token = part.form.token();
+    let kind = if token.is_some() { kind::BLOCKING } else { kind::FORWARD };
+    let reply = sender.try_request_with(kind, 8 + RequestHeader::LEN + size, |out| {
+        out.extend(token.into_iter().flat_map(u64::to_le_bytes));
+        header.write(out);
+        match &*part.requests {
+            [raw] if part.form == Form::Memcached => out.extend_from_slice(&raw.as_args()[0]),
+            requests => requests.iter().for_each(|args| args.as_args().write_request(out)),
+        }
+    })?;
+    Ok(Asked::new(sender, reply, run))
+}
+
+/// The header for a part, with `more` flags besides those of its client.
+#[inline]
+fn header<'r>(
+    worker: &Worker,
+    sender: &Sender,
+    request: &'r Forwarded,
+    part: &Part,
+    run: Run,
+    more: u8,
+) -> Result<RequestHeader<'r>, CallError> {
+    let caller = &request.caller;
+    let user = caller.user.as_ref().map_or(&b""[..], |user| &*user.name);
+    if user.len() > usize::from(u16::MAX) {
+        return Err(CallError::Full);
+    }
+    // Such a node would fail the script halfway.
+    if request.untried.is_some() && sender.peer().version < STEPS_SINCE_VERSION {
+        return Err(CallError::Refused(Bytes::from_static(STRAYS.as_bytes())));
+    }
+    let has_report = sends_reports(sender);
+    let flags = [
+        (has_report, REPORTS),
+        (has_report && Detail::wanted(&worker.state) == Detail::Commands, REPORTS_COMMANDS),
+        (caller.tracker.is_some(), TRACKS),
+        (caller.no_touch, NO_TOUCH),
+        (caller.imports, IMPORTS),
+    ];
+    Ok(RequestHeader {
+        db: request.db as u32,
+        known: worker.state.cluster.version(),
+        proto: proto(request),
+        kind: match part.form {
+            Form::Single | Form::Blocking(_) => Kind::Single,
+            Form::Transaction => Kind::Transaction,
+            Form::Memcached => Kind::Memcached,
+        },
+        flags: flags.into_iter().filter(|(has, _)| *has).map(|(_, flag)| flag).sum::<u8>() | more,
+        client: caller.client,
+        attempt: run.attempt,
+        again: again(part, run),
+        user,
+        cover: match part.target {
+            Target::Partitions(partitions) => Some(partitions),
+            Target::Partition(_) | Target::Node(_) => None,
+        },
+    })
+}
+
+/// Where to look for the record of a part that is sent again.
+fn again(part: &Part, run: Run) -> Again {
+    match part.target {
+        Target::Partition(partition) if run.attempt.before > 0 => {
+            Again { partition, age_ms: run.began.elapsed().as_millis() as u32 }
+        }
+        _ => Again::default(),
+    }
+}
+
+/// The source of the script with `digest`, if this node knows it.
+pub(crate) async fn own_script(worker: &Rc<Worker>, digest: &[u8]) -> Option<Vec<u8>> {
+    distribute::when_free(worker, || script::source(&worker.state, digest)).await
+}
+
+/// Replaces the digests in a transaction by the sources that this node knows: once the transaction runs, an
+/// unknown script can no longer be fetched.
+async fn take_scripts_along(worker: &Rc<Worker>, part: &mut Part) {
+    for args in &mut part.requests {
+        if let Some(digest) = script::digest(args.as_args())
+            && let Some(source) = own_script(worker, digest).await
+        {
+            *args = script::with_source(args.as_args(), &source);
+        }
+    }
+}
+
+/// Limits for requests on links: everything that clients may send.
+pub(crate) fn limits(state: &State) -> Limits {
+    Limits { max_bulk: state.config.size(id::PROTO_MAX_BULK_LEN), ..Limits::default() }
+}
+
+/// The client's reply when no node served some of `partitions` for too long.
+pub(crate) fn unserved_error(worker: &Worker, partitions: &[u8]) -> Vec<u8> {
+    let cluster = &worker.state.cluster;
+    let map = cluster.map();
+    let silent = partitions.iter().find(|partition| map.is_unserved(**partition));
+    let why = match silent {
+        _ if cluster.contact.search().is_some() => "this node has not joined its cluster yet".to_string(),
+        _ if !cluster.has_lease() => "this node cannot reach a leader with a quorum".to_string(),
+        Some(partition) => {
+            let holders = &map.partitions[usize::from(*partition)].in_sync;
+            let names: Vec<String> = holders.iter().map(|node| map.name(*node)).collect();
+            format!("all copies are at nodes that are down, {}", names.join(" and "))
+        }
+        None => "the node that serves them does not respond".to_string(),
+    };
+    [UNSERVED, b": ", why.as_bytes(), b"; see CLUSTER STATUS\r\n"].concat()
+}

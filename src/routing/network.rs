@@ -1,0 +1,89 @@
+//! The links and timers of a worker, for distributed transactions.
+
+use crate::cluster::metadata::NodeId;
+use crate::state::State;
+use crate::state::transaction::{Answer, Ask};
+use crate::transaction::{Net, Network, Task, participant};
+use crate::transport::data::{kind, link, serves_no_more};
+use crate::worker::Worker;
+use crate::worker::proxy::REQUEST_TIMEOUT;
+use std::rc::Rc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// How often a task that waits for an answer checks that this node is still in touch with its cluster.
+const LEASE_INTERVAL: Duration = Duration::from_millis(500);
+
+struct Links(Rc<Worker>);
+
+/// The network of `worker`.
+pub(crate) fn of(worker: &Rc<Worker>) -> Net {
+    Rc::new(Links(Rc::clone(worker)))
+}
+
+/// Waits until a transaction releases a partition, or for a moment.
+pub(crate) async fn released(state: &State) {
+    let seen = state.cluster.releases();
+    let _ = tokio::time::timeout(participant::RETRY_DELAY, state.cluster.released(seen)).await;
+}
+
+/// Ready once this node has had no lease for as long as a request may wait: it would not hear that another has failed.
+async fn is_cut_off(state: &State) {
+    let mut in_touch = Instant::now();
+    while in_touch.elapsed() < REQUEST_TIMEOUT || state.cluster.has_stood_still_within(REQUEST_TIMEOUT) {
+        tokio::time::sleep(LEASE_INTERVAL).await;
+        if state.cluster.has_lease() {
+            in_touch = Instant::now();
+        }
+    }
+}
+
+impl Network for Links {
+    fn worker(&self) -> &Rc<Worker> {
+        &self.0
+    }
+
+    fn version(&self, node: NodeId) -> Task<'_, Option<u16>> {
+        Box::pin(async move { Some(link(&self.0, node).await?.peer().version) })
+    }
+
+    fn send(&self, node: NodeId, ask: Ask) -> Task<'_, Answer> {
+        Box::pin(async move {
+            let Some(sender) = link(&self.0, node).await else { return Answer::Elsewhere };
+            let Ok(payload) = postcard::to_stdvec(&ask) else { return Answer::Elsewhere };
+            drop(ask);
+            let Ok(reply) = sender.try_request_in_parts(kind::TWO_PHASE, payload.into()) else {
+                return Answer::Elsewhere;
+            };
+            tokio::select! {
+                biased;
+                answer = reply => match answer {
+                    Ok(answer) => postcard::from_bytes(&answer).unwrap_or(Answer::Unknown),
+                    Err(error) if error.is_harmless() => Answer::Elsewhere,
+                    Err(_) => Answer::Unknown,
+                },
+                () = serves_no_more(&self.0, node) => Answer::Unknown,
+                () = is_cut_off(&self.0.state) => Answer::Unknown,
+            }
+        })
+    }
+
+    fn sleep(&self, duration: Duration) -> Task<'_, ()> {
+        if duration.is_zero() {
+            Box::pin(tokio::task::yield_now())
+        } else {
+            Box::pin(tokio::time::sleep(duration))
+        }
+    }
+
+    fn give_way(&self) -> Task<'_, ()> {
+        Box::pin(self.0.give_way())
+    }
+
+    fn spawn(&self, task: Task<'static, ()>) {
+        tokio::task::spawn_local(task);
+    }
+
+    fn unix_ns(&self) -> u64 {
+        SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64
+    }
+}

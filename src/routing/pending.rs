@@ -1,0 +1,557 @@
+//! A forwarded request whose answer is awaited: asks again, under newer maps, until a node that serves its keys has
+//! answered.
+
+use super::here::run_here;
+use super::merge::merge;
+use super::{
+    ANSWERED, Asked, FIRST_RETRY_DELAY, RETRY_DELAY, Run, SENT_ON, UNKNOWN, is_overdue, large, limits,
+    multiget, node_of, own_script, proto, send, unserved_error, without_report,
+};
+use crate::cluster::link::{CallError, LARGE_BYTES, LinkError};
+use crate::cluster::metadata::NodeId;
+use crate::command::script;
+use crate::engine::client::{Client, Ending, Watching};
+use crate::engine::command::Merge;
+use crate::engine::distributed::Distributed;
+use crate::engine::footprint::{self, Footprints, part_only_reads};
+use crate::engine::merge::{Scanned, take_error};
+use crate::engine::needs::reach;
+use crate::engine::report::Report;
+use crate::engine::route::{Form, Forwarded, Part, Target, by_primary};
+use crate::engine::table;
+use crate::state::State;
+use crate::state::keyspace::partition::{PartitionSet, Sharding};
+use crate::transport::CONNECT_TIMEOUT;
+use crate::transport::data::{FORGOTTEN, NOT_UNDERSTOOD, STRAYS, link};
+use crate::worker::Worker;
+use crate::worker::codec::MEMCACHED_ERROR;
+use crate::worker::proxy::REQUEST_TIMEOUT;
+use bytes::Bytes;
+use redis_protocol::resp2::decode::decode as decode_reply;
+use redis_protocol::resp2::types::OwnedFrame;
+use shoal_protocol::resp::{OwnedArgs, Proto, RequestParser};
+use smallvec::smallvec;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The client's reply to a request that was refused as [`NOT_UNDERSTOOD`].
+const UNREADABLE: &[u8] = b"-ERR the node that serves these keys cannot read the request\r\n";
+
+/// The push that invalidates all keys.
+const FLUSHED: &[u8; 24] = b">2\r\n$10\r\ninvalidate\r\n_\r\n";
+
+/// A forwarded request whose answer is awaited.
+pub(crate) struct PendingRequest<'a> {
+    /// The worker of the client's connection.
+    pub worker: &'a Rc<Worker>,
+    /// The client.
+    pub client: &'a mut Client,
+    /// The request.
+    pub request: &'a Forwarded,
+    /// The requests of the same pipeline that were sent after it, before it was answered.
+    pub later: &'a [Forwarded],
+    /// How long it waits while no node serves its keys.
+    pub until: Instant,
+}
+
+/// What to do after a part got no answer.
+enum After {
+    /// Send it again: it has not run, or changes nothing.
+    Again,
+    /// Ask for each key separately: it has not run.
+    Each,
+    /// Ask for the answer that may be recorded.
+    Recall,
+    /// Return this.
+    Answer(Vec<u8>),
+    /// Return this error, in the client's protocol.
+    Fail(&'static [u8]),
+}
+
+impl PendingRequest<'_> {
+    /// Gets the answers to all parts, as far as they were `asked` already, and makes one reply of them.
+    pub(super) async fn resolve_parts(&mut self, asked: &mut [Option<Asked>]) -> Vec<u8> {
+        let request = self.request;
+        let mut answers = Vec::with_capacity(request.parts.len());
+        for (part, asked) in request.parts.iter().zip(asked) {
+            answers.push(self.resolve(part, asked.take()).await);
+        }
+        if let Merge::Scan(_) = request.merge {
+            return self.scan_on(answers.pop().unwrap_or_default()).await;
+        }
+        let mut answer = merge(request, request.proto, answers);
+        if answer == b"+OK\r\n" && request.proto == Proto::Resp3 && is_flush(request) && self.tracks_itself()
+        {
+            // Each node's invalidation follows. A client that has the reply must already have emptied its own cache.
+            answer.splice(..0, *FLUSHED);
+        }
+        if request.merge == Merge::MoreItems {
+            match answer.strip_suffix(multiget::END) {
+                Some(items) => answer.truncate(items.len()),
+                // The items that follow an error would be taken for the next reply.
+                None => self.client.ending = Ending::Now,
+            }
+        }
+        answer
+    }
+
+    /// Whether invalidations go to the client's own connection.
+    fn tracks_itself(&self) -> bool {
+        self.client.tracking.as_ref().is_some_and(|tracked| tracked.tracker.redirect.is_none())
+    }
+
+    /// Gets the answer to a part from whichever node serves it in the end. If that node does not know the
+    /// part's script, the script is searched for and sent along.
+    pub async fn resolve(&mut self, part: &Part, asked: Option<Asked>) -> Vec<u8> {
+        let answer = self.resolve_unmodified(part, asked).await;
+        let digest = script::digest(part.requests[0].as_args()).filter(|_| answer.starts_with(b"-NOSCRIPT "));
+        let Some(digest) = digest else { return answer };
+        let Some(source) = self.find_script(digest).await else {
+            return answer;
+        };
+        let requests = smallvec![script::with_source(part.requests[0].as_args(), &source)];
+        let part = Part { requests, places: Vec::new(), ..*part };
+        self.resolve_unmodified(&part, None).await
+    }
+
+    /// The source of the script with `digest`, if any node knows it.
+    pub async fn find_script(&mut self, digest: &[u8]) -> Option<Vec<u8>> {
+        if let Some(source) = own_script(self.worker, digest).await {
+            return Some(source);
+        }
+        let cluster = &self.worker.state.cluster;
+        for node in cluster.serving_nodes().into_iter().filter(|node| *node != cluster.me()) {
+            let part = Part {
+                target: Target::Node(node),
+                requests: smallvec![OwnedArgs::from_iter([b"SCRIPT".as_slice(), b"SHOW", digest])],
+                form: Form::Single,
+                is_repeatable: true,
+                is_recorded: false,
+                places: Vec::new(),
+            };
+            // The node may be gone, so the wait is short.
+            let asked = self.resolve_unmodified(&part, None);
+            let Ok(answer) = tokio::time::timeout(CONNECT_TIMEOUT, asked).await else { continue };
+            if let Ok(Some((OwnedFrame::BulkString(source), _))) = decode_reply(&answer) {
+                return Some(source);
+            }
+        }
+        None
+    }
+
+    async fn resolve_unmodified(&mut self, part: &Part, asked: Option<Asked>) -> Vec<u8> {
+        let run = asked.as_ref().map_or_else(|| Run::of(part, Instant::now()), |asked| asked.run);
+        self.resolve_run(part, run, asked).await
+    }
+
+    async fn resolve_run(&mut self, part: &Part, mut run: Run, mut asked: Option<Asked>) -> Vec<u8> {
+        let worker = self.worker;
+        let cluster = &worker.state.cluster;
+        let mut is_again = false;
+        let mut pause = FIRST_RETRY_DELAY;
+        loop {
+            // What may have run is only sent again as it was.
+            if std::mem::replace(&mut is_again, true) && run.attempt.before == 0 {
+                let distributed = as_distributed(part);
+                if let Some(distributed) =
+                    distributed.filter(|own| has_scattered(worker, self.request.db, part, own))
+                {
+                    return self.distribute_instead(distributed).await;
+                }
+                if part.places.len() > 1 && spans_nodes(worker, &self.split_by_key(part)) {
+                    return Box::pin(self.resolve_each(part)).await;
+                }
+            }
+            let seen = cluster.version();
+            let answer = match asked.take() {
+                Some(asked) => await_reply(worker, part, asked, seen, &mut self.client.report).await,
+                None => match serving_node(worker, part) {
+                    Some(node) if node == cluster.me() => {
+                        let _staged = if large::is_large(part) {
+                            Box::pin(large::stage(worker, self.request.db, part)).await
+                        } else {
+                            Vec::new()
+                        };
+                        match run_here(worker, self.client, self.request, part, run).await {
+                            Ok(answer) => return answer,
+                            Err(error) => Err(error),
+                        }
+                    }
+                    Some(node) => self.ask_once(node, part, run, seen).await,
+                    None => Err(CallError::Full),
+                },
+            };
+            if part.form.token().is_some() && !answer.as_ref().is_err_and(CallError::is_harmless) {
+                // The deadline limits only the time during which no node serves the keys, and the request has been
+                // blocked on one.
+                self.until = Instant::now() + REQUEST_TIMEOUT;
+            }
+            let error = match answer {
+                Ok(bytes) if part.form.token().is_some() => return self.finish_blocking(part, &bytes).await,
+                // An answer that came in parts has memory of its own, which is taken over.
+                Ok(bytes) if bytes.len() >= LARGE_BYTES => return bytes.into(),
+                Ok(bytes) => return crate::memory::aside(|| bytes.to_vec()),
+                Err(error) => error,
+            };
+            if matches!(&error, CallError::Refused(why) if why == STRAYS)
+                && let Some(distributed) = as_distributed(part)
+            {
+                return self.distribute_instead(distributed).await;
+            }
+            match self.after(part, run, &error) {
+                After::Again => {}
+                After::Each => return Box::pin(self.resolve_each(part)).await,
+                After::Recall => {
+                    run.attempt.before += 1;
+                    if part.places.len() > 1 && run.attempt.before == 1 {
+                        return Box::pin(self.resolve_recorded(part, run)).await;
+                    }
+                }
+                After::Answer(answer) => return answer,
+                After::Fail(error) => return self.fail(part, error),
+            }
+            if is_overdue(worker, self.until) {
+                let unserved = || unserved_error(worker, &part.target.partitions());
+                let error = if run.attempt.before > 0 { UNKNOWN.to_vec() } else { unserved() };
+                return self.fail(part, &error);
+            }
+            let newer = cluster.newer(seen);
+            let _ = tokio::time::timeout(pause, newer).await;
+            pause = RETRY_DELAY.min(pause * 2);
+            if let Target::Partitions(partitions) = part.target {
+                let shares = by_primary(partitions, &cluster.map());
+                if shares.len() > 1 {
+                    let shares = shares.into_values();
+                    return Box::pin(self.resolve_shares(part, shares)).await;
+                }
+            }
+        }
+    }
+
+    /// Decides what to do after a part got no answer.
+    fn after(&self, part: &Part, run: Run, error: &CallError) -> After {
+        let may_have_run = run.attempt.before > 0;
+        match error {
+            // A request to all nodes needs no answer from one that no longer serves anything.
+            _ if matches!(part.target, Target::Node(node) if !self.worker.state.cluster.map().serves(node)) => {
+                After::Answer(Vec::new())
+            }
+            CallError::TooLarge(_) => {
+                After::Answer(b"-ERR the request is too large to be passed on to another node\r\n".to_vec())
+            }
+            CallError::Refused(why) if why == NOT_UNDERSTOOD => After::Fail(UNREADABLE),
+            CallError::Refused(why) if why == FORGOTTEN => After::Fail(UNKNOWN),
+            // Its keys may now be served by several nodes.
+            CallError::Refused(_) if part.places.len() > 1 && !may_have_run => After::Each,
+            error if error.is_harmless() => After::Again,
+            _ if part_only_reads(part) && !is_followed_by_change(&self.worker.state, part, self.later) => {
+                After::Again
+            }
+            // A script that is run again would see these changes, too.
+            _ if part_only_reads(part) && !matches!(part.target, Target::Node(_)) => After::Fail(UNKNOWN),
+            _ if part.is_recorded && run.attempt.before < u8::MAX => After::Recall,
+            _ if !matches!(part.target, Target::Node(_)) => After::Fail(UNKNOWN),
+            // A message for the subscribers there. Whoever still is one may have heard it, and nobody waits for their
+            // number: programs that get an error subscribe anew and miss messages meanwhile.
+            _ if self.request.merge == Merge::Sum => After::Answer(Vec::new()),
+            // What all nodes do besides, such as SCRIPT LOAD, may be done twice.
+            _ => After::Again,
+        }
+    }
+
+    /// Sends a part to `node` and waits for the answer. `seen` is the version of the map that names the node.
+    async fn ask_once(&mut self, node: NodeId, part: &Part, run: Run, seen: u64) -> Result<Bytes, CallError> {
+        let sender = link(self.worker, node).await.ok_or(CallError::Full)?;
+        let asked = if large::is_large(part) {
+            let reply = Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?;
+            Asked::new(&sender, reply, run)
+        } else {
+            send(self.worker, &sender, self.request, part, run, false)?
+        };
+        await_reply(self.worker, part, asked, seen, &mut self.client.report).await
+    }
+
+    /// Reads the answer to a request that may block. If its node has stopped waiting, the request goes to the
+    /// node that serves the keys now.
+    async fn finish_blocking(&mut self, part: &Part, answer: &[u8]) -> Vec<u8> {
+        let again = match answer.split_first() {
+            Some((&ANSWERED, reply)) => return reply.to_vec(),
+            Some((&SENT_ON, again)) => read_request(&self.worker.state, again),
+            _ => None,
+        };
+        let Some(again) = again else { return self.fail(part, UNKNOWN) };
+        let part = Part { requests: smallvec![again], places: Vec::new(), ..*part };
+        Box::pin(self.resolve_unmodified(&part, None)).await
+    }
+
+    /// Gets the answer to a part whose partitions are now served by several nodes.
+    async fn resolve_shares(&mut self, part: &Part, shares: impl Iterator<Item = PartitionSet>) -> Vec<u8> {
+        let mut answers = Vec::new();
+        for share in shares {
+            let requests = part.requests.clone();
+            let one = Part { target: Target::Partitions(share), requests, places: Vec::new(), ..*part };
+            answers.push(self.resolve(&one, None).await);
+        }
+        merge(self.request, proto(self.request), answers)
+    }
+
+    /// Gets the answer to a part of several keys by asking for each key separately.
+    async fn resolve_each(&mut self, part: &Part) -> Vec<u8> {
+        let parts = self.split_by_key(part);
+        let mut answers = Vec::with_capacity(parts.len());
+        for one in &parts {
+            answers.push(self.resolve(one, None).await);
+        }
+        if part.form == Form::Memcached {
+            return multiget::merge(&parts, &answers);
+        }
+        if self.request.merge != Merge::Places {
+            return merge(self.request, proto(self.request), answers);
+        }
+        if let Some(error) = take_error(&mut answers) {
+            return error;
+        }
+        // Each answer is an array of one element, in the order of this part's keys.
+        let mut all = format!("*{}\r\n", answers.len()).into_bytes();
+        for answer in &answers {
+            all.extend_from_slice(answer.strip_prefix(b"*1\r\n").unwrap_or(answer));
+        }
+        all
+    }
+
+    /// Gets the answer to a part that may have run by asking each partition what its record says.
+    async fn resolve_recorded(&mut self, part: &Part, run: Run) -> Vec<u8> {
+        let mut answers = Vec::new();
+        for one in group_by_partition(self.split_by_key(part)) {
+            answers.push(self.resolve_run(&one, run, None).await);
+        }
+        merge(self.request, proto(self.request), answers)
+    }
+
+    /// Continues a SCAN on further nodes after this `answer` of the first.
+    async fn scan_on(&mut self, mut answer: Vec<u8>) -> Vec<u8> {
+        let (first, mut scanned) = (&self.request.parts[0], Scanned::default());
+        while scanned.add(&answer) {
+            let Some((partition, next)) = scanned.next(first.requests[0].as_args()) else {
+                return scanned.reply(self.request.proto);
+            };
+            let (target, requests) = (Target::Partition(partition), smallvec![next]);
+            answer = self.resolve(&Part { target, requests, places: Vec::new(), ..*first }, None).await;
+        }
+        answer
+    }
+
+    /// Runs a part as a distributed transaction, which counts itself.
+    async fn distribute_instead(&mut self, distributed: Distributed) -> Vec<u8> {
+        let shown = distributed.requests.len();
+        let answer = Box::pin(self.distribute(Distributed { shown, ..distributed })).await;
+        self.client.report.is_counted = true;
+        answer
+    }
+
+    /// Splits a part of several keys into one part per key.
+    fn split_by_key(&self, part: &Part) -> Vec<Part> {
+        split_by_key(self.worker.state.keyspace.sharding(), self.request.db, part)
+    }
+
+    /// Formats an error in the client's protocol; memcached's binary protocol has none for this case.
+    fn fail(&mut self, part: &Part, error: &[u8]) -> Vec<u8> {
+        if part.form != Form::Memcached {
+            return error.to_vec();
+        }
+        let is_binary =
+            part.requests[0].as_args()[0].first() == Some(&shoal_protocol::memcache::binary::MAGIC);
+        if is_binary {
+            // Clients may tell replies by their order alone, so none may follow the one that is missing.
+            self.client.ending = Ending::Now;
+            return Vec::new();
+        }
+        [MEMCACHED_ERROR, &error[1..]].concat()
+    }
+}
+
+/// Whether a request is a FLUSHALL or a FLUSHDB.
+fn is_flush(request: &Forwarded) -> bool {
+    let name =
+        || table::find(request.parts.first()?.requests.first()?.as_args()).ok().map(|row| row.command.name);
+    request.merge == Merge::Same && matches!(name(), Some("flushall" | "flushdb"))
+}
+
+/// The node that serves the part under the current map.
+fn serving_node(worker: &Worker, part: &Part) -> Option<NodeId> {
+    node_of(&worker.state.cluster.map(), part)
+}
+
+/// Whether the client has already sent changes to the same keys after this part. If the part's answer is lost, these may
+/// have run, and a read that is sent again would return what was written after it.
+fn is_followed_by_change(state: &State, part: &Part, later: &[Forwarded]) -> bool {
+    let (mut read, mut footprints) = (Footprints::default(), Vec::new());
+    footprint::of_part(state, part, &mut footprints);
+    read.add(&footprints);
+    // Every read of a pipeline comes here, so most changes are dismissed without a look at their keys.
+    let is_apart = |change: &Part| {
+        // Footprints have the partitions of slots.
+        let is_in_one =
+            change.is_recorded && change.places.len() <= 1 && state.keyspace.sharding().is_default();
+        is_in_one && matches!(change.target, Target::Partition(partition) if !read.reach(partition))
+    };
+    let parts = later.iter().flat_map(|request| &request.parts);
+    parts.filter(|part| !is_apart(part) && !part_only_reads(part)).any(|change| {
+        footprints.clear();
+        footprint::of_part(state, change, &mut footprints);
+        read.meet(&footprints)
+    })
+}
+
+/// Parses a request in the format used on links.
+fn read_request(state: &State, bytes: &[u8]) -> Option<OwnedArgs> {
+    let mut parser = RequestParser::new();
+    parser.parse(bytes, &limits(state)).ok()??;
+    Some(OwnedArgs::from(parser.args(bytes)))
+}
+
+/// A part as a distributed transaction, if it is a whole request on keys.
+fn as_distributed(part: &Part) -> Option<Distributed> {
+    if part.form == Form::Memcached || !part.places.is_empty() || !matches!(part.target, Target::Partition(_))
+    {
+        return None;
+    }
+    let queue: Option<Vec<_>> =
+        part.requests.iter().map(|args| Some((table::find(args.as_args()).ok()?, args.clone()))).collect();
+    let queue = queue?;
+    Some(match &*queue {
+        [(row, args)] if part.form != Form::Transaction => Distributed::single(row, args.as_args()),
+        queue => Distributed::transaction(queue, Watching::default()),
+    })
+}
+
+/// Whether the node that a part is for no longer serves all keys of its `request`, which is in database `db`.
+fn has_scattered(worker: &Worker, db: usize, part: &Part, request: &Distributed) -> bool {
+    let (keyspace, map) = (&worker.state.keyspace, worker.state.cluster.map());
+    let on_keys = request.requests.iter().filter(|(row, _)| !table::is_whole(row.command));
+    let mut all = on_keys
+        .map(|(row, args)| reach(keyspace.sharding(), db, keyspace.databases(), row.command, args.as_args()));
+    all.any(|partitions| partitions.iter().any(|partition| map.primary(partition) != node_of(&map, part)))
+}
+
+/// Whether these parts are for several nodes.
+fn spans_nodes(worker: &Worker, parts: &[Part]) -> bool {
+    let map = worker.state.cluster.map();
+    parts.iter().any(|one| node_of(&map, one) != node_of(&map, &parts[0]))
+}
+
+/// Splits a part of several keys of database `db` into one part per key.
+fn split_by_key(sharding: Sharding, db: usize, part: &Part) -> Vec<Part> {
+    let partition_of = |key: &[u8]| sharding.partition_of(db, key);
+    if part.form == Form::Memcached {
+        return multiget::split_by_key(part, partition_of);
+    }
+    let args = part.requests[0].as_args();
+    let stride = (args.len() - 1) / part.places.len();
+    let of_key = |(at, place): (usize, &usize)| {
+        let first = 1 + at * stride;
+        let mut own = OwnedArgs::from(args.first(1));
+        args.from(first).first(stride).iter().for_each(|arg| own.push(arg));
+        let target = Target::Partition(partition_of(&args[first]));
+        Part { target, requests: smallvec![own], places: vec![*place], ..*part }
+    };
+    part.places.iter().enumerate().map(of_key).collect()
+}
+
+/// Joins parts of one key each into one part per partition.
+fn group_by_partition(by_key: Vec<Part>) -> Vec<Part> {
+    let mut parts: Vec<Part> = Vec::new();
+    for one in by_key {
+        match parts.iter_mut().find(|other| other.target == one.target) {
+            Some(other) => {
+                one.requests[0].as_args().from(1).iter().for_each(|arg| other.requests[0].push(arg));
+                other.places.extend(one.places);
+            }
+            None => parts.push(one),
+        }
+    }
+    parts
+}
+
+/// Waits for the answer of the node that was asked, but not if another node replaces it first: then no answer
+/// will come.
+async fn await_reply(
+    worker: &Worker,
+    part: &Part,
+    Asked { node: asked, mut reply, has_report, .. }: Asked,
+    mut seen: u64,
+    report: &mut Report,
+) -> Result<Bytes, CallError> {
+    let cluster = &worker.state.cluster;
+    loop {
+        tokio::select! {
+            biased;
+            answer = &mut reply => return answer.map(|answer| without_report(answer, has_report, report)),
+            () = cluster.newer(seen) => {}
+        }
+        seen = cluster.version();
+        let map = cluster.map();
+        // A planned handover answers everything it was asked; a node that fell silent does not.
+        let still_leads = |partition| map.primary(partition) == Some(asked);
+        if !map.serves(asked) && !matches!(part.target, Target::Partition(p) if still_leads(p)) {
+            return Err(CallError::Unknown(Arc::new(LinkError::Silent)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::state::keyspace::partition::partition_of;
+    use shoal_protocol::resp::Output;
+    use shoal_protocol::resp::Proto;
+
+    /// A client sent `LINDEX key -1` and `RPUSH key x` together. The node that served the key died after it had run
+    /// both, and the LINDEX, sent again to the next node, returned the x.
+    #[test]
+    fn reads_are_not_sent_again_after_a_later_change() {
+        let state = State::new(Config::default(), 1, Default::default());
+        let part = |line: &str| {
+            let args: OwnedArgs = line.split(' ').collect();
+            let (args, row) = (args.as_args(), table::find(args.as_args()).expect("a command"));
+            let part = Part::new(Target::Partition(partition_of(&args[1])), row.command, args);
+            Part { is_recorded: !part.is_repeatable, ..part }
+        };
+        let forwarded = |part| Forwarded {
+            mark: Output::new(Proto::Resp2).mark(),
+            db: 0,
+            proto: Proto::Resp2,
+            parts: smallvec![part],
+            merge: Merge::Only,
+            is_silent: false,
+            is_counted: true,
+            wave: 0,
+            untried: None,
+            distributed: None,
+            caller: Default::default(),
+        };
+        let follows = |read: &str, later: &[&str]| {
+            let later: Vec<Forwarded> = later.iter().map(|line| forwarded(part(line))).collect();
+            is_followed_by_change(&state, &part(read), &later)
+        };
+        assert!(!follows("lindex {a}1 -1", &["llen {a}1", "rpush {a}2 x", "rpush b x"]));
+        assert!(follows("lindex {a}1 -1", &["llen {a}1", "rpush {a}1 x"]));
+        assert!(follows("sinter a b", &["sadd b x"]));
+    }
+
+    /// The node that served the key once refused requests longer than 512 MB, whatever the limit for clients
+    /// was.
+    #[test]
+    fn requests_up_to_the_client_limit_are_forwarded() {
+        let mut request = Vec::new();
+        OwnedArgs::from_iter([&vec![b'x'; 3 << 19][..]]).as_args().write_request(&mut request);
+        for (longest, is_read) in [("1mb", false), ("2mb", true)] {
+            let mut config = Config::default();
+            config.set("proto-max-bulk-len", longest).expect("a directive");
+            let state = State::new(config, 1, Default::default());
+            assert_eq!(read_request(&state, &request).is_some(), is_read, "{longest}");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Keeps the answers of other nodes within the memory that a request may take. Each node limits its own answer, but
+//! many answers add up.
+
+use crate::engine::client::{Client, Ending};
+use crate::engine::command::Merge;
+use crate::engine::error::REPLY_TOO_LARGE;
+use crate::engine::route::{Form, Forwarded};
+use crate::memory;
+use crate::worker::codec::MEMCACHED_ERROR;
+use bytes::Bytes;
+
+/// Answers up to this length are always kept: they may tell the outcome of a change.
+const MAX_SHORT_BYTES: usize = 4096;
+
+/// The reply in place of one that is too large.
+pub(super) fn too_large(request: &Forwarded) -> Vec<u8> {
+    let start = if is_memcached(request) { MEMCACHED_ERROR } else { b"-" };
+    [start, REPLY_TOO_LARGE.text(), b"\r\n"].concat()
+}
+
+fn is_memcached(request: &Forwarded) -> bool {
+    request.parts.first().is_some_and(|part| part.form == Form::Memcached)
+}
+
+/// Returns `answer` and adds it to the bytes `held` for the batch, or an error if these would be too many.
+#[inline]
+pub(super) fn keep(client: &mut Client, request: &Forwarded, answer: Bytes, held: &mut usize) -> Bytes {
+    if answer.len() <= MAX_SHORT_BYTES || memory::may_copy(*held + answer.len()) {
+        *held += answer.len();
+        return answer;
+    }
+    // An error has no place among the items of one reply, or in the binary protocol.
+    if is_memcached(request) && request.merge != Merge::Items {
+        client.ending = Ending::Now;
+    }
+    too_large(request).into()
+}

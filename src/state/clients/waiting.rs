@@ -1,0 +1,121 @@
+//! Requests that wait for a key: BLPOP and similar commands.
+//!
+//! A [`Waiter`] is in the queue of each key it waits for, first come, first served. It joins and leaves these
+//! queues under the locks of the keys' partitions. A command that changes such a key serves its queue: it
+//! runs the waiter's request on its behalf and sends the reply to the waiter's inbox.
+//!
+//! Invariant: a waiter is answered exactly once, by the thread that moves its state away from `WAITING` for
+//! good.
+
+use super::{ClientShared, Mail};
+use crate::state::acl::User;
+use shoal_protocol::resp::{OwnedArgs, Proto};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+
+const WAITING: u8 = 0;
+const SERVING: u8 = 1;
+const DONE: u8 = 2;
+
+/// A request that waits for keys.
+pub struct Waiter {
+    /// The connection.
+    pub client: Arc<ClientShared>,
+    /// The connection's user.
+    pub user: Arc<User>,
+    /// Its database.
+    pub db: usize,
+    /// Its protocol version.
+    pub proto: Proto,
+    /// The number of its command.
+    pub row: usize,
+    /// The request, which runs again when a key changes.
+    pub request: OwnedArgs,
+    /// The keys it waits for.
+    pub keys: Vec<Box<[u8]>>,
+    /// The number under which its answer is recorded; 0 if it is not. See [`completions`](crate::state::replication::completions).
+    pub number: u64,
+    state: AtomicU8,
+    pushes_before: AtomicUsize,
+}
+
+impl Waiter {
+    /// A request that starts to wait.
+    pub fn new(
+        client: &Arc<ClientShared>,
+        user: &Arc<User>,
+        db: usize,
+        proto: Proto,
+        row: usize,
+        request: OwnedArgs,
+        keys: Vec<Box<[u8]>>,
+    ) -> Waiter {
+        Waiter {
+            client: Arc::clone(client),
+            user: Arc::clone(user),
+            db,
+            proto,
+            row,
+            request,
+            keys,
+            number: 0,
+            state: AtomicU8::new(WAITING),
+            pushes_before: AtomicUsize::new(0),
+        }
+    }
+
+    /// Claims the waiter for an attempt to serve it; returns false if it no longer waits or another thread is
+    /// serving it.
+    pub fn begin(&self) -> bool {
+        let begun = self.change(WAITING, SERVING);
+        if begun {
+            self.pushes_before.store(self.client.pushes_sent(), Ordering::Relaxed);
+        }
+        begun
+    }
+
+    /// The number of pushes its connection had been sent when the last attempt began: these precede the
+    /// reply, later ones follow it.
+    pub fn pushes_before(&self) -> usize {
+        self.pushes_before.load(Ordering::Relaxed)
+    }
+
+    /// Ends an attempt that found nothing: the request keeps waiting.
+    pub fn wait_on(&self) {
+        self.state.store(WAITING, Ordering::Release);
+    }
+
+    /// Ends an attempt that answered the request.
+    pub fn served(&self) {
+        self.state.store(DONE, Ordering::Release);
+    }
+
+    /// Ends the wait from outside (timeout, closed connection, CLIENT UNBLOCK). Returns false if the request
+    /// has been served or is just being served: then check again.
+    pub fn cancel(&self) -> bool {
+        self.change(WAITING, DONE)
+    }
+
+    /// Makes its client repeat the request, wherever its keys are served now. Does nothing if it no longer
+    /// waits, or is just being served: the thread that serves it will notice that the keys are not served
+    /// here.
+    pub fn send_on(&self) {
+        if self.cancel() {
+            self.client.send(Mail::AskAgain);
+        }
+    }
+
+    /// Whether its reply is or may be on the way: the request is being served, or has been.
+    pub fn is_begun(&self) -> bool {
+        self.state.load(Ordering::Acquire) != WAITING
+    }
+
+    /// Whether the request no longer waits.
+    pub fn is_over(&self) -> bool {
+        self.state.load(Ordering::Acquire) == DONE
+    }
+
+    fn change(&self, from: u8, to: u8) -> bool {
+        self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+}

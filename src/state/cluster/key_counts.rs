@@ -1,0 +1,94 @@
+//! How many keys each partition has, as its primary last told: INFO reports all keys of a cluster without asking
+//! another node.
+//!
+//! Counts are kept by partition, so that one which moves is counted exactly once.
+
+use crate::state::keyspace::partition::Partition;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The keys of one database in one partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct DbCount {
+    /// The database.
+    pub db: usize,
+    /// The number of keys.
+    pub keys: usize,
+    /// The number of keys with an expiry.
+    pub volatile: usize,
+    /// The number of hashes with expiring fields.
+    pub fielded: usize,
+    /// When one of the keys with an expiry expires, as Unix time in ms.
+    pub sample_ms: Option<i64>,
+}
+
+/// The keys of one partition.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct PartitionCount {
+    /// The epoch of the primary that has counted them.
+    pub epoch: u64,
+    /// The databases that have keys.
+    pub dbs: Vec<DbCount>,
+}
+
+impl PartitionCount {
+    /// Counts the keys of `partition`. The result is the same as long as they are.
+    pub(crate) fn of(partition: &mut Partition) -> PartitionCount {
+        let epoch = partition.replication.as_ref().map_or(0, |own| own.epoch);
+        let counts =
+            partition.dbs.iter().enumerate().filter(|(_, keys)| !keys.is_empty()).map(|(db, keys)| DbCount {
+                db,
+                keys: keys.len(),
+                volatile: keys.volatile_len(),
+                fielded: keys.fielded_len(),
+                sample_ms: None,
+            });
+        let mut dbs: Vec<DbCount> = counts.collect();
+        for count in dbs.iter_mut().filter(|count| count.volatile > 0) {
+            let sample = partition.dbs[count.db].random_volatile(&mut fastrand::Rng::with_seed(0));
+            count.sample_ms = sample.and_then(|entry| entry.expires_at());
+        }
+        PartitionCount { epoch, dbs }
+    }
+}
+
+/// Counts by partition.
+pub(crate) type Counts = BTreeMap<u8, PartitionCount>;
+
+/// The latest known counts.
+#[derive(Default)]
+pub(crate) struct KeyCounts(Mutex<Counts>);
+
+impl KeyCounts {
+    /// Takes over `counts`, except those of a primary that has been replaced.
+    pub(crate) fn learn(&self, counts: Counts) {
+        let mut known = self.0.lock();
+        for (partition, count) in counts {
+            if known.get(&partition).is_none_or(|known| known.epoch <= count.epoch) {
+                known.insert(partition, count);
+            }
+        }
+    }
+
+    /// All counts.
+    pub(crate) fn all(&self) -> Counts {
+        self.0.lock().clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_late_count_of_a_former_primary_is_ignored() {
+        let count = |epoch, keys| {
+            let dbs = vec![DbCount { db: 0, keys, volatile: 0, fielded: 0, sample_ms: None }];
+            Counts::from([(7, PartitionCount { epoch, dbs })])
+        };
+        let known = KeyCounts::default();
+        [count(2, 10), count(2, 11), count(1, 5)].into_iter().for_each(|counts| known.learn(counts));
+        assert_eq!(known.all(), count(2, 11));
+    }
+}

@@ -1,0 +1,105 @@
+//! Keyspace events: what happens to keys is published on the channels that `notify-keyspace-events` enables.
+
+use crate::config::{id, notify};
+use crate::state::{State, pubsub, transaction};
+
+impl State {
+    /// Publishes a keyspace event, if its `class` (of `config::notify`) is enabled.
+    #[inline]
+    pub fn notify(&self, class: i64, event: &str, db: usize, key: &[u8]) {
+        if self.config.int(id::NOTIFY_KEYSPACE_EVENTS) & class != 0 {
+            self.publish_event(class, event, db, key);
+        }
+    }
+
+    #[cold]
+    fn publish_event(&self, class: i64, event: &str, db: usize, key: &[u8]) {
+        let elsewhere = self.remote_subscribers.want_events();
+        if record(class, event, db, key) || self.pubsub.is_empty() && !elsewhere || SILENT.get() {
+            return;
+        }
+        let publish = |channel: &[u8], text: &[u8]| {
+            self.pubsub.publish(pubsub::Kind::Channel, channel, text);
+            if elsewhere {
+                self.remote_subscribers.tell_event(channel, text);
+            }
+        };
+        let wanted = self.config.int(id::NOTIFY_KEYSPACE_EVENTS);
+        if wanted & notify::KEYSPACE != 0 {
+            publish(&[format!("__keyspace@{db}__:").as_bytes(), key].concat(), event.as_bytes());
+        }
+        if wanted & notify::KEYEVENT != 0 {
+            publish(format!("__keyevent@{db}__:{event}").as_bytes(), key);
+        }
+    }
+}
+
+thread_local! {
+    /// Whether this thread applies changes that another node has already published.
+    static SILENT: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    /// The recorded events, while events are recorded instead of published.
+    static RECORD: std::cell::RefCell<Option<Vec<transaction::Event>>> = const { std::cell::RefCell::new(None) };
+}
+
+/// Records an event if recording is on; returns whether it is.
+fn record(class: i64, event: &str, db: usize, key: &[u8]) -> bool {
+    RECORD.with_borrow_mut(|record| {
+        let Some(events) = record else { return false };
+        events.push(transaction::Event { class, name: event.to_string(), db, key: key.to_vec() });
+        true
+    })
+}
+
+/// Whether this thread applies changes that another node has already published.
+#[inline]
+pub(crate) fn is_silent() -> bool {
+    SILENT.get()
+}
+
+/// Whether events are recorded.
+#[inline]
+pub(crate) fn is_recording() -> bool {
+    RECORD.with_borrow(Option::is_some)
+}
+
+/// Runs `work`, and records its keyspace events instead of publishing them.
+pub fn recording<R>(work: impl FnOnce() -> R) -> (R, Vec<transaction::Event>) {
+    // The thread goes on after a panic, and must then publish again.
+    struct Recording;
+    impl Drop for Recording {
+        fn drop(&mut self) {
+            RECORD.take();
+        }
+    }
+    RECORD.set(Some(Vec::new()));
+    let _recording = Recording;
+    let result = work();
+    (result, RECORD.take().unwrap_or_default())
+}
+
+/// Runs `work` without publishing keyspace events.
+pub fn silently<R>(work: impl FnOnce() -> R) -> R {
+    // As above.
+    struct Silence(bool);
+    impl Drop for Silence {
+        fn drop(&mut self) {
+            SILENT.set(self.0);
+        }
+    }
+    let _silence = Silence(SILENT.replace(true));
+    work()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::panic::catch_unwind;
+
+    /// After a panic in a task, its worker once published no more events.
+    #[test]
+    fn events_are_published_again_after_a_panic() {
+        catch_unwind(|| recording(|| panic!("in a command"))).expect_err("it panics");
+        catch_unwind(|| silently(|| panic!("in a command"))).expect_err("it panics");
+        assert!(!is_recording() && !SILENT.get());
+    }
+}

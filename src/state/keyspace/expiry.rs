@@ -1,0 +1,157 @@
+//! What happens when a key expires, whether a command or housekeeping notices it.
+//!
+//! The key is removed, its watchers are notified, the `expired` event is published, and it is counted.
+//! Expired fields of a hash are handled the same way, with the event `hexpired`, and `del` if none is left.
+
+use super::lazyfree::Garbage;
+use super::partition::{DbKey, Partition};
+use crate::config::{id, notify};
+use crate::state::State;
+use crate::state::pubsub::tracking::NOBODY;
+use crate::state::stats::WorkerStats;
+use crate::store::db::Gone;
+use crate::store::entry::Entry;
+use crate::store::table::Keyed;
+
+/// Removes expired keys and fields.
+pub struct Expiry<'a> {
+    state: &'a State,
+    stats: &'a WorkerStats,
+    now_ms: i64,
+    /// What is left of the removed values. Drop it after leaving the partitions.
+    pub dead: Vec<Garbage>,
+    /// Removed keys that clients wait for: readers of a group must hear that their stream is gone.
+    pub ready: Vec<DbKey>,
+}
+
+impl<'a> Expiry<'a> {
+    /// Prepares to remove what has expired at the Unix time `now_ms`, and to count it in `stats`.
+    pub fn new(state: &'a State, stats: &'a WorkerStats, now_ms: i64) -> Expiry<'a> {
+        Expiry { state, stats, now_ms, dead: Vec::new(), ready: Vec::new() }
+    }
+
+    /// Removes the expired `key` of database `db`; `h` is its hash.
+    #[cold]
+    pub fn remove_key(&mut self, partition: &mut Partition, db: usize, h: u32, key: &[u8]) {
+        if let Some(entry) = partition.dbs[db].remove(h, key) {
+            self.note_removed(partition, db, entry);
+        }
+    }
+
+    fn note_removed(&mut self, partition: &mut Partition, db: usize, entry: Entry) {
+        partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.note_expired(db, entry.key()));
+        self.state.key_changed(partition, db, entry.key(), NOBODY);
+        if partition.is_awaited(db, entry.key()) {
+            self.ready.push((db, entry.key().into()));
+        }
+        self.note_expired(db, entry);
+    }
+
+    /// Removes the expired fields of the hash at `key` in database `db`; `h` is the key's hash.
+    #[cold]
+    pub fn remove_fields(&mut self, partition: &mut Partition, db: usize, h: u32, key: &[u8]) {
+        if let Some(gone) = partition.dbs[db].expire_fields(h, key, self.now_ms, usize::MAX) {
+            self.note_gone(partition, db, gone);
+        }
+    }
+
+    /// Removes expired keys and fields of the partition with this `number`, with about `looks` checks in each
+    /// database; returns whether there is more to do.
+    ///
+    /// On a replica, nothing expires unless its primary says so; only records of entries that are already
+    /// gone are removed.
+    pub fn remove_due(&mut self, number: u8, partition: &mut Partition, looks: usize) -> bool {
+        if !partition.is_led() {
+            let awaiting = partition.dbs.awaiting_expiry().into_iter();
+            return awaiting.fold(false, |more, db| partition.dbs[db].prune(self.now_ms) | more);
+        }
+        if partition.is_reserved() {
+            return false;
+        }
+        let mut more = false;
+        for db in partition.dbs.awaiting_expiry() {
+            more |= self.remove_due_in(partition, db, looks);
+        }
+        partition.tell_copies(number);
+        more
+    }
+
+    /// Removes expired keys and fields of database `db`; returns whether there is more to do.
+    fn remove_due_in(&mut self, partition: &mut Partition, db: usize, looks: usize) -> bool {
+        let mut all = Vec::new();
+        let more = partition.dbs[db].expire_due(self.now_ms, looks, |gone| all.push(gone));
+        for gone in all {
+            if let Gone::Entry(_) = gone {
+                self.stats.expired_unasked.add(1);
+            }
+            self.note_gone(partition, db, gone);
+        }
+        more
+    }
+
+    /// Publishes and counts what a table has removed, and tells replicas.
+    fn note_gone(&mut self, partition: &mut Partition, db: usize, gone: Gone) {
+        let state = self.state;
+        match gone {
+            Gone::Entry(entry) => self.note_removed(partition, db, entry),
+            Gone::Fields { key, count, emptied } => {
+                partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.note_expired(db, &key));
+                // Otherwise the whole hash, however large, would be sent to replicas because of one field.
+                partition.note_expired_fields(db, &key, self.now_ms, count, |partition| {
+                    state.key_changed(partition, db, &key, NOBODY);
+                });
+                self.stats.expired_fields.add(count as u64);
+                state.notify(notify::HASH, "hexpired", db, &key);
+                if let Some(entry) = emptied {
+                    state.notify(notify::GENERIC, "del", db, &key);
+                    self.dispose(entry);
+                }
+            }
+        }
+    }
+
+    /// Publishes and counts an expired key.
+    fn note_expired(&mut self, db: usize, entry: Entry) {
+        self.stats.expired.add(1);
+        self.state.notify(notify::EXPIRED, "expired", db, entry.key());
+        self.dispose(entry);
+    }
+
+    fn dispose(&mut self, entry: Entry) {
+        let in_thread = self.state.config.flag(id::LAZYFREE_LAZY_EXPIRE);
+        self.dead.extend(self.state.lazyfree.dispose_entry(entry, in_thread));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::state::replication::{Replication, Role};
+    use crate::store::entry::{Extras, Payload};
+    use crate::store::hasher::hash;
+
+    /// Expiry records of keys that the primary had removed stayed on its replicas: 4 bytes for each key that
+    /// ever had a time to live.
+    #[test]
+    fn a_copy_keeps_what_is_due_and_no_records_of_what_is_gone() {
+        let state = State::new(Config::default(), 1, Default::default());
+        let mut partition = Partition::new(1);
+        partition.replication = Some(Box::new(Replication::new(Role::Replica, 1)));
+        for n in 0..10_000 {
+            let key = n.to_string().into_bytes();
+            let extras = Extras { expires_at: Some(1000), ..Extras::default() };
+            partition.dbs[0].put(hash(&key), &key, Payload::text(b"value"), extras, |_| 0, 0);
+            if n >= 10 {
+                partition.dbs[0].remove(hash(&key), &key);
+            }
+        }
+        let remove_due = |partition: &mut Partition, now_ms| {
+            while Expiry::new(&state, state.stats.worker(0), now_ms).remove_due(0, partition, 256) {}
+            (partition.dbs[0].len(), partition.dbs[0].expiry_records())
+        };
+        assert_eq!(remove_due(&mut partition, 5000), (10, 10));
+        partition.replication = None;
+        assert_eq!(remove_due(&mut partition, 6000), (0, 0));
+    }
+}

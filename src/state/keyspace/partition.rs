@@ -1,0 +1,522 @@
+//! One partition: 64 of the 16384 slots, with everything stored for their keys, behind one lock.
+//!
+//! Invariant: a key lies in the partition of its slot, unless its database is unsharded (`sharding.rs`).
+
+use super::lazyfree::{Garbage, Lazyfree};
+use crate::cluster::metadata::NodeId;
+use crate::state::clients::waiting::Waiter;
+use crate::state::pubsub::tracking::Reader;
+use crate::state::replication::effect;
+use crate::state::replication::{Head, Record, Replication, ReplicationStream, Role};
+use crate::state::transaction::Ledger;
+use crate::store::db::Db;
+use hashbrown::{HashMap, HashSet};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+mod dbs;
+mod fallback;
+mod sharding;
+mod slots;
+mod uncommitted;
+
+pub use crate::cluster::metadata::PARTITIONS;
+pub use dbs::Dbs;
+pub(crate) use sharding::Sharding;
+pub use slots::{PartitionSet, SLOTS, SLOTS_PER_PARTITION, partition_of, slot, slot_of};
+pub(crate) use uncommitted::Uncommitted;
+
+/// A key of one of the databases.
+pub type DbKey = (usize, Box<[u8]>);
+
+/// The data of one partition.
+pub struct Partition {
+    /// Its share of each database.
+    pub dbs: Dbs,
+    /// Flags of connections that WATCH a key, raised when it changes; by database and key.
+    watched: HashMap<DbKey, Vec<Arc<AtomicBool>>>,
+    /// Requests that wait for a key, in order of arrival.
+    waiting: HashMap<DbKey, VecDeque<Arc<Waiter>>>,
+    /// The clients that cache a key, whatever its database.
+    tracked: HashMap<Box<[u8]>, HashSet<Reader>>,
+    /// Its replication state, if the node belongs to a cluster.
+    pub replication: Option<Box<Replication>>,
+    /// Its part in distributed transactions, if any.
+    ledger: Option<Box<Ledger>>,
+    /// The changes that a transaction or script may yet undo, while one runs.
+    pub(crate) uncommitted: Option<Box<Uncommitted>>,
+    /// The copy that was here before the one that is being received.
+    fallback: Option<Box<fallback::Fallback>>,
+    /// Whether a paused script is still using it.
+    pub is_paused: bool,
+}
+
+impl Partition {
+    pub(crate) fn new(databases: usize) -> Partition {
+        Partition {
+            dbs: Dbs::new(databases),
+            watched: HashMap::new(),
+            waiting: HashMap::new(),
+            tracked: HashMap::new(),
+            replication: None,
+            ledger: None,
+            uncommitted: None,
+            fallback: None,
+            is_paused: false,
+        }
+    }
+
+    /// Whether a distributed transaction has reserved it, so that all other requests wait.
+    #[inline]
+    pub fn is_reserved(&self) -> bool {
+        self.ledger.as_ref().is_some_and(|ledger| ledger.is_reserved())
+    }
+
+    /// Its part in distributed transactions, if any.
+    pub fn ledger(&self) -> Option<&Ledger> {
+        self.ledger.as_deref()
+    }
+
+    /// Runs `work` on its part in distributed transactions. If that ends a transaction whose changes were not kept
+    /// before, they are undone.
+    pub fn with_ledger<R>(&mut self, work: impl FnOnce(&mut Ledger) -> R) -> R {
+        let mut ledger = self.ledger.take().unwrap_or_default();
+        let result = work(&mut ledger);
+        let owner = self.uncommitted.as_ref().and_then(|uncommitted| uncommitted.owner);
+        let is_over = owner.is_some() && owner != ledger.holder().map(|holder| holder.id);
+        self.ledger = Some(ledger).filter(|ledger| !ledger.is_empty());
+        if is_over {
+            self.roll_back();
+        }
+        result
+    }
+
+    /// Raises `flag` when `key` changes, until [`Partition::unwatch`].
+    pub fn watch(&mut self, db: usize, key: &[u8], flag: &Arc<AtomicBool>) {
+        let flags = self.watched.entry((db, key.into())).or_default();
+        if !flags.iter().any(|other| Arc::ptr_eq(other, flag)) {
+            flags.push(Arc::clone(flag));
+        }
+    }
+
+    /// Ends a watch.
+    pub fn unwatch(&mut self, db: usize, key: &[u8], flag: &Arc<AtomicBool>) {
+        let id = (db, key.into());
+        if let Some(flags) = self.watched.get_mut(&id) {
+            flags.retain(|other| !Arc::ptr_eq(other, flag));
+            if flags.is_empty() {
+                self.watched.remove(&id);
+            }
+        }
+    }
+
+    /// Tells the watchers of `key` that it changed.
+    #[inline(always)]
+    pub fn touch(&self, db: usize, key: &[u8]) {
+        if !self.watched.is_empty() {
+            self.touch_watched(db, key);
+        }
+    }
+
+    #[cold]
+    fn touch_watched(&self, db: usize, key: &[u8]) {
+        if let Some(flags) = self.watched.get(&(db, key.into())) {
+            flags.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
+        }
+    }
+
+    /// Records the change of `key` for the replicas.
+    #[inline(always)]
+    pub fn note_change(&mut self, db: usize, key: &[u8]) {
+        if let Some(replication) = &mut self.replication {
+            replication.note(db, key);
+        }
+    }
+
+    /// Runs `change`, which removes `count` fields of `key` that expired by `now_ms`, and tells the replicas
+    /// that instead of the key's new state.
+    pub fn note_expired_fields(
+        &mut self,
+        db: usize,
+        key: &[u8],
+        now_ms: i64,
+        count: usize,
+        change: impl FnOnce(&mut Partition),
+    ) {
+        let noted = self.replication.as_ref().map(|own| own.noted());
+        change(self);
+        let is_lacking =
+            self.replication.as_ref().is_some_and(|own| own.lacks(db, key)) && !self.put_off(db, key);
+        if let Some(own) = &mut self.replication
+            && own.is_copied()
+            && !is_lacking
+            && own.noted() == noted.unwrap_or(0) + 1
+        {
+            own.retract();
+            effect::write_expire_fields(own.effects(), db, key, now_ms, count);
+        }
+    }
+
+    /// Writes the current state of all changed keys to the replicas' effects.
+    pub fn note_states(&mut self) {
+        let Some(mut replication) = self.replication.take() else { return };
+        for (db, key) in replication.take_changed() {
+            replication.note_told(db, &key);
+            match self.dbs[db].find(crate::store::hasher::hash(&key), &key) {
+                Some(entry) => replication.write_put(db, entry),
+                None => effect::write_remove(replication.effects(), db, &key),
+            }
+        }
+        self.replication = Some(replication);
+    }
+
+    /// Records these keys as changed, then does the same as [`Partition::note_states`].
+    pub fn note_states_of(&mut self, keys: &[(usize, Vec<u8>)]) {
+        if let Some(own) = &mut self.replication {
+            keys.iter().for_each(|(db, key)| own.note(*db, key));
+        }
+        self.note_states();
+    }
+
+    /// Whether a replica is in a full sync, and may lack keys that a command needs.
+    pub fn is_syncing(&self) -> bool {
+        self.replication.as_ref().is_some_and(|own| own.is_syncing())
+    }
+
+    /// Sends replicas the changes that no client waits for, such as expiry. `number` is the partition's own.
+    pub fn tell_copies(&mut self, number: u8) {
+        if self.replication.as_ref().is_some_and(|replication| replication.has_changed()) {
+            self.note_states();
+        }
+        if let Some(replication) = &mut self.replication {
+            replication.commit(number);
+        }
+    }
+
+    /// Writes an effect for the replicas, if there are any.
+    fn effect(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        if let Some(replication) = self.replication.as_mut().filter(|replication| replication.is_copied()) {
+            write(replication.effects());
+        }
+    }
+
+    /// Whether this node is the partition's primary.
+    #[inline]
+    pub fn is_led(&self) -> bool {
+        self.replication.as_ref().is_none_or(|replication| replication.role == Role::Primary)
+    }
+
+    /// Whether this node learned of the current primary from a map later than version `known`. A request
+    /// routed by version `known` was meant for an earlier primary, even if that was this node.
+    pub fn is_newer_than(&self, known: u64) -> bool {
+        self.replication.as_ref().is_some_and(|replication| replication.since > known)
+    }
+
+    /// Discards all contents without telling watchers or replicas: the partition is about to be synced again,
+    /// or belongs to another node. `lazyfree` does the work, which may take seconds.
+    pub fn empty(&mut self, lazyfree: &Lazyfree) {
+        self.roll_back();
+        self.ledger = None;
+        let tables: Vec<Db> = self.dbs.iter_mut().filter(|db| !db.is_empty()).map(std::mem::take).collect();
+        if !tables.is_empty() {
+            lazyfree.add(Garbage::Tables(tables));
+        }
+    }
+
+    /// Starts a full sync to the node of `stream`: see [`Replication::attach_empty`]. `number` is the
+    /// partition's own.
+    pub fn begin_full_sync(&mut self, number: u8, stream: Arc<ReplicationStream>, begun: u64, version: u64) {
+        if self.is_dirty() {
+            self.roll_back();
+        }
+        let mut effects = Vec::new();
+        if let Some(ledger) = &self.ledger {
+            if let Some(prepared) = ledger.prepared() {
+                effect::write_prepare(&mut effects, prepared.id, prepared.decider, &prepared.change);
+            }
+            for (id, decision) in ledger.decisions() {
+                effect::write_decide(&mut effects, id, &decision.prepared);
+            }
+        }
+        if let Some(own) = &mut self.replication {
+            own.attach_empty(number, stream, begun, &effects, version);
+        }
+    }
+
+    /// Performs a whole full sync at once, in parts of about `size` bytes. The replica counts as in sync, so
+    /// replies wait for it from now on.
+    pub fn full_sync(
+        &mut self,
+        number: u8,
+        stream: Arc<ReplicationStream>,
+        begun: u64,
+        version: u64,
+        size: usize,
+    ) {
+        let node = stream.node;
+        self.begin_full_sync(number, stream, begun, version);
+        // A replica that is not connected yet is sent large values whole.
+        while self.send_part(number, node, size, |stages| stages.or(Some(false))).is_some() {}
+        if let Some(replica) = self.replication.as_mut().and_then(|own| own.replica(node)) {
+            replica.count_in_sync();
+        }
+    }
+
+    /// Sends the next part of about `size` bytes to `node`, if it is in a full sync; returns the part's end
+    /// in the stream and its length. Large values wait until the node is connected.
+    pub fn continue_full_sync(&mut self, number: u8, node: NodeId, size: usize) -> Option<(u64, usize)> {
+        self.send_part(number, node, size, |stages| stages)
+    }
+
+    /// [`Partition::continue_full_sync`] with `assume` applied to what is known of whether the node stages large values.
+    fn send_part(
+        &mut self,
+        number: u8,
+        node: NodeId,
+        size: usize,
+        assume: fn(Option<bool>) -> Option<bool>,
+    ) -> Option<(u64, usize)> {
+        let mut own = self.replication.take()?;
+        let (epoch, sequence, made_in) = (own.epoch, own.sequence, own.made_in);
+        let sent = own.replica(node).and_then(|replica| {
+            let stages = assume(replica.stream.stages());
+            let mut full_sync =
+                replica.full_sync.take_if(|sync| stages.is_some() || !sync.is_at_large_values(&self.dbs))?;
+            let head = Head {
+                partition: number,
+                epoch,
+                sequence,
+                stream: replica.stream.number,
+                origin: full_sync.version,
+            };
+            let mut part = Vec::with_capacity(size + size / 4);
+            let is_all = full_sync.next_part(&mut self.dbs, size, stages, &mut part);
+            replica.last = replica.stream.append(&Record::Part(head), &part);
+            if is_all {
+                replica.last = replica.stream.append(&Record::Last(head), &made_in.to_le_bytes());
+            } else {
+                replica.full_sync = Some(full_sync);
+            }
+            Some((replica.last, part.len()))
+        });
+        self.replication = Some(own);
+        sent
+    }
+
+    /// Takes all entries out of `db`, and notifies their watchers.
+    pub fn clear(&mut self, db: usize) -> Db {
+        self.break_reservation();
+        self.effect(|out| effect::write_clear(out, db));
+        self.touch_all(db, None);
+        std::mem::take(&mut self.dbs[db])
+    }
+
+    /// Swaps two databases, and notifies the watchers of all keys in either.
+    pub fn swap(&mut self, a: usize, b: usize) {
+        self.break_reservation();
+        if self.dbs[a].is_empty() && self.dbs[b].is_empty() {
+            return;
+        }
+        if let Some(uncommitted) = &mut self.uncommitted {
+            uncommitted.note_swap(a, b);
+        }
+        if let Some(own) = &mut self.replication {
+            // The part of either database that was already sent is now wrong: full syncs start over.
+            own.replicas.retain(|replica| !replica.is_syncing());
+        }
+        self.effect(|out| effect::write_swap(out, a, b));
+        self.touch_all(a, Some(b));
+        self.touch_all(b, Some(a));
+        self.dbs.swap(a, b);
+    }
+
+    /// Makes a distributed transaction that read the old contents start over, unless it replaces them itself.
+    fn break_reservation(&mut self) {
+        if self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_running) {
+            return;
+        }
+        self.roll_back();
+        if self.ledger.is_some() {
+            self.with_ledger(Ledger::break_reservation);
+        }
+    }
+
+    /// Notifies the watchers of every key of `db` that exists there or, if given, in database `also`.
+    fn touch_all(&mut self, db: usize, also: Option<usize>) {
+        for ((watched_db, key), flags) in &self.watched {
+            let h = crate::store::hasher::hash(key);
+            let there = |db: usize| self.dbs[db].find(h, key).is_some();
+            if *watched_db == db && (there(db) || also.is_some_and(there)) {
+                match &mut self.uncommitted {
+                    Some(uncommitted) => uncommitted.watchers.extend(flags.iter().cloned()),
+                    None => flags.iter().for_each(|flag| flag.store(true, Ordering::Relaxed)),
+                }
+            }
+        }
+    }
+
+    /// Notifies the watchers of all keys.
+    pub fn touch_all_watched(&self) {
+        self.watched.values().flatten().for_each(|flag| flag.store(true, Ordering::Relaxed));
+    }
+
+    /// Ends the watches of the keys of `db` as if these had changed.
+    pub(crate) fn end_watches(&mut self, db: usize) {
+        let ended = self.watched.extract_if(|(other, _), _| *other == db);
+        ended.flat_map(|(_, flags)| flags).for_each(|flag| flag.store(true, Ordering::Relaxed));
+    }
+
+    /// The keys watched in database `db`.
+    pub fn watched(&self, db: usize) -> impl Iterator<Item = &[u8]> {
+        self.watched.keys().filter(move |(other, _)| *other == db).map(|(_, key)| &**key)
+    }
+
+    /// Appends a waiter to the queue for `key`.
+    pub fn enqueue(&mut self, waiter: &Arc<Waiter>, key: &[u8]) {
+        self.waiting.entry((waiter.db, key.into())).or_default().push_back(Arc::clone(waiter));
+    }
+
+    /// Removes a waiter from the queue for `key`.
+    pub fn dequeue(&mut self, waiter: &Arc<Waiter>, key: &[u8]) {
+        let id = (waiter.db, key.into());
+        if let Some(queue) = self.waiting.get_mut(&id) {
+            // Most waiters are served in order of arrival.
+            if let Some(at) = queue.iter().position(|other| Arc::ptr_eq(other, waiter)) {
+                queue.remove(at);
+            }
+            if queue.is_empty() {
+                self.waiting.remove(&id);
+            }
+        }
+    }
+
+    /// Whether any request waits for `key`.
+    #[inline(always)]
+    pub fn is_awaited(&self, db: usize, key: &[u8]) -> bool {
+        !self.waiting.is_empty() && self.has_waiters(db, key)
+    }
+
+    #[cold]
+    fn has_waiters(&self, db: usize, key: &[u8]) -> bool {
+        self.waiting.contains_key(&(db, key.into()))
+    }
+
+    /// Makes all waiting requests start over, wherever their keys are served now.
+    pub fn send_waiters_on(&mut self) {
+        for (_, queue) in self.waiting.drain() {
+            queue.iter().for_each(|waiter| waiter.send_on());
+        }
+    }
+
+    /// The first waiter for `key` that is `wanted`, with its place in the queue. The search starts behind
+    /// `passed`, which was tried before, or at the front if that one no longer waits.
+    pub fn next_waiter(
+        &self,
+        db: usize,
+        key: &[u8],
+        passed: Option<&(usize, Arc<Waiter>)>,
+        wanted: impl Fn(&Waiter) -> bool,
+    ) -> Option<(usize, Arc<Waiter>)> {
+        let queue = self.waiting.get(&(db, key.into()))?;
+        // A waiter is where it was, or further ahead if others have left.
+        let place = passed.and_then(|(at, passed)| {
+            (0..queue.len().min(at + 1)).rev().find(|at| Arc::ptr_eq(&queue[*at], passed))
+        });
+        let mut behind = queue.iter().enumerate().skip(place.map_or(0, |at| at + 1));
+        behind.find(|(_, waiter)| wanted(waiter)).map(|(at, waiter)| (at, Arc::clone(waiter)))
+    }
+
+    /// The keys of `db` that requests wait for.
+    pub fn awaited(&self, db: usize) -> impl Iterator<Item = &[u8]> {
+        self.waiting.keys().filter(move |(other, _)| *other == db).map(|(_, key)| &**key)
+    }
+
+    /// The number of keys that requests wait for.
+    pub fn awaited_len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// The number of keys that requests of the command-table row `row` wait for.
+    pub fn awaited_by(&self, row: usize) -> usize {
+        self.waiting.values().filter(|queue| queue.iter().any(|waiter| waiter.row == row)).count()
+    }
+
+    /// Records that `reader` caches `key`; returns true if no client did before.
+    pub fn track(&mut self, key: &[u8], reader: Reader) -> bool {
+        match self.tracked.get_mut(key) {
+            Some(readers) => {
+                readers.insert(reader);
+                false
+            }
+            None => {
+                self.tracked.insert(key.into(), HashSet::from_iter([reader]));
+                true
+            }
+        }
+    }
+
+    /// Whether `reader` caches `key`.
+    pub fn is_tracked_by(&self, key: &[u8], reader: Reader) -> bool {
+        self.tracked.get(key).is_some_and(|readers| readers.contains(&reader))
+    }
+
+    /// Forgets which clients cache `key`, and returns them.
+    pub fn untrack(&mut self, key: &[u8]) -> Option<HashSet<Reader>> {
+        if self.tracked.is_empty() { None } else { self.tracked.remove(key) }
+    }
+
+    /// Forgets all cached keys; returns how many there were.
+    pub fn untrack_all(&mut self) -> usize {
+        std::mem::take(&mut self.tracked).len()
+    }
+
+    /// Any key that a client caches.
+    pub fn tracked_key(&self) -> Option<Box<[u8]>> {
+        self.tracked.keys().next().cloned()
+    }
+
+    /// The number of watched keys.
+    pub fn watched_len(&self) -> usize {
+        self.watched.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use shoal_protocol::resp::{OwnedArgs, Proto};
+
+    /// A waiter that was being served when it was passed over could be gone by the time the next one was
+    /// looked up: the next one was skipped, and kept waiting although there was an element for it.
+    #[test]
+    fn nobody_is_skipped_who_waits_behind_one_that_is_gone() {
+        let state = crate::state::State::new(crate::config::Config::default(), 1, Default::default());
+        let waiter = || {
+            let client = state.clients.detached();
+            Arc::new(Waiter::new(
+                &client,
+                state.acl.peer(),
+                0,
+                Proto::Resp2,
+                0,
+                OwnedArgs::new(),
+                vec![b"k"[..].into()],
+            ))
+        };
+        let (first, second, third) = (waiter(), waiter(), waiter());
+        let mut partition = Partition::new(1);
+        [&first, &second, &third].into_iter().for_each(|waiter| partition.enqueue(waiter, b"k"));
+        let next = |partition: &Partition, passed: Option<(usize, &Arc<Waiter>)>| {
+            let passed = passed.map(|(at, waiter)| (at, Arc::clone(waiter)));
+            let (_, found) = partition.next_waiter(0, b"k", passed.as_ref(), |_| true)?;
+            [&first, &second, &third].iter().position(|waiter| Arc::ptr_eq(&found, waiter))
+        };
+        assert_eq!((next(&partition, None), next(&partition, Some((0, &first)))), (Some(0), Some(1)));
+        partition.dequeue(&first, b"k");
+        assert_eq!(next(&partition, Some((0, &first))), Some(1));
+        // The waiter has moved up since.
+        assert_eq!(next(&partition, Some((1, &second))), Some(2));
+        assert_eq!(next(&partition, Some((2, &third))), None);
+    }
+}

@@ -1,0 +1,268 @@
+//! The changes that a transaction or script has made to a partition in place, and may yet have to undo.
+//!
+//! Nobody else sees them: other requests wait for the partition's lock or its reservation, and a full sync waits for
+//! the outcome. Watchers, caching clients, subscribers and replicas hear of them once they are committed.
+//!
+//! Invariant: only a primary has uncommitted changes, and those of a distributed transaction never outlive its
+//! reservation.
+
+use super::{DbKey, Dbs, Partition};
+use crate::state::keyspace::lazyfree::Garbage;
+use crate::state::pubsub::tracking::Author;
+use crate::state::replication::Role;
+use crate::state::transaction::{Event, PartitionChange, TransactionId};
+use crate::state::{State, unix_ms};
+use crate::store::db::Db;
+use crate::store::entry::{Entry, Extras};
+use crate::store::hasher::hash;
+use crate::store::table::Keyed;
+use crate::store::undo::Part;
+use hashbrown::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// A record of the undo log.
+enum Undo {
+    /// The key did not exist.
+    Absent(DbKey),
+    /// This entry was in this database.
+    Entry(usize, Entry),
+    /// The key had these extras, and this part of its value.
+    Part(DbKey, Extras, Part),
+    /// The database had these entries.
+    Table(usize, Db),
+    /// These databases were the other way round.
+    Swap(usize, usize),
+}
+
+/// The uncommitted changes of a partition.
+pub(crate) struct Uncommitted {
+    /// The transaction; `None` for the script that holds the partition's lock.
+    pub(crate) owner: Option<TransactionId>,
+    /// Whether the owner holds the lock, and runs a command.
+    pub(crate) is_running: bool,
+    /// The partition's number.
+    number: u8,
+    log: Vec<Undo>,
+    /// The keys that the log restores as a whole, by database.
+    saved: HashMap<usize, HashSet<Box<[u8]>>>,
+    /// Keys of which something expired. That is not undone, so replicas need their state after a rollback.
+    expired: Vec<DbKey>,
+    /// The keys whose watchers and caching clients are yet to be told.
+    changed: Vec<(DbKey, Author)>,
+    /// The flags to raise for the watched keys of databases that were cleared or swapped.
+    pub(super) watchers: Vec<Arc<AtomicBool>>,
+    /// The events to publish.
+    pub(crate) events: Vec<Event>,
+    /// The effects of a distributed transaction for the replicas.
+    pub(crate) effects: Vec<u8>,
+}
+
+impl Uncommitted {
+    /// Whether the log restores `key` whatever happens to it.
+    pub(crate) fn has_saved(&self, db: usize, key: &[u8]) -> bool {
+        self.saved.get(&db).is_some_and(|keys| keys.contains(key))
+    }
+
+    /// Saves what `key` was before its first change: `entry`, or nothing. Gives the entry back if that is known.
+    pub(crate) fn save(&mut self, db: usize, key: &[u8], entry: Option<Entry>) -> Option<Entry> {
+        if !self.saved.entry(db).or_default().insert(key.into()) {
+            return entry;
+        }
+        self.log.push(entry.map_or_else(|| Undo::Absent((db, key.into())), |entry| Undo::Entry(db, entry)));
+        None
+    }
+
+    /// Saves a copy of `entry`, unless it is known what its key was.
+    pub(crate) fn save_copy(&mut self, db: usize, entry: &Entry) {
+        if !self.has_saved(db, entry.key()) {
+            let mut copy = entry.copy_as(entry.key());
+            copy.set_extras(entry.extras());
+            copy.set_marks(entry.marks());
+            self.save(db, entry.key(), Some(copy));
+        }
+    }
+
+    /// Saves a `part` of the value of `entry`, unless it is known what its key was.
+    pub(crate) fn save_part(&mut self, db: usize, entry: &Entry, part: Part) {
+        if !self.has_saved(db, entry.key()) {
+            self.log.push(Undo::Part((db, entry.key().into()), entry.extras(), part));
+        }
+    }
+
+    /// Saves the entries of a database that was cleared.
+    pub(crate) fn save_table(&mut self, db: usize, table: Db) {
+        self.saved.clear();
+        self.log.push(Undo::Table(db, table));
+    }
+
+    /// Records that two databases were swapped.
+    pub(super) fn note_swap(&mut self, a: usize, b: usize) {
+        self.saved.clear();
+        self.log.push(Undo::Swap(a, b));
+    }
+
+    /// Records that `key` has expired, or some of its fields have.
+    pub(crate) fn note_expired(&mut self, db: usize, key: &[u8]) {
+        self.expired.push((db, key.into()));
+    }
+
+    /// Records that `by` changed `key`.
+    #[cold]
+    pub(crate) fn note_change(&mut self, db: usize, key: &[u8], by: Author) {
+        if !self.changed.last().is_some_and(|((other, known), _)| *other == db && **known == *key) {
+            self.changed.push(((db, key.into()), by));
+        }
+    }
+
+    /// Takes the `effects` of a command of a distributed transaction.
+    pub(crate) fn take_effects(&mut self, effects: &mut Vec<u8>) {
+        if self.effects.is_empty() {
+            std::mem::swap(&mut self.effects, effects);
+        }
+        self.effects.append(effects);
+    }
+
+    /// Whether anything may have changed.
+    fn is_dirty(&self) -> bool {
+        !self.log.is_empty() || !self.expired.is_empty() || !self.effects.is_empty()
+    }
+
+    /// The keys that may have changed, apart from those of whole databases.
+    fn keys(&self) -> Vec<(usize, Vec<u8>)> {
+        let logged = self.log.iter().filter_map(Undo::key).map(|(db, key)| (db, key.to_vec()));
+        let others = self.expired.iter().chain(self.changed.iter().map(|(key, _)| key));
+        let mut keys: Vec<_> = logged.chain(others.map(|(db, key)| (*db, key.to_vec()))).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        keys
+    }
+
+    /// The changes in the form in which replicas keep them until the outcome is known. `client` is the connection
+    /// at the coordinator.
+    pub(crate) fn take_change(&mut self, client: u64) -> PartitionChange {
+        let (effects, events) = (std::mem::take(&mut self.effects), self.events.clone());
+        PartitionChange { effects, keys: self.keys(), client, events, ..PartitionChange::default() }
+    }
+}
+
+impl Undo {
+    /// The database and key, unless this is about whole databases.
+    fn key(&self) -> Option<(usize, &[u8])> {
+        match self {
+            Undo::Absent((db, key)) | Undo::Part((db, key), ..) => Some((*db, key)),
+            Undo::Entry(db, entry) => Some((*db, entry.key())),
+            Undo::Table(..) | Undo::Swap(..) => None,
+        }
+    }
+
+    fn apply(self, dbs: &mut Dbs, now_ms: i64) {
+        match self {
+            Undo::Absent((db, key)) => drop(dbs[db].remove(hash(&key), &key)),
+            Undo::Entry(db, entry) => drop(dbs[db].insert(entry, now_ms)),
+            Undo::Part((db, key), extras, part) => {
+                // A hash is gone if all its fields have expired.
+                if let Some(mut entry) = dbs[db].remove(hash(&key), &key) {
+                    part.restore(&mut entry);
+                    entry.set_extras(extras);
+                    dbs[db].insert(entry, now_ms);
+                }
+            }
+            Undo::Table(db, table) => dbs[db] = table,
+            Undo::Swap(a, b) => dbs.swap(a, b),
+        }
+    }
+}
+
+impl Partition {
+    /// Makes all changes from now on undoable, for `owner`. `number` is the partition's own.
+    pub(crate) fn begin_undoable(&mut self, number: u8, owner: Option<TransactionId>) {
+        debug_assert!(self.uncommitted.is_none() && self.is_led());
+        self.tell_copies(number);
+        if let Some(own) = &mut self.replication {
+            // A prepared change must outlive a rollback, so it is needed even without replicas.
+            own.is_recording = owner.is_some();
+        }
+        self.dbs.iter_mut().for_each(Db::defer_removals);
+        self.uncommitted = Some(Box::new(Uncommitted {
+            owner,
+            is_running: owner.is_none(),
+            number,
+            log: Vec::new(),
+            saved: HashMap::new(),
+            expired: Vec::new(),
+            changed: Vec::new(),
+            watchers: Vec::new(),
+            events: Vec::new(),
+            effects: Vec::new(),
+        }));
+    }
+
+    /// Whether it has changes that may yet be undone.
+    #[inline]
+    pub fn is_dirty(&self) -> bool {
+        self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_dirty())
+    }
+
+    /// Whether the transaction `id` makes its changes in place, and holds the partition.
+    pub(crate) fn is_undoable_by(&self, id: TransactionId) -> bool {
+        self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.owner == Some(id))
+    }
+
+    fn end_undoable(&mut self) -> Option<Box<Uncommitted>> {
+        let uncommitted = self.uncommitted.take()?;
+        if let Some(own) = &mut self.replication {
+            own.is_recording = false;
+        }
+        Some(uncommitted)
+    }
+
+    /// Keeps the uncommitted changes, and tells everybody of them but the replicas. Returns the effects that these
+    /// lack.
+    pub(crate) fn keep_changes(&mut self, state: &State) -> Vec<u8> {
+        let Some(uncommitted) = self.end_undoable() else { return Vec::new() };
+        let Uncommitted { log, changed, watchers, events, effects, .. } = *uncommitted;
+        self.dbs.iter_mut().for_each(|db| db.count_deferred_removals(|_| true));
+        watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
+        changed.iter().for_each(|((db, key), by)| state.announce_change(self, *db, key, *by));
+        events.iter().for_each(|event| state.notify(event.class, &event.name, event.db, &event.key));
+        for undo in log {
+            match undo {
+                Undo::Entry(_, entry) => drop(state.lazyfree.dispose_entry(entry, true)),
+                Undo::Table(_, table) => state.lazyfree.add(Garbage::Tables(vec![table])),
+                Undo::Absent(_) | Undo::Part(..) | Undo::Swap(..) => {}
+            }
+        }
+        effects
+    }
+
+    /// Undoes the uncommitted changes, if there are any, and ends the reservation of their transaction. A change that
+    /// is prepared stays so, as it does on a replica.
+    pub fn roll_back(&mut self) {
+        let Some(uncommitted) = self.end_undoable() else { return };
+        // A full sync has counted the changed keys as sent.
+        let lacking = if self.is_syncing() {
+            uncommitted.keys()
+        } else {
+            uncommitted.expired.iter().map(|(db, key)| (*db, key.to_vec())).collect()
+        };
+        let now_ms = unix_ms();
+        let mut undone: HashSet<u32> =
+            uncommitted.log.iter().filter_map(Undo::key).map(|(_, key)| hash(key)).collect();
+        for (_, key) in &uncommitted.expired {
+            undone.remove(&hash(key));
+        }
+        uncommitted.log.into_iter().rev().for_each(|undo| undo.apply(&mut self.dbs, now_ms));
+        self.dbs.iter_mut().for_each(|db| db.count_deferred_removals(|h| !undone.contains(&h)));
+        if let Some(id) = uncommitted.owner {
+            self.with_ledger(|ledger| ledger.release(id));
+        }
+        let Some(own) = &mut self.replication else { return };
+        own.take_changed();
+        own.effects().clear();
+        if own.role == Role::Primary && !lacking.is_empty() {
+            self.note_states_of(&lacking);
+            self.tell_copies(uncommitted.number);
+        }
+    }
+}

@@ -1,0 +1,433 @@
+//! Client-side caching: which connections cache which keys, and their invalidation messages (CLIENT
+//! TRACKING).
+//!
+//! A [`Tracker`] is one connection's tracking, from ON to OFF. The readers of a key are recorded in its
+//! partition, under its lock, by number. A change of the key removes them and notifies their trackers.
+//! Broadcast trackers name prefixes instead; their pending invalidations are collected and sent once the
+//! command that changed the keys is done, in one message per prefix.
+//!
+//! Readers that have turned tracking off, or are gone, stay in partitions and are ignored. Readers that turn
+//! it on again are also notified of keys they read before.
+//!
+//! In a cluster, a key may be read and changed on another node than the one its reader is connected to. The
+//! other node then records the reader's node as the reader, with a tracker of its own ([`Tracker::of_node`]),
+//! and the reader's node records the reader. A change is passed on from one to the other; a partition that
+//! moves is forgotten by both.
+
+use super::remote_subscribers::{Notification, RemoteSubscriber};
+use crate::cluster::metadata::NodeId;
+use crate::state::clients::{ClientShared, Mail};
+use crate::state::keyspace::partition::{PARTITIONS, Partition};
+use hashbrown::HashMap;
+use hashbrown::hash_map::Entry;
+use parking_lot::{Mutex, RwLock};
+use shoal_protocol::resp::{Output, Proto};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+/// The channel on which RESP2 connections receive invalidations.
+const CHANNEL: &[u8] = b"__redis__:invalidate";
+
+/// Which reads are tracked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Mode {
+    /// All reads.
+    #[default]
+    All,
+    /// Reads after CLIENT CACHING YES.
+    OptIn,
+    /// All reads except those after CLIENT CACHING NO.
+    OptOut,
+    /// No reads: invalidations are sent by prefix.
+    Broadcast,
+}
+
+/// The client that changed a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Author {
+    /// The node that the client is connected to; 0 for this one.
+    pub node: NodeId,
+    /// The client's connection there; 0 if no client changed the key.
+    pub client: u64,
+}
+
+/// The author of changes that no client made, such as expiry and eviction.
+pub const NOBODY: Author = Author { node: 0, client: 0 };
+
+/// A reader of keys: a connection of this node, or the connections of another node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Reader {
+    /// A connection, by its id.
+    Client(u64),
+    /// Another node.
+    Node(NodeId),
+}
+
+/// The owner of a tracker.
+enum Owner {
+    Client(Arc<ClientShared>),
+    /// The clients of another node.
+    Node(Arc<RemoteSubscriber>),
+}
+
+/// The tracking of one connection, or that of another node for its connections.
+pub struct Tracker {
+    owner: Owner,
+    /// The connection that receives the invalidations instead, if there is one.
+    pub redirect: Option<Arc<ClientShared>>,
+    /// Which reads are tracked.
+    pub mode: Mode,
+    /// Whether the connection's own changes are not reported.
+    pub no_loop: bool,
+    /// The prefixes in broadcast mode; the empty prefix matches every key.
+    pub prefixes: Vec<Box<[u8]>>,
+    /// Whether the connection that invalidations are redirected to is gone.
+    pub broken: AtomicBool,
+    /// Changed keys that a broadcast tracker has yet to report, and the clients that changed them.
+    pending: Mutex<Vec<(Box<[u8]>, u64)>>,
+}
+
+impl Tracker {
+    /// Creates the tracker of a connection.
+    pub fn new(
+        owner: Arc<ClientShared>,
+        redirect: Option<Arc<ClientShared>>,
+        mode: Mode,
+        no_loop: bool,
+        prefixes: Vec<Box<[u8]>>,
+    ) -> Arc<Tracker> {
+        Arc::new(Tracker {
+            owner: Owner::Client(owner),
+            redirect,
+            mode,
+            no_loop,
+            prefixes,
+            broken: AtomicBool::new(false),
+            pending: Mutex::default(),
+        })
+    }
+
+    /// Creates the tracker of a node whose clients read keys here, or listen to `prefixes`.
+    pub fn of_node(subscriber: &Arc<RemoteSubscriber>, mode: Mode, prefixes: Vec<Box<[u8]>>) -> Arc<Tracker> {
+        Arc::new(Tracker {
+            owner: Owner::Node(Arc::clone(subscriber)),
+            redirect: None,
+            mode,
+            no_loop: false,
+            prefixes,
+            broken: AtomicBool::new(false),
+            pending: Mutex::default(),
+        })
+    }
+
+    /// The connection that owns the tracker; `None` if another node does.
+    pub fn client(&self) -> Option<&Arc<ClientShared>> {
+        match &self.owner {
+            Owner::Client(client) => Some(client),
+            Owner::Node(_) => None,
+        }
+    }
+
+    /// The reader whose keys this tracker reports.
+    pub fn reader(&self) -> Reader {
+        match &self.owner {
+            Owner::Client(client) => Reader::Client(client.id),
+            Owner::Node(subscriber) => Reader::Node(subscriber.node),
+        }
+    }
+
+    /// Whether changes by `by` are not reported.
+    fn ignores(&self, by: Author) -> bool {
+        self.no_loop && by.node == 0 && self.client().is_some_and(|client| client.id == by.client)
+    }
+
+    /// The id of the connection `by` on the node that owns the tracker; 0 if it is not connected there.
+    fn author_there(&self, by: Author) -> u64 {
+        match &self.owner {
+            Owner::Node(subscriber) if subscriber.node == by.node => by.client,
+            _ => 0,
+        }
+    }
+
+    /// Sends an invalidation with the keys that `keys` writes, unless the receiver's protocol does not
+    /// support it.
+    fn tell(&self, keys: impl FnOnce(&mut Output)) {
+        let Some(owner) = self.client() else { return };
+        let target = self.redirect.as_ref().unwrap_or(owner);
+        if target.is_closed() {
+            if self.redirect.is_some() {
+                self.broken.store(true, Ordering::Relaxed);
+                tell_broken(owner, target.id);
+            }
+            return;
+        }
+        let resp3 = target.resp3.load(Ordering::Relaxed);
+        let mut out = Output::new(if resp3 { Proto::Resp3 } else { Proto::Resp2 });
+        if resp3 {
+            out.push(2);
+            out.bulk(b"invalidate");
+        } else if self.redirect.is_some() && target.is_subscribed() {
+            out.push(3);
+            out.bulk(b"message");
+            out.bulk(CHANNEL);
+        } else {
+            return;
+        }
+        keys(&mut out);
+        target.send(Mail::Push(out.take_bytes().into()));
+    }
+
+    fn tell_keys(&self, keys: &[&[u8]]) {
+        self.tell(|out| {
+            out.array(keys.len());
+            keys.iter().for_each(|key| out.bulk(key));
+        });
+    }
+
+    /// Reports that the tracked key `key` has changed.
+    fn tell_changed(&self, key: &[u8], by: Author) {
+        match &self.owner {
+            Owner::Client(_) if self.ignores(by) => {}
+            Owner::Client(_) => self.tell_keys(&[key]),
+            Owner::Node(subscriber) => {
+                subscriber.tell(Notification::Changed { key: key.to_vec(), by: self.author_there(by) })
+            }
+        }
+    }
+
+    /// Sends the pending invalidations of a broadcast tracker.
+    fn send_pending(&self) {
+        let mut keys = std::mem::take(&mut *self.pending.lock());
+        if keys.is_empty() {
+            return;
+        }
+        // Each key is sent once, in the order that Redis uses.
+        keys.sort_by(|(one, _), (other, _)| one.cmp(other));
+        keys.dedup_by(|(later, _), (first, _)| later == first);
+        if let Owner::Node(subscriber) = &self.owner {
+            return subscriber
+                .tell(Notification::Broadcast(keys.into_iter().map(|(key, by)| (key.into(), by)).collect()));
+        }
+        // There is one message for each prefix, since prefixes never overlap.
+        for prefix in &self.prefixes {
+            let concerned = keys.iter().map(|(key, _)| &**key);
+            let concerned: Vec<&[u8]> = concerned.filter(|key| key.starts_with(prefix)).collect();
+            if !concerned.is_empty() {
+                self.tell_keys(&concerned);
+            }
+        }
+    }
+}
+
+fn tell_broken(owner: &ClientShared, id: u64) {
+    if owner.resp3.load(Ordering::Relaxed) {
+        let mut out = Output::new(Proto::Resp3);
+        out.push(2);
+        out.bulk(b"tracking-redir-broken");
+        out.int(id as i64);
+        owner.send(Mail::Push(out.take_bytes().into()));
+    }
+}
+
+/// All trackers of a node.
+#[derive(Default)]
+pub struct Tracking {
+    /// The active trackers, by reader and by whether they broadcast: another node may have one of either
+    /// kind.
+    all: RwLock<HashMap<(Reader, bool), Arc<Tracker>>>,
+    on: AtomicUsize,
+    broadcasting: AtomicUsize,
+    /// The number of tracked keys in all partitions.
+    keys: AtomicUsize,
+    /// Whether any broadcast tracker has pending invalidations.
+    has_pending: AtomicBool,
+}
+
+impl Tracking {
+    /// Whether there are any trackers, or keys left over from earlier ones.
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.on.load(Ordering::Relaxed) > 0 || self.keys.load(Ordering::Relaxed) > 0
+    }
+
+    /// The number of connections with tracking on.
+    pub fn clients(&self) -> usize {
+        self.all.read().values().filter(|tracker| tracker.client().is_some()).count()
+    }
+
+    /// The number of tracked keys.
+    pub fn keys(&self) -> usize {
+        self.keys.load(Ordering::Relaxed)
+    }
+
+    /// The number of prefixes that connections listen to.
+    pub fn prefixes(&self) -> usize {
+        let all = self.all.read();
+        all.values().filter(|tracker| tracker.client().is_some()).map(|tracker| tracker.prefixes.len()).sum()
+    }
+
+    /// The prefixes that connections of this node listen to.
+    pub fn own_prefixes(&self) -> Vec<Vec<u8>> {
+        if self.broadcasting.load(Ordering::Relaxed) == 0 {
+            return Vec::new();
+        }
+        let all = self.all.read();
+        let own = all.values().filter(|tracker| tracker.client().is_some());
+        let mut prefixes: Vec<Vec<u8>> =
+            own.flat_map(|tracker| &tracker.prefixes).map(|prefix| prefix.to_vec()).collect();
+        prefixes.sort();
+        prefixes.dedup();
+        prefixes
+    }
+
+    /// The tracker of the connection `id`.
+    pub fn of(&self, id: u64) -> Option<Arc<Tracker>> {
+        if !self.is_active() {
+            return None;
+        }
+        let all = self.all.read();
+        [false, true].into_iter().find_map(|broadcasts| all.get(&(Reader::Client(id), broadcasts)).cloned())
+    }
+
+    /// Starts a tracker, replacing the reader's previous one of the same kind.
+    pub fn start(&self, tracker: &Arc<Tracker>) {
+        let broadcasts = tracker.mode == Mode::Broadcast;
+        let before = self.all.write().insert((tracker.reader(), broadcasts), Arc::clone(tracker));
+        if let Some(before) = before {
+            return before.send_pending();
+        }
+        self.broadcasting.fetch_add(usize::from(broadcasts), Ordering::Relaxed);
+        self.on.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Stops a tracker, unless another has replaced it.
+    pub fn stop(&self, tracker: &Arc<Tracker>) {
+        let broadcasts = tracker.mode == Mode::Broadcast;
+        let mut all = self.all.write();
+        if let Entry::Occupied(found) = all.entry((tracker.reader(), broadcasts))
+            && Arc::ptr_eq(found.get(), tracker)
+        {
+            found.remove();
+            self.broadcasting.fetch_sub(usize::from(broadcasts), Ordering::Relaxed);
+            self.on.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that `reader` has read `key`.
+    pub fn remember(&self, partition: &mut Partition, key: &[u8], reader: Reader) {
+        if partition.track(key, reader) {
+            self.keys.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Notifies the clients that cache `key` that `by` changed it.
+    pub fn changed(&self, partition: &mut Partition, key: &[u8], by: Author) {
+        self.forget(partition, key, by);
+        if self.broadcasting.load(Ordering::Relaxed) > 0 {
+            self.note_broadcast(key, by, |_| true);
+        }
+    }
+
+    /// Notifies the readers of `key` that `by` changed it, and forgets them.
+    pub fn forget(&self, partition: &mut Partition, key: &[u8], by: Author) {
+        if let Some(readers) = partition.untrack(key) {
+            self.keys.fetch_sub(1, Ordering::Relaxed);
+            let all = self.all.read();
+            let trackers = readers.into_iter().filter_map(|reader| all.get(&(reader, false)));
+            trackers.for_each(|tracker| tracker.tell_changed(key, by));
+        }
+    }
+
+    /// Notifies the readers of `key`, a key of another node, that the connection `client` of this node, or
+    /// nobody (0), changed it there, and forgets them. A client that ignores its own changes remains a reader,
+    /// as it may have read the key again since.
+    pub fn changed_there(&self, partition: &mut Partition, key: &[u8], client: u64) {
+        let by = Author { node: 0, client };
+        let ignores = |tracker: Arc<Tracker>| tracker.ignores(by);
+        let stays =
+            partition.is_tracked_by(key, Reader::Client(client)) && self.of(client).is_some_and(ignores);
+        self.forget(partition, key, by);
+        if stays {
+            self.remember(partition, key, Reader::Client(client));
+        }
+    }
+
+    /// Tells all readers of a partition's keys that these may have changed: this node would no longer know.
+    pub fn forget_all(&self, partition: &mut Partition) {
+        while let Some(key) = partition.tracked_key() {
+            self.forget(partition, &key, NOBODY);
+        }
+    }
+
+    /// Notifies this node's broadcast trackers of keys that changed on another node.
+    pub fn changed_elsewhere<'k>(&self, keys: impl Iterator<Item = (&'k [u8], u64)>) {
+        for (key, client) in keys {
+            self.note_broadcast(key, Author { node: 0, client }, |tracker| tracker.client().is_some());
+        }
+        self.settle();
+    }
+
+    /// Tells this node's broadcast trackers that keys may have changed unnoticed on another node.
+    pub fn missed(&self) {
+        let all = self.all.read();
+        all.values().filter(|tracker| tracker.mode == Mode::Broadcast).for_each(|t| t.tell(Output::null));
+    }
+
+    fn note_broadcast(&self, key: &[u8], by: Author, concerns: impl Fn(&Tracker) -> bool) {
+        for tracker in self.all.read().values() {
+            let listens = tracker.prefixes.iter().any(|prefix| key.starts_with(prefix));
+            if tracker.mode == Mode::Broadcast && listens && !tracker.ignores(by) && concerns(tracker) {
+                tracker.pending.lock().push((key.into(), tracker.author_there(by)));
+                self.has_pending.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Sends pending invalidations to broadcast trackers, once a command is done.
+    #[inline]
+    pub fn settle(&self) {
+        if self.has_pending.load(Ordering::Relaxed) {
+            self.send_pending();
+        }
+    }
+
+    #[cold]
+    fn send_pending(&self) {
+        self.has_pending.store(false, Ordering::Relaxed);
+        self.all.read().values().for_each(|tracker| tracker.send_pending());
+    }
+
+    /// Tells all connections that all keys are gone; every node does this. `forgotten` is the number of keys
+    /// that the partitions no longer track.
+    pub fn flushed(&self, forgotten: usize) {
+        self.keys.fetch_sub(forgotten, Ordering::Relaxed);
+        for tracker in self.all.read().values() {
+            tracker.tell(Output::null);
+        }
+    }
+
+    /// Whether more than `most` keys are tracked.
+    #[inline]
+    pub fn is_over(&self, most: usize) -> bool {
+        most > 0 && self.keys.load(Ordering::Relaxed) > most
+    }
+
+    /// Forgets keys, and notifies their readers, until `most` are left. `enter` enters a partition; the
+    /// caller must not hold one.
+    pub fn shrink(&self, most: usize, mut enter: impl FnMut(u8, &mut dyn FnMut(&mut Partition))) {
+        let start = fastrand::usize(..PARTITIONS);
+        for step in 0..PARTITIONS {
+            enter(((start + step) % PARTITIONS) as u8, &mut |partition| {
+                while self.is_over(most)
+                    && let Some(key) = partition.tracked_key()
+                {
+                    // The key has not changed, so broadcast trackers are not notified.
+                    self.forget(partition, &key, NOBODY);
+                }
+            });
+            if !self.is_over(most) {
+                return;
+            }
+        }
+    }
+}

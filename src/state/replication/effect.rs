@@ -1,0 +1,264 @@
+//! Effects: the encoded changes that a replica applies to reach the same state as its primary.
+//!
+//! A command whose keys are all in one partition is its own effect: a replica runs it again with the
+//! primary's clock and, given the same contents, gets the same result. All others (keys in several
+//! partitions, random choices, memcached requests, expiry, eviction) are replicated by their results: each
+//! key's new value, or its removal. `engine/replay.rs` applies what is written here.
+//!
+//! Effects are only sent within the cluster; nodes agree on a version of the format when they connect.
+
+use crate::state::State;
+use crate::state::transaction::{PartitionChange, TransactionId};
+use crate::store::entry::{Entry, ValueRef};
+use crate::store::rdb;
+use crate::store::table::Keyed;
+
+/// The kinds of effects, stored in their first byte. Those from 32 on belong to `staging.rs`.
+pub mod kind {
+    /// Run a command.
+    pub const COMMAND: u8 = 0;
+    /// Set a string in its usual encoding.
+    pub const PUT_TEXT: u8 = 1;
+    /// Set a string that is `raw` whatever its length.
+    pub const PUT_RAW: u8 = 2;
+    /// Set any other value.
+    pub const PUT_OBJECT: u8 = 3;
+    /// Remove a key.
+    pub const REMOVE: u8 = 4;
+    /// Clear a database.
+    pub const CLEAR: u8 = 5;
+    /// Swap two databases.
+    pub const SWAP: u8 = 6;
+    /// Store the prepared change of a distributed transaction.
+    pub const PREPARE: u8 = 7;
+    /// Apply a prepared change, or drop it.
+    pub const FINISH: u8 = 8;
+    /// Record that a distributed transaction is committed.
+    pub const DECIDE: u8 = 9;
+    /// Forget a decision that all participants know.
+    pub const FORGET: u8 = 10;
+    /// Remove expired fields of a hash.
+    pub const EXPIRE_FIELDS: u8 = 11;
+    /// Record that the entry answers a request.
+    pub const COMPLETE: u8 = 12;
+}
+use kind::{
+    CLEAR, COMMAND, COMPLETE, DECIDE, EXPIRE_FIELDS, FINISH, FORGET, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT,
+    REMOVE, SWAP,
+};
+
+/// Writes the effect of a command that ran at `now_ms` on database `db`.
+pub fn write_command<'a>(
+    out: &mut Vec<u8>,
+    db: usize,
+    now_ms: i64,
+    args: impl ExactSizeIterator<Item = &'a [u8]>,
+) {
+    out.push(COMMAND);
+    number(out, db as u64);
+    number(out, now_ms as u64);
+    number(out, args.len() as u64);
+    args.for_each(|arg| bytes(out, arg));
+}
+
+/// Writes the effect that sets an entry.
+pub fn write_put(out: &mut Vec<u8>, db: usize, entry: &Entry) {
+    let kind = match entry.value() {
+        ValueRef::Object(_) => PUT_OBJECT,
+        _ if entry.encoding() == "raw" => PUT_RAW,
+        _ => PUT_TEXT,
+    };
+    out.push(kind);
+    number(out, db as u64);
+    bytes(out, entry.key());
+    let extras = entry.extras();
+    number(out, extras.expires_at.map_or(0, |at_ms| at_ms.max(0) as u64 + 1));
+    number(out, u64::from(extras.client_flags));
+    number(out, extras.cas);
+    number(out, u64::from(entry.clock()));
+    out.push(entry.marks().bits());
+    match entry.value() {
+        ValueRef::Inline(text) => bytes(out, text),
+        ValueRef::Shared(text) => bytes(out, text),
+        ValueRef::Int(n) => bytes(out, itoa::Buffer::new().format(n).as_bytes()),
+        object @ ValueRef::Object(_) => {
+            let mut value = Vec::new();
+            rdb::append_value(object, false, &mut value);
+            bytes(out, &value);
+        }
+    }
+}
+
+/// Writes the effect that removes `key`.
+pub fn write_remove(out: &mut Vec<u8>, db: usize, key: &[u8]) {
+    out.push(REMOVE);
+    number(out, db as u64);
+    bytes(out, key);
+}
+
+/// Writes the effect that removes the `count` fields of `key` that expired first, as of `now_ms`.
+pub fn write_expire_fields(out: &mut Vec<u8>, db: usize, key: &[u8], now_ms: i64, count: usize) {
+    out.push(EXPIRE_FIELDS);
+    number(out, db as u64);
+    bytes(out, key);
+    number(out, now_ms as u64);
+    number(out, count as u64);
+}
+
+/// Writes the effect that clears the partition's part of database `db`.
+pub fn write_clear(out: &mut Vec<u8>, db: usize) {
+    out.push(CLEAR);
+    number(out, db as u64);
+}
+
+/// Writes the effect that swaps two databases.
+pub fn write_swap(out: &mut Vec<u8>, a: usize, b: usize) {
+    out.push(SWAP);
+    number(out, a as u64);
+    number(out, b as u64);
+}
+
+/// Writes the effect that stores the prepared `change` of a transaction until the partition `decider` knows
+/// the outcome.
+pub fn write_prepare(out: &mut Vec<u8>, id: TransactionId, decider: u8, change: &PartitionChange) {
+    out.push(PREPARE);
+    transaction(out, id);
+    out.push(decider);
+    bytes(out, &postcard::to_stdvec(change).unwrap_or_default());
+}
+
+/// Writes the effect that applies a prepared change, or drops it.
+pub fn write_finish(out: &mut Vec<u8>, id: TransactionId, commit: bool) {
+    out.push(FINISH);
+    transaction(out, id);
+    out.push(commit.into());
+}
+
+/// Writes the effect that records a committed transaction, with its prepared partitions.
+pub fn write_decide(out: &mut Vec<u8>, id: TransactionId, prepared: &[u8]) {
+    out.push(DECIDE);
+    transaction(out, id);
+    bytes(out, prepared);
+}
+
+/// Writes the effect that forgets a decision known to all partitions.
+pub fn write_forget(out: &mut Vec<u8>, id: TransactionId) {
+    out.push(FORGET);
+    transaction(out, id);
+}
+
+/// Writes the effect that records the `answer` to a request; `None` if it is not kept.
+pub fn write_complete(out: &mut Vec<u8>, request: u64, answer: Option<&[u8]>) {
+    out.push(COMPLETE);
+    out.extend_from_slice(&request.to_le_bytes());
+    out.push(answer.is_some().into());
+    bytes(out, answer.unwrap_or_default());
+}
+
+fn transaction(out: &mut Vec<u8>, id: TransactionId) {
+    number(out, id.node);
+    number(out, id.number);
+}
+
+/// Writes a number in as few bytes as it needs (LEB128).
+pub(super) fn number(out: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
+}
+
+pub(super) fn bytes(out: &mut Vec<u8>, value: &[u8]) {
+    number(out, value.len() as u64);
+    out.extend_from_slice(value);
+}
+
+/// The database and the key that the first of `effects` is likely to concern, for lookahead.
+pub fn first_key(effects: &[u8]) -> Option<(usize, &[u8])> {
+    let mut reader = Reader(effects);
+    let (kind, db) = (reader.byte()?, reader.number()?);
+    match kind {
+        // The time, the number of arguments and the command's name precede the key.
+        COMMAND => drop((reader.number()?, reader.number().filter(|count| *count > 1)?, reader.bytes()?)),
+        PUT_TEXT | PUT_RAW | PUT_OBJECT | REMOVE => {}
+        _ => return None,
+    }
+    Some((db as usize, reader.bytes()?))
+}
+
+/// Reads the parts of effects in the order in which they were written. Each is `None` if it is cut off.
+pub struct Reader<'a>(pub &'a [u8]);
+
+impl<'a> Reader<'a> {
+    /// A byte.
+    pub fn byte(&mut self) -> Option<u8> {
+        let (first, rest) = self.0.split_first()?;
+        self.0 = rest;
+        Some(*first)
+    }
+
+    /// A number.
+    pub fn number(&mut self) -> Option<u64> {
+        let (mut value, mut shift) = (0u64, 0);
+        loop {
+            let byte = self.byte()?;
+            value |= u64::from(byte & 0x7f).checked_shl(shift)?;
+            if byte < 0x80 {
+                return Some(value);
+            }
+            shift += 7;
+        }
+    }
+
+    /// Bytes of any length.
+    pub fn bytes(&mut self) -> Option<&'a [u8]> {
+        let len = usize::try_from(self.number()?).ok()?;
+        let (value, rest) = self.0.split_at_checked(len)?;
+        self.0 = rest;
+        Some(value)
+    }
+
+    /// A request, and the answer to it if that was kept.
+    pub fn complete(&mut self) -> Option<(u64, Option<&'a [u8]>)> {
+        let (request, rest) = self.0.split_first_chunk()?;
+        self.0 = rest;
+        let is_kept = self.byte()? == 1;
+        let answer = self.bytes()?;
+        Some((u64::from_le_bytes(*request), is_kept.then_some(answer)))
+    }
+
+    /// The identity of a distributed transaction.
+    pub fn transaction(&mut self) -> Option<TransactionId> {
+        Some(TransactionId { node: self.number()?, number: self.number()? })
+    }
+
+    /// The number of a database that `state` has.
+    pub fn db(&mut self, state: &State) -> Option<usize> {
+        let db = usize::try_from(self.number()?).ok()?;
+        (db < state.keyspace.databases()).then_some(db)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::entry::{Extras, Payload};
+
+    #[test]
+    fn the_first_key_is_found_in_effects_that_have_one() {
+        let written = |write: &dyn Fn(&mut Vec<u8>)| {
+            let mut out = Vec::new();
+            write(&mut out);
+            write_remove(&mut out, 0, b"later");
+            first_key(&out).map(|(db, key)| (db, key.to_vec()))
+        };
+        let entry = Entry::new(b"key", Payload::string(b"value"), Extras::default());
+        let key = Some((300, b"key".to_vec()));
+        assert_eq!(written(&|out| write_command(out, 300, 1 << 40, [&b"incr"[..], b"key"].into_iter())), key);
+        assert_eq!(written(&|out| write_put(out, 300, &entry)), key);
+        assert_eq!(written(&|out| write_remove(out, 300, b"key")), key);
+        assert_eq!(written(&|out| write_command(out, 300, 0, [&b"ping"[..]].into_iter())), None);
+        assert_eq!(written(&|out| write_clear(out, 300)), None);
+    }
+}

@@ -1,0 +1,186 @@
+//! Full sync of a copy: a partition's contents are sent in parts, and the partition is served and changes in
+//! between.
+//!
+//! Each part holds the entries that follow those of the previous part, in the order of
+//! [`Db::scan_until`](crate::store::db::Db::scan_until), as they are at that moment. Large values are put off, and take
+//! many parts each (`full_sync/large.rs`).
+//!
+//! Between parts, changes are sent as to any replica. A command gives the right result there only if the replica has all
+//! its keys ([`FullSync::has`]). Otherwise the replica is sent the resulting state of the keys, and keys sent this way are
+//! skipped later. If some of them are large, it gets the command all the same, as other replicas need that, and those keys
+//! are put off.
+//!
+//! Invariant: for every key that the copy has, it holds what the partition holds.
+
+mod large;
+mod transfer;
+
+use super::effect;
+use crate::state::keyspace::partition::{DbKey, Dbs, Partition};
+use crate::store::hasher::hash;
+use crate::store::table::Keyed;
+use large::{LargeValues, is_large};
+use std::collections::{HashMap, HashSet};
+
+/// The progress of a full sync.
+#[derive(Default)]
+pub struct FullSync {
+    /// The version of the map by which the sync was started.
+    pub version: u64,
+    /// All databases before this one have been sent.
+    db: usize,
+    /// The position reached in this database: see
+    /// [`Table::scan_until`](crate::store::table::Table::scan_until).
+    cursor: u64,
+    /// Keys whose state was sent ahead of their turn, by database.
+    ahead: HashMap<usize, HashSet<Box<[u8]>>>,
+    large: LargeValues,
+    /// The size of the last part that was asked for, which determines what is large.
+    size: Option<usize>,
+}
+
+impl FullSync {
+    /// The progress of a sync that has sent nothing yet.
+    pub fn new(version: u64) -> FullSync {
+        FullSync { version, ..FullSync::default() }
+    }
+
+    /// Whether the copy has the current state of `key`.
+    pub fn has(&self, db: usize, key: &[u8]) -> bool {
+        (self.has_passed(db, key) || self.is_ahead(db, key)) && !self.large.contains(db, key)
+    }
+
+    fn has_passed(&self, db: usize, key: &[u8]) -> bool {
+        db < self.db || (db == self.db && u64::from(hash(key).reverse_bits()) < self.cursor)
+    }
+
+    /// Whether the state of `key` was sent ahead of its turn.
+    fn is_ahead(&self, db: usize, key: &[u8]) -> bool {
+        self.ahead.get(&db).is_some_and(|keys| keys.contains(key))
+    }
+
+    /// Records that the copy is sent the state of `key`.
+    pub(super) fn note_told(&mut self, db: usize, key: &[u8]) {
+        self.large.remove(db, key);
+        if !self.has_passed(db, key) {
+            self.ahead.entry(db).or_default().insert(key.into());
+        }
+    }
+
+    /// Whether only large values are left to send.
+    pub(crate) fn is_at_large_values(&self, dbs: &Dbs) -> bool {
+        dbs.get(self.db).is_none() && !self.large.is_empty()
+    }
+
+    /// The memory that the next large value takes, in bytes.
+    pub(crate) fn next_large_bytes(&self, dbs: &Dbs) -> usize {
+        self.large.next_bytes(dbs)
+    }
+
+    /// Writes about `size` bytes to `part`; returns whether they were the last. `stages` tells whether the replica can stage
+    /// large values. While that is unknown, none are sent.
+    pub(crate) fn next_part(
+        &mut self,
+        dbs: &mut Dbs,
+        size: usize,
+        stages: Option<bool>,
+        part: &mut Vec<u8>,
+    ) -> bool {
+        self.size = Some(size);
+        if self.is_at_large_values(dbs) && stages == Some(true) {
+            return self.large.send(dbs, size, part);
+        }
+        while let Some(db) = dbs.get(self.db) {
+            if part.len() >= size {
+                return false;
+            }
+            self.cursor = db.scan_until(self.cursor, |entry| {
+                if self.is_ahead(self.db, entry.key()) || self.large.contains(self.db, entry.key()) {
+                } else if stages != Some(false) && is_large(entry, size) {
+                    self.large.insert(self.db, entry.key());
+                } else {
+                    effect::write_put(part, self.db, entry);
+                }
+                part.len() >= size
+            });
+            if self.cursor == 0 {
+                self.db += 1;
+            }
+        }
+        let is_all = self.large.is_empty() || stages == Some(false);
+        if is_all {
+            self.large.finish(dbs, part);
+        }
+        is_all
+    }
+}
+
+impl Partition {
+    /// Writes the effects of a deterministic command that has run on `db` at `now_ms`, if it has changed anything here.
+    /// `keys` lists its keys, which all lie in this partition; `None` if they are unknown.
+    #[inline]
+    pub(crate) fn note_command<'a>(
+        &mut self,
+        db: usize,
+        now_ms: i64,
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
+        keys: impl FnOnce() -> Option<Vec<DbKey>>,
+    ) {
+        let Some(own) = self.replication.as_mut().filter(|own| own.has_changed()) else { return };
+        if own.is_syncing() || own.has_staged() {
+            return self.note_command_with_care(db, now_ms, args, keys());
+        }
+        own.take_changed();
+        effect::write_command(own.effects(), db, now_ms, args);
+    }
+
+    #[cold]
+    fn note_command_with_care<'a>(
+        &mut self,
+        db: usize,
+        now_ms: i64,
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
+        keys: Option<Vec<DbKey>>,
+    ) {
+        let (Some(own), Some(mut keys)) = (&mut self.replication, keys) else { return self.note_states() };
+        let mut entries = own.changed().iter().filter_map(|(db, key)| self.dbs[*db].find(hash(key), key));
+        // A replica need not copy a staged string to make it a value.
+        if entries.any(|entry| own.may_refer_to(entry)) {
+            return self.note_states();
+        }
+        // The command may also have looked at a key of another database, if it has changed that.
+        let changed = own.changed().to_vec();
+        keys.extend_from_slice(&changed);
+        let is_lacking = keys.iter().any(|(db, key)| own.lacks(*db, key));
+        if is_lacking && !changed.iter().any(|(db, key)| self.is_sent_last(*db, key)) {
+            return self.note_states();
+        }
+        // Without some keys, the command may change others than it has changed here.
+        keys.retain(|(db, key)| is_lacking && !self.put_off(*db, key));
+        let Some(own) = &mut self.replication else { return };
+        own.take_changed();
+        own.write_command(db, now_ms, args);
+        keys.iter().for_each(|(db, key)| own.note(*db, key));
+        self.note_states();
+    }
+
+    /// Whether the value of `key` is large for some full sync.
+    fn is_sent_last(&self, db: usize, key: &[u8]) -> bool {
+        let replicas = self.replication.iter().flat_map(|own| &own.replicas);
+        let size = replicas.filter_map(|replica| replica.full_sync.as_ref()?.size).min();
+        let size = size.unwrap_or(super::full_sync::PART_BYTES);
+        self.dbs[db].find(hash(key), key).is_some_and(|entry| is_large(entry, size))
+    }
+
+    /// If the value of `key` is large, has all full syncs send it last, and returns true. Effects may then do anything to
+    /// that key in their copies.
+    pub(crate) fn put_off(&mut self, db: usize, key: &[u8]) -> bool {
+        let is_large = self.is_sent_last(db, key);
+        let replicas = self.replication.iter_mut().flat_map(|own| &mut own.replicas).filter(|_| is_large);
+        replicas.filter_map(|replica| replica.full_sync.as_mut()).for_each(|sync| sync.large.insert(db, key));
+        is_large
+    }
+}
+
+/// The usual size of a part, in bytes.
+pub(crate) const PART_BYTES: usize = 8 << 10;

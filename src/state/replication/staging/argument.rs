@@ -1,0 +1,146 @@
+//! Large arguments of a request, which the primary stages at its replicas before the request runs.
+//!
+//! Nothing waits for them meanwhile, not even requests for the same partition. Effects then refer to an argument that
+//! all replicas have instead of containing it. They find it by its contents, so commands know nothing of this.
+
+use super::{kind, write_adopt, write_head, write_text};
+use crate::state::replication::effect::{self, bytes, number};
+use crate::state::replication::{Head, Record, Replication, ReplicationStream};
+use crate::store::entry::{Entry, ValueRef};
+use crate::store::journal::unique_number;
+use crate::store::prepared::MIN_BYTES;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The size of a part, in bytes.
+const PART_BYTES: usize = 256 << 10;
+
+/// Whether an argument of `len` bytes is large enough to be staged.
+#[inline]
+pub(crate) fn is_worth_staging(len: usize) -> bool {
+    len >= MIN_BYTES
+}
+
+/// An argument that is being staged. The replicas drop it when this is dropped.
+pub(crate) struct Argument {
+    number: u64,
+    bytes: Arc<Vec<u8>>,
+    /// The streams to the replicas, each with the header for its records.
+    streams: Vec<(Arc<ReplicationStream>, Head)>,
+    /// Whether all parts are in the streams.
+    is_sent: AtomicBool,
+}
+
+impl Argument {
+    /// Sends one part for each item, which is the position of that part in each stream.
+    pub(crate) fn send(&self) -> impl Iterator<Item = Vec<(Arc<ReplicationStream>, u64)>> {
+        let len = self.bytes.len();
+        (0..len).step_by(PART_BYTES).map(move |offset| {
+            let end = len.min(offset + PART_BYTES);
+            let positions =
+                self.append(|out| write_text(out, self.number, len, offset, &self.bytes[offset..end]));
+            self.is_sent.store(end == len, Ordering::Release);
+            positions
+        })
+    }
+
+    fn append(&self, write: impl FnOnce(&mut Vec<u8>)) -> Vec<(Arc<ReplicationStream>, u64)> {
+        let mut effects = vec![kind::REFERS];
+        write(&mut effects);
+        let open = self.streams.iter().filter(|(stream, _)| !stream.is_over());
+        open.map(|(stream, head)| (Arc::clone(stream), stream.append(&Record::Part(*head), &effects)))
+            .collect()
+    }
+}
+
+impl Drop for Argument {
+    fn drop(&mut self) {
+        self.append(|out| write_head(out, kind::RELEASE, self.number));
+        self.streams.iter().for_each(|(stream, _)| stream.end_staging(self.bytes.len()));
+    }
+}
+
+impl Replication {
+    /// Begins to stage `bytes` at the replicas of this partition; `None` unless there are some, and all of them can.
+    pub(crate) fn stage(&mut self, partition: u8, bytes: Arc<Vec<u8>>) -> Option<Arc<Argument>> {
+        if !self.is_copied() || self.replicas.iter().any(|replica| replica.stream.stages() != Some(true)) {
+            return None;
+        }
+        let head = |stream| Head { partition, epoch: self.epoch, sequence: 0, stream, origin: 0 };
+        let streams =
+            self.replicas.iter().map(|replica| (Arc::clone(&replica.stream), head(replica.stream.number)));
+        let (number, is_sent) = (unique_number(), AtomicBool::new(false));
+        let argument = Arc::new(Argument { number, bytes, streams: streams.collect(), is_sent });
+        for replica in &mut self.replicas {
+            replica.stream.begin_staging(argument.bytes.len());
+            replica.staged.retain(|earlier| earlier.strong_count() > 0);
+            replica.staged.push(Arc::downgrade(&argument));
+        }
+        Some(argument)
+    }
+
+    /// The arguments of `len` bytes that all replicas have.
+    fn staged_of(&self, len: usize) -> impl Iterator<Item = Arc<Argument>> {
+        let first = self.replicas.first().filter(|_| is_worth_staging(len));
+        let all = first.into_iter().flat_map(|replica| &replica.staged);
+        all.filter(|one| self.replicas.iter().all(|replica| replica.staged.iter().any(|own| own.ptr_eq(one))))
+            .filter_map(|argument| argument.upgrade())
+            .filter(move |argument| argument.bytes.len() == len && argument.is_sent.load(Ordering::Acquire))
+    }
+
+    /// Whether `entry` is a string that is likely to be staged.
+    pub(crate) fn may_refer_to(&self, entry: &Entry) -> bool {
+        matches!(entry.value(), ValueRef::Shared(text) if self.staged_of(text.len()).next().is_some())
+    }
+
+    /// The number under which all replicas have `bytes`. They keep them until they have the present entry.
+    fn refer_to(&mut self, bytes: &[u8]) -> Option<u64> {
+        let argument = self
+            .staged_of(bytes.len())
+            .find(|argument| std::ptr::eq(&argument.bytes[..], bytes) || *argument.bytes == bytes)?;
+        let number = argument.number;
+        self.referred.push(argument);
+        Some(number)
+    }
+
+    /// Writes the effect that sets `entry`.
+    pub(crate) fn write_put(&mut self, db: usize, entry: &Entry) {
+        match entry.value() {
+            ValueRef::Shared(text) if let Some(staged) = self.refer_to(text) => {
+                write_adopt(self.effects(), staged, db, entry, &[]);
+            }
+            _ => effect::write_put(self.effects(), db, entry),
+        }
+    }
+
+    /// Writes the effect of a command that ran at `now_ms` on database `db`.
+    pub(crate) fn write_command<'a>(
+        &mut self,
+        db: usize,
+        now_ms: i64,
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
+    ) {
+        if !self.has_staged() {
+            return effect::write_command(self.effects(), db, now_ms, args);
+        }
+        let args: Vec<_> = args.map(|arg| (arg, self.refer_to(arg))).collect();
+        let out = self.effects();
+        if args.iter().all(|(_, staged)| staged.is_none()) {
+            return effect::write_command(out, db, now_ms, args.iter().map(|(arg, _)| *arg));
+        }
+        out.push(kind::COMMAND);
+        [db as u64, now_ms as u64, args.len() as u64].into_iter().for_each(|value| number(out, value));
+        for (arg, staged) in args {
+            number(out, staged.unwrap_or(0));
+            if staged.is_none() {
+                bytes(out, arg);
+            }
+        }
+    }
+
+    /// Whether any argument is being staged.
+    #[inline]
+    pub(crate) fn has_staged(&self) -> bool {
+        self.replicas.first().is_some_and(|first| first.staged.iter().any(|one| one.strong_count() > 0))
+    }
+}

@@ -1,0 +1,277 @@
+//! The replica's side of staging: the values that it builds beside the keys of a partition.
+
+use super::{Shape, kind, with_value};
+use crate::state::State;
+use crate::state::keyspace::lazyfree::Lazyfree;
+use crate::state::keyspace::partition::Partition;
+use crate::state::replication::effect::Reader;
+use crate::store::entry::Payload;
+use crate::store::hasher::hash;
+use crate::store::rdb;
+use crate::store::types::Limits;
+use crate::store::types::hash::Hash;
+use crate::store::types::list::List;
+use crate::store::types::listpack::Listpack;
+use crate::store::types::set::Set;
+use crate::store::types::stream::{LooseNode, LoosePending, StreamId};
+use crate::store::types::zset::{AddOptions, ZSet};
+use crate::store::value::Object;
+use shoal_protocol::resp::{Args, Span};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The room behind a staged string for the other arguments of a command, in bytes.
+const SPARE_BYTES: usize = 1024;
+
+/// The staged values of a partition.
+#[derive(Default)]
+pub(crate) struct Staged {
+    /// The number of the stream that they come from.
+    stream: u64,
+    values: HashMap<u64, Value>,
+}
+
+enum Value {
+    Text(Arc<Vec<u8>>),
+    /// A set, hash or sorted set.
+    Table(Object),
+    /// Nodes, by their stamps.
+    List(HashMap<u64, Listpack>),
+    Stream(HashMap<u64, LooseNode>),
+    Pending(LoosePending),
+}
+
+/// The arguments of a command. They lie in the memory of the first staged one, which is thereby not copied.
+pub(crate) struct Arguments {
+    /// The number and the length of that one.
+    first: (u64, usize),
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+}
+
+impl Arguments {
+    pub(crate) fn as_args(&self) -> Args<'_> {
+        Args::new(&self.bytes, &self.spans)
+    }
+}
+
+impl Staged {
+    /// Drops what has come from other streams than `stream`.
+    #[inline]
+    pub(crate) fn follow(&mut self, stream: u64, lazyfree: &Lazyfree) {
+        if std::mem::replace(&mut self.stream, stream) != stream {
+            self.clear(lazyfree);
+        }
+    }
+
+    /// Drops all values.
+    pub(crate) fn clear(&mut self, lazyfree: &Lazyfree) {
+        std::mem::take(&mut self.values).into_values().for_each(|value| value.dispose(lazyfree));
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    /// Applies an effect of any `kind` of this module but [`kind::COMMAND`]; `None` if it makes no sense.
+    pub(crate) fn apply(
+        state: &State,
+        partition: &mut Partition,
+        kind: u8,
+        reader: &mut Reader<'_>,
+        limits: &Limits,
+        now_ms: i64,
+    ) -> Option<()> {
+        if kind == kind::REFERS {
+            return Some(());
+        }
+        let (this, number) = (&mut partition.replication.as_mut()?.staged, reader.number()?);
+        match kind {
+            kind::TEXT => this.write_text(number, reader)?,
+            kind::BEGIN => {
+                drop(this.values.insert(number, Value::new(Shape::from_byte(reader.byte()?)?, limits)))
+            }
+            kind::MEMBERS => {
+                let value = this.values.get_mut(&number)?;
+                for _ in 0..reader.number()? {
+                    value.set_member(reader, limits)?;
+                }
+            }
+            kind::NODE => this.values.get_mut(&number)?.add_node(reader)?,
+            kind::ADOPT => {
+                let (db, key) = (reader.db(state)?, reader.bytes()?);
+                let value = this.finish(number, Reader(reader.bytes()?), limits)?;
+                let db = &mut partition.dbs[db];
+                let entry = with_value(&db.remove(hash(key), key)?, value);
+                db.insert(entry, now_ms);
+            }
+            kind::RELEASE => {
+                this.values.remove(&number).into_iter().for_each(|value| value.dispose(&state.lazyfree))
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn write_text(&mut self, number: u64, reader: &mut Reader<'_>) -> Option<()> {
+        let (len, offset, bytes) = (reader.number()? as usize, reader.number()? as usize, reader.bytes()?);
+        if offset > 0 && !self.values.contains_key(&number) {
+            // The copy has begun anew since the first part, so nothing will refer to this.
+            return Some(());
+        }
+        let Value::Text(text) = self.values.entry(number).or_insert_with(|| Value::Text(Arc::default()))
+        else {
+            return None;
+        };
+        let text = Arc::make_mut(text);
+        text.truncate(len);
+        if len > text.capacity() {
+            text.try_reserve_exact((len - text.len()).checked_add(SPARE_BYTES)?).ok()?;
+        }
+        let known = text.get_mut(offset..).filter(|_| offset + bytes.len() <= len)?;
+        let (over, behind) = bytes.split_at(bytes.len().min(known.len()));
+        known[..over.len()].copy_from_slice(over);
+        text.extend_from_slice(behind);
+        Some(())
+    }
+
+    /// Puts a value together. A string stays staged, as several keys may be set to one argument.
+    fn finish(&mut self, number: u64, mut layout: Reader<'_>, limits: &Limits) -> Option<Payload<'static>> {
+        if let Value::Text(text) = self.values.get(&number)? {
+            return Some(Payload::Shared(Arc::clone(text)));
+        }
+        Some(Payload::Object(match self.values.remove(&number)? {
+            Value::Table(object) => object,
+            Value::List(nodes) => {
+                Object::List(List::from_listpacks(in_order(nodes, &mut layout)?, limits.list)?)
+            }
+            Value::Stream(nodes) => {
+                let nodes = in_order(nodes, &mut layout)?;
+                let rest = rdb::take_value(&mut rdb::Reader::new(layout.bytes()?), limits)?;
+                let rdb::Value::Object(Object::Stream(mut stream)) = rest else { return None };
+                stream.set_nodes(nodes);
+                for group in stream.groups_mut().values_mut() {
+                    let Value::Pending(pending) = self.values.remove(&layout.number()?)? else { return None };
+                    group.set_pending(pending);
+                }
+                Object::Stream(stream)
+            }
+            Value::Text(_) | Value::Pending(_) => return None,
+        }))
+    }
+
+    /// Reads the arguments of a [`kind::COMMAND`]. They must be [given back](Staged::give_back).
+    pub(crate) fn lend(&mut self, reader: &mut Reader<'_>) -> Option<Arguments> {
+        let mut args = Vec::new();
+        for _ in 0..reader.number()? {
+            let staged = reader.number()?;
+            args.push((staged, if staged == 0 { reader.bytes()? } else { &[] }));
+        }
+        let first = args.iter().map(|(staged, _)| *staged).find(|staged| *staged != 0)?;
+        let Value::Text(text) = self.values.remove(&first)? else { return None };
+        let mut bytes = Arc::unwrap_or_clone(text);
+        let (len, mut spans) = (bytes.len(), Vec::with_capacity(args.len()));
+        for (staged, arg) in args {
+            let arg = match self.values.get(&staged) {
+                _ if staged == first => {
+                    spans.push(Span { start: 0, len });
+                    continue;
+                }
+                Some(Value::Text(text)) => text,
+                _ if staged == 0 => arg,
+                _ => return None,
+            };
+            spans.push(Span { start: bytes.len(), len: arg.len() });
+            bytes.extend_from_slice(arg);
+        }
+        Some(Arguments { first: (first, len), bytes, spans })
+    }
+
+    /// Takes back what [`Staged::lend`] has returned.
+    pub(crate) fn give_back(&mut self, Arguments { first: (number, len), mut bytes, .. }: Arguments) {
+        bytes.truncate(len);
+        self.values.insert(number, Value::Text(Arc::new(bytes)));
+    }
+}
+
+/// Those of the `nodes` whose stamps come next in `layout`.
+fn in_order<N>(mut nodes: HashMap<u64, N>, layout: &mut Reader<'_>) -> Option<Vec<N>> {
+    (0..layout.number()?).map(|_| nodes.remove(&layout.number()?)).collect()
+}
+
+impl Value {
+    /// An empty collection in its large encoding.
+    fn new(shape: Shape, limits: &Limits) -> Value {
+        match shape {
+            Shape::Set => Value::Table(Object::Set(Set::for_members(b"", usize::MAX, limits.set))),
+            Shape::Hash => {
+                let mut hash = Hash::new();
+                hash.expect_fields(usize::MAX, limits.hash);
+                Value::Table(Object::Hash(hash))
+            }
+            Shape::ZSet => {
+                let mut zset = ZSet::new();
+                zset.expect_members(usize::MAX, 0, limits.zset);
+                Value::Table(Object::ZSet(zset))
+            }
+            Shape::List => Value::List(HashMap::new()),
+            Shape::Stream => Value::Stream(HashMap::new()),
+            Shape::Pending => Value::Pending(LoosePending::default()),
+        }
+    }
+
+    fn set_member(&mut self, reader: &mut Reader<'_>, limits: &Limits) -> Option<()> {
+        let (name, exists) = (reader.bytes()?, reader.byte()? == 1);
+        match self {
+            Value::Table(Object::Set(set)) if exists => drop(set.add(name, limits.set)),
+            Value::Table(Object::Set(set)) => drop(set.remove(name)),
+            Value::Table(Object::Hash(hash)) if exists => {
+                hash.set(name, reader.bytes()?, limits.hash);
+                if let Some(expiry_ms) = reader.number()?.checked_sub(1) {
+                    hash.set_expiry(name, Some(expiry_ms));
+                }
+            }
+            Value::Table(Object::Hash(hash)) => drop(hash.remove(name)),
+            Value::Table(Object::ZSet(zset)) => {
+                // An update would take 0 and -0 for the same score.
+                zset.remove(name);
+                if exists {
+                    let score = Some(f64::from_bits(reader.number()?.swap_bytes()))
+                        .filter(|score| !score.is_nan())?;
+                    zset.add(name, score, AddOptions::default(), limits.zset);
+                }
+            }
+            Value::Pending(pending) => {
+                let id = StreamId::from_name(name)?;
+                pending.remove(id);
+                if exists {
+                    let (delivered_ms, deliveries) = (reader.number()? as i64, reader.number()?);
+                    let consumer = if reader.byte()? == 1 { Some(reader.bytes()?) } else { None };
+                    pending.insert(id, consumer, delivered_ms, deliveries);
+                }
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn add_node(&mut self, reader: &mut Reader<'_>) -> Option<()> {
+        let (stamp, listpack) = (reader.number()?, Listpack::from_bytes(reader.bytes()?)?);
+        match self {
+            Value::List(nodes) => drop(nodes.insert(stamp, listpack)),
+            Value::Stream(nodes) => {
+                let first = StreamId::from_name(reader.bytes()?)?;
+                nodes.insert(stamp, LooseNode::from_dump(first, &listpack)?);
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn dispose(self, lazyfree: &Lazyfree) {
+        if let Value::Table(object) = self {
+            drop(lazyfree.dispose(object, true));
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! A step of a distributed transaction on one node: the partitions to reserve, and the work to do on them.
+
+use super::{CopiedKeys, PartitionChange, TransactionId, Values, Wanted, WatchedKey, wire};
+use crate::state::keyspace::partition::PartitionSet;
+use serde::{Deserialize, Serialize};
+use shoal_protocol::resp::OwnedArgs;
+
+/// What a coordinator asks of one node at a time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Step {
+    /// The transaction.
+    pub id: TransactionId,
+    /// When its request began, as Unix time in ns. Of two transactions that want each other's partitions, the one with
+    /// the greater number gives up.
+    pub age: u64,
+    /// The partitions of this node that it has reserved already.
+    pub held: PartitionSet,
+    /// The further ones to reserve first.
+    pub wanted: PartitionSet,
+    /// How long to wait for older transactions, in ns. It waits for younger ones without a limit.
+    pub patience_ns: u64,
+    /// The time at which keys expire or not, if an earlier step has fixed it.
+    pub now_ms: Option<i64>,
+    /// The client.
+    pub caller: Caller,
+    /// Whether nothing is to be done if the node is out of memory.
+    pub needs_memory: bool,
+    /// What to do, in order.
+    pub work: Vec<Work>,
+    /// What follows.
+    pub end: End,
+}
+
+/// What participants must know of the client of a transaction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Caller {
+    /// Its connection at the coordinator.
+    pub client: u64,
+    /// Whether its reads leave the keys' access times unchanged.
+    pub no_touch: bool,
+    /// Whether it imports another server's data, and sees expired keys.
+    pub imports: bool,
+    /// Whether it caches what it reads.
+    pub tracks: bool,
+}
+
+/// A piece of work on reserved partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Work {
+    /// Run a command.
+    Call(Call),
+    /// Say whether these keys of this partition are as they were when they were watched.
+    Check(u8, Vec<WatchedKey>),
+    /// Return copies of keys, for a command that needs values of several nodes.
+    Copy {
+        /// The keys.
+        wanted: Wanted,
+        /// How much of their values.
+        values: Values,
+        /// The databases in which they are needed.
+        dbs: Vec<usize>,
+    },
+    /// Make this change, which is the result of such a command, to this partition.
+    Apply(u8, PartitionChange),
+}
+
+/// A command to run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Call {
+    /// The database.
+    pub db: usize,
+    /// The request.
+    #[serde(with = "wire::args")]
+    pub args: OwnedArgs,
+    /// Whether the reply is in RESP3.
+    pub resp3: bool,
+    /// Whether a script runs it.
+    pub in_script: bool,
+    /// What becomes of the reply.
+    pub expect: Expect,
+}
+
+/// What the coordinator wants to know of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Expect {
+    /// Its reply.
+    Reply,
+    /// Only that it has not failed: a script has gone on as if it had not.
+    Success,
+    /// Nothing.
+    Nothing,
+    /// Only that its reply is this number: a script has gone on as if it were.
+    Number(i64),
+}
+
+/// How a step ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum End {
+    /// Further steps may follow.
+    Continue,
+    /// The transaction needs no further partition anywhere. Confirm that all are still reserved, prepare those that
+    /// changed, and release the others. The `decider` stays as it is; there is none if no command may have changed
+    /// anything.
+    Prepare {
+        /// The partition that will know the outcome.
+        decider: Option<u8>,
+    },
+}
+
+/// The result of a step.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Stepped {
+    /// The results of the work that has any, in order.
+    pub outputs: Vec<Output>,
+    /// The partitions that this step has changed; at the end, all that the transaction has.
+    pub changed: PartitionSet,
+    /// See [`Step::now_ms`].
+    pub now_ms: i64,
+    /// How long the step has waited for other transactions, in ns.
+    pub waited_ns: u64,
+    /// How many keys its commands have found.
+    pub hits: u64,
+    /// How many they have not.
+    pub misses: u64,
+    /// Whether a command has not done what was expected. Nothing was done after it.
+    pub has_failed: bool,
+}
+
+/// The result of a piece of [`Work`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Output {
+    /// The reply of a command.
+    Reply {
+        /// The reply in wire format.
+        #[serde(with = "wire::bytes")]
+        bytes: Vec<u8>,
+        /// How long the command has run, in ns.
+        nanos: u64,
+    },
+    /// Whether watched keys are unchanged.
+    Unchanged(bool),
+    /// Copies of keys.
+    Copies(CopiedKeys),
+}

@@ -1,0 +1,65 @@
+//! Whom the cluster port admits, and what it shows to peers that have proved nothing.
+//!
+//! A member can read and change everything. So without `cluster-secret`, a node that wants to join needs what a client
+//! with all rights needs.
+
+use super::Begin;
+use crate::cluster::joining::address_of;
+use crate::cluster::link::{CONNECTING_PROVES_FIRST, Identity, Peer};
+use crate::config::{Config, id};
+use crate::state::State;
+use crate::transport;
+
+/// This node's identity for the links that it accepts, with what it requires of a node that has yet to join.
+pub(crate) fn identity(state: &State) -> Option<Identity> {
+    let identity = transport::identity(state)?;
+    // A member may not know the users of its cluster yet.
+    let knows_users = identity.cluster == 0 || !state.cluster.is_learning();
+    let rules = state.acl.default_user().rules();
+    if knows_users && rules.enabled && rules.is_free() && is_password_enough(&state.config) {
+        Some(Identity { is_open: rules.no_password, ..identity })
+    } else {
+        Some(Identity { is_open: false, password: Vec::new(), ..identity })
+    }
+}
+
+/// Whether a process that can open a link needs nothing but a password to be a client: no certificate, and no access to
+/// a Unix socket.
+fn is_password_enough(config: &Config) -> bool {
+    let is_open = |port| config.int(port) != 0;
+    let has_socket = |socket| config.path(socket).is_some();
+    if is_open(id::PORT) {
+        true
+    } else if is_open(id::TLS_PORT) || is_open(id::MEMCACHED_TLS_PORT) {
+        // Encrypted links require a certificate of the same authorities.
+        config.flag(id::TLS_CLUSTER) || config.choice(id::TLS_AUTH_CLIENTS) != "yes"
+    } else {
+        !has_socket(id::UNIXSOCKET) && !has_socket(id::MEMCACHED_UNIXSOCKET)
+    }
+}
+
+/// Whether this node may prove itself first to a peer whose version requires that: only while its cluster has a node of
+/// such a version, which gives the same proof to anybody.
+pub(crate) async fn is_being_upgraded(state: &State, claimed: Peer) -> bool {
+    let (map, contact) = (state.cluster.map(), &state.cluster.contact);
+    let mut older =
+        contact.versions(&map).into_iter().filter(|(_, version)| *version < CONNECTING_PROVES_FIRST);
+    if older.any(|(node, _)| map.is_up(node) || !map.is_founded()) {
+        return true;
+    }
+    // Only authenticated peers and clients are told the cluster's identifier.
+    let Some(me) = transport::identity(state).filter(|me| me.cluster != 0 && me.cluster == claimed.cluster)
+    else {
+        return false;
+    };
+    // A process that has just started does not know the members, and must hear from the leader to learn them.
+    if !map.is_founded() {
+        return true;
+    }
+    // The member proves itself first if this node is the one that connects.
+    let Some(address) = address_of(&map, claimed.node) else { return false };
+    let opened =
+        transport::open(state, transport::dial(&address).await, Begin::Resume { is_relayed: false }, &me)
+            .await;
+    opened.is_ok_and(|connection| connection.peer.version < CONNECTING_PROVES_FIRST)
+}

@@ -1,0 +1,128 @@
+//! The links between workers and other nodes that carry requests and data: the kinds of their frames, and how
+//! they are opened.
+//!
+//! Each worker opens a link to each peer when it first needs one. `server/peer.rs` is the receiving side.
+
+use super::{CONNECT_TIMEOUT, Purpose};
+use crate::cluster::joining::address_of;
+use crate::cluster::link::{Link, Sender};
+use crate::cluster::metadata::{Metadata, NodeId};
+use crate::transport;
+use crate::worker::Worker;
+use std::rc::Rc;
+use std::time::Instant;
+
+/// The kinds of frames on data links.
+pub(crate) mod kind {
+    /// A request to be answered by the node that serves its keys.
+    pub const FORWARD: u8 = 0x80;
+    /// Entries of a replication stream; answered once they are applied, with the room that a node with a limit has
+    /// left for copies.
+    pub const REPLICATION: u8 = 0x81;
+    /// Entries of a replication stream to another node, which does not answer; answered once they are kept. See
+    /// [`Hint`](crate::state::replication::hints::Hint).
+    pub const HINT: u8 = 0x83;
+    /// A blocking request, preceded by a token.
+    pub const BLOCKING: u8 = 0x82;
+    /// The client of the blocking request with this token is gone.
+    pub const CANCEL: u8 = 0x43;
+    /// The blocking request with this token must stop waiting, as an
+    /// [`Unblock`](crate::state::clients::Unblock) says.
+    pub const UNBLOCK: u8 = 0x46;
+    /// How many keys the sender's partitions have.
+    pub const KEY_COUNTS: u8 = 0x9a;
+    /// Asks how many replicas have everything of some partitions.
+    pub const COUNT: u8 = 0x4f;
+    /// What the clients of a node are interested in; answered once the receiver has recorded it.
+    pub const LISTEN: u8 = 0x87;
+    /// A notification for a node that has sent [`LISTEN`].
+    pub const HEARD: u8 = 0x88;
+    /// Answered once the settings of the given version of the map are applied.
+    pub const SETTLED: u8 = 0x45;
+    /// Asks the primary to evict this many bytes of what the sender holds copies of, as the sender is out of
+    /// memory.
+    pub const EVICT: u8 = 0x48;
+    /// A script that accesses undeclared keys: what it is called by. Only to and from nodes of version 5.
+    pub const STRAY: u8 = 0x49;
+    /// A message to a participant of a distributed transaction.
+    pub const TWO_PHASE: u8 = 0x85;
+}
+
+/// The reason a node gives for refusing a request that it cannot parse, so that sending it again is useless.
+pub(crate) const NOT_UNDERSTOOD: &str = "a request that cannot be understood";
+
+/// The reason a node gives for refusing a request that is sent again, if it may have run.
+pub(crate) const FORGOTTEN: &str = "a request that may have run";
+
+/// The reason a node gives for refusing a script that needs keys beyond the partitions of those it declares.
+pub(crate) const STRAYS: &str = "a script that strays";
+
+/// The link to `node`; opened if there is none.
+pub(crate) async fn link(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
+    let open = || worker.links.borrow().get(&node).filter(|sender| sender.closed().is_none()).cloned();
+    if let Some(sender) = open() {
+        return Some(sender);
+    }
+    let asked = Instant::now();
+    let connecting = Rc::clone(worker.connecting.borrow_mut().entry(node).or_default());
+    let mut failed = connecting.lock().await;
+    if let Some(sender) = open() {
+        return Some(sender);
+    }
+    // A task that waited for another's failed attempt need not repeat it: if a dead node's address does not
+    // answer, every attempt takes its full time.
+    if failed.is_some_and(|at| at >= asked) {
+        return None;
+    }
+    let made = tokio::select! {
+        link = connect(worker, node) => link,
+        // A witness serves nothing, but may be a hint holder.
+        () = until(worker, |map| !map.is_up(node)) => None,
+    };
+    *failed = made.is_none().then(Instant::now);
+    let link = made?;
+    let sender = link.sender();
+    worker.links.borrow_mut().insert(node, sender.clone());
+    tokio::task::spawn_local(link.run(|_, _| {}));
+    Some(sender)
+}
+
+/// Sends a message to every node that has been sent a request.
+pub(crate) fn tell_all(worker: &Worker, kind: u8, payload: &[u8]) {
+    for sender in worker.links.borrow().values() {
+        // A link that accepts nothing is about to end, and so is everything that was asked over it.
+        let _ = sender.try_send(kind, payload);
+    }
+}
+
+/// Ready once `node` is known to serve nothing.
+pub(crate) async fn serves_no_more(worker: &Worker, node: NodeId) {
+    until(worker, |map| !map.serves(node)).await;
+}
+
+/// Ready once the map is such that `holds`.
+async fn until(worker: &Worker, holds: impl Fn(&Metadata) -> bool) {
+    let cluster = &worker.state.cluster;
+    loop {
+        let seen = cluster.version();
+        if holds(&cluster.map()) {
+            return;
+        }
+        cluster.newer(seen).await;
+    }
+}
+
+/// Opens a data link to `node`.
+pub(crate) async fn connect(worker: &Worker, node: NodeId) -> Option<Link> {
+    let address = address_of(&worker.state.cluster.map(), node)?;
+    let identity = worker.state.cluster.identity()?;
+    let connecting = transport::connect(&worker.state, &address, Some(node), Purpose::Data, &identity);
+    match tokio::time::timeout(worker.state.cluster.stretched(CONNECT_TIMEOUT), connecting).await {
+        Ok(Ok(link)) => Some(link),
+        Ok(Err(why)) => {
+            tracing::debug!("no link to {address}: {why}");
+            None
+        }
+        Err(_) => None,
+    }
+}

@@ -1,0 +1,235 @@
+//! Opens links to other nodes and accepts theirs, of both kinds.
+
+mod admission;
+pub(crate) mod control;
+pub(crate) mod data;
+pub(crate) mod relay;
+
+use crate::cluster::link::{Connection, Identity, Limits, Link, LinkError};
+use crate::cluster::metadata::NodeId;
+use crate::config::id;
+use crate::state::State;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{sleep, timeout};
+
+/// How long the handshake with a peer may take. This and the next timeout grow with the length of leases.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long opening a data link may take: four round trips, with TLS.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a thread that stops waits for its lookups of host names. They cannot be cancelled, and take many seconds if
+/// the name server does not answer.
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
+/// A node is also tried through others, as in "Happy Eyeballs" (RFC 8305), if its machine has not accepted a connection
+/// after the first of these times, or its process has not completed the handshake after both.
+const ACCEPT_DELAY: Duration = Duration::from_millis(30);
+const HANDSHAKE_DELAY: Duration = Duration::from_millis(220);
+/// How often a machine that does not answer is tried again.
+const DIAL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What a link is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    /// Cluster management.
+    Control = b'C' as isize,
+    /// Requests and replication.
+    Data = b'D' as isize,
+}
+
+/// What a connection between nodes begins with: one byte, before the handshake.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Begin {
+    /// A link.
+    Link { purpose: Purpose, is_relayed: bool },
+    /// Another connection for a link.
+    Resume { is_relayed: bool },
+    /// A request to relay a link to another node.
+    Relay,
+}
+
+impl Begin {
+    /// The byte: a letter, in lower case for a relayed connection.
+    pub(crate) fn byte(self) -> u8 {
+        match self {
+            Begin::Link { purpose, is_relayed: false } => purpose as u8,
+            Begin::Link { purpose, is_relayed: true } => (purpose as u8).to_ascii_lowercase(),
+            Begin::Resume { is_relayed: false } => b'M',
+            Begin::Resume { is_relayed: true } => b'm',
+            Begin::Relay => b'R',
+        }
+    }
+
+    /// The inverse of [`Begin::byte`].
+    pub(crate) fn from_byte(byte: u8) -> Option<Begin> {
+        let links = [Purpose::Control, Purpose::Data]
+            .into_iter()
+            .flat_map(|purpose| [false, true].map(|is_relayed| Begin::Link { purpose, is_relayed }));
+        let resumed = [false, true].map(|is_relayed| Begin::Resume { is_relayed });
+        links.chain(resumed).chain([Begin::Relay]).find(|begin| begin.byte() == byte)
+    }
+}
+
+impl Purpose {
+    /// The limits of a link. A worker that runs a script reads none of its data links until clients are told that
+    /// the script is slow, so until then its silence says nothing.
+    pub(crate) fn limits(self, state: &State) -> Limits {
+        let usual = Limits::default();
+        let silence = match (self, state.config.int(id::BUSY_REPLY_THRESHOLD)) {
+            (Purpose::Control, _) => usual.silence,
+            (Purpose::Data, threshold_ms @ 1..) => {
+                usual.silence.saturating_add(Duration::from_millis(threshold_ms as u64))
+            }
+            // They are never told.
+            (Purpose::Data, _) => Duration::MAX,
+        };
+        Limits { silence: silence.max(2 * state.cluster.lease_time()), ..usual }
+    }
+}
+
+/// Opens a link to the node that listens at `address`. If `meant` is given, any other node is refused: a node
+/// that has lost its disk comes back at the same address under another name, and its answers must not be
+/// taken for its predecessor's. If the node that is meant does not answer, the link may lead through another one.
+pub(crate) async fn connect(
+    state: &Arc<State>,
+    address: &str,
+    meant: Option<NodeId>,
+    purpose: Purpose,
+    me: &Identity,
+) -> Result<Link, LinkError> {
+    let begin = |is_relayed| Begin::Link { purpose, is_relayed };
+    let Some(node) = meant else {
+        let connection = open(state, dial(address).await, begin(false), me).await?;
+        return Ok(begin_link(state, connection, purpose));
+    };
+    let is_accepted = AtomicBool::new(false);
+    let direct = async {
+        let stream = dial(address).await;
+        is_accepted.store(true, Ordering::Relaxed);
+        open(state, stream, begin(false), me).await
+    };
+    let relayed = || relay::connect(state, node, begin(true), me);
+    let late = async {
+        sleep(ACCEPT_DELAY).await;
+        if is_accepted.load(Ordering::Relaxed) {
+            sleep(HANDSHAKE_DELAY).await;
+        }
+        relayed().await
+    };
+    let connection = tokio::select! {
+        opened = direct => match opened {
+            // Only a machine that can be reached refuses connections.
+            Err(LinkError::Io(error)) if error.kind() != io::ErrorKind::ConnectionRefused => {
+                relayed().await.ok_or(LinkError::Io(error))?
+            }
+            opened => opened?,
+        },
+        Some(connection) = late => connection,
+    };
+    let link = begin_link(state, expect(connection, node)?, purpose);
+    if let Some(steering) = link.steering() {
+        tokio::spawn(relay::steer(Arc::clone(state), node, steering));
+    }
+    Ok(link)
+}
+
+fn begin_link(state: &State, connection: Connection, purpose: Purpose) -> Link {
+    state.cluster.contact.note_peer(connection.peer);
+    Link::new(connection, purpose.limits(state))
+}
+
+/// Connects to another node's machine. The kernel repeats a lost attempt only after a second, although the network may
+/// be back long before; so further attempts are made beside the first.
+pub(crate) async fn dial(address: &str) -> io::Result<TcpStream> {
+    let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
+    let again = async {
+        sleep(DIAL_INTERVAL).await;
+        loop {
+            if let Ok(done) = timeout(DIAL_INTERVAL, TcpStream::connect(&addresses[..])).await {
+                return done;
+            }
+        }
+    };
+    tokio::select! {
+        done = TcpStream::connect(&addresses[..]) => done,
+        done = again => done,
+    }
+}
+
+/// Says what a connection that this node has tried to open is for, and performs the handshake.
+pub(crate) async fn open(
+    state: &State,
+    stream: io::Result<TcpStream>,
+    begin: Begin,
+    me: &Identity,
+) -> Result<Connection, LinkError> {
+    let mut stream = stream.map_err(LinkError::Io)?;
+    stream.write_all(&[begin.byte()]).await.map_err(LinkError::Io)?;
+    Connection::open(stream, me, state.cluster.stretched(HANDSHAKE_TIMEOUT)).await
+}
+
+/// Refuses a connection that leads to another node than `meant`.
+pub(crate) fn expect(connection: Connection, meant: NodeId) -> Result<Connection, LinkError> {
+    let found = connection.peer.node;
+    if found == meant { Ok(connection) } else { Err(LinkError::OtherNode { meant, found }) }
+}
+
+/// Performs the handshake of a connection that another node has opened.
+pub(crate) async fn admit(
+    state: &State,
+    stream: TcpStream,
+    is_relayed: bool,
+) -> Result<Connection, LinkError> {
+    let identity = admission::identity(state).ok_or(LinkError::Closed)?;
+    let trusts = |claimed| admission::is_being_upgraded(state, claimed);
+    let limit = state.cluster.stretched(HANDSHAKE_TIMEOUT);
+    let mut connection = Connection::accept_warily(stream, &identity, limit, trusts).await?;
+    connection.is_relayed = is_relayed;
+    Ok(connection)
+}
+
+/// Begins a link with a connection that was admitted.
+pub(crate) fn accept(state: &State, connection: Connection, purpose: Purpose) -> Link {
+    let name = (connection.peer.node, connection.name);
+    let link = begin_link(state, connection, purpose);
+    let mut accepted = state.cluster.accepted_links.lock();
+    accepted.retain(|_, steering| !steering.has_ended());
+    accepted.extend(link.steering().map(|steering| (name, steering)));
+    link
+}
+
+/// Gives a connection that was admitted to the link that it names. If that has ended, so does the connection.
+pub(crate) async fn resume(state: &State, mut connection: Connection) {
+    let Ok(Ok(name)) =
+        timeout(state.cluster.stretched(HANDSHAKE_TIMEOUT), connection.wire.read_u64_le()).await
+    else {
+        return;
+    };
+    let steering = state.cluster.accepted_links.lock().get(&(connection.peer.node, name)).cloned();
+    if let Some(mut steering) = steering {
+        steering.offer(connection).await;
+    }
+}
+
+/// This node's identity for the links that it opens, with the password of its default user.
+pub(crate) fn identity(state: &State) -> Option<Identity> {
+    let rules = state.acl.default_user().rules();
+    let password = rules.passwords.first().filter(|_| !rules.no_password);
+    let password = password.map_or_else(Vec::new, |digest| digest.as_bytes().to_vec());
+    Some(Identity { password, ..state.cluster.identity()? })
+}
+
+/// Logs why a link was refused, but not too often.
+pub(crate) fn log_refused_link(state: &State, from: SocketAddr, why: &LinkError) {
+    let cluster = &state.cluster;
+    if matches!(why, LinkError::Ended) {
+        // The peer has refused this node, or no longer needs the link.
+        tracing::debug!("{from} has ended its link before it was accepted");
+    } else if cluster.contact.refused_link(from.ip(), why, cluster.now_ns()) {
+        tracing::warn!("refused a link from {from}: {why}");
+    }
+}

@@ -1,0 +1,136 @@
+//! Runs the requests of a RESP connection one after the other.
+
+use super::codec::Turn;
+use super::mail;
+use super::prefetch::{Ahead, Next};
+use crate::command::cluster::sentinel;
+use crate::config::id;
+use crate::engine::call::{self, Flow, Prefetched, RequestContext};
+use crate::engine::command::Group;
+use crate::engine::table;
+use crate::engine::unconfirmed::Before;
+use shoal_protocol::resp::{Limits, Mark, Output, ParseError, RequestParser};
+
+/// With more bytes of replies than this, a connection still reads, but runs nothing until they are sent.
+const MAX_OUTPUT_BYTES: usize = 16 << 20;
+
+/// Runs every complete request in the present input of `ahead`; returns how many bytes were consumed.
+pub(crate) fn run(
+    context: &mut RequestContext,
+    parser: &mut RequestParser,
+    ahead: &mut Ahead,
+) -> (usize, Turn) {
+    let (bytes, mut consumed) = (ahead.input(), 0);
+    let is_sentinel = sentinel::port::is_used_by(context.client);
+    while consumed < bytes.len() {
+        // Only the full parser enforces the limits for unauthenticated clients, and it must finish a request
+        // that it has started.
+        let found = if has_logged_in(context) && parser.is_fresh() {
+            ahead.next(context.state, context.client.db, consumed)
+        } else {
+            None
+        };
+        let request = match found {
+            Some(request) => request,
+            None => match parse(context, parser, bytes, consumed) {
+                Ok(None) => break,
+                Ok(Some(request)) => request,
+                Err(error) => {
+                    refuse(context, error);
+                    return (consumed, Turn::Close);
+                }
+            },
+        };
+        let reply = context.out.mark();
+        let flow = if is_sentinel {
+            sentinel::port::call(context, request.args)
+        } else if context.state.cluster.is_on() {
+            call_in_cluster(context, &request, &bytes[consumed..request.end])
+        } else {
+            call::call(context, request.args, request.foreseen)
+        };
+        match flow {
+            Flow::Next => {}
+            unfinished => return (consumed, unfinished.into()),
+        }
+        consumed = request.end;
+        if context.client.shared.has_mail() {
+            open_mail(context, reply);
+        }
+        if context.client.is_closing() {
+            return (consumed, Turn::Close);
+        }
+        if context.client.blocked.is_some() {
+            break;
+        }
+        if std::mem::take(&mut context.client.is_barred) {
+            return (consumed, Turn::Again);
+        }
+        if context.out.len() > MAX_OUTPUT_BYTES {
+            return (consumed, Turn::Full);
+        }
+    }
+    (consumed, Turn::Done)
+}
+
+/// Runs a request, whose bytes are `raw`, and notes whether its reply has to be confirmed.
+#[inline(never)]
+fn call_in_cluster(context: &mut RequestContext, request: &Next, raw: &[u8]) -> Flow {
+    // INFO, SLOWLOG and the like include forwarded requests once these are answered.
+    if !context.client.forwarded.is_empty() && context.client.multi.is_none() {
+        let row = request.foreseen.row.or_else(|| table::find_any_count(request.args));
+        if row.is_some_and(|row| row.command.group == Group::Server && row.command.keys.is_empty()) {
+            return Flow::Contended;
+        }
+    }
+    let before = Before::command(context, request.args);
+    let flow = call::call(context, request.args, request.foreseen);
+    before.ran_command(context, request.foreseen.row, request.args, raw);
+    flow
+}
+
+/// Handles the client's mail after a request whose reply begins at `reply`. A push to the client itself directly
+/// follows the reply of the command that caused it.
+fn open_mail(context: &mut RequestContext, reply: Mark) {
+    if !std::mem::take(&mut context.client.hears_less) {
+        return mail::open(context.state, context.stats, context.client, context.out);
+    }
+    // Once it has unsubscribed, the client takes whatever comes for the reply to its next request.
+    let mut earlier = Output::new(context.out.proto);
+    mail::open(context.state, context.stats, context.client, &mut earlier);
+    context.client.unconfirmed.shift(context.out.len() - context.out.len_since(reply), earlier.len());
+    context.out.splice(&[(reply, earlier.take_bytes())]);
+}
+
+/// The request that begins at `at`, if it is complete.
+fn parse<'a>(
+    context: &RequestContext,
+    parser: &'a mut RequestParser,
+    bytes: &'a [u8],
+    at: usize,
+) -> Result<Option<Next<'a>>, ParseError> {
+    let max_bulk = context.state.config.size(id::PROTO_MAX_BULK_LEN);
+    let limits = Limits { max_bulk, authenticated: has_logged_in(context), ..Limits::default() };
+    let rest = &bytes[at..];
+    let parsed = parser.parse(rest, &limits)?;
+    Ok(parsed.map(|parsed| Next {
+        args: parser.args(rest),
+        end: at + parsed.consumed,
+        foreseen: &Prefetched { row: None, key: None },
+    }))
+}
+
+#[inline]
+fn has_logged_in(context: &RequestContext) -> bool {
+    context.client.authenticated || !context.client.needs_login()
+}
+
+#[cold]
+fn refuse(context: &mut RequestContext, error: ParseError) {
+    let text = format!("ERR {error}");
+    context.out.error(&text);
+    context.state.count_error(context.stats, text.as_bytes());
+    let shared = &context.client.shared;
+    tracing::info!("closing client {} ({}): {error}", shared.id, shared.addr);
+    context.client.close();
+}
