@@ -1,4 +1,4 @@
-//! Reconciler and `maxmemory`: a copy that does not fit is not made.
+//! Copies and `maxmemory`: a copy that does not fit is not made.
 //!
 //! Nobody knows how much memory a copy takes before it is made. So a replica tells with every acknowledgement how much
 //! room it has left, and a primary gives up a new copy once there is none. It records a [`Shortage`], for which the plan
