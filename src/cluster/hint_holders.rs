@@ -57,8 +57,8 @@ pub fn step(map: &Metadata, is_informed: impl Fn(NodeId) -> bool) -> Option<Chan
         None => map.keepers.len() < most,
     });
     let change = match (gone, fresh) {
-        (Some(node), _) => Change::HintHolder { node: *node, keeps: false },
-        (None, Some(member)) => Change::HintHolder { node: member.id, keeps: true },
+        (Some(node), _) => Change::Keeper { node: *node, keeps: false },
+        (None, Some(member)) => Change::Keeper { node: member.id, keeps: true },
         (None, None) => return None,
     };
     // A partition without a primary may yet need the hint holders that it had.
@@ -151,7 +151,7 @@ mod tests {
             assert_eq!(settled(&mut map), hint_holders);
         }
         map.apply(Change::Down(4));
-        assert_eq!(step(&map, |_| true), Some(Change::HintHolder { node: 4, keeps: false }));
+        assert_eq!(step(&map, |_| true), Some(Change::Keeper { node: 4, keeps: false }));
         assert_eq!(settled(&mut map), 0);
     }
 }

@@ -145,7 +145,7 @@ fn is_in_full_sync(stream: &ReplicationStream) -> bool {
 /// Adds to the `changes` that a leader wants, if it does not wait for members to learn the number of copies.
 pub fn hurry_hint_holders(w: &World, map: &Metadata, changes: &mut Vec<Change>) {
     if w.setting.planted != Some(Fault::HurriesHintHolders)
-        || changes.iter().any(|change| matches!(change, Change::HintHolder { .. }))
+        || changes.iter().any(|change| matches!(change, Change::Keeper { .. }))
         || w.nodes.iter().all(|node| !node.alive || node.state.cluster.map().copies == map.copies)
     {
         return;

@@ -40,7 +40,7 @@ pub enum Change {
         drain: bool,
     },
     /// A member that is up becomes a hint holder, or one that is not ceases to be one.
-    HintHolder {
+    Keeper {
         /// The member.
         node: NodeId,
         /// Whether it is one from now on.
@@ -221,7 +221,7 @@ impl Metadata {
             Change::Down(node) => self.down(node),
             Change::Up { node, incarnation } => self.up(node, incarnation),
             Change::Drain { node, drain } => self.drain(node, drain),
-            Change::HintHolder { node, keeps } => self.hint_holder(node, keeps),
+            Change::Keeper { node, keeps } => self.hint_holder(node, keeps),
             Change::Leave(node) => self.leave(node),
             Change::AddCopy { partition, epoch, node } => self.add_copy(partition, epoch, node),
             Change::DropCopy { partition, epoch, node } => self.drop_copy(partition, epoch, node),

@@ -371,7 +371,7 @@ fn entries_of_one_number_may_differ() {
 #[test]
 fn a_hint_holder_tells_much_in_parts() {
     let mut one = Fixture::new();
-    one.apply(Change::HintHolder { node: 1, keeps: true });
+    one.apply(Change::Keeper { node: 1, keeps: true });
     let epoch = one.map.partitions[3].epoch;
     let entry = |sequence| LogEntry { id: EntryId { epoch, sequence }, effects: vec![0; 200 << 10] };
     one.state.hints.add((2, 7), (1..=5).map(|sequence| (3, entry(sequence))).collect(), 0);
@@ -460,7 +460,7 @@ fn replies_wait_for_a_reported_replica_during_its_resync() {
 #[test]
 fn what_an_earlier_primary_left_with_a_hint_holder_does_not_follow_changes_without_replicas() {
     let mut one = Fixture::new();
-    one.apply(Change::HintHolder { node: 1, keeps: true });
+    one.apply(Change::Keeper { node: 1, keeps: true });
     let epoch = one.map.partitions[3].epoch;
     let left = LogEntry { id: EntryId { epoch: epoch - 1, sequence: 1 }, effects: vec![1] };
     one.state.hints.add((2, 7), vec![(3, left)], 0);
