@@ -23,7 +23,7 @@ use std::sync::Arc;
 pub const INLINE_MAX: usize = 4096;
 
 /// Strings up to this length have the encoding `embstr`, as in Redis.
-const EMBSTR_MAX: usize = 44;
+pub(crate) const EMBSTR_MAX: usize = 44;
 
 const HEADER: usize = 8;
 const EXPIRY: u8 = 1;

@@ -13,9 +13,10 @@
 //! 80 for hashes with expiring fields. All formats written by Redis since 2.2 and by Valkey can be read,
 //! except values of modules.
 //!
-//! Keys and expiries are not part of this format. Invariant: untrusted bytes are rejected or become a value
+//! Keys and expiries are not part of this format, but of whole files (`file.rs`). Invariant: untrusted bytes are rejected or become a value
 //! that satisfies all invariants of its type; they never cause a panic or excessive memory use.
 
+pub mod file;
 mod legacy;
 mod lzf;
 mod read;
@@ -66,6 +67,9 @@ mod kind {
     pub const ZSET: u8 = 3;
     pub const HASH: u8 = 4;
     pub const ZSET_BINARY: u8 = 5;
+    /// Values of modules, before and since Redis 4.0 was released.
+    pub const MODULE_EARLY: u8 = 6;
+    pub const MODULE: u8 = 7;
     pub const HASH_ZIPMAP: u8 = 9;
     pub const LIST_ZIPLIST: u8 = 10;
     pub const SET_INTSET: u8 = 11;
@@ -79,8 +83,10 @@ mod kind {
     pub const STREAM_2: u8 = 19;
     pub const SET_PACK: u8 = 20;
     pub const STREAM_3: u8 = 21;
-    /// Valkey's hash with expiring fields. Redis uses the number for another type.
+    /// Valkey's hash with expiring fields. Redis uses the number for an early form of its own.
     pub const HASH_EXPIRING: u8 = 22;
+    /// The early form of [`HASH_EXPIRING_PACK_REDIS`], without the earliest expiry.
+    pub const HASH_EXPIRING_PACK_EARLY: u8 = 23;
     /// Redis's hashes with expiring fields, large and small. Valkey does not have these types.
     pub const HASH_EXPIRING_REDIS: u8 = 24;
     pub const HASH_EXPIRING_PACK_REDIS: u8 = 25;
@@ -88,6 +94,8 @@ mod kind {
     pub const STREAM_4: u8 = 26;
     /// Like [`STREAM_4`], with the entries that have no consumer in each group.
     pub const STREAM_5: u8 = 27;
+    /// The arrays of Redis 8.8, which Shoal lacks.
+    pub const ARRAY: u8 = 28;
 }
 
 /// The kinds of nodes of a [`kind::LIST_OF_PACKS`]: a single element, or a listpack.
@@ -279,7 +287,10 @@ fn write_element(element: Element<'_>, writer: &mut Writer<'_>) {
 }
 
 fn read_value(reader: &mut Reader<'_>, version: u16, limits: &Limits) -> Option<Value> {
-    let kind = reader.byte()?;
+    read_value_of(reader.byte()?, reader, version, limits)
+}
+
+fn read_value_of(kind: u8, reader: &mut Reader<'_>, version: u16, limits: &Limits) -> Option<Value> {
     if kind == kind::STRING {
         return Some(Value::String(reader.string()?.into_owned()));
     }
@@ -299,8 +310,15 @@ fn read_value(reader: &mut Reader<'_>, version: u16, limits: &Limits) -> Option<
             Object::Stream(Box::new(streams::read(kind, reader)?))
         }
         kind::HASH_EXPIRING if from_valkey => Object::Hash(read_expiring_hash(reader, limits)?),
-        kind::HASH_EXPIRING_REDIS if !from_valkey => Object::Hash(read_expiring_hash_redis(reader, limits)?),
-        kind::HASH_EXPIRING_PACK_REDIS if !from_valkey => {
+        kind::HASH_EXPIRING => Object::Hash(read_expiring_hash_redis(1, reader, limits)?),
+        kind::HASH_EXPIRING_REDIS if !from_valkey => {
+            let earliest_ms = u64::try_from(reader.time_ms()?).ok()?;
+            Object::Hash(read_expiring_hash_redis(earliest_ms, reader, limits)?)
+        }
+        kind::HASH_EXPIRING_PACK_EARLY | kind::HASH_EXPIRING_PACK_REDIS if !from_valkey => {
+            if kind == kind::HASH_EXPIRING_PACK_REDIS {
+                let _earliest_ms = reader.time_ms()?;
+            }
             Object::Hash(read_expiring_listpack_redis(reader, limits)?)
         }
         _ => return None,
@@ -409,8 +427,7 @@ fn read_expiring_hash(reader: &mut Reader<'_>, limits: &Limits) -> Option<Hash> 
 }
 
 /// Reads Redis's format: the expiry comes first, relative to the earliest plus one, 0 for none.
-fn read_expiring_hash_redis(reader: &mut Reader<'_>, limits: &Limits) -> Option<Hash> {
-    let earliest_ms = u64::try_from(reader.time_ms()?).ok()?;
+fn read_expiring_hash_redis(earliest_ms: u64, reader: &mut Reader<'_>, limits: &Limits) -> Option<Hash> {
     let mut hash = Hash::new();
     for _ in 0..reader.length()? {
         let expiry_ms = match reader.length()? {
@@ -423,10 +440,8 @@ fn read_expiring_hash_redis(reader: &mut Reader<'_>, limits: &Limits) -> Option<
     (!hash.is_empty()).then_some(hash)
 }
 
-/// Reads Redis's format for small hashes: the earliest expiry, and a listpack of alternating fields, values
-/// and expiries, 0 for none.
+/// Reads Redis's format for small hashes: a listpack of alternating fields, values and expiries, 0 for none.
 fn read_expiring_listpack_redis(reader: &mut Reader<'_>, limits: &Limits) -> Option<Hash> {
-    reader.time_ms()?;
     let listpack = read_listpack(reader)?;
     let mut elements = listpack.iter();
     let mut hash = Hash::new();

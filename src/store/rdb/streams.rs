@@ -2,7 +2,8 @@
 //!
 //! Five versions of the format can be read; they were introduced by Redis 5, 7.0, 7.2, 8.6 and 8.8. The third
 //! stores the activity time of consumers, the fifth also idempotent producers and entries without a consumer.
-//! These two are written for streams that need them, the second for all others.
+//! These two are written for streams that need them, the second for all others. A file always has the second, which
+//! every server reads, and beside it what that cannot hold ([`exact_rest`]).
 
 use super::kind;
 use super::read::Reader;
@@ -25,17 +26,37 @@ fn read_raw_id(bytes: &[u8]) -> Option<StreamId> {
 
 /// Writes a stream.
 pub fn write(stream: &Stream, writer: &mut Writer<'_>) {
+    let version = version_for(stream);
+    writer.byte(version);
+    writer.length(stream.node_count());
+    stream.dump_nodes().for_each(|node| write_node(node, writer));
+    write_rest(version, stream, writer);
+}
+
+pub(super) fn write_node((first, listpack): (StreamId, Listpack), writer: &mut Writer<'_>) {
+    writer.string(&raw_id(first));
+    writer.string(listpack.as_bytes());
+}
+
+/// The version that `stream` needs and what follows the nodes in it, unless the second version loses nothing.
+pub(super) fn exact_rest(stream: &Stream) -> Option<Vec<u8>> {
+    let version = version_for(stream);
+    let mut consumers = stream.groups().values().flat_map(|group| group.consumers().values());
+    (version == kind::STREAM_5 || consumers.any(|consumer| consumer.active_ms != consumer.seen_ms)).then(
+        || {
+            let mut rest = vec![version];
+            write_rest(version, stream, &mut Writer::new(&mut rest, false));
+            rest
+        },
+    )
+}
+
+/// Writes what follows the nodes.
+pub(super) fn write_rest(version: u8, stream: &Stream, writer: &mut Writer<'_>) {
     let id = |id: StreamId, writer: &mut Writer<'_>| {
         writer.length(id.ms as usize);
         writer.length(id.seq as usize);
     };
-    let version = version_for(stream);
-    writer.byte(version);
-    writer.length(stream.node_count());
-    for (first, listpack) in stream.dump_nodes() {
-        writer.string(&raw_id(first));
-        writer.string(listpack.as_bytes());
-    }
     writer.length(stream.len() as usize);
     id(stream.last_id, writer);
     id(stream.first_id().unwrap_or_default(), writer);
@@ -75,18 +96,30 @@ fn write_group(version: u8, group: &Group, writer: &mut Writer<'_>) {
         writer.time_ms(pending.shown_ms());
         writer.length(pending.deliveries as usize);
     }
-    writer.length(group.consumers().len());
+    let mut released: Vec<_> =
+        group.pending().iter().filter(|(_, pending)| pending.consumer.is_none()).collect();
+    // In older versions every pending entry has a consumer.
+    let has_stand_in = version != kind::STREAM_5 && !released.is_empty();
+    writer.length(group.consumers().len() + usize::from(has_stand_in));
     let owned = group.pending_of_all();
     for (name, consumer) in group.consumers() {
         writer.string(name);
         writer.time_ms(consumer.seen_ms);
-        writer.time_ms(consumer.active_ms);
+        if version >= kind::STREAM_3 {
+            writer.time_ms(consumer.active_ms);
+        }
         writer.length(consumer.pending_len());
         owned.get(name).into_iter().flatten().for_each(|id| write_id(id, writer));
     }
-    if version == kind::STREAM_5 {
-        let mut released: Vec<_> =
-            group.pending().iter().filter(|(_, pending)| pending.consumer.is_none()).collect();
+    if has_stand_in {
+        let mut name = b"released".to_vec();
+        while group.consumers().contains_key(&*name) {
+            name.push(b'_');
+        }
+        writer.string(&name);
+        writer.time_ms(0);
+    }
+    if has_stand_in || version == kind::STREAM_5 {
         released.sort_by_key(|(_, pending)| pending.delivered_ms);
         writer.length(released.len());
         released.iter().for_each(|(id, _)| write_id(id, writer));
@@ -130,12 +163,27 @@ fn read_producers(reader: &mut Reader<'_>) -> Option<Producers> {
 
 /// Reads a stream of any version.
 pub fn read(version: u8, reader: &mut Reader<'_>) -> Option<Stream> {
-    let id = |reader: &mut Reader<'_>| Some(StreamId { ms: reader.length()?, seq: reader.length()? });
+    read_rest(version, read_nodes(reader)?, reader)
+}
+
+/// Reads the nodes of a stream, and takes the `rest` from [`exact_rest`].
+pub(super) fn read_exact(reader: &mut Reader<'_>, rest: &[u8]) -> Option<Stream> {
+    let mut rest = Reader::new(rest);
+    let version = rest.byte().filter(|version| matches!(*version, kind::STREAM_3 | kind::STREAM_5))?;
+    read_rest(version, read_nodes(reader)?, &mut rest)
+}
+
+fn read_nodes(reader: &mut Reader<'_>) -> Option<Vec<(StreamId, Listpack)>> {
     let mut nodes = Vec::new();
     for _ in 0..reader.length()? {
         let first = read_raw_id(&reader.string()?)?;
         nodes.push((first, Listpack::from_bytes(&reader.string()?)?));
     }
+    Some(nodes)
+}
+
+fn read_rest(version: u8, nodes: Vec<(StreamId, Listpack)>, reader: &mut Reader<'_>) -> Option<Stream> {
+    let id = |reader: &mut Reader<'_>| Some(StreamId { ms: reader.length()?, seq: reader.length()? });
     let len = reader.length()?;
     let last_id = id(reader)?;
     let (mut max_deleted_id, mut entries_added) = (StreamId::MIN, len);

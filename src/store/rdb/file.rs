@@ -1,0 +1,157 @@
+//! RDB files, as Redis and Valkey write and load them.
+//!
+//! ```text
+//! "REDIS" and four digits, or "VALKEY" and three | item ... | 255 | CRC-64 of all before, u64 LE, or 0
+//! item = opcode and its operands, or: type u8 | key | value
+//! ```
+//!
+//! [`FileReader`] only finds where each key ends, and hands the keys out in batches that any thread can decode.
+//! [`Record`] encodes a key, in steps if it is large, and [`FileWriter`] makes a file of records.
+//!
+//! What only Shoal knows of a key is in a field named `shoal-key` before it, which the others skip: a version byte, then
+//! sections of a tag byte and a string. `docs/persistence.md` describes it.
+//!
+//! Invariant: a file is untrusted. Reading one never panics, and takes memory in proportion to the bytes that it has,
+//! not to the lengths that it states.
+
+mod batch;
+mod check;
+mod input;
+mod reader;
+mod record;
+mod writer;
+
+pub(crate) use batch::Key;
+pub use check::check;
+pub(crate) use reader::{FileReader, Item};
+pub(crate) use record::{Record, Style};
+pub(crate) use writer::FileWriter;
+
+use std::{fmt, io};
+
+/// The codes that begin items other than keys.
+mod opcode {
+    /// In Redis, data that modules attach to a key; in Valkey, slots that are being imported.
+    pub const VENDOR: u8 = 243;
+    pub const SLOT_SIZES: u8 = 244;
+    pub const LIBRARY: u8 = crate::store::rdb::LIBRARY;
+    /// A library as the release candidates of Redis 7.0 wrote it.
+    pub const LIBRARY_EARLY: u8 = 246;
+    pub const MODULE_DATA: u8 = 247;
+    pub const IDLE: u8 = 248;
+    pub const FREQUENCY: u8 = 249;
+    pub const AUX: u8 = 250;
+    pub const TABLE_SIZES: u8 = 251;
+    pub const EXPIRY_MS: u8 = 252;
+    pub const EXPIRY_S: u8 = 253;
+    pub const DATABASE: u8 = 254;
+    pub const END: u8 = 255;
+}
+
+/// The name of the field about the key that follows, and the version of its contents.
+const KEY_FIELD: &[u8] = b"shoal-key";
+const KEY_FIELD_VERSION: u8 = 1;
+
+/// The tags of the sections of a [`KEY_FIELD`].
+mod section {
+    /// memcached's flags and the CAS value as lengths, and a byte of marks.
+    pub const ITEM: u8 = 1;
+    /// A type of streams, and what follows the nodes in that type.
+    pub const STREAM: u8 = 2;
+    /// Nothing: the string is `raw` although it is short.
+    pub const RAW: u8 = 3;
+}
+
+/// The version of a file. Valkey's begin at 80.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Version(u16);
+
+impl Version {
+    /// That of Redis 7.0, which Valkey loads, too. It holds everything but hash fields that expire.
+    pub(crate) const COMMON: Version = Version(super::VERSION);
+    /// Redis's first with such fields, that of 7.4.
+    pub(crate) const REDIS_FIELDS: Version = Version(12);
+    /// Valkey's first with such fields, that of 9.0. It is also its newest that can be read.
+    pub(crate) const VALKEY_FIELDS: Version = Version(super::VALKEY_VERSION);
+    /// The newest of Redis that can be read, that of 8.8.
+    const REDIS_NEWEST: Version = Version(14);
+    /// The first that ends with a checksum.
+    const CHECKED: Version = Version(5);
+
+    fn is_valkey(self) -> bool {
+        self.0 >= super::VALKEY_VERSION
+    }
+}
+
+/// How a key has been used, for the eviction policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// The seconds since its last use.
+    IdleS(u64),
+    /// Redis's logarithmic counter.
+    Frequency(u8),
+}
+
+/// Why a file cannot be read, and where.
+#[derive(Debug)]
+pub(crate) struct FileError {
+    pub(crate) offset: u64,
+    pub(crate) cause: Cause,
+}
+
+/// Why a file cannot be read.
+#[derive(Debug)]
+pub(crate) enum Cause {
+    Io(io::Error),
+    /// It ends too early.
+    Cut,
+    /// It does not begin as an RDB file does.
+    NotRdb,
+    /// The server that it is named after, and its version.
+    TooNew(&'static str, u16),
+    Checksum,
+    /// What is wrong.
+    Corrupt(String),
+    /// A key, and the module's name for its type.
+    Module {
+        key: String,
+        name: String,
+    },
+    /// What it holds.
+    Unsupported(String),
+}
+
+impl fmt::Display for FileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at offset {}: ", self.offset)?;
+        match &self.cause {
+            Cause::Io(error) => write!(f, "{error}"),
+            Cause::Cut => write!(f, "unexpected end of file: it is truncated, or a length in it is corrupt"),
+            Cause::NotRdb => {
+                write!(f, "not an RDB file: it begins with neither REDIS nor VALKEY and a version")
+            }
+            Cause::TooNew(server, version) => write!(
+                f,
+                "{server}'s RDB version {version} is too new: Shoal reads Redis's up to {} and Valkey's up to {}",
+                Version::REDIS_NEWEST.0,
+                Version::VALKEY_FIELDS.0
+            ),
+            Cause::Checksum => write!(f, "wrong checksum: the file is corrupt"),
+            Cause::Corrupt(what) => write!(f, "the file is corrupt: {what}"),
+            Cause::Module { key, name } => {
+                write!(f, "key {key} has a value of the module type {name}, and Shoal has no modules")
+            }
+            Cause::Unsupported(what) => write!(f, "unsupported data: {what}"),
+        }
+    }
+}
+
+impl std::error::Error for FileError {}
+
+/// The beginning of `key`, quoted for a message.
+pub(crate) fn quoted(key: &[u8]) -> String {
+    format!("{:?}", String::from_utf8_lossy(&key[..key.len().min(100)]))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,130 @@
+//! Keys of a file that are yet to be decoded, and their decoding.
+
+use super::{Access, Cause, FileError, KEY_FIELD_VERSION, Version, quoted, section};
+use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
+use crate::store::rdb::{self, NODE_PACK, Reader, Value, kind, legacy, streams};
+use crate::store::types::Limits;
+use crate::store::types::listpack::Listpack;
+use crate::store::value::Object;
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// Consecutive keys of a file.
+pub(crate) struct Batch {
+    pub(super) version: Version,
+    /// The offset of `bytes` in the file.
+    pub(super) start: u64,
+    pub(super) bytes: Vec<u8>,
+    pub(super) frames: Vec<Frame>,
+}
+
+/// Where a key's type lies in its batch, and what the items before it have said.
+#[derive(Default)]
+pub(super) struct Frame {
+    pub(super) at: usize,
+    pub(super) db: usize,
+    pub(super) expires_at: Option<i64>,
+    pub(super) access: Option<Access>,
+    /// Shoal's own field; empty if there is none.
+    pub(super) field: Box<[u8]>,
+}
+
+/// A key of a file. It may have expired.
+pub(crate) struct Key {
+    pub(crate) db: usize,
+    pub(crate) entry: Entry,
+    pub(crate) access: Option<Access>,
+    /// Where it lies in the file.
+    pub(crate) offset: u64,
+}
+
+/// The contents of Shoal's own field.
+#[derive(Default)]
+struct Own<'a> {
+    extras: Extras,
+    marks: Marks,
+    stream: Option<Cow<'a, [u8]>>,
+    is_raw: bool,
+}
+
+impl Batch {
+    /// Decodes the keys. Like Redis, it skips empty collections, which some of its versions have written.
+    pub(crate) fn decode(&self, limits: &Limits) -> impl Iterator<Item = Result<Key, FileError>> {
+        self.frames.iter().filter_map(move |frame| {
+            let offset = self.start + frame.at as u64;
+            self.key(frame, offset, limits).map_err(|cause| FileError { offset, cause }).transpose()
+        })
+    }
+
+    fn key(&self, frame: &Frame, offset: u64, limits: &Limits) -> Result<Option<Key>, Cause> {
+        let (kind, mut reader) = (self.bytes[frame.at], Reader::new(&self.bytes[frame.at + 1..]));
+        let key = reader.string().filter(|key| u32::try_from(key.len()).is_ok());
+        let key = key.ok_or_else(|| Cause::Corrupt("the name of a key is invalid".into()))?;
+        let own = read_own(&frame.field).ok_or_else(|| {
+            Cause::Unsupported(format!("the shoal-key field of key {} is corrupt or too new", quoted(&key)))
+        })?;
+        let (extras, value) = (Extras { expires_at: frame.expires_at, ..own.extras }, reader.clone());
+        let of_object = |object| Entry::new(&key, Payload::Object(object), extras);
+        let entry = match (kind, &own.stream) {
+            (kind::STRING, _) => reader.string().map(|text| match text.len() {
+                ..=INLINE_MAX if own.is_raw => Entry::new(&key, Payload::Inline(&text), extras),
+                ..=INLINE_MAX => Entry::new(&key, Payload::string(&text), extras),
+                _ => Entry::new(&key, Payload::Shared(Arc::new(text.into_owned())), extras),
+            }),
+            (kind::STREAM_2, Some(rest)) => streams::read_exact(&mut reader, rest)
+                .map(|stream| of_object(Object::Stream(Box::new(stream)))),
+            _ => match rdb::read_value_of(kind, &mut reader, self.version.0, limits) {
+                Some(Value::Object(object)) => Some(of_object(object)),
+                _ if is_empty(kind, value) == Some(true) => return Ok(None),
+                _ => None,
+            },
+        };
+        let invalid =
+            || Cause::Corrupt(format!("the value of key {} (type {kind}) is invalid", quoted(&key)));
+        let mut entry = entry.ok_or_else(invalid)?;
+        entry.set_marks(own.marks);
+        if own.is_raw {
+            entry.set_raw();
+        }
+        Ok(Some(Key { db: frame.db, entry, access: frame.access, offset }))
+    }
+}
+
+fn read_own(field: &[u8]) -> Option<Own<'_>> {
+    let (mut own, mut reader) = (Own::default(), Reader::new(field));
+    if reader.byte().is_some_and(|version| version != KEY_FIELD_VERSION) {
+        return None;
+    }
+    while let Some(tag) = reader.byte() {
+        let contents = reader.string()?;
+        match tag {
+            section::ITEM => {
+                let mut item = Reader::new(&contents);
+                own.extras.client_flags = item.length()?.try_into().ok()?;
+                own.extras.cas = item.length()?;
+                own.marks = Marks::from_bits(item.byte()?);
+            }
+            section::STREAM => own.stream = Some(contents),
+            section::RAW => own.is_raw = true,
+            _ => return None,
+        }
+    }
+    Some(own)
+}
+
+/// Whether a value is a collection without elements; `None` if it is invalid.
+fn is_empty(kind: u8, mut reader: Reader<'_>) -> Option<bool> {
+    let ziplist = |reader: &mut Reader<'_>| Some(legacy::ziplist(&reader.string()?)?.is_empty());
+    let listpack = |reader: &mut Reader<'_>| Some(Listpack::from_bytes(&reader.string()?)?.is_empty());
+    match kind {
+        kind::LIST..=kind::ZSET_BINARY | kind::HASH_EXPIRING => Some(reader.length()? == 0),
+        kind::LIST_ZIPLIST | kind::ZSET_ZIPLIST | kind::HASH_ZIPLIST => ziplist(&mut reader),
+        kind::HASH_PACK | kind::ZSET_PACK | kind::SET_PACK => listpack(&mut reader),
+        kind::LIST_OF_ZIPLISTS => Some((0..reader.length()?).all(|_| ziplist(&mut reader) == Some(true))),
+        kind::LIST_OF_PACKS => Some(
+            (0..reader.length()?)
+                .all(|_| reader.length() == Some(NODE_PACK) && listpack(&mut reader) == Some(true)),
+        ),
+        _ => Some(false),
+    }
+}

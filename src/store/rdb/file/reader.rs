@@ -1,0 +1,173 @@
+//! Reads a file from a stream, item by item.
+
+use super::batch::{Batch, Frame};
+use super::input::Input;
+use super::{Access, Cause, FileError, KEY_FIELD, Version, opcode, quoted};
+use crate::store::rdb::{Reader, kind};
+use std::io::BufRead;
+
+/// A batch ends with the key that makes it this many bytes long.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// A part of a file.
+pub(crate) enum Item {
+    /// A named field. Those that a reader does not know mean nothing.
+    Aux {
+        name: Vec<u8>,
+        value: Vec<u8>,
+    },
+    /// The source of a function library.
+    Library(Vec<u8>),
+    /// The name of a module whose own data, which belongs to no key, has been skipped.
+    ModuleData(String),
+    Keys(Batch),
+}
+
+/// Reads a file, and leaves in the stream what follows it.
+pub(crate) struct FileReader<R> {
+    input: Input<R>,
+    version: Version,
+    /// The keys among the bytes that have been taken, and what is known of the next one.
+    frames: Vec<Frame>,
+    next: Frame,
+    /// The item after those keys, if it has been read.
+    waiting: Option<Item>,
+    is_done: bool,
+}
+
+impl<R: BufRead> FileReader<R> {
+    /// Reads the header.
+    pub(crate) fn open(stream: R) -> Result<FileReader<R>, FileError> {
+        let mut input = Input::new(stream);
+        let version = version_of(&input.array()?).map_err(|cause| FileError { offset: 0, cause })?;
+        Ok(FileReader {
+            input,
+            version,
+            frames: Vec::new(),
+            next: Frame::default(),
+            waiting: None,
+            is_done: false,
+        })
+    }
+
+    /// The number of bytes read so far.
+    pub(crate) fn offset(&self) -> u64 {
+        self.input.offset()
+    }
+
+    /// The next item; `None` at the end of the file, once the checksum has proved right.
+    pub(crate) fn next(&mut self) -> Result<Option<Item>, FileError> {
+        while self.waiting.is_none() && !self.is_done {
+            let is_at_end = self.input.peek()? == opcode::END;
+            if !self.frames.is_empty() && (is_at_end || self.input.taken.len() >= BATCH_BYTES) {
+                break;
+            }
+            if self.frames.is_empty() && self.input.taken.len() >= BATCH_BYTES {
+                self.input.hand_over(0);
+            }
+            self.waiting = self.item()?;
+        }
+        if self.frames.is_empty() {
+            return Ok(self.waiting.take());
+        }
+        let (start, frames) = (self.input.start, std::mem::take(&mut self.frames));
+        let bytes = self.input.hand_over(self.input.taken.len().min(BATCH_BYTES) * 9 / 8);
+        Ok(Some(Item::Keys(Batch { version: self.version, start, bytes, frames })))
+    }
+
+    /// Reads an opcode or a key; returns it if it is an item by itself.
+    fn item(&mut self) -> Result<Option<Item>, FileError> {
+        let input = &mut self.input;
+        match input.byte()? {
+            opcode::END => self.end()?,
+            opcode::DATABASE => self.next.db = usize::try_from(input.length()?).unwrap_or(usize::MAX),
+            opcode::EXPIRY_S => {
+                self.next.expires_at = Some(i64::from(u32::from_le_bytes(input.array()?)) * 1000)
+            }
+            opcode::EXPIRY_MS => {
+                let at_ms = i64::from_le_bytes(input.array()?);
+                self.next.expires_at = (at_ms != -1).then_some(at_ms.max(0));
+            }
+            opcode::IDLE => self.next.access = Some(Access::IdleS(input.length()?)),
+            opcode::FREQUENCY => self.next.access = Some(Access::Frequency(input.byte()?)),
+            opcode::TABLE_SIZES => input.lengths(2)?,
+            opcode::SLOT_SIZES => input.lengths(3)?,
+            opcode::AUX => match (input.text()?, input.text()?) {
+                (name, value) if name == KEY_FIELD => self.next.field = value.into(),
+                (name, value) => return Ok(Some(Item::Aux { name, value })),
+            },
+            opcode::LIBRARY => return Ok(Some(Item::Library(input.text()?))),
+            opcode::LIBRARY_EARLY => {
+                let (name, engine) = (input.text()?, input.text()?);
+                if input.length()? != 0 {
+                    input.string()?;
+                }
+                let body = input.text()?;
+                let source = [&b"#!"[..], &engine, b" name=", &name, b"\n", &body].concat();
+                return Ok(Some(Item::Library(source)));
+            }
+            opcode::MODULE_DATA => {
+                let name = input.module_name()?;
+                input.module_data()?;
+                return Ok(Some(Item::ModuleData(name)));
+            }
+            opcode::VENDOR if self.version.is_valkey() => {
+                input.string()?;
+                input.repeated(|slots| slots.lengths(2))?;
+            }
+            opcode::VENDOR => {
+                return Err(input.error(Cause::Unsupported("a module has attached data to a key".into())));
+            }
+            kind => self.key(kind)?,
+        }
+        Ok(None)
+    }
+
+    fn key(&mut self, kind: u8) -> Result<(), FileError> {
+        let input = &mut self.input;
+        let at = input.taken.len() - 1;
+        input.string()?;
+        if input.value(kind, self.version)? {
+            let next = Frame { db: self.next.db, ..Frame::default() };
+            self.frames.push(Frame { at, ..std::mem::replace(&mut self.next, next) });
+            return Ok(());
+        }
+        let key = quoted(&Reader::new(&input.taken[at + 1..]).string().unwrap_or_default());
+        let cause = match kind {
+            kind::MODULE_EARLY | kind::MODULE => Cause::Module { key, name: input.module_name()? },
+            kind::ARRAY if self.version == Version::REDIS_NEWEST => {
+                Cause::Unsupported(format!("key {key} is an array, a type that Shoal lacks"))
+            }
+            _ => Cause::Corrupt(format!("key {key} has the unknown type {kind}")),
+        };
+        Err(FileError { offset: input.start + at as u64, cause })
+    }
+
+    fn end(&mut self) -> Result<(), FileError> {
+        if self.version.0 >= Version::CHECKED.0 {
+            let (actual, offset) = (self.input.checksum(), self.offset());
+            let stated = u64::from_le_bytes(self.input.array()?);
+            if stated != 0 && stated != actual {
+                return Err(FileError { offset, cause: Cause::Checksum });
+            }
+        }
+        self.is_done = true;
+        Ok(())
+    }
+}
+
+fn version_of(header: &[u8; 9]) -> Result<Version, Cause> {
+    let (server, digits, oldest, newest) =
+        match (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY")) {
+            (Some(digits), _) => ("Redis", digits, 1, Version::REDIS_NEWEST.0),
+            (_, Some(digits)) => ("Valkey", digits, Version::VALKEY_FIELDS.0, Version::VALKEY_FIELDS.0),
+            _ => return Err(Cause::NotRdb),
+        };
+    let digit =
+        |number: u16, digit: &u8| digit.is_ascii_digit().then(|| number * 10 + u16::from(digit - b'0'));
+    match digits.iter().try_fold(0, digit) {
+        Some(version) if version > newest => Err(Cause::TooNew(server, version)),
+        Some(version) if version >= oldest => Ok(Version(version)),
+        _ => Err(Cause::NotRdb),
+    }
+}

@@ -1,0 +1,198 @@
+//! Encodes a key for a file: all at once, or in steps if it is a large collection.
+
+use super::{Access, KEY_FIELD, KEY_FIELD_VERSION, Version, opcode, section};
+use crate::store::entry::{EMBSTR_MAX, Entry, Marks, ValueRef};
+use crate::store::rdb::{self, NODE_PACK, Writer, kind, streams};
+use crate::store::table::Keyed;
+use crate::store::types::hash::Hash;
+use crate::store::value::Object;
+
+/// How many members of a sorted set a step writes at least.
+const RANKS_AT_ONCE: usize = 128;
+
+/// How the keys of a file are encoded.
+#[derive(Clone, Copy)]
+pub(crate) struct Style {
+    pub(crate) version: Version,
+    pub(crate) compress: bool,
+}
+
+/// How far a key has been encoded. It must not change until that is complete.
+pub(crate) struct Record {
+    style: Style,
+    /// The next node, segment or run of ranks.
+    next: usize,
+}
+
+impl Record {
+    /// Writes all that comes before the value of `entry`.
+    pub(crate) fn begin(entry: &Entry, access: Option<Access>, style: Style, out: &mut Vec<u8>) -> Record {
+        let writer = &mut Writer::new(out, style.compress);
+        write_own(entry, writer);
+        if let Some(at_ms) = entry.expires_at() {
+            writer.byte(opcode::EXPIRY_MS);
+            writer.time_ms(at_ms.max(0));
+        }
+        match access {
+            Some(Access::IdleS(seconds)) => {
+                writer.byte(opcode::IDLE);
+                writer.length(seconds as usize);
+            }
+            Some(Access::Frequency(count)) => {
+                writer.byte(opcode::FREQUENCY);
+                writer.byte(count);
+            }
+            None => {}
+        }
+        writer.byte(kind_of(entry.value(), style.version));
+        writer.string(entry.key());
+        Record { style, next: 0 }
+    }
+
+    /// Goes on with `value` until `out` has about `size` bytes; returns whether it is complete.
+    pub(crate) fn write(&mut self, value: ValueRef<'_>, size: usize, out: &mut Vec<u8>) -> bool {
+        loop {
+            let writer = &mut Writer::new(out, self.style.compress);
+            match value {
+                ValueRef::Inline(text) => writer.string(text),
+                ValueRef::Shared(text) => writer.string(text),
+                ValueRef::Int(number) => writer.string(itoa::Buffer::new().format(number).as_bytes()),
+                ValueRef::Object(object) if self.write_part(object, writer).is_some() => {
+                    self.next += 1;
+                    if out.len() < size {
+                        continue;
+                    }
+                    return false;
+                }
+                ValueRef::Object(_) => {}
+            }
+            return true;
+        }
+    }
+
+    /// Writes the next part of `object`; `None` if there is no further one.
+    fn write_part(&self, object: &Object, writer: &mut Writer<'_>) -> Option<()> {
+        let Some(nth) = self.next.checked_sub(1) else { return self.write_first(object, writer) };
+        match object {
+            Object::List(list) => {
+                let listpack = list.listpack(nth)?;
+                writer.length(NODE_PACK as usize);
+                writer.string(listpack.as_bytes());
+            }
+            Object::Set(set) => set.names_in(nth)?.iter().for_each(|member| writer.string(member)),
+            Object::Hash(hash) => {
+                hash.names_in(nth)?.iter().for_each(|field| self.write_field(hash, field, writer));
+            }
+            Object::ZSet(zset) => {
+                // From last to first, as in a dump.
+                let end = zset.len().checked_sub(nth * RANKS_AT_ONCE)?;
+                for (member, score) in zset.iter_ranks(end.saturating_sub(RANKS_AT_ONCE)..end, true) {
+                    rdb::write_element(member, writer);
+                    writer.double(score);
+                }
+            }
+            Object::Stream(stream) if nth < stream.node_count() => {
+                streams::write_node(stream.dump_node(nth), writer)
+            }
+            Object::Stream(stream) => {
+                streams::write_rest(kind::STREAM_2, stream, writer);
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    /// Writes all of a small collection and returns `None`, or what precedes the parts of a large one.
+    fn write_first(&self, object: &Object, writer: &mut Writer<'_>) -> Option<()> {
+        match object {
+            Object::Set(set) if let Some(ints) = set.as_intset() => writer.string(ints.as_bytes()),
+            Object::Set(set) if set.as_listpack().is_some() => {
+                writer.length(set.len());
+                set.iter().for_each(|member| rdb::write_element(member, writer));
+            }
+            Object::Hash(hash) if let Some(listpack) = hash.as_listpack() => {
+                writer.string(listpack.as_bytes())
+            }
+            Object::ZSet(zset) if let Some(listpack) = zset.to_listpack() => {
+                writer.string(listpack.as_bytes())
+            }
+            _ => {
+                if let Some(earliest_ms) = object.field_expiry().filter(|_| !self.style.version.is_valkey()) {
+                    writer.time_ms(earliest_ms);
+                }
+                writer.length(match object {
+                    Object::List(list) => list.listpacks().count(),
+                    Object::Stream(stream) => stream.node_count(),
+                    table => table.len(),
+                });
+                return Some(());
+            }
+        }
+        None
+    }
+
+    fn write_field(&self, hash: &Hash, field: &[u8], writer: &mut Writer<'_>) {
+        let (value, expiry_ms) = hash.stored(field).expect("the hash has just named the field");
+        let (earliest_ms, is_valkey) = (hash.next_expiry(), self.style.version.is_valkey());
+        if let Some(earliest_ms) = earliest_ms.filter(|_| !is_valkey) {
+            writer.length(expiry_ms.map_or(0, |at_ms| at_ms - earliest_ms + 1) as usize);
+        }
+        writer.string(field);
+        writer.string(value);
+        if earliest_ms.is_some() && is_valkey {
+            writer.time_ms(expiry_ms.map_or(-1, |at_ms| at_ms as i64));
+        }
+    }
+}
+
+/// The type in which `value` is written. All but those with fields that expire are in [`Version::COMMON`].
+fn kind_of(value: ValueRef<'_>, version: Version) -> u8 {
+    let ValueRef::Object(object) = value else { return kind::STRING };
+    match object {
+        Object::List(_) => kind::LIST_OF_PACKS,
+        Object::Set(set) if set.as_intset().is_some() => kind::SET_INTSET,
+        Object::Set(_) => kind::SET,
+        Object::Hash(hash) if hash.as_listpack().is_some() => kind::HASH_PACK,
+        Object::Hash(hash) if hash.next_expiry().is_none() => kind::HASH,
+        Object::Hash(_) if version.is_valkey() => kind::HASH_EXPIRING,
+        Object::Hash(_) => kind::HASH_EXPIRING_REDIS,
+        Object::ZSet(zset) if zset.is_small() => kind::ZSET_PACK,
+        Object::ZSet(_) => kind::ZSET_BINARY,
+        Object::Stream(_) => kind::STREAM_2,
+    }
+}
+
+/// Writes Shoal's own field about `entry`, if there is anything to say.
+fn write_own(entry: &Entry, writer: &mut Writer<'_>) {
+    let mut field = Vec::new();
+    let mut add = |tag: u8, contents: &[u8]| {
+        if field.is_empty() {
+            field.push(KEY_FIELD_VERSION);
+        }
+        field.push(tag);
+        Writer::new(&mut field, false).string(contents);
+    };
+    if entry.client_flags() != 0 || entry.cas() != 0 || entry.marks() != Marks::default() {
+        let mut item = Vec::new();
+        let mut numbers = Writer::new(&mut item, false);
+        numbers.length(entry.client_flags() as usize);
+        numbers.length(entry.cas() as usize);
+        numbers.byte(entry.marks().bits());
+        add(section::ITEM, &item);
+    }
+    if let ValueRef::Object(Object::Stream(stream)) = entry.value()
+        && let Some(rest) = streams::exact_rest(stream)
+    {
+        add(section::STREAM, &rest);
+    }
+    if matches!(entry.value(), ValueRef::Inline(text) if text.len() <= EMBSTR_MAX)
+        && entry.encoding() == "raw"
+    {
+        add(section::RAW, &[]);
+    }
+    if !field.is_empty() {
+        writer.byte(opcode::AUX);
+        writer.string(KEY_FIELD);
+        writer.string(&field);
+    }
+}
