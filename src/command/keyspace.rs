@@ -158,7 +158,7 @@ fn rename_key(cx: &mut Cx, from: &[u8], to: &[u8], only_new: bool) -> Result<boo
         return Ok(false);
     }
     if let Some(entry) = cx.keys.take(from) {
-        cx.keys.insert(cx.keys.db, entry.renamed(to));
+        cx.keys.insert(cx.keys.db, entry.renamed(to).with_lock(None));
     }
     cx.keys.modified(notify::GENERIC, "rename_from", from);
     cx.keys.modified(notify::GENERIC, "rename_to", to);
@@ -185,7 +185,7 @@ fn copy(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let free = cx.keys.read(from).is_some() && (in_db(cx, db, |cx| !cx.keys.exists(to)) || replace);
     if free && let Some(entry) = cx.keys.peek(from) {
-        let mut copy = entry.copy_as(to);
+        let mut copy = entry.copy_as(to).with_lock(None);
         copy.set_clock(cx.keys.clock().fresh(cx.keys.now_ms));
         cx.keys.insert(db, copy);
         in_db(cx, db, |cx| cx.keys.modified(notify::GENERIC, "copy_to", to));
@@ -203,7 +203,7 @@ fn move_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let free = cx.keys.exists(key) && in_db(cx, db, |cx| !cx.keys.exists(key));
     if free && let Some(entry) = cx.keys.take(key) {
-        cx.keys.insert(db, entry);
+        cx.keys.insert(db, entry.with_lock(None));
         cx.keys.modified(notify::GENERIC, "move_from", key);
         in_db(cx, db, |cx| cx.keys.modified(notify::GENERIC, "move_to", key));
     }

@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod connection;
 pub mod geo;
 pub mod hash;
+pub(crate) mod item;
 pub mod keyspace;
 pub mod list;
 pub mod memcache;
@@ -20,6 +21,7 @@ pub mod set;
 pub mod sorted_set;
 pub mod stream;
 pub mod string;
+pub(crate) mod tag;
 pub mod transaction;
 
 /// The command families with their rows.
@@ -43,6 +45,8 @@ pub(crate) const FAMILIES: &[&[crate::engine::command::Command]] = &[
     string::hyperloglog::COMMANDS,
     server::info::COMMANDS,
     server::introspect::COMMANDS,
+    item::COMMANDS,
+    item::lock::COMMANDS,
     keyspace::COMMANDS,
     server::latency::COMMANDS,
     string::lcs::COMMANDS,
@@ -71,6 +75,7 @@ pub(crate) const FAMILIES: &[&[crate::engine::command::Command]] = &[
     stream::info::COMMANDS,
     stream::read::COMMANDS,
     string::COMMANDS,
+    tag::COMMANDS,
     transaction::COMMANDS,
 ];
 

@@ -14,6 +14,7 @@ use crate::engine::keys::text;
 use crate::engine::parse::{self, Time, is, operand};
 use crate::engine::spec;
 use crate::memory;
+use crate::store::attachment::{OwnedTags, Tags};
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
 use crate::store::types::string_range;
 use shoal_protocol::resp::{Args, Output};
@@ -130,7 +131,7 @@ pub const COMMANDS: &[Command] = &[
         ])
         .doc(
             "1.0.0",
-            "key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
+            "key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] [TAGS tag-count tag [tag ...]]",
             "Sets the string value of a key, ignoring its type. The key is created if it doesn't exist.",
         ),
     command("setex", 4, Group::String, setex).flags(SLOW_KEEP).keys(spec::OVERWRITE).doc(
@@ -254,11 +255,13 @@ struct SetOptions<'a> {
     condition: Condition<'a>,
     get: bool,
     ttl: Ttl,
+    tags: Option<OwnedTags>,
 }
 
 impl<'a> SetOptions<'a> {
     fn parse(args: Args<'a>, from: usize, now_ms: i64, command: &str) -> Result<Self, CmdError> {
-        let mut options = SetOptions { condition: Condition::Always, get: false, ttl: Ttl::Clear };
+        let mut options =
+            SetOptions { condition: Condition::Always, get: false, ttl: Ttl::Clear, tags: None };
         // An option with the same unit may be repeated, and the last one counts; a different one is an error.
         let mut expiry: Option<(Time, &[u8])> = None;
         let mut at = from;
@@ -290,6 +293,8 @@ impl<'a> SetOptions<'a> {
                 && options.ttl != Ttl::Keep
             {
                 expiry = Some((time, operand(&args, &mut at)?));
+            } else if is(word, "tags") && command == "set" && options.tags.is_none() {
+                options.tags = Some(super::tag::option(&args, &mut at)?);
             } else {
                 return Err(error::SYNTAX);
             }
@@ -302,7 +307,7 @@ impl<'a> SetOptions<'a> {
     }
 }
 
-/// SET key value [NX | XX | IFEQ value | ...] [GET] [EX seconds | ... | KEEPTTL]
+/// SET key value [NX | XX | IFEQ value | ...] [GET] [EX seconds | ... | KEEPTTL] [TAGS tag-count tag ...]
 fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (key, value) = (&args[1], &args[2]);
     if args.len() == 3 {
@@ -311,6 +316,9 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Ok(());
     }
     let options = SetOptions::parse(args, 3, cx.keys.now_ms, "set")?;
+    if options.tags.is_some() {
+        cx.keys.admit_attachments()?;
+    }
     if options.get {
         match cx.keys.read(key) {
             Some(entry) => reply_text(cx.out, entry)?,
@@ -323,7 +331,7 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         return Ok(());
     }
-    store(cx, key, value, options.ttl);
+    store_tagged(cx, key, value, options.ttl, options.tags.as_ref().map_or(Tags::NONE, OwnedTags::as_tags));
     if !options.get {
         cx.out.ok();
     }
@@ -333,6 +341,11 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// Stores a string at `key` and reports the events of SET.
 #[inline]
 fn store(cx: &mut Cx, key: &[u8], value: &[u8], ttl: Ttl) {
+    store_tagged(cx, key, value, ttl, Tags::NONE);
+}
+
+#[inline]
+fn store_tagged(cx: &mut Cx, key: &[u8], value: &[u8], ttl: Ttl, tags: Tags) {
     let expires_at = match ttl {
         Ttl::Clear => None,
         Ttl::At(at_ms) if cx.keys.is_past(at_ms) => {
@@ -345,7 +358,7 @@ fn store(cx: &mut Cx, key: &[u8], value: &[u8], ttl: Ttl) {
         Ttl::Keep => cx.keys.entry_mut(key).and_then(|entry| entry.expires_at()),
     };
     let payload = cx.keys.string(value);
-    cx.keys.put(key, payload, Extras { expires_at, ..Extras::default() });
+    cx.keys.put_tagged(key, payload, Extras { expires_at, ..Extras::default() }, Some(tags));
     cx.keys.modified(notify::STRING, "set", key);
     if let Ttl::At(_) = ttl {
         cx.keys.event(notify::GENERIC, "expire", key);

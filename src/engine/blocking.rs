@@ -14,6 +14,7 @@ use super::needs;
 use super::permission;
 use super::record::{self, Cost};
 use super::{parse, table};
+use crate::command::item::lock;
 use crate::command::stream::read;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
@@ -43,6 +44,8 @@ pub enum Nothing {
     Zero,
     /// An array of two zeros.
     Zeros,
+    /// The error that the key is locked.
+    Locked,
 }
 
 impl Nothing {
@@ -52,6 +55,7 @@ impl Nothing {
             Nothing::Array => out.null_array(),
             Nothing::Null => out.null(),
             Nothing::Zero => out.int(0),
+            Nothing::Locked => out.error(error::LOCKED.text()),
             Nothing::Zeros => {
                 out.array(2);
                 out.int(0);
@@ -154,7 +158,7 @@ pub fn wait<'k>(
     let row = table::number_of(cx.command);
     let (client, request) = (&*cx.client, OwnedArgs::from(request));
     let mut waiter = Waiter::new(&client.shared, &client.user, cx.keys.db, cx.out.proto, row, request, all);
-    waiter.number = client.attempt.request;
+    (waiter.number, waiter.author) = (client.attempt.request, client.author);
     let waiter = Arc::new(waiter);
     for key in &waiter.keys {
         cx.keys.with_partition(cx.keys.partition_of(key), |partition| partition.enqueue(&waiter, key));
@@ -226,7 +230,7 @@ pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
         loop {
             let partition = context.state.keyspace.enter(context.state.keyspace.partition_of(db, &key));
             let entry = partition.dbs[db].find(hash(&key), &key);
-            let hears = |waiter: &Waiter| is_news(waiter, &key, entry);
+            let hears = |waiter: &Waiter| is_news(waiter, &key, entry, context.clock.unix_ms);
             let Some((at, waiter)) = partition.next_waiter(db, &key, passed.as_ref(), hears) else { break };
             drop(partition);
             let is_served = waiter.begin() && {
@@ -242,7 +246,7 @@ pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
 
 /// Whether the `entry` of `key` may let the waiter's request succeed. This check is a hundred times faster
 /// than running the request.
-fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>) -> bool {
+fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>, now_ms: i64) -> bool {
     let command = table::by_number(waiter.row).command;
     let object = entry.and_then(|entry| match entry.value() {
         ValueRef::Object(object) => Some(object),
@@ -257,6 +261,7 @@ fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>) -> bool {
         (Group::Stream, _) => needs_key,
         (Group::List, object) => matches!(object, Some(Object::List(_))),
         (Group::SortedSet, object) => matches!(object, Some(Object::ZSet(_))),
+        _ if command.name == lock::LOCK => !entry.is_some_and(|entry| entry.is_locked(now_ms)),
         _ => entry.is_some(),
     }
 }
@@ -287,7 +292,7 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
     let began_ns = context.clock.now_ns();
     let mut out = Output::new(waiter.proto);
     let mut client = Client::new(Arc::clone(&waiter.client), Arc::clone(&waiter.user));
-    client.db = waiter.db;
+    (client.db, client.author) = (waiter.db, waiter.author);
     client.waiting = Waiting::Served { again: false };
     let mut keys =
         Keys::new(context.state, context.stats, held, Routed::new(), waiter.db, context.clock.unix_ms);

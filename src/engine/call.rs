@@ -5,6 +5,7 @@
 //! nothing and returns [`Flow::Contended`], and the connection calls again.
 
 mod exec;
+pub(crate) mod sliced;
 
 use super::client::{Client, Ending, Multi, ReplyMode, Waiting};
 use super::clock::Clock;
@@ -319,6 +320,7 @@ fn refuse_http(context: &mut RequestContext) {
 /// Answers a request that does not run, and marks a transaction being queued as aborted.
 #[cold]
 pub(crate) fn reject(context: &mut RequestContext, args: Args, error: &CmdError) {
+    context.client.progress = None;
     if let Some(multi) = &mut context.client.multi {
         multi.aborted = true;
     }
@@ -407,6 +409,7 @@ fn single(context: &mut RequestContext, row: &'static Row, args: Args, known: Op
             let Some(guard) = context.state.keyspace.try_enter(key.partition) else { return Flow::Contended };
             keys.hold_only(key, guard);
         }
+        _ if sliced::is_sliced(row.command) => return sliced::call(context, row, args),
         _ => {
             // A command that visits partitions one by one would wait for the partition a script holds, and
             // block the worker.

@@ -294,6 +294,8 @@ pub struct Client {
     pub refused: bool,
     /// Set with `refused` if the request has a script that needs keys of other partitions.
     pub(crate) strayed: Option<Box<super::distributed::Distributed>>,
+    /// How far its request has come, if that runs in slices and is to be called again.
+    pub(crate) progress: Option<Box<super::call::sliced::Progress>>,
     /// In which order the forwarded requests are sent.
     pub(crate) waves: super::waves::Waves,
     /// What must hold before the replies written so far may be sent.
@@ -370,6 +372,7 @@ impl Client {
             cover: None,
             refused: false,
             strayed: None,
+            progress: None,
             waves: super::waves::Waves::default(),
             conditions: Conditions::default(),
             unconfirmed: Unconfirmed::default(),

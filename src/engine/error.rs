@@ -84,6 +84,8 @@ pub const OUT_OF_RANGE: CmdError = CmdError::new("ERR index out of range");
 pub const NOT_IN_MULTI: CmdError = CmdError::new("ERR Command not allowed inside a transaction");
 /// The key does not exist.
 pub const NO_SUCH_KEY: CmdError = CmdError::new("ERR no such key");
+/// Another client holds the lock of a key, or is first in line for it.
+pub(crate) const LOCKED: CmdError = CmdError::new("LOCKED the key is locked");
 /// The number is negative.
 pub const NOT_POSITIVE: CmdError = CmdError::new("ERR value is out of range, must be positive");
 /// The number is the minimum, which cannot be negated.

@@ -8,6 +8,7 @@
 //! ensure. A script on a node outside any cluster may access further keys; their partitions are locked on the
 //! way.
 
+mod attached;
 mod changes;
 mod copied;
 mod effects;
@@ -33,6 +34,7 @@ use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::{Author, NOBODY};
 use crate::state::replication::Waits;
 use crate::state::stats::WorkerStats;
+use crate::store::attachment::{Lock, Tags};
 use crate::store::db::Previous;
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
 use crate::store::hasher::hash;
@@ -436,9 +438,27 @@ impl<'a> Keys<'a> {
 
     // Change.
 
-    /// Sets the value of `key`, replacing any old one.
+    /// Sets the value of `key`, replacing any old one and its tags.
     #[inline]
     pub fn put(&mut self, key: &[u8], payload: Payload<'_>, extras: Extras) {
+        self.put_tagged(key, payload, extras, Some(Tags::NONE));
+    }
+
+    /// Sets `key` to a value that was computed from its old one, so that it keeps its tags.
+    #[inline]
+    pub(crate) fn update(&mut self, key: &[u8], payload: Payload<'_>, extras: Extras) {
+        self.put_tagged(key, payload, extras, None);
+    }
+
+    /// Sets the value of `key` and, unless they are `None`, its tags.
+    #[inline]
+    pub(crate) fn put_tagged(
+        &mut self,
+        key: &[u8],
+        payload: Payload<'_>,
+        extras: Extras,
+        tags: Option<Tags>,
+    ) {
         let (clock, now_ms, db) = (self.clock(), self.now_ms, self.db);
         let (at, h) = self.enter_at(key);
         let stand_in =
@@ -447,7 +467,7 @@ impl<'a> Keys<'a> {
             Some(old) => clock.next(old, now_ms),
             None => clock.fresh(now_ms),
         };
-        match (self.held[at].1.dbs[db].put(h, key, payload, extras, clock, now_ms), stand_in) {
+        match (self.held[at].1.dbs[db].put_tagged(h, key, payload, (extras, tags), clock, now_ms), stand_in) {
             (Previous::Nothing, _) => self.event(crate::config::notify::NEW_KEY, "new", key),
             (Previous::String, _) => {}
             (Previous::Object(old), Some(mut entry)) => {
@@ -469,8 +489,8 @@ impl<'a> Keys<'a> {
         self.put(key, Payload::Object(object), extras);
     }
 
-    /// Inserts an entry taken from elsewhere, under its own key, into database `db`.
-    pub fn insert(&mut self, db: usize, entry: Entry) {
+    /// Inserts an entry taken from elsewhere, under its own key, into database `db`. A lock on that key stays.
+    pub fn insert(&mut self, db: usize, mut entry: Entry) {
         use crate::store::table::Keyed;
         let own = std::mem::replace(&mut self.db, db);
         self.forget_routed();
@@ -480,6 +500,9 @@ impl<'a> Keys<'a> {
         let old = partition.dbs[db].remove(h, entry.key());
         if let (Some(uncommitted), None) = (&mut partition.uncommitted, &old) {
             uncommitted.save(db, entry.key(), None);
+        }
+        if let Some(lock) = old.as_ref().and_then(|old| old.lock(self.now_ms)) {
+            entry = entry.with_lock(Some(Lock { is_placeholder: false, ..lock }));
         }
         self.state.notify(crate::config::notify::NEW_KEY, "new", db, entry.key());
         partition.dbs[db].insert(entry, self.now_ms);
@@ -572,7 +595,9 @@ impl<'a> Keys<'a> {
     /// Whether `key` of database `db` is present but expired.
     pub fn is_expired_in(&self, db: usize, key: &[u8]) -> bool {
         let Some(at) = self.index_of(self.state.keyspace.partition_of(db, key)) else { return false };
-        self.held[at].1.dbs[db].find(hash(key), key).is_some_and(|entry| entry.is_expired(self.due_ms))
+        self.held[at].1.dbs[db]
+            .find(hash(key), key)
+            .is_some_and(|entry| entry.is_expired(self.due_ms) && !entry.is_placeholder())
     }
 
     /// Whether expired keys may be removed. During a pause nothing may change, and during an import nothing

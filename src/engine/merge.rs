@@ -72,7 +72,19 @@ fn random(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
 fn concat(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
     let all: Vec<&OwnedFrame> = frames.iter().flat_map(elements).collect();
     out.array(all.len());
-    all.into_iter().for_each(|element| bulk(out, Some(element)));
+    all.into_iter().for_each(|element| copy(out, element));
+}
+
+/// Writes a string, an integer, or an array of such.
+fn copy(out: &mut Output, frame: &OwnedFrame) {
+    match frame {
+        OwnedFrame::Integer(n) => out.int(*n),
+        OwnedFrame::Array(elements) => {
+            out.array(elements.len());
+            elements.iter().for_each(|element| copy(out, element));
+        }
+        _ => bulk(out, Some(frame)),
+    }
 }
 
 fn union(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {

@@ -7,17 +7,19 @@
 use super::call::RequestContext;
 use super::client::Client;
 use super::client_filter;
-use super::command::{Channels, flag};
+use super::command::{Channels, Command, flag};
 use super::error::{self, CmdError};
 use super::spec::{self, Usage};
-use super::table::Row;
+use super::table::{self, Row};
 use crate::config::id;
 use crate::state::State;
 use crate::state::acl::User;
 use crate::state::acl::log::{Reason, Refusal};
+use crate::state::acl::rules::Rules;
 use crate::state::acl::selector::{Access, Denied, Request};
 use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Checks whether a connection without full rights may queue or run a request.
@@ -92,6 +94,44 @@ pub fn may_read_all(state: &State, user: &User, db: usize, row: &Row, args: Args
             let rules = user.rules();
             with_request(state, db, row, args, |request| rules.may_read_all(state.acl.terms(false), request))
         }
+}
+
+/// Tells which keys a user may use with a request that finds its keys itself.
+pub(crate) struct KeyFilter<'a> {
+    state: &'a State,
+    /// The user's rules, unless the user may do everything.
+    rules: Option<Arc<Rules>>,
+    row: usize,
+    first_arg: Option<&'a [u8]>,
+    db: usize,
+    access: Access,
+}
+
+impl<'a> KeyFilter<'a> {
+    /// The filter for a request of `client` that needs this `access` to keys. The request may have been admitted by
+    /// another node, whose user this one does not know: that is an error.
+    pub(crate) fn new(
+        state: &'a State,
+        client: &Client,
+        command: &Command,
+        args: Args<'a>,
+        access: Access,
+    ) -> Result<Self, CmdError> {
+        let (row, db, user) = (table::by_number(table::number_of(command)), client.db, &client.user);
+        check(state, user, db, row, args).map_err(|denied| no_permission(client, row, args, denied))?;
+        let rules = (!user.is_free()).then(|| user.rules());
+        Ok(KeyFilter { state, rules, row: row.id, first_arg: args.get(1), db, access })
+    }
+
+    /// Whether the request would be allowed if it named `key`.
+    pub(crate) fn allows(&self, key: &[u8]) -> bool {
+        self.rules.as_ref().is_none_or(|rules| {
+            let (keys, databases) = (&[(0, key, self.access)], &[(0, self.db)]);
+            let request =
+                Request { command: self.row, first_arg: self.first_arg, keys, channels: &[], databases };
+            rules.check(self.state.acl.terms(false), &request).is_ok()
+        })
+    }
 }
 
 /// The error text for a refused request; `verbose` names the database, key or channel.

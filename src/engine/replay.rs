@@ -16,11 +16,12 @@ use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::{Author, NOBODY};
 use crate::state::replication::effect::Reader;
 use crate::state::replication::effect::kind::{
-    CLEAR, COMMAND, COMPLETE, DECIDE, EXPIRE_FIELDS, FINISH, FORGET, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT,
-    REMOVE, SWAP,
+    ATTACH, CLEAR, COMMAND, COMPLETE, DECIDE, EXPIRE_FIELDS, FINISH, FORGET, PREPARE, PUT_OBJECT, PUT_RAW,
+    PUT_TEXT, REMOVE, SWAP,
 };
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::PartitionChange;
+use crate::store::attachment::Attachment;
 use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
 use crate::store::hasher::hash;
 use crate::store::rdb::{self, Value};
@@ -138,6 +139,10 @@ impl Replayer {
                     remove(state, &mut held[0].1, db, entry.key());
                     held[0].1.dbs[db].insert(entry, clock.unix_ms);
                 }
+                ATTACH => {
+                    let (number, partition) = &mut held[0];
+                    attach(state, *number, partition, &mut reader, clock.unix_ms)?;
+                }
                 REMOVE => {
                     let (db, key) = (reader.db(state)?, reader.bytes()?);
                     remove(state, &mut held[0].1, db, key);
@@ -239,6 +244,27 @@ fn remove(state: &State, partition: &mut Partition, db: usize, key: &[u8]) {
         old = uncommitted.save(db, key, old);
     }
     drop(old.and_then(|old| state.lazyfree.dispose_entry(old, true)));
+}
+
+/// Applies an [`ATTACH`] to the partition with this `number`.
+fn attach(
+    state: &State,
+    number: u8,
+    partition: &mut Partition,
+    reader: &mut Reader<'_>,
+    now_ms: i64,
+) -> Option<()> {
+    let (db, key, cas) = (reader.db(state)?, reader.bytes()?, reader.number()?);
+    let (attachment, h) = (Attachment::decode(reader.bytes()?)?, hash(key));
+    state.versions.observe(number, cas);
+    let table = &mut partition.dbs[db];
+    // A copy that is being synced may lack the key.
+    let Some(entry) = table.find(h, key) else { return Some(()) };
+    partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.save_copy(db, entry));
+    let extras = Extras { cas, ..entry.extras() };
+    table.set_extras(h, key, extras, now_ms);
+    table.set_attachment(h, key, attachment, now_ms);
+    Some(())
 }
 
 fn read_put(state: &State, reader: &mut Reader<'_>, kind: u8) -> Option<(usize, Entry)> {

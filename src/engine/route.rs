@@ -15,6 +15,7 @@ mod whole;
 pub use transaction::forward_transaction;
 pub(super) use whole::{end_whole, tells_of_this_node};
 
+use super::call::sliced::is_sliced;
 use super::call::{Flow, Needs, RequestContext};
 use super::client::Client;
 use super::command::{Command, Merge, Spread, flag};
@@ -261,6 +262,8 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             && let Some((parts, merge)) = whole(context, command, args)
         {
             push(context, parts, merge);
+            // It may be sent again, and must not find what later requests have written.
+            context.client.is_barred |= is_sliced(command);
             return Some(Flow::Next);
         }
         return waits_for_transactions(context, command, held).then_some(Flow::Reserved);
@@ -451,6 +454,8 @@ fn may_read_copies(context: &RequestContext, command: &Command, held: &Held<'_>)
         || context.client.tracking.is_some()
         || command.may_change()
         || command.flags.has(flag::BLOCKING)
+        // Only the primary gives versions.
+        || command.name == "item.get"
         || !context.state.cluster.has_lease()
     {
         return false;
@@ -506,7 +511,7 @@ impl Part {
             } else {
                 Form::Single
             },
-            is_repeatable: !command.may_change(),
+            is_repeatable: !command.may_change() || is_sliced(command),
             is_recorded: false,
             places: Vec::new(),
         }

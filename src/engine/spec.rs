@@ -236,7 +236,10 @@ pub const NO_KEY: &[Usage] = &[NotKey];
 fn usage(spec: &KeySpec, command: &super::command::Command, args: Args) -> &'static [Usage] {
     // The first position at which there can be options.
     let first = if command.name == "set" { 3 } else { 2 };
-    let has = |word: &[u8]| (first..args.len()).any(|at| args[at].eq_ignore_ascii_case(word));
+    let tags = if command.name == "set" { tags_of_set(args) } else { 0..0 };
+    let has = |word: &[u8]| {
+        (first..args.len()).any(|at| args[at].eq_ignore_ascii_case(word) && !tags.contains(&at))
+    };
     let compares = || [&b"ifeq"[..], b"ifne", b"ifdeq", b"ifdne"].into_iter().any(has);
     match command.name {
         "set" if has(b"get") => &[RW, Access, Update],
@@ -248,6 +251,17 @@ fn usage(spec: &KeySpec, command: &super::command::Command, args: Args) -> &'sta
         "bitfield" => &[RW, Access, Update],
         _ => spec.usage,
     }
+}
+
+/// The positions of the tags in a SET request, which may look like its options.
+fn tags_of_set(args: Args) -> std::ops::Range<usize> {
+    let mut at = 3;
+    while at + 1 < args.len() && !is(args, at, "tags") {
+        // The operand of a comparison may look like an option, too.
+        at += 1 + usize::from(["ifeq", "ifne", "ifdeq", "ifdne"].iter().any(|word| is(args, at, word)));
+    }
+    let count = args.get(at + 1).and_then(|count| super::parse::non_negative(count).ok());
+    at + 2..count.unwrap_or(0).saturating_add(at + 2)
 }
 
 /// Visits the keys of a request and the access to each; returns false if the arguments do not match the

@@ -10,6 +10,7 @@ use super::{
 use crate::cluster::link::{CallError, LARGE_BYTES, LinkError};
 use crate::cluster::metadata::NodeId;
 use crate::command::script;
+use crate::engine::call::sliced;
 use crate::engine::client::{Client, Ending, Watching};
 use crate::engine::command::Merge;
 use crate::engine::distributed::Distributed;
@@ -105,6 +106,11 @@ impl PendingRequest<'_> {
     /// part's script, the script is searched for and sent along.
     pub async fn resolve(&mut self, part: &Part, asked: Option<Asked>) -> Vec<u8> {
         let answer = self.resolve_unmodified(part, asked).await;
+        if let Some(count) = sliced::unfinished(&answer).filter(|_| self.request.merge == Merge::Sum) {
+            self.until = self.until.max(Instant::now() + REQUEST_TIMEOUT);
+            let rest = Box::pin(self.resolve(part, None)).await;
+            return merge(self.request, Proto::Resp2, vec![count.to_vec(), rest]);
+        }
         let digest = script::digest(part.requests[0].as_args()).filter(|_| answer.starts_with(b"-NOSCRIPT "));
         let Some(digest) = digest else { return answer };
         let Some(source) = self.find_script(digest).await else {

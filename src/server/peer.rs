@@ -11,6 +11,7 @@ use crate::broadcast::{settings, subscriptions};
 use crate::cluster::link::{Frame, Handler, LARGE_BYTES, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::engine::blocking;
+use crate::engine::call::sliced::Progress;
 use crate::engine::call::{self, Flow, Prefetched, RequestContext};
 use crate::engine::client::Client;
 use crate::engine::report::{self, Report};
@@ -191,6 +192,8 @@ struct Peer {
     /// Requests that could not run yet, with the peer's connection; and their number per connection.
     backlog: VecDeque<(u64, Sender, Frame)>,
     waiting: HashMap<u64, usize>,
+    /// How far those of them have come that run in slices, by the number of their frame.
+    progress: HashMap<u64, Box<Progress>>,
     /// The peer's connections whose script is running and has paused to let others run.
     running: HashSet<u64>,
     /// Whether the last request could not run because a distributed transaction has reserved its keys, or because
@@ -218,6 +221,7 @@ impl Peer {
             parser: RequestParser::new(),
             backlog: VecDeque::new(),
             waiting: HashMap::new(),
+            progress: HashMap::new(),
             running: HashSet::new(),
             is_held_up: false,
             is_begun: false,
@@ -311,7 +315,16 @@ impl Peer {
     /// Handles a frame; false if it must be tried again.
     fn handle(this: &Rc<RefCell<Peer>>, peer: &mut Peer, sender: &Sender, frame: &Frame) -> bool {
         match frame.kind {
-            kind::FORWARD => peer.run(this, sender, frame),
+            kind::FORWARD => {
+                if !peer.progress.is_empty() {
+                    peer.client.progress = peer.progress.remove(&frame.id);
+                }
+                let is_done = peer.run(this, sender, frame);
+                if let Some(progress) = peer.client.progress.take().filter(|_| !is_done) {
+                    peer.progress.insert(frame.id, progress);
+                }
+                is_done
+            }
             kind::BLOCKING => peer.begin_blocking(this, sender, frame),
             kind::CANCEL => {
                 let token = frame.payload.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));

@@ -9,11 +9,18 @@
 //! Invariant: `volatile` counts the entries with an expiry, `fielded` the hashes with an expiring field. The
 //! wheel has a record for each of them; while the wheel is being rebuilt, the record may be in the old wheel.
 
+mod attached;
+mod index;
+
+pub(crate) use index::Query;
+
+use super::attachment::{Attachment, Tags};
 use super::entry::{Entry, Extras, Payload};
 use super::hasher::hash;
 use super::table::{Keyed, Place, Table};
 use super::value::Object;
 use super::wheel::Wheel;
+use index::Index;
 use smallvec::SmallVec;
 
 /// The previous value of a key, returned by [`Db::put`].
@@ -71,6 +78,8 @@ pub struct Db {
     versioned: bool,
     /// Counts removed entries by the hash of their key, once anybody wants to know: see [`Db::removals`].
     removals: Option<Box<Removals>>,
+    /// Present while any entry has tags or a lock.
+    index: Option<Box<Index>>,
 }
 
 /// The number of counters of removed entries: the removal of one key in so many looks like that of another.
@@ -164,7 +173,7 @@ impl Db {
 
     /// Whether [`Db::expire_due`] may have something to do, now or later.
     pub fn awaits_expiry(&self) -> bool {
-        self.expiry_records() > 0 || !self.unfinished.is_empty()
+        self.expiry_records() > 0 || !self.unfinished.is_empty() || self.locks().next().is_some()
     }
 
     /// The entry of `key`, whose hash is `h`. It may have expired.
@@ -224,6 +233,21 @@ impl Db {
         clock: impl FnOnce(Option<u32>) -> u32,
         now_ms: i64,
     ) -> Previous {
+        self.put_tagged(h, key, payload, (extras, Some(Tags::NONE)), clock, now_ms)
+    }
+
+    /// [`Db::put`] with tags; with `None`, the key keeps those that it has. It always keeps its lock.
+    #[inline]
+    pub(crate) fn put_tagged(
+        &mut self,
+        h: u32,
+        key: &[u8],
+        payload: Payload<'_>,
+        (extras, tags): (Extras, Option<Tags>),
+        clock: impl FnOnce(Option<u32>) -> u32,
+        now_ms: i64,
+    ) -> Previous {
+        let attachment = Attachment { lock: None, tags: tags.unwrap_or_default() };
         let fields = match &payload {
             Payload::Object(object) => object.field_expiry(),
             _ => None,
@@ -232,14 +256,23 @@ impl Db {
         let (before, previous) = match self.table.find_hashed_mut(h, key) {
             Some(entry) => {
                 let before = entry.expires_at();
-                let previous = entry.displace().map_or(Previous::String, Previous::Object);
+                let mut previous = entry.displace().map_or(Previous::String, Previous::Object);
+                if entry.is_attached() || !attachment.is_empty() {
+                    if entry.is_placeholder() {
+                        previous = Previous::Nothing;
+                    }
+                    attached::renew(&mut self.index, h, entry, tags, now_ms);
+                }
                 let clock = clock(Some(entry.clock()));
                 entry.assign(payload, extras);
                 entry.set_clock(clock);
                 (before, previous)
             }
             None => {
-                let mut entry = Entry::new(key, payload, extras);
+                let mut entry = Entry::with_attachment(key, payload, extras, attachment);
+                if !attachment.is_empty() {
+                    Index::update(&mut self.index, h, Attachment::NONE, attachment);
+                }
                 entry.set_clock(clock(None));
                 self.table.insert_new(h, entry);
                 (None, Previous::Nothing)
@@ -257,7 +290,11 @@ impl Db {
     pub fn insert(&mut self, entry: Entry, now_ms: i64) -> Option<Entry> {
         self.versioned |= entry.cas() != 0;
         let (h, expires_at, fields) = (hash(entry.key()), entry.expires_at(), entry.field_expiry());
+        if entry.is_attached() {
+            Index::update(&mut self.index, h, Attachment::NONE, entry.attachment());
+        }
         let old = self.table.insert(entry);
+        old.iter().for_each(|old| self.unindex(old));
         self.index_expiry(h, old.as_ref().and_then(Entry::expires_at), expires_at, now_ms);
         self.fielded -= usize::from(old.as_ref().is_some_and(|old| old.field_expiry().is_some()));
         self.index_fields(h, None, fields, now_ms);
@@ -326,7 +363,9 @@ impl Db {
     /// Removes due entries with key hash `h`, and up to `limit` due fields of each hash. Returns the number
     /// of removed fields.
     fn expire_hash(&mut self, h: u32, now_ms: i64, limit: usize, gone: &mut impl FnMut(Gone)) -> usize {
-        while let Some(entry) = self.remove_if(h, |entry| entry.is_expired(now_ms)) {
+        while let Some(entry) =
+            self.remove_if(h, |entry| entry.is_expired(now_ms) && !entry.is_locked(now_ms))
+        {
             gone(Gone::Entry(entry));
         }
         let mut removed = 0;
@@ -382,6 +421,7 @@ impl Db {
     }
 
     /// About `count` random entries as candidates for eviction; with `volatile`, only entries with an expiry.
+    /// Locked entries are none.
     pub fn sample(
         &mut self,
         rng: &mut fastrand::Rng,
@@ -391,12 +431,16 @@ impl Db {
         if volatile && self.volatile * 2 < self.len() {
             let draws = 0..count.min(self.volatile);
             let drawn: SmallVec<[u32; 16]> = draws.filter_map(|_| self.draw_volatile(rng)).collect();
-            return drawn.into_iter().filter_map(|h| self.volatile_of(h)).collect();
+            return drawn
+                .into_iter()
+                .filter_map(|h| self.volatile_of(h))
+                .filter(|entry| !entry.has_lock())
+                .collect();
         }
         let run = self.table.random_run(rng, count);
         // Without the prefetch, sequential cache misses would take most of the time of an eviction.
         run.iter().for_each(Entry::prefetch_head);
-        run.iter().filter(|entry| !volatile || entry.expires_at().is_some()).collect()
+        run.iter().filter(|entry| (!volatile || entry.expires_at().is_some()) && !entry.has_lock()).collect()
     }
 
     /// A random entry with an expiry. Entries with several records are more likely to be drawn.
@@ -449,9 +493,9 @@ impl Db {
         self.table.iter()
     }
 
-    /// Bytes allocated for the table, without the entries.
+    /// Bytes allocated for the table and the indexes, without the entries.
     pub fn table_bytes(&self) -> usize {
-        self.table.allocated_bytes() + self.expiry_records() * 4
+        self.table.allocated_bytes() + self.expiry_records() * 4 + self.index_bytes()
     }
 
     /// Number of entries the table has capacity for.
@@ -466,7 +510,7 @@ impl Db {
 
     /// The CAS version of the value of `key`. A value without one gets the version returned by `next`.
     pub fn version(&mut self, h: u32, key: &[u8], next: impl FnOnce() -> u64) -> Option<u64> {
-        let entry = self.table.find_hashed_mut(h, key)?;
+        let entry = self.table.find_hashed_mut(h, key).filter(|entry| !entry.is_placeholder())?;
         if entry.cas() == 0 {
             self.versioned = true;
             entry.set_extras(Extras { cas: next(), ..entry.extras() });
@@ -492,8 +536,17 @@ impl Db {
         }
     }
 
+    /// Removes the tags and the lock of an entry that has left the table from the index.
+    #[inline]
+    fn unindex(&mut self, entry: &Entry) {
+        if entry.is_attached() {
+            Index::update(&mut self.index, hash(entry.key()), entry.attachment(), Attachment::NONE);
+        }
+    }
+
     /// Updates the counters for an entry that was removed from the table.
     fn forget(&mut self, entry: &Entry) {
+        self.unindex(entry);
         if let Some(removals) = &mut self.removals {
             removals.count(hash(entry.key()));
         }

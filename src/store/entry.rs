@@ -4,6 +4,7 @@
 //! 0      tag, flags, clock (3 bytes), key length (1), inline value length (2)
 //! 8      [expiry: i64 ms] [CAS: u64] [word: an integer or a shared string]
 //! then   [long key length: u32] [client flags: u32] key, inline value: a string, or padding and an object
+//! then   [length: u32, tags and lock: see `attachment.rs`]
 //! ```
 //!
 //! Absent fields take no space: a 16-byte key with a 64-byte value and a TTL takes 96 bytes.
@@ -11,6 +12,9 @@
 //!
 //! Invariant: `tag` and `flags` say exactly which fields are present, so `size()` determines the allocation.
 
+mod attached;
+
+use super::attachment::Attachment;
 use super::prefetch::prefetch;
 use super::table::Keyed;
 use super::value::Object;
@@ -28,7 +32,10 @@ pub(crate) const EMBSTR_MAX: usize = 44;
 const HEADER: usize = 8;
 const EXPIRY: u8 = 1;
 const CAS: u8 = 2;
+/// Flag of entries whose key length is a field of its own: those with a long key, and those with an attachment. The
+/// header's byte for the length then tells which.
 const LONG_KEY: u8 = 4;
+const ATTACHED: u8 = 1;
 const CLIENT_FLAGS: u8 = 8;
 /// Flag of strings that were modified in place. Redis reports their encoding as `raw`, whatever their length.
 const RAW: u8 = 16;
@@ -190,6 +197,11 @@ impl Header {
     }
 
     #[inline]
+    fn is_attached(self) -> bool {
+        self.flags & LONG_KEY != 0 && self.key_len == ATTACHED
+    }
+
+    #[inline]
     fn cas_at(self) -> usize {
         HEADER + 8 * self.has(EXPIRY)
     }
@@ -214,7 +226,12 @@ impl Header {
         self.client_flags_at() + 4 * self.has(CLIENT_FLAGS)
     }
 
-    /// An object ends the entry. Like the words, it is aligned to 8.
+    #[inline]
+    fn value_end(self, key_len: usize) -> usize {
+        self.key_at() + key_len + self.value_len as usize
+    }
+
+    /// An object follows the key. Like the words, it is aligned to 8.
     #[inline]
     fn object_at(self, key_len: usize) -> usize {
         (self.key_at() + key_len).next_multiple_of(8)
@@ -224,38 +241,64 @@ impl Header {
 impl Entry {
     /// An entry for `key` (shorter than 4 GiB) holding `payload`.
     pub fn new(key: &[u8], payload: Payload<'_>, extras: Extras) -> Self {
-        let header = Self::shape(key, &payload, extras);
-        let size = header.key_at() + key.len() + header.value_len as usize;
-        let layout = Self::layout(size);
+        Self::allocate(key, payload, extras, 0)
+    }
+
+    /// [`Entry::new`] with tags and a lock.
+    #[inline]
+    pub(crate) fn with_attachment(
+        key: &[u8],
+        payload: Payload<'_>,
+        extras: Extras,
+        attachment: Attachment,
+    ) -> Self {
+        if attachment.is_empty() {
+            return Self::new(key, payload, extras);
+        }
+        let mut entry = Self::allocate(key, payload, extras, attachment.encoded_len());
+        attachment.write(entry.attached_bytes_mut());
+        entry
+    }
+
+    /// An entry that ends with so many zero bytes for an attachment.
+    #[inline(always)]
+    fn allocate(key: &[u8], payload: Payload<'_>, extras: Extras, attached: usize) -> Self {
+        let header = Self::shape(key, &payload, extras, attached > 0);
+        let end = header.value_end(key.len());
+        let layout = Self::layout(if attached > 0 { end + 4 + attached } else { end });
         // SAFETY: the size is at least that of the header.
         let Some(at) = NonNull::new(unsafe { alloc(layout) }.cast::<Header>()) else {
             handle_alloc_error(layout)
         };
         let mut entry = Entry(at);
-        // SAFETY: fresh memory of `size` bytes; `shape` placed everything written here within it.
+        // SAFETY: fresh memory of that size; everything written here lies within it.
         unsafe {
             at.write(header);
             if header.flags & LONG_KEY != 0 {
                 entry.at_mut::<u32>(header.words_end()).write_unaligned(key.len() as u32);
             }
             ptr::copy_nonoverlapping(key.as_ptr(), entry.at_mut(header.key_at()), key.len());
+            if attached > 0 {
+                entry.at_mut::<u32>(end).write_unaligned(attached as u32);
+                entry.at_mut::<u8>(end + 4).write_bytes(0, attached);
+            }
         }
         entry.fill(header, key.len(), payload, extras);
         entry
     }
 
-    /// Replaces the value, in the same allocation if the new layout allows it.
+    /// Replaces the value, in the same allocation if the new layout allows it. Tags and lock stay.
     pub fn assign(&mut self, payload: Payload<'_>, extras: Extras) {
         let old = *self.header();
-        let mut header = Self::shape(self.key(), &payload, extras);
+        let mut header = Self::shape(self.key(), &payload, extras, old.is_attached());
         header.clock = old.clock;
         let key_len = self.key().len();
-        let layout = |of: Header| Self::layout(of.key_at() + key_len + of.value_len as usize);
+        let layout = |of: Header| Self::layout(of.value_end(key_len));
         let kept = old.key_at() == header.key_at()
-            && (old.value_len == header.value_len || layout(old) == layout(header))
+            && (old.value_len == header.value_len || !old.is_attached() && layout(old) == layout(header))
             && old.flags & !(RAW | MARKS) == header.flags;
         if !kept {
-            let mut new = Entry::new(self.key(), payload, extras);
+            let mut new = Entry::with_attachment(self.key(), payload, extras, self.attachment());
             new.set_clock(self.clock());
             *self = new;
             return;
@@ -267,7 +310,7 @@ impl Entry {
         self.fill(header, key_len, payload, extras);
     }
 
-    fn shape(key: &[u8], payload: &Payload<'_>, extras: Extras) -> Header {
+    fn shape(key: &[u8], payload: &Payload<'_>, extras: Extras, is_attached: bool) -> Header {
         let (tag, value_len) = match payload {
             Payload::Inline(bytes) => {
                 (Tag::Inline, u16::try_from(bytes.len()).expect("inline values are short"))
@@ -278,13 +321,14 @@ impl Entry {
         };
         // The key length is stored in 32 bits.
         assert!(u32::try_from(key.len()).is_ok(), "a key of 4 GiB or more");
-        let key_len = u8::try_from(key.len());
+        let key_len = u8::try_from(key.len()).ok().filter(|_| !is_attached);
         let flag = |on: bool, flag: u8| if on { flag } else { 0 };
         let flags = flag(extras.expires_at.is_some(), EXPIRY)
             | flag(extras.cas != 0, CAS)
-            | flag(key_len.is_err(), LONG_KEY)
+            | flag(key_len.is_none(), LONG_KEY)
             | flag(extras.client_flags != 0, CLIENT_FLAGS);
-        let mut header = Header { tag, flags, clock: [0; 3], key_len: key_len.unwrap_or(0), value_len };
+        let key_len = key_len.unwrap_or(flag(is_attached, ATTACHED));
+        let mut header = Header { tag, flags, clock: [0; 3], key_len, value_len };
         if tag == Tag::Object {
             let end = header.object_at(key.len()) + size_of::<Object>();
             header.value_len = (end - header.key_at() - key.len()) as u16;
@@ -400,10 +444,10 @@ impl Entry {
         (self.header().flags & EXPIRY != 0).then(|| unsafe { self.at::<i64>(HEADER).read() })
     }
 
-    /// Whether the entry has expired at `now_ms`.
+    /// Whether the entry has expired at `now_ms`. A locked value has not.
     #[inline]
     pub fn is_expired(&self, now_ms: i64) -> bool {
-        self.expires_at().is_some_and(|at_ms| at_ms <= now_ms)
+        self.expires_at().is_some_and(|at_ms| at_ms <= now_ms) && !self.is_kept_by_lock(now_ms)
     }
 
     /// The earliest Unix time in ms at which a part of the value expires; see [`Object::field_expiry`].
@@ -416,7 +460,7 @@ impl Entry {
 
     /// The earliest Unix time in ms at which the entry or a part of its value expires.
     pub fn next_expiry(&self) -> Option<i64> {
-        self.expires_at().into_iter().chain(self.field_expiry()).min()
+        self.removable_at().into_iter().chain(self.field_expiry()).min()
     }
 
     /// The client flags stored by a memcached client.
@@ -445,25 +489,70 @@ impl Entry {
         if same_shape {
             return self.write_extras(header, extras);
         }
-        let kept = self.header().flags & (RAW | MARKS);
-        let shared;
-        let payload = match self.value() {
-            ValueRef::Inline(bytes) => {
-                let mut new = Entry::new(self.key(), Payload::Inline(bytes), extras);
-                new.set_clock(self.clock());
-                new.header_mut().flags |= kept;
-                *self = new;
-                return;
-            }
+        let object = self.displace();
+        *self = self.rebuilt(object, extras, self.attachment());
+    }
+
+    /// Whether it has tags or a lock.
+    #[inline]
+    pub(crate) fn is_attached(&self) -> bool {
+        self.header().is_attached()
+    }
+
+    /// Its tags and its lock.
+    #[inline]
+    pub(crate) fn attachment(&self) -> Attachment<'_> {
+        if !self.is_attached() {
+            return Attachment::NONE;
+        }
+        let (at, len) = self.attached_place();
+        // SAFETY: so many bytes lie there, and were initialised with the entry.
+        let bytes = unsafe { std::slice::from_raw_parts(self.at::<u8>(at), len) };
+        Attachment::split(bytes).expect("an attachment was written there")
+    }
+
+    /// Replaces its tags and its lock. In a [`Db`](super::db::Db) only that may do so, because it indexes them.
+    pub(crate) fn set_attachment(&mut self, attachment: Attachment) {
+        if self.is_attached() && self.attached_place().1 == attachment.encoded_len() {
+            return attachment.write(self.attached_bytes_mut());
+        }
+        if self.is_attached() || !attachment.is_empty() {
+            let object = self.displace();
+            *self = self.rebuilt(object, self.extras(), attachment);
+        }
+    }
+
+    /// The offset and the length of the encoded attachment, which the entry must have.
+    #[inline]
+    fn attached_place(&self) -> (usize, usize) {
+        assert!(self.is_attached());
+        let end = self.header().value_end(self.key().len());
+        // SAFETY: the header says that the length follows the value.
+        (end + 4, unsafe { self.at::<u32>(end).read_unaligned() } as usize)
+    }
+
+    fn attached_bytes_mut(&mut self) -> &mut [u8] {
+        let (at, len) = self.attached_place();
+        // SAFETY: as in `attachment`, and `&mut self` is exclusive.
+        unsafe { std::slice::from_raw_parts_mut(self.at_mut::<u8>(at), len) }
+    }
+
+    /// This entry with other metadata. `object` is its value if that was displaced.
+    fn rebuilt(&self, object: Option<Object>, extras: Extras, attachment: Attachment) -> Entry {
+        let payload = object.map_or_else(|| self.copy_of_value(), Payload::Object);
+        let mut new = Entry::with_attachment(self.key(), payload, extras, attachment);
+        new.set_clock(self.clock());
+        new.header_mut().flags |= self.header().flags & (RAW | MARKS);
+        new
+    }
+
+    fn copy_of_value(&self) -> Payload<'_> {
+        match self.value() {
+            ValueRef::Inline(bytes) => Payload::Inline(bytes),
             ValueRef::Int(n) => Payload::Int(n),
-            ValueRef::Shared(bytes) => {
-                shared = Arc::clone(bytes);
-                Payload::Shared(shared)
-            }
-            ValueRef::Object(_) => Payload::Object(self.take_object()),
-        };
-        self.assign(payload, extras);
-        self.header_mut().flags |= kept;
+            ValueRef::Shared(bytes) => Payload::Shared(Arc::clone(bytes)),
+            ValueRef::Object(object) => Payload::Object(object.clone()),
+        }
     }
 
     /// Clears the CAS version after the value has changed.
@@ -582,15 +671,10 @@ impl Entry {
         self.header_mut().clock = [a, b, c];
     }
 
-    /// Copies the entry under another key.
+    /// Copies the entry under another key, with its tags and its lock.
     pub fn copy_as(&self, key: &[u8]) -> Entry {
-        let payload = match self.value() {
-            ValueRef::Inline(bytes) => Payload::Inline(bytes),
-            ValueRef::Int(n) => Payload::Int(n),
-            ValueRef::Shared(bytes) => Payload::Shared(Arc::clone(bytes)),
-            ValueRef::Object(object) => Payload::Object(object.clone()),
-        };
-        let mut copy = Entry::new(key, payload, Extras { cas: 0, ..self.extras() });
+        let extras = Extras { cas: 0, ..self.extras() };
+        let mut copy = Entry::with_attachment(key, self.copy_of_value(), extras, self.attachment());
         copy.header_mut().flags |= self.header().flags & RAW;
         copy.set_clock(self.clock());
         copy
@@ -602,7 +686,8 @@ impl Entry {
             return self.copy_as(key);
         }
         let (extras, clock) = (self.extras(), self.clock());
-        let mut entry = Entry::new(key, Payload::Object(self.take_object()), extras);
+        let payload = Payload::Object(self.take_object());
+        let mut entry = Entry::with_attachment(key, payload, extras, self.attachment());
         entry.set_clock(clock);
         entry
     }
@@ -614,8 +699,11 @@ impl Entry {
 
     /// Size of the entry's allocation in bytes, without shared strings and the contents of objects.
     pub fn size(&self) -> usize {
-        let header = self.header();
-        header.key_at() + self.key().len() + header.value_len as usize
+        if self.is_attached() {
+            let (at, len) = self.attached_place();
+            return at + len;
+        }
+        self.header().value_end(self.key().len())
     }
 
     /// Size in bytes of the entry and everything it owns.

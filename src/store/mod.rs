@@ -1,5 +1,6 @@
 //! The data of one partition: plain data structures without locks, clock or I/O.
 
+pub(crate) mod attachment;
 pub mod db;
 pub mod digest;
 pub mod entry;

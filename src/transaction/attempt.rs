@@ -267,7 +267,8 @@ impl Attempt {
     /// Takes the work that is queued for `node`.
     fn next_step(&mut self, node: NodeId, end: End) -> Step {
         let last = self.nodes.iter().rfind(|(_, member)| !member.held.is_empty()).map(|(last, _)| *last);
-        let (id, Origin { age, caller, .. }, planned) = (self.id, &*self.origin, self.planned);
+        let (id, Origin { age, caller, user, .. }, planned) = (self.id, &*self.origin, self.planned);
+        let user = (!user.is_free()).then(|| user.name.to_vec());
         let (age, caller, member) = (*age, *caller, self.enlisted(node));
         let patience_ns = match last {
             None => u64::MAX,
@@ -283,6 +284,7 @@ impl Attempt {
             patience_ns,
             now_ms: member.now_ms,
             caller,
+            user,
             needs_memory: std::mem::take(&mut member.needs_memory),
             work: std::mem::take(&mut member.work),
             end,

@@ -432,7 +432,7 @@ async fn watches_hold(attempt: &mut Attempt, watching: &Watching) -> Result<bool
         attempt.is_here(partition)
             && !keyspace.enter(partition).dbs[*db]
                 .find(hash(key), key)
-                .is_some_and(|entry| entry.is_expired(unix_ms()))
+                .is_some_and(|entry| entry.is_expired(unix_ms()) && !entry.is_placeholder())
     };
     Ok(watching.keys.iter().all(holds_here)
         && !watching.changed.load(Ordering::Relaxed)

@@ -90,6 +90,10 @@ async fn take_step(net: &Net, step: Step) -> Answer {
     let worker = net.worker();
     let (state, cluster) = (&*worker.state, &worker.state.cluster);
     let mut client = Client::for_participant(state, step.id.node, &step.caller);
+    if let Some(name) = &step.user {
+        client.user =
+            state.acl.user(name).unwrap_or_else(|| std::sync::Arc::clone(state.acl.unauthenticated()));
+    }
     // The coordinator tracks what its own clients read there.
     if step.caller.tracks && step.id.node != cluster.me() {
         // That node must have subscribed before it can be told of invalidations. It is about to.

@@ -100,7 +100,7 @@ impl Worker {
     /// to lock the partition.
     pub async fn give_way(&self) {
         let (times, before) = self.in_vain.get();
-        let processed = self.stats().processed() + self.stats().reported.get();
+        let processed = self.stats().processed() + self.stats().reported.get() + self.stats().changes.get();
         let times = if processed == before { times + 1 } else { 1 };
         self.in_vain.set((times, processed));
         if times > IN_VAIN {

@@ -37,6 +37,7 @@ transcripts! {
     hash
     hash_expire
     hyperloglog
+    items
     keyspace
     list
     memcache_classic
@@ -52,6 +53,7 @@ transcripts! {
     sorted_set
     stream
     string
+    tags
     transaction
 }
 

@@ -17,6 +17,8 @@ use crate::engine::parse::{self, is, operand};
 use crate::engine::scan;
 use crate::state::keyspace::events::silently;
 use crate::state::keyspace::partition::{PARTITIONS, Sharding};
+use crate::store::db::Db;
+use crate::store::entry::Entry;
 use crate::store::table::Keyed;
 use crate::store::types::listpack::Element;
 use shoal_protocol::resp::Args;
@@ -94,7 +96,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -
 /// DBSIZE
 fn dbsize(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let (db, mut len) = (cx.keys.db, 0);
-    cx.keys.each_partition(|_, partition| len += partition.dbs[db].len());
+    cx.keys.each_partition(|_, partition| len += partition.dbs[db].key_count());
     cx.out.int(len as i64);
     Ok(())
 }
@@ -250,15 +252,39 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         Ok(known)
     })?;
     let range = partitions(cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
+    // A client that receives redirections scans every node separately.
+    let is_alone = crate::engine::route::redirects(cx.state) && !cx.client.is_proxy;
+    scan_partitions(cx, cursor, range, options.count, is_alone, |db, cursor, left, found| {
+        db.scan(cursor, *left, |entry| {
+            *left = left.saturating_sub(1);
+            if wanted_type.is_none_or(|name| is(name, entry.type_name())) && options.accepts(entry.key()) {
+                found(entry);
+            }
+        })
+    });
+    Ok(())
+}
+
+/// Continues a scan of the partitions in `range` for about `count` steps, and writes the reply. With `is_alone`, it
+/// skips those of other nodes.
+///
+/// `scan_one` gets a partition's database, the cursor there, the steps that are left, and where to report entries. It
+/// returns the next cursor, or 0.
+pub(crate) fn scan_partitions(
+    cx: &mut Cx,
+    cursor: u64,
+    range: RangeInclusive<u8>,
+    count: usize,
+    is_alone: bool,
+    mut scan_one: impl FnMut(&Db, u64, &mut usize, &mut dyn FnMut(&Entry)) -> u64,
+) {
     let (mut partition, mut cursor) = ((cursor >> 32) as usize, cursor & u64::from(u32::MAX));
     if partition < usize::from(*range.start()) {
         (partition, cursor) = (usize::from(*range.start()), 0);
     }
     let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
-    // A client that receives redirections scans every node separately.
-    let is_alone = crate::engine::route::redirects(cx.state) && !cx.client.is_proxy;
     let mut reply = scan::Reply::new(cx.out);
-    let (mut left, mut went_on) = (options.count, false);
+    let (mut left, mut went_on) = (count, false);
     let mut expired: Vec<Box<[u8]>> = Vec::new();
     while left > 0 && partition <= usize::from(*range.end()) {
         let number = partition as u8;
@@ -274,11 +300,8 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         went_on = true;
         cursor = cx.keys.with_partition(number, |partition| {
-            partition.dbs[db].scan(cursor, left, |entry| {
-                left = left.saturating_sub(1);
-                let wanted = wanted_type.is_none_or(|name| is(name, entry.type_name()));
-                if !wanted || !options.accepts(entry.key()) {
-                } else if entry.is_expired(due_ms) {
+            scan_one(&partition.dbs[db], cursor, &mut left, &mut |entry| {
+                if entry.is_expired(due_ms) {
                     expired.push(entry.key().into());
                 } else {
                     reply.push(Element::Str(entry.key()));
@@ -290,7 +313,6 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let done = partition > usize::from(*range.end());
     reply.send(cx.out, if done { 0 } else { (partition as u64) << 32 | cursor });
-    Ok(())
 }
 
 /// RANDOMKEY
@@ -301,7 +323,7 @@ fn randomkey(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         // A partition is chosen with a probability equal to its share of all keys, so all keys are equally
         // likely.
         let mut lens = [0; PARTITIONS];
-        cx.keys.each_partition(|number, partition| lens[usize::from(number)] = partition.dbs[db].len());
+        cx.keys.each_partition(|number, partition| lens[usize::from(number)] = partition.dbs[db].key_count());
         let mut left = match lens.iter().sum() {
             0 => {
                 cx.out.null();
@@ -316,7 +338,8 @@ fn randomkey(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         }
         let mut chosen = None;
         cx.keys.visit(number, |partition| {
-            let entry = partition.dbs[db].random(&mut rng);
+            let (table, is_key) = (&partition.dbs[db], |entry: &&Entry| !entry.is_placeholder());
+            let entry = table.random(&mut rng).filter(is_key).or_else(|| table.iter().find(is_key));
             chosen = entry.map(|entry| (entry.key().to_vec(), entry.is_expired(due_ms)));
         });
         match chosen {

@@ -405,7 +405,7 @@ pub(super) fn count(
     entry.set_marks(marks);
     if !i64::try_from(sum).is_ok_and(|n| entry.set_int(n)) {
         let extras = Extras { cas: 0, ..entry.extras() };
-        keys.put(key, Payload::string(digits), extras);
+        keys.update(key, Payload::string(digits), extras);
         if let Some(entry) = keys.entry_mut(key) {
             entry.set_marks(marks);
         }

@@ -84,7 +84,7 @@ fn add(cx: &mut Cx, key: &[u8], delta: i64) -> Result<(), CmdError> {
             let sum = old.checked_add(delta).ok_or(error::OVERFLOW)?;
             if !entry.set_int(sum) {
                 let extras = entry.extras();
-                cx.keys.put(key, Payload::Int(sum), extras);
+                cx.keys.update(key, Payload::Int(sum), extras);
             }
             sum
         }
@@ -111,7 +111,7 @@ fn incrbyfloat(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let mut digits = Vec::new();
     sum.format(&mut digits);
-    cx.keys.put(key, Payload::text(&digits), extras);
+    cx.keys.update(key, Payload::text(&digits), extras);
     cx.keys.modified(notify::STRING, "incrbyfloat", key);
     cx.out.bulk(&digits);
     Ok(())
@@ -294,7 +294,7 @@ fn store(cx: &mut Cx, key: &[u8], value: Payload, event: &'static str, expiry: T
         }
         Ttl::At(at_ms) => Some(at_ms),
     };
-    cx.keys.put(key, value, Extras { expires_at, ..extras });
+    cx.keys.update(key, value, Extras { expires_at, ..extras });
     cx.keys.modified(notify::STRING, event, key);
     match expiry {
         Ttl::At(_) => cx.keys.event(notify::GENERIC, "expire", key),

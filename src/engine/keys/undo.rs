@@ -188,11 +188,7 @@ impl Keys<'_> {
                 uncommitted.save_copy(self.db, entry);
                 None
             }
-            Some(entry) => {
-                let mut stand_in = Entry::new(key, crate::store::entry::Payload::Int(0), entry.extras());
-                stand_in.set_clock(entry.clock());
-                Some(stand_in)
-            }
+            Some(entry) => Some(entry.with_value(crate::store::entry::Payload::Int(0))),
         }
     }
 

@@ -4,6 +4,7 @@
 use super::{Part, Parts, Target, by_primary, redirects};
 use crate::command::server::debug::{self, Reach};
 use crate::engine::call::RequestContext;
+use crate::engine::call::sliced::is_sliced;
 use crate::engine::command::{Command, Merge, Spread, flag};
 use crate::engine::needs::{is_keyless, partition_of_slot, reach};
 use crate::engine::table;
@@ -53,7 +54,7 @@ pub(super) fn whole(context: &mut RequestContext, command: &Command, args: Args)
         (!is_alone).then(|| (nodes.into_iter().map(|node| part(Target::Node(node))).collect(), merge))
     };
     // WAIT asks all nodes after a change on all nodes.
-    if shared(command) == Some(Merge::Same) {
+    if shared(command) == Some(Merge::Same) || is_sliced(command) {
         context.client.written = PartitionSet::ALL;
     }
     match command.spread {
@@ -63,7 +64,9 @@ pub(super) fn whole(context: &mut RequestContext, command: &Command, args: Args)
             let cursor = crate::engine::scan::cursor(args.get(1)?).ok()?;
             let partition = u8::try_from(cursor >> 32).ok()?.max(reached().iter().next()?);
             let merge = Merge::Scan(crate::engine::scan::count(args));
-            (!redirects).then(|| (smallvec![part(Target::Partition(partition))], merge))
+            // Cluster-aware clients do not know that TAG.SCAN concerns all nodes.
+            let asks = !redirects || command.name == "tag.scan";
+            asks.then(|| (smallvec![part(Target::Partition(partition))], merge))
         }
         Spread::Slot => in_partition(partition_of_slot(keyspace.sharding(), args)?),
         Spread::Subcommand => match debug::reach(context.state, context.client, args) {
@@ -88,8 +91,11 @@ pub(super) fn whole(context: &mut RequestContext, command: &Command, args: Args)
 /// about to change keys, and a read for those that have. New ones are held back for it.
 pub(super) fn waits_for_transactions(context: &RequestContext, command: &Command, held: &Held<'_>) -> bool {
     let writes = command.flags.has(flag::WRITE);
-    // SCAN ends before a partition that is being changed.
-    if !table::is_whole(command) || !writes && (is_keyless(command) || command.spread == Spread::Cursor) {
+    // SCAN ends before a partition that is being changed, and a request in slices waits for each by itself.
+    if !table::is_whole(command)
+        || is_sliced(command)
+        || !writes && (is_keyless(command) || command.spread == Spread::Cursor)
+    {
         return false;
     }
     let (state, cover) = (context.state, context.client.cover.unwrap_or(PartitionSet::ALL));

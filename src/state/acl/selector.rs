@@ -22,6 +22,8 @@ pub struct Access {
 impl Access {
     /// Both reading and writing.
     pub const ALL: Access = Access { read: true, write: true };
+    pub(crate) const READ: Access = Access { read: true, write: false };
+    pub(crate) const WRITE: Access = Access { read: false, write: true };
 
     fn covers(self, wanted: Access) -> bool {
         (self.read || !wanted.read) && (self.write || !wanted.write)

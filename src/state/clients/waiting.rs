@@ -9,6 +9,7 @@
 
 use super::{ClientShared, Mail};
 use crate::state::acl::User;
+use crate::state::pubsub::tracking::{Author, NOBODY};
 use shoal_protocol::resp::{OwnedArgs, Proto};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
@@ -35,6 +36,8 @@ pub struct Waiter {
     pub keys: Vec<Box<[u8]>>,
     /// The number under which its answer is recorded; 0 if it is not. See [`completions`](crate::state::replication::completions).
     pub number: u64,
+    /// Its client, who may be connected to another node.
+    pub(crate) author: Author,
     state: AtomicU8,
     pushes_before: AtomicUsize,
 }
@@ -59,6 +62,7 @@ impl Waiter {
             request,
             keys,
             number: 0,
+            author: NOBODY,
             state: AtomicU8::new(WAITING),
             pushes_before: AtomicUsize::new(0),
         }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::mem::{self, Discriminant};
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 /// A failure that has not recurred for this long is no longer reported, in ns.
 const FAILURE_TIMEOUT_NS: u64 = 10_000_000_000;
@@ -23,7 +24,11 @@ const MAX_REFUSED_LINKS: usize = 100;
 
 /// A node's observations of its contact with others.
 #[derive(Default)]
-pub struct Contact(Mutex<Noticed>);
+pub struct Contact(
+    Mutex<Noticed>,
+    /// The lowest version of the protocol among the peers; 0 while there are none.
+    AtomicU16,
+);
 
 #[derive(Default)]
 struct Noticed {
@@ -89,7 +94,15 @@ impl Contact {
 
     /// Records a link with an authenticated `peer`.
     pub(crate) fn note_peer(&self, peer: Peer) {
-        self.0.lock().peers.insert(peer.node, peer);
+        let peers = &mut self.0.lock().peers;
+        peers.insert(peer.node, peer);
+        self.1.store(peers.values().map(|peer| peer.version).min().unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Whether the latest link with some node, which may be gone, had an earlier protocol than `version`.
+    #[inline]
+    pub(super) fn has_met_before(&self, version: u16) -> bool {
+        (1..version).contains(&self.1.load(Ordering::Relaxed))
     }
 
     /// The version of the protocol that each node speaks, as far as this one has been linked with the process that `map`

@@ -39,8 +39,8 @@ impl PartitionCount {
         let counts =
             partition.dbs.iter().enumerate().filter(|(_, keys)| !keys.is_empty()).map(|(db, keys)| DbCount {
                 db,
-                keys: keys.len(),
-                volatile: keys.volatile_len(),
+                keys: keys.key_count(),
+                volatile: keys.volatile_len() - keys.placeholders(),
                 fielded: keys.fielded_len(),
                 sample_ms: None,
             });

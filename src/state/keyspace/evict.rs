@@ -272,7 +272,10 @@ fn evict_one(
     let db = &mut partition.dbs[best.db];
     // The entry may have been used since it was sampled.
     let still_fits = |entry: &Entry| {
-        !is_barred && (!volatile || entry.expires_at().is_some()) && score(entry) >= best.score
+        !is_barred
+            && !entry.has_lock()
+            && (!volatile || entry.expires_at().is_some())
+            && score(entry) >= best.score
     };
     let Some(entry) = db.remove_if(best.hash, still_fits) else { return 0 };
     // If there is little memory for all partitions, the space their tables reserve for new entries may be

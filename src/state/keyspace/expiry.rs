@@ -30,21 +30,38 @@ impl<'a> Expiry<'a> {
         Expiry { state, stats, now_ms, dead: Vec::new(), ready: Vec::new() }
     }
 
-    /// Removes the expired `key` of database `db`; `h` is its hash.
+    /// Removes the expired `key` of database `db`, unless it is a placeholder that is still needed; `h` is its hash.
     #[cold]
     pub fn remove_key(&mut self, partition: &mut Partition, db: usize, h: u32, key: &[u8]) {
-        if let Some(entry) = partition.dbs[db].remove(h, key) {
+        let is_due = |entry: &Entry| entry.key() == key && !entry.is_locked(self.now_ms);
+        if let Some(entry) = partition.dbs[db].remove_if(h, is_due) {
             self.note_removed(partition, db, entry);
         }
     }
 
     fn note_removed(&mut self, partition: &mut Partition, db: usize, entry: Entry) {
         partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.note_expired(db, entry.key()));
-        self.state.key_changed(partition, db, entry.key(), NOBODY);
         if partition.is_awaited(db, entry.key()) {
             self.ready.push((db, entry.key().into()));
         }
+        if entry.is_placeholder() {
+            return partition.note_change(db, entry.key());
+        }
+        self.state.key_changed(partition, db, entry.key(), NOBODY);
         self.note_expired(db, entry);
+    }
+
+    /// Ends up to `limit` locks of database `db` that have run out; returns whether there may be more.
+    fn end_locks(&mut self, partition: &mut Partition, db: usize, limit: usize) -> bool {
+        let over = partition.dbs[db].locks().take_while(|(_, lock)| !lock.holds_at(self.now_ms));
+        let keys: Vec<Box<[u8]>> = over.take(limit).map(|(entry, _)| entry.key().into()).collect();
+        for key in &keys {
+            partition.set_lock(db, key, None, self.now_ms);
+            if partition.is_awaited(db, key) {
+                self.ready.push((db, key.clone()));
+            }
+        }
+        keys.len() == limit
     }
 
     /// Removes the expired fields of the hash at `key` in database `db`; `h` is the key's hash.
@@ -70,6 +87,7 @@ impl<'a> Expiry<'a> {
         }
         let mut more = false;
         for db in partition.dbs.awaiting_expiry() {
+            more |= self.end_locks(partition, db, looks);
             more |= self.remove_due_in(partition, db, looks);
         }
         partition.tell_copies(number);
@@ -81,7 +99,7 @@ impl<'a> Expiry<'a> {
         let mut all = Vec::new();
         let more = partition.dbs[db].expire_due(self.now_ms, looks, |gone| all.push(gone));
         for gone in all {
-            if let Gone::Entry(_) = gone {
+            if matches!(&gone, Gone::Entry(entry) if !entry.is_placeholder()) {
                 self.stats.expired_unasked.add(1);
             }
             self.note_gone(partition, db, gone);

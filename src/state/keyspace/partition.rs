@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 mod dbs;
 mod fallback;
+mod locks;
 mod sharding;
 mod slots;
 mod uncommitted;
@@ -425,6 +426,12 @@ impl Partition {
         });
         let mut behind = queue.iter().enumerate().skip(place.map_or(0, |at| at + 1));
         behind.find(|(_, waiter)| wanted(waiter)).map(|(at, waiter)| (at, Arc::clone(waiter)))
+    }
+
+    /// The requests that wait for `key`, in order of arrival.
+    pub(crate) fn waiters(&self, db: usize, key: &[u8]) -> impl Iterator<Item = &Arc<Waiter>> + use<'_> {
+        let queue = if self.waiting.is_empty() { None } else { self.waiting.get(&(db, key.into())) };
+        queue.into_iter().flatten()
     }
 
     /// The keys of `db` that requests wait for.

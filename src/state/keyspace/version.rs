@@ -61,12 +61,15 @@ impl Versions {
         last.store(reached / STEP * STEP + epoch % EPOCHS * 2 + 1, Ordering::Relaxed);
     }
 
-    /// Makes further numbers of `partition` greater than `version`, which another node has given.
+    /// Makes further numbers of `partition` greater than `version`, which another node or process has given.
     #[inline]
     pub(crate) fn observe(&self, partition: u8, version: u64) {
         let last = &self.last[usize::from(partition)];
         let reached = last.load(Ordering::Relaxed);
-        if reached != 0 && (reached..MAX_COUNTED).contains(&version) {
+        if !(reached..MAX_COUNTED).contains(&version) {
+        } else if reached == 0 {
+            self.alone.fetch_max(version & !1, Ordering::Relaxed);
+        } else {
             last.store(version / STEP * STEP + reached % STEP, Ordering::Relaxed);
         }
     }

@@ -41,6 +41,8 @@ pub mod kind {
     pub const EXPIRE_FIELDS: u8 = 11;
     /// Record that the entry answers a request.
     pub const COMPLETE: u8 = 12;
+    /// Set the version, the tags and the lock of a key, if it is there.
+    pub(crate) const ATTACH: u8 = 13;
 }
 use kind::{
     CLEAR, COMMAND, COMPLETE, DECIDE, EXPIRE_FIELDS, FINISH, FORGET, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT,
@@ -87,6 +89,20 @@ pub fn write_put(out: &mut Vec<u8>, db: usize, entry: &Entry) {
             bytes(out, &value);
         }
     }
+    if entry.is_attached() {
+        write_attach(out, db, entry);
+    }
+}
+
+/// Writes the effect that gives a key the version, the tags and the lock of `entry`.
+pub(crate) fn write_attach(out: &mut Vec<u8>, db: usize, entry: &Entry) {
+    out.push(kind::ATTACH);
+    number(out, db as u64);
+    bytes(out, entry.key());
+    number(out, entry.cas());
+    let attachment = entry.attachment();
+    number(out, attachment.encoded_len() as u64);
+    attachment.append_to(out);
 }
 
 /// Writes the effect that removes `key`.
@@ -181,7 +197,7 @@ pub fn first_key(effects: &[u8]) -> Option<(usize, &[u8])> {
     match kind {
         // The time, the number of arguments and the command's name precede the key.
         COMMAND => drop((reader.number()?, reader.number().filter(|count| *count > 1)?, reader.bytes()?)),
-        PUT_TEXT | PUT_RAW | PUT_OBJECT | REMOVE => {}
+        PUT_TEXT | PUT_RAW | PUT_OBJECT | REMOVE | kind::ATTACH => {}
         _ => return None,
     }
     Some((db as usize, reader.bytes()?))

@@ -81,17 +81,9 @@ pub(super) fn write_text(out: &mut Vec<u8>, staged: u64, len: usize, offset: usi
 
 /// Writes the effects that set `entry`, whose value is staged. `layout` tells how a list or stream is put together.
 pub(super) fn write_adopt(out: &mut Vec<u8>, staged: u64, db: usize, entry: &Entry, layout: &[u8]) {
-    effect::write_put(out, db, &with_value(entry, Payload::Int(0)));
+    effect::write_put(out, db, &entry.with_value(Payload::Int(0)));
     write_head(out, kind::ADOPT, staged);
     number(out, db as u64);
     bytes(out, entry.key());
     bytes(out, layout);
-}
-
-/// An entry like `entry` with another value.
-fn with_value(entry: &Entry, value: Payload<'_>) -> Entry {
-    let mut other = Entry::new(entry.key(), value, entry.extras());
-    other.set_clock(entry.clock());
-    other.set_marks(entry.marks());
-    other
 }

@@ -471,6 +471,11 @@ impl Waits {
         }
     }
 
+    /// Whether an acknowledgement is missing that may still come.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.0.iter().any(|(stream, at)| !stream.is_safe(*at) && !stream.lost.load(Ordering::Acquire))
+    }
+
     /// Adds everything that `other` waits for.
     pub fn append(&mut self, other: Waits) {
         other.0.iter().for_each(|(stream, position)| self.add(stream, *position));

@@ -23,6 +23,8 @@ pub struct Step {
     pub now_ms: Option<i64>,
     /// The client.
     pub caller: Caller,
+    /// Its user, unless that may do everything. Commands that find their keys themselves need its rights.
+    pub(crate) user: Option<Vec<u8>>,
     /// Whether nothing is to be done if the node is out of memory.
     pub needs_memory: bool,
     /// What to do, in order.

@@ -67,7 +67,7 @@ pub(super) fn copy_keys(
             match part_of(entry) {
                 None => effect::write_put(&mut copies.effects, db, entry),
                 Some((object, gap)) => {
-                    let part = Entry::new(key, Payload::Object(object), entry.extras());
+                    let part = entry.with_value(Payload::Object(object));
                     effect::write_put(&mut copies.effects, db, &part);
                     copies.gaps.extend(gap.map(|gap| (db, key.clone(), gap)));
                 }

@@ -13,7 +13,7 @@ use crate::state::replication::Role;
 use crate::state::transaction::{Event, PartitionChange, TransactionId};
 use crate::state::{State, unix_ms};
 use crate::store::db::Db;
-use crate::store::entry::{Entry, Extras};
+use crate::store::entry::{Entry, Payload};
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 use crate::store::undo::Part;
@@ -27,8 +27,8 @@ enum Undo {
     Absent(DbKey),
     /// This entry was in this database.
     Entry(usize, Entry),
-    /// The key had these extras, and this part of its value.
-    Part(DbKey, Extras, Part),
+    /// The key had the extras, the tags and the lock of this stand-in, and this part of its value.
+    Part(usize, Entry, Part),
     /// The database had these entries.
     Table(usize, Db),
     /// These databases were the other way round.
@@ -86,7 +86,7 @@ impl Uncommitted {
     /// Saves a `part` of the value of `entry`, unless it is known what its key was.
     pub(crate) fn save_part(&mut self, db: usize, entry: &Entry, part: Part) {
         if !self.has_saved(db, entry.key()) {
-            self.log.push(Undo::Part((db, entry.key().into()), entry.extras(), part));
+            self.log.push(Undo::Part(db, entry.with_value(Payload::Int(0)), part));
         }
     }
 
@@ -150,8 +150,8 @@ impl Undo {
     /// The database and key, unless this is about whole databases.
     fn key(&self) -> Option<(usize, &[u8])> {
         match self {
-            Undo::Absent((db, key)) | Undo::Part((db, key), ..) => Some((*db, key)),
-            Undo::Entry(db, entry) => Some((*db, entry.key())),
+            Undo::Absent((db, key)) => Some((*db, key)),
+            Undo::Entry(db, entry) | Undo::Part(db, entry, _) => Some((*db, entry.key())),
             Undo::Table(..) | Undo::Swap(..) => None,
         }
     }
@@ -160,11 +160,12 @@ impl Undo {
         match self {
             Undo::Absent((db, key)) => drop(dbs[db].remove(hash(&key), &key)),
             Undo::Entry(db, entry) => drop(dbs[db].insert(entry, now_ms)),
-            Undo::Part((db, key), extras, part) => {
+            Undo::Part(db, old, part) => {
                 // A hash is gone if all its fields have expired.
-                if let Some(mut entry) = dbs[db].remove(hash(&key), &key) {
+                if let Some(mut entry) = dbs[db].remove(hash(old.key()), old.key()) {
                     part.restore(&mut entry);
-                    entry.set_extras(extras);
+                    entry.set_extras(old.extras());
+                    entry.set_attachment(old.attachment());
                     dbs[db].insert(entry, now_ms);
                 }
             }

@@ -1,6 +1,6 @@
 //! The replica's side of staging: the values that it builds beside the keys of a partition.
 
-use super::{Shape, kind, with_value};
+use super::{Shape, kind};
 use crate::state::State;
 use crate::state::keyspace::lazyfree::Lazyfree;
 use crate::state::keyspace::partition::Partition;
@@ -103,7 +103,7 @@ impl Staged {
                 let (db, key) = (reader.db(state)?, reader.bytes()?);
                 let value = this.finish(number, Reader(reader.bytes()?), limits)?;
                 let db = &mut partition.dbs[db];
-                let entry = with_value(&db.remove(hash(key), key)?, value);
+                let entry = db.remove(hash(key), key)?.with_value(value);
                 db.insert(entry, now_ms);
             }
             kind::RELEASE => {

@@ -1,0 +1,211 @@
+//! Commands on tags: they attach tags to a key, and find or remove the keys that have any or all of some tags.
+//!
+//! Each partition has its own index (`store/db/index.rs`), so a search visits all partitions, as KEYS does. It skips
+//! the keys that the user has no right to.
+
+use super::keyspace::database::scan_partitions;
+use crate::config::notify;
+use crate::engine::client::Client;
+use crate::engine::command::{Command, Cx, Flags, Group, Merge, Run, Spread, category, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::keys::Keys;
+use crate::engine::parse::{self, is};
+use crate::engine::permission::KeyFilter;
+use crate::engine::{scan, spec};
+use crate::state::State;
+use crate::state::acl::selector::Access;
+use crate::store::attachment::{MAX_TAG_BYTES, MAX_TAGS, OwnedTags, TagLimit};
+use crate::store::db::{Db, Query};
+use crate::store::entry::Entry;
+use crate::store::table::Keyed;
+use shoal_protocol::resp::Args;
+
+const SEARCH: Flags = flags([flag::READONLY, flag::WHOLE]);
+
+/// The commands of this family.
+pub(crate) const COMMANDS: &[Command] = &[
+    row("tag.del", -3, tag_del)
+        .spread(Spread::Partitions(Merge::Sum))
+        .flags(flags([flag::WRITE, flag::WHOLE, flag::BY_RESULT]))
+        .complexity("O(N) where N is the number of keys with the tags")
+        .doc(SINCE, "<ANY | ALL> tag [tag ...]", "Deletes the keys that have any or all of some tags."),
+    row("tag.get", 2, tag_get)
+        .flags(flag::READONLY)
+        .keys(spec::READ)
+        .complexity("O(N) where N is the number of tags")
+        .doc(SINCE, "key", "Returns the tags of a key."),
+    row("tag.keys", -3, tag_keys)
+        .spread(Spread::Partitions(Merge::Concat))
+        .flags(SEARCH)
+        .tips(&["nondeterministic_output_order"])
+        .complexity("O(N) where N is the number of keys with the tags")
+        .doc(SINCE, "<ANY | ALL> tag [tag ...]", "Returns the keys that have any or all of some tags."),
+    row("tag.scan", -5, tag_scan)
+        .spread(Spread::Cursor)
+        .flags(SEARCH)
+        .tips(&["nondeterministic_output"])
+        .complexity("O(1) for each call")
+        .doc(
+            SINCE,
+            "cursor <ANY | ALL> tag-count tag [tag ...] [COUNT count]",
+            "Iterates over the keys that have any or all of some tags.",
+        ),
+    row("tag.set", -2, tag_set)
+        .flags(flags([flag::WRITE, flag::DENYOOM]))
+        .keys(spec::UPDATE)
+        .complexity("O(N) where N is the number of tags")
+        .doc(SINCE, "key [tag [tag ...]]", "Replaces the tags of a key."),
+];
+
+/// The version that COMMAND DOCS gives for commands that only Shoal has: no version of Redis is too old for them.
+pub(super) const SINCE: &str = "1.0.0";
+
+const BAD_COUNT: CmdError =
+    CmdError::new("ERR the number of tags does not match the arguments that follow it");
+
+const fn row(name: &'static str, arity: i32, run: Run) -> Command {
+    command(name, arity, Group::Generic, run).categories(category::KEYSPACE)
+}
+
+fn exceeded(limit: TagLimit) -> CmdError {
+    CmdError::with(match limit {
+        TagLimit::Count => format!("ERR too many tags: the limit is {MAX_TAGS}"),
+        TagLimit::Length => format!("ERR a tag is too long: the limit is {MAX_TAG_BYTES} bytes"),
+    })
+}
+
+/// The arguments that the number after `*at` counts; advances `*at` to the last of them.
+fn counted<'a>(args: &Args<'a>, at: &mut usize) -> Result<Args<'a>, CmdError> {
+    let count = parse::at_least(0, parse::operand(args, at)?, BAD_COUNT)?;
+    let rest = Some(args.from(*at + 1)).filter(|rest| count <= rest.len()).ok_or(BAD_COUNT)?;
+    *at += count;
+    Ok(rest.first(count))
+}
+
+/// Parses the option `TAGS count tag...` at `*at`, and advances `*at` to its last argument.
+pub(super) fn option(args: &Args, at: &mut usize) -> Result<OwnedTags, CmdError> {
+    OwnedTags::new(counted(args, at)?.iter()).map_err(exceeded)
+}
+
+/// The keys that a request concerns: those that match its query, as far as its user may use them.
+pub(crate) struct Selection<'a> {
+    query: Query<'a>,
+    filter: KeyFilter<'a>,
+}
+
+impl<'a> Selection<'a> {
+    fn new(mode: &[u8], tags: Args<'a>, filter: KeyFilter<'a>) -> Result<Self, CmdError> {
+        if !is(mode, "any") && !is(mode, "all") {
+            return Err(CmdError::new("ERR syntax error: ANY or ALL must come before the tags"));
+        }
+        if tags.is_empty() {
+            return Err(CmdError::new("ERR at least one tag is needed"));
+        }
+        Ok(Selection { query: Query::new(is(mode, "all"), tags.iter()).map_err(exceeded)?, filter })
+    }
+
+    /// The keys that a TAG.DEL request of `client` removes.
+    pub(crate) fn to_remove(
+        state: &'a State,
+        client: &Client,
+        command: &Command,
+        args: Args<'a>,
+    ) -> Result<Self, CmdError> {
+        Selection::new(&args[1], args.from(2), KeyFilter::new(state, client, command, args, Access::WRITE)?)
+    }
+
+    /// Visits its entries in `db`, expired ones too: see [`Db::scan_tagged`].
+    fn scan(&self, db: &Db, cursor: u64, budget: &mut usize, mut visit: impl FnMut(&Entry)) -> u64 {
+        db.scan_tagged(&self.query, cursor, budget, |entry| {
+            if self.filter.allows(entry.key()) {
+                visit(entry);
+            }
+        })
+    }
+
+    /// Removes its keys of `partition` from `cursor` on, which advances, as far as `budget` lasts; returns how many.
+    pub(crate) fn remove(&self, keys: &mut Keys, partition: u8, cursor: &mut u64, budget: &mut usize) -> i64 {
+        let (db, from, mut found) = (keys.db, std::mem::take(cursor), Vec::<Box<[u8]>>::new());
+        keys.visit(partition, |partition| {
+            let db = &partition.dbs[db];
+            if db.tag_records() > 0 {
+                *cursor = self.scan(db, from, budget, |entry| found.push(entry.key().into()));
+                *budget = budget.saturating_sub(self.query.tag_count());
+            }
+        });
+        let mut removed = 0;
+        for key in &found {
+            // A script may not have held the partition, so the key may have changed.
+            let matches = |entry: &Entry| self.query.matches(entry.attachment().tags);
+            if keys.peek_and_expire(key).is_some_and(matches) && keys.discard(key, true) {
+                keys.modified(notify::GENERIC, "del", key);
+                removed += 1;
+            }
+        }
+        removed
+    }
+}
+
+/// TAG.SET key [tag ...]
+fn tag_set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let tags = OwnedTags::new(args.from(2).iter()).map_err(exceeded)?;
+    cx.keys.admit_attachments()?;
+    let exists = cx.keys.set_tags(&args[1], tags.as_tags());
+    cx.out.int(exists.into());
+    Ok(())
+}
+
+/// TAG.GET key
+fn tag_get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let tags =
+        cx.keys.read_untouched(&args[1]).map(|entry| Entry::attachment(entry).tags).unwrap_or_default();
+    cx.out.array(tags.iter().count());
+    tags.iter().for_each(|tag| cx.out.bulk(tag));
+    Ok(())
+}
+
+/// TAG.KEYS <ANY | ALL> tag [tag ...]
+fn tag_keys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let filter = KeyFilter::new(cx.state, cx.client, cx.command, args, Access::READ)?;
+    let selection = Selection::new(&args[1], args.from(2), filter)?;
+    let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
+    let (array, mut len, mut budget) = (cx.out.deferred_array(), 0, usize::MAX);
+    for partition in cx.state.keyspace.sharding().partitions(db) {
+        cx.keys.visit(partition, |partition| {
+            selection.scan(&partition.dbs[db], 0, &mut budget, |entry| {
+                if !entry.is_expired(due_ms) {
+                    cx.out.bulk(entry.key());
+                    len += 1;
+                }
+            });
+        });
+    }
+    cx.out.set_deferred(array, len);
+    Ok(())
+}
+
+/// TAG.SCAN cursor <ANY | ALL> tag-count tag [tag ...] [COUNT count]
+fn tag_scan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let (cursor, mut at) = (scan::cursor(&args[1])?, 2);
+    let filter = KeyFilter::new(cx.state, cx.client, cx.command, args, Access::READ)?;
+    let selection = Selection::new(&args[2], counted(&args, &mut at)?, filter)?;
+    if args.get(at + 1).is_some_and(|word| !is(word, "count")) || args.len() > at + 3 {
+        return Err(error::SYNTAX);
+    }
+    let count = scan::Options::parse(args, at + 1, |_, _| Ok(false))?.count;
+    let range = cx.state.keyspace.sharding().partitions(cx.keys.db);
+    scan_partitions(cx, cursor, range, count, false, |db, cursor, left, found| {
+        selection.scan(db, cursor, left, found)
+    });
+    Ok(())
+}
+
+/// TAG.DEL <ANY | ALL> tag [tag ...], in a transaction or script. Otherwise it runs in slices
+/// (`engine/call/sliced.rs`).
+fn tag_del(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let selection = Selection::to_remove(cx.state, cx.client, cx.command, args)?;
+    let (partitions, mut budget) = (cx.state.keyspace.sharding().partitions(cx.keys.db), usize::MAX);
+    let removed = partitions.map(|partition| selection.remove(cx.keys, partition, &mut 0, &mut budget)).sum();
+    cx.out.int(removed);
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! The tags, locks and versions of keys.
+
+use super::Keys;
+use crate::config::notify;
+use crate::engine::error::CmdError;
+use crate::store::attachment::{Attachment, Lock, Tags};
+
+/// The first version of the protocol between nodes whose effects carry tags and locks.
+const SINCE_VERSION: u16 = 6;
+
+impl Keys<'_> {
+    /// Refuses to attach anything to a key while a node is running that could not keep a copy of it. A replica does
+    /// what its primary has done.
+    #[inline]
+    pub(crate) fn admit_attachments(&self) -> Result<(), CmdError> {
+        if !self.is_confined && self.state.cluster.has_member_before(SINCE_VERSION) {
+            return Err(CmdError::new("ERR not all nodes have been upgraded yet"));
+        }
+        Ok(())
+    }
+
+    /// Replaces the tags of `key` and announces that, unless they are the same; false if there is no such key.
+    pub(crate) fn set_tags(&mut self, key: &[u8], tags: Tags) -> bool {
+        let Some(entry) = self.entry_mut(key) else { return false };
+        let old = entry.attachment();
+        if old.tags != tags {
+            let (new, db, now_ms) = (Attachment { lock: old.lock, tags }, self.db, self.now_ms);
+            let (partition, h) = self.enter(key);
+            partition.dbs[db].set_attachment(h, key, new, now_ms);
+            self.modified(notify::GENERIC, "tag", key);
+        }
+        true
+    }
+
+    /// The lock of `key`, which may be missing, unless the lock has run out.
+    pub(crate) fn lock(&mut self, key: &[u8]) -> Option<Lock> {
+        let (db, now_ms) = (self.db, self.now_ms);
+        let (partition, h) = self.enter(key);
+        partition.dbs[db].find(h, key)?.lock(now_ms)
+    }
+
+    /// Sets the lock of `key`, or removes it and lets those who wait for it try again.
+    pub(crate) fn set_lock(&mut self, key: &[u8], lock: Option<Lock>) {
+        let (db, now_ms) = (self.db, self.now_ms);
+        self.enter(key).0.set_lock(db, key, lock, now_ms);
+        self.dirty += 1;
+        if lock.is_none() {
+            self.awake(key);
+        }
+    }
+
+    /// The version of `key` for a client, if the key exists. Replicas are told a new one, so that it stays valid if
+    /// one of them takes over.
+    pub(crate) fn shown_version(&mut self, key: &[u8]) -> Option<u64> {
+        let known = self.peek_and_expire(key)?.cas();
+        if known != 0 {
+            return Some(known);
+        }
+        let (version, db) = (self.version(key), self.db);
+        self.enter(key).0.note_attachment(db, key);
+        version
+    }
+}

@@ -1,0 +1,76 @@
+//! What an entry's tags and lock mean for it.
+//!
+//! A lock keeps its key from expiring. The lock of a missing key lies in a *placeholder*: an entry that expired in
+//! 1970, so that no command sees it, and that is not removed before its lock ends.
+
+use super::{Entry, Extras, Payload};
+use crate::store::attachment::{Attachment, Lock, Tags};
+use crate::store::table::Keyed;
+
+impl Entry {
+    /// The placeholder for a `lock` on the missing `key`.
+    pub(crate) fn placeholder(key: &[u8], lock: Lock) -> Entry {
+        debug_assert!(lock.is_placeholder);
+        let extras = Extras { expires_at: Some(0), ..Extras::default() };
+        Entry::with_attachment(
+            key,
+            Payload::Inline(b""),
+            extras,
+            Attachment { lock: Some(lock), tags: Tags::NONE },
+        )
+    }
+
+    /// Whether this only holds the lock of a missing key.
+    #[inline]
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.is_attached() && self.attachment().lock.is_some_and(|lock| lock.is_placeholder)
+    }
+
+    /// Whether it has a lock, which may just have run out. Such an entry is not evicted.
+    #[inline]
+    pub(crate) fn has_lock(&self) -> bool {
+        self.is_attached() && self.attachment().lock.is_some()
+    }
+
+    /// Its lock, unless that has run out at `now_ms`.
+    #[inline]
+    pub(crate) fn lock(&self, now_ms: i64) -> Option<Lock> {
+        self.attachment().lock.filter(|lock| lock.holds_at(now_ms))
+    }
+
+    /// Whether it has a lock that has not run out at `now_ms`. Such an entry is not removed for having expired.
+    #[inline]
+    pub(crate) fn is_locked(&self, now_ms: i64) -> bool {
+        self.lock(now_ms).is_some()
+    }
+
+    /// Whether a lock keeps the value at `now_ms`, whatever its expiry.
+    #[cold]
+    pub(super) fn is_kept_by_lock(&self, now_ms: i64) -> bool {
+        self.lock(now_ms).is_some_and(|lock| !lock.is_placeholder)
+    }
+
+    /// The Unix time in ms from which the entry may be removed: its expiry, or the end of its lock if that is later.
+    #[inline]
+    pub(super) fn removable_at(&self) -> Option<i64> {
+        let at_ms = self.expires_at()?;
+        Some(self.attachment().lock.map_or(at_ms, |lock| at_ms.max(lock.until_ms)))
+    }
+
+    /// An entry like this one, with its tags and its lock, but with another value.
+    pub(crate) fn with_value(&self, value: Payload<'_>) -> Entry {
+        let mut other = Entry::with_attachment(self.key(), value, self.extras(), self.attachment());
+        other.set_clock(self.clock());
+        other.set_marks(self.marks());
+        other
+    }
+
+    /// The entry with another lock, or none. It must not be in a database.
+    pub(crate) fn with_lock(mut self, lock: Option<Lock>) -> Entry {
+        if self.attachment().lock != lock {
+            let tags = self.attachment().tags.owned();
+            self.set_attachment(Attachment { lock, tags: tags.as_tags() });
+        }
+        self
+    }
+}
