@@ -26,6 +26,12 @@ impl Entry {
         self.is_attached() && self.attachment().lock.is_some_and(|lock| lock.is_placeholder)
     }
 
+    /// Whether `attachment`, which is of unknown origin, fits this entry: a placeholder has expired and has no tags.
+    pub(crate) fn may_have(&self, attachment: &Attachment) -> bool {
+        attachment.lock.is_none_or(|lock| !lock.is_placeholder)
+            || self.expires_at() == Some(0) && attachment.tags.is_empty()
+    }
+
     /// Whether it has a lock, which may just have run out. Such an entry is not evicted.
     #[inline]
     pub(crate) fn has_lock(&self) -> bool {

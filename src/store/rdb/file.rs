@@ -60,6 +60,8 @@ mod section {
     pub const STREAM: u8 = 2;
     /// Nothing: the string is `raw` although it is short.
     pub const RAW: u8 = 3;
+    /// Tags and lock: see `store/attachment.rs`.
+    pub const ATTACHMENT: u8 = 4;
 }
 
 /// The version of a file. Valkey's begin at 80.

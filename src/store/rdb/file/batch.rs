@@ -1,6 +1,7 @@
 //! Keys of a file that are yet to be decoded, and their decoding.
 
 use super::{Access, Cause, FileError, KEY_FIELD_VERSION, Version, quoted, section};
+use crate::store::attachment::Attachment;
 use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
 use crate::store::rdb::{self, NODE_PACK, Reader, Value, kind, legacy, streams};
 use crate::store::types::Limits;
@@ -45,6 +46,7 @@ struct Own<'a> {
     marks: Marks,
     stream: Option<Cow<'a, [u8]>>,
     is_raw: bool,
+    attachment: Option<Cow<'a, [u8]>>,
 }
 
 impl Batch {
@@ -86,6 +88,13 @@ impl Batch {
         if own.is_raw {
             entry.set_raw();
         }
+        if let Some(encoded) = &own.attachment {
+            let invalid =
+                || Cause::Corrupt(format!("the tags or the lock of key {} are invalid", quoted(&key)));
+            entry.set_attachment(
+                Attachment::decode(encoded).filter(|new| entry.may_have(new)).ok_or_else(invalid)?,
+            );
+        }
         Ok(Some(Key { db: frame.db, entry, access: frame.access, offset }))
     }
 }
@@ -106,6 +115,7 @@ fn read_own(field: &[u8]) -> Option<Own<'_>> {
             }
             section::STREAM => own.stream = Some(contents),
             section::RAW => own.is_raw = true,
+            section::ATTACHMENT => own.attachment = Some(contents),
             _ => return None,
         }
     }

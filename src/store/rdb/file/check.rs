@@ -57,9 +57,10 @@ pub(super) fn summary(keys: &[Key]) -> Vec<String> {
     let line = |Key { db, entry, access, .. }: &Key| {
         let (name, value) = (entry.key().escape_ascii(), Digest::of_value(entry));
         format!(
-            "{db} {name} {value} {:?} {:?} {:?} {access:?}",
+            "{db} {name} {value} {:?} {:?} {:?} {:?} {access:?}",
             entry.extras(),
             entry.marks(),
+            entry.attachment(),
             entry.field_expiry()
         )
     };

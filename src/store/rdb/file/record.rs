@@ -190,6 +190,11 @@ fn write_own(entry: &Entry, writer: &mut Writer<'_>) {
     {
         add(section::RAW, &[]);
     }
+    if entry.is_attached() {
+        let mut encoded = Vec::new();
+        entry.attachment().append_to(&mut encoded);
+        add(section::ATTACHMENT, &encoded);
+    }
     if !field.is_empty() {
         writer.byte(opcode::AUX);
         writer.string(KEY_FIELD);

@@ -1,5 +1,6 @@
 use super::check::{read_keys, summary, write_keys};
 use super::*;
+use crate::store::attachment::{Attachment, Lock, OwnedTags};
 use crate::store::entry::{Entry, Extras, Mark, Payload, ValueRef};
 use crate::store::rdb::{self, kind};
 use crate::store::table::Keyed;
@@ -76,6 +77,9 @@ fn keys_of_all_types(len: usize) -> Vec<Key> {
         if n == 2 {
             entry.set_raw();
         }
+        let tags = OwnedTags::new([&b"shop"[..], b"\xff"].into_iter().take(n % 3)).unwrap();
+        let lock = Lock { handle: 7, since_ms: 1, until_ms: 9000, node: 2, client: 3, is_placeholder: false };
+        entry.set_attachment(Attachment { lock: (n % 4 == 1).then_some(lock), tags: tags.as_tags() });
         let access = [None, Some(Access::IdleS(99)), Some(Access::Frequency(7))][n % 3];
         Key { db: n % 2 * 9, entry, access, offset: 0 }
     };
