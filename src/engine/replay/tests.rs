@@ -1,3 +1,4 @@
+mod attached;
 mod large;
 
 use super::*;

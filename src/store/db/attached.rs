@@ -83,15 +83,10 @@ impl Db {
     /// Whether the index is the one that the entries make.
     #[cfg(test)]
     pub(crate) fn has_exact_index(&self) -> bool {
-        use crate::store::table::Keyed;
+        use crate::store::{hasher::hash, table::Keyed};
         let mut built = None;
         for entry in self.iter().filter(|entry| entry.is_attached()) {
-            Index::update(
-                &mut built,
-                crate::store::hasher::hash(entry.key()),
-                Attachment::NONE,
-                entry.attachment(),
-            );
+            Index::update(&mut built, hash(entry.key()), Attachment::NONE, entry.attachment());
         }
         built == self.index
     }
