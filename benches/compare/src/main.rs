@@ -18,13 +18,14 @@ mod moving;
 mod nodes;
 mod patterns;
 mod scale;
+mod tags;
 mod workload;
 mod writers;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: shoal-compare [cost|memory|full|growth|scale|cluster|patterns|all] [options]
+const USAGE: &str = "usage: shoal-compare [cost|memory|full|growth|scale|cluster|patterns|tags|all] [options]
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
   --only TEXT     only workloads whose names contain TEXT (are TEXT, after =), or one of several separated by commas
@@ -100,6 +101,9 @@ fn compare(args: &[String]) -> Result<bool, Failure> {
     if (all || what == "patterns") && options.shoal.exists() {
         held &= patterns::report(&options)?;
     }
+    if (all || what == "tags") && options.shoal.exists() {
+        held &= tags::report(&options)?;
+    }
     Ok(held || !options.check)
 }
 
@@ -123,7 +127,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--only" => options.only = value()?.clone(),
             "--keys" => options.keys = Some(value()?.parse()?),
             "--rounds" => options.rounds = value()?.parse()?,
-            "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "all"
+            "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "tags" | "all"
                 if what.is_none() =>
             {
                 what = Some(arg.clone());
