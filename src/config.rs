@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use parking_lot::RwLock;
 
 pub mod acl_file;
+pub(crate) mod cache;
 mod command_line;
 mod complaint;
 mod encoding;
@@ -39,6 +40,17 @@ use crate::error::{Error, Place};
 use crate::text::glob::glob_match;
 use table::{COUNT, Id, Kind, Mutability, TABLE};
 use value::{OutputLimits, Reason, Value};
+
+/// The directives that name a port.
+const PORTS: [Id; 7] = [
+    id::PORT,
+    id::TLS_PORT,
+    id::MEMCACHED_PORT,
+    id::MEMCACHED_TLS_PORT,
+    id::SENTINEL_PORT,
+    id::ADMIN_PORT,
+    id::CLUSTER_PORT,
+];
 
 /// The values of all directives.
 pub struct Config {
@@ -81,6 +93,8 @@ pub struct Caller {
 #[must_use = "the server has to act on what changed"]
 pub struct ConfigChange {
     before: Vec<(Id, Value)>,
+    /// Whether other nodes have made the change, so that this one has to follow as well as it can.
+    pub(crate) is_adopted: bool,
 }
 
 /// The reason why CONFIG SET changed nothing. The message is that of Redis, without the leading `ERR`.
@@ -142,12 +156,6 @@ impl Default for Config {
 }
 
 // Reading.
-/// What [`Config::unsharded`] would be with this `value` of `sharded`; `None` if that is invalid.
-pub(crate) fn unsharded_by(value: &[u8]) -> Option<u64> {
-    let words: Vec<&str> = std::str::from_utf8(value).ok()?.split_whitespace().collect();
-    Some(value::databases_with(&value::shardings(&words).ok()?, "no"))
-}
-
 impl Config {
     /// The value of a number, size (bytes), switch (0 or 1), or choice (index in the list of its row).
     #[inline]
@@ -225,12 +233,22 @@ impl Config {
     /// The databases in which writes are acknowledged before replicas have them, one bit each; the last bit
     /// represents all databases from the 64th on.
     pub fn acknowledged_at_once(&self) -> u64 {
-        value::databases_with(&self.text(id::ACK), "primary")
+        let at_once = |cache: &cache::Cache| cache.acks_at_once.or((!cache.replicated).then_some(true));
+        self.named_caches().overriding(value::databases_with(&self.text(id::ACK), "primary"), at_once)
     }
 
     /// The unsharded databases, one bit each; the last bit stands for all databases from 63 on.
     pub(crate) fn unsharded(&self) -> u64 {
-        value::databases_with(&self.text(id::SHARDED), "no")
+        self.unsharded_with(None, &self.named_caches()).expect("stored values are valid")
+    }
+
+    /// What [`Config::unsharded`] would be with these `caches`, and this value of `sharded` if there is one; `None` if
+    /// that is invalid.
+    pub(crate) fn unsharded_with(&self, sharded: Option<&[u8]>, caches: &cache::Caches) -> Option<u64> {
+        let present = self.text(id::SHARDED);
+        let sharded = sharded.map_or(Ok(&*present), std::str::from_utf8).ok()?;
+        let sharded = value::shardings(&sharded.split_whitespace().collect::<Vec<_>>()).ok()?;
+        Some(caches.overriding(value::databases_with(&sharded, "no"), |cache| cache.sharded.map(|is| !is)))
     }
 
     /// The port for other nodes: the configured one, or `port` (`tls-port` if that is disabled) plus 10000.
@@ -270,9 +288,6 @@ impl Config {
         let defaults = Config::default();
         let is_vain = |id: &Id| id.row().inert && self.print(*id) != defaults.print(*id);
         let mut vain: Vec<&str> = Id::all().filter(is_vain).map(Id::name).collect();
-        if !self.caches.is_empty() {
-            vain.push("cache");
-        }
         vain.extend(self.ignored.iter().map(String::as_str));
         (!vain.is_empty()).then(|| vain.join(", "))
     }
@@ -354,7 +369,7 @@ impl Config {
             before.push((id::MEMCACHED_PORT, self.value(&texts, id::MEMCACHED_PORT)));
             self.store(&mut texts, id::MEMCACHED_PORT, Value::Number(0));
         }
-        Ok(ConfigChange { before })
+        Ok(ConfigChange { before, is_adopted: false })
     }
 
     /// Reverts a change.
@@ -470,19 +485,10 @@ impl Config {
         if self.flag(id::CLUSTER_ENABLED) && !self.text(id::REPLICAOF).is_empty() {
             return Err(Error::Conflict("replicaof directive not allowed in cluster mode".into()));
         }
-        let ports = [
-            id::PORT,
-            id::TLS_PORT,
-            id::MEMCACHED_PORT,
-            id::MEMCACHED_TLS_PORT,
-            id::SENTINEL_PORT,
-            id::ADMIN_PORT,
-            id::CLUSTER_PORT,
-        ];
-        for (place, &port) in ports.iter().enumerate() {
+        for (place, &port) in PORTS.iter().enumerate() {
             let number = self.int(port);
             if let Some(&other) =
-                ports[..place].iter().find(|&&other| number != 0 && self.int(other) == number)
+                PORTS[..place].iter().find(|&&other| number != 0 && self.int(other) == number)
             {
                 let (port, other) = (port.name(), other.name());
                 return Err(Error::Conflict(format!(
@@ -490,7 +496,7 @@ impl Config {
                 )));
             }
         }
-        Ok(())
+        self.check_caches().map_err(Error::Conflict)
     }
 
     /// Parses and stores the words of a directive.

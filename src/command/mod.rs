@@ -6,6 +6,7 @@
 //! buffer, and the reply writer. Functions are synchronous and never block; they do not know sockets or the
 //! async runtime.
 
+pub(crate) mod cache;
 pub mod cluster;
 pub mod connection;
 pub mod geo;
@@ -29,6 +30,7 @@ pub(crate) const FAMILIES: &[&[crate::engine::command::Command]] = &[
     server::acl::COMMANDS,
     string::bitfield::COMMANDS,
     string::bitmap::COMMANDS,
+    cache::COMMANDS,
     connection::client::COMMANDS,
     cluster::COMMANDS,
     server::config::COMMANDS,

@@ -1,7 +1,7 @@
 //! Parses configuration files.
 //!
 //! A file consists of lines of words with Redis's quoting. `#` starts a comment line. A later line overrides
-//! an earlier one, except that `save` and `client-output-buffer-limit` accumulate. `include` reads another
+//! an earlier one, except that `save`, `cache` and `client-output-buffer-limit` accumulate. `include` reads another
 //! file at that point. The first invalid line ends the parsing with an error that shows its position, its
 //! text and what was expected. The directives on the command line are passed to [`apply`] as well, one per
 //! line. A line that begins with a dash holds options of memcached.
@@ -26,7 +26,7 @@ const MAX_INCLUDE_DEPTH: usize = 16;
 const IGNORED: [&str; 3] = ["list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"];
 
 /// Directives that have no row in the table.
-const NOT_ROWS: [&str; 6] = ["user", "cache", "include", "rename-command", "loadmodule", "sentinel"];
+const NOT_ROWS: [&str; 5] = ["user", "include", "rename-command", "loadmodule", "sentinel"];
 
 /// Reads a file into a configuration and stores its path there.
 pub(super) fn load(config: &mut Config, path: &Path) -> Result<(), Error> {
@@ -87,7 +87,6 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
         "user" if !given.is_empty() => {
             config.users.push(given.iter().map(|word| to_bytes(word)).collect());
         }
-        "cache" if !given.is_empty() => config.caches.push(given.to_vec()),
         "rename-command" if given.len() == 2 => {
             let (old, new) = (given[0].to_ascii_lowercase(), given[1].to_ascii_lowercase());
             // A renamed command may be renamed again.
@@ -104,7 +103,7 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
                 load_one(config, &path, depth + 1)?;
             }
         }
-        "user" | "cache" | "include" | "rename-command" => return refuse("wrong number of arguments", ""),
+        "user" | "include" | "rename-command" => return refuse("wrong number of arguments", ""),
         "loadmodule" => return refuse("modules are not supported: remove this line", ""),
         "sentinel" => {
             return refuse(
@@ -150,6 +149,12 @@ fn assign(config: &mut Config, id: Id, given: &[String]) -> Result<(), super::Re
         words.splice(0..0, so_far.split_ascii_whitespace().map(String::from));
     }
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    if id == id::CACHE && words != [""] {
+        let mut caches = config.named_caches();
+        caches.extend(&words)?;
+        config.caches.push(words.iter().map(ToString::to_string).collect());
+        return config.assign(id, &[&caches.to_string()]);
+    }
     config.assign(id, &words).or_else(|reason| {
         let given = words.join(" ");
         let nearest = substitute::nearest(id, &given).ok_or(reason)?;

@@ -82,8 +82,9 @@ impl Config {
         let mut overridden = self.differing(&result);
         overridden.remove(&id::DIR);
         let again = overridden.into_iter().flat_map(|id| {
-            // Save points accumulate over files, so those of an included file are cleared first.
-            let reset = (id == id::SAVE).then(|| b"save \"\"".to_vec());
+            // These accumulate over files, so those of an included file are cleared first.
+            let reset =
+                [id::SAVE, id::CACHE].contains(&id).then(|| format!("{} \"\"", id.name()).into_bytes());
             reset.into_iter().chain(self.lines(id))
         });
         add(&mut lines, again.collect());
@@ -105,6 +106,13 @@ impl Config {
             Kind::OutputLimits => {
                 let limits = OutputLimits::from_canonical(&value).lines();
                 return limits.iter().map(|limit| format!("{name} {limit}").into_bytes()).collect();
+            }
+            Kind::Caches => {
+                return self
+                    .named_caches()
+                    .iter()
+                    .map(|cache| format!("{name} {cache}").into_bytes())
+                    .collect();
             }
             Kind::Memory { .. } | Kind::MemoryOrPercent if self.int(id) >= 0 => {
                 value::print_memory(self.size(id) as u64)

@@ -58,6 +58,8 @@ pub enum Kind {
     Words(WordsCheck),
     /// Hard limit, soft limit and soft seconds per client class.
     OutputLimits,
+    /// Named caches: for each a name, then settings.
+    Caches,
 }
 
 /// Validates a text; an error is a message in the words of Redis.
@@ -133,6 +135,7 @@ pub const GROUPS: &[Group] = &[
     serving::SECURITY,
     serving::CLIENTS,
     data::MEMORY,
+    data::CACHES,
     data::LAZY_FREE,
     data::DEFRAGMENTATION,
     data::ENCODINGS,
@@ -285,12 +288,12 @@ impl Row {
 impl Kind {
     /// Whether a line in a file may contain several words for this kind.
     pub fn takes_words(self) -> bool {
-        matches!(self, Kind::ShutdownWords | Kind::Words(_) | Kind::OutputLimits)
+        matches!(self, Kind::ShutdownWords | Kind::Words(_) | Kind::OutputLimits | Kind::Caches)
     }
 
     /// Whether values of this kind are stored as numbers.
     pub fn is_number(self) -> bool {
-        !matches!(self, Kind::Text(_) | Kind::Directory | Kind::Words(_) | Kind::OutputLimits)
+        !matches!(self, Kind::Text(_) | Kind::Directory | Kind::Words(_) | Kind::OutputLimits | Kind::Caches)
     }
 
     /// Describes the valid values, for error messages.
@@ -313,6 +316,7 @@ impl Kind {
             Kind::Directory => "an existing directory".into(),
             Kind::Words(_) => "words like those in the description in conf/shoal.conf".into(),
             Kind::OutputLimits => format!("groups of: {} <hard> <soft> <seconds>", OutputLimits::CLASSES),
+            Kind::Caches => "a name and settings, such as: sessions db=1 maxmemory=2gb ttl=20m".into(),
         }
     }
 }

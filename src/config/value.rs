@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use super::cache::Caches;
 use super::encoding::{to_bytes, to_path, to_text};
 use super::notify;
 use super::table::{Kind, Row};
@@ -69,6 +70,7 @@ pub(super) fn parse(row: &Row, words: &[&str], current: &str) -> Result<Value, R
         }
         Kind::Directory => return directory(word),
         Kind::Words(check) => return Ok(Value::Text(check(words)?.into())),
+        Kind::Caches => return Ok(Value::Text(Caches::parse(&words.join(" "))?.to_string().into())),
         Kind::OutputLimits => {
             let limits = OutputLimits::from_canonical(current).merge(words)?;
             return Ok(Value::Text(limits.to_string().into()));

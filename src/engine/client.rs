@@ -316,6 +316,8 @@ pub struct Client {
     pub commands: u64,
     /// Whether memory was used up when the current script began.
     pub script_oom: bool,
+    /// The database in which it began: that of a cache if it came by the cache's port, else 0.
+    pub(crate) first_db: usize,
     /// Whether a script runs the current command.
     pub in_script: bool,
     /// Whether it is being closed.
@@ -383,6 +385,7 @@ impl Client {
             errand: None,
             commands: 0,
             script_oom: false,
+            first_db: 0,
             in_script: false,
             ending: Ending::No,
             is_lost: false,

@@ -216,7 +216,9 @@ fn with_request<R>(state: &State, db: usize, row: &Row, args: Args, look: impl F
     let channels: SmallVec<[(usize, &[u8], bool); 4]> =
         (1..args.len()).take(count).map(|at| (at, &args[at], is_pattern)).collect();
     let mut databases = row.command.named_databases(args, state.keyspace.databases());
-    if row.command.is_about_present_database() {
+    if matches!(row.command.name, "cache|flush" | "cache|info") {
+        databases = state.caches.find(&args[2]).map(|cache| (2, cache.db)).into_iter().collect();
+    } else if row.command.is_about_present_database() {
         databases.push((0, db));
     }
     look(&Request {

@@ -359,10 +359,17 @@ fn wanders(context: &RequestContext, row: &Row, args: Args) -> Option<bool> {
     context.state.scripts.wanders(called).map(|wanders| wanders && is_sharded)
 }
 
-/// Whether a request changes which partitions hold the keys of a database.
+/// Whether a request changes which partitions hold the keys of a database, or the rules for them.
 fn concerns_all_nodes(state: &State, command: &Command, args: Args) -> bool {
-    moves_keys(state.keyspace.sharding(), command, args)
-        || command.name == "config|set" && sharded_value(args).is_some()
+    moves_keys(state.keyspace.sharding(), command, args) || redefines_databases(command, args)
+}
+
+/// Whether a request sets the sharding or the caches.
+pub(crate) fn redefines_databases(command: &Command, args: Args) -> bool {
+    match command.name {
+        "config|set" => [id::SHARDED, id::CACHE].into_iter().any(|id| given_value(args, id).is_some()),
+        name => matches!(name, "cache|set" | "cache|drop"),
+    }
 }
 
 /// Has a script, or a transaction with one, run as a distributed transaction: it has strayed from its partitions.
@@ -423,7 +430,8 @@ pub fn redirects(state: &State) -> bool {
 pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<CmdError> {
     // Clients know only of slots.
     let is_unsharded = context.state.keyspace.sharding().home(context.client.present_db()).is_some();
-    if !redirects(context.state) || context.client.is_proxy || is_unsharded {
+    // At the other node's own port, the client of a cache's port would be in another database.
+    if !redirects(context.state) || context.client.is_proxy || is_unsharded || context.client.first_db != 0 {
         return None;
     }
     let (mut first, mut partitions) = (None, Vec::new());
@@ -586,10 +594,9 @@ pub fn to_ask(assignment: &Assignment, lost: &BTreeSet<NodeId>) -> Vec<NodeId> {
     nodes
 }
 
-/// The value that a CONFIG SET request gives `sharded`, if any.
-pub(crate) fn sharded_value(args: Args<'_>) -> Option<&[u8]> {
-    let at =
-        (2..args.len()).step_by(2).find(|at| crate::engine::parse::is(&args[*at], id::SHARDED.name()))?;
+/// The value that a CONFIG SET request gives a `directive`, if any.
+pub(crate) fn given_value(args: Args<'_>, directive: crate::config::table::Id) -> Option<&[u8]> {
+    let at = (2..args.len()).step_by(2).find(|at| crate::engine::parse::is(&args[*at], directive.name()))?;
     args.get(at + 1)
 }
 

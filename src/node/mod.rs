@@ -56,6 +56,7 @@ impl Node {
     /// Starts a node with the given `config` and returns once it accepts connections.
     pub fn start(mut config: Config) -> Result<Node, Error> {
         rename::check(&config)?;
+        config.check_caches().map_err(Error::Conflict)?;
         fit_descriptors(&mut config)?;
         if let Err(error) = reconfigure::apply_oom_score(&config) {
             tracing::warn!("cannot adjust the OOM score: {error}");
@@ -75,6 +76,10 @@ impl Node {
         state.clients.hang_up_with(crate::connection::socket::hang_up);
         state.cluster.encrypt(tls.links);
         let setup = membership::set_up(&state)?;
+        // A member opens the ports of caches once it knows which caches the cluster has.
+        if !state.cluster.is_learning() {
+            listeners.caches.move_to(&state.config, listeners.caches.open(&state.config, true)?, false);
+        }
         let (jobs, given) = Jobs::new(workers);
         let jobs = Arc::new(jobs);
         let mut threads = Vec::with_capacity(workers + 2);

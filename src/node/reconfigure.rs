@@ -56,6 +56,13 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         }
         None => None,
     };
+    let of_caches = [id::CACHE, id::CACHE_PORT_OFFSET, id::BIND, id::PORT, id::TLS_PORT];
+    let for_caches = of_caches.into_iter().find(|directive| change.touches(*directive)).map(|directive| {
+        let opened = listeners.caches.open(config, !change.is_adopted);
+        opened
+            .map_err(|failed| (directive, format!("cannot listen on {}: {}", failed.address, failed.source)))
+    });
+    let for_caches = for_caches.transpose()?;
     if change.touches(id::OOM_SCORE_ADJ) || change.touches(id::OOM_SCORE_ADJ_VALUES) {
         apply_oom_score(config).map_err(|error| {
             tracing::warn!("cannot adjust the OOM score: {error}");
@@ -71,6 +78,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     }
     if let Some(opened) = opened {
         listeners.move_to(opened);
+    }
+    if let Some(opened) = for_caches {
+        listeners.caches.move_to(config, opened, change.touches(id::BIND));
     }
     if change.touches(id::LOGLEVEL) {
         log::set_level(config);

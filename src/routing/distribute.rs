@@ -10,8 +10,8 @@ use super::network;
 use super::{PendingRequest, UNKNOWN, unserved_error};
 use crate::broadcast::settings;
 use crate::cluster::link::Sender;
-use crate::command::script;
-use crate::config::{id, unsharded_by};
+use crate::command::{cache, script};
+use crate::config::{SetError, id};
 use crate::engine::call;
 use crate::engine::client::{Client, WouldWait};
 use crate::engine::distributed::{Distributed, RequestKind, runs_script};
@@ -20,16 +20,15 @@ use crate::engine::keys::Routed;
 use crate::engine::multi;
 use crate::engine::route;
 use crate::engine::route::{Form, Part, Target};
-use crate::engine::table::Row;
+use crate::engine::table::{self, Row};
 use crate::engine::{blocking, record};
 use crate::state::clients::Unblock;
 use crate::state::keyspace::Held;
-use crate::state::keyspace::partition::Sharding;
 use crate::transaction::coordinator::{Coordinator, Outcome, pop_first};
 use crate::transport::data::kind;
 use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
-use shoal_protocol::resp::{Args, Output};
+use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use smallvec::smallvec;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -49,8 +48,10 @@ impl PendingRequest<'_> {
         }
         let reply = match (distributed.kind, distributed.requests.first()) {
             (RequestKind::Watch, _) => self.watch(&mut distributed).await,
-            (RequestKind::Single, Some((row, args))) if row.command.name == "config|set" => {
-                self.set_sharding(row, args.as_args()).await
+            (RequestKind::Single, Some((row, args)))
+                if route::redefines_databases(row.command, args.as_args()) =>
+            {
+                self.redefine_databases(row, args.as_args()).await
             }
             _ => self.run_distributed(&mut distributed).await,
         };
@@ -135,24 +136,37 @@ impl PendingRequest<'_> {
         Some(reply.to_vec())
     }
 
-    /// CONFIG SET with `sharded`: no key may be written to the databases that change until all nodes know.
-    async fn set_sharding(&mut self, row: &'static Row, args: Args<'_>) -> Vec<u8> {
+    /// Changes the sharding or the caches. No key may be written until all nodes know.
+    async fn redefine_databases(&mut self, row: &'static Row, args: Args<'_>) -> Vec<u8> {
         let (worker, proto) = (self.worker, self.request.proto);
-        let (keyspace, net, mut out) = (&worker.state.keyspace, network::of(worker), Output::new(proto));
-        let wanted = route::sharded_value(args).and_then(unsharded_by).map_or(keyspace.sharding(), Sharding);
-        let dbs: Vec<usize> = wanted.differences(keyspace.sharding(), keyspace.databases()).collect();
-        let frozen = if dbs.is_empty() {
-            Ok(None)
-        } else {
-            Coordinator::new(&net, self.client, proto, None).freeze_empty(&dbs).await.map(Some)
+        let (net, mut out) = (network::of(worker), Output::new(proto));
+        if row.command.name == "cache|drop" {
+            let flush = OwnedArgs::from_iter([&args[0], b"FLUSH", &args[2]]);
+            let row = table::find(flush.as_args()).expect("a command");
+            let reply = self.run_distributed(&mut Distributed::single(row, flush.as_args())).await;
+            if reply.starts_with(b"-") {
+                return reply;
+            }
+        }
+        let must_be_empty = || cache::must_be_empty(&worker.state, row.command, args);
+        let frozen = loop {
+            let Some(dbs) = must_be_empty() else { break Ok(None) };
+            let frozen = Coordinator::new(&net, self.client, proto, None).freeze_empty(&dbs).await;
+            // Another change may have come first.
+            if frozen.is_err() || must_be_empty().is_none_or(|now| now == dbs) {
+                break frozen.map(Some);
+            }
         };
         worker.with_site(self.client, &mut out, |context| match &frozen {
             Ok(_) => call::run(context, row, args, &mut context.keys(Held::new(), Routed::new())),
-            Err(why) => {
-                let name = id::SHARDED.name();
-                let why = format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}");
-                context.answer_error(&CmdError::with(why));
+            Err(why) if row.command.name == "config|set" => {
+                let directive =
+                    if route::given_value(args, id::SHARDED).is_some() { id::SHARDED } else { id::CACHE };
+                let refused =
+                    SetError::Refused { argument: directive.name().into(), reason: why.clone().into() };
+                context.answer_error(&CmdError::with(format!("ERR {refused}")));
             }
+            Err(why) => context.answer_error(&CmdError::with(format!("ERR {why}"))),
         });
         let asked = std::mem::take(&mut self.client.conditions.asked);
         if settings::agreed(worker, asked).await { out.take_bytes() } else { UNKNOWN.to_vec() }

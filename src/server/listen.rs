@@ -49,17 +49,23 @@ pub(crate) struct Service {
     is_encrypted: bool,
     /// Whether it has only the commands of a Redis Sentinel.
     is_sentinel: bool,
+    /// The database in which its connections begin.
+    db: usize,
 }
 
 impl Service {
     pub const SENTINEL: Service = Service { is_sentinel: true, ..Service::plain(Protocol::Resp) };
 
     pub const fn plain(protocol: Protocol) -> Service {
-        Service { protocol, is_encrypted: false, is_sentinel: false }
+        Service { protocol, is_encrypted: false, is_sentinel: false, db: 0 }
     }
 
     pub const fn encrypted(protocol: Protocol) -> Service {
         Service { is_encrypted: true, ..Service::plain(protocol) }
+    }
+
+    pub const fn of_cache(protocol: Protocol, is_encrypted: bool, db: usize) -> Service {
+        Service { is_encrypted, db, ..Service::plain(protocol) }
     }
 }
 
@@ -122,7 +128,9 @@ pub(crate) fn receive(batches: &Rc<Batches>, listeners: &Arc<Listeners>, arrival
         Way::Unix { stream, path } => {
             let Ok(stream) = UnixStream::from_std(stream) else { return };
             let addr = format!("{path}:0");
-            if let Some(shared) = admit(batches, protocol, seat, Stream::Unix(stream), addr.clone(), addr) {
+            if let Some(shared) =
+                admit(batches, Service::plain(protocol), seat, Stream::Unix(stream), addr.clone(), addr)
+            {
                 shared.set_flag(client_flag::UNIX, true);
             }
         }
@@ -132,10 +140,9 @@ pub(crate) fn receive(batches: &Rc<Batches>, listeners: &Arc<Listeners>, arrival
             set_up(&batches.worker, &stream);
             if service.is_encrypted {
                 let listeners = Arc::clone(listeners);
-                let arrival = agree(Rc::clone(batches), protocol, seat, listeners, stream, peer, local);
+                let arrival = agree(Rc::clone(batches), service, seat, listeners, stream, peer, local);
                 drop(tokio::task::spawn_local(arrival));
-            } else if let Some(client) = admit_tcp(batches, protocol, seat, Stream::Tcp(stream), peer, local)
-            {
+            } else if let Some(client) = admit_tcp(batches, service, seat, Stream::Tcp(stream), peer, local) {
                 client.set_flag(client_flag::SENTINEL, service.is_sentinel);
             }
         }
@@ -180,7 +187,7 @@ impl Drop for Arriving<'_> {
 /// Admits a client after its TLS handshake.
 async fn agree(
     batches: Rc<Batches>,
-    protocol: Protocol,
+    service: Service,
     seat: Seat,
     tls: Arc<Listeners>,
     stream: TcpStream,
@@ -202,14 +209,14 @@ async fn agree(
     };
     drop(arriving);
     let stream = Stream::Tls(Box::new(Encrypted::new(stream)));
-    if let Some(client) = admit_tcp(&batches, protocol, seat, stream, peer, local) {
+    if let Some(client) = admit_tcp(&batches, service, seat, stream, peer, local) {
         client.set_flag(client_flag::TLS, true);
     }
 }
 
 fn admit_tcp(
     batches: &Rc<Batches>,
-    protocol: Protocol,
+    service: Service,
     seat: Seat,
     mut stream: Stream,
     peer: SocketAddr,
@@ -219,7 +226,7 @@ fn admit_tcp(
     let guarded = state.config.flag(id::PROTECTED_MODE) && state.acl.default_user().rules().no_password;
     if guarded && !peer.ip().to_canonical().is_loopback() {
         worker.stats().rejected_connections.add(1);
-        stream.turn_away(match protocol {
+        stream.turn_away(match service.protocol {
             Protocol::Resp => PROTECTED,
             Protocol::Memcache => {
                 b"ERROR protected mode: only connections from this machine are accepted\r\n"
@@ -227,19 +234,19 @@ fn admit_tcp(
         });
         return None;
     }
-    admit(batches, protocol, seat, stream, peer.to_string(), local)
+    admit(batches, service, seat, stream, peer.to_string(), local)
 }
 
 /// Begins to serve a connection, unless there are too many.
 fn admit(
     batches: &Rc<Batches>,
-    protocol: Protocol,
+    service: Service,
     seat: Seat,
     mut stream: Stream,
     addr: String,
     laddr: String,
 ) -> Option<Arc<ClientShared>> {
-    let (worker, state) = (&batches.worker, &batches.worker.state);
+    let (worker, state, protocol) = (&batches.worker, &batches.worker.state, service.protocol);
     if state.clients.len() >= state.config.size(id::MAXCLIENTS) {
         worker.stats().rejected_connections.add(1);
         let text: &[u8] = match protocol {
@@ -256,7 +263,9 @@ fn admit(
         Protocol::Memcache if state.memcache.logins.are_wanted() => state.acl.unauthenticated(),
         _ => state.acl.default_user(),
     };
-    let client = Client::new(Arc::clone(&shared), Arc::clone(user));
+    let mut client = Client::new(Arc::clone(&shared), Arc::clone(user));
+    client.first_db = service.db;
+    client.select(service.db);
     let connection = Connection::new(Rc::clone(worker), stream, protocol, client).serve(Rc::clone(batches));
     tokio::task::spawn_local(async move {
         connection.await;

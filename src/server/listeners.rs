@@ -2,6 +2,7 @@
 //!
 //! New sockets are opened for all workers before any old one is closed, so a move that fails changes nothing.
 
+use super::cache_ports::CachePorts;
 use super::jobs::Jobs;
 use super::listen::{self, Service};
 use crate::config::table::Id;
@@ -53,6 +54,8 @@ struct Port {
 pub struct Listeners {
     /// In the order of [`PORTS`].
     ports: [Port; PORTS.len()],
+    /// The ports of named caches.
+    pub(crate) caches: CachePorts,
     /// The TLS setup for new connections.
     pub tls: RwLock<Option<Arc<ServerConfig>>>,
     /// The number of connections in their TLS handshake.
@@ -78,7 +81,12 @@ impl Listeners {
         let slots = || (0..workers).map(|_| Slot::default()).collect();
         let ports =
             PORTS.map(|_| Port { addresses: Mutex::default(), open: Mutex::default(), slots: slots() });
-        Listeners { ports, tls: RwLock::default(), arriving: AtomicUsize::new(0) }
+        Listeners {
+            ports,
+            caches: CachePorts::default(),
+            tls: RwLock::default(),
+            arriving: AtomicUsize::new(0),
+        }
     }
 
     /// The addresses of the port that `directive` configures.
@@ -115,6 +123,7 @@ impl Listeners {
     /// Refuses new connections from now on.
     pub fn close(&self) {
         self.ports.iter().for_each(|port| port.move_to(port.slots.iter().map(|_| Vec::new()).collect()));
+        self.caches.close();
     }
 
     /// Accepts connections on the sockets of a worker for ever, also after they have moved.
@@ -122,6 +131,10 @@ impl Listeners {
         for at in 0..PORTS.len() {
             let serve = Arc::clone(self).serve_port(Arc::clone(state), at, worker, Arc::clone(jobs));
             drop(tokio::task::spawn_local(serve));
+        }
+        if worker == 0 {
+            let (this, state, jobs) = (Arc::clone(self), Arc::clone(state), Arc::clone(jobs));
+            drop(tokio::task::spawn_local(async move { this.caches.serve(&state, &jobs).await }));
         }
     }
 

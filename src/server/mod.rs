@@ -1,5 +1,6 @@
 //! Accepts clients and other nodes, and assigns them to workers.
 
+pub(crate) mod cache_ports;
 pub(crate) mod jobs;
 pub(crate) mod listen;
 pub(crate) mod listeners;

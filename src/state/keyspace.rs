@@ -69,7 +69,7 @@ pub struct Keyspace {
 
 /// Why the sharding of database `db` cannot change.
 pub(crate) fn not_empty(db: usize) -> String {
-    format!("database {db} has keys, and its sharding can change only while it is empty")
+    format!("database {db} has keys, and its sharding or replication can change only while it is empty")
 }
 
 /// Work to do in a partition.

@@ -3,6 +3,7 @@
 //! Each part does its own locking; nothing here knows sockets, a runtime or what commands mean.
 
 pub mod acl;
+pub(crate) mod caches;
 pub mod clients;
 pub mod cluster;
 pub mod keyspace;
@@ -32,6 +33,8 @@ pub struct State {
     pub config: Config,
     /// Users and their permissions.
     pub acl: acl::Acl,
+    /// The named caches.
+    pub(crate) caches: caches::Caches,
     /// All entries, by partition.
     pub keyspace: keyspace::Keyspace,
     /// How many keys the partitions of all nodes have.
@@ -112,8 +115,11 @@ impl State {
         let cluster = cluster::Cluster::default();
         cluster.acknowledge_at_once(config.acknowledged_at_once());
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
+        let caches = caches::Caches::default();
+        caches.configure(&config.named_caches());
         State {
             acl,
+            caches,
             keyspace: keyspace::Keyspace::with_sharding(
                 databases,
                 keyspace::partition::Sharding(config.unsharded()),
@@ -230,13 +236,16 @@ impl State {
         let logins =
             logins.transpose().map_err(|error| (id::MEMCACHED_AUTH_FILE, crate::error::chain(&error)))?;
         let sharding = self.keyspace.sharding();
-        if change.touches(id::SHARDED) {
+        if let Some(directive) = [id::SHARDED, id::CACHE].into_iter().find(|id| change.touches(*id)) {
             let wanted = keyspace::partition::Sharding(self.config.unsharded());
-            self.keyspace.set_sharding(wanted).map_err(|why| (id::SHARDED, why))?;
+            self.keyspace.set_sharding(wanted).map_err(|why| (directive, why))?;
         }
         let carried_out = self.reconfigure.get().map_or(Ok(()), |carry_out| carry_out(self, change));
         carried_out.inspect_err(|_| drop(self.keyspace.set_sharding(sharding)))?;
-        if change.touches(id::ACK) {
+        if change.touches(id::CACHE) {
+            self.caches.configure(&self.config.named_caches());
+        }
+        if change.touches(id::ACK) || change.touches(id::CACHE) {
             self.cluster.acknowledge_at_once(self.config.acknowledged_at_once());
         }
         if let Some(lines) = logins {

@@ -1,6 +1,7 @@
 //! Tests of Shoal's behaviour as seen by clients, with the built binary, real sockets and every command.
 
 mod admission;
+mod caches;
 mod cluster;
 mod cluster_admin;
 mod commands;

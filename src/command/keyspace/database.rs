@@ -113,7 +113,8 @@ fn flushdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     flush(cx, args, db..db + 1)
 }
 
-fn flush(cx: &mut Cx, args: Args, dbs: Range<usize>) -> Result<(), CmdError> {
+/// Removes all keys of `dbs`; `args` are a name and the options of FLUSHDB.
+pub(crate) fn flush(cx: &mut Cx, args: Args, dbs: Range<usize>) -> Result<(), CmdError> {
     let in_thread = match args.len() {
         1 => cx.state.config.flag(id::LAZYFREE_LAZY_USER_FLUSH),
         2 if is(&args[1], "async") => true,

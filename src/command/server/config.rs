@@ -1,11 +1,13 @@
 //! CONFIG: reads and changes the configuration at runtime.
 
 use super::shared_settings;
-use crate::config::{Caller, SetError, acl_file, id, to_bytes};
+use crate::cluster::capacity::Capacity;
+use crate::config::table::Id;
+use crate::config::{Caller, ConfigChange, SetError, acl_file, id, to_bytes};
 use crate::engine::client::Waiting;
 use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
-use crate::engine::route::sharded_value;
+use crate::engine::route::given_value;
 use crate::error::Error;
 use crate::state::State;
 use crate::state::clients::limits;
@@ -74,37 +76,57 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if shared_settings::are_shared(&pairs) {
         shared_settings::must_be_known(cx.state)?;
     }
-    if sharded_value(args).is_some() && cx.client.waiting == Waiting::Denied {
-        return Err(CmdError::new("ERR sharded cannot be changed in a transaction"));
+    let moving = [id::SHARDED, id::CACHE].into_iter().find(|id| given_value(args, *id).is_some());
+    if let Some(directive) = moving.filter(|_| cx.client.waiting == Waiting::Denied) {
+        return Err(CmdError::with(format!("ERR {} cannot be changed in a transaction", directive.name())));
     }
     if is_password_of_another_node(cx.state, &pairs) {
         return Err(PASSWORD_ELSEWHERE);
     }
-    let caller = Caller { local: cx.client.is_local(), loading: false };
-    match cx.state.config.change(&pairs, caller) {
-        Ok(change) => {
-            if let Err((directive, reason)) = cx.state.reconfigure(&change) {
-                cx.state.config.roll_back(change);
-                let argument = directive.name().to_string();
-                let refused = SetError::Refused { argument, reason: reason.into() };
-                return Err(CmdError::with(format!("ERR {refused}")));
-            }
-            if change.touches(id::REQUIREPASS) {
-                cx.state.acl.set_default_password(&cx.state.config.text(id::REQUIREPASS));
-                let user = super::acl::setting_of(cx.state.acl.default_user());
-                shared_settings::agree(cx, vec![user]);
-            }
-            shared_settings::agree_on_directives(cx, &change);
-            if change.touches(id::MAXMEMORY) || change.touches(id::MAXMEMORY_CLIENTS) {
-                limits::evict_clients(cx.state, cx.stats);
-            }
-        }
-        Err(SetError::Loading) => {
-            return Err(CmdError::new("LOADING The server is loading the dataset in memory"));
-        }
-        Err(refused) => return Err(CmdError::with(format!("ERR {refused}"))),
-    }
+    change(cx, &pairs).map_err(|error| match error {
+        SetError::Loading => CmdError::new("LOADING The server is loading the dataset in memory"),
+        refused => CmdError::with(format!("ERR {refused}")),
+    })?;
     cx.out.ok();
+    Ok(())
+}
+
+/// Sets directives to values, applies them, and shares those that all nodes have. After an error nothing has changed.
+pub(crate) fn change(cx: &mut Cx, pairs: &[(&[u8], &[u8])]) -> Result<(), SetError> {
+    let caller = Caller { local: cx.client.is_local(), loading: false };
+    let change = cx.state.config.change(pairs, caller)?;
+    if let Err((directive, reason)) =
+        check_caches(cx.state, &change).and_then(|()| cx.state.reconfigure(&change))
+    {
+        cx.state.config.roll_back(change);
+        return Err(SetError::Refused { argument: directive.name().to_string(), reason: reason.into() });
+    }
+    if change.touches(id::REQUIREPASS) {
+        cx.state.acl.set_default_password(&cx.state.config.text(id::REQUIREPASS));
+        let user = super::acl::setting_of(cx.state.acl.default_user());
+        shared_settings::agree(cx, vec![user]);
+    }
+    shared_settings::agree_on_directives(cx, &change);
+    if change.touches(id::MAXMEMORY) || change.touches(id::MAXMEMORY_CLIENTS) {
+        limits::evict_clients(cx.state, cx.stats);
+    }
+    Ok(())
+}
+
+/// Checks that the caches fit this node, and the memory of all others, if `change` concerns them.
+fn check_caches(state: &State, change: &ConfigChange) -> Result<(), (Id, String)> {
+    let concerned = [id::CACHE, id::CACHE_PORT_OFFSET, id::MAXMEMORY];
+    let Some(directive) = concerned.into_iter().find(|id| change.touches(*id)) else { return Ok(()) };
+    state.config.check_caches().map_err(|why| (directive, why))?;
+    let (map, caches) = (state.cluster.map(), state.config.named_caches());
+    for member in map.members.values().filter(|member| member.id != state.cluster.me() && !member.witness) {
+        if let Some(limit) =
+            Capacity::of(&map, member.id).filter(|own| own.is_limit && directive == id::CACHE)
+        {
+            let whose = format!("node {}'s", map.name(member.id));
+            caches.check_quotas(limit.bytes as usize, &whose).map_err(|why| (directive, why))?;
+        }
+    }
     Ok(())
 }
 

@@ -72,9 +72,16 @@ fn adopt_directive(state: &State, name: &str, value: &[u8]) {
     }
     let caller = Caller { local: true, loading: false };
     let changed = state.config.change(&[(name.as_bytes(), value)], caller).map_err(|error| error.to_string());
-    match changed.and_then(|change| state.reconfigure(&change).map_err(|(_, why)| why)) {
+    let apply = |mut change: config::ConfigChange| {
+        change.is_adopted = true;
+        state.reconfigure(&change).map_err(|(_, why)| why)
+    };
+    match changed.and_then(apply) {
         Ok(()) => tracing::info!("{name} is {theirs:?}, as in all of the cluster, and no longer {own:?}"),
         Err(why) => tracing::warn!("the cluster's {name} {theirs:?} cannot be this node's: {why}"),
+    }
+    if let Some(why) = state.config.check_caches().err().filter(|_| id == config::id::CACHE) {
+        tracing::warn!("the cluster's caches do not fit this node: {why}");
     }
 }
 
@@ -92,10 +99,12 @@ pub fn adopt(
             acl::adopt(state, name, None);
         }
     }
-    // A cluster that was founded before this directive existed has sharded its keys, whatever this node's file says.
+    // A cluster that was founded before these directives existed has their defaults, whatever this node's file says.
     let is_shared = |id: Id| settings.contains_key(&Setting::Directive(id.name().into()));
-    if is_shared(config::id::ACK) && !is_shared(config::id::SHARDED) {
-        adopt_directive(state, config::id::SHARDED.name(), b"yes");
+    for id in [config::id::SHARDED, config::id::CACHE] {
+        if is_shared(config::id::ACK) && !is_shared(id) {
+            adopt_directive(state, id.name(), id.row().default.as_bytes());
+        }
     }
     for (setting, value) in settings {
         match (setting, value) {

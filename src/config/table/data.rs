@@ -46,6 +46,27 @@ pub(super) const MEMORY: Group = Group {
     ],
 };
 
+pub(super) const CACHES: Group = Group {
+    title: "Named caches",
+    rows: &[
+        row(
+            "cache",
+            Kind::Caches,
+            "",
+            "A database with a name and its own rules, one line for each: cache sessions db=1 maxmemory=2gb ttl=20m. \
+             The settings are db, maxmemory, policy, ttl, sliding, ack, sharded, replicated, tombstone, stale, port \
+             and memcached-port; see docs/caches.md.",
+        )
+        .shared(),
+        row(
+            "cache-port-offset",
+            super::PORT,
+            "0",
+            "Added to the ports of all caches at this node, so that several nodes on one machine each have their own.",
+        ),
+    ],
+};
+
 pub(super) const LAZY_FREE: Group = Group {
     title: "Freeing memory in the background",
     rows: &[

@@ -111,7 +111,7 @@ const REFERENCE_HEAD: &str = "\
 #   shoal /etc/shoal.conf --port 7000     overrides a line of it
 #
 # A line is a name and its values. A value with spaces needs quotes: \"...\" may contain \\n \\r \\t \\xHH, '...' only
-# \\'. A later line overrides an earlier one, except those of save and client-output-buffer-limit, which add up.
+# \\'. A later line overrides an earlier one, except those of save, cache and client-output-buffer-limit, which add up.
 # Sizes are in bytes, or have a unit: 1k is 1000, 1kb is 1024, and so on for m, mb, g, gb.
 #
 # These lines may appear several times:
@@ -196,7 +196,7 @@ fn every_effective_directive_is_read_somewhere() {
         fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/src/config/id.rs")).expect("readable");
     let constant = |name: &str| {
         let line = names.lines().find(|line| line.contains(&format!("(\"{name}\")")))?;
-        line.strip_prefix("pub const ")?.split(':').next().map(str::to_string)
+        line.split_once(" const ")?.1.split(':').next().map(str::to_string)
     };
     let idle: Vec<&str> = TABLE
         .iter()

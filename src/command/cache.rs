@@ -1,0 +1,168 @@
+//! CACHE: defines named caches, and reports on them.
+//!
+//! In a cluster, a change runs while all partitions are reserved (`routing/distribute.rs`). So changes that are asked of
+//! several nodes at once build on each other, and no request runs while nodes differ.
+
+use super::server::{config, container, shared_settings};
+use crate::config::cache::{Cache, Caches, shown};
+use crate::config::{SetError, id};
+use crate::engine::command::{
+    Command, Cx, Databases, Flags, Group, Merge, Run, Spread, category, command, flag, flags, reply_help,
+};
+use crate::engine::error::CmdError;
+use crate::engine::route::given_value;
+use crate::state::State;
+use crate::state::keyspace::partition::Sharding;
+use shoal_protocol::resp::Args;
+use std::sync::Arc;
+
+const ANY_TIME: Flags = flags([flag::LOADING, flag::STALE]);
+const CHANGES: Flags = flags([flag::ADMIN, flag::NOSCRIPT, flag::NO_MULTI]);
+
+const fn sub(name: &'static str, arity: i32, run: Run) -> Command {
+    command(name, arity, Group::Server, run)
+}
+
+/// The commands of this family.
+pub(crate) const COMMANDS: &[Command] = &[command("cache", -2, Group::Server, container)
+    .doc("7.0.0", "", "A container for commands on named caches.")
+    .subcommands(&[
+        sub("cache|drop", 3, drop_)
+            .flags(flags([CHANGES, flag::MAY_REPLICATE, flag::WHOLE]))
+            .databases(Databases::All)
+            .complexity("O(N)")
+            .doc("7.0.0", "name", "Removes a named cache with its keys."),
+        sub("cache|flush", 3, flush)
+            .spread(Spread::Partitions(Merge::Same))
+            .flags(flags([flag::WRITE, flag::WHOLE, flag::ATOMIC]))
+            .categories(category::KEYSPACE.or(category::DANGEROUS))
+            .databases(Databases::All)
+            .complexity("O(N)")
+            .doc("7.0.0", "name", "Removes all keys of a named cache."),
+        sub("cache|help", 2, help).flags(ANY_TIME).doc(
+            "7.0.0",
+            "",
+            "Returns helpful text about the different subcommands.",
+        ),
+        sub("cache|list", 2, list).flags(ANY_TIME).complexity("O(N)").doc(
+            "7.0.0",
+            "",
+            "Returns the names of the named caches.",
+        ),
+        sub("cache|set", -3, set).flags(CHANGES).databases(Databases::All).complexity("O(N)").doc(
+            "7.0.0",
+            "name [setting [setting ...]]",
+            "Creates a named cache, or changes its settings.",
+        ),
+    ])];
+
+/// CACHE SET name [setting=value ...]
+fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    shared_settings::must_be_known(cx.state)?;
+    let _changing = cx.state.caches.changing.lock();
+    store(cx, &after_set(cx.state, args).map_err(refusal)?)
+}
+
+/// CACHE DROP name
+fn drop_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    shared_settings::must_be_known(cx.state)?;
+    let cache = find(cx.state, &args[2])?;
+    // In a cluster, all nodes have removed its keys by now.
+    if !cx.state.cluster.is_on() {
+        cx.keys.flush(cache.db..cache.db + 1, true);
+    }
+    let _changing = cx.state.caches.changing.lock();
+    store(cx, &after_drop(cx.state, args))
+}
+
+/// CACHE FLUSH name
+fn flush(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let db = find(cx.state, &args[2])?.db;
+    super::keyspace::database::flush(cx, args.first(1), db..db + 1)
+}
+
+/// CACHE LIST
+fn list(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    let all = cx.state.caches.all();
+    cx.out.array(all.len());
+    all.iter().for_each(|cache| cx.out.bulk(cache.name.as_bytes()));
+    Ok(())
+}
+
+/// CACHE HELP
+fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    let lines = [
+        "SET <name> [<setting>=<value> ...]",
+        "    Create a cache, or change some of its settings: db, maxmemory, policy, ttl, sliding, ack,",
+        "    sharded, replicated, tombstone, stale, port, memcached-port.",
+        "LIST",
+        "    Return the names of all caches.",
+        "INFO <name>",
+        "    Return the settings and statistics of a cache.",
+        "FLUSH <name>",
+        "    Remove all keys of a cache.",
+        "DROP <name>",
+        "    Remove a cache with all its keys.",
+    ];
+    reply_help(cx.out, "CACHE", &lines);
+    Ok(())
+}
+
+fn find(state: &State, name: &[u8]) -> Result<Arc<Cache>, CmdError> {
+    let unknown = || refusal(format!("no such cache {}", shown(&String::from_utf8_lossy(name))));
+    state.caches.find(name).ok_or_else(unknown)
+}
+
+fn refusal(why: String) -> CmdError {
+    CmdError::with(format!("ERR {why}"))
+}
+
+/// The caches as a CACHE SET would leave them.
+fn after_set(state: &State, args: Args) -> Result<Caches, String> {
+    let words: Vec<_> = args.from(2).iter().map(String::from_utf8_lossy).collect();
+    let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
+    let mut caches = state.config.named_caches();
+    caches.set(words[0], &words[1..])?;
+    Ok(caches)
+}
+
+/// The caches as a CACHE DROP would leave them.
+fn after_drop(state: &State, args: Args) -> Caches {
+    let mut caches = state.config.named_caches();
+    caches.remove(&String::from_utf8_lossy(&args[2]));
+    caches
+}
+
+/// Makes these the caches of all nodes, and replies.
+fn store(cx: &mut Cx, caches: &Caches) -> Result<(), CmdError> {
+    let value = caches.to_string();
+    config::change(cx, &[(id::CACHE.name().as_bytes(), value.as_bytes())]).map_err(|error| match error {
+        SetError::Refused { reason, .. } => refusal(reason.into()),
+        other => refusal(other.to_string()),
+    })?;
+    cx.out.ok();
+    Ok(())
+}
+
+/// The databases whose keys would lie elsewhere after a CACHE SET, CACHE DROP or CONFIG SET, so that they must have none.
+/// `None` if the request is invalid, or changes neither a cache nor the sharding.
+pub(crate) fn must_be_empty(state: &State, command: &Command, args: Args) -> Option<Vec<usize>> {
+    let (before, mut sharded) = (state.config.named_caches(), None);
+    let after = match command.name {
+        "cache|set" => after_set(state, args).ok()?,
+        "cache|drop" => after_drop(state, args),
+        _ => {
+            sharded = given_value(args, id::SHARDED);
+            let given =
+                given_value(args, id::CACHE).map(|value| Caches::parse(&String::from_utf8_lossy(value)));
+            given.unwrap_or_else(|| Ok(before.clone())).ok()?
+        }
+    };
+    let (present, wanted) =
+        (state.keyspace.sharding(), Sharding(state.config.unsharded_with(sharded, &after)?));
+    let switched = before.unreplicated() ^ after.unreplicated();
+    let moves =
+        |db: &usize| wanted.home(*db) != present.home(*db) || switched & crate::state::caches::bit(*db) != 0;
+    let dbs: Vec<usize> = (0..state.keyspace.databases()).filter(moves).collect();
+    (before != after || !dbs.is_empty()).then_some(dbs)
+}

@@ -1,0 +1,347 @@
+//! Named caches as they are configured: databases with a name and rules of their own.
+//!
+//! All caches together are the value of the directive `cache`: for each its name, then `setting=value` words. A line of a
+//! file and CACHE SET add a cache or change some of its settings; CONFIG SET replaces them all.
+//!
+//! Invariant: no two caches of a [`Caches`] have the same name, database or port.
+
+use super::table::{Id, Kind};
+use super::value::print_memory;
+use super::{Config, id};
+use crate::text::number::{parse_memory, parse_yes_no};
+use std::fmt;
+
+/// Caches have databases below this number, as sets of databases are bits of a word whose last bit stands for all others.
+pub(crate) const MAX_CACHES: usize = 63;
+const MAX_NAME_BYTES: usize = 64;
+/// The longest duration: ten years.
+const MAX_MS: i64 = 3650 * 86_400_000;
+const UNITS: [(&str, i64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
+/// The value that leaves a setting to the directive of the same meaning.
+const DEFAULT: &str = "default";
+/// The database of a cache that has not been given one yet.
+const NO_DB: usize = usize::MAX;
+
+/// The words of `maxmemory-policy`.
+pub(crate) const POLICIES: &[&str] = match id::MAXMEMORY_POLICY.row().kind {
+    Kind::Enum(words) => words,
+    _ => panic!("the policy is one of several words"),
+};
+
+/// A named cache. Numbers are 0 where a setting is off; `None` leaves a setting to the directive.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Cache {
+    pub name: String,
+    pub db: usize,
+    /// Its quota on each node.
+    pub max_bytes: usize,
+    /// One of [`POLICIES`].
+    pub policy: Option<&'static str>,
+    /// The lifetime of keys that are written without one.
+    pub ttl_ms: i64,
+    /// Whether each use renews a key's lifetime to `ttl_ms`.
+    pub sliding: bool,
+    /// Whether writes are acknowledged before replicas have them.
+    pub acks_at_once: Option<bool>,
+    pub sharded: Option<bool>,
+    pub replicated: bool,
+    /// For how long plain writes of a deleted key are dropped.
+    pub tombstone_ms: i64,
+    /// For how long an expired string is served to all readers but one.
+    pub stale_ms: i64,
+    pub port: u16,
+    pub memcached_port: u16,
+}
+
+impl Cache {
+    fn new(name: &str) -> Cache {
+        Cache { name: name.into(), db: NO_DB, replicated: true, ..Cache::default() }
+    }
+
+    /// All settings, with their values as they are written.
+    pub(crate) fn settings(&self) -> [(&'static str, String); 12] {
+        let switch = |on: bool| if on { "yes" } else { "no" };
+        let ack = |at_once: bool| if at_once { "primary" } else { "copy" };
+        [
+            ("db", self.db.to_string()),
+            ("maxmemory", print_memory(self.max_bytes as u64)),
+            ("policy", self.policy.unwrap_or(DEFAULT).into()),
+            ("ttl", print_duration(self.ttl_ms)),
+            ("sliding", switch(self.sliding).into()),
+            ("ack", self.acks_at_once.map_or(DEFAULT, ack).into()),
+            ("sharded", self.sharded.map_or(DEFAULT, switch).into()),
+            ("replicated", switch(self.replicated).into()),
+            ("tombstone", print_duration(self.tombstone_ms)),
+            ("stale", print_duration(self.stale_ms)),
+            ("port", self.port.to_string()),
+            ("memcached-port", self.memcached_port.to_string()),
+        ]
+    }
+
+    /// Applies a word of the form `setting=value`.
+    fn set(&mut self, word: &str) -> Result<(), String> {
+        let Some((setting, value)) = word.split_once('=') else {
+            return Err(format!("{} is not of the form setting=value", shown(word)));
+        };
+        let (setting, value) = (setting.to_ascii_lowercase(), value.to_ascii_lowercase());
+        let must_be = |what: &str| format!("{setting} must be {what}, not {}", shown(&value));
+        let switch = || parse_yes_no(value.as_bytes()).ok_or_else(|| must_be("yes or no"));
+        let duration = || {
+            let what = "a duration such as 500ms, 30s, 20m, 12h or 7d, of at most ten years";
+            parse_duration(&value).ok_or_else(|| must_be(what))
+        };
+        let port = || digits(&value).ok_or_else(|| must_be("a number from 0 to 65535"));
+        match (&*setting, &*value) {
+            ("db", _) => {
+                let db = digits(&value).filter(|db| *db < MAX_CACHES);
+                let db = db.ok_or_else(|| must_be(&format!("a number from 0 to {}", MAX_CACHES - 1)))?;
+                if ![NO_DB, db].contains(&self.db) {
+                    return Err(format!("it has database {}, and cannot move to another", self.db));
+                }
+                self.db = db;
+            }
+            ("maxmemory", _) => {
+                let bytes = parse_memory(value.as_bytes()).filter(|_| !value.is_empty());
+                let bytes = bytes.and_then(|bytes| isize::try_from(bytes).ok());
+                self.max_bytes = bytes.ok_or_else(|| must_be("a number of bytes such as 64mb"))? as usize;
+            }
+            ("policy", DEFAULT) => self.policy = None,
+            ("policy", _) => {
+                let policy = POLICIES.iter().find(|policy| **policy == value);
+                self.policy =
+                    Some(policy.ok_or_else(|| must_be(&format!("one of {}", POLICIES.join(", "))))?);
+            }
+            ("ttl", _) => self.ttl_ms = duration()?,
+            ("sliding", _) => self.sliding = switch()?,
+            ("ack", DEFAULT) => self.acks_at_once = None,
+            ("ack", "copy" | "primary") => self.acks_at_once = Some(value == "primary"),
+            ("ack", _) => return Err(must_be("copy or primary")),
+            ("sharded", DEFAULT) => self.sharded = None,
+            ("sharded", _) => self.sharded = Some(switch()?),
+            ("replicated", _) => self.replicated = switch()?,
+            ("tombstone", _) => self.tombstone_ms = duration()?,
+            ("stale", _) => self.stale_ms = duration()?,
+            ("port", _) => self.port = port()?,
+            ("memcached-port", _) => self.memcached_port = port()?,
+            _ => {
+                let known = self.settings().map(|(name, _)| name).join(", ");
+                return Err(format!("unknown setting {}; the settings are {known}", shown(&setting)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the settings fit each other and those of the `others`.
+    fn check<'c>(&self, others: impl Iterator<Item = &'c Cache>) -> Result<(), String> {
+        if self.db == NO_DB {
+            return Err("a new cache needs a database, such as db=1".into());
+        }
+        if self.sliding && self.ttl_ms == 0 {
+            return Err("sliding=yes needs a ttl".into());
+        }
+        if !self.replicated && self.acks_at_once == Some(false) {
+            return Err("ack=copy needs a copy, and replicated=no keeps none".into());
+        }
+        if self.port != 0 && self.port == self.memcached_port {
+            return Err(format!("port and memcached-port are both {}", self.port));
+        }
+        for other in others {
+            if other.db == self.db {
+                return Err(format!("database {} belongs to cache '{}'", self.db, other.name));
+            }
+            if let Some(port) = self.ports().find(|port| other.ports().any(|theirs| theirs == *port)) {
+                return Err(format!("port {port} belongs to cache '{}'", other.name));
+            }
+        }
+        Ok(())
+    }
+
+    fn ports(&self) -> impl Iterator<Item = u16> {
+        [self.port, self.memcached_port].into_iter().filter(|port| *port != 0)
+    }
+}
+
+impl fmt::Display for Cache {
+    /// Writes the name and the settings that are not at their defaults.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)?;
+        let settings = self.settings().into_iter().zip(Cache::new("").settings());
+        let mut changed = settings.filter(|(own, default)| own != default);
+        changed.try_for_each(|((setting, value), _)| write!(f, " {setting}={value}"))
+    }
+}
+
+/// All caches, in the order of their databases.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Caches(Vec<Cache>);
+
+impl Caches {
+    /// Parses a value of the directive.
+    pub(crate) fn parse(value: &str) -> Result<Caches, String> {
+        let mut caches = Caches::default();
+        caches.extend(&value.split_ascii_whitespace().collect::<Vec<_>>())?;
+        Ok(caches)
+    }
+
+    /// Applies `words`: names of caches, each followed by settings.
+    pub(super) fn extend(&mut self, words: &[&str]) -> Result<(), String> {
+        for (place, group) in words.chunk_by(|_, next| next.contains('=')).enumerate() {
+            let (name, settings) = (group[0], &group[1..]);
+            let has_db = |word: &&str| word.to_ascii_lowercase().starts_with("db=");
+            if place > 0 && !settings.iter().any(has_db) {
+                return Err(format!("{} is not of the form setting=value", shown(name)));
+            }
+            self.set(name, settings)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a cache, or changes some of its `settings`. After an error nothing has changed.
+    pub(crate) fn set(&mut self, name: &str, settings: &[&str]) -> Result<(), String> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+        if !(1..=MAX_NAME_BYTES).contains(&name.len())
+            || !name.bytes().all(is_allowed)
+            || name.starts_with('-')
+        {
+            return Err(format!(
+                "{} is not a name for a cache: use 1 to {MAX_NAME_BYTES} letters, digits, '_', '.' and '-', and do not begin with '-'",
+                shown(name)
+            ));
+        }
+        let mut cache =
+            self.iter().find(|cache| cache.name == name).map_or_else(|| Cache::new(name), Cache::clone);
+        let applied = settings.iter().try_for_each(|word| cache.set(word));
+        let checked = applied.and_then(|()| cache.check(self.iter().filter(|other| other.name != name)));
+        checked.map_err(|why| format!("cache '{name}': {why}"))?;
+        self.remove(name);
+        self.0.insert(self.0.partition_point(|other| other.db < cache.db), cache);
+        Ok(())
+    }
+
+    /// Removes the cache with this `name`, if there is one.
+    pub(crate) fn remove(&mut self, name: &str) {
+        self.0.retain(|cache| cache.name != name);
+    }
+
+    /// The caches.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Cache> {
+        self.0.iter()
+    }
+
+    /// A set of `databases`, one bit each, with those added or removed whose caches make a `choice`.
+    pub(crate) fn overriding(&self, databases: u64, choice: impl Fn(&Cache) -> Option<bool>) -> u64 {
+        self.iter().fold(databases, |databases, cache| match choice(cache) {
+            Some(true) => databases | 1 << cache.db,
+            Some(false) => databases & !(1 << cache.db),
+            None => databases,
+        })
+    }
+
+    /// The databases whose keys have no replicas, one bit each.
+    pub(crate) fn unreplicated(&self) -> u64 {
+        self.overriding(0, |cache| Some(!cache.replicated))
+    }
+
+    /// The sum of the quotas, in bytes.
+    pub(crate) fn quota_bytes(&self) -> usize {
+        self.iter().fold(0, |sum, cache| sum.saturating_add(cache.max_bytes))
+    }
+
+    /// Checks that the quotas fit into a `maxmemory` of `limit` bytes, which is `whose`.
+    pub(crate) fn check_quotas(&self, limit: usize, whose: &str) -> Result<(), String> {
+        if limit == 0 || self.quota_bytes() <= limit {
+            return Ok(());
+        }
+        let [quotas, limit] = [self.quota_bytes(), limit].map(|bytes| print_memory(bytes as u64));
+        Err(format!("the quotas of the caches add up to {quotas}, and {whose} maxmemory is {limit}"))
+    }
+}
+
+impl fmt::Display for Caches {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.iter().map(Cache::to_string).collect::<Vec<_>>().join(" "))
+    }
+}
+
+impl Config {
+    /// The named caches.
+    pub(crate) fn named_caches(&self) -> Caches {
+        Caches::parse(&self.text(id::CACHE)).expect("stored values are valid")
+    }
+
+    /// The port on which this node listens for a cache that is configured with `port`; `None` if there is no such port.
+    pub(crate) fn cache_port(&self, port: u16) -> Option<u16> {
+        u16::try_from(i64::from(port) + self.int(id::CACHE_PORT_OFFSET)).ok().filter(|_| port != 0)
+    }
+
+    /// Checks that the caches fit the other directives.
+    pub(crate) fn check_caches(&self) -> Result<(), String> {
+        let (caches, databases) = (self.named_caches(), self.size(id::DATABASES));
+        for cache @ Cache { name, db, .. } in caches.iter() {
+            if *db >= databases {
+                return Err(format!(
+                    "cache '{name}': there is no database {db}, as databases is {databases}"
+                ));
+            }
+            for port in cache.ports() {
+                let beyond = || format!("cache '{name}': port {port} plus cache-port-offset is above 65535");
+                let port = self.cache_port(port).ok_or_else(beyond)?;
+                let has_it = |own: &Id| match *own {
+                    id::CLUSTER_PORT => self.cluster_port() == Some(port),
+                    own => self.int(own) == i64::from(port),
+                };
+                if let Some(own) = super::PORTS.into_iter().find(has_it) {
+                    return Err(format!("cache '{name}': {port} is this node's {}", own.name()));
+                }
+            }
+        }
+        caches.check_quotas(self.size(id::MAXMEMORY), "this node's")
+    }
+}
+
+/// A user's text in quotes, shortened and without control characters, for a message.
+pub(crate) fn shown(text: &str) -> String {
+    let start: String = text.chars().take(MAX_NAME_BYTES + 1).flat_map(char::escape_debug).collect();
+    format!("'{start}'")
+}
+
+fn digits<T: std::str::FromStr>(text: &str) -> Option<T> {
+    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
+}
+
+/// Parses a whole number and its unit into ms. Without a unit, it is seconds.
+fn parse_duration(text: &str) -> Option<i64> {
+    let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    let (_, unit_ms) = UNITS.iter().find(|(name, _)| *name == if unit.is_empty() { "s" } else { unit })?;
+    number.parse::<i64>().ok()?.checked_mul(*unit_ms).filter(|ms| *ms <= MAX_MS)
+}
+
+fn print_duration(ms: i64) -> String {
+    let unit = UNITS.iter().find(|(_, unit_ms)| ms > 0 && ms % unit_ms == 0);
+    unit.map_or_else(|| "0".into(), |(name, unit_ms)| format!("{}{name}", ms / unit_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_canonical_form_is_short_ordered_and_parses_to_the_same() {
+        let given =
+            "b DB=2 ttl=90 sliding=YES stale=1500ms policy=default a db=0 maxmemory=2048mb replicated=no";
+        let caches = Caches::parse(given).unwrap();
+        let printed = "a db=0 maxmemory=2gb replicated=no b db=2 ttl=90s sliding=yes stale=1500ms";
+        assert_eq!(caches.to_string(), printed);
+        assert_eq!(Caches::parse(printed), Ok(caches));
+    }
+
+    #[test]
+    fn durations_are_whole_numbers_with_a_unit() {
+        for (text, ms) in [("0", 0), ("7", 7000), ("5ms", 5), ("20m", 1_200_000), ("3650d", MAX_MS)] {
+            assert_eq!(parse_duration(text), Some(ms), "{text}");
+        }
+        for text in ["", "s", "-1s", "+1s", "1.5h", "1 s", "1w", "3651d", "99999999999999999999", "1é"] {
+            assert_eq!(parse_duration(text), None, "{text}");
+        }
+    }
+}
