@@ -228,10 +228,10 @@ impl Keyspace {
         }
     }
 
-    /// The number of entries of database `db` that this node serves.
+    /// The number of keys of database `db` that this node serves.
     pub fn len(&self, db: usize) -> usize {
         let mut len = 0;
-        self.each(|_, partition| len += if partition.is_led() { partition.dbs[db].len() } else { 0 });
+        self.each(|_, partition| len += if partition.is_led() { partition.dbs[db].key_count() } else { 0 });
         len
     }
 

@@ -45,7 +45,8 @@ pub fn getkeysinslot(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn keys_of(cx: &mut Cx, wanted: u16, count: usize) -> Vec<Box<[u8]>> {
     let home = cx.state.keyspace.sharding().home(0);
     cx.keys.with_partition(home.unwrap_or(partition_of_slot(wanted)), |partition| {
-        let found = partition.dbs[0].iter().filter(|entry| slot_of(entry) == wanted);
+        let found =
+            partition.dbs[0].iter().filter(|entry| slot_of(entry) == wanted && !entry.is_placeholder());
         found.take(count).map(|entry| entry.key().into()).collect()
     })
 }
