@@ -170,7 +170,14 @@ pub(crate) async fn answer(
                 if let Some(distributed) = distributed.as_ref().filter(|_| client.unconfirmed.has_reads()) {
                     note_changes(&worker.state, distributed, &mut answered.footprints);
                 }
-                let mut pending = PendingRequest { worker, client, request, later: rest, until: *until };
+                let mut pending = PendingRequest {
+                    worker,
+                    client,
+                    request,
+                    later: rest,
+                    until: *until,
+                    shares: Vec::new(),
+                };
                 let answer = match distributed {
                     Some(distributed) => Box::pin(pending.distribute(*distributed)).await,
                     None => pending.resolve_parts(own).await,

@@ -54,6 +54,8 @@ pub(crate) struct PendingRequest<'a> {
     pub later: &'a [Forwarded],
     /// How long it waits while no node serves its keys.
     pub until: Instant,
+    /// The partitions that are yet to be asked, by node, after a part for several has had to be split.
+    pub shares: Vec<PartitionSet>,
 }
 
 /// What to do after a part got no answer.
@@ -106,10 +108,8 @@ impl PendingRequest<'_> {
     /// part's script, the script is searched for and sent along.
     pub async fn resolve(&mut self, part: &Part, asked: Option<Asked>) -> Vec<u8> {
         let answer = self.resolve_unmodified(part, asked).await;
-        if let Some(count) = sliced::unfinished(&answer).filter(|_| self.request.merge == Merge::Sum) {
-            self.until = self.until.max(Instant::now() + REQUEST_TIMEOUT);
-            let rest = Box::pin(self.resolve(part, None)).await;
-            return merge(self.request, Proto::Resp2, vec![count.to_vec(), rest]);
+        if let Target::Partitions(partitions) = part.target {
+            return Box::pin(self.resolve_shares(part, partitions, answer)).await;
         }
         let digest = script::digest(part.requests[0].as_args()).filter(|_| answer.starts_with(b"-NOSCRIPT "));
         let Some(digest) = digest else { return answer };
@@ -228,8 +228,8 @@ impl PendingRequest<'_> {
             if let Target::Partitions(partitions) = part.target {
                 let shares = by_primary(partitions, &cluster.map());
                 if shares.len() > 1 {
-                    let shares = shares.into_values();
-                    return Box::pin(self.resolve_shares(part, shares)).await;
+                    self.shares.extend(shares.into_values());
+                    return Vec::new();
                 }
             }
         }
@@ -291,14 +291,26 @@ impl PendingRequest<'_> {
         Box::pin(self.resolve_unmodified(&part, None)).await
     }
 
-    /// Gets the answer to a part whose partitions are now served by several nodes.
-    async fn resolve_shares(&mut self, part: &Part, shares: impl Iterator<Item = PartitionSet>) -> Vec<u8> {
+    /// Completes the first `answer` to a part for the partitions in `share`, which may have moved to several nodes.
+    /// They may go on moving one by one, so this must not recurse.
+    async fn resolve_shares(&mut self, part: &Part, mut share: PartitionSet, mut answer: Vec<u8>) -> Vec<u8> {
         let mut answers = Vec::new();
-        for share in shares {
-            let requests = part.requests.clone();
-            let one = Part { target: Target::Partitions(share), requests, places: Vec::new(), ..*part };
-            answers.push(self.resolve(&one, None).await);
+        loop {
+            if let Some(count) = sliced::unfinished(&answer).filter(|_| self.request.merge == Merge::Sum) {
+                self.until = self.until.max(Instant::now() + REQUEST_TIMEOUT);
+                self.shares.extend(by_primary(share, &self.worker.state.cluster.map()).into_values());
+                answer = count.to_vec();
+            }
+            match self.shares.pop() {
+                Some(next) => share = next,
+                None if answers.is_empty() => return answer,
+                None => break,
+            }
+            let (target, requests) = (Target::Partitions(share), part.requests.clone());
+            let one = Part { target, requests, places: Vec::new(), ..*part };
+            answers.push(std::mem::replace(&mut answer, self.resolve_unmodified(&one, None).await));
         }
+        answers.push(answer);
         merge(self.request, proto(self.request), answers)
     }
 

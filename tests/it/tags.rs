@@ -202,14 +202,18 @@ fn tags_outlast_moves_and_a_failover() {
     assert_eq!(sorted(&ask(&mut cluster.nodes[1].connect(), "KEYS key*")), [""; 0]);
 }
 
+/// Each partition that moved during the deletion nested another attempt, until the stack of the client's node overflowed.
 #[test]
 fn a_deletion_ends_although_its_keys_move_or_their_node_dies() {
     const KEYS: usize = 20_000;
     let mut cluster = Cluster::start(3);
     let mut client = cluster.nodes[0].connect();
     fill(&mut client, "key", KEYS);
+    // So many tags make a deletion last longer than the moves.
+    let absent: Vec<String> = (0..1000).map(|n| n.to_string()).collect();
     let delete = |client: &mut Client, tag: &str, meanwhile: &mut dyn FnMut()| {
-        client.send(&["TAG.DEL", "ANY", tag]).expect("sent");
+        let request = ["TAG.DEL", "ANY", tag].into_iter().chain(absent.iter().map(String::as_str));
+        client.send(&Vec::from_iter(request)).expect("sent");
         meanwhile();
         let reply = client.recv_within(Duration::from_secs(60)).expect("a connection").expect("a reply");
         reply.int().unwrap_or_else(|| panic!("{reply}"))
