@@ -1,7 +1,7 @@
 // Sessions, limits and caches as Node's frameworks keep them. Where there are several nodes, each side talks to another.
 import assert from "node:assert/strict";
 import { createServer } from "node:http";
-import { after, before, describe, it } from "node:test";
+import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import KeyvMemcache from "@keyv/memcache";
 import KeyvRedis from "@keyv/redis";
