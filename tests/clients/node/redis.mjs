@@ -72,7 +72,8 @@ for (const RESP of [2, 3]) {
       await sub.subscribe("c", (message, channel) => got.push([channel, message]));
       await sub.pSubscribe("c*", (message, channel) => got.push([channel, message]));
       assert.equal(await r.publish("c", "hello"), 2);
-      await new Promise((done) => setTimeout(done, 200));
+      // Its reply comes after the messages.
+      await sub.ping();
       assert.deepEqual(got, [["c", "hello"], ["c", "hello"]]);
       await sub.close();
     });

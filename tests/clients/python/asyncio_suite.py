@@ -11,7 +11,9 @@ PORT = int(os.environ["REDIS_PORT"])
 
 class Asyncio(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self):
-        pool = redis.BlockingConnectionPool(port=PORT, protocol=3, max_connections=50, timeout=20)
+        # unittest turns this on, and it costs many times what the tests do.
+        asyncio.get_running_loop().set_debug(False)
+        pool = redis.BlockingConnectionPool(port=PORT, protocol=3, max_connections=50, timeout=60)
         self.r = redis.Redis.from_pool(pool)
         await self.r.flushall()
 

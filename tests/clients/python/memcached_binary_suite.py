@@ -63,10 +63,14 @@ class Pylibmc(unittest.TestCase):
         self.assertEqual(len(self.c.get_multi(list(values))), 1000)
 
     def test_times(self):
-        self.c.set("k", b"v", time=1)
         self.c.set("t", b"v", time=1)
+        self.c.set("k", b"v", time=1)
+        # Times are whole seconds: by then it must be gone.
+        until = time.monotonic() + 2.1
+        # In the binary protocol, this libmemcached waits five seconds after a touch, also with memcached itself.
         self.assertTrue(self.c.touch("t", 100))
-        time.sleep(2.1)
+        while time.monotonic() < until and self.c.get("k"):
+            time.sleep(0.02)
         self.assertIsNone(self.c.get("k"))
         self.assertEqual(self.c.get("t"), b"v")
 

@@ -71,15 +71,17 @@ class Pymemcache(unittest.TestCase):
         self.assertEqual(len(self.c.get_many(list(values))), 250)
 
     def test_times(self):
-        self.c.set("k", b"v", expire=1)
-        self.assertEqual(self.c.get("k"), b"v")
-        time.sleep(2.1)
-        self.assertIsNone(self.c.get("k"))
-        self.c.set("k", b"v", expire=1)
-        self.assertTrue(self.c.touch("k", expire=100))
+        self.c.set("touched", b"v", expire=1)
+        self.assertTrue(self.c.touch("touched", expire=100))
         self.assertFalse(self.c.touch("missing", expire=100))
-        time.sleep(2.1)
+        self.c.set("k", b"v", expire=1)
+        # Times are whole seconds: by then it must be gone.
+        until = time.monotonic() + 2.1
         self.assertEqual(self.c.get("k"), b"v")
+        while time.monotonic() < until and self.c.get("k"):
+            time.sleep(0.02)
+        self.assertIsNone(self.c.get("k"))
+        self.assertEqual(self.c.get("touched"), b"v")
         self.c.set("k", b"v", expire=-1)
         self.assertIsNone(self.c.get("k"))
 

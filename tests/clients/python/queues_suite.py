@@ -155,7 +155,7 @@ class Glide(unittest.TestCase):
 
         async def work():
             clients = [
-                await GlideClient.create(GlideClientConfiguration([NodeAddress("127.0.0.1", port)]))
+                await GlideClient.create(GlideClientConfiguration([NodeAddress("127.0.0.1", port)], request_timeout=60_000))
                 for port in (PORTS[0], PORTS[-1])
             ]
             key = name("glide")
@@ -176,7 +176,7 @@ class Glide(unittest.TestCase):
         from glide import ClusterScanCursor, GlideClusterClient, GlideClusterClientConfiguration, NodeAddress
 
         async def work():
-            config = GlideClusterClientConfiguration([NodeAddress("127.0.0.1", PORTS[0])])
+            config = GlideClusterClientConfiguration([NodeAddress("127.0.0.1", PORTS[0])], request_timeout=60_000)
             client = await GlideClusterClient.create(config)
             prefix = name("glide")
             pairs = {f"{prefix}:{n}": str(n) for n in range(50)}

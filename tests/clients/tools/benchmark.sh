@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # redis-benchmark: the whole default list, plain and pipelined, must run through without an error.
 set -euo pipefail
 run() {

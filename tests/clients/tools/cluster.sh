@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # redis-cli against three nodes: following redirections, and as a cluster's administrator.
 set -euo pipefail
 read -r first second third <<<"$CLUSTER_PORTS"
@@ -13,6 +14,15 @@ holds() { # what, pattern, text
         echo "FAILED $1: no '$2' in: $3"
         failed=1
     fi
+}
+await_status() { # what, pattern
+    local status
+    for _ in $(seq 600); do
+        status=$(redis-cli -p "$third" cluster status)
+        if grep -Eq -- "$2" <<<"$status"; then break; fi
+        sleep 0.1
+    done
+    holds "$1" "$2" "$status"
 }
 configure() { # redirect, view
     for port in $first $second $third; do
@@ -41,11 +51,8 @@ configure forward standalone
 id=$(redis-cli -p "$second" cluster myid)
 holds 'what draining would do' 'dry run, nothing is changed: ' "$(redis-cli -p "$first" cluster drain "$id" dryrun)"
 check 'moving' OK "$(redis-cli -p "$first" cluster move 0-127 "$id")"
-for _ in $(seq 600); do
-    status=$(redis-cli -p "$third" cluster status)
-    if grep -q 'placed by hand: 2 partitions, 2 of them there' <<<"$status"; then break; fi
-    sleep 0.1
-done
-holds 'what was moved is there' 'placed by hand: 2 partitions, 2 of them there' "$status"
+await_status 'what was moved is there' 'placed by hand: 2 partitions, 2 of them there'
 check 'the plan has it back' OK "$(redis-cli -p "$third" cluster rebalance)"
+# The next suite finds the cluster at rest.
+await_status 'nothing moves' '0 with fewer, 0 moving'
 exit $failed

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # libmemcached's command line tools.
 set -euo pipefail
 work=$(mktemp -d)

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # redis-cli in the ways people use it.
 set -euo pipefail
 work=$(mktemp -d)
@@ -15,6 +16,24 @@ holds() { # what, pattern, file or text
         echo "FAILED $1: no '$2' in: $3"
         failed=1
     fi
+}
+
+# Starts redis-cli in the background, with its output in $work/heard.
+listen() { # arguments...
+    : >"$work/heard"
+    stdbuf -oL redis-cli -p "$REDIS_PORT" "$@" >>"$work/heard" 2>&1 &
+    listener=$!
+}
+hears() { # what, pattern
+    for _ in $(seq 1000); do
+        if grep -Eq -- "$2" "$work/heard"; then break; fi
+        sleep 0.02
+    done
+    holds "$1" "$2" "$(cat "$work/heard")"
+}
+stop_listening() {
+    kill "$listener" 2>/dev/null || true
+    wait "$listener" 2>/dev/null || true
 }
 
 cli flushall >/dev/null
@@ -43,37 +62,37 @@ PY
 holds '--pipe' 'errors: 0, replies: 20000' "$(cli --pipe <"$work/mass" 2>&1)"
 check 'keys after --pipe' 20000 "$(cli --scan --pattern 'mass:*' | sort -u | wc -l)"
 
-cli rpush biglist $(seq 300) >/dev/null
-cli sadd bigset $(seq 200) >/dev/null
-cli zadd bigzset $(seq 100 | sed 's/.*/& m&/') >/dev/null
-cli hset bighash $(seq 100 | sed 's/.*/f& v&/') >/dev/null
+cli rpush biglist {1..300} >/dev/null
+cli sadd bigset {1..200} >/dev/null
+seq 100 | sed 's/.*/& m&/' | xargs redis-cli -p "$REDIS_PORT" zadd bigzset >/dev/null
+seq 100 | sed 's/.*/f& v&/' | xargs redis-cli -p "$REDIS_PORT" hset bighash >/dev/null
 bigkeys=$(cli --bigkeys 2>&1)
 holds '--bigkeys: list' 'Biggest +list found .*biglist.* has 300 items' "$bigkeys"
 holds '--bigkeys: hash' 'Biggest +hash found .*bighash.* has 100 fields' "$bigkeys"
 holds '--bigkeys: set' 'Biggest +set found .*bigset.* has 200 members' "$bigkeys"
 holds '--memkeys' 'Biggest +list found .*biglist' "$(cli --memkeys 2>&1)"
 
-holds '--stat' 'keys +mem +clients' "$(timeout 3 stdbuf -oL redis-cli -p "$REDIS_PORT" --stat -i 1 2>&1 || true)"
-holds '--latency' '^[0-9]+ [0-9]+ [0-9.]+ [0-9]+' "$(timeout 2 redis-cli -p "$REDIS_PORT" --raw --latency -i 1 2>&1 || true)"
-holds '--intrinsic-latency needs no server' 'Max latency' "$(cli --intrinsic-latency 1 2>&1)"
+listen --stat -i 1
+hears '--stat' 'keys +mem +clients'
+stop_listening
+listen --raw --latency -i 1
+hears '--latency' '^[0-9]+ [0-9]+ [0-9.]+ [0-9]+'
+stop_listening
+listen --intrinsic-latency 1
+hears '--intrinsic-latency needs no server' 'Max latency'
+stop_listening
 
-timeout 5 redis-cli -p "$REDIS_PORT" monitor >"$work/monitor" 2>&1 &
-monitor=$!
-sleep 0.5
+listen monitor
+hears 'MONITOR begins' '^OK$'
 cli set watched '"quoted" value' >/dev/null
-sleep 0.3
-kill $monitor 2>/dev/null || true
-wait $monitor 2>/dev/null || true
-holds 'MONITOR' '^[0-9]+\.[0-9]{6} \[0 127\.0\.0\.1:[0-9]+\] "set" "watched" "\\"quoted\\" value"$' "$(cat "$work/monitor")"
+hears 'MONITOR' '^[0-9]+\.[0-9]{6} \[0 127\.0\.0\.1:[0-9]+\] "set" "watched" "\\"quoted\\" value"$'
+stop_listening
 
-timeout 5 redis-cli -p "$REDIS_PORT" --csv subscribe news >"$work/news" 2>&1 &
-subscriber=$!
-sleep 0.5
+listen --csv subscribe news
+hears 'SUBSCRIBE begins' '"subscribe","news",1'
 check 'PUBLISH' 1 "$(cli publish news hello)"
-sleep 0.3
-kill $subscriber 2>/dev/null || true
-wait $subscriber 2>/dev/null || true
-holds 'SUBSCRIBE' '"message","news","hello"' "$(cat "$work/news")"
+hears 'SUBSCRIBE' '"message","news","hello"'
+stop_listening
 
 check 'EVAL' 'k a' "$(cli eval 'return {KEYS[1],ARGV[1]}' 1 k a | xargs)"
 printf 'return redis.call("GET", KEYS[1])\n' >"$work/script.lua"
