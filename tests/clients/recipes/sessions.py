@@ -1,0 +1,118 @@
+"""The recipes of docs/sessions.md, all on one cluster of three nodes: logins, logouts, locks, and the death of a node."""
+
+import signal
+import subprocess
+import threading
+from contextlib import ExitStack
+
+import stage
+from stage import SITES
+from visitors import AllSites, Browser, RequestFailed, logged_in, pool
+
+
+class ThreeNodes(AllSites):
+    def test_a_login_renews_the_session_also_right_after_a_logout(self):
+        def check(site):
+            browser = Browser(site)
+            self.assertEqual(browser.get("/visit"), "nobody 1")
+            anonymous = browser.copy()
+            browser.get("/login?user=ann")
+            self.assertNotEqual(browser.cookies, anonymous.cookies)
+            self.assertEqual(
+                [browser.get(path) for path in ("/visit", "/user", "/visit")], ["ann 2", "ann", "ann 3"]
+            )
+            self.assertEqual(anonymous.get("/visit"), "nobody 1")
+
+            stolen = browser.copy()
+            browser.get("/logout")
+            browser.get("/login?user=bob")
+            self.assertEqual([browser.get("/visit"), browser.get("/visit")], ["bob 1", "bob 2"])
+            self.assertEqual(stolen.get("/visit"), "nobody 1")
+
+        self.on_all(check)
+
+    def test_requests_take_turns_by_a_lock_that_is_deleted_and_written_again(self):
+        paths = {"PHP with phpredis": "/visit", "PHP with memcached": "/visit", "Laravel": "/locked-visit"}
+
+        def check(site):
+            browser = logged_in(site, "ann")
+            answers = pool.map(lambda _: browser.copy().get(paths[site.heading]), range(6))
+            self.assertEqual(sorted(answers), [f"ann {visits}" for visits in range(2, 8)])
+
+        self.on_all(check, [site for site in SITES if site.heading in paths])
+
+
+def connections_with_unread_requests():
+    ports = " or ".join(f"sport = :{port}" for port in stage.CLIENT_PORTS)
+    command = f"ss --tcp --numeric --no-header state established src 127.0.0.1 and ( {ports} )"
+    lines = subprocess.check_output(command.split(), text=True).splitlines()
+    return sum(line.split()[0] != "0" for line in lines)
+
+
+class NodeDies(AllSites):
+    GROUPS = 3
+    USERS_IN_GROUP = 5
+
+    def setUp(self):
+        self.dying, self.dead = threading.Event(), threading.Event()
+        # However the test ends, the visits end.
+        self.addCleanup(self.dead.set)
+
+    def keep_visiting(self, site, group, has_begun):
+        """Lets some users visit in turn, until each has been there twice since the node's death."""
+        users = {f"user{group}.{n}": 1 for n in range(self.USERS_IN_GROUP)}
+        try:
+            browsers = {user: logged_in(site, user) for user in users}
+        finally:
+            has_begun.set()
+        rounds_left = 2
+        while rounds_left:
+            rounds_left -= self.dead.is_set()
+            for user, browser in browsers.items():
+                began_before_death = not self.dead.is_set()
+                try:
+                    name, visits = browser.get("/visit").split()
+                except RequestFailed:
+                    if site.repeats or not (began_before_death and self.dying.is_set()):
+                        raise
+                    continue
+                self.assertEqual(name, user, "the user is still logged in")
+                self.assertGreater(int(visits), users[user], "no visit that was answered is forgotten")
+                users[user] = int(visits)
+
+    def kill_the_node_of_the_sites(self):
+        node = stage.node_of_the_sites()
+        self.dying.set()
+        # Stopped for a moment, it dies with requests that it has not answered.
+        node.send_signal(signal.SIGSTOP)
+        stage.eventually(
+            lambda: connections_with_unread_requests() >= len(SITES), "requests wait at the node"
+        )
+        node.kill()
+        node.wait()
+        self.dead.set()
+
+    def test_nobody_is_logged_out(self):
+        dawdlers = {site: logged_in(site, "dawdler") for site in SITES}
+        has_begun = {(site, group): threading.Event() for site in SITES for group in range(self.GROUPS)}
+        with ExitStack() as held:
+            slow = {site: held.enter_context(dawdlers[site].slow_visit()) for site in SITES}
+            visits = {key: pool.submit(self.keep_visiting, *key, event) for key, event in has_begun.items()}
+            for event in has_begun.values():
+                event.wait()
+            self.kill_the_node_of_the_sites()
+
+        def check(site):
+            for group in range(self.GROUPS):
+                visits[site, group].result()
+            if site.repeats:
+                self.assertEqual(slow[site].result(), "dawdler 2")
+            else:
+                self.assertIsInstance(slow[site].exception(), RequestFailed | None)
+            self.assertEqual(dawdlers[site].get("/user"), "dawdler")
+
+        self.on_all(check)
+
+
+if __name__ == "__main__":
+    stage.run_tests(["ThreeNodes", "NodeDies"])

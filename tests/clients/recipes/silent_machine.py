@@ -1,0 +1,39 @@
+"""The recipes of docs/sessions.md when the machine of their node goes silent: it does not even refuse connections."""
+
+import signal
+import subprocess
+
+import stage
+from stage import SITES
+from visitors import AllSites, RequestFailed, logged_in
+
+# phpredis spends its whole timeout on the first address of a name.
+STAY_WITH_FIRST_ADDRESS = {"PHP with phpredis", "Laravel"}
+
+
+def silence_first_node():
+    stage.node_of_the_sites().send_signal(signal.SIGSTOP)
+    ports = ", ".join(map(str, [*stage.CLIENT_PORTS, 16379, 26379]))
+    rule = f"ip daddr 127.0.0.1 tcp dport {{ {ports} }} drop"
+    table = f"table ip silence {{\n chain input {{\n type filter hook input priority 0\n {rule}\n }}\n}}\n"
+    subprocess.run(["nft", "--file", "-"], input=table, text=True, check=True)
+
+
+class SilentMachine(AllSites):
+    def test_nobody_is_logged_out(self):
+        browsers = {site: logged_in(site, "ann") for site in SITES}
+        silence_first_node()
+
+        def before(site):
+            if site.heading in STAY_WITH_FIRST_ADDRESS:
+                self.assertRaises(RequestFailed, browsers[site].get, "/user")
+            else:
+                self.assertEqual(browsers[site].get("/user"), "ann")
+
+        self.on_all(before)
+        stage.write_hosts(without="127.0.0.1")
+        self.on_all(lambda site: self.assertEqual(browsers[site].get("/visit"), "ann 2"))
+
+
+if __name__ == "__main__":
+    stage.run_tests(["SilentMachine"])

@@ -1,0 +1,205 @@
+"""Sets up what docs/sessions.md describes: its hosts, its three nodes, and a small site for each recipe.
+
+Everything is taken from the page's code blocks as printed, except that 10.0.0.N becomes 127.0.0.N. That needs the page's ports and
+its own /etc/hosts, so the process moves into new namespaces first. All that it starts there ends with it.
+
+Every site answers these requests:
+
+    /visit              counts a visit in the session, and answers with the user (or `nobody`) and the count
+    /visit?gate=PORT    the same, but between reading and writing the session it connects to PORT and waits to be disconnected
+    /user               answers with the user, and changes nothing
+    /login?user=NAME    gives the session a new identifier and a user
+    /logout             destroys the session
+"""
+
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import unittest
+from dataclasses import dataclass
+from pathlib import Path
+
+import redis
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[2]
+PATIENCE_S = 60
+CLIENT_PORTS = [6379, 6380, 11211, 11212]
+# What web servers log of requests that went well.
+ROUTINE = re.compile(r" 200 |(Accepted|Closing|started)$")
+
+
+@dataclass(frozen=True)
+class Site:
+    heading: str
+    port: int
+    source: str
+    command: str
+    # Whether its client library sends a command again after it has lost the connection.
+    repeats: bool
+
+
+PHP = "php -d opcache.enable_cli=1 -d display_errors=0 -d log_errors=1 -S 127.0.0.1:{port}"
+SITES = [
+    Site("Django", 8001, "django_app.py", "{python} {source} {port}", repeats=True),
+    Site("Flask", 8002, "flask_app.py", "{python} {source} {port}", repeats=True),
+    Site("Express", 8003, "express_app.mjs", "node {source} {port}", repeats=True),
+    Site("PHP with phpredis", 8004, "php_app.php", PHP + " -c recipe.ini {source}", repeats=False),
+    Site("PHP with memcached", 8005, "php_app.php", PHP + " -c recipe.ini {source}", repeats=False),
+    Site("Laravel", 8006, "laravel_app.php", PHP + " {source}", repeats=False),
+    Site("Rails", 8007, "rails_app.rb", "ruby -W0 {source} {port}", repeats=True),
+]
+nodes = []
+
+
+def enter_namespaces():
+    """Runs this program again as the first process of new namespaces, unless it is that already."""
+    if os.getpid() != 1 or "SHOAL_OWN_NAMESPACES" not in os.environ:
+        unshare = ["unshare", "--map-root-user", "--net", "--mount", "--pid", "--kill-child"]
+        os.execvpe(
+            "unshare", [*unshare, sys.executable, *sys.argv], os.environ | {"SHOAL_OWN_NAMESPACES": "yes"}
+        )
+
+
+def blocks(heading):
+    """The code blocks under a heading of the page, by their language."""
+    page = (ROOT / "docs/sessions.md").read_text().replace("10.0.0.", "127.0.0.")
+    section = page.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    return dict(re.findall(r"^```(\w+)\n(.*?)^```$", section, re.MULTILINE | re.DOTALL))
+
+
+def eventually(holds, what):
+    until = time.monotonic() + PATIENCE_S
+    while not holds():
+        if time.monotonic() > until:
+            raise AssertionError(f"never: {what}")
+        time.sleep(0.02)
+
+
+def start(command, directory, **environment):
+    with open(directory / "log", "w") as log:
+        return subprocess.Popen(command, cwd=directory, env=os.environ | environment, stdout=log, stderr=log)
+
+
+def await_port(process, address):
+    def listens():
+        assert process.poll() is None, f"{process.args} has ended"
+        with socket.socket() as probe:
+            return probe.connect_ex(address) == 0
+
+    eventually(listens, f"{process.args} listens")
+
+
+def node(number):
+    return redis.Redis(f"cache{number}", password="secret", socket_timeout=PATIENCE_S, decode_responses=True)
+
+
+def write_hosts(without=None):
+    """Writes the file that is mounted on /etc/hosts. One address may be taken out of the name for all nodes."""
+    lines = [
+        line.removesuffix(" cache") if line.split()[0] == without else line
+        for line in blocks("The nodes")["hosts"].splitlines()
+    ]
+    Path("hosts").write_text("\n".join(["127.0.0.1 localhost", *lines, ""]))
+
+
+def start_network(work):
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    write_hosts()
+    subprocess.run(["mount", "--bind", work / "hosts", "/etc/hosts"], check=True)
+    # Without this, the C library may take only the first address of a name from that file.
+    os.environ["RESOLV_MULTI"] = "on"
+
+
+def start_nodes(work):
+    for number in (1, 2, 3):
+        directory = work / f"cache{number}"
+        directory.mkdir()
+        shutil.copy(ROOT / "conf/sessions.conf", directory)
+        (directory / "shoal.conf").write_text(
+            blocks("The nodes")["conf"].replace("127.0.0.1", f"127.0.0.{number}")
+        )
+        # A lease that outlasts the pauses of a busy machine, and still ends within the recipes' timeouts.
+        nodes.append(
+            start(
+                [os.environ["SHOAL"], "shoal.conf", "--workers", "1", "--cluster-lease-time", "1000"],
+                directory,
+            )
+        )
+
+
+def await_nodes():
+    for number, process in enumerate(nodes, 1):
+        await_port(process, (f"cache{number}", 6379))
+
+    def has_settled(number):
+        ask = node(number).execute_command
+        try:
+            status, members = ask("CLUSTER", "STATUS"), ask("CLUSTER", "NODES")
+        except redis.ResponseError:
+            return False
+        return (
+            "(2 possible now); 0 with fewer, 0 moving" in status
+            and len(re.findall(r"connected \d", members)) == 3
+        )
+
+    eventually(
+        lambda: all(has_settled(number) for number in (1, 2, 3)),
+        "the three nodes have shared out the partitions",
+    )
+
+
+def node_of_the_sites():
+    """The process of the first node, once it is certain that all sites have read their sessions there."""
+    has_hits = [node(number).info("stats")["keyspace_hits"] > 0 for number in (1, 2, 3)]
+    assert has_hits == [True, False, False], has_hits
+    return nodes[0]
+
+
+def start_sites(work):
+    (work / "node_modules").symlink_to(HERE.parent / "node/node_modules")
+    (work / "package.json").write_text('{"type": "module"}')
+    processes = []
+    for site in SITES:
+        directory = work / site.heading
+        directory.mkdir()
+        shutil.copy(HERE / site.source, directory)
+        for language, code in blocks(site.heading).items():
+            (directory / f"recipe.{language}").write_text(code)
+        command = [
+            word.format(python=sys.executable, source=site.source, port=site.port)
+            for word in site.command.split()
+        ]
+        processes.append(start(command, directory, PHP_CLI_SERVER_WORKERS="8"))
+    for site, process in zip(SITES, processes, strict=True):
+        await_port(process, ("127.0.0.1", site.port))
+
+
+def show_logs(work):
+    for log in sorted(work.glob("*/log")):
+        lines = [line for line in log.read_text(errors="replace").splitlines() if not ROUTINE.search(line)]
+        print(f"== {log.parent.name}", *lines[-20:], sep="\n")
+
+
+def run_tests(classes):
+    """Sets the stage, runs these test cases of the main module in their order, and exits."""
+    enter_namespaces()
+    passed = False
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
+        work = Path(directory)
+        os.chdir(work)
+        try:
+            start_network(work)
+            start_nodes(work)
+            await_nodes()
+            start_sites(work)
+            passed = unittest.main(defaultTest=classes, exit=False).result.wasSuccessful()
+        finally:
+            if not passed:
+                show_logs(work)
+    sys.exit(not passed)
