@@ -202,6 +202,11 @@ impl Config {
         value::print(id.row().kind, &self.value(&self.texts.read(), id))
     }
 
+    /// Whether a directive that says how to shut down has this word.
+    pub(crate) fn has_word(&self, id: Id, word: &str) -> bool {
+        self.print(id).split(' ').any(|other| other == word)
+    }
+
     /// The output limits of a client class.
     #[inline]
     pub fn output_limit(&self, class: ClientClass) -> OutputLimit {
@@ -426,7 +431,7 @@ impl Config {
     }
 
     /// Whether a directive was set at start-up.
-    fn is_named(&self, id: Id) -> bool {
+    pub(crate) fn is_named(&self, id: Id) -> bool {
         self.named[id.place()]
     }
 

@@ -41,6 +41,7 @@ mod membership;
 pub mod memory;
 #[doc(hidden)]
 pub mod node;
+mod persistence;
 #[doc(hidden)]
 pub mod process;
 #[doc(hidden)]

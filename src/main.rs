@@ -43,8 +43,11 @@ fn run() -> Result<(), Error> {
     shoal::node::log::start(&config)?;
     introduce(&config);
     service::switch_user(&config)?;
-    let signals = Signals::catch()?;
-    let node = Node::start(config)?;
+    let mut signals = Signals::catch()?;
+    let Some(node) = Node::start_unless(config, &mut signals)? else {
+        tracing::info!("told to stop while loading; Shoal is now ready to exit, bye bye...");
+        return Ok(());
+    };
     let _pid_file = PidFile::write(&node.state().config);
     announce(&node);
     if let Some(background) = background {

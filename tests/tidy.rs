@@ -23,6 +23,7 @@ const LAYERS: &[&str] = &[
     "broadcast",
     "replication",
     "routing",
+    "persistence",
     "connection",
     "server",
     "membership",
@@ -44,8 +45,17 @@ const EXCEPTIONS: &[(&str, &str)] = &[
 ];
 
 /// The layers that have sockets and timers.
-const OUTER: &[&str] =
-    &["transport/", "broadcast/", "replication/", "routing/", "connection/", "OUTER", "membership/", "node/"];
+const OUTER: &[&str] = &[
+    "transport/",
+    "broadcast/",
+    "replication/",
+    "routing/",
+    "persistence/",
+    "connection/",
+    "OUTER",
+    "membership/",
+    "node/",
+];
 
 /// The parts of those that the simulation runs, and which therefore have neither.
 const PURE: &[&str] = &["replication/reconciler", "replication/follower.rs", "routing/dedup.rs"];

@@ -25,6 +25,7 @@ use crate::engine::keys::{Keys, Located, Routed};
 use crate::engine::min_replicas::{have_few_copies, wants_copies};
 use crate::engine::record;
 use crate::engine::route::is_late;
+use crate::engine::saving::{Obstacle, obstacle};
 use crate::state::State;
 use crate::state::clients::pause::Paused;
 use crate::state::keyspace::Held;
@@ -94,6 +95,21 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
         say(context.out, request.noreply(), Fault::Busy.line());
         return Flow::Next;
     }
+    if context.state.snapshots.concern_requests()
+        && !matches!(
+            request,
+            Request::Ignored | Request::Quit | Request::Version | Request::Stats(_) | Request::MetaNoop
+        )
+        && let Some(obstacle) = obstacle(context.state, true, writes(request))
+    {
+        let fault = match obstacle {
+            Obstacle::Loading => Fault::Loading,
+            Obstacle::Unsaved(_) => Fault::Unsaved,
+            Obstacle::Wait => return Flow::Reserved,
+        };
+        say(context.out, request.noreply(), fault.line());
+        return Flow::Next;
+    }
     if context.state.pause.begun() && waits_for_pause(context, || writes(request)) {
         return Flow::Paused;
     }
@@ -145,6 +161,18 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
     }
     if context.state.scripts.is_busy() && !binary::is_free(&frame.request) {
         binary::refuse(context, frame, Status::Busy);
+        return Flow::Next;
+    }
+    if context.state.snapshots.concern_requests()
+        && let Some(obstacle) =
+            obstacle(context.state, !binary::is_free(&frame.request), binary::writes(&frame.request))
+    {
+        let status = match obstacle {
+            Obstacle::Loading => Status::Loading,
+            Obstacle::Unsaved(_) => Status::Unsaved,
+            Obstacle::Wait => return Flow::Reserved,
+        };
+        binary::decline(context, frame, status);
         return Flow::Next;
     }
     if context.state.pause.begun() && waits_for_pause(context, || binary::writes(&frame.request)) {

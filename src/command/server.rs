@@ -14,10 +14,12 @@ pub mod slowlog;
 pub mod syntax;
 
 use crate::engine::blocking::{self, Nothing, Timeout};
+use crate::engine::client::BackgroundJob;
 use crate::engine::client::Waiting;
 use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::state::snapshots::{self, Job, Stop};
 use shoal_protocol::resp::Args;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -147,16 +149,18 @@ fn module_help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]. There is nothing to save. In a cluster,
+/// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]. In a cluster,
 /// the node hands over its partitions first, which is what SAFE and FAILOVER ask for, unless NOW or FORCE is
 /// given.
 fn shutdown(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let [mut save, mut nosave, mut hurry, mut careful, mut abort] = [false; 5];
+    let mut is_forced = false;
     for option in args.from(1) {
         match &*option.to_ascii_lowercase() {
             b"save" => save = true,
             b"nosave" => nosave = true,
-            b"now" | b"force" => hurry = true,
+            b"now" => hurry = true,
+            b"force" => (hurry, is_forced) = (true, true),
             b"safe" | b"failover" => careful = true,
             b"abort" => abort = true,
             _ => return Err(error::SYNTAX),
@@ -168,7 +172,16 @@ fn shutdown(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if abort {
         return Err(CmdError::new("ERR No shutdown in progress."));
     }
+    let saves = save || !nosave && snapshots::has_rules(&cx.state.config);
+    if saves && cx.state.scripts.is_busy() {
+        return Err(crate::engine::script_run::busy(cx.state, false));
+    }
     tracing::info!("SHUTDOWN: stopping");
+    if saves {
+        let how = Stop { saves: Some(true), is_forced, is_hurried: hurry };
+        return persistence::leave_to_task(cx, args, BackgroundJob::Snapshot(Job::Stop(how)));
+    }
+    cx.state.snapshots.status().saves_at_exit = false;
     if hurry {
         cx.client.close();
         cx.state.stop();

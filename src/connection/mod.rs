@@ -9,6 +9,7 @@
 mod awaiting;
 mod batch;
 mod ending;
+mod export;
 mod migrate;
 pub(crate) mod socket;
 mod turn;
@@ -18,6 +19,7 @@ pub use batch::Batches;
 use crate::engine::blocking;
 use crate::engine::client::{BackgroundJob, Blocked, Client, Ending};
 use crate::memory;
+use crate::persistence;
 use crate::routing::network;
 use crate::state::clients::limits;
 use crate::state::clients::{ClientShared, client_flag};
@@ -160,6 +162,9 @@ impl Connection {
         self.account();
         self.tell_watchers(None);
         let state = &self.worker.state;
+        if state.snapshots.is_loading() {
+            Box::pin(persistence::start::await_little(state)).await;
+        }
         if state.cluster.is_learning() {
             // This usually takes milliseconds. Until then no password can be checked.
             let left = SETTINGS_TIMEOUT.saturating_sub(state.started.elapsed());
@@ -242,6 +247,13 @@ impl Connection {
                 }
                 BackgroundJob::Migrate(migration) => {
                     tokio::task::spawn_local(migrate::answer(Rc::clone(batches), waiter, migration));
+                }
+                BackgroundJob::Snapshot(job) => {
+                    tokio::task::spawn_local(persistence::jobs::answer(worker, waiter, job));
+                }
+                BackgroundJob::Export => {
+                    Box::pin(self.export(self.client.export)).await;
+                    return End::Closed;
                 }
             }
         }

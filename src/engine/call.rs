@@ -165,6 +165,11 @@ fn call_by_name(context: &mut RequestContext, args: Args, foreseen: &Prefetched)
             return Flow::Next;
         }
     };
+    if context.state.snapshots.concern_requests()
+        && let Some(flow) = super::saving::hold_up(context, row, args)
+    {
+        return flow;
+    }
     if context.state.pause.begun() {
         if waits_for_pause(context, row, args) {
             return Flow::Paused;

@@ -195,6 +195,10 @@ pub enum BackgroundJob {
     Count(WaitRequest),
     /// MIGRATE: transfers keys to another server.
     Migrate(Migration),
+    /// SAVE and the like: saves or loads a snapshot.
+    Snapshot(crate::state::snapshots::Job),
+    /// SYNC: sends the client a snapshot.
+    Export,
 }
 
 /// What must hold before replies may be sent.
@@ -257,6 +261,8 @@ pub struct Client {
     pub no_touch: bool,
     /// Whether it imports another server's data (CLIENT IMPORT-SOURCE).
     pub imports: bool,
+    /// What SYNC sends it.
+    pub(crate) export: crate::state::snapshots::Export,
     /// Whether it is exempt from CLIENT PAUSE.
     pub is_unpaused: bool,
     /// Channels, patterns and shard channels subscribed to.
@@ -356,6 +362,7 @@ impl Client {
             replies: ReplyMode::On,
             no_touch: false,
             imports: false,
+            export: Default::default(),
             is_unpaused: false,
             subscriptions: Subscriptions::default(),
             tracking: None,

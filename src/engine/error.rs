@@ -132,6 +132,14 @@ pub(crate) const TAKES_TOO_MUCH: CmdError =
     CmdError::new("OOM the command was not run, as it needs more memory than a request may take");
 /// Too few replicas are in sync; see `min-replicas-to-write`.
 pub const FEW_COPIES: CmdError = CmdError::new("NOREPLICAS Not enough good replicas to write.");
+/// The node is loading its data.
+pub(crate) const LOADING: CmdError = CmdError::new("LOADING Redis is loading the dataset in memory");
+/// The last snapshot could not be saved; see `stop-writes-on-bgsave-error`.
+pub(crate) const UNSAVED: CmdError = CmdError::new(
+    "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands that may \
+     modify the data set are disabled, because this instance is configured to report errors during writes if RDB \
+     snapshotting fails (stop-writes-on-bgsave-error option). Please check the Redis logs for details about the RDB error.",
+);
 /// A node that has just started may not know the users and settings of its cluster yet.
 pub const LEARNING: CmdError =
     CmdError::new("LOADING this node has yet to hear from its cluster, which knows the users and settings");

@@ -377,7 +377,15 @@ impl<'a> Keys<'a> {
     /// afterwards.
     #[inline]
     pub fn entry_mut(&mut self, key: &[u8]) -> Option<&mut Entry> {
+        self.preserve(key);
         self.alive(key, false, !self.no_touch)
+    }
+
+    /// Lets a snapshot save `key`, which is about to change in place.
+    #[inline(always)]
+    fn preserve(&mut self, key: &[u8]) {
+        let (at, h) = self.enter_at(key);
+        self.held[at].1.dbs[self.db].preserve(h);
     }
 
     /// Whether `key` exists. Counts no hit or miss.
@@ -423,6 +431,7 @@ impl<'a> Keys<'a> {
         key: &[u8],
         make: impl FnOnce() -> T,
     ) -> Result<&mut T, CmdError> {
+        self.preserve(key);
         let (at, place) = match self.place(key) {
             Some(found) => found,
             None => self.create(key, make),

@@ -31,6 +31,7 @@ pub mod replay;
 pub mod reply;
 pub(crate) mod report;
 pub mod route;
+pub(crate) mod saving;
 pub mod scan;
 pub mod script_run;
 pub mod spec;

@@ -12,6 +12,7 @@ use super::command::{Cx, flag};
 use super::error::{self, CmdError};
 use super::min_replicas::lacks_copies;
 use super::needs::{is_keyless, reach};
+use super::saving::refusal_of_writes;
 use super::table::{self, Row};
 use super::{permission, record, rename};
 use crate::config::id;
@@ -112,6 +113,9 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
         if !flags.no_writes && lacks_copies(cx.state, cx.client.db, cx.command, request) {
             return Err(error::FEW_COPIES);
         }
+        if let Some(error) = refusal_of_writes(cx.state).filter(|_| !flags.no_writes) {
+            return Err(error);
+        }
         if script.read_only && !flags.no_writes {
             return Err(CmdError::new("ERR Can not execute a script with write flag using *_ro command."));
         }
@@ -193,6 +197,9 @@ impl Run<'_, '_, '_> {
             }
             if !self.running.has_written() && lacks_copies(self.cx.state, self.cx.client.db, command, args) {
                 return Err(String::from_utf8_lossy(error::FEW_COPIES.text()).into_owned().into());
+            }
+            if let Some(error) = refusal_of_writes(self.cx.state).filter(|_| !self.running.has_written()) {
+                return Err(String::from_utf8_lossy(error.text()).into_owned().into());
             }
         }
         if self.one_slot {

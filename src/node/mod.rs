@@ -10,6 +10,7 @@ use crate::config::{Config, id};
 use crate::engine::rename;
 use crate::error::Error;
 use crate::membership;
+use crate::persistence::{self, stop};
 use crate::replication::eviction;
 use crate::routing::network;
 use crate::server::jobs::{self, Job, Jobs};
@@ -18,6 +19,7 @@ use crate::server::listeners::{Listeners, Unavailable, note_open};
 use crate::server::{listen, tls, unix};
 use crate::state::State;
 use crate::state::memcache::logins;
+use crate::state::snapshots::Stop;
 use crate::store::hasher;
 use crate::transaction::participant;
 use crate::transport::LOOKUP_TIMEOUT;
@@ -28,7 +30,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Barrier};
+use std::sync::{Arc, Barrier, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::net::UnixListener;
@@ -53,8 +55,41 @@ pub struct Node {
 type UnixSockets = Vec<(Protocol, String, std::os::unix::net::UnixListener)>;
 
 impl Node {
-    /// Starts a node with the given `config` and returns once it accepts connections.
-    pub fn start(mut config: Config) -> Result<Node, Error> {
+    /// Starts a node with the given `config` and returns once it has loaded the data in its `dir`, if there is any, and
+    /// accepts connections.
+    pub fn start(config: Config) -> Result<Node, Error> {
+        let (node, loaded) = Node::launch(config)?;
+        let _ = loaded.recv();
+        node.unless_failed()
+    }
+
+    /// [`Node::start`], but `None` if the node is told to stop while it loads its data, as by one of `signals`.
+    pub fn start_unless(config: Config, signals: &mut Signals) -> Result<Option<Node>, Error> {
+        let (node, _) = Node::launch(config)?;
+        let Signals { runtime, terminate, interrupt } = signals;
+        let is_loaded = runtime.block_on(async {
+            tokio::select! {
+                biased;
+                () = node.state.snapshots.loaded() => true,
+                () = node.state.stopped() => false,
+                () = node.state.asked_to_leave() => false,
+                _ = terminate.recv() => false,
+                _ = interrupt.recv() => false,
+            }
+        });
+        if is_loaded { Ok(Some(node)) } else { node.unless_failed().map(|_| None) }
+    }
+
+    /// The node, unless it has failed to load its data.
+    fn unless_failed(self) -> Result<Node, Error> {
+        match self.state.failure().filter(|_| self.state.snapshots.is_loading()) {
+            Some(why) => Err(Error::Failed(why.into())),
+            None => Ok(self),
+        }
+    }
+
+    /// Starts the threads of a node. The channel is closed once they have loaded its data, or have given that up.
+    fn launch(mut config: Config) -> Result<(Node, mpsc::Receiver<()>), Error> {
         rename::check(&config)?;
         config.check_caches().map_err(Error::Conflict)?;
         fit_descriptors(&mut config)?;
@@ -80,6 +115,8 @@ impl Node {
         if !state.cluster.is_learning() {
             listeners.caches.move_to(&state.config, listeners.caches.open(&state.config, true)?, false);
         }
+        persistence::start::prepare(&state);
+        let (loading, loaded) = mpsc::channel();
         let (jobs, given) = Jobs::new(workers);
         let jobs = Arc::new(jobs);
         let mut threads = Vec::with_capacity(workers + 2);
@@ -92,7 +129,14 @@ impl Node {
         }
         let member = {
             let (state, listeners, jobs) = (Arc::clone(&state), Arc::clone(&listeners), Arc::clone(&jobs));
-            move || membership::run(&state, setup, &listeners, jobs)
+            move || {
+                // Other nodes must not find it with half of its data.
+                persistence::start::restore(&state);
+                drop(loading);
+                if !state.snapshots.is_loading() {
+                    membership::run(&state, setup, &listeners, jobs);
+                }
+            }
         };
         threads.push(spawn("member".into(), member)?);
         let lazyfree = {
@@ -107,7 +151,7 @@ impl Node {
         };
         threads.push(spawn("lazyfree".into(), lazyfree)?);
         reconfigure::warn_of_little_memory(&state.config);
-        Ok(Node { state, threads, jobs, listeners, unix_paths })
+        Ok((Node { state, threads, jobs, listeners, unix_paths }, loaded))
     }
 
     /// Opens a connection from within the program, which needs no port. It speaks RESP, so any Redis client
@@ -148,8 +192,9 @@ impl Node {
     }
 
     /// Hands the partitions over to other nodes, if there are any, then stops the node and waits until it has
-    /// stopped.
+    /// stopped. With `save` set, it saves a snapshot.
     pub fn leave(self) {
+        stop::plan(&self.state, Stop::default());
         self.state.leave();
         self.join();
     }
@@ -168,17 +213,28 @@ impl Node {
     pub fn run_until(self, signals: Signals) {
         let Signals { runtime, mut terminate, mut interrupt } = signals;
         runtime.block_on(async {
-            tokio::select! {
-                _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
-                _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
-                () = self.state.stopped() => {}
-            }
-            // In a cluster the node first hands over its partitions; a second signal skips that.
-            self.state.leave();
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-                () = self.state.stopped() => {}
+            let state = &self.state;
+            // A node that cannot save its data goes on.
+            loop {
+                let (name, directive) = tokio::select! {
+                    _ = terminate.recv() => ("SIGTERM", id::SHUTDOWN_ON_SIGTERM),
+                    _ = interrupt.recv() => ("SIGINT", id::SHUTDOWN_ON_SIGINT),
+                    () = state.stopped() => return,
+                };
+                tracing::info!("{name}: stopping");
+                let stopped = async {
+                    let stops = stop::stop(state, stop::by_signal(&state.config, directive)).await;
+                    if stops {
+                        state.stopped().await;
+                    }
+                    stops
+                };
+                // In a cluster the node first hands over its partitions; a second signal skips that.
+                tokio::select! {
+                    _ = terminate.recv() => return,
+                    _ = interrupt.recv() => return,
+                    stops = stopped => if stops { return },
+                }
             }
         });
         self.stop();
@@ -193,6 +249,7 @@ impl Node {
                 tracing::error!("a thread ended by a panic");
             }
         }
+        stop::exit(&self.state);
         for path in self.unix_paths.drain(..) {
             let _ = std::fs::remove_file(path);
         }
@@ -350,6 +407,7 @@ fn run_worker(
             tokio::task::spawn_local(subscriptions::run(worker.clone()));
             tokio::task::spawn_local(crate::broadcast::key_counts::run(worker.clone()));
             tokio::task::spawn_local(eviction::run(worker.clone()));
+            tokio::task::spawn_local(persistence::jobs::run(worker.clone()));
             tokio::task::spawn_local(sentinel::run(worker.clone()));
             tokio::task::spawn_local(sentinel::share_port(worker.clone()));
         }

@@ -101,6 +101,10 @@ impl Handler for Receiver {
             kind::TWO_PHASE => {
                 tokio::task::spawn_local(take_part(Rc::clone(&self.worker), sender.clone(), frame));
             }
+            kind::SNAPSHOT => {
+                let state = Arc::clone(&self.worker.state);
+                tokio::task::spawn_local(crate::persistence::session::answer(state, sender.clone(), frame));
+            }
             kind::FORWARD if RequestHeader::is_alone(&frame.payload) => {
                 tokio::task::spawn_local(large::take(Rc::clone(&self.peer), sender.clone(), frame));
             }

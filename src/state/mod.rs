@@ -11,6 +11,7 @@ pub mod memcache;
 pub mod pubsub;
 pub mod replication;
 pub mod scripts;
+pub mod snapshots;
 pub mod stats;
 pub mod sync;
 pub mod transaction;
@@ -65,6 +66,8 @@ pub struct State {
     pub versions: keyspace::version::Versions,
     /// State that only the memcached protocol needs.
     pub memcache: memcache::Memcache,
+    /// Its snapshots.
+    pub(crate) snapshots: snapshots::Snapshots,
     /// Counters.
     pub stats: stats::Stats,
     /// How fast some counters grow.
@@ -138,6 +141,7 @@ impl State {
             hints: replication::hints::Hints::default(),
             versions: keyspace::version::Versions::new(unix_ms()),
             memcache: memcache::Memcache::default(),
+            snapshots: snapshots::Snapshots::default(),
             stats: stats::Stats::new(workers, commands),
             rates: stats::rates::Rates::default(),
             errors: stats::errors::Errors::default(),
@@ -254,13 +258,23 @@ impl State {
         Ok(())
     }
 
-    /// Records that the data was "saved" now.
+    /// Records that the data is as it has been saved.
     pub fn note_save(&self) {
-        self.saved_unix.store(unix_ms() / 1000, Ordering::Relaxed);
-        self.changes_at_save.store(self.stats.sum(|worker| &worker.changes), Ordering::Relaxed);
+        self.note_save_time();
+        self.note_saved_changes(self.stats.sum(|worker| &worker.changes));
     }
 
-    /// When the data was last "saved", as Unix time in seconds; initially, when the node started.
+    /// Records that a snapshot has just been saved.
+    pub(crate) fn note_save_time(&self) {
+        self.saved_unix.store(unix_ms() / 1000, Ordering::Relaxed);
+    }
+
+    /// Records that the node's snapshot has this many of its changes.
+    pub(crate) fn note_saved_changes(&self, changes: u64) {
+        self.changes_at_save.store(changes, Ordering::Relaxed);
+    }
+
+    /// When the data was last saved, as Unix time in seconds; initially, when the node started.
     pub fn last_save(&self) -> i64 {
         self.saved_unix.load(Ordering::Relaxed)
     }

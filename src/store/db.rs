@@ -11,6 +11,7 @@
 
 mod attached;
 mod index;
+mod saving;
 
 pub(crate) use index::Query;
 
@@ -22,6 +23,8 @@ use super::value::Object;
 use super::wheel::Wheel;
 use index::Index;
 use smallvec::SmallVec;
+
+pub(crate) use saving::Outbox;
 
 /// The previous value of a key, returned by [`Db::put`].
 pub enum Previous {
@@ -78,6 +81,8 @@ pub struct Db {
     versioned: bool,
     /// Counts removed entries by the hash of their key, once anybody wants to know: see [`Db::removals`].
     removals: Option<Box<Removals>>,
+    /// Present while a snapshot needs some of the entries.
+    saving: Option<Box<saving::Saving>>,
     /// Present while any entry has tags or a lock.
     index: Option<Box<Index>>,
 }
@@ -150,6 +155,7 @@ impl Db {
 
     /// Consumes the database and returns its entries.
     pub fn into_entries(mut self) -> impl Iterator<Item = Entry> {
+        self.leave_to_snapshot();
         self.table.drain()
     }
 
@@ -210,7 +216,7 @@ impl Db {
         self.table.at(place)
     }
 
-    /// The entry at `place`, mutable, to change its value.
+    /// The entry at `place`, mutable. A change of its value must follow [`Db::preserve`].
     #[inline]
     pub fn at_mut(&mut self, place: Place) -> Option<&mut Entry> {
         self.table.at_mut(place)
@@ -219,6 +225,7 @@ impl Db {
     /// The entry of `key`, mutable, to change its value. Its expiry cannot be changed this way.
     #[inline]
     pub fn find_mut(&mut self, h: u32, key: &[u8]) -> Option<&mut Entry> {
+        self.preserve(h);
         self.table.find_hashed_mut(h, key)
     }
 
@@ -252,6 +259,7 @@ impl Db {
             Payload::Object(object) => object.field_expiry(),
             _ => None,
         };
+        self.preserve(h);
         self.versioned |= extras.cas != 0;
         let (before, previous) = match self.table.find_hashed_mut(h, key) {
             Some(entry) => {
@@ -290,6 +298,7 @@ impl Db {
     pub fn insert(&mut self, entry: Entry, now_ms: i64) -> Option<Entry> {
         self.versioned |= entry.cas() != 0;
         let (h, expires_at, fields) = (hash(entry.key()), entry.expires_at(), entry.field_expiry());
+        self.preserve(h);
         if entry.is_attached() {
             Index::update(&mut self.index, h, Attachment::NONE, entry.attachment());
         }
@@ -303,13 +312,17 @@ impl Db {
 
     /// Removes and returns the entry of `key`.
     pub fn remove(&mut self, h: u32, key: &[u8]) -> Option<Entry> {
+        self.preserve(h);
         let entry = self.table.remove_hashed(h, key)?;
         self.forget(&entry);
         Some(entry)
     }
 
     /// Removes and returns the first entry with key hash `h` that `test` accepts.
-    pub fn remove_if(&mut self, h: u32, test: impl FnMut(&Entry) -> bool) -> Option<Entry> {
+    pub fn remove_if(&mut self, h: u32, mut test: impl FnMut(&Entry) -> bool) -> Option<Entry> {
+        if self.is_saving() && self.table.with_hash(h).any(&mut test) {
+            self.preserve(h);
+        }
         let entry = self.table.remove_if(h, test)?;
         self.forget(&entry);
         Some(entry)
@@ -317,6 +330,7 @@ impl Db {
 
     /// Sets the metadata of the value of `key`; returns false if the key does not exist.
     pub fn set_extras(&mut self, h: u32, key: &[u8], extras: Extras, now_ms: i64) -> bool {
+        self.preserve(h);
         let Some(entry) = self.table.find_hashed_mut(h, key) else { return false };
         let before = entry.expires_at();
         entry.set_extras(extras);
@@ -394,6 +408,7 @@ impl Db {
     /// Removes up to `limit` due fields of the hash at `key`, or the entire hash if all fields are due.
     /// Returns `None` if no field is due.
     pub fn expire_fields(&mut self, h: u32, key: &[u8], now_ms: i64, limit: usize) -> Option<Gone> {
+        self.preserve(h);
         let entry = self.table.find_hashed_mut(h, key)?;
         let Some(Object::Hash(fields)) = entry.object_mut() else { return None };
         let due_ms = now_ms.max(0) as u64;

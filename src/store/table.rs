@@ -64,6 +64,26 @@ impl Place {
     pub const NOWHERE: Place = Place { segment: u32::MAX, index: u32::MAX };
 }
 
+/// How a [`Table`] was divided into segments at some time.
+#[derive(Clone, Copy)]
+pub(crate) struct Segments {
+    mask: u32,
+    count: usize,
+}
+
+impl Segments {
+    pub(crate) fn count(self) -> usize {
+        self.count
+    }
+
+    /// The segment of hash `h`.
+    #[inline]
+    pub(crate) fn of(self, h: u32) -> usize {
+        let at = (h & self.mask) as usize;
+        if at < self.count { at } else { at & (self.mask >> 1) as usize }
+    }
+}
+
 /// A hash table of items with unique keys.
 #[derive(Clone)]
 pub struct Table<T> {
@@ -384,6 +404,20 @@ impl<T: Keyed> Table<T> {
         self.segments.get(at).map(|segment| &*segment.items)
     }
 
+    /// How the table is divided at present.
+    #[inline]
+    pub(crate) fn segments(&self) -> Segments {
+        Segments { mask: self.mask, count: self.segments.len() }
+    }
+
+    /// The items whose hashes belonged to the `nth` of the `earlier` segments. The table must not have been empty since.
+    pub(crate) fn split_from(&self, earlier: Segments, nth: usize) -> impl Iterator<Item = &T> {
+        let stride = (earlier.mask >> 1) as usize + 1;
+        let parts =
+            (nth..self.segments.len()).step_by(stride).filter(move |at| earlier.of(*at as u32) == nth);
+        parts.flat_map(|at| &self.segments[at].items)
+    }
+
     /// The keys of the items of [segment](Table::segment) `at`.
     pub(crate) fn keys_in(&self, at: usize) -> Option<Vec<Box<[u8]>>> {
         Some(self.segment(at)?.iter().map(|item| item.key().into()).collect())
@@ -483,8 +517,7 @@ impl<T: Keyed> Table<T> {
 
     #[inline]
     fn segment_of(&self, h: u32) -> usize {
-        let at = (h & self.mask) as usize;
-        if at < self.segments.len() { at } else { at & (self.mask >> 1) as usize }
+        self.segments().of(h)
     }
 
     /// The greatest bit-reversed hash that belongs to segment `index`.

@@ -82,7 +82,7 @@ async fn within<T>(net: &Net, limit: Duration, work: impl Future<Output = T>) ->
 }
 
 /// Waits for several things at once.
-async fn join_all<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
+pub(crate) async fn join_all<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut all: Vec<_> = all.map(|work| (Box::pin(work), None)).collect();
     poll_fn(|task| {
         for (work, result) in all.iter_mut().filter(|(_, result)| result.is_none()) {

@@ -46,6 +46,8 @@ pub(crate) mod kind {
     pub const STRAY: u8 = 0x49;
     /// A message to a participant of a distributed transaction.
     pub const TWO_PHASE: u8 = 0x85;
+    /// A question about a snapshot: see `persistence/session.rs`.
+    pub const SNAPSHOT: u8 = 0xa0;
 }
 
 /// The reason a node gives for refusing a request that it cannot parse, so that sending it again is useless.

@@ -52,7 +52,7 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         let paused = state.pause.at(unix_ms()).is_some();
         // While a script is paused, only that script may change data.
         let busy = state.scripts.is_busy();
-        let paused = paused || busy || resting;
+        let paused = paused || busy || resting || state.snapshots.keep_keys();
         if worker.index == 0 && !paused {
             make_room(&worker).await;
         }

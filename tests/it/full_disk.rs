@@ -23,14 +23,14 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A small file system that is visible only in its mount namespace. A process keeps the namespace alive as
 /// long as its standard input is open.
-struct Disk {
+pub struct Disk {
     keeper: Child,
-    directory: PathBuf,
+    pub directory: PathBuf,
 }
 
 impl Disk {
     /// Creates a disk of `kib` KiB; `None` without permission.
-    fn new(kib: usize) -> Option<Disk> {
+    pub fn new(kib: usize) -> Option<Disk> {
         let port = free_port().expect("a free port");
         let directory = std::env::temp_dir().join(format!("shoal-disk-{}-{port}", std::process::id()));
         let script = format!(
@@ -47,7 +47,7 @@ impl Disk {
     }
 
     /// Builds a command that runs in the namespace.
-    fn command(&self, program: &str) -> Command {
+    pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["-t", &self.keeper.id().to_string(), "-m", program]);
         command
@@ -60,19 +60,19 @@ impl Disk {
     }
 
     /// The path of a file on the disk, as seen from outside the namespace.
-    fn file(&self, name: &str) -> PathBuf {
+    pub fn file(&self, name: &str) -> PathBuf {
         let root = PathBuf::from(format!("/proc/{}/root", self.keeper.id()));
         root.join(self.directory.strip_prefix("/").expect("an absolute path")).join(name)
     }
 
     /// Fills the remaining space.
-    fn fill(&self) {
+    pub fn fill(&self) {
         let mut file = File::create(self.file("filler")).expect("a file is made");
         let block = [1; 4096];
         while file.write_all(&block).is_ok() {}
     }
 
-    fn clear(&self) {
+    pub fn clear(&self) {
         std::fs::remove_file(self.file("filler")).expect("it is there");
     }
 }

@@ -34,6 +34,7 @@ mod room;
 mod sandbox;
 mod scripts;
 mod sentinel;
+mod snapshots;
 mod statistics;
 mod stored;
 mod tags;

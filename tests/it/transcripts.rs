@@ -67,7 +67,9 @@ fn hold(name: &str) {
 const ELSEWHERE: &[(&str, &str)] = &[
     ("monitor", "tests/clients/tools/redis.sh"),
     ("pfselftest", "commands.rs"),
+    ("replconf", "snapshots/cluster.rs"),
     ("shutdown", "lifecycle.rs"),
+    ("sync", "snapshots/cluster.rs"),
 ];
 
 /// Every row of the command table must be run by a transcript or by the test named in [`ELSEWHERE`].

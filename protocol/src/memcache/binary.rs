@@ -195,6 +195,10 @@ pub enum Status {
     Busy,
     /// Too few replicas are in sync for a write.
     FewCopies,
+    /// The server is loading its data.
+    Loading,
+    /// The server cannot store changes on its disk.
+    Unsaved,
 }
 
 impl Status {
@@ -212,7 +216,7 @@ impl Status {
             Status::OutOfMemory | Status::OutOfMemoryForNumber => 0x82,
             Status::WrongType => 0x84,
             Status::Busy => 0x85,
-            Status::FewCopies => 0x86,
+            Status::FewCopies | Status::Loading | Status::Unsaved => 0x86,
         }
     }
 
@@ -232,6 +236,8 @@ impl Status {
             Status::WrongType => "The key holds a value that is not a string",
             Status::Busy => "Busy running a script",
             Status::FewCopies => "Not enough good replicas to write",
+            Status::Loading => "Loading the dataset in memory",
+            Status::Unsaved => "Unable to persist to disk",
         }
     }
 }

@@ -46,6 +46,10 @@ pub enum Fault {
     Busy,
     /// Too few replicas are in sync for a write.
     FewCopies,
+    /// The server is loading its data.
+    Loading,
+    /// The server cannot store changes on its disk.
+    Unsaved,
     /// Wrong user name or password.
     AuthenticationFailure,
     /// The credentials are not a user name and a password.
@@ -135,6 +139,8 @@ impl Fault {
             Fault::Forbidden => b"CLIENT_ERROR permission denied\r\n",
             Fault::Busy => b"SERVER_ERROR busy running a script\r\n",
             Fault::FewCopies => b"SERVER_ERROR not enough good replicas to write\r\n",
+            Fault::Loading => b"SERVER_ERROR loading the dataset in memory\r\n",
+            Fault::Unsaved => b"SERVER_ERROR unable to persist to disk\r\n",
             Fault::Unauthenticated => b"CLIENT_ERROR unauthenticated\r\n",
             Fault::AuthenticationFailure => b"CLIENT_ERROR authentication failure\r\n",
             Fault::BadCredentials => b"CLIENT_ERROR bad authentication token format\r\n",

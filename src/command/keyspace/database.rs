@@ -104,13 +104,16 @@ fn dbsize(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 /// FLUSHALL [ASYNC | SYNC]
 fn flushall(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let all = 0..cx.state.keyspace.databases();
-    flush(cx, args, all)
+    flush(cx, args, all)?;
+    crate::command::server::persistence::answer_flushall(cx, args)
 }
 
 /// FLUSHDB [ASYNC | SYNC]
 fn flushdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let db = cx.keys.db;
-    flush(cx, args, db..db + 1)
+    flush(cx, args, db..db + 1)?;
+    cx.out.ok();
+    Ok(())
 }
 
 /// Removes all keys of `dbs`; `args` are a name and the options of FLUSHDB.
@@ -127,7 +130,6 @@ pub(crate) fn flush(cx: &mut Cx, args: Args, dbs: Range<usize>) -> Result<(), Cm
     if is_awaited && cx.client.waiting == Waiting::Allowed && !cx.client.is_proxy {
         cx.client.hear_less();
     }
-    cx.out.ok();
     Ok(())
 }
 

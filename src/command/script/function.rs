@@ -179,6 +179,14 @@ fn load(
     libraries.load(&mut Load { clock, deadline_ms }, source, replace).map_err(CmdError::with)
 }
 
+/// Loads a library of a snapshot, which `replaces` one of its name or fails.
+pub(crate) fn load_saved(state: &State, source: &[u8], replaces: bool) -> Result<(), String> {
+    let mut libraries = state.scripts.functions();
+    let loaded = load(&mut Clock::new(), libraries.get_or_insert_default(), source, replaces);
+    state.scripts.note_functions(libraries.as_ref());
+    loaded.map(drop).map_err(|error| format!("a function library: {}", String::from_utf8_lossy(error.text())))
+}
+
 /// The libraries of this node as settings for its cluster; `None` if a script is running.
 pub fn libraries(state: &State) -> Option<Settings> {
     let _claim = state.scripts.try_claim()?;

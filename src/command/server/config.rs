@@ -93,7 +93,7 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// Sets directives to values, applies them, and shares those that all nodes have. After an error nothing has changed.
 pub(crate) fn change(cx: &mut Cx, pairs: &[(&[u8], &[u8])]) -> Result<(), SetError> {
-    let caller = Caller { local: cx.client.is_local(), loading: false };
+    let caller = Caller { local: cx.client.is_local(), loading: cx.state.snapshots.is_loading() };
     let change = cx.state.config.change(pairs, caller)?;
     if let Err((directive, reason)) =
         check_caches(cx.state, &change).and_then(|()| cx.state.reconfigure(&change))

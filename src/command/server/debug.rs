@@ -1,10 +1,11 @@
 //! DEBUG: commands for tests and troubleshooting. `enable-debug-command` restricts who may use them.
 //!
-//! Subcommands that crash, restart or corrupt a server are not supported. As there are no files, those for
-//! the append-only file do nothing, and RELOAD serialises and deserialises every value.
+//! Subcommands that crash, restart or corrupt a server are not supported. Those for the append-only file
+//! do nothing.
 
+use super::persistence;
 use crate::config::id;
-use crate::engine::client::Client;
+use crate::engine::client::{BackgroundJob, Client};
 use crate::engine::command::reply_help;
 use crate::engine::command::{Command, Cx, Group, Spread, command, flag, flags};
 use crate::engine::error::{self, CmdError};
@@ -12,6 +13,7 @@ use crate::engine::parse;
 use crate::memory;
 use crate::state::State;
 use crate::state::keyspace::access::AccessClock;
+use crate::state::snapshots::{Job, Reload};
 use crate::store::digest::Digest;
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
 use crate::store::hasher::hash;
@@ -93,7 +95,7 @@ fn debug(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         ("populate", 3..=5) => populate(cx, args)?,
         ("quicklist-packed-threshold", 3) => packed_threshold(&args[2])?,
-        ("reload", 2..) => reload(cx, args)?,
+        ("reload", 2..) => return reload(cx, args),
         ("replybuffer", 4) => check_replybuffer(args)?,
         ("set-active-expire", 3) => {
             cx.state.active_expire.store(number(&args[2]) != 0, Ordering::Relaxed);
@@ -133,12 +135,22 @@ fn sleep(seconds: &[u8]) {
 
 /// DEBUG RELOAD [MERGE | NOFLUSH | NOSAVE ...]
 ///
-/// NOSAVE should load the last saved state, but there is none, so the current data is kept.
+/// In a cluster or a transaction, whose other parts go on meanwhile, every value is encoded and decoded in place instead.
 fn reload(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let has = |word: &str| args.from(2).iter().any(|arg| parse::is(arg, word));
     let known = |arg: &[u8]| ["merge", "noflush", "nosave"].iter().any(|word| parse::is(arg, word));
     if !args.from(2).iter().all(known) {
         return Err(CmdError::new("ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options."));
+    }
+    if cx.state.snapshots.is_loading() {
+        return Err(error::LOADING);
+    }
+    if persistence::may_wait(cx) && !cx.state.cluster.is_on() {
+        let options = Reload { saves: !has("nosave"), flushes: !has("noflush"), merges: has("merge") };
+        return persistence::leave_to_task(cx, args, BackgroundJob::Snapshot(Job::Reload(options)));
+    }
+    if has("nosave") {
+        return Err(CmdError::new("ERR DEBUG RELOAD NOSAVE works neither in a cluster nor in a transaction"));
     }
     if has("noflush") && !has("merge") {
         let mut keys = 0;
@@ -167,6 +179,7 @@ fn reload(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             }
         }
     });
+    cx.out.ok();
     Ok(())
 }
 

@@ -128,7 +128,7 @@ fn write_sections(cx: &mut Cx, sections: &[Section], names: Args) -> Vec<u8> {
 }
 
 /// Appends `name:value`.
-fn line(text: &mut Vec<u8>, name: &str, value: impl std::fmt::Display) {
+pub(super) fn line(text: &mut Vec<u8>, name: &str, value: impl std::fmt::Display) {
     let _ = write!(text, "{name}:{value}\r\n");
 }
 
@@ -291,22 +291,7 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
 }
 
 fn persistence(cx: &mut Cx, text: &mut Vec<u8>) {
-    for name in ["loading", "async_loading", "current_cow_peak", "current_cow_size", "current_cow_size_age"] {
-        line(text, name, 0);
-    }
-    line(text, "current_fork_perc", "0.00");
-    line(text, "current_save_keys_processed", 0);
-    line(text, "current_save_keys_total", 0);
-    line(text, "rdb_changes_since_last_save", cx.state.changes_since_save());
-    line(text, "rdb_bgsave_in_progress", 0);
-    line(text, "rdb_last_save_time", cx.state.last_save());
-    line(text, "rdb_last_bgsave_status", "ok");
-    line(text, "rdb_last_bgsave_time_sec", -1);
-    line(text, "rdb_current_bgsave_time_sec", -1);
-    line(text, "rdb_saves", 0);
-    line(text, "rdb_last_cow_size", 0);
-    line(text, "rdb_last_load_keys_expired", 0);
-    line(text, "rdb_last_load_keys_loaded", 0);
+    super::persistence::info(cx.state, text);
     line(text, "aof_enabled", 0);
     line(text, "aof_rewrite_in_progress", 0);
     line(text, "aof_rewrite_scheduled", 0);

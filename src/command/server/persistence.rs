@@ -1,13 +1,16 @@
-//! SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE. The cache stores nothing on disk, so these commands always report
-//! success.
-//!
-//! The related status is consistent with this: LASTSAVE advances, INFO counts the changes since, and no save
-//! is ever in progress.
+//! SAVE, BGSAVE and LASTSAVE, and SYNC with REPLCONF, by which a client fetches a snapshot. The client waits while
+//! `persistence/` does the work.
 
+use super::info::line;
+use crate::engine::blocking::{self, Nothing, Timeout};
+use crate::engine::client::{BackgroundJob, Waiting};
 use crate::engine::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::state::snapshots::{Condition, Job, Purpose, has_rules};
+use crate::state::{State, unix_ms};
 use shoal_protocol::resp::Args;
+use std::sync::atomic::Ordering;
 
 const SAVING: crate::engine::command::Flags = flags([flag::ADMIN, flag::NOSCRIPT, flag::NO_ASYNC_LOADING]);
 
@@ -21,28 +24,57 @@ pub const COMMANDS: &[Command] = &[
     command("bgsave", -1, Group::Server, bgsave)
         .flags(SAVING)
         .history(&[("3.2.2", "Added the `SCHEDULE` option."), ("8.1.0", "Added the `CANCEL` option.")])
-        .doc(
-            "1.0.0",
-            "[SCHEDULE | CANCEL]",
-            "Answers as if the data were saved in the background; nothing is written.",
-        ),
+        .doc("1.0.0", "[SCHEDULE | CANCEL]", "Saves a snapshot of every node in the background."),
     command("lastsave", 1, Group::Server, lastsave)
         .flags(flags([flag::LOADING, flag::STALE, flag::FAST]))
         .categories(crate::engine::command::category::ADMIN.or(crate::engine::command::category::DANGEROUS))
         .tips(&["nondeterministic_output"])
-        .doc("1.0.0", "", "Returns the Unix timestamp of the last SAVE or BGSAVE."),
+        .doc("1.0.0", "", "Returns the Unix timestamp of the last snapshot that was saved."),
     command("save", 1, Group::Server, save).flags(SAVING.or(flag::NO_MULTI)).complexity("O(N)").doc(
         "1.0.0",
         "",
-        "Answers as if the data were saved; nothing is written.",
+        "Saves a snapshot of every node, and waits for that.",
+    ),
+    command("replconf", -1, Group::Server, replconf)
+        .flags(flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::ALLOW_BUSY]))
+        .doc("3.0.0", "[option value [option value ...]]", "Says what SYNC is to send."),
+    command("sync", 1, Group::Server, sync).flags(SAVING.or(flag::NO_MULTI)).complexity("O(N)").doc(
+        "1.0.0",
+        "",
+        "Sends one snapshot of all nodes, and closes the connection.",
     ),
 ];
 
-/// SAVE
-fn save(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    cx.state.note_save();
+/// Makes the client wait for `job`.
+pub(super) fn leave_to_task(cx: &mut Cx, args: Args, job: BackgroundJob) -> Result<(), CmdError> {
+    if !may_wait(cx) {
+        return Err(error::NOT_IN_MULTI);
+    }
+    blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Null);
+    cx.client.errand = Some(job);
+    Ok(())
+}
+
+/// Whether the client is a connection that can wait for a task.
+pub(super) fn may_wait(cx: &Cx) -> bool {
+    cx.client.waiting == Waiting::Allowed && !cx.client.is_proxy
+}
+
+/// Answers FLUSHALL. With `save` set, a snapshot follows, so that the keys do not return after a crash.
+pub(crate) fn answer_flushall(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    if has_rules(&cx.state.config) {
+        if may_wait(cx) && !cx.state.cluster.is_on() {
+            return leave_to_task(cx, args, BackgroundJob::Snapshot(Job::Flushed));
+        }
+        cx.state.snapshots.status().scheduled.get_or_insert(Purpose::Rules);
+    }
     cx.out.ok();
     Ok(())
+}
+
+/// SAVE
+fn save(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    leave_to_task(cx, args, BackgroundJob::Snapshot(Job::Save))
 }
 
 /// BGSAVE [SCHEDULE | CANCEL]
@@ -50,13 +82,52 @@ fn bgsave(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     match args.get(1) {
         _ if args.len() > 2 => return Err(error::SYNTAX),
         Some(option) if parse::is(option, "cancel") => {
-            return Err(CmdError::new("ERR Background saving is currently not in progress or scheduled"));
+            return leave_to_task(cx, args, BackgroundJob::Snapshot(Job::Cancel));
         }
         Some(option) if !parse::is(option, "schedule") => return Err(error::SYNTAX),
         _ => {}
     }
-    cx.state.note_save();
-    cx.out.simple("Background saving started");
+    if may_wait(cx) {
+        return leave_to_task(cx, args, BackgroundJob::Snapshot(Job::Begin));
+    }
+    cx.state.snapshots.status().scheduled = Some(Purpose::Background);
+    cx.out.simple("Background saving scheduled");
+    Ok(())
+}
+
+/// SYNC
+fn sync(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    leave_to_task(cx, args, BackgroundJob::Export)
+}
+
+/// REPLCONF [option value ...]
+fn replconf(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    if args.len().is_multiple_of(2) {
+        return Err(error::SYNTAX);
+    }
+    let export = &mut cx.client.export;
+    for at in (1..args.len()).step_by(2) {
+        let (option, value) = (String::from_utf8_lossy(&args[at]), &args[at + 1]);
+        match &*option.to_ascii_lowercase() {
+            "capa" => export.takes_mark |= parse::is(value, "eof"),
+            "rdb-only" if value == b"1" => {}
+            "rdb-filter-only" => {
+                let filters = value.split(|byte| *byte == b' ').filter(|filter| !filter.is_empty());
+                if let Some(other) = filters.clone().find(|filter| !parse::is(filter, "functions")) {
+                    let other = String::from_utf8_lossy(other);
+                    return Err(CmdError::with(format!("ERR Unsupported rdb-filter-only option: {other}")));
+                }
+                (export.omits_keys, export.omits_libraries) = (true, filters.count() == 0);
+            }
+            "listening-port" | "ip-address" | "rdb-only" => {
+                return Err(CmdError::new(
+                    "ERR SYNC sends only a snapshot; a node gets replicas when others join it",
+                ));
+            }
+            _ => return Err(CmdError::with(format!("ERR Unrecognized REPLCONF option: {option}"))),
+        }
+    }
+    cx.out.ok();
     Ok(())
 }
 
@@ -70,4 +141,50 @@ fn bgrewriteaof(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 fn lastsave(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     cx.out.int(cx.state.last_save());
     Ok(())
+}
+
+/// The lines of INFO about snapshots.
+pub(super) fn info(state: &State, text: &mut Vec<u8>) {
+    let (snapshots, now_ms) = (&state.snapshots, unix_ms());
+    let status = snapshots.status();
+    let percent = |part: f64, whole: f64| format!("{:.2}", 100.0 * part / whole.max(1.0));
+    let during = |figure: usize| if snapshots.is(Condition::Walking) { figure } else { 0 };
+    line(text, "loading", u8::from(snapshots.is_loading()));
+    line(text, "async_loading", 0);
+    line(text, "current_cow_peak", during(status.peak_backlog));
+    line(text, "current_cow_size", during(snapshots.backlog.load(Ordering::Relaxed)));
+    line(text, "current_cow_size_age", 0);
+    line(text, "current_fork_perc", percent(during(status.keys_saved) as f64, status.keys_total as f64));
+    line(text, "current_save_keys_processed", during(status.keys_saved));
+    line(text, "current_save_keys_total", during(status.keys_total));
+    line(text, "rdb_changes_since_last_save", state.changes_since_save());
+    line(text, "rdb_bgsave_in_progress", u8::from(status.is_in_progress()));
+    line(text, "rdb_last_save_time", state.last_save());
+    let has_failed = status.has_failed || snapshots.is(Condition::Failed);
+    line(text, "rdb_last_bgsave_status", if has_failed { "err" } else { "ok" });
+    line(text, "rdb_last_bgsave_time_sec", status.took_ms.map_or(-1, |took_ms| took_ms / 1000));
+    line(
+        text,
+        "rdb_current_bgsave_time_sec",
+        status.saving.map_or(-1, |(since_ms, _)| (now_ms - since_ms) / 1000),
+    );
+    line(text, "rdb_saves", status.saves);
+    line(text, "rdb_last_cow_size", status.peak_backlog);
+    let load = status.load;
+    line(text, "rdb_last_load_keys_expired", load.expired);
+    line(text, "rdb_last_load_keys_loaded", load.keys);
+    if snapshots.is_loading() {
+        let (passed_s, left) =
+            ((now_ms - load.since_ms).max(0) as u64 / 1000, load.total_bytes.saturating_sub(load.bytes));
+        line(text, "loading_start_time", load.since_ms / 1000);
+        line(text, "loading_total_bytes", load.total_bytes);
+        line(text, "loading_rdb_used_mem", 0);
+        line(text, "loading_loaded_bytes", load.bytes);
+        line(text, "loading_loaded_perc", percent(load.bytes as f64, load.total_bytes as f64));
+        line(
+            text,
+            "loading_eta_seconds",
+            (passed_s * left).checked_div(load.bytes).map_or(1, |eta_s| eta_s.max(1)),
+        );
+    }
 }

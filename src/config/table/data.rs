@@ -295,12 +295,29 @@ pub(super) const SNAPSHOTS: Group = Group {
             "",
             "Pairs of seconds and changes: snapshot after so many seconds if so many keys changed. Empty takes \
              none by itself: this is a cache.",
-        ).inert(),
-        row("dbfilename", Kind::Text(value::db_file_name), "dump.rdb", "Name of the snapshot in dir.")
-            .change(Mutability::Protected)
-            .inert(),
-        row("rdbcompression", BOOL, "yes", "Compress texts in a snapshot.").inert(),
-        row("rdbchecksum", BOOL, "yes", "Close a snapshot with a checksum.").immutable().inert(),
+        ),
+        row(
+            "dbfilename",
+            Kind::Text(value::db_file_name),
+            "dump.rdb",
+            "Name of the snapshot in dir, which is loaded at the start.",
+        )
+        .change(Mutability::Protected),
+        row("rdbcompression", BOOL, "yes", "Compress texts in a snapshot."),
+        row(
+            "rdbchecksum",
+            BOOL,
+            "yes",
+            "Close a snapshot with a checksum, and check that of one that is loaded.",
+        )
+        .immutable(),
+        row(
+            "rdb-dialect",
+            Kind::Enum(&["redis", "valkey"]),
+            "redis",
+            "Which server can load a snapshot that has hash fields that expire: Redis from 7.4, or Valkey from 9.0. \
+             Both load all other snapshots.",
+        ),
         row(
             "rdb-version-check",
             Kind::Enum(&["strict", "relaxed"]),
@@ -308,9 +325,13 @@ pub(super) const SNAPSHOTS: Group = Group {
             "Refuse snapshots and dumps of later versions.",
         ),
         row("rdb-del-sync-files", BOOL, "no", "Remove snapshots made to bring a copy up to date.").inert(),
-        row("rdb-save-incremental-fsync", BOOL, "yes", "Flush a snapshot to disk as it is written.").inert(),
-        row("stop-writes-on-bgsave-error", BOOL, "yes", "Refuse writes after a snapshot could not be saved.")
-            .inert(),
+        row("rdb-save-incremental-fsync", BOOL, "yes", "Flush a snapshot to disk as it is written."),
+        row(
+            "stop-writes-on-bgsave-error",
+            BOOL,
+            "yes",
+            "With save set, refuse writes while snapshots cannot be saved.",
+        ),
         row(
             "sanitize-dump-payload",
             Kind::Enum(&["no", "yes", "clients"]),
@@ -318,20 +339,15 @@ pub(super) const SNAPSHOTS: Group = Group {
             "Check dumped values in full before restoring them. Here they always are.",
         )
         .inert(),
-        row("rdb-key-save-delay", INT32, "0", "Microseconds to wait after saving a key, for tests.")
-            .hidden()
-            .inert(),
-        row("key-load-delay", INT32, "0", "Microseconds to wait after loading a key, for tests.")
-            .hidden()
-            .inert(),
+        row("rdb-key-save-delay", INT32, "0", "Microseconds to wait after saving a key, for tests.").hidden(),
+        row("key-load-delay", INT32, "0", "Microseconds to wait after loading a key, for tests.").hidden(),
         row(
             "loading-process-events-interval-bytes",
             Kind::Int { min: 1024, max: i32::MAX as i64 },
             "2097152",
-            "Bytes loaded between two looks at the sockets.",
+            "Clients wait for a smaller snapshot to be loaded, and are not refused.",
         )
-        .hidden()
-        .inert(),
+        .hidden(),
     ],
 };
 

@@ -240,7 +240,7 @@ pub(super) const PROCESS: Group = Group {
             "dir",
             Kind::Directory,
             ".",
-            "Directory for cluster metadata, and where relative paths start: pidfile, logfile, \
+            "Directory for data and cluster metadata, and where relative paths start: pidfile, logfile, \
              unixsocket, TLS files, ...",
         )
         .change(Mutability::ProtectedNotWhileLoading),
@@ -274,15 +274,13 @@ pub(super) const PROCESS: Group = Group {
             Kind::ShutdownWords,
             "default",
             "How SIGINT shuts down: default, or any of save, nosave, now, force.",
-        )
-        .inert(),
+        ),
         row(
             "shutdown-on-sigterm",
             Kind::ShutdownWords,
             "default",
             "How SIGTERM shuts down: default, or any of save, nosave, now, force, safe, failover.",
-        )
-        .inert(),
+        ),
         row("hz", COUNT31, "10", "Rounds of housekeeping per second, from 1 to 500.").clamp(1, 500).inert(),
         row("dynamic-hz", BOOL, "yes", "Raise hz with the number of clients.").inert(),
         row("set-proc-title", BOOL, "yes", "Show the node's address in the process list.")

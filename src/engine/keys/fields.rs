@@ -75,6 +75,7 @@ impl Keys<'_> {
         change: impl FnOnce(&mut Hash) -> R,
     ) -> Result<R, CmdError> {
         let touch = !self.no_touch;
+        self.preserve(key);
         let entry = self.entry_at(at, place, touch).expect("nothing moved since");
         let before = entry.field_expiry();
         let result = change(object_mut(entry)?);

@@ -146,7 +146,7 @@ fn time_budget(state: &State) -> Option<Duration> {
 /// evicted keys. Such a notification may take more memory than the entry did, and evicting more entries for
 /// it would end with an empty node. So this excess is tolerated for a while.
 pub fn make_room(state: &State, stats: &WorkerStats, now_ms: i64) -> Room {
-    if state.scripts.is_busy() {
+    if state.scripts.is_busy() || state.snapshots.keep_keys() {
         // A script that exceeds its time limit lets others run, but the keys it has seen must stay.
         return Room::Made;
     }

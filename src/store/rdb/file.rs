@@ -21,10 +21,10 @@ mod reader;
 mod record;
 mod writer;
 
-pub(crate) use batch::Key;
+pub(crate) use batch::{Batch, Key};
 pub use check::check;
 pub(crate) use reader::{FileReader, Item};
-pub(crate) use record::{Record, Style};
+pub(crate) use record::{Record, Style, select};
 pub(crate) use writer::FileWriter;
 
 use std::{fmt, io};
@@ -79,6 +79,11 @@ impl Version {
     const REDIS_NEWEST: Version = Version(14);
     /// The first that ends with a checksum.
     const CHECKED: Version = Version(5);
+
+    /// The oldest with hash fields that expire, of Valkey or of Redis.
+    pub(crate) fn with_fields(for_valkey: bool) -> Version {
+        if for_valkey { Version::VALKEY_FIELDS } else { Version::REDIS_FIELDS }
+    }
 
     fn is_valkey(self) -> bool {
         self.0 >= super::VALKEY_VERSION

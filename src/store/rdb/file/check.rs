@@ -43,9 +43,10 @@ pub(super) fn write_keys(keys: &[Key], style: Style) -> Vec<u8> {
         let mut writer = FileWriter::begin(Vec::new(), style.version, true)?;
         for key in keys {
             let mut out = Vec::new();
+            super::select(key.db, &mut out);
             let mut record = Record::begin(&key.entry, key.access, style, &mut out);
             while !record.write(key.entry.value(), 0, &mut out) {}
-            writer.keys(key.db, &out)?;
+            writer.keys(&out)?;
         }
         writer.finish()
     };

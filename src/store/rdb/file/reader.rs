@@ -3,7 +3,7 @@
 use super::batch::{Batch, Frame};
 use super::input::Input;
 use super::{Access, Cause, FileError, KEY_FIELD, Version, opcode, quoted};
-use crate::store::rdb::{Reader, kind};
+use crate::store::rdb::{Leniency, Reader, kind};
 use std::io::BufRead;
 
 /// A batch ends with the key that makes it this many bytes long.
@@ -27,6 +27,7 @@ pub(crate) enum Item {
 pub(crate) struct FileReader<R> {
     input: Input<R>,
     version: Version,
+    leniency: Leniency,
     /// The keys among the bytes that have been taken, and what is known of the next one.
     frames: Vec<Frame>,
     next: Frame,
@@ -38,11 +39,18 @@ pub(crate) struct FileReader<R> {
 impl<R: BufRead> FileReader<R> {
     /// Reads the header.
     pub(crate) fn open(stream: R) -> Result<FileReader<R>, FileError> {
+        FileReader::open_leniently(stream, Leniency::default())
+    }
+
+    /// Reads the header. A version that is too new may be taken for the newest, and the checksum may be ignored.
+    pub(crate) fn open_leniently(stream: R, leniency: Leniency) -> Result<FileReader<R>, FileError> {
         let mut input = Input::new(stream);
-        let version = version_of(&input.array()?).map_err(|cause| FileError { offset: 0, cause })?;
+        let version =
+            version_of(&input.array()?, leniency).map_err(|cause| FileError { offset: 0, cause })?;
         Ok(FileReader {
             input,
             version,
+            leniency,
             frames: Vec::new(),
             next: Frame::default(),
             waiting: None,
@@ -147,7 +155,7 @@ impl<R: BufRead> FileReader<R> {
         if self.version.0 >= Version::CHECKED.0 {
             let (actual, offset) = (self.input.checksum(), self.offset());
             let stated = u64::from_le_bytes(self.input.array()?);
-            if stated != 0 && stated != actual {
+            if stated != 0 && stated != actual && !self.leniency.any_checksum {
                 return Err(FileError { offset, cause: Cause::Checksum });
             }
         }
@@ -156,7 +164,7 @@ impl<R: BufRead> FileReader<R> {
     }
 }
 
-fn version_of(header: &[u8; 9]) -> Result<Version, Cause> {
+fn version_of(header: &[u8; 9], leniency: Leniency) -> Result<Version, Cause> {
     let (server, digits, oldest, newest) =
         match (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY")) {
             (Some(digits), _) => ("Redis", digits, 1, Version::REDIS_NEWEST.0),
@@ -166,8 +174,8 @@ fn version_of(header: &[u8; 9]) -> Result<Version, Cause> {
     let digit =
         |number: u16, digit: &u8| digit.is_ascii_digit().then(|| number * 10 + u16::from(digit - b'0'));
     match digits.iter().try_fold(0, digit) {
-        Some(version) if version > newest => Err(Cause::TooNew(server, version)),
-        Some(version) if version >= oldest => Ok(Version(version)),
+        Some(version) if version > newest && !leniency.any_version => Err(Cause::TooNew(server, version)),
+        Some(version) if version >= oldest => Ok(Version(version.min(newest))),
         _ => Err(Cause::NotRdb),
     }
 }

@@ -145,6 +145,12 @@ impl Record {
     }
 }
 
+/// Writes that the following records are of database `db`. Databases may come in any order, and again.
+pub(crate) fn select(db: usize, out: &mut Vec<u8>) {
+    out.push(opcode::DATABASE);
+    Writer::new(out, false).length(db);
+}
+
 /// The type in which `value` is written. All but those with fields that expire are in [`Version::COMMON`].
 fn kind_of(value: ValueRef<'_>, version: Version) -> u8 {
     let ValueRef::Object(object) = value else { return kind::STRING };

@@ -10,14 +10,12 @@ pub(crate) struct FileWriter<W> {
     out: W,
     /// The checksum of what has been written, if the file gets one.
     digest: Option<Digest<'static, u64, Table<16>>>,
-    /// The database of the last keys.
-    db: Option<usize>,
 }
 
 impl<W: Write> FileWriter<W> {
     /// Writes the header.
     pub(crate) fn begin(out: W, version: Version, checksum: bool) -> io::Result<FileWriter<W>> {
-        let mut writer = FileWriter { out, digest: checksum.then(|| CRC64.digest()), db: None };
+        let mut writer = FileWriter { out, digest: checksum.then(|| CRC64.digest()) };
         let Version(number) = version;
         let header =
             if version.is_valkey() { format!("VALKEY{number:03}") } else { format!("REDIS{number:04}") };
@@ -38,12 +36,14 @@ impl<W: Write> FileWriter<W> {
         self.item(opcode::LIBRARY, |writer| writer.string(source))
     }
 
-    /// Writes [records](super::Record) of keys of database `db`. Databases may come in any order, and again.
-    pub(crate) fn keys(&mut self, db: usize, records: &[u8]) -> io::Result<()> {
-        if self.db.replace(db) != Some(db) {
-            self.item(opcode::DATABASE, |writer| writer.length(db))?;
-        }
+    /// Writes [records](super::Record) of keys, after the [number of their database](super::select).
+    pub(crate) fn keys(&mut self, records: &[u8]) -> io::Result<()> {
         self.write(records)
+    }
+
+    /// The stream.
+    pub(crate) fn stream(&mut self) -> &mut W {
+        &mut self.out
     }
 
     /// Writes the end of the file, flushes the stream and returns it.

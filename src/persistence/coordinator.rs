@@ -1,0 +1,168 @@
+//! Has all nodes cut their snapshots at the same instant.
+//!
+//! The coordinator opens a session on each node, reserves all partitions as a distributed transaction does, has each node
+//! cut, and releases them. No transaction is half done while all partitions are reserved, and no client changes
+//! anything, so the snapshots together are one state of the cluster. Clients wait for a few round trips.
+
+use super::session::{self, BUSY, NO_PART};
+use crate::cluster::link::CallError;
+use crate::cluster::metadata::NodeId;
+use crate::engine::client::Client;
+use crate::routing::network;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::snapshots::{Ask, Purpose};
+use crate::transaction::coordinator::Coordinator;
+use crate::transaction::{STEPS_SINCE_VERSION, join_all};
+use crate::transport::data::{kind, link};
+use crate::worker::Worker;
+use crate::worker::proxy::REQUEST_TIMEOUT;
+use bytes::Bytes;
+use shoal_protocol::resp::Proto;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+/// How long all partitions stay reserved for a node that does not cut.
+const CUT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The delay before another attempt.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const OLD: &str = "not all nodes have been upgraded yet";
+
+/// The sessions of one snapshot. Those that are left when this is dropped are closed.
+pub(super) struct Sessions {
+    worker: Rc<Worker>,
+    number: u64,
+    /// The nodes that have one; `None` is this node.
+    pub(super) nodes: Vec<Option<NodeId>>,
+    /// Whether the keys include hash fields that expire.
+    pub(super) has_fields: bool,
+}
+
+impl Sessions {
+    /// Opens the sessions and has them cut. It tries for as long as a request waits for its keys, and if it `waits`, also
+    /// for as long as a node takes another snapshot; the error is [`BUSY`] otherwise.
+    pub(super) async fn begin(
+        worker: &Rc<Worker>,
+        purpose: Purpose,
+        waits: bool,
+    ) -> Result<Sessions, String> {
+        let mut until = Instant::now() + REQUEST_TIMEOUT;
+        loop {
+            let (number, nodes) = (fastrand::u64(..), Vec::new());
+            let mut sessions = Sessions { worker: Rc::clone(worker), number, nodes, has_fields: false };
+            match sessions.open_and_cut(purpose).await {
+                Ok(()) => return Ok(sessions),
+                Err(why) if why == BUSY && waits => until = Instant::now() + REQUEST_TIMEOUT,
+                Err(why) if why == BUSY || why == OLD || Instant::now() > until => return Err(why),
+                Err(_) => {}
+            }
+            drop(sessions);
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn open_and_cut(&mut self, purpose: Purpose) -> Result<(), String> {
+        let cluster = &self.worker.state.cluster;
+        let (is_alone, mut is_complete) = (!cluster.is_on(), true);
+        // All coordinators ask in the same order, so one of them gets all turns.
+        let mut members = if is_alone { Vec::new() } else { cluster.serving_nodes() };
+        members.push(cluster.me());
+        members.sort_unstable();
+        members.dedup();
+        for node in members.into_iter().map(|node| (node != cluster.me()).then_some(node)) {
+            self.nodes.push(node);
+            let opened = timeout(REQUEST_TIMEOUT, self.ask(node, Ask::Open(purpose))).await;
+            match opened.unwrap_or_else(|_| Err(self.blame(node, "it does not answer"))) {
+                Err(why) if why == NO_PART => (_, is_complete) = (self.nodes.pop(), false),
+                opened => drop(opened?),
+            }
+        }
+        let cuts = join_all(self.nodes.iter().map(|node| self.ask(*node, Ask::Cut)));
+        let cuts = if is_alone {
+            cuts.await
+        } else {
+            let (net, mut client) = (network::of(&self.worker), Client::proxy(&self.worker.state));
+            let _reserved = Coordinator::new(&net, &mut client, Proto::Resp2, None).freeze_empty(&[]).await?;
+            timeout(CUT_TIMEOUT, cuts).await.map_err(|_| "a node is too busy to begin its snapshot")?
+        };
+        let (mut served, mut is_twice) = (PartitionSet::default(), false);
+        for cut in cuts {
+            let cut = cut?;
+            let (own, has_fields) = cut.split_first_chunk().ok_or("a node's answer cannot be understood")?;
+            let own = PartitionSet::from_bytes(own);
+            is_twice |= served.intersects(&own);
+            served.extend(&own);
+            self.has_fields |= has_fields == [1];
+        }
+        if is_twice || is_complete && served != PartitionSet::ALL {
+            return Err("partitions are moving; see CLUSTER STATUS".into());
+        }
+        Ok(())
+    }
+
+    /// Asks the session of `node`. Errors that the caller does not act on name the node.
+    pub(super) async fn ask(&self, node: Option<NodeId>, ask: Ask) -> Result<Bytes, String> {
+        let answer = ask_node(&self.worker, node, self.number, ask).await;
+        let is_plain = |why: &str| [BUSY, NO_PART, OLD, session::CANCELLED].contains(&why);
+        answer.map_err(|why| if is_plain(&why) { why } else { self.blame(node, &why) })
+    }
+
+    fn blame(&self, node: Option<NodeId>, why: &str) -> String {
+        node.map_or_else(
+            || why.into(),
+            |node| format!("node {}: {why}", self.worker.state.cluster.map().name(node)),
+        )
+    }
+
+    /// Waits until all nodes have saved their files, or one has cancelled that.
+    pub(super) async fn finish(mut self) -> Result<(), String> {
+        let this = &self;
+        let finish = |node: &Option<NodeId>| {
+            let node = *node;
+            async move {
+                let outcome = this.ask(node, Ask::Finish).await;
+                if outcome.as_ref().is_err_and(|why| why == session::CANCELLED) {
+                    this.close();
+                }
+                outcome.map(drop)
+            }
+        };
+        let outcomes = join_all(self.nodes.iter().map(finish)).await;
+        self.nodes.clear();
+        outcomes.into_iter().collect()
+    }
+
+    fn close(&self) {
+        for node in self.nodes.iter().copied() {
+            let (worker, number) = (Rc::clone(&self.worker), self.number);
+            tokio::task::spawn_local(async move {
+                // A session that has saved its file is waiting for the second question.
+                for ask in [Ask::Close, Ask::Finish] {
+                    let _ = ask_node(&worker, node, number, ask).await;
+                }
+            });
+        }
+    }
+}
+
+impl Drop for Sessions {
+    fn drop(&mut self) {
+        // Sessions end by themselves when their node stops.
+        if !self.worker.state.is_stopping() {
+            self.close();
+        }
+    }
+}
+
+async fn ask_node(worker: &Rc<Worker>, node: Option<NodeId>, number: u64, ask: Ask) -> Result<Bytes, String> {
+    let Some(node) = node else { return session::ask(&worker.state, number, ask).await };
+    let sender = link(worker, node).await.ok_or("it cannot be reached")?;
+    if sender.peer().version < STEPS_SINCE_VERSION {
+        return Err(OLD.into());
+    }
+    let question = postcard::to_stdvec(&(number, ask)).map_err(|error| error.to_string())?;
+    sender.request(kind::SNAPSHOT, &question).await.map_err(|error| match error {
+        CallError::Refused(why) => String::from_utf8_lossy(&why).into_owned(),
+        _ => "the link to it has ended".into(),
+    })
+}

@@ -1,0 +1,83 @@
+//! Replaces a file so that a crash or a power cut at any point leaves the old one or the whole new one.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// How many bytes are written before the kernel is told to begin storing them.
+const WRITEBACK_BYTES: usize = 4 << 20;
+/// A temporary file is named after the one that it replaces, with this prefix and so many hexadecimal digits before.
+const PREFIX: &str = "temp-";
+const DIGITS: usize = 8;
+
+/// Has `write` fill a temporary file, syncs that, and gives it the name `path`. After an error it is removed.
+pub(crate) fn replace(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+    remove_leftovers(path);
+    let (mut file, temporary) = create_beside(path)?;
+    let written = write(&mut file).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&temporary, path));
+    written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    File::open(directory_of(path))?.sync_all()
+}
+
+/// Creates a temporary file in the directory of `path`.
+pub(super) fn create_beside(path: &Path) -> io::Result<(File, PathBuf)> {
+    let mut name = std::ffi::OsString::from(format!("{PREFIX}{:0DIGITS$x}-", fastrand::u32(..)));
+    name.push(path.file_name().unwrap_or_default());
+    let temporary = path.with_file_name(name);
+    let file = File::create_new(&temporary)?;
+    // The lock tells it from a leftover. Not all file systems have locks, and none is removed there.
+    let _ = file.try_lock();
+    Ok((file, temporary))
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Removes the temporary files for `path` of processes that were killed.
+fn remove_leftovers(path: &Path) {
+    let name = path.file_name().unwrap_or_default().as_bytes();
+    for entry in fs::read_dir(directory_of(path)).into_iter().flatten().flatten() {
+        let other = entry.file_name();
+        let rest =
+            other.as_bytes().strip_prefix(PREFIX.as_bytes()).and_then(|rest| rest.split_at_checked(DIGITS));
+        let is_temporary = rest.is_some_and(|(digits, rest)| {
+            digits.iter().all(u8::is_ascii_hexdigit) && rest.strip_prefix(b"-") == Some(name)
+        });
+        if is_temporary && File::open(entry.path()).is_ok_and(|file| file.try_lock().is_ok()) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+/// A file that the disk stores while it is written, so that the final sync is short and delays no other file's.
+pub(crate) struct Writeback<'a> {
+    file: &'a File,
+    /// The bytes since the kernel was last told.
+    pending: usize,
+}
+
+impl Writeback<'_> {
+    pub(crate) fn new(file: &File) -> Writeback<'_> {
+        Writeback { file, pending: 0 }
+    }
+}
+
+impl Write for Writeback<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.file.write(bytes)?;
+        self.pending += written;
+        if self.pending >= WRITEBACK_BYTES {
+            self.pending = 0;
+            // SAFETY: the call takes only numbers, and the descriptor is open. It is a hint, so its result does not matter.
+            unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+        }
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,163 @@
+//! When snapshots are saved: as clients' commands ask, and as the rules of `save` do.
+
+use super::coordinator::Sessions;
+use super::session::{BUSY, CANCELLED};
+use super::{reload, stop};
+use crate::config::id;
+use crate::state::clients::waiting::Waiter;
+use crate::state::snapshots::{Condition, Job, Purpose, has_rules};
+use crate::state::{State, unix_ms};
+use crate::worker::{Worker, mail};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How often the rules are checked.
+const RULES_INTERVAL: Duration = Duration::from_millis(100);
+/// The delay before another attempt after a failure, in ms, and before another look at a saving in progress.
+const RETRY_DELAY_MS: i64 = 5000;
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+const IN_PROGRESS: &str = "Background save already in progress";
+
+/// Does the `job` of a command that waits, and answers it.
+pub(crate) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, job: Job) {
+    let state = &worker.state;
+    let outcome = match job {
+        Job::Save => save(&worker, Purpose::Foreground).await.map(|()| "OK"),
+        Job::Begin => match begin(&worker, Purpose::Background, false).await {
+            Ok(saving) => {
+                tokio::task::spawn_local(saving);
+                Ok("Background saving started")
+            }
+            Err(why) if why == BUSY => {
+                state.snapshots.status().scheduled = Some(Purpose::Background);
+                Ok("Background saving scheduled")
+            }
+            Err(why) => Err(why),
+        },
+        Job::Cancel => cancel(state).await,
+        Job::Flushed => {
+            state.snapshots.cancel(drop);
+            // The keys are gone even if that cannot be saved.
+            while save(&worker, Purpose::Rules).await.is_err_and(|why| why == IN_PROGRESS || why == CANCELLED)
+            {
+                sleep(POLL_INTERVAL).await;
+            }
+            Ok("OK")
+        }
+        Job::Reload(options) => reload::reload(&worker, options).await.map(|()| "OK"),
+        // There is no reply: the connection is closed when the node stops.
+        Job::Stop(how) if stop::stop(state, how).await => return,
+        Job::Stop(_) => Err("Errors trying to SHUTDOWN. Check logs.".into()),
+    };
+    mail::answer(&worker, &waiter, Duration::ZERO, |out| match outcome {
+        Ok(status) => out.simple(status),
+        Err(why) => {
+            let error = format!("ERR {}", why.replace(['\r', '\n'], " "));
+            state.count_error(worker.stats(), error.as_bytes());
+            out.error(&error);
+        }
+    });
+}
+
+async fn save(worker: &Rc<Worker>, purpose: Purpose) -> Result<(), String> {
+    loop {
+        match begin(worker, purpose, true).await {
+            // In Redis, clients that send SAVE take turns.
+            Err(why) if why == IN_PROGRESS && worker.state.snapshots.status().is_foreground => {
+                sleep(POLL_INTERVAL).await
+            }
+            begun => return begun?.await,
+        }
+    }
+}
+
+/// Has all nodes cut; the result is ready once they have saved their files. If it `waits`, it does so for other snapshots.
+async fn begin(
+    worker: &Rc<Worker>,
+    purpose: Purpose,
+    waits: bool,
+) -> Result<impl Future<Output = Result<(), String>> + use<>, String> {
+    let state = Arc::clone(&worker.state);
+    {
+        let mut status = state.snapshots.status();
+        if status.is_in_progress() {
+            return Err(IN_PROGRESS.into());
+        }
+        (status.is_coordinating, status.is_foreground) = (true, purpose == Purpose::Foreground);
+    }
+    let sessions =
+        Sessions::begin(worker, purpose, waits).await.inspect_err(|why| conclude(&state, Some(why)))?;
+    Ok(async move {
+        let outcome = sessions.finish().await;
+        conclude(&state, outcome.as_ref().err());
+        outcome
+    })
+}
+
+/// Records how a saving that this node has coordinated has ended.
+fn conclude(state: &State, error: Option<&String>) {
+    let failure = error.filter(|why| *why != BUSY && *why != CANCELLED);
+    match failure {
+        Some(why) if state.cluster.is_on() => tracing::warn!("the cluster's snapshot is not complete: {why}"),
+        _ if error.is_none() => state.note_save_time(),
+        _ => {}
+    }
+    let mut status = state.snapshots.status();
+    status.is_coordinating = false;
+    // A lone node has recorded its own failure.
+    if failure.is_some() && state.cluster.is_on() {
+        (status.has_failed, status.ended_ms) = (true, unix_ms());
+    }
+}
+
+async fn cancel(state: &State) -> Result<&'static str, String> {
+    let (reply, answer) = tokio::sync::oneshot::channel();
+    state.snapshots.cancel(|answer| drop(reply.send(answer)));
+    if answer.await.is_ok() {
+        return Ok("Background saving cancelled");
+    }
+    let scheduled = state.snapshots.status().scheduled.take();
+    scheduled
+        .map(|_| "Scheduled background saving cancelled")
+        .ok_or_else(|| "Background saving is currently not in progress or scheduled".into())
+}
+
+/// Saves snapshots when they are due, for ever.
+pub(crate) async fn run(worker: Rc<Worker>) {
+    loop {
+        sleep(RULES_INTERVAL).await;
+        let Some(purpose) = due(&worker.state) else { continue };
+        // The snapshot that keeps a node busy may be the one that is due.
+        match begin(&worker, purpose, false).await {
+            Err(why) if why == BUSY || why == IN_PROGRESS => {}
+            begun => {
+                worker.state.snapshots.status().scheduled = None;
+                if let Ok(saving) = begun {
+                    let _ = saving.await;
+                }
+            }
+        }
+    }
+}
+
+/// Why a snapshot is due, if one is.
+fn due(state: &State) -> Option<Purpose> {
+    let (status, now_ms) = (state.snapshots.status(), unix_ms());
+    if status.is_in_progress() || state.snapshots.keep_keys() {
+        return None;
+    }
+    if status.scheduled.is_some() || !has_rules(&state.config) {
+        return status.scheduled;
+    }
+    if status.has_failed || state.snapshots.is(Condition::Failed) {
+        return (!(0..RETRY_DELAY_MS).contains(&(now_ms - status.ended_ms))).then_some(Purpose::Rules);
+    }
+    let rules = state.config.text(id::SAVE);
+    let numbers: Vec<i64> = rules.split(' ').filter_map(|word| word.parse().ok()).collect();
+    let (passed_s, changes) = (now_ms / 1000 - state.last_save(), state.changes_since_save() as i64);
+    let is_met = |[seconds, least]: &[i64; 2]| passed_s > *seconds && changes >= *least;
+    numbers.as_chunks().0.iter().any(is_met).then_some(Purpose::Rules)
+}

@@ -1,0 +1,57 @@
+//! DEBUG RELOAD on a lone node: saves the snapshot, removes all data and loads the file, while requests wait.
+
+use super::load::{self, Source};
+use super::{start, stop};
+use crate::command::script::function;
+use crate::engine::clock::Clock;
+use crate::engine::keys::{Keys, Routed};
+use crate::state::keyspace::Held;
+use crate::state::replication::Waits;
+use crate::state::snapshots::{Condition, Reload};
+use crate::state::unix_ms;
+use crate::worker::Worker;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+pub(super) async fn reload(worker: &Rc<Worker>, options: Reload) -> Result<(), String> {
+    let state = Arc::clone(&worker.state);
+    super::unblocked(move || stop::hold(&state)).await?;
+    let outcome = reload_held(worker, options).await;
+    worker.state.snapshots.set(Condition::Held, false);
+    with_keys(worker, |keys| keys.appeared(0..worker.state.keyspace.databases()));
+    outcome
+}
+
+async fn reload_held(worker: &Rc<Worker>, options: Reload) -> Result<(), String> {
+    let (state, path) = (Arc::clone(&worker.state), start::path(&worker.state.config));
+    if options.saves {
+        let state = Arc::clone(&state);
+        super::unblocked(move || stop::save_all(&state)).await?;
+    }
+    // Without a file, the data stays.
+    if options.flushes && path.exists() {
+        while !function::adopt(&state, &mut Clock::new(), BTreeMap::new()) {
+            worker.give_way().await;
+        }
+        with_keys(worker, |keys| keys.flush(0..state.keyspace.databases(), true));
+        state.note_save();
+    }
+    let source = Source { replaces: options.merges, ..Source::default() };
+    let loaded = super::unblocked(move || load::file(&state, &path, source, &mut |_, _| Ok(()))).await;
+    loaded.map_err(|why| {
+        tracing::error!("{why}");
+        "Error trying to load the RDB dump, check server logs.".into()
+    })
+}
+
+/// Calls `work`, and serves the blocked clients whose keys it has found.
+fn with_keys(worker: &Worker, work: impl FnOnce(&mut Keys<'_>)) {
+    let mut keys = Keys::new(&worker.state, worker.stats(), Held::new(), Routed::new(), 0, unix_ms());
+    work(&mut keys);
+    let ready = keys.leave(&mut Waits::default());
+    if !worker.state.snapshots.is(Condition::Held) {
+        worker.serve(ready);
+    }
+    worker.state.settle_tracking();
+}

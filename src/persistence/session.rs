@@ -1,0 +1,222 @@
+//! One node's part in a snapshot: a thread that does as its coordinator asks, which may be the same node.
+//!
+//! ```text
+//! Open, Cut, Finish         the node saves its file
+//! Open, Cut, Read, ...      the coordinator fetches the keys that the node serves
+//! ```
+//!
+//! A session ends when it is closed, or when its coordinator is silent for too long. A file that has been cut is saved
+//! even then.
+
+use super::file::{self, Writeback};
+use super::snapshot::{Scope, Snapshot};
+use crate::cluster::link::{Frame, Sender};
+use crate::config::{ClientClass, id};
+use crate::state::snapshots::{Ask, Condition, Order, Purpose, Turn, has_rules};
+use crate::state::{State, unix_ms};
+use crate::store::rdb::file::Version;
+use crate::transport::data::NOT_UNDERSTOOD;
+use bytes::Bytes;
+use crossbeam::channel::{Receiver, unbounded};
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// The answers to [`Ask::Open`] of a node that takes another snapshot, and of one that has no part in this one.
+pub(super) const BUSY: &str = "another snapshot is being taken";
+pub(super) const NO_PART: &str = "it has no rules for saving";
+/// The answer to [`Ask::Finish`] after [`Ask::Close`].
+pub(super) const CANCELLED: &str = "the snapshot was cancelled";
+const ENDED: &str = "it has given the snapshot up";
+
+/// How long a session waits for the next question.
+pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(90);
+/// How often it checks meanwhile whether it has to end.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+type Answer = Result<Bytes, String>;
+type Reply = Box<dyn FnOnce(Answer) + Send>;
+
+/// Asks this node's session `number`.
+pub(super) async fn ask(state: &Arc<State>, number: u64, ask: Ask) -> Answer {
+    let (reply, answer) = tokio::sync::oneshot::channel();
+    let reply: Reply = Box::new(|answer| drop(reply.send(answer)));
+    match ask {
+        Ask::Open(purpose) => open(state, number, purpose, reply)?,
+        ask => drop(state.snapshots.sessions.lock().get(&number).ok_or(ENDED)?.send((ask, reply))),
+    }
+    answer.await.unwrap_or_else(|_| Err(ENDED.into()))
+}
+
+/// Answers another node's question.
+pub(crate) async fn answer(state: Arc<State>, sender: Sender, frame: Frame) {
+    let Ok((number, question)) = postcard::from_bytes(&frame.payload) else {
+        return sender.refuse(frame.id, NOT_UNDERSTOOD);
+    };
+    match ask(&state, number, question).await {
+        Ok(answer) => sender.reply_from(frame.id, answer),
+        Err(why) => sender.refuse(frame.id, &why),
+    }
+}
+
+fn open(state: &Arc<State>, number: u64, purpose: Purpose, reply: Reply) -> Result<(), String> {
+    if purpose == Purpose::Rules && !has_rules(&state.config) {
+        return Err(NO_PART.into());
+    }
+    if state.snapshots.keep_keys() {
+        return Err(BUSY.into());
+    }
+    let (state, (sender, orders)) = (Arc::clone(state), unbounded());
+    let run = move || {
+        let Some(turn) = state.snapshots.try_turn() else { return reply(Err(BUSY.into())) };
+        state.snapshots.sessions.lock().insert(number, sender);
+        let session = Session { state: &state, number, orders };
+        reply(Ok(Bytes::new()));
+        match purpose {
+            Purpose::Export { for_valkey } => session.send(turn, for_valkey),
+            _ => session.save(turn, purpose),
+        };
+    };
+    let thread = std::thread::Builder::new().name("snapshot".into()).spawn(run);
+    thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+}
+
+struct Session<'a> {
+    state: &'a State,
+    number: u64,
+    orders: Receiver<Order>,
+}
+
+impl Drop for Session<'_> {
+    fn drop(&mut self) {
+        self.state.snapshots.sessions.lock().remove(&self.number);
+        crate::memory::report();
+    }
+}
+
+impl<'a> Session<'a> {
+    /// The next question; `None` if the session is over. It is, too, once it `is_over`.
+    fn next(&self, is_over: &dyn Fn() -> bool) -> Option<Order> {
+        let began = Instant::now();
+        while began.elapsed() < SILENCE_TIMEOUT && !self.state.is_stopping() && !is_over() {
+            if let Ok(order) = self.orders.recv_timeout(POLL_INTERVAL) {
+                return Some(order);
+            }
+        }
+        None
+    }
+
+    /// Cuts when asked to. The answer has the partitions that the node serves, and whether hash fields expire.
+    fn cut(&self, turn: Turn<'a>, scope: Scope) -> Option<Snapshot<'a>> {
+        let (Ask::Cut, reply) = self.next(&|| false)? else { return None };
+        let gives_up = || self.state.is_stopping() || !self.orders.is_empty();
+        let snapshot = Snapshot::cut(self.state, turn, scope, &gives_up, |_| Some(Vec::new()))?;
+        if let Scope::Copies = scope {
+            self.state.snapshots.status().saving = Some((unix_ms(), self.number));
+        }
+        let has_fields = u8::from(snapshot.version != Version::COMMON);
+        reply(Ok([&snapshot.served.to_bytes()[..], &[has_fields]].concat().into()));
+        Some(snapshot)
+    }
+
+    fn save(&self, turn: Turn<'a>, purpose: Purpose) -> Option<()> {
+        self.state.snapshots.status().is_foreground = purpose == Purpose::Foreground;
+        let snapshot = self.cut(turn, Scope::Copies)?;
+        let (mut finish, mut close) = (None, None);
+        let mut gives_up = || {
+            for (ask, reply) in self.orders.try_iter() {
+                *if matches!(ask, Ask::Finish) { &mut finish } else { &mut close } = Some(reply);
+            }
+            close.is_some() || self.state.is_stopping()
+        };
+        let outcome = save(self.state, snapshot, purpose, &mut gives_up).map(|()| Bytes::new());
+        close.into_iter().for_each(|reply| reply(Ok(Bytes::new())));
+        let reply = finish.or_else(|| {
+            loop {
+                // It is too late to cancel anything.
+                if let (Ask::Finish, reply) = self.next(&|| false)? {
+                    break Some(reply);
+                }
+            }
+        })?;
+        reply(outcome);
+        Some(())
+    }
+
+    /// Answers each [`Ask::Read`] with keys and a byte that says whether more will follow.
+    fn send(&self, turn: Turn<'a>, for_valkey: bool) -> Option<()> {
+        let mut snapshot = self.cut(turn, Scope::Served { for_valkey })?;
+        let most = self.state.config.output_limit(ClientClass::Replica).hard_bytes as usize;
+        // A client that reads slowly must not keep writes waiting.
+        let is_too_slow = || most > 0 && self.state.snapshots.backlog.load(Ordering::Relaxed) > most;
+        loop {
+            let mut chunk = Vec::new();
+            let has_more = snapshot.fill(&mut chunk);
+            let Some((Ask::Read, reply)) = self.next(&is_too_slow) else {
+                if is_too_slow() {
+                    tracing::warn!(
+                        "a client reads a snapshot so slowly that the client-output-buffer-limit of replicas is reached"
+                    );
+                }
+                return None;
+            };
+            chunk.push(has_more.into());
+            reply(Ok(chunk.into()));
+            if !has_more {
+                return Some(());
+            }
+        }
+    }
+}
+
+/// Saves `snapshot` as the node's file, unless `gives_up` says otherwise, and records how that has ended.
+pub(super) fn save(
+    state: &State,
+    mut snapshot: Snapshot<'_>,
+    purpose: Purpose,
+    gives_up: &mut dyn FnMut() -> bool,
+) -> Result<(), String> {
+    let (path, began) = (super::start::path(&state.config), Instant::now());
+    let saved = file::replace(&path, |file| {
+        if state.config.flag(id::RDB_SAVE_INCREMENTAL_FSYNC) {
+            snapshot.write_unless(Writeback::new(file), gives_up)
+        } else {
+            snapshot.write_unless(file, gives_up)
+        }
+    });
+    let (mut status, path) = (state.snapshots.status(), path.display());
+    status.ended_ms = unix_ms();
+    status.took_ms = Some(began.elapsed().as_millis() as i64);
+    let (keys, is_coordinating) = (status.keys_total, status.is_coordinating);
+    if saved.is_ok() {
+        (status.saves, status.has_failed) = (status.saves + 1, false);
+    }
+    drop(status);
+    match saved {
+        Ok(()) => {
+            state.note_saved_changes(snapshot.changes);
+            // At the coordinator, LASTSAVE waits for all nodes.
+            if !is_coordinating {
+                state.note_save_time();
+            }
+            state.snapshots.set(Condition::Failed, false);
+            tracing::info!(
+                "DB saved on disk: {keys} keys in {path}, after {:.3} s",
+                began.elapsed().as_secs_f64()
+            );
+            Ok(())
+        }
+        Err(error) if error.kind() == ErrorKind::Interrupted => {
+            tracing::info!("the snapshot is cancelled, and {path} stays as it was");
+            Err(CANCELLED.into())
+        }
+        Err(error) => {
+            if purpose != Purpose::Foreground {
+                state.snapshots.set(Condition::Failed, true);
+            }
+            tracing::error!("cannot save {path}: {error}");
+            Err(format!("cannot save {path}: {error}"))
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! What a snapshot holds besides keys: who wrote it, the directives that say what its databases are, and function
+//! libraries.
+
+use super::snapshot::Aux;
+use crate::config::table::Id;
+use crate::config::{Caller, Config, id};
+use crate::script::REDIS_VERSION;
+use crate::state::{State, unix_ms};
+
+/// The name of the fields that hold a directive: the version, its name and its value, separated by spaces.
+pub(super) const DIRECTIVE_FIELD: &[u8] = b"shoal-directive";
+const VERSION: &str = "1";
+/// The directives that belong to the data. Keys cannot be filed without them.
+const DIRECTIVES: [&str; 2] = ["sharded", "cache"];
+
+/// The fields with which every file begins.
+pub(super) fn fields(state: &State) -> Vec<Aux> {
+    let field = |name: &[u8], value: String| (name.to_vec(), value.into_bytes());
+    let mut fields = vec![
+        field(b"redis-ver", REDIS_VERSION.0.into()),
+        field(b"shoal-ver", env!("CARGO_PKG_VERSION").into()),
+        field(b"ctime", (unix_ms() / 1000).to_string()),
+    ];
+    let directives = DIRECTIVES.into_iter().filter_map(Id::find);
+    let line = |id: Id| format!("{VERSION} {} {}", id.name(), state.config.print(id));
+    fields.extend(directives.map(|id| field(DIRECTIVE_FIELD, line(id))));
+    fields
+}
+
+/// Applies the directive in a field, unless the node's own configuration decides it.
+pub(super) fn apply(state: &State, field: &[u8]) -> Result<(), String> {
+    let field = String::from_utf8_lossy(field);
+    let parts = field.strip_prefix(VERSION).and_then(|rest| rest.strip_prefix(' ')?.split_once(' '));
+    let known = parts
+        .filter(|(name, _)| DIRECTIVES.contains(name))
+        .and_then(|(name, value)| Some((Id::find(name)?, value)));
+    let (id, value) = known.ok_or_else(|| format!("the directive {field:?} is too new"))?;
+    let (name, own) = (id.name(), state.config.print(id));
+    if own == value {
+        return Ok(());
+    }
+    // A member's partitions hold the keys that its cluster has filed there.
+    let is_binding = id == id::SHARDED && state.cluster.is_on();
+    if !is_binding && (state.config.is_named(id) || own != Config::default().print(id)) {
+        tracing::info!("{name} stays {own:?}, although the snapshot was saved with {value:?}");
+        return Ok(());
+    }
+    let change =
+        state.config.change(&[(name.as_bytes(), value.as_bytes())], Caller { local: true, loading: false });
+    let refused = |why| format!("{name} cannot be {value:?}, as it was when the file was saved: {why}");
+    let change = change.map_err(|error| refused(error.to_string()))?;
+    if let Err((_, why)) = state.reconfigure(&change) {
+        state.config.roll_back(change);
+        return Err(refused(why));
+    }
+    tracing::info!("{name} is {value:?}, as it was when the snapshot was saved");
+    Ok(())
+}

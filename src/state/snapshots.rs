@@ -1,0 +1,242 @@
+//! What a node knows of its snapshots: whether one is being saved or loaded, how the last one ended, and what that
+//! means for requests. `persistence/` does the work.
+
+use super::sync::event_count::EventCount;
+use crate::config::{Config, id};
+use bytes::Bytes;
+use crossbeam::channel::Sender;
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+
+/// What makes requests take a closer look before they run.
+#[derive(Clone, Copy)]
+#[repr(u8)]
+pub(crate) enum Condition {
+    /// Data is being loaded: requests are refused.
+    Loading = 1,
+    /// The last snapshot in the background could not be saved: writes may be refused.
+    Failed = 2,
+    /// A snapshot is being taken: writes may have to help it, or wait for it.
+    Walking = 4,
+    /// The data must not change, as the node is about to stop or to load it again: requests wait.
+    Held = 8,
+}
+
+/// What a client's command leaves to a task.
+#[derive(Clone, Copy)]
+pub enum Job {
+    /// SAVE.
+    Save,
+    /// BGSAVE.
+    Begin,
+    /// BGSAVE CANCEL.
+    Cancel,
+    /// The snapshot that follows FLUSHALL.
+    Flushed,
+    /// DEBUG RELOAD.
+    Reload(Reload),
+    /// SHUTDOWN.
+    Stop(Stop),
+}
+
+/// The options of DEBUG RELOAD.
+#[derive(Clone, Copy)]
+pub struct Reload {
+    pub(crate) saves: bool,
+    pub(crate) flushes: bool,
+    pub(crate) merges: bool,
+}
+
+/// How a node stops.
+#[derive(Clone, Copy, Default)]
+pub struct Stop {
+    /// Whether it saves a snapshot; if not said, it does when `save` is set.
+    pub(crate) saves: Option<bool>,
+    /// Whether it stops even if that fails.
+    pub(crate) is_forced: bool,
+    /// Whether it keeps its partitions to the end.
+    pub(crate) is_hurried: bool,
+}
+
+/// What a client has said with REPLCONF about the file that SYNC sends it.
+#[derive(Clone, Copy, Default)]
+pub struct Export {
+    /// Whether a mark may end the file, so that its length need not be known.
+    pub(crate) takes_mark: bool,
+    pub(crate) omits_keys: bool,
+    pub(crate) omits_libraries: bool,
+}
+
+/// Why a snapshot is taken.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// To be saved while a client waits.
+    Foreground,
+    /// To be saved in the background.
+    Background,
+    /// The same, but only by nodes that have `save` set.
+    Rules,
+    /// To be sent to a client, in Valkey's dialect or in Redis's.
+    Export { for_valkey: bool },
+}
+
+/// What the node that coordinates a snapshot asks each node: see `persistence/session.rs`.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Ask {
+    /// Get ready, unless another snapshot is being taken.
+    Open(Purpose),
+    /// Make this instant the cut.
+    Cut,
+    /// Answer once the file is saved.
+    Finish,
+    /// Send the next keys.
+    Read,
+    /// Give it up.
+    Close,
+}
+
+/// A question to the thread that takes a snapshot, and what to do with its answer.
+pub(crate) type Order = (Ask, Box<dyn FnOnce(Result<Bytes, String>) + Send>);
+
+/// The figures that INFO reports, and the plans.
+#[derive(Default)]
+pub(crate) struct Status {
+    /// While this node saves its file: since when, as Unix time in ms, and the number of the session.
+    pub(crate) saving: Option<(i64, u64)>,
+    /// Whether it coordinates the saving of all nodes, and whether that failed last time.
+    pub(crate) is_coordinating: bool,
+    pub(crate) has_failed: bool,
+    /// Whether a client waits for the saving that is in progress.
+    pub(crate) is_foreground: bool,
+    /// Why a snapshot is to be saved as soon as possible, if one is.
+    pub(crate) scheduled: Option<Purpose>,
+    pub(crate) saves_at_exit: bool,
+    /// Of the last saving: when it ended, as Unix time in ms, and how long it took.
+    pub(crate) ended_ms: i64,
+    pub(crate) took_ms: Option<i64>,
+    pub(crate) saves: u64,
+    /// Of the present snapshot, or the last one.
+    pub(crate) keys_saved: usize,
+    pub(crate) keys_total: usize,
+    pub(crate) peak_backlog: usize,
+    pub(crate) load: Load,
+}
+
+/// How far the present or last loading has come.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Load {
+    /// Unix time in ms.
+    pub(crate) since_ms: i64,
+    pub(crate) total_bytes: u64,
+    pub(crate) bytes: u64,
+    pub(crate) keys: u64,
+    /// The keys that were left out as they had expired, or for want of memory.
+    pub(crate) expired: u64,
+    pub(crate) evicted: u64,
+}
+
+/// A node's snapshots.
+#[derive(Default)]
+pub(crate) struct Snapshots {
+    conditions: AtomicU8,
+    status: Mutex<Status>,
+    /// Whether a snapshot is being taken or prepared. There is one at a time.
+    is_taken: AtomicBool,
+    /// The threads that take snapshots, by the numbers that their coordinators gave them.
+    pub(crate) sessions: Mutex<HashMap<u64, Sender<Order>>>,
+    /// The bytes that writes have encoded for the snapshot and that wait for the disk, and at how many writes wait, too.
+    pub(crate) backlog: Arc<AtomicUsize>,
+    pub(crate) max_backlog: AtomicUsize,
+    /// Counts the changes of the conditions.
+    changes: EventCount,
+}
+
+/// The right to take a snapshot, until it is dropped.
+pub(crate) struct Turn<'a>(&'a Snapshots);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.status().saving = None;
+        self.0.is_taken.store(false, Ordering::Release);
+    }
+}
+
+impl Snapshots {
+    /// Whether any [`Condition`] holds.
+    #[inline(always)]
+    pub(crate) fn concern_requests(&self) -> bool {
+        self.conditions.load(Ordering::Relaxed) != 0
+    }
+
+    pub(crate) fn is(&self, condition: Condition) -> bool {
+        self.conditions.load(Ordering::Acquire) & condition as u8 != 0
+    }
+
+    /// Says whether `condition` holds; returns whether it did before.
+    pub(crate) fn set(&self, condition: Condition, holds: bool) -> bool {
+        let bit = condition as u8;
+        let before = if holds {
+            self.conditions.fetch_or(bit, Ordering::SeqCst)
+        } else {
+            self.conditions.fetch_and(!bit, Ordering::SeqCst)
+        };
+        self.changes.increase();
+        before & bit != 0
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is(Condition::Loading)
+    }
+
+    /// Ready once no data is being loaded.
+    pub(crate) async fn loaded(&self) {
+        self.changes.wait_for(|_| !self.is_loading()).await;
+    }
+
+    /// Whether no key may expire or be evicted.
+    pub(crate) fn keep_keys(&self) -> bool {
+        self.is_loading() || self.is(Condition::Held)
+    }
+
+    /// Whether writes are refused, as they cannot be saved.
+    pub(crate) fn refuse_writes(&self, config: &Config) -> bool {
+        self.is(Condition::Failed) && config.flag(id::STOP_WRITES_ON_BGSAVE_ERROR) && has_rules(config)
+    }
+
+    /// Whether writes have to wait for the disk.
+    pub(crate) fn are_behind(&self) -> bool {
+        self.backlog.load(Ordering::Relaxed) > self.max_backlog.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
+        self.status.lock()
+    }
+
+    /// Takes the turn unless somebody has it.
+    pub(crate) fn try_turn(&self) -> Option<Turn<'_>> {
+        (!self.is_taken.swap(true, Ordering::Acquire)).then(|| Turn(self))
+    }
+
+    /// Has the saving that is in progress given up, if there is one; `then` learns whether it was.
+    pub(crate) fn cancel(&self, then: impl FnOnce(Result<Bytes, String>) + Send + 'static) {
+        let saving = self.status().saving;
+        if let Some(orders) = saving.and_then(|(_, number)| self.sessions.lock().get(&number).cloned()) {
+            let _ = orders.send((Ask::Close, Box::new(then)));
+        }
+    }
+}
+
+impl Status {
+    /// Whether a snapshot is being saved, here or at this node's request.
+    pub(crate) fn is_in_progress(&self) -> bool {
+        self.saving.is_some() || self.is_coordinating
+    }
+}
+
+/// Whether `save` is set.
+pub(crate) fn has_rules(config: &Config) -> bool {
+    !config.text(id::SAVE).is_empty()
+}

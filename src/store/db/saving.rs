@@ -1,0 +1,402 @@
+//! Saves a table as it was at one instant, the *cut*, while it goes on changing.
+//!
+//! A walk encodes the entries, segment by segment. Whatever is about to change an entry that the walk has not passed
+//! encodes it first, and notes its hash so that the walk skips it ([`Db::preserve`]). A large collection is encoded in
+//! steps; a change of it has to wait for the rest. A table that is dropped leaves its entries to the walk.
+//!
+//! Invariant: every entry that was there at the cut is encoded once, as it was then, and no other is.
+
+use super::Db;
+use crate::memory::aside;
+use crate::store::entry::{Entry, ValueRef};
+use crate::store::hasher::hash;
+use crate::store::rdb::file::{self, Access, Record, Style};
+use crate::store::table::{Keyed, Segments, Table};
+use hashbrown::HashSet;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+/// A step ends once it has written this many bytes, and so many are passed on at once.
+const STEP_BYTES: usize = 16 << 10;
+/// A collection is large with more elements or bytes than these.
+const LARGE_LEN: usize = 1024;
+const LARGE_BYTES: usize = 128 << 10;
+/// Longer strings are not encoded under the partition's lock.
+const LONG_BYTES: usize = 32 << 10;
+
+/// Where the tables of one snapshot leave what the walk has not encoded itself.
+pub(crate) struct Outbox {
+    style: Style,
+    /// Interprets an entry's access bits.
+    access: Box<dyn Fn(u32) -> Option<Access> + Send + Sync>,
+    pieces: Mutex<VecDeque<Piece>>,
+    /// The bytes of the encoded pieces.
+    backlog: Arc<AtomicUsize>,
+    /// The number of tables that are not complete, and of the entries that they have yet to begin.
+    tables: AtomicUsize,
+    left: AtomicUsize,
+    is_closed: AtomicBool,
+}
+
+enum Piece {
+    /// A database's number and whole records.
+    Records(Vec<u8>),
+    /// The same, but for the string that ends the last record.
+    Text(Vec<u8>, Record, Arc<Vec<u8>>),
+    /// A table that was dropped.
+    Orphan(Box<Db>),
+}
+
+/// What has been saved of a table.
+pub(super) struct Saving {
+    outbox: Arc<Outbox>,
+    /// The number of its database at the cut.
+    db: usize,
+    /// Its segments at the cut, and how many of them the walk has passed.
+    segments: Segments,
+    passed: usize,
+    /// The hashes in other segments whose entries have been begun, or did not exist.
+    begun: HashSet<u32>,
+    /// The number of entries that have not been begun, and that number when the outbox was last told.
+    left: usize,
+    told: usize,
+    /// The large collections that have been begun.
+    large: Vec<Large>,
+    /// Records for the outbox.
+    out: Vec<u8>,
+}
+
+struct Large {
+    h: u32,
+    key: Box<[u8]>,
+    record: Record,
+    out: Vec<u8>,
+}
+
+impl Outbox {
+    /// An empty one, which keeps the number of bytes that wait in it in `backlog`.
+    pub(crate) fn new(
+        style: Style,
+        access: impl Fn(u32) -> Option<Access> + Send + Sync + 'static,
+        backlog: Arc<AtomicUsize>,
+    ) -> Arc<Outbox> {
+        let (tables, left, is_closed) = Default::default();
+        Arc::new(Outbox {
+            style,
+            access: Box::new(access),
+            pieces: Mutex::default(),
+            backlog,
+            tables,
+            left,
+            is_closed,
+        })
+    }
+
+    /// About how many entries have yet to be encoded.
+    pub(crate) fn left(&self) -> usize {
+        self.left.load(Relaxed)
+    }
+
+    /// Whether all tables are complete, and everything has been taken.
+    pub(crate) fn is_done(&self) -> bool {
+        self.tables.load(Acquire) == 0 && self.pieces.lock().is_empty()
+    }
+
+    /// Appends the oldest piece to `out`; false if there is none.
+    pub(crate) fn take(&self, out: &mut Vec<u8>) -> bool {
+        let Some(piece) = self.pieces.lock().pop_front() else { return false };
+        match piece {
+            Piece::Records(records) => self.move_to(out, records),
+            Piece::Text(head, mut record, text) => {
+                self.move_to(out, head);
+                aside(|| record.write(ValueRef::Shared(&text), usize::MAX, out));
+            }
+            Piece::Orphan(mut db) => {
+                db.save_some(out);
+                if db.saving.is_some() {
+                    self.add(Piece::Orphan(db));
+                }
+            }
+        }
+        true
+    }
+
+    fn move_to(&self, out: &mut Vec<u8>, mut records: Vec<u8>) {
+        self.backlog.fetch_sub(records.len(), Relaxed);
+        if out.is_empty() { *out = records } else { aside(|| out.append(&mut records)) }
+    }
+
+    /// Ends the snapshot. Tables forget it when they next notice.
+    pub(crate) fn close(&self) {
+        let mut pieces = self.pieces.lock();
+        self.is_closed.store(true, Release);
+        self.backlog.store(0, Relaxed);
+        let dropped = std::mem::take(&mut *pieces);
+        drop(pieces);
+        drop(dropped);
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Acquire)
+    }
+
+    fn add(&self, piece: Piece) {
+        let mut pieces = self.pieces.lock();
+        if !self.is_closed() {
+            if let Piece::Records(bytes) | Piece::Text(bytes, ..) = &piece {
+                self.backlog.fetch_add(bytes.len(), Relaxed);
+            }
+            pieces.push_back(piece);
+        }
+    }
+}
+
+impl Db {
+    /// Makes this instant the cut of a snapshot in which this is database `db`.
+    pub(crate) fn begin_saving(&mut self, db: usize, outbox: &Arc<Outbox>) {
+        let (segments, left) = (self.table.segments(), self.table.len());
+        self.saving = (left > 0).then(|| {
+            outbox.tables.fetch_add(1, AcqRel);
+            outbox.left.fetch_add(left, Relaxed);
+            let (outbox, begun, large, out) = (Arc::clone(outbox), HashSet::new(), Vec::new(), Vec::new());
+            Box::new(Saving { outbox, db, segments, passed: 0, begun, left, told: left, large, out })
+        });
+    }
+
+    /// Whether a snapshot may still need something of it.
+    pub(crate) fn is_saving(&self) -> bool {
+        self.saving.is_some()
+    }
+
+    /// Must be called before an entry with hash `h` is added, changed or removed.
+    #[inline(always)]
+    pub(crate) fn preserve(&mut self, h: u32) {
+        if self.saving.is_some() {
+            self.save_ahead(h, usize::MAX);
+        }
+    }
+
+    /// Takes a step of [`Db::preserve`]; returns whether that has more to do.
+    pub(crate) fn preserve_some(&mut self, h: u32) -> bool {
+        self.save_ahead(h, STEP_BYTES);
+        self.saving.as_ref().is_some_and(|saving| saving.large.iter().any(|large| large.h == h))
+    }
+
+    #[cold]
+    fn save_ahead(&mut self, h: u32, bytes: usize) {
+        self.with_saving(|saving, table| {
+            if saving.segments.of(h) >= saving.passed && saving.left > 0 && saving.begun.insert(h) {
+                table.with_hash(h).for_each(|entry| saving.begin(entry));
+            }
+            saving.go_on(table, |large| large.h == h, bytes);
+            if saving.out.len() >= STEP_BYTES {
+                saving.pass_on();
+            }
+        });
+    }
+
+    /// Takes a step of the walk, and appends what that has encoded to `out`.
+    pub(crate) fn save_some(&mut self, out: &mut Vec<u8>) {
+        self.with_saving(|saving, table| {
+            out.append(&mut std::mem::take(&mut saving.out));
+            if let Some(h) = saving.large.first().map(|large| large.h) {
+                return saving.go_on(table, |large| large.h == h, STEP_BYTES);
+            }
+            file::select(saving.db, out);
+            std::mem::swap(&mut saving.out, out);
+            saving.walk(table);
+            std::mem::swap(&mut saving.out, out);
+            saving.tell_progress();
+        });
+    }
+
+    /// Calls `work` unless the snapshot is over, and ends the saving if it is complete then.
+    fn with_saving(&mut self, work: impl FnOnce(&mut Saving, &Table<Entry>)) {
+        let Some(mut saving) = self.saving.take().filter(|saving| !saving.outbox.is_closed()) else { return };
+        aside(|| work(&mut saving, &self.table));
+        if saving.left > 0 || !saving.large.is_empty() {
+            self.saving = Some(saving);
+        } else {
+            saving.pass_on();
+            saving.outbox.tables.fetch_sub(1, AcqRel);
+        }
+    }
+
+    /// Gives the entries to a snapshot that still needs some of them. Only for a database that is being dropped.
+    pub(super) fn leave_to_snapshot(&mut self) {
+        if let Some(saving) = self.saving.take().filter(|saving| !saving.outbox.is_closed()) {
+            let (outbox, mut orphan) = (Arc::clone(&saving.outbox), Box::<Db>::default());
+            (orphan.table, orphan.saving) = (std::mem::take(&mut self.table), Some(saving));
+            outbox.add(Piece::Orphan(orphan));
+        }
+    }
+}
+
+impl Drop for Db {
+    fn drop(&mut self) {
+        self.leave_to_snapshot();
+    }
+}
+
+impl Saving {
+    /// Begins the entries of the next segment, or as many of them as make a step.
+    fn walk(&mut self, table: &Table<Entry>) {
+        let (segments, nth, until) = (self.segments, self.passed, self.out.len() + 4 * STEP_BYTES);
+        assert!(nth < segments.count(), "the walk meets every entry that has not been begun");
+        let entries = || table.split_from(segments, nth);
+        entries().for_each(Entry::prefetch);
+        for (at, entry) in entries().enumerate() {
+            if self.out.len() >= until {
+                // Entries with the same hash are begun together.
+                let met: HashSet<u32> = entries().take(at).map(|entry| hash(entry.key())).collect();
+                for entry in entries().skip(at).filter(|entry| met.contains(&hash(entry.key()))) {
+                    self.meet(entry);
+                }
+                return self.begun.extend(met);
+            }
+            self.meet(entry);
+        }
+        self.passed += 1;
+    }
+
+    fn meet(&mut self, entry: &Entry) {
+        if self.begun.is_empty() || !self.begun.contains(&hash(entry.key())) {
+            self.begin(entry);
+        }
+    }
+
+    /// Encodes `entry`, or only its beginning if it is large.
+    fn begin(&mut self, entry: &Entry) {
+        self.left -= 1;
+        let (db, outbox) = (self.db, &*self.outbox);
+        let begin = |out: &mut Vec<u8>| {
+            if out.is_empty() {
+                file::select(db, out);
+            }
+            Record::begin(entry, (outbox.access)(entry.clock()), outbox.style, out)
+        };
+        let mut out = Vec::new();
+        match entry.value() {
+            ValueRef::Shared(text) if text.len() > LONG_BYTES => {
+                let record = begin(&mut out);
+                outbox.add(Piece::Text(out, record, Arc::clone(text)));
+            }
+            ValueRef::Object(object) if object.len() > LARGE_LEN || object.memory_bytes() > LARGE_BYTES => {
+                let record = begin(&mut out);
+                self.large.push(Large { h: hash(entry.key()), key: entry.key().into(), record, out });
+            }
+            value => _ = begin(&mut self.out).write(value, usize::MAX, &mut self.out),
+        }
+    }
+
+    /// Encodes about `bytes` more of each large collection that is `wanted`.
+    fn go_on(&mut self, table: &Table<Entry>, wanted: impl Fn(&Large) -> bool, bytes: usize) {
+        self.large.retain_mut(|large| {
+            if !wanted(large) {
+                return true;
+            }
+            let entry =
+                table.find_hashed(large.h, &large.key).expect("an entry is complete before it is removed");
+            let is_complete =
+                large.record.write(entry.value(), large.out.len().saturating_add(bytes), &mut large.out);
+            if is_complete {
+                self.outbox.add(Piece::Records(std::mem::take(&mut large.out)));
+            }
+            !is_complete
+        });
+    }
+
+    fn pass_on(&mut self) {
+        if !self.out.is_empty() {
+            self.outbox.add(Piece::Records(std::mem::take(&mut self.out)));
+        }
+        self.tell_progress();
+    }
+
+    fn tell_progress(&mut self) {
+        self.outbox.left.fetch_sub(std::mem::replace(&mut self.told, self.left) - self.left, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::digest::Digest;
+    use crate::store::entry::{Extras, Payload};
+    use crate::store::rdb::file::{FileReader, FileWriter, Item, Version};
+    use crate::store::types::Limits;
+    use crate::store::types::set::Set;
+    use crate::store::value::Object;
+
+    fn change(db: &mut Db, keys: usize, random: &mut fastrand::Rng) {
+        let (key, limits) = (format!("key {}", random.usize(..keys)).into_bytes(), Limits::default());
+        let (h, number) = (hash(&key), random.u32(..).to_string());
+        let extras = Extras { expires_at: random.bool().then(|| random.i64(1..10_000)), ..Extras::default() };
+        let len = [0, 20, 4000, 40_000][random.usize(..200).checked_sub(196).unwrap_or(0)];
+        match random.u8(..100) {
+            0 => {
+                let mut set = Set::default();
+                (0..random.usize(1..3000))
+                    .for_each(|n| _ = set.add(format!("member {n}").as_bytes(), limits.set));
+                db.put(h, &key, Payload::Object(Object::Set(set)), extras, |_| 0, 0);
+            }
+            1 => _ = db.expire_due(random.i64(..500).max(0), 8, drop),
+            2..20 => drop(db.remove(h, &key)),
+            20..25 => drop(db.remove_if(h, |_| true)),
+            25..30 => _ = db.set_extras(h, &key, extras, 0),
+            30..35 => drop(db.insert(Entry::new(&key, Payload::Int(1), extras), 0)),
+            35..40 => _ = db.preserve_some(h),
+            40..60 => match db.find_mut(h, &key).and_then(Entry::object_mut) {
+                Some(Object::Set(set)) => _ = set.add(number.as_bytes(), limits.set),
+                _ => _ = db.put(h, &key, Payload::text(&b"x".repeat(4000)), extras, |_| 0, 0),
+            },
+            _ => _ = db.put(h, &key, Payload::text((number + &"y".repeat(len)).as_bytes()), extras, |_| 0, 0),
+        }
+    }
+
+    fn line(entry: &Entry) -> String {
+        format!("{} {} {:?}", entry.key().escape_ascii(), Digest::of_value(entry), entry.expires_at())
+    }
+
+    #[test]
+    fn a_table_is_saved_as_it_was_at_the_cut() {
+        for seed in 0..12 {
+            let (mut random, mut db) = (fastrand::Rng::with_seed(seed), Db::default());
+            let keys = [5, 700, 1500][seed as usize % 3];
+            (0..keys * 2).for_each(|_| change(&mut db, keys, &mut random));
+            let mut expected: Vec<String> = db.iter().map(line).collect();
+            let style = Style { version: Version::COMMON, compress: false };
+            let outbox = Outbox::new(style, |_| None, Arc::default());
+            db.begin_saving(3, &outbox);
+            let mut writer = FileWriter::begin(Vec::new(), style.version, false).unwrap();
+            while !outbox.is_done() {
+                // The table grows meanwhile, so that its segments are split.
+                (0..random.usize(..200)).for_each(|_| change(&mut db, keys * 4, &mut random));
+                match random.u8(..30) {
+                    0 => db = Db::default(),
+                    1 => std::mem::take(&mut db).into_entries().for_each(drop),
+                    _ => {}
+                }
+                let mut out = Vec::new();
+                db.save_some(&mut out);
+                while outbox.take(&mut out) && random.bool() {}
+                writer.keys(&out).unwrap();
+            }
+            assert_eq!((outbox.left(), outbox.backlog.load(Relaxed), db.is_saving()), (0, 0, false));
+            let (file, mut saved) = (writer.finish().unwrap(), Vec::new());
+            let mut reader = FileReader::open(&*file).unwrap();
+            while let Some(Item::Keys(batch)) = reader.next().unwrap() {
+                for key in batch.decode(&Limits::default()).map(Result::unwrap) {
+                    assert_eq!(key.db, 3);
+                    saved.push(line(&key.entry));
+                }
+            }
+            expected.sort();
+            saved.sort();
+            assert!(saved == expected, "seed {seed}");
+        }
+    }
+}

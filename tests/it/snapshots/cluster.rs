@@ -1,0 +1,95 @@
+//! Snapshots of a cluster: the file of each node, and one file of all.
+
+use super::*;
+use crate::harness::cluster::{Cluster, member_with};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::Command;
+
+/// These tests are not about failover.
+const PATIENT: [&str; 2] = ["--cluster-lease-time", "3000"];
+
+/// Has redis-cli fetch a file from `node` with `option`; `None` if it is not installed.
+fn fetched(node: &Server, option: &str) -> Option<TempDir> {
+    let (dir, port) = (directory(), node.resp_addr().port().to_string());
+    let Ok(output) = Command::new("redis-cli").args(["-p", &port, option]).arg(dir.join("dump.rdb")).output()
+    else {
+        shoal_testkit::missing("redis-cli");
+        return None;
+    };
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Some(dir)
+}
+
+#[test]
+fn one_file_of_a_cluster_loads_in_redis_and_restores_the_cluster() {
+    let cluster = Cluster::start_with(3, &PATIENT);
+    let mut client = cluster.nodes[0].connect();
+    write_all_types(&mut client);
+    let alone = node(&[]);
+    write_all_types(&mut alone.connect());
+    let expected = contents(&mut alone.connect());
+    let Some(dir) = fetched(&cluster.nodes[1], "--rdb") else { return };
+    if let Some(redis) = other_in("redis-server", &dir) {
+        assert_eq!(contents(&mut loaded(&redis)), expected);
+    }
+    let functions = fetched(&cluster.nodes[2], "--functions-rdb").expect("it is installed");
+    assert_eq!(pipeline(&mut loaded(&node_in(&functions, &[])), ["FCALL answer 0", "DBSIZE"]), [":42", ":0"]);
+    assert!(cluster.nodes.iter().all(|node| !node.dir().join("dump.rdb").exists()));
+    drop(cluster);
+
+    let first = member_with(None, &[&PATIENT[..], &["--dir", &dir.to_string_lossy()]].concat());
+    loaded(&first);
+    let others = [(); 2].map(|()| member_with(Some(&first), &PATIENT));
+    let restored = Cluster { nodes: [first].into_iter().chain(others).collect() };
+    restored.settle(3);
+    // A client that takes no mark at the end is told the length.
+    let mut stream = BufReader::new(crate::harness::raw(restored.nodes[2].resp_addr()));
+    stream.get_mut().write_all(b"SYNC\r\n").expect("it is sent");
+    let (mut line, mut file, again) = (String::new(), Vec::new(), directory());
+    stream.read_line(&mut line).and_then(|_| stream.read_to_end(&mut file)).expect("a file");
+    assert_eq!(line, format!("${}\r\n", file.len()));
+    std::fs::write(again.join("dump.rdb"), file).expect("room for it");
+    assert_eq!(contents(&mut loaded(&node_in(&again, &[]))), expected);
+}
+
+#[test]
+fn no_snapshot_of_a_cluster_holds_half_of_a_transaction() {
+    let cluster = Cluster::start_with(3, &[&PATIENT[..], &["--rdb-key-save-delay", "200"]].concat());
+    let nodes: Vec<&Server> = cluster.nodes.iter().collect();
+    open_accounts(&mut nodes[0].connect());
+    amid_transfers(&nodes, || {
+        for (node, line) in nodes.iter().zip(["SAVE", "BGSAVE"]) {
+            let mut client = node.connect();
+            assert!(says(&mut client, line).starts_with('+'), "{}", cluster.logs());
+            await_saved(&mut client);
+            // Each key is taken from any file that has it.
+            let dir = directory();
+            let merged = node_in(&dir, &[]);
+            for node in &nodes {
+                std::fs::copy(node.dir().join("dump.rdb"), dir.join("dump.rdb"))
+                    .expect("each node has saved");
+                assert_eq!(says(&mut merged.connect(), "DEBUG RELOAD NOSAVE NOFLUSH MERGE"), "+OK");
+            }
+            assert!(audit(&mut merged.connect()));
+            if let Some(dir) = fetched(node, "--rdb") {
+                assert!(audit(&mut loaded(&node_in(&dir, &[]))));
+            }
+        }
+    });
+}
+
+#[test]
+fn a_node_that_cannot_save_is_named() {
+    let lost = directory();
+    let first = member_with(None, &[&PATIENT[..], &["--enable-protected-configs", "yes"]].concat());
+    let second = member_with(Some(&first), &PATIENT);
+    let cluster = Cluster { nodes: vec![first, second] };
+    cluster.settle(2);
+    assert_eq!(says(&mut cluster.nodes[0].connect(), &format!("CONFIG SET dir {}", lost.display())), "+OK");
+    drop(lost);
+    let mut client = cluster.nodes[1].connect();
+    let reply = says(&mut client, "SAVE");
+    let port = cluster.nodes[0].resp_addr().port();
+    assert!(reply.starts_with("-ERR node") && reply.contains(&format!("{port}): cannot save")), "{reply}");
+    assert_eq!(figure(&mut client, "rdb_last_bgsave_status"), "err");
+}
