@@ -93,7 +93,7 @@ pub struct Caller {
 #[must_use = "the server has to act on what changed"]
 pub struct ConfigChange {
     before: Vec<(Id, Value)>,
-    /// Whether other nodes have made the change, so that this one has to follow as well as it can.
+    /// Whether the change comes from other nodes or a snapshot, so that this node has to follow as well as it can.
     pub(crate) is_adopted: bool,
 }
 

@@ -21,7 +21,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! `maxmemory` needs [`memory::Counting`] as the program's allocator. The hidden modules are public for the `shoal`
+//! `maxmemory` limits the keys and values of the node, with any allocator. The hidden modules are public for the `shoal`
 //! binary, the tests and the benchmarks; `ARCHITECTURE.md` describes them.
 
 #[cfg(not(target_os = "linux"))]

@@ -26,6 +26,7 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Result<(), Error> {
+    memory::dedicate();
     // SAFETY: any thread may call this at any time.
     memory::collect_with(|| unsafe { libmimalloc_sys::mi_collect(true) });
     let config = match config::parse_command_line(std::env::args_os().skip(1))? {

@@ -14,7 +14,7 @@ pub(crate) use limit::{Growth, is_crowded, may_copy, refresh_allowed, request_li
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// A thread reports once its count differs by this many bytes.
 const STEP: i64 = 8 * 1024;
@@ -25,6 +25,7 @@ const LEAST_FREED: usize = 16 << 20;
 /// For how many looks in a row no request must have come.
 const QUIET: u32 = 10;
 
+static IS_DEDICATED: AtomicBool = AtomicBool::new(false);
 static USED: AtomicI64 = AtomicI64::new(0);
 /// Returns the calling thread's free memory to the system.
 static COLLECT: OnceLock<fn()> = OnceLock::new();
@@ -34,6 +35,18 @@ static PURGES: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     static UNREPORTED: Cell<i64> = const { Cell::new(0) };
     static REPORTED: Cell<i64> = const { Cell::new(0) };
+}
+
+/// Declares that the process is one node and nothing else, with [`Counting`] as its allocator: all its memory counts against
+/// `maxmemory`. Any other node counts the memory of its databases.
+#[doc(hidden)]
+pub fn dedicate() {
+    IS_DEDICATED.store(true, Ordering::Relaxed);
+}
+
+/// Whether [`dedicate`] was called.
+pub(crate) fn is_dedicated() -> bool {
+    IS_DEDICATED.load(Ordering::Relaxed)
 }
 
 /// Bytes allocated by the process; 0 if [`Counting`] is not the global allocator.

@@ -4,6 +4,7 @@
 //! several nodes at once build on each other, and no request runs while nodes differ.
 
 use super::server::{config, container, shared_settings};
+use super::tag::SINCE;
 use crate::config::cache::{Cache, Caches, shown};
 use crate::config::{SetError, id};
 use crate::engine::command::{
@@ -12,8 +13,11 @@ use crate::engine::command::{
 use crate::engine::error::CmdError;
 use crate::engine::route::given_value;
 use crate::state::State;
-use crate::state::keyspace::partition::Sharding;
+use crate::state::keyspace::partition::{Partition, Sharding};
+use crate::state::stats::CacheStats;
+use crate::store::db::Db;
 use shoal_protocol::resp::Args;
+use std::io::Write;
 use std::sync::Arc;
 
 const ANY_TIME: Flags = flags([flag::LOADING, flag::STALE]);
@@ -25,32 +29,38 @@ const fn sub(name: &'static str, arity: i32, run: Run) -> Command {
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[command("cache", -2, Group::Server, container)
-    .doc("7.0.0", "", "A container for commands on named caches.")
+    .doc(SINCE, "", "A container for commands on named caches.")
     .subcommands(&[
         sub("cache|drop", 3, drop_)
             .flags(flags([CHANGES, flag::MAY_REPLICATE, flag::WHOLE]))
             .databases(Databases::All)
             .complexity("O(N)")
-            .doc("7.0.0", "name", "Removes a named cache with its keys."),
+            .doc(SINCE, "name", "Removes a named cache with its keys."),
         sub("cache|flush", 3, flush)
             .spread(Spread::Partitions(Merge::Same))
             .flags(flags([flag::WRITE, flag::WHOLE, flag::ATOMIC]))
             .categories(category::KEYSPACE.or(category::DANGEROUS))
             .databases(Databases::All)
             .complexity("O(N)")
-            .doc("7.0.0", "name", "Removes all keys of a named cache."),
+            .doc(SINCE, "name", "Removes all keys of a named cache."),
         sub("cache|help", 2, help).flags(ANY_TIME).doc(
-            "7.0.0",
+            SINCE,
             "",
             "Returns helpful text about the different subcommands.",
         ),
+        sub("cache|info", 3, info)
+            .spread(Spread::Nodes(Merge::Figures))
+            .flags(flags([ANY_TIME, flag::NOSCRIPT, flag::NO_MULTI]))
+            .databases(Databases::All)
+            .tips(&["nondeterministic_output"])
+            .doc(SINCE, "name", "Returns the settings and statistics of a named cache."),
         sub("cache|list", 2, list).flags(ANY_TIME).complexity("O(N)").doc(
-            "7.0.0",
+            SINCE,
             "",
             "Returns the names of the named caches.",
         ),
         sub("cache|set", -3, set).flags(CHANGES).databases(Databases::All).complexity("O(N)").doc(
-            "7.0.0",
+            SINCE,
             "name [setting [setting ...]]",
             "Creates a named cache, or changes its settings.",
         ),
@@ -78,7 +88,77 @@ fn drop_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// CACHE FLUSH name
 fn flush(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let db = find(cx.state, &args[2])?.db;
-    super::keyspace::database::flush(cx, args.first(1), db..db + 1)
+    super::keyspace::database::flush(cx, args.first(1), db..db + 1)?;
+    cx.out.ok();
+    Ok(())
+}
+
+/// CACHE INFO name
+fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let (state, cache) = (cx.state, find(cx.state, &args[2])?);
+    let mut held = Holdings::default();
+    for number in state.keyspace.sharding().partitions(cache.db) {
+        // A script may hold a partition for long.
+        let entered = if state.scripts.is_running() {
+            state.keyspace.enter_unless_scripted(number)
+        } else {
+            Some(state.keyspace.enter(number))
+        };
+        entered.into_iter().for_each(|mut partition| held.add(state, &mut partition, cache.db));
+    }
+    let (settings, figures) = (cache.settings(), figures(state, cache.db, held));
+    cx.out.map(1 + settings.len() + figures.len() + 1);
+    for (name, value) in [("name", cache.name.clone())].into_iter().chain(settings) {
+        cx.out.bulk(name.as_bytes());
+        cx.out.bulk(value.as_bytes());
+    }
+    for (name, value) in figures.into_iter().chain([("total-memory", state.usage.of(cache.db) as u64)]) {
+        cx.out.bulk(name.as_bytes());
+        cx.out.int(value as i64);
+    }
+    Ok(())
+}
+
+/// Appends a line for each cache to the reply to INFO, with the figures of this node.
+pub(super) fn describe_all(cx: &mut Cx, text: &mut Vec<u8>) {
+    let state = cx.state;
+    for cache in state.caches.all() {
+        let mut held = Holdings::default();
+        cx.keys.look_at_each(|partition| held.add(state, partition, cache.db));
+        let _ = write!(text, "cache_{}:db={},maxmemory={}", cache.name, cache.db, cache.max_bytes);
+        for (name, value) in figures(state, cache.db, held) {
+            let _ = write!(text, ",{}={value}", name.replace('-', "_"));
+        }
+        text.extend_from_slice(b"\r\n");
+    }
+}
+
+/// What a cache has in the partitions that this node serves.
+#[derive(Default)]
+struct Holdings {
+    keys: usize,
+    /// Tombstones and stale values.
+    remains: usize,
+}
+
+impl Holdings {
+    fn add(&mut self, state: &State, partition: &mut Partition, db: usize) {
+        state.count_memory(partition);
+        if let Some(own) = partition.dbs.get(db).filter(|_| partition.is_led()) {
+            self.keys += own.key_count();
+            self.remains += own.remains().map_or(0, Db::len);
+        }
+    }
+}
+
+/// This node's statistics of the cache with database `db`.
+fn figures(state: &State, db: usize, held: Holdings) -> Vec<(&'static str, u64)> {
+    let sizes = [("keys", held.keys), ("remains", held.remains), ("memory", state.usage.of(db))];
+    let mut counts = CacheStats::default().named().map(|(name, _)| (name, 0));
+    for worker in state.stats.workers() {
+        counts.iter_mut().zip(worker.cache(db).named()).for_each(|((_, sum), (_, own))| *sum += own.get());
+    }
+    sizes.into_iter().map(|(name, size)| (name, size as u64)).chain(counts).collect()
 }
 
 /// CACHE LIST

@@ -105,11 +105,13 @@ fn unlink(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn delete(cx: &mut Cx, args: Args, in_thread: bool) -> Result<(), CmdError> {
     let mut gone = 0;
     for key in args.from(1) {
-        if cx.keys.discard(key, in_thread) {
+        let existed = cx.keys.discard(key, in_thread);
+        if existed {
             cx.keys.modified(notify::GENERIC, "del", key);
             cx.keys.count_share(key);
             gone += 1;
         }
+        cx.keys.note_delete(key, existed);
     }
     cx.out.int(gone);
     Ok(())

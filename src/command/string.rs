@@ -352,7 +352,7 @@ fn store_tagged(cx: &mut Cx, key: &[u8], value: &[u8], ttl: Ttl, tags: Tags) {
             if cx.keys.exists(key) {
                 expire_now(cx, key);
             }
-            return;
+            return cx.keys.note_delete(key, false);
         }
         Ttl::At(at_ms) => Some(at_ms),
         Ttl::Keep => cx.keys.entry_mut(key).and_then(|entry| entry.expires_at()),
@@ -407,6 +407,7 @@ fn getdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         cx.keys.remove(&args[1]);
         cx.keys.modified(notify::GENERIC, "del", &args[1]);
     }
+    cx.keys.note_delete(&args[1], found);
     Ok(())
 }
 
@@ -643,6 +644,7 @@ fn delete_if(cx: &mut Cx, key: &[u8], condition: Condition) -> Result<(), CmdErr
         cx.keys.remove(key);
         cx.keys.modified(notify::GENERIC, "del", key);
     }
+    cx.keys.note_delete(key, gone);
     cx.out.int(i64::from(gone));
     Ok(())
 }

@@ -139,10 +139,25 @@ impl<'a> Selection<'a> {
             let matches = |entry: &Entry| self.query.matches(entry.attachment().tags);
             if keys.peek_and_expire(key).is_some_and(matches) && keys.discard(key, true) {
                 keys.modified(notify::GENERIC, "del", key);
+                keys.note_delete(key, true);
                 removed += 1;
             }
         }
+        if *cursor == 0 && keys.is_cache() {
+            self.remove_stale(keys, partition);
+        }
         removed
+    }
+
+    /// Removes the values that a cache keeps of its expired keys in `partition`.
+    fn remove_stale(&self, keys: &mut Keys, partition: u8) {
+        let (db, mut found, mut budget) = (keys.db, Vec::<Box<[u8]>>::new(), usize::MAX);
+        keys.visit(partition, |partition| {
+            if let Some(remains) = partition.dbs[db].remains() {
+                self.scan(remains, 0, &mut budget, |entry| found.push(entry.key().into()));
+            }
+        });
+        found.iter().for_each(|key| keys.note_delete(key, false));
     }
 }
 

@@ -9,12 +9,12 @@ pub(crate) mod sliced;
 
 use super::client::{Client, Ending, Multi, ReplyMode, Waiting};
 use super::clock::Clock;
-use super::command::{Command, Cx, Spread, flag};
+use super::command::{Command, Cx, Databases, Spread, flag};
 use super::distributed::{Distributed, runs_script};
 use super::error::{self, CmdError};
-use super::keys::{Keys, Located, Longs, Routed};
+use super::keys::{Keys, Located, Longs, Purpose, Routed};
 use super::min_replicas::lacks_copies;
-use super::needs::{located, needs};
+use super::needs::{located, needs, other_database};
 use super::record::{self, Cost};
 use super::rename;
 use super::route;
@@ -146,8 +146,9 @@ fn call_by_name(context: &mut RequestContext, args: Args, foreseen: &Prefetched)
     // Every request, also a read, first evicts keys if memory is used up. Invalidations caused by that
     // precede its reply.
     let mut is_full = false;
-    if evict::is_over(context.state) {
-        is_full = !make_room(context);
+    if is_over(context) {
+        let grows = |row: &Row| row.command.flags.any(flag::DENYOOM | flag::SCRIPT | flag::EXEC);
+        is_full = !evict_for(context, foreseen.row.or_else(|| table::find(args).ok()).is_some_and(grows));
         // While it acts as a proxy, nobody reads the client's mail.
         if context.client.shared.has_mail() && !context.client.is_proxy {
             return Flow::Contended;
@@ -236,8 +237,11 @@ fn guard(context: &mut RequestContext, row: &Row, args: Args, is_full: bool) -> 
         // What a script may run depends on the memory used when it begins.
         context.client.script_oom = is_full;
     }
-    if is_full
-        && needs_memory(context.client, row.command)
+    if (is_full && needs_memory(context.client, row.command)
+        || context.state.caches.limited() != 0
+            && !row.command.keys.is_empty()
+            && row.command.databases != Databases::None
+            && overfills(context, row.command, args))
         && (context.client.multi.is_some() || !route::runs_elsewhere(context, row.command, args))
     {
         return Err(error::OOM);
@@ -294,14 +298,33 @@ fn waits_for_pause(context: &RequestContext, row: &Row, args: Args) -> bool {
     }
 }
 
-/// Evicts keys if necessary; false if memory is used up and nothing may be evicted.
-#[cold]
+/// Whether the node, or the cache that the connection uses, has more memory than it may.
+#[inline(always)]
+fn is_over(context: &RequestContext) -> bool {
+    evict::is_over_for(context.state, context.client.present_db())
+}
+
+/// Evicts keys for a write if necessary; false if memory is used up and nothing may be evicted.
+#[inline]
 pub(crate) fn make_room(context: &mut RequestContext) -> bool {
+    !is_over(context) || evict_for(context, true)
+}
+
+/// Whether a request would move or copy a key into a cache whose quota is used up.
+#[cold]
+fn overfills(context: &RequestContext, command: &Command, args: Args) -> bool {
+    other_database(command, args).is_some_and(|(db, _)| evict::is_used_up(context.state, db))
+}
+
+/// Evicts keys for a request that `grows` or does not; false if there are none to evict.
+#[cold]
+fn evict_for(context: &mut RequestContext, grows: bool) -> bool {
     // Nothing is evicted during CLIENT PAUSE.
     if context.state.pause.at(context.clock.unix_ms).is_some() {
         return true;
     }
-    evict::make_room(context.state, context.stats, context.clock.unix_ms) != Room::None
+    let db = context.client.present_db();
+    evict::make_room_for(context.state, context.stats, context.clock.unix_ms, db, grows) != Room::None
 }
 
 /// Whether a word starts an HTTP request, or is the header that all HTTP requests have. A web page can make a
@@ -528,6 +551,9 @@ pub(crate) fn execute<'s>(
 ) -> Result<(), CmdError> {
     let (state, stats, command, mark, pause) =
         (context.state, context.stats, row.command, context.out.mark(), context.pause);
+    if keys.is_cache() {
+        keys.purpose = Purpose::of(command, args);
+    }
     let (client, out, clock) = (&mut *context.client, &mut *context.out, &mut *context.clock);
     let mut cx = Cx { state, stats, client, keys: &mut *keys, out, clock, pause, command };
     let result = super::reply::run_bounded(&mut cx, args);

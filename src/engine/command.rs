@@ -289,6 +289,8 @@ pub enum Merge {
     Greatest,
     /// See [`Merge::Greatest`].
     Counts,
+    /// Combines names and values: adds up numbers, except those named `memory`, of which it takes the greatest.
+    Figures,
     /// Combines arrays without duplicates.
     Union,
     /// Continues a scan on the next node until there are this many elements, as on a single node.

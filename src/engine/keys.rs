@@ -9,6 +9,7 @@
 //! way.
 
 mod attached;
+mod cached;
 mod changes;
 mod copied;
 mod effects;
@@ -19,6 +20,7 @@ mod text;
 mod undo;
 mod whole;
 
+pub(crate) use cached::Purpose;
 pub use copied::{Fetched, Needed, matches};
 pub use long::Longs;
 pub use text::{Text, edit, text};
@@ -108,6 +110,10 @@ pub struct Keys<'a> {
     /// Whether this reads a replica's copy, in which nothing may change: expired keys are ignored, not
     /// removed.
     pub looks_only: bool,
+    /// What the running request is for; only named caches need to know.
+    pub(crate) purpose: Purpose,
+    /// The databases in which the rules of named caches apply.
+    caches: u64,
     state: &'a State,
     stats: &'a WorkerStats,
     held: Held<'a>,
@@ -145,6 +151,8 @@ struct Rare {
     longs: Longs,
     /// For a request whose partitions could answer it one by one: the number that each has counted.
     shares: Option<BTreeMap<u8, i64>>,
+    /// What the rules of named caches have yet to do.
+    pending: cached::Pending,
 }
 
 /// The object of an entry as the type `T`, or WRONGTYPE.
@@ -179,6 +187,8 @@ impl<'a> Keys<'a> {
             author: NOBODY,
             no_touch: false,
             looks_only: false,
+            purpose: Purpose::Other,
+            caches: state.caches.named(),
             state,
             stats,
             held,
@@ -200,10 +210,10 @@ impl<'a> Keys<'a> {
     }
 
     /// Takes all keys for those of the only partition that is held. A replica needs no more than that to run a
-    /// command, not even to know yet which databases are sharded.
+    /// command, not even to know yet which databases are sharded, or are caches.
     pub(crate) fn confine(&mut self) {
         debug_assert_eq!(self.held.len(), 1);
-        self.is_confined = true;
+        (self.is_confined, self.caches) = (true, 0);
     }
 
     /// The partition of `key` in the present database.
@@ -272,6 +282,7 @@ impl<'a> Keys<'a> {
             self.commit(waits);
         }
         self.stats.changes.add(self.dirty);
+        self.count_memory();
         // Mostly there is one partition, and popping it is cheaper than clearing the list.
         if self.held.pop().is_some() && !self.held.is_empty() {
             self.held.clear();
@@ -284,6 +295,13 @@ impl<'a> Keys<'a> {
                 // `rare`.
                 rare.ready
             }
+        }
+    }
+
+    #[inline(always)]
+    fn count_memory(&mut self) {
+        if self.state.counted_databases() != 0 {
+            self.held.iter_mut().for_each(|(_, partition)| self.state.count_memory(partition));
         }
     }
 
@@ -322,8 +340,12 @@ impl<'a> Keys<'a> {
     /// miss if `counted`. Removes an expired entry.
     #[inline(always)]
     fn alive(&mut self, key: &[u8], counted: bool, touch: bool) -> Option<&mut Entry> {
+        if self.is_cache() {
+            return self.alive_in_cache(key, counted, touch);
+        }
         let (at, h) = self.enter_at(key);
-        let (clock, now_ms, stats, seen) = (self.clock(), self.now_ms, self.stats, self.seen());
+        let (clock, now_ms, stats, seen) =
+            (AccessClock::of(&self.state.config), self.now_ms, self.stats, self.seen());
         let due_ms = self.due_ms;
         let db = &mut self.held[at].1.dbs[self.db];
         let place = db.locate_near(h, key, seen);
@@ -357,12 +379,18 @@ impl<'a> Keys<'a> {
             return None;
         };
         self.stats.hits.add(1);
+        if self.is_cache() {
+            self.note_hit(key, at, place, touch);
+        }
         self.entry_at(at, place, touch)
     }
 
     #[cold]
     fn missed(&mut self, key: &[u8]) {
         self.stats.misses.add(1);
+        if self.is_cache() {
+            self.stats.cache(self.db).misses.add(1);
+        }
         self.event(crate::config::notify::KEY_MISS, "keymiss", key);
     }
 
@@ -470,6 +498,9 @@ impl<'a> Keys<'a> {
     ) {
         let (clock, now_ms, db) = (self.clock(), self.now_ms, self.db);
         let (at, h) = self.enter_at(key);
+        if self.is_cache() {
+            self.note_put(at, h, key);
+        }
         let stand_in =
             if self.held[at].1.uncommitted.is_some() { self.save_before_put(at, h, key) } else { None };
         let clock = |old| match old {
@@ -641,7 +672,11 @@ impl<'a> Keys<'a> {
     /// The clock that records accesses.
     #[inline]
     pub fn clock(&self) -> AccessClock {
-        AccessClock::of(&self.state.config)
+        // A replica keeps the same clock as its primary.
+        match self.state.caches.named() {
+            0 => AccessClock::of(&self.state.config),
+            _ => AccessClock::of_db(self.state, self.db),
+        }
     }
 
     // Helpers.

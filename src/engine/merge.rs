@@ -45,6 +45,7 @@ fn combine(how: Merge, parts: &[&[usize]], proto: Proto, mut answers: Vec<Vec<u8
         Merge::Union => Some(union),
         Merge::Greatest => Some(|out, _, frames| by_place(out, frames, |numbers| numbers.max().unwrap_or(0))),
         Merge::Counts => Some(|out, _, frames| by_place(out, frames, |numbers| numbers.sum())),
+        Merge::Figures => Some(figures),
         Merge::Places => Some(places),
     };
     if let Some(error) = take_error(&mut answers) {
@@ -105,6 +106,20 @@ fn by_place(out: &mut Output, frames: &[OwnedFrame], combine: fn(&mut dyn Iterat
                 out.int(combine(&mut frames.iter().filter_map(|frame| as_int(elements(frame).get(at)?))));
             }
             _ => bulk(out, Some(element)),
+        }
+    }
+}
+
+fn figures(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
+    let first = frames.first().map_or(&[][..], elements);
+    out.map(first.len() / 2);
+    for (at, pair) in first.chunks_exact(2).enumerate() {
+        let numbers = frames.iter().filter_map(|frame| as_int(elements(frame).get(2 * at + 1)?));
+        bulk(out, pair.first());
+        match as_int(&pair[1]) {
+            Some(_) if pair[0].as_bytes() == Some(b"memory") => out.int(numbers.max().unwrap_or(0)),
+            Some(_) => out.int(numbers.sum()),
+            None => bulk(out, pair.last()),
         }
     }
 }

@@ -16,9 +16,10 @@ use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::{Author, NOBODY};
 use crate::state::replication::effect::Reader;
 use crate::state::replication::effect::kind::{
-    ATTACH, CLEAR, COMMAND, COMPLETE, DECIDE, EXPIRE_FIELDS, FINISH, FORGET, PREPARE, PUT_OBJECT, PUT_RAW,
-    PUT_TEXT, REMOVE, SWAP,
+    ATTACH, CLEAR, COMMAND, COMPLETE, DECIDE, DROP_REMAINS, EXPIRE_FIELDS, FINISH, FORGET, KEEP_STALE,
+    LIFETIME, MOVE, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT, REMAINS, REMOVE, SWAP,
 };
+use crate::state::replication::{Replication, Role};
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::PartitionChange;
 use crate::store::attachment::Attachment;
@@ -78,7 +79,15 @@ impl Replayer {
     ) -> Result<(), BadEffect> {
         let held = Held::from_iter([(number, guard)]);
         let applied = silently(|| self.apply_all(state, stats, held, effects));
-        applied.map(drop).ok_or(BadEffect)
+        let (_, mut guard) = applied.and_then(|mut held| held.pop()).ok_or(BadEffect)?;
+        let is_replica = |own: &&Replication| matches!(own.role, Role::Replica | Role::Promoting);
+        if let Some(own) = guard.replication.as_deref().filter(is_replica).filter(|own| own.moving.is_none())
+        {
+            let databases = own.unreplicated;
+            guard.discard_unreplicated(databases, &state.lazyfree);
+        }
+        state.count_memory(&mut guard);
+        Ok(())
     }
 
     /// Applies the change of a distributed transaction at the partition's primary, including events and
@@ -157,6 +166,16 @@ impl Replayer {
                         .for_each(|uncommitted| uncommitted.note_expired(db, key));
                     let _gone = held[0].1.dbs[db].expire_fields(hash(key), key, now_ms, count);
                 }
+                LIFETIME | KEEP_STALE | DROP_REMAINS => {
+                    let db = reader.db(state)?;
+                    held[0].1.apply_until(kind, db, &mut reader, clock.unix_ms)?;
+                }
+                REMAINS => {
+                    let kind = reader.byte()?;
+                    let (db, remains) = read_put(state, &mut reader, kind)?;
+                    held[0].1.put_remains(db, remains, clock.unix_ms);
+                }
+                MOVE => held[0].1.follow_move(reader.byte()? == 1, &state.lazyfree),
                 CLEAR => {
                     let (db, partition) = (reader.db(state)?, &mut *held[0].1);
                     // A full sync is sent the state of the changed keys in place of these effects, and would keep the

@@ -20,6 +20,7 @@ use crate::script::shebang::ScriptFlags;
 use crate::script::shebang::script_flags;
 use crate::script::{Host, Style, Verdict, Vm};
 use crate::state::State;
+use crate::state::keyspace::evict;
 use crate::state::keyspace::partition::slot;
 use crate::state::scripts::{Machines, Running, Slow};
 use crate::state::transaction::Expect;
@@ -192,7 +193,9 @@ impl Run<'_, '_, '_> {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
         if command.flags.has(flag::WRITE) {
-            if self.cx.client.script_oom && self.needs_memory(row) {
+            // The script may have selected another database since it began.
+            let is_full = self.cx.client.script_oom || evict::is_used_up(self.cx.state, self.cx.client.db);
+            if is_full && self.needs_memory(row) {
                 return Err("OOM command not allowed when used memory > 'maxmemory'.".into());
             }
             if !self.running.has_written() && lacks_copies(self.cx.state, self.cx.client.db, command, args) {

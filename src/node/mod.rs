@@ -105,6 +105,9 @@ impl Node {
         let (sockets, unix_paths) = open_unix_sockets(&config, workers)?;
         seed_hash(&config);
         let state = Arc::new(State::new(config, workers, crate::command::server::acl::catalogue()));
+        if !crate::memory::is_dedicated() {
+            state.usage.embed();
+        }
         crate::command::server::acl::load_users(&state)?;
         state.memcache.logins.replace(logins::Lines::read(&state.config)?);
         reconfigure::install(&state, &listeners);
@@ -150,7 +153,7 @@ impl Node {
             }
         };
         threads.push(spawn("lazyfree".into(), lazyfree)?);
-        reconfigure::warn_of_little_memory(&state.config);
+        reconfigure::warn_of_little_memory(&state);
         Ok((Node { state, threads, jobs, listeners, unix_paths }, loaded))
     }
 

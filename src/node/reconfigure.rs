@@ -86,14 +86,14 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         log::set_level(config);
     }
     if change.touches(id::MAXMEMORY) {
-        warn_of_little_memory(config);
+        warn_of_little_memory(state);
     }
     Ok(())
 }
 
 /// Logs that `maxmemory` is used up already, as when its unit was forgotten.
-pub fn warn_of_little_memory(config: &Config) {
-    let (limit, used) = (config.size(id::MAXMEMORY), crate::memory::used());
+pub fn warn_of_little_memory(state: &State) {
+    let (limit, used) = (state.config.size(id::MAXMEMORY), state.used_memory());
     if limit != 0 && limit < used {
         tracing::warn!(
             "maxmemory is {limit} bytes, and {used} are in use: keys are evicted if maxmemory-policy allows it, and writes refused"

@@ -3,6 +3,7 @@
 
 use super::settings;
 use crate::command::script::function;
+use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::id;
 use crate::state::keyspace::access::AccessClock;
 use crate::state::snapshots::Load;
@@ -62,7 +63,13 @@ pub(crate) fn read(
     tracing::info!("loading {name}");
     state.snapshots.status().load =
         Load { since_ms: unix_ms(), total_bytes: source.bytes, ..Load::default() };
-    let loader = Loader { state, source, error: OnceLock::new(), bytes: Default::default() };
+    let loader = Loader {
+        state,
+        source,
+        error: OnceLock::new(),
+        bytes: Default::default(),
+        of_caches: [const { AtomicUsize::new(0) }; MAX_CACHES],
+    };
     let threads = state.config.workers();
     let (batches, queue) = bounded::<Batch>(2 * threads);
     std::thread::scope(|scope| {
@@ -94,6 +101,8 @@ struct Loader<'a> {
     error: OnceLock<String>,
     /// The memory of the keys so far that the eviction policy may not evict, and of all.
     bytes: [AtomicUsize; 2],
+    /// The same for each cache with a quota, by database.
+    of_caches: [AtomicUsize; MAX_CACHES],
 }
 
 impl Loader<'_> {
@@ -150,7 +159,7 @@ impl Loader<'_> {
 
     fn decode(&self, batch: &Batch) -> Result<(), String> {
         let (config, now_ms, mut counts) = (&self.state.config, unix_ms(), Load::default());
-        let (limits, clock) = (crate::engine::encoding::limits(self.state), AccessClock::of(config));
+        let limits = crate::engine::encoding::limits(self.state);
         let (delay, limit) =
             (Duration::from_micros(config.size(id::KEY_LOAD_DELAY) as u64), config.size(id::MAXMEMORY));
         let keeps_expired = self.source.keeps_expired || config.flag(id::IMPORT_MODE);
@@ -164,6 +173,7 @@ impl Loader<'_> {
             } else if limit > 0 && !self.has_room(&key, limit).map_err(at_offset)? {
                 counts.evicted += 1;
             } else {
+                let clock = AccessClock::of_db(self.state, key.db);
                 key.entry.set_clock(match key.access {
                     Some(Access::IdleS(seconds)) => clock.restored(Some(seconds), None, now_ms),
                     Some(Access::Frequency(count)) => clock.restored(None, Some(count), now_ms),
@@ -186,20 +196,25 @@ impl Loader<'_> {
 
     /// Counts the memory of `key`; false if it is to be left out, as it exceeds `limit` and could be evicted.
     fn has_room(&self, key: &Key, limit: usize) -> Result<bool, String> {
+        let State { caches, config, .. } = self.state;
         let (policy, bytes) =
-            (self.state.config.choice(id::MAXMEMORY_POLICY), key.entry.memory_bytes() + TABLE_BYTES);
+            (POLICIES[caches.policy(config, key.db)], key.entry.memory_bytes() + TABLE_BYTES);
         let is_evictable = policy.starts_with("allkeys")
             || policy.starts_with("volatile") && key.entry.expires_at().is_some();
-        let exceeds = |sum: &AtomicUsize| {
+        let exceeds = |sum: &AtomicUsize, limit: usize| {
             (sum.fetch_add(bytes, Ordering::Relaxed) + bytes) / TOLERATED_TENTHS > limit / 10
         };
         let [pinned, all] = &self.bytes;
-        if !is_evictable && exceeds(pinned) {
+        if !is_evictable && exceeds(pinned, limit) {
             return Err(format!(
                 "the keys take more than maxmemory, {limit} bytes, and maxmemory-policy {policy} does not evict them"
             ));
         }
-        let is_left_out = exceeds(all) && is_evictable && !self.source.keeps_expired;
+        let is_over = match (exceeds(all, limit), caches.quota(key.db)) {
+            (is_over, 0) => is_over,
+            (_, quota) => exceeds(&self.of_caches[key.db], quota),
+        };
+        let is_left_out = is_over && is_evictable && !self.source.keeps_expired;
         if is_left_out {
             all.fetch_sub(bytes, Ordering::Relaxed);
         }

@@ -48,7 +48,8 @@ pub(super) fn apply(state: &State, field: &[u8]) -> Result<(), String> {
     let change =
         state.config.change(&[(name.as_bytes(), value.as_bytes())], Caller { local: true, loading: false });
     let refused = |why| format!("{name} cannot be {value:?}, as it was when the file was saved: {why}");
-    let change = change.map_err(|error| refused(error.to_string()))?;
+    let mut change = change.map_err(|error| refused(error.to_string()))?;
+    change.is_adopted = true;
     if let Err((_, why)) = state.reconfigure(&change) {
         state.config.roll_back(change);
         return Err(refused(why));

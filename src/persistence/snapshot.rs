@@ -6,6 +6,7 @@
 
 use super::settings;
 use crate::command::script::function;
+use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::id;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::access::AccessClock;
@@ -288,12 +289,13 @@ fn enter_at_rest<'a>(state: &'a State, gives_up: &dyn Fn() -> bool) -> Option<(H
 }
 
 /// What is saved of an entry's access bits: as in Redis, only what the eviction policy uses.
-fn access_of(state: &State) -> impl Fn(u32) -> Option<Access> + Send + Sync + use<> {
-    let (clock, policy, now_ms) =
-        (AccessClock::of(&state.config), state.config.choice(id::MAXMEMORY_POLICY), unix_ms());
-    let (counts, ages) = (policy.ends_with("lfu"), policy.ends_with("lru") || policy.ends_with("lrm"));
-    move |bits| match () {
-        () if counts => Some(Access::Frequency(clock.frequency(bits, now_ms) as u8)),
-        () => ages.then(|| Access::IdleS(clock.idle_s(bits, now_ms))),
+fn access_of(state: &State) -> impl Fn(usize, u32) -> Option<Access> + Send + Sync + use<> {
+    let of_db = |db| {
+        (AccessClock::of_db(state, db), POLICIES[state.caches.policy(&state.config, db)].ends_with("lru"))
+    };
+    let (by_db, now_ms): (Vec<_>, _) = ((0..=MAX_CACHES).map(of_db).collect(), unix_ms());
+    move |db, bits| match by_db[db.min(MAX_CACHES)] {
+        (clock, _) if clock.is_counter() => Some(Access::Frequency(clock.frequency(bits, now_ms) as u8)),
+        (clock, ages) => ages.then(|| Access::IdleS(clock.idle_s(bits, now_ms))),
     }
 }

@@ -2,8 +2,7 @@
 //! `state/keyspace/evict.rs`.
 
 use crate::cluster::metadata::NodeId;
-use crate::config::id;
-use crate::state::keyspace::evict::{self, Room};
+use crate::state::keyspace::evict::{self, Room, Scope};
 use crate::state::unix_ms;
 use crate::transport::data::{kind, link};
 use crate::worker::Worker;
@@ -19,23 +18,32 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        if !worker.state.cluster.is_on() || worker.state.config.size(id::MAXMEMORY) == 0 {
+        if !worker.state.cluster.is_on() {
             continue;
         }
-        for (node, bytes) in evict::shares(&worker.state) {
-            // A node that is unreachable now is asked again later.
-            if let Some(sender) = link(&worker, node).await {
-                let _ = sender.try_send(kind::EVICT, &(bytes as u64).to_le_bytes());
+        for scope in Scope::all(&worker.state) {
+            for (node, bytes) in evict::shares_in(&worker.state, scope) {
+                let mut request = (bytes as u64).to_le_bytes().to_vec();
+                if let Scope::Cache(db) = scope {
+                    request.push(db as u8);
+                }
+                // A node that is unreachable now is asked again later.
+                if let Some(sender) = link(&worker, node).await {
+                    let _ = sender.try_send(kind::EVICT, &request);
+                }
             }
         }
     }
 }
 
-/// Evicts the bytes that `node` asked for in [`follow`], letting others run in between.
-pub(crate) async fn relieve(worker: Rc<Worker>, node: NodeId, mut bytes: u64) {
+/// Evicts the bytes that `node` asked for in a `request` of [`run`], letting others run in between.
+pub(crate) async fn relieve(worker: Rc<Worker>, node: NodeId, request: Vec<u8>) {
+    let Some((bytes, db)) = request.split_first_chunk() else { return };
+    let (mut bytes, scope) =
+        (u64::from_le_bytes(*bytes), db.first().map_or(Scope::Shared, |db| Scope::Cache((*db).into())));
     let (state, began) = (&worker.state, Instant::now());
     while began.elapsed() < EVICTION_INTERVAL {
-        let (freed, room) = evict::make_room_at(state, worker.stats(), unix_ms(), node, bytes as usize);
+        let (freed, room) = evict::relieve(state, worker.stats(), unix_ms(), scope, node, bytes as usize);
         state.settle_tracking();
         bytes = bytes.saturating_sub(freed as u64);
         if room != Room::Wanted {

@@ -134,6 +134,10 @@ pub struct Reconciler {
     is_overtaken: bool,
     /// Whether the node is being stopped. What it has not copied in time is lost, so delaying clients is the lesser evil.
     is_leaving: bool,
+    /// When it first had keys without replicas to hand over since then, in ns.
+    leaving_since_ns: Option<u64>,
+    /// The databases without replicas, by the latest map.
+    unreplicated: u64,
     room: room::Room,
     actions: Vec<Action>,
 }
@@ -190,6 +194,8 @@ impl Reconciler {
             wishes: VecDeque::new(),
             is_overtaken: false,
             is_leaving: false,
+            leaving_since_ns: None,
+            unreplicated: 0,
             room: room::Room::default(),
             actions: Vec::new(),
         }

@@ -365,8 +365,8 @@ impl Peer {
                 true
             }
             kind::EVICT => {
-                let bytes = frame.payload.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-                tokio::task::spawn_local(eviction::relieve(Rc::clone(&peer.worker), peer.node, bytes));
+                let request = frame.payload.to_vec();
+                tokio::task::spawn_local(eviction::relieve(Rc::clone(&peer.worker), peer.node, request));
                 true
             }
             kind::STRAY => {

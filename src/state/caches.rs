@@ -2,37 +2,103 @@
 //!
 //! The directive `cache` is the source of all this (`config/cache.rs`).
 
-use crate::config::cache::{Cache, Caches as Configured};
+use crate::config::cache::{Cache, Caches as Configured, MAX_CACHES, POLICIES};
+use crate::config::{Config, id};
 use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
+
+/// Renewals that would add less than one part in this many of `ttl` are left out, so that most reads write nothing.
+const RENEWAL_STEPS: i64 = 100;
 
 /// The bit of database `db` in a set of databases. The last bit stands for all from 63 on, which are no caches.
 #[inline(always)]
 pub(crate) fn bit(db: usize) -> u64 {
-    1 << db.min(63)
+    1 << db.min(MAX_CACHES)
+}
+
+/// The numbers of the bits of a `set`, in ascending order.
+pub(crate) fn members(set: u64) -> impl Iterator<Item = usize> {
+    let rests = std::iter::successors(Some(set), |rest| Some(rest & rest.wrapping_sub(1)));
+    rests.take_while(|rest| *rest != 0).map(|rest| rest.trailing_zeros() as usize)
+}
+
+/// What a cache does to its keys; see [`Cache`].
+#[derive(Clone, Copy)]
+pub(crate) struct Rules {
+    pub ttl_ms: i64,
+    pub sliding: bool,
+    pub tombstone_ms: i64,
+    pub stale_ms: i64,
+}
+
+impl Rules {
+    /// The new expiry of a key that `expires_at` and is used at `now_ms`; `None` if that stays.
+    pub(crate) fn renewal(self, expires_at: Option<i64>, now_ms: i64) -> Option<i64> {
+        let (present_ms, renewed_ms) = (expires_at.filter(|at_ms| *at_ms > now_ms)?, now_ms + self.ttl_ms);
+        (self.sliding && present_ms < renewed_ms - self.ttl_ms / RENEWAL_STEPS).then_some(renewed_ms)
+    }
+}
+
+/// The settings of one database, readable without a lock; all are 0 unless it is a cache.
+#[derive(Default)]
+struct Settings {
+    max_bytes: AtomicUsize,
+    /// The place in [`POLICIES`], plus 1.
+    policy: AtomicUsize,
+    ttl_ms: AtomicI64,
+    sliding: AtomicBool,
+    tombstone_ms: AtomicI64,
+    stale_ms: AtomicI64,
 }
 
 /// The caches.
-#[derive(Default)]
 pub(crate) struct Caches {
     all: RwLock<Vec<Arc<Cache>>>,
     version: AtomicU64,
-    /// The databases with a `ttl`, `tombstone` or `stale`.
-    ruled: AtomicU64,
+    /// Sets of databases: those that are caches, have a quota, and have no replicas.
+    named: AtomicU64,
+    limited: AtomicU64,
+    unreplicated: AtomicU64,
+    /// By database; the last stands for all further ones.
+    settings: Box<[Settings; MAX_CACHES + 1]>,
     /// Held by a command from reading the caches until it has changed them.
     pub changing: Mutex<()>,
+}
+
+impl Default for Caches {
+    fn default() -> Caches {
+        Caches {
+            all: RwLock::default(),
+            version: AtomicU64::new(0),
+            named: AtomicU64::new(0),
+            limited: AtomicU64::new(0),
+            unreplicated: AtomicU64::new(0),
+            settings: Box::new(std::array::from_fn(|_| Settings::default())),
+            changing: Mutex::default(),
+        }
+    }
 }
 
 impl Caches {
     /// Takes over the `configured` caches.
     pub(crate) fn configure(&self, configured: &Configured) {
-        let mut all = self.all.write();
+        let (mut all, none) = (self.all.write(), Cache::default());
         *all = configured.iter().cloned().map(Arc::new).collect();
-        let has_rules =
-            |cache: &Cache| Some(cache.ttl_ms > 0 || cache.tombstone_ms > 0 || cache.stale_ms > 0);
-        self.ruled.store(configured.overriding(0, has_rules), Relaxed);
+        for (db, settings) in self.settings.iter().enumerate() {
+            let cache = configured.iter().find(|cache| cache.db == db).unwrap_or(&none);
+            let policy = POLICIES.iter().position(|policy| Some(*policy) == cache.policy);
+            settings.policy.store(policy.map_or(0, |place| place + 1), Relaxed);
+            settings.max_bytes.store(cache.max_bytes, Relaxed);
+            settings.ttl_ms.store(cache.ttl_ms, Relaxed);
+            settings.sliding.store(cache.sliding, Relaxed);
+            settings.tombstone_ms.store(cache.tombstone_ms, Relaxed);
+            settings.stale_ms.store(cache.stale_ms, Relaxed);
+        }
+        self.named.store(configured.overriding(0, |_| Some(true)), Relaxed);
+        self.limited.store(configured.overriding(0, |cache| Some(cache.max_bytes > 0)), Relaxed);
+        self.unreplicated.store(configured.unreplicated(), Relaxed);
         self.version.fetch_add(1, Relaxed);
     }
 
@@ -52,9 +118,57 @@ impl Caches {
         self.version.load(Relaxed)
     }
 
+    /// The databases that are caches.
+    #[inline(always)]
+    pub(crate) fn named(&self) -> u64 {
+        self.named.load(Relaxed)
+    }
+
+    /// The databases that have a quota.
+    #[inline(always)]
+    pub(crate) fn limited(&self) -> u64 {
+        self.limited.load(Relaxed)
+    }
+
+    /// The databases whose keys have no replicas.
+    #[inline]
+    pub(crate) fn unreplicated(&self) -> u64 {
+        self.unreplicated.load(Relaxed)
+    }
+
+    /// The quota of database `db` in bytes; 0 if it has none.
+    #[inline]
+    pub(crate) fn quota(&self, db: usize) -> usize {
+        self.of(db).max_bytes.load(Relaxed)
+    }
+
+    /// The eviction policy of database `db`, as its place in [`POLICIES`].
+    #[inline]
+    pub(crate) fn policy(&self, config: &Config, db: usize) -> usize {
+        self.of(db).policy.load(Relaxed).checked_sub(1).unwrap_or_else(|| config.size(id::MAXMEMORY_POLICY))
+    }
+
+    /// The rules of database `db`.
+    #[inline]
+    pub(crate) fn rules(&self, db: usize) -> Rules {
+        let settings = self.of(db);
+        Rules {
+            ttl_ms: settings.ttl_ms.load(Relaxed),
+            sliding: settings.sliding.load(Relaxed),
+            tombstone_ms: settings.tombstone_ms.load(Relaxed),
+            stale_ms: settings.stale_ms.load(Relaxed),
+        }
+    }
+
     /// Whether `ttl`, `sliding`, `tombstone` or `stale` apply in database `db`.
     #[inline]
     pub(crate) fn has_rules(&self, db: usize) -> bool {
-        self.ruled.load(Relaxed) & bit(db) != 0
+        let rules = self.rules(db);
+        rules.ttl_ms | rules.tombstone_ms | rules.stale_ms != 0
+    }
+
+    #[inline]
+    fn of(&self, db: usize) -> &Settings {
+        &self.settings[db.min(MAX_CACHES)]
     }
 }

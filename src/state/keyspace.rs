@@ -11,6 +11,7 @@ pub mod evict;
 pub mod expiry;
 pub mod lazyfree;
 pub mod partition;
+pub(crate) mod usage;
 pub mod version;
 
 use super::replication::Replication;
@@ -83,8 +84,12 @@ impl Keyspace {
 
     /// An empty keyspace of `databases` databases, some of which may be unsharded.
     pub(crate) fn with_sharding(databases: usize, sharding: Sharding) -> Keyspace {
-        let partitions =
-            (0..PARTITIONS).map(|_| CachePadded::new(Lock::new(Partition::new(databases)))).collect();
+        let counted = |_| {
+            let mut partition = Partition::new(databases);
+            partition.added = Some(usage::Added::default());
+            CachePadded::new(Lock::new(partition))
+        };
+        let partitions = (0..PARTITIONS).map(counted).collect();
         Keyspace { partitions, databases, unsharded: AtomicU64::new(sharding.0), put_off: Mutex::default() }
     }
 

@@ -38,6 +38,8 @@ pub struct State {
     pub(crate) caches: caches::Caches,
     /// All entries, by partition.
     pub keyspace: keyspace::Keyspace,
+    /// The memory of the databases.
+    pub(crate) usage: keyspace::usage::Usage,
     /// How many keys the partitions of all nodes have.
     pub(crate) key_counts: cluster::key_counts::KeyCounts,
     /// Candidates for eviction, and its progress.
@@ -127,6 +129,7 @@ impl State {
                 databases,
                 keyspace::partition::Sharding(config.unsharded()),
             ),
+            usage: keyspace::usage::Usage::default(),
             key_counts: cluster::key_counts::KeyCounts::default(),
             eviction: keyspace::evict::Eviction::default(),
             lazyfree: keyspace::lazyfree::Lazyfree::default(),
@@ -156,7 +159,7 @@ impl State {
             run_id: (0..40).map(|_| char::from_digit(fastrand::u32(0..16), 16).unwrap_or('0')).collect(),
             started: Instant::now(),
             peak_memory: AtomicUsize::new(0),
-            startup_memory: crate::memory::used(),
+            startup_memory: if crate::memory::is_dedicated() { crate::memory::used() } else { 0 },
             saved_unix: AtomicI64::new(unix_ms() / 1000),
             changes_at_save: AtomicU64::new(0),
             reconfigure: OnceLock::new(),
@@ -247,7 +250,9 @@ impl State {
         let carried_out = self.reconfigure.get().map_or(Ok(()), |carry_out| carry_out(self, change));
         carried_out.inspect_err(|_| drop(self.keyspace.set_sharding(sharding)))?;
         if change.touches(id::CACHE) {
+            let before = self.caches.named();
             self.caches.configure(&self.config.named_caches());
+            caches::members(before & !self.caches.named()).for_each(|db| self.stats.reset_cache(db));
         }
         if change.touches(id::ACK) || change.touches(id::CACHE) {
             self.cluster.acknowledge_at_once(self.config.acknowledged_at_once());
@@ -288,7 +293,7 @@ impl State {
     /// Current memory usage in bytes; also updates the peak.
     pub fn used_memory(&self) -> usize {
         crate::memory::report();
-        let used = crate::memory::used();
+        let used = self.usage.total().unwrap_or_else(crate::memory::used);
         self.peak_memory.fetch_max(used, Ordering::Relaxed);
         used
     }

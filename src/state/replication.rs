@@ -17,6 +17,7 @@ pub mod hints;
 pub mod recent;
 pub(crate) mod staging;
 mod stream;
+pub(crate) mod unreplicated;
 
 pub use stream::{Head, Record, ReplicationStream, StreamFrame, Waits, append_entries, entries};
 
@@ -85,6 +86,9 @@ pub struct Replication {
     pub(super) referred: Vec<Arc<Argument>>,
     /// At a replica: large values that are on their way.
     pub(crate) staged: Staged,
+    /// The databases without replicas, and whether their keys are sent for a hand-over: see `unreplicated.rs`.
+    pub(crate) unreplicated: u64,
+    pub(crate) moving: Option<unreplicated::Move>,
 }
 
 /// A replica, as its primary sees it.
@@ -128,6 +132,8 @@ impl Replication {
             effects: Vec::new(),
             referred: Vec::new(),
             staged: Staged::default(),
+            unreplicated: 0,
+            moving: None,
         }
     }
 
@@ -160,7 +166,7 @@ impl Replication {
         // Repeated changes to one key are mostly consecutive; other duplicates are removed when the keys are
         // taken.
         let is_known = self.changed.last().is_some_and(|(other, known)| *other == db && **known == *key);
-        if self.is_copied() && !is_known {
+        if self.copies(db) && !is_known {
             self.changed.push((db, key.into()));
             if let Some(touched) = &mut self.touched {
                 touched.push((db, key.to_vec()));

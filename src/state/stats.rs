@@ -9,6 +9,7 @@ pub mod latency;
 pub mod rates;
 
 use super::memcache::{Count, Counts};
+use crate::config::cache::MAX_CACHES;
 use crossbeam::utils::CachePadded;
 use histogram::Histogram;
 use parking_lot::Mutex;
@@ -73,6 +74,33 @@ pub struct CommandStats {
     pub latency: OnceLock<Box<Histogram>>,
 }
 
+/// The counters of a named cache, at the node that serves the keys.
+#[derive(Default)]
+pub(crate) struct CacheStats {
+    pub hits: Counter,
+    pub misses: Counter,
+    pub evictions: Counter,
+    pub expiries: Counter,
+    /// Those of the hits that got a stale value.
+    pub stale_hits: Counter,
+    /// Writes that a tombstone has stopped.
+    pub dropped_writes: Counter,
+}
+
+impl CacheStats {
+    /// The counters with their names.
+    pub(crate) fn named(&self) -> [(&'static str, &Counter); 6] {
+        [
+            ("hits", &self.hits),
+            ("misses", &self.misses),
+            ("evictions", &self.evictions),
+            ("expiries", &self.expiries),
+            ("stale-hits", &self.stale_hits),
+            ("dropped-writes", &self.dropped_writes),
+        ]
+    }
+}
+
 /// The counters of one worker.
 #[derive(Default)]
 pub struct WorkerStats {
@@ -124,6 +152,8 @@ pub struct WorkerStats {
     pub rounds: Rounds,
     /// Changes to keys since the start: unlike the others, this counter is never reset.
     pub changes: Counter,
+    /// Counters by database, once any cache is used.
+    caches: OnceLock<Box<[CacheStats]>>,
 }
 
 /// A worker's event-loop cycles: in each it waits until there is work, and does all of it.
@@ -144,6 +174,13 @@ pub struct Rounds {
 }
 
 impl WorkerStats {
+    /// The counters of the cache with database `db`.
+    #[inline]
+    pub(crate) fn cache(&self, db: usize) -> &CacheStats {
+        &self.caches.get_or_init(|| (0..=MAX_CACHES).map(|_| CacheStats::default()).collect())
+            [db.min(MAX_CACHES)]
+    }
+
     /// Counts `calls` calls of the command numbered `row`, which took `nanos` ns in total.
     #[inline]
     pub fn note_calls(&self, row: usize, calls: u64, nanos: u64) {
@@ -249,6 +286,13 @@ impl Stats {
             all.into_iter().for_each(Counter::reset);
             worker.memcache.reset();
         }
+        (0..MAX_CACHES).for_each(|db| self.reset_cache(db));
+    }
+
+    /// Resets the counters of the cache with database `db` to 0.
+    pub(crate) fn reset_cache(&self, db: usize) {
+        let all = self.workers.iter().filter_map(|worker| worker.caches.get()?.get(db));
+        all.flat_map(CacheStats::named).for_each(|(_, counter)| counter.reset());
     }
 
     /// Resets the counters of memcached requests to 0.

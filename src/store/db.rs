@@ -16,6 +16,11 @@ mod saving;
 pub(crate) use index::Query;
 
 use super::attachment::{Attachment, Tags};
+mod meter;
+mod remains;
+
+pub(crate) use remains::{Tombstone, is_stale};
+
 use super::entry::{Entry, Extras, Payload};
 use super::hasher::hash;
 use super::table::{Keyed, Place, Table};
@@ -83,6 +88,10 @@ pub struct Db {
     removals: Option<Box<Removals>>,
     /// Present while a snapshot needs some of the entries.
     saving: Option<Box<saving::Saving>>,
+    /// Present once anybody wants to know: see [`Db::bytes`].
+    meter: Option<Box<meter::Meter>>,
+    /// What is left of keys that are gone: see `db/remains.rs`.
+    remains: Option<Box<Db>>,
     /// Present while any entry has tags or a lock.
     index: Option<Box<Index>>,
 }
@@ -179,7 +188,10 @@ impl Db {
 
     /// Whether [`Db::expire_due`] may have something to do, now or later.
     pub fn awaits_expiry(&self) -> bool {
-        self.expiry_records() > 0 || !self.unfinished.is_empty() || self.locks().next().is_some()
+        self.remains.is_some()
+            || self.expiry_records() > 0
+            || !self.unfinished.is_empty()
+            || self.locks().next().is_some()
     }
 
     /// The entry of `key`, whose hash is `h`. It may have expired.
@@ -219,6 +231,7 @@ impl Db {
     /// The entry at `place`, mutable. A change of its value must follow [`Db::preserve`].
     #[inline]
     pub fn at_mut(&mut self, place: Place) -> Option<&mut Entry> {
+        self.lend(place);
         self.table.at_mut(place)
     }
 
@@ -226,6 +239,7 @@ impl Db {
     #[inline]
     pub fn find_mut(&mut self, h: u32, key: &[u8]) -> Option<&mut Entry> {
         self.preserve(h);
+        self.lend_key(h, key);
         self.table.find_hashed_mut(h, key)
     }
 
@@ -261,6 +275,7 @@ impl Db {
         };
         self.preserve(h);
         self.versioned |= extras.cas != 0;
+        self.lend_key(h, key);
         let (before, previous) = match self.table.find_hashed_mut(h, key) {
             Some(entry) => {
                 let before = entry.expires_at();
@@ -282,6 +297,8 @@ impl Db {
                     Index::update(&mut self.index, h, Attachment::NONE, attachment);
                 }
                 entry.set_clock(clock(None));
+                self.weigh_in(&entry);
+                self.take_remains(h, key);
                 self.table.insert_new(h, entry);
                 (None, Previous::Nothing)
             }
@@ -302,7 +319,10 @@ impl Db {
         if entry.is_attached() {
             Index::update(&mut self.index, h, Attachment::NONE, entry.attachment());
         }
+        self.weigh_in(&entry);
+        self.take_remains(h, entry.key());
         let old = self.table.insert(entry);
+        old.iter().for_each(|old| self.weigh_out(old));
         old.iter().for_each(|old| self.unindex(old));
         self.index_expiry(h, old.as_ref().and_then(Entry::expires_at), expires_at, now_ms);
         self.fielded -= usize::from(old.as_ref().is_some_and(|old| old.field_expiry().is_some()));
@@ -313,6 +333,7 @@ impl Db {
     /// Removes and returns the entry of `key`.
     pub fn remove(&mut self, h: u32, key: &[u8]) -> Option<Entry> {
         self.preserve(h);
+        self.take_back();
         let entry = self.table.remove_hashed(h, key)?;
         self.forget(&entry);
         Some(entry)
@@ -323,6 +344,7 @@ impl Db {
         if self.is_saving() && self.table.with_hash(h).any(&mut test) {
             self.preserve(h);
         }
+        self.take_back();
         let entry = self.table.remove_if(h, test)?;
         self.forget(&entry);
         Some(entry)
@@ -330,8 +352,7 @@ impl Db {
 
     /// Sets the metadata of the value of `key`; returns false if the key does not exist.
     pub fn set_extras(&mut self, h: u32, key: &[u8], extras: Extras, now_ms: i64) -> bool {
-        self.preserve(h);
-        let Some(entry) = self.table.find_hashed_mut(h, key) else { return false };
+        let Some(entry) = self.find_mut(h, key) else { return false };
         let before = entry.expires_at();
         entry.set_extras(extras);
         self.versioned |= extras.cas != 0;
@@ -343,7 +364,7 @@ impl Db {
     #[inline]
     pub fn changed(&mut self, h: u32, key: &[u8]) {
         if self.versioned
-            && let Some(entry) = self.table.find_hashed_mut(h, key)
+            && let Some(entry) = self.find_mut(h, key)
         {
             entry.drop_cas();
         }
@@ -409,6 +430,7 @@ impl Db {
     /// Returns `None` if no field is due.
     pub fn expire_fields(&mut self, h: u32, key: &[u8], now_ms: i64, limit: usize) -> Option<Gone> {
         self.preserve(h);
+        self.lend_key(h, key);
         let entry = self.table.find_hashed_mut(h, key)?;
         let Some(Object::Hash(fields)) = entry.object_mut() else { return None };
         let due_ms = now_ms.max(0) as u64;
@@ -525,6 +547,7 @@ impl Db {
 
     /// The CAS version of the value of `key`. A value without one gets the version returned by `next`.
     pub fn version(&mut self, h: u32, key: &[u8], next: impl FnOnce() -> u64) -> Option<u64> {
+        self.lend_key(h, key);
         let entry = self.table.find_hashed_mut(h, key).filter(|entry| !entry.is_placeholder())?;
         if entry.cas() == 0 {
             self.versioned = true;
@@ -561,6 +584,7 @@ impl Db {
 
     /// Updates the counters for an entry that was removed from the table.
     fn forget(&mut self, entry: &Entry) {
+        self.weigh_out(entry);
         self.unindex(entry);
         if let Some(removals) = &mut self.removals {
             removals.count(hash(entry.key()));

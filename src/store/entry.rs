@@ -716,6 +716,18 @@ impl Entry {
             }
     }
 
+    /// The memory that the entry takes from the allocator, in bytes; see [`Object::weight`].
+    #[inline]
+    pub(crate) fn weight(&self) -> usize {
+        let taken = crate::memory::taken;
+        taken(self.size())
+            + match self.value() {
+                ValueRef::Shared(bytes) => taken(bytes.capacity()) + taken(40),
+                ValueRef::Object(object) => object.weight(),
+                ValueRef::Inline(_) | ValueRef::Int(_) => 0,
+            }
+    }
+
     #[inline]
     fn header(&self) -> &Header {
         // SAFETY: the allocation begins with a header for as long as the entry lives.

@@ -22,6 +22,10 @@ use std::ops::Range;
 
 /// Average number of items per segment that triggers a split. The fullest segments then hold twice as many.
 const SPLIT_AT: usize = 192;
+/// The average memory of a table of pointers, in bytes per item.
+pub(crate) const BYTES_PER_ITEM: usize = 11;
+/// The same with what the allocator adds to a short item that is pointed to.
+pub(crate) const BYTES_PER_MEMBER: usize = BYTES_PER_ITEM + 4;
 
 /// An item of a [`Table`], which knows its own key.
 pub trait Keyed {

@@ -110,6 +110,20 @@ impl Object {
         }
     }
 
+    /// An estimate of the memory that the contents take from the allocator, in bytes. It visits no elements, and changes
+    /// only when the object does.
+    pub(crate) fn weight(&self) -> usize {
+        let bytes = match self {
+            Object::List(list) => list.allocated_bytes(),
+            Object::Hash(hash) => hash.weight(),
+            Object::Set(set) => set.weight(),
+            Object::Stream(stream) => stream.weight(),
+            Object::ZSet(zset) => zset.weight(),
+        };
+        // The allocator rounds sizes up by a tenth on average.
+        (bytes + bytes / 10).next_multiple_of(16)
+    }
+
     /// Allocated bytes, including the object itself.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Object>()

@@ -28,7 +28,7 @@ use crate::state::replication::completions::{Attempt, Found, MAX_ANSWER_BYTES};
 use crate::state::replication::effect;
 use crate::state::replication::{Replication, Role, Waits};
 use crate::state::transaction::{
-    Answer, Ask, End, PartitionChange, Replies, Seen, Step, TransactionId, WatchedKey,
+    Answer, Ask, End, PartitionChange, Replies, Seen, Step, TransactionId, WatchedKey, Work,
 };
 use crate::state::{State, unix_ms};
 use crate::store::hasher::hash;
@@ -102,7 +102,7 @@ async fn take_step(net: &Net, step: Step) -> Answer {
         };
         client.tracking = Some(Tracked { tracker, caching: false });
     }
-    if step.needs_memory && is_out_of_memory(worker) {
+    if step.needs_memory && is_out_of_memory(worker, &step) {
         return Answer::NoMemory;
     }
     let began_ns = cluster.now_ns();
@@ -115,8 +115,19 @@ async fn take_step(net: &Net, step: Step) -> Answer {
     if end == End::Continue { answer } else { confirm(net, answer, waits, lease_epoch).await }
 }
 
-fn is_out_of_memory(worker: &Worker) -> bool {
-    evict::is_over(&worker.state) && evict::make_room(&worker.state, worker.stats(), unix_ms()) == Room::None
+/// Whether any database that `step` may write to is full, even after eviction.
+fn is_out_of_memory(worker: &Worker, step: &Step) -> bool {
+    let is_full = |db| is_full(worker, db);
+    step.work.iter().any(|work| match work {
+        Work::Call(call) => is_full(call.db),
+        Work::Apply(_, change) => change.keys.iter().any(|(db, _)| is_full(*db)),
+        Work::Check(..) | Work::Copy { .. } => false,
+    })
+}
+
+fn is_full(worker: &Worker, db: usize) -> bool {
+    evict::is_over_for(&worker.state, db)
+        && evict::make_room_for(&worker.state, worker.stats(), unix_ms(), db, true) == Room::None
 }
 
 /// Returns `answer` once the replicas have what it `waits` for, if the lease has lasted since `lease_epoch`.

@@ -40,7 +40,7 @@ pub(crate) mod kind {
     /// Answered once the settings of the given version of the map are applied.
     pub const SETTLED: u8 = 0x45;
     /// Asks the primary to evict this many bytes of what the sender holds copies of, as the sender is out of
-    /// memory.
+    /// memory. If that is the quota of a cache, a byte with its database follows.
     pub const EVICT: u8 = 0x48;
     /// A script that accesses undeclared keys: what it is called by. Only to and from nodes of version 5.
     pub const STRAY: u8 = 0x49;

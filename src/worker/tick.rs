@@ -6,7 +6,7 @@ use crate::config::id;
 use crate::memory::Collector;
 use crate::state::State;
 use crate::state::clients::limits;
-use crate::state::keyspace::evict::{self, Room};
+use crate::state::keyspace::evict::{self, Room, Scope};
 use crate::state::keyspace::expiry::Expiry;
 use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::stats::rates::Counts;
@@ -53,8 +53,9 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         // While a script is paused, only that script may change data.
         let busy = state.scripts.is_busy();
         let paused = paused || busy || resting || state.snapshots.keep_keys();
-        if worker.index == 0 && !paused {
-            make_room(&worker).await;
+        count_memory(&worker, workers).await;
+        for scope in Scope::all(state).filter(|_| worker.index == 0 && !paused) {
+            make_room(&worker, scope).await;
         }
         let housekeeping = &worker.stats().rounds.housekeeping_nanos;
         housekeeping.add(began.elapsed().as_nanos() as u64);
@@ -73,14 +74,32 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
     }
 }
 
-/// Evicts keys if memory is used up, letting others run in between.
-async fn make_room(worker: &Worker) {
-    let (state, began) = (&worker.state, Instant::now());
-    if !evict::is_over(state) {
-        return state.eviction.note_room();
+/// Counts the memory of the partitions of `worker`, as far as nobody has. That takes long for a database that has just
+/// become a cache.
+async fn count_memory(worker: &Worker, workers: usize) {
+    let (state, mut began) = (&worker.state, Instant::now());
+    if state.counted_databases() == 0 {
+        return;
     }
-    while evict::is_over(state) && began.elapsed() < EVICTION_TIMEOUT {
-        let room = evict::make_room(state, worker.stats(), unix_ms());
+    for number in (worker.index..PARTITIONS).step_by(workers) {
+        if let Some(mut partition) = state.keyspace.glance(number as u8) {
+            state.count_memory(&mut partition);
+        }
+        if began.elapsed() >= TURN_TIMEOUT {
+            tokio::task::yield_now().await;
+            began = Instant::now();
+        }
+    }
+}
+
+/// Evicts keys if the memory of `scope` is used up, letting others run in between.
+async fn make_room(worker: &Worker, scope: Scope) {
+    let (state, began) = (&worker.state, Instant::now());
+    if !scope.is_over(state) {
+        return state.eviction.note_room_in(scope);
+    }
+    while scope.is_over(state) && began.elapsed() < EVICTION_TIMEOUT {
+        let room = evict::make_room_in(state, worker.stats(), unix_ms(), scope);
         state.settle_tracking();
         if room != Room::Wanted {
             return;

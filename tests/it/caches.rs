@@ -1,5 +1,9 @@
 //! Named caches: how they are defined, shared and reached. The modules test what their settings do.
 
+mod quotas;
+mod rules;
+mod shop;
+
 use crate::harness::cluster::{Cluster, member_with, signal};
 use crate::harness::{self, eventually, node, text};
 use shoal_testkit::resp::Client;
@@ -27,6 +31,13 @@ fn refused(client: &mut Client, line: &str, cause: &str) {
 /// The value of the directive.
 fn configured(client: &mut Client) -> String {
     text(&client.line("CONFIG GET cache").expect("a reply").items()[1])
+}
+
+/// A number of CACHE INFO.
+fn figure(client: &mut Client, cache: &str, name: &str) -> i64 {
+    let info = client.line(&format!("CACHE INFO {cache}")).expect("a reply");
+    let pair = info.items().chunks(2).find(|pair| text(&pair[0]) == name);
+    pair.and_then(|pair| pair[1].int()).unwrap_or_else(|| panic!("no {name} in {info}"))
 }
 
 /// A connection to database `db`.
@@ -137,7 +148,8 @@ fn a_user_reaches_only_the_caches_of_its_databases() {
     let login = [("ACL SETUSER app on nopass ~* db=1 +@all", "+OK"), ("AUTH app x", "+OK")];
     check(&mut client, &login);
     check(&mut client, &[("CACHE FLUSH mine", "+OK")]);
-    for line in ["CACHE FLUSH theirs", "CACHE DROP theirs", "CACHE SET theirs ttl=1s"] {
+    assert_eq!(figure(&mut client, "mine", "keys"), 0);
+    for line in ["CACHE INFO theirs", "CACHE FLUSH theirs", "CACHE DROP theirs", "CACHE SET theirs ttl=1s"] {
         refused(&mut client, line, "NOPERM");
     }
 }

@@ -29,6 +29,7 @@ transcripts! {
     admin
     bitmap
     blocking
+    caches
     cluster
     connection
     dump

@@ -144,6 +144,12 @@ fn swapdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let databases = cx.state.keyspace.databases();
     let within = |number: i32| usize::try_from(number).ok().filter(|db| *db < databases);
     let (Some(first), Some(second)) = (within(first), within(second)) else { return Err(error::BAD_DB) };
+    let is_replicated = |db| cx.state.caches.unreplicated() & crate::state::caches::bit(db) == 0;
+    if is_replicated(first) != is_replicated(second) {
+        return Err(CmdError::new(
+            "ERR a cache with replicated=no can be swapped only with another such cache",
+        ));
+    }
     let sharding = cx.state.keyspace.sharding();
     if sharding.home(first) != sharding.home(second) {
         exchange_keys(cx, first, second);

@@ -110,6 +110,7 @@ pub fn expire_now(cx: &mut Cx, key: &[u8]) {
     cx.stats.expired.add(1);
     cx.keys.modified(notify::GENERIC, "del", key);
     cx.keys.event(notify::EXPIRED, "expired", key);
+    cx.keys.note_delete(key, true);
 }
 
 /// The condition for setting an expiry.

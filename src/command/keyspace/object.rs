@@ -1,7 +1,6 @@
 //! OBJECT: metadata of a key's value.
 
 use crate::command::server::container;
-use crate::config::id;
 use crate::engine::command::reply_help;
 use crate::engine::command::{Command, Cx, Group, category, command, flag, flags};
 use crate::engine::error::CmdError;
@@ -94,7 +93,7 @@ fn freq(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 fn counts_accesses(cx: &Cx) -> bool {
-    cx.state.config.choice(id::MAXMEMORY_POLICY).ends_with("lfu")
+    cx.keys.clock().is_counter()
 }
 
 /// OBJECT HELP

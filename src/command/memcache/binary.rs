@@ -10,7 +10,6 @@ use super::stats::{self, Form};
 use super::{MEMCACHED_VERSION, Progress, on_key, refuse_large};
 use crate::engine::call::{Flow, RequestContext, make_room};
 use crate::engine::keys::Keys;
-use crate::state::keyspace::evict;
 use crate::state::memcache::Count;
 use crate::store::entry::Payload;
 use shoal_protocol::memcache::binary::{Frame, Request, Status, write};
@@ -253,7 +252,7 @@ fn count(context: &mut RequestContext, frame: &Frame) -> Flow {
     let Request::Arith { key, delta, decr, create, compare } = frame.request else {
         unreachable!("the caller matched it")
     };
-    let has_room = create.is_none() || !evict::is_over(context.state) || make_room(context);
+    let has_room = create.is_none() || make_room(context);
     let count_here = |keys: &mut Keys| {
         let number = match item::count(keys, key, delta, decr, compare.unwrap_or(0)).map_err(status)? {
             Ok(number) => number,

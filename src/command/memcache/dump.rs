@@ -102,7 +102,7 @@ pub(super) fn keys(
         }
         context.out.raw(write::OK);
     }
-    let (clock, now_ms) = (AccessClock::of(&context.state.config), context.clock.unix_ms);
+    let (clock, now_ms) = (AccessClock::of_db(context.state, context.client.db), context.clock.unix_ms);
     let write = |context: &mut RequestContext, entry: &Entry| match format {
         DumpFormat::Metadump => write::metadump(context.out, entry.key(), &meta::info(entry, clock, now_ms)),
         DumpFormat::Mgdump => write::mgdump(context.out, entry.key()),

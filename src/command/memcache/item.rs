@@ -5,9 +5,8 @@
 use super::on_key;
 use crate::config::{id, notify};
 use crate::engine::call::{Flow, RequestContext, make_room};
-use crate::engine::keys::{Keys, Longs, text};
+use crate::engine::keys::{Keys, Longs, Purpose, text};
 use crate::state::State;
-use crate::state::keyspace::evict;
 use crate::state::memcache::watchers::Topic;
 use crate::state::memcache::{Count, PrefixCounts};
 use crate::state::stats::WorkerStats;
@@ -134,6 +133,7 @@ pub(super) fn read(
     note_prefix(keys, key, |counts| counts.get += 1);
     let (clock, now_ms, counts) = (keys.clock(), keys.now_ms, &keys.stats().memcache);
     counts.add(if touches { Count::CmdTouch } else { Count::CmdGet });
+    keys.purpose = if touches { Purpose::Other } else { Purpose::Read };
     let Some(entry) = keys.read_untouched(key) else {
         counts.add(if touches { Count::TouchMisses } else { Count::GetMisses });
         note_miss(keys, key, expired);
@@ -187,7 +187,7 @@ pub(super) fn store(
     storing: &Storing,
     answer: impl FnOnce(&mut Output, Result<&Stored, Fault>),
 ) -> Flow {
-    if evict::is_over(context.state) && !make_room(context) {
+    if !make_room(context) {
         return store_nothing(context, key, storing, |out| answer(out, Err(Fault::OutOfMemory)));
     }
     let Some(longs) = Longs::copy(&context.state.keyspace, key, storing.data.len(), [storing.data]) else {
@@ -259,6 +259,7 @@ fn tell_stored(context: &RequestContext, key: &[u8], storing: &Storing, status: 
 fn store_here(keys: &mut Keys, key: &[u8], storing: &Storing) -> Result<Stored, Fault> {
     let is_plain_set = storing.verb == Verb::Set && storing.compare.is_none();
     if is_plain_set {
+        keys.purpose = Purpose::PlainWrite;
         return Ok(put(keys, key, storing, expiry_ms(storing.exptime, keys.now_ms)));
     }
     let not = |outcome| Ok(Stored { outcome, version: 0, len: storing.data.len() });
@@ -485,6 +486,7 @@ pub(super) fn delete(keys: &mut Keys, key: &[u8], verb: &str) -> bool {
         watchers.deleted(entry, verb);
     }
     let deleted = discard(keys, key);
+    keys.note_delete(key, deleted);
     keys.stats().memcache.add(if deleted { Count::DeleteHits } else { Count::DeleteMisses });
     deleted
 }
@@ -506,6 +508,8 @@ pub(super) fn discard(keys: &mut Keys, key: &[u8]) -> bool {
     if removed {
         keys.modified(notify::GENERIC, "del", key);
     }
+    // A stale value goes, too. Only a request to delete the item leaves a tombstone.
+    keys.note_delete(key, false);
     removed
 }
 

@@ -11,9 +11,8 @@ use super::item::{self, Outcome, Storing, Uncounted, Version};
 use super::on_key;
 use crate::config::notify;
 use crate::engine::call::{Flow, RequestContext, make_room};
-use crate::engine::keys::{Keys, text};
+use crate::engine::keys::{Keys, Purpose, text};
 use crate::state::keyspace::access::AccessClock;
-use crate::state::keyspace::evict;
 use crate::state::memcache::Count;
 use crate::store::entry::{Entry, Extras, Mark, Payload, ValueRef};
 use shoal_protocol::memcache::write::{self, Code, ItemInfo, MetaLine};
@@ -61,7 +60,7 @@ pub(super) fn get(context: &mut RequestContext, meta: &Meta) -> Flow {
 /// Whether there is enough memory to create an item on a miss; always true if none is to be created.
 #[inline]
 fn has_room(context: &mut RequestContext, meta: &Meta) -> bool {
-    !meta.has(b'N') || !evict::is_over(context.state) || make_room(context)
+    !meta.has(b'N') || make_room(context)
 }
 
 fn get_here(keys: &mut Keys, out: &mut Output, key: &[u8], meta: &Meta, has_room: bool) -> Result<(), Fault> {
@@ -70,6 +69,9 @@ fn get_here(keys: &mut Keys, out: &mut Output, key: &[u8], meta: &Meta, has_room
     let touches = meta.has(b'T');
     if meta.has(b'c') {
         item::shown_version(keys, key);
+    }
+    if !touches && !meta.has(b'N') && !meta.has(b'u') {
+        keys.purpose = Purpose::Read;
     }
     let (fetched, created) = match keys.read_untouched(key) {
         Some(entry) => (answer_hit(out, meta, entry, false, now_ms, clock)?, false),

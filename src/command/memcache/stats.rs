@@ -162,7 +162,7 @@ fn limit_bytes(state: &State) -> usize {
 /// Memory used in addition to that of an empty node; 0 if there are no items, whatever memory connections
 /// use.
 fn of_items(state: &State) -> usize {
-    if state.keyspace.is_empty() { 0 } else { memory::used().saturating_sub(state.startup_memory) }
+    if state.keyspace.is_empty() { 0 } else { state.used_memory().saturating_sub(state.startup_memory) }
 }
 
 fn workers(state: &State) -> usize {
@@ -337,8 +337,7 @@ fn items(context: &mut RequestContext, form: Form) {
 fn slabs(context: &mut RequestContext, form: Form) {
     let state = context.state;
     let items = state.keyspace.len(context.client.db);
-    memory::report();
-    let used = memory::used();
+    let used = state.used_memory();
     let mut w = Writer { state, out: context.out, form };
     // A class that has been used remains listed.
     let is_active = items > 0 || state.stats.sum(|worker| worker.memcache.of(Count::TotalItems)) > 0;

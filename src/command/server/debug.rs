@@ -363,7 +363,7 @@ fn populate(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(error::NO_ROOM);
     }
     let (db, now_ms) = (cx.keys.db, cx.keys.now_ms);
-    let clock = AccessClock::of(&cx.state.config).fresh(now_ms);
+    let clock = AccessClock::of_db(cx.state, cx.keys.db).fresh(now_ms);
     for number in 0..count {
         let key = [prefix, b":", number.to_string().as_bytes()].concat();
         let mut value = format!("value:{number}").into_bytes();

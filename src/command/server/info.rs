@@ -66,6 +66,7 @@ const SECTIONS: &[Section] = &[
     section("latencystats", "Latencystats", Shown::All, latencystats),
     section("cluster", "Cluster", Shown::Default, cluster),
     section("keyspace", "Keyspace", Shown::Default, keyspace::keyspace),
+    section("caches", "Caches", Shown::Never, crate::command::cache::describe_all),
     section("debug", "Debug", Shown::Never, debug),
 ];
 

@@ -80,7 +80,7 @@ impl Usage {
                 keys += db.len();
             }
         });
-        let used = state.used_memory().saturating_sub(writing);
+        let used = state.used_memory().saturating_sub(if state.usage.is_embedded() { 0 } else { writing });
         Usage {
             used,
             peak: state.peak_memory.load(Ordering::Relaxed),

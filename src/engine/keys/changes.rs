@@ -14,6 +14,9 @@ impl Keys<'_> {
     /// Records a change of `key` for replicas only. As in Redis, watchers and blocked clients do not hear of
     /// what consumers are given and acknowledge.
     pub fn noted(&mut self, changes: u64, key: &[u8]) {
+        if self.is_cache() && self.note_event("", key, true) {
+            return;
+        }
         self.dirty += changes;
         let db = self.db;
         self.enter(key).0.note_change(db, key);
@@ -36,6 +39,9 @@ impl Keys<'_> {
 
     #[inline]
     fn note(&mut self, class: i64, event: &'static str, key: &[u8], voids_version: bool) {
+        if self.is_cache() && self.note_event(event, key, true) {
+            return;
+        }
         self.dirty += 1;
         let (state, db, by) = (self.state, self.db, self.author);
         let (at, h) = self.enter_at(key);
@@ -47,13 +53,15 @@ impl Keys<'_> {
         if partition.is_awaited(db, key) {
             self.rare().ready.push((db, key.into()));
         }
-        self.event(class, event, key);
+        state.notify(class, event, db, key);
     }
 
     /// Publishes an event that is not a change of its own.
     #[inline]
     pub fn event(&mut self, class: i64, event: &'static str, key: &[u8]) {
-        self.state.notify(class, event, self.db, key);
+        if !(self.is_cache() && self.note_event(event, key, false)) {
+            self.state.notify(class, event, self.db, key);
+        }
     }
 
     /// Records that `reader` has read `key`.

@@ -1,7 +1,7 @@
 //! Writes the effects of commands for the replicas of the held partitions.
 
 use super::Keys;
-use crate::engine::command::Command;
+use crate::engine::command::{Command, Databases};
 use crate::engine::replay;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::DbKey;
@@ -20,9 +20,12 @@ impl<'a> Keys<'a> {
             let sees_all = self.due_ms != self.now_ms;
             let sharding = self.state.keyspace.sharding();
             let partition = replay::replayed_in(sharding, self.db, command, args).filter(|_| !sees_all);
-            let replayed = partition.map(|number| (number, command));
+            // Replicas may lack one of the databases of MOVE and COPY.
+            let is_known = command.databases == Databases::None || self.state.caches.unreplicated() == 0;
+            let replayed = partition.filter(|_| is_known).map(|number| (number, command));
             self.write_effects(replayed, args);
         }
+        self.apply_rules();
     }
 
     /// Records the new state of changed keys, if no command describes the change.
@@ -31,6 +34,7 @@ impl<'a> Keys<'a> {
         if self.state.cluster.is_on() && self.has_changed() {
             self.write_effects(None, Args::new(&[], &[]));
         }
+        self.apply_rules();
     }
 
     /// Lets replicas run this command in place of the present one, which is not deterministic or also concerns
@@ -121,6 +125,7 @@ impl<'a> Keys<'a> {
     /// Returns the held partitions and the keys that are ready for blocked clients.
     pub fn into_held_and_ready(mut self) -> (Held<'a>, Vec<DbKey>) {
         self.stats.changes.add(self.dirty);
+        self.count_memory();
         let ready = self.rare.as_mut().map_or_else(Vec::new, |rare| std::mem::take(&mut rare.ready));
         (self.held, ready)
     }

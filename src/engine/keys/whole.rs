@@ -105,6 +105,7 @@ impl Keys<'_> {
         }
         let mut entered = self.state.keyspace.enter(partition);
         let result = visit(&mut entered);
+        self.state.count_memory(&mut entered);
         if let Some(replication) = &mut entered.replication {
             replication.commit(partition);
             let at_once = self.state.cluster.acknowledges_at_once(self.db);
@@ -131,7 +132,7 @@ impl Keys<'_> {
         let mut removed = 0;
         self.each_partition(|_, partition| {
             for db in dbs.clone() {
-                if partition.dbs[db].is_empty() {
+                if partition.dbs[db].holds_nothing() {
                     continue;
                 }
                 let table = partition.clear(db);

@@ -7,6 +7,8 @@ use crate::state::State;
 use crate::state::replication::{ReplicationStream, Role};
 use std::collections::BTreeSet;
 
+/// For how long a node that is stopping sends the keys of caches without replicas, in ns.
+const LEAVING_MOVE_NS: u64 = 3_000_000_000;
 /// For how long at most a finished copy waits to be reported along with the next ones, in ns. Each change of the map
 /// makes every node write to its disk and look at all partitions; with one for each copy, these delayed clients more than
 /// the copying did.
@@ -216,10 +218,43 @@ impl Reconciler {
         }
     }
 
+    /// Sends further keys of caches without replicas for a hand-over; `None` until all are sent. A node that is stopping
+    /// leaves behind what takes too long.
+    fn move_unreplicated(
+        &mut self,
+        state: &State,
+        number: u8,
+        assignment: &Assignment,
+        now_ns: u64,
+    ) -> Option<()> {
+        if self.unreplicated == 0
+            || self.is_leaving && now_ns - *self.leaving_since_ns.get_or_insert(now_ns) > LEAVING_MOVE_NS
+        {
+            return Some(());
+        }
+        let to = assignment.hand_over?;
+        loop {
+            let mut partition = state.keyspace.enter_unless_scripted(number)?;
+            let own = partition.replication.as_mut().filter(|own| own.epoch == assignment.epoch)?;
+            let is_ready =
+                own.role == Role::Primary && own.replica(to).is_some_and(|replica| replica.in_sync);
+            if !is_ready || !partition.has_keys_to_move() {
+                return Some(());
+            }
+            let pace = &mut self.streams.get_mut(&to)?.pace;
+            if partition.is_dirty() || !pace.has_room(now_ns) {
+                return None;
+            }
+            let (end, bytes) = partition.continue_move(number, to, pace.part())?;
+            pace.sent(end, bytes, now_ns);
+        }
+    }
+
     /// Stops serving a partition that is to be handed over, between two distributed transactions, and returns
     /// the change that reports it as handed over once every entry is acknowledged.
     fn demote(&mut self, state: &State, number: u8, assignment: &Assignment, now_ns: u64) -> Option<Change> {
         let to = assignment.hand_over?;
+        self.move_unreplicated(state, number, assignment, now_ns)?;
         let mut partition = state.keyspace.enter_unless_scripted(number)?;
         let is_in_use = partition.ledger().is_some_and(|ledger| ledger.is_in_use(now_ns));
         let own = partition.replication.as_mut().filter(|own| own.epoch == assignment.epoch)?;

@@ -5,7 +5,7 @@ use super::{Action, Reconciler};
 use crate::cluster::metadata::{Assignment, Metadata, NodeId};
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
-use crate::state::replication::{ReplicaLink, Replication, Role};
+use crate::state::replication::{ReplicaLink, Replication, Role, unreplicated};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ impl Reconciler {
     pub fn adopt(&mut self, state: &State, map: Arc<Metadata>, now_ns: u64) -> Vec<Action> {
         let (mut was_deposed, mut receivers) = (false, BTreeSet::new());
         let before = state.cluster.map();
+        self.unreplicated = unreplicated::databases(&map);
         for (number, assignment) in map.numbered() {
             let old = before.partitions.get(usize::from(number));
             let leads = |a: &Assignment| a.primary() == Some(self.me) && a.epoch == assignment.epoch;
@@ -102,7 +103,13 @@ impl Reconciler {
         if own.epoch != assignment.epoch || !assignment.involves(self.me) {
             own.staged.clear(&state.lazyfree);
         }
+        own.unreplicated = self.unreplicated;
         if own.epoch != assignment.epoch {
+            let is_heir = assignment.primary() == Some(self.me) && assignment.was_handed_over;
+            let has_moved_here = own.moving.take().is_some() && is_heir;
+            if own.epoch != 0 && !has_moved_here {
+                partition.discard_unreplicated(self.unreplicated, &state.lazyfree);
+            }
             own.since = map.version;
         }
         if assignment.primary() == Some(self.me) {
@@ -169,6 +176,9 @@ impl Reconciler {
             own.is_closing = false;
             if own.role == Role::Demoting {
                 own.role = Role::Primary;
+            }
+            if own.role == Role::Primary {
+                own.cancel_move(number);
             }
         }
         self.rise_anew(state, own, number, map, now_ns);

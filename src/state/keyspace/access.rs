@@ -2,6 +2,7 @@
 
 use crate::config::table::Kind;
 use crate::config::{Config, id};
+use crate::state::State;
 use crate::store::entry::Entry;
 
 /// How the 24 access bits of an entry are used: for the second of the last access, or for Redis's logarithmic
@@ -36,7 +37,23 @@ impl AccessClock {
     /// The clock that the node's eviction policy needs.
     #[inline]
     pub fn of(config: &Config) -> AccessClock {
-        let lfu = LFU_POLICIES >> config.int(id::MAXMEMORY_POLICY) & 1 != 0;
+        AccessClock::under(config, config.int(id::MAXMEMORY_POLICY) as usize)
+    }
+
+    /// The clock that the eviction policy of database `db` needs.
+    #[inline]
+    pub(crate) fn of_db(state: &State, db: usize) -> AccessClock {
+        AccessClock::under(&state.config, state.caches.policy(&state.config, db))
+    }
+
+    /// Whether it counts accesses.
+    pub(crate) fn is_counter(self) -> bool {
+        self.lfu
+    }
+
+    #[inline]
+    fn under(config: &Config, policy: usize) -> AccessClock {
+        let lfu = LFU_POLICIES >> policy & 1 != 0;
         if !lfu {
             return AccessClock { lfu, log_factor: 0, decay_minutes: 0 };
         }

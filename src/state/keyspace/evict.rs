@@ -1,9 +1,6 @@
 //! Eviction: which entries are removed when memory is full.
 //!
-//! As in Redis, a few entries are sampled, the best candidates are kept in a small pool across calls, and the
-//! best of the pool is evicted. The samples are neighbours in the table of one partition, chosen at random,
-//! so that the processor fetches them all at once. If a partition has too few entries, the next ones are
-//! sampled as well, so this works whether memory is used by few keys or by many.
+//! `evict/scope.rs` says which databases have too much, and `evict/sample.rs` finds their least useful entries.
 //!
 //! No request waits for long: a command that needs memory evicts for at most the time that
 //! `maxmemory-eviction-tenacity` allows, and then others continue.
@@ -14,25 +11,30 @@
 //!
 //! The caller must not hold a partition.
 
+mod sample;
+mod scope;
+
+pub(crate) use scope::Scope;
+
 use super::access::AccessClock;
 use crate::cluster::metadata::NodeId;
+use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::{id, notify};
 use crate::state::State;
+use crate::state::caches::bit;
 use crate::state::memcache::watchers::Topic;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::stats::WorkerStats;
-use crate::store::db::Db;
 use crate::store::entry::Entry;
-use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 use parking_lot::Mutex;
+use sample::{Candidate, evictable, fill, score};
+use scope::{Policy, node_bytes};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicUsize};
 use std::time::{Duration, Instant};
 
-/// The number of candidates kept.
-const POOL: usize = 16;
 /// The number of evictions attempted in one call, however long they take.
 const MIN_ROUNDS: usize = 16;
 /// How often to search again if a partition that may have evictable entries was in use.
@@ -48,42 +50,51 @@ const OWED_DIVISOR: usize = 4;
 /// How many copies of an evicted key exist while notifications are sent: the key itself, the message, and the
 /// buffer it is sent from.
 const ON_ITS_WAY: usize = 3;
-/// The number of entries sampled for each one that `maxmemory-samples` requests: neighbours cost little.
-const NEIGHBOURS: usize = 2;
 
-/// A candidate for eviction, identified by its key's hash. Storing long keys would use up the memory that
-/// eviction is to free, and another key with the same hash may be evicted just as well.
-struct Candidate {
-    /// Candidates with higher scores are evicted first.
-    score: u64,
-    partition: u8,
-    db: usize,
-    hash: u32,
+/// The state of eviction.
+pub struct Eviction {
+    /// For the caches by database, then for [`Scope::Shared`].
+    scopes: Box<[Progress]>,
+    /// The share of all entries that may be evicted, in thousandths.
+    evictable: AtomicUsize,
 }
 
-/// The state of eviction. The pool holds the worst candidate first.
+/// The state of eviction in a scope. The pool holds the worst candidate first.
 #[derive(Default)]
-pub struct Eviction {
+struct Progress {
     pool: Mutex<Vec<Candidate>>,
     /// By how many bytes memory may exceed its limit, because enough has been evicted.
     excess: AtomicUsize,
     /// Until when this excess is tolerated, as Unix time in ms.
     borne_until_ms: AtomicI64,
-    /// The number of the policy under which the last eviction found nothing to evict, plus 1; 0 if it found
-    /// something.
+    /// The [`settings_number`] under which the last eviction found nothing to evict; 0 if it found something.
     stuck_under: AtomicI64,
     /// The share of evictable entries that other nodes serve, in thousandths.
     foreign: AtomicUsize,
     /// The number of bytes that other nodes must evict but have not been told of yet.
     owed: AtomicUsize,
-    /// The share of all entries that may be evicted, in thousandths.
-    evictable: AtomicUsize,
+}
+
+impl Default for Eviction {
+    fn default() -> Eviction {
+        let scopes = (0..=MAX_CACHES).map(|_| Progress::default()).collect();
+        Eviction { scopes, evictable: AtomicUsize::new(0) }
+    }
 }
 
 impl Eviction {
     /// Records that memory usage is below its limit, so that there may be something to evict next time.
     pub fn note_room(&self) {
-        self.stuck_under.store(0, Relaxed);
+        self.note_room_in(Scope::Shared);
+    }
+
+    /// [`Eviction::note_room`] for any scope.
+    pub(crate) fn note_room_in(&self, scope: Scope) {
+        self.of(scope).stuck_under.store(0, Relaxed);
+    }
+
+    fn of(&self, scope: Scope) -> &Progress {
+        &self.scopes[if let Scope::Cache(db) = scope { db.min(MAX_CACHES) } else { MAX_CACHES }]
     }
 }
 
@@ -98,39 +109,30 @@ pub enum Room {
     None,
 }
 
-/// The order in which a policy evicts entries.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Order {
-    Lru,
-    Lfu,
-    Ttl,
-    Random,
-}
-
-/// Parses a policy into whether it is limited to keys that expire, and its order; `None` for `noeviction`.
-fn policy(name: &str) -> Option<(bool, Order)> {
-    let (scope, order) = name.split_once('-')?;
-    let order = match order {
-        "lru" => Order::Lru,
-        "lfu" => Order::Lfu,
-        "ttl" => Order::Ttl,
-        _ => Order::Random,
-    };
-    Some((scope == "volatile", order))
-}
-
 /// Whether memory usage exceeds `maxmemory`. Replies and scripts do not count: evicting keys would not free them.
 #[inline]
 pub fn is_over(state: &State) -> bool {
-    let max = state.config.size(id::MAXMEMORY);
-    max != 0 && crate::memory::counted() > max
+    Scope::Shared.is_over(state)
 }
 
-/// By how many bytes memory usage exceeds `maxmemory`, not counting memory that is about to be freed.
-fn excess(state: &State) -> usize {
-    crate::memory::report();
-    let used = crate::memory::counted().saturating_sub(state.lazyfree.pending_bytes());
-    used.saturating_sub(state.config.size(id::MAXMEMORY))
+/// Whether a request in database `db` has to [`make_room_for`] itself.
+#[inline]
+pub(crate) fn is_over_for(state: &State, db: usize) -> bool {
+    is_over(state) || state.caches.limited() != 0 && Scope::Cache(db).is_over(state)
+}
+
+/// Whether database `db` is a cache whose quota is used up, and that has nothing to evict.
+#[inline]
+pub(crate) fn is_used_up(state: &State, db: usize) -> bool {
+    let scope = Scope::Cache(db);
+    scope.is_over(state)
+        && (!scope.evicts(state)
+            || state.eviction.of(scope).stuck_under.load(Relaxed) == settings_number(state))
+}
+
+/// A number above 0 that changes with the policies.
+fn settings_number(state: &State) -> i64 {
+    state.caches.version() as i64 * POLICIES.len() as i64 + state.config.int(id::MAXMEMORY_POLICY) + 1
 }
 
 /// How long one call may evict; `None` means without limit.
@@ -146,12 +148,33 @@ fn time_budget(state: &State) -> Option<Duration> {
 /// evicted keys. Such a notification may take more memory than the entry did, and evicting more entries for
 /// it would end with an empty node. So this excess is tolerated for a while.
 pub fn make_room(state: &State, stats: &WorkerStats, now_ms: i64) -> Room {
+    make_room_in(state, stats, now_ms, Scope::Shared)
+}
+
+/// [`make_room`] for any scope.
+pub(crate) fn make_room_in(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope) -> Room {
+    reduce(state, stats, now_ms, scope, || scope.excess(state))
+}
+
+/// Makes room for a request in database `db`, and tells whether there is any. If the node is full although the quota of
+/// that database is not, a request that `grows` takes the place of older keys there.
+pub(crate) fn make_room_for(state: &State, stats: &WorkerStats, now_ms: i64, db: usize, grows: bool) -> Room {
+    let shared = if is_over(state) { make_room(state, stats, now_ms) } else { Room::Made };
+    if state.caches.quota(db) == 0 {
+        return shared;
+    }
+    let (scope, max) = (Scope::Cache(db), state.config.size(id::MAXMEMORY));
+    let of_node = || if grows && shared == Room::None { node_bytes(state).saturating_sub(max) } else { 0 };
+    reduce(state, stats, now_ms, scope, || scope.excess(state).max(of_node()))
+}
+
+/// Evicts entries of `scope` until there is no `excess`.
+fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess: impl Fn() -> usize) -> Room {
     if state.scripts.is_busy() || state.snapshots.keep_keys() {
         // A script that exceeds its time limit lets others run, but the keys it has seen must stay.
         return Room::Made;
     }
-    let eviction = &state.eviction;
-    let policy = state.config.int(id::MAXMEMORY_POLICY) + 1;
+    let (eviction, policy) = (state.eviction.of(scope), settings_number(state));
     // Only one thread evicts at a time, since the others would wait equally long. They return the result of
     // the previous eviction.
     let Some(mut pool) = eviction.pool.try_lock() else {
@@ -160,19 +183,19 @@ pub fn make_room(state: &State, stats: &WorkerStats, now_ms: i64) -> Room {
     // The previous eviction may have left an excess that is tolerated.
     let is_borne = now_ms < eviction.borne_until_ms.load(Relaxed);
     let borne = if is_borne { eviction.excess.load(Relaxed) } else { 0 };
-    let wanted = excess(state).saturating_sub(borne);
+    let wanted = excess().saturating_sub(borne);
     if wanted == 0 {
         eviction.stuck_under.store(0, Relaxed);
         return Room::Made;
     }
     let foreign = eviction.foreign.load(Relaxed);
     let own = (wanted - wanted.saturating_mul(foreign) / 1000) as i64;
-    let is_enough = |freed: i64| freed >= own || excess(state) <= borne;
-    let (freed, mut room) = evict(state, stats, now_ms, &mut pool, None, is_enough);
-    let left = excess(state);
+    let is_enough = |freed: i64| freed >= own || excess() <= borne;
+    let (freed, mut room) = evict(state, stats, now_ms, &mut pool, scope, None, is_enough);
+    let left = excess();
     // Other nodes must evict a proportional part, and the excess is tolerated until they have.
     let mut owed = (freed.max(0) as usize).saturating_mul(foreign) / (1000 - foreign).max(1);
-    if room == Room::None && foreign > 0 && left < state.config.size(id::MAXMEMORY) / OWED_DIVISOR {
+    if room == Room::None && foreign > 0 && left < scope.limit(state) / OWED_DIVISOR {
         (room, owed) = (Room::Made, left);
     }
     eviction.stuck_under.store(if room == Room::None { policy } else { 0 }, Relaxed);
@@ -202,11 +225,24 @@ pub fn make_room_at(
     node: NodeId,
     bytes: usize,
 ) -> (usize, Room) {
+    relieve(state, stats, now_ms, Scope::Shared, node, bytes)
+}
+
+/// [`make_room_at`] for any scope.
+pub(crate) fn relieve(
+    state: &State,
+    stats: &WorkerStats,
+    now_ms: i64,
+    scope: Scope,
+    node: NodeId,
+    bytes: usize,
+) -> (usize, Room) {
     if state.scripts.is_busy() {
         return (0, Room::Made);
     }
     let mut pool = Vec::new();
-    let (freed, room) = evict(state, stats, now_ms, &mut pool, Some(node), |freed| freed >= bytes as i64);
+    let (freed, room) =
+        evict(state, stats, now_ms, &mut pool, scope, Some(node), |freed| freed >= bytes as i64);
     (freed.max(0) as usize, room)
 }
 
@@ -217,16 +253,14 @@ fn evict(
     stats: &WorkerStats,
     now_ms: i64,
     pool: &mut Vec<Candidate>,
+    scope: Scope,
     copied_to: Option<NodeId>,
     is_enough: impl Fn(i64) -> bool,
 ) -> (i64, Room) {
-    let policy = policy(state.config.choice(id::MAXMEMORY_POLICY));
-    let Some((volatile, order)) = policy.filter(|_| !state.config.flag(id::IMPORT_MODE)) else {
+    if !scope.evicts(state) || state.config.flag(id::IMPORT_MODE) {
         return (0, Room::None);
-    };
+    }
     let mut rng = fastrand::Rng::new();
-    let clock = AccessClock::of(&state.config);
-    let score = |entry: &Entry| score(entry, order, clock, now_ms);
     let (began, time_budget) = (Instant::now(), time_budget(state));
     // How often nothing was found although some partition was in use.
     let mut passes = 0;
@@ -238,10 +272,7 @@ fn evict(
         if rounds > MIN_ROUNDS && time_budget.is_some_and(|budget| began.elapsed() >= budget) {
             return (freed, Room::Wanted);
         }
-        if order == Order::Random {
-            pool.clear();
-        }
-        let has_seen_all = fill(state, pool, &mut rng, Search { volatile, order, copied_to }, score);
+        let has_seen_all = fill(state, pool, &mut rng, scope, copied_to, now_ms);
         let Some(best) = pool.pop() else {
             if !has_seen_all && passes < PASSES {
                 passes += 1;
@@ -251,32 +282,36 @@ fn evict(
             // out.
             return (freed, if has_seen_all { Room::None } else { Room::Wanted });
         };
-        freed += evict_one(state, stats, now_ms, &best, volatile, score);
+        freed += evict_one(state, stats, now_ms, scope, &best);
     }
     (freed, Room::Made)
 }
 
 /// Evicts a candidate if it may still be evicted; returns the number of freed bytes, not counting notifications.
-fn evict_one(
-    state: &State,
-    stats: &WorkerStats,
-    now_ms: i64,
-    best: &Candidate,
-    volatile: bool,
-    score: impl Fn(&Entry) -> u64,
-) -> i64 {
+fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best: &Candidate) -> i64 {
     let Some(mut partition) = state.keyspace.try_enter(best.partition) else { return 0 };
-    let before = crate::memory::of_thread();
     // The partition may have been handed over since: only its primary evicts.
-    let is_barred = partition.is_reserved() || !partition.is_led();
-    let db = &mut partition.dbs[best.db];
+    if partition.is_reserved() || !partition.is_led() || scope.policy(state, best.db) != Some(best.policy) {
+        return 0;
+    }
+    let (before, clock) = (crate::memory::of_thread(), AccessClock::of_db(state, best.db));
+    let Policy { volatile, order } = best.policy;
     // The entry may have been used since it was sampled.
     let still_fits = |entry: &Entry| {
-        !is_barred
-            && !entry.has_lock()
+        !entry.has_lock()
             && (!volatile || entry.expires_at().is_some())
-            && score(entry) >= best.score
+            && score(entry, order, clock, now_ms) >= best.score
     };
+    let db = &mut partition.dbs[best.db];
+    if best.is_remains {
+        let Some(gone) = db.remains_mut().and_then(|all| all.remove_if(best.hash, still_fits)) else {
+            return 0;
+        };
+        partition.drop_remains(best.db, gone.key());
+        partition.tell_copies(best.partition);
+        state.count_memory(&mut partition);
+        return gone.weight() as i64;
+    }
     let Some(entry) = db.remove_if(best.hash, still_fits) else { return 0 };
     // If there is little memory for all partitions, the space their tables reserve for new entries may be
     // most of it.
@@ -285,8 +320,12 @@ fn evict_one(
         state.key_changed(&mut partition, best.db, entry.key(), NOBODY);
         partition.tell_copies(best.partition);
     });
+    state.count_memory(&mut partition);
     drop(partition);
     stats.evicted.add(1);
+    if state.caches.named() & bit(best.db) != 0 {
+        stats.cache(best.db).evictions.add(1);
+    }
     notifications += growth(|| {
         if state.memcache.watchers.want(Topic::Evictions) {
             let idle_s = AccessClock::idle_seconds(entry.clock(), now_ms);
@@ -296,9 +335,10 @@ fn evict_one(
     });
     let in_thread = state.config.flag(id::LAZYFREE_LAZY_EVICTION);
     let pending = state.lazyfree.pending_bytes();
+    let weight = (scope != Scope::Shared || state.usage.is_embedded()).then(|| entry.weight() as i64);
     drop(state.lazyfree.dispose_entry(entry, in_thread));
     let queued = state.lazyfree.pending_bytes().saturating_sub(pending) as i64;
-    queued + before + notifications - crate::memory::of_thread()
+    weight.unwrap_or_else(|| queued + before + notifications - crate::memory::of_thread())
 }
 
 /// By how many bytes `work` increases this thread's memory usage.
@@ -311,19 +351,30 @@ fn growth(work: impl FnOnce()) -> i64 {
 /// The number of bytes that each other node must evict of the entries this node has copies of, accumulated
 /// since the last call.
 pub fn shares(state: &State) -> Vec<(NodeId, usize)> {
-    let eviction = &state.eviction;
-    let Some((volatile, _)) = policy(state.config.choice(id::MAXMEMORY_POLICY)) else {
+    shares_in(state, Scope::Shared)
+}
+
+/// [`shares`] for any scope.
+pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
+    let eviction = state.eviction.of(scope);
+    if !scope.evicts(state) && (scope != Scope::Shared || state.caches.named() == 0) {
         eviction.foreign.store(0, Relaxed);
-        eviction.evictable.store(0, Relaxed);
+        if scope == Scope::Shared {
+            state.eviction.evictable.store(0, Relaxed);
+        }
         return Vec::new();
-    };
+    }
     let (map, me) = (state.cluster.map(), state.cluster.me());
-    let (mut all, mut own, mut copies) = (0, 0, BTreeMap::<NodeId, usize>::new());
+    let (mut all, mut may_go, mut own, mut copies) = (0, 0, 0, BTreeMap::<NodeId, usize>::new());
     for number in 0..=u8::MAX {
         // A script may hold the partition for long, and one of many makes little difference.
         let Some(partition) = state.keyspace.try_enter(number) else { continue };
-        let entries: usize = partition.dbs.iter().map(|db| evictable(db, volatile)).sum();
-        all += partition.dbs.iter().map(Db::len).sum::<usize>();
+        let mut entries = 0;
+        for db in scope.range(state).filter(|db| !partition.dbs[*db].holds_nothing()) {
+            let count = Policy::of(state, db).map_or(0, |policy| evictable(&partition.dbs[db], policy));
+            (all, may_go) = (all + partition.dbs[db].len().max(count), may_go + count);
+            entries += if scope.policy(state, db).is_some() { count } else { 0 };
+        }
         match map.primary(number).filter(|node| *node != me) {
             Some(node) if !partition.is_led() => *copies.entry(node).or_default() += entries,
             _ => own += entries,
@@ -331,7 +382,9 @@ pub fn shares(state: &State) -> Vec<(NodeId, usize)> {
     }
     let foreign: usize = copies.values().sum();
     eviction.foreign.store((foreign * 1000).checked_div(own + foreign).unwrap_or(0), Relaxed);
-    eviction.evictable.store(((own + foreign) * 1000).checked_div(all).unwrap_or(1000), Relaxed);
+    if scope == Scope::Shared {
+        state.eviction.evictable.store((may_go * 1000).checked_div(all).unwrap_or(1000), Relaxed);
+    }
     let owed = eviction.owed.swap(0, Relaxed);
     let share = |copied: usize| owed.saturating_mul(copied) / foreign.max(1);
     copies.into_iter().map(|(node, copied)| (node, share(copied))).filter(|(_, bytes)| *bytes > 0).collect()
@@ -341,100 +394,9 @@ pub fn shares(state: &State) -> Vec<(NodeId, usize)> {
 /// little is left for clients.
 pub(crate) fn room_for_copies(state: &State) -> Option<u64> {
     let max = Some(state.config.size(id::MAXMEMORY) as u64).filter(|max| *max != 0)?;
-    let used = crate::memory::counted().saturating_sub(state.lazyfree.pending_bytes()) as u64;
+    let used = node_bytes(state) as u64;
     let kept = used * (1000 - state.eviction.evictable.load(Relaxed) as u64) / 1000;
     Some((max - max / 32).saturating_sub(kept))
-}
-
-/// The number of entries of a database that may be evicted.
-fn evictable(db: &Db, volatile: bool) -> usize {
-    if volatile { db.volatile_len() } else { db.len() }
-}
-
-/// Which entries may be evicted, and which of them first.
-struct Search {
-    /// Whether only those that expire.
-    volatile: bool,
-    order: Order,
-    /// The node that must have copies of them, if any.
-    copied_to: Option<NodeId>,
-}
-
-/// Adds samples to the pool, from as many partitions as necessary; returns false if it skipped partitions
-/// that were in use.
-fn fill(
-    state: &State,
-    pool: &mut Vec<Candidate>,
-    rng: &mut fastrand::Rng,
-    Search { volatile, order, copied_to }: Search,
-    score: impl Fn(&Entry) -> u64,
-) -> bool {
-    let mut wanted = match order {
-        Order::Random => 1,
-        _ => state.config.size(id::MAXMEMORY_SAMPLES).max(1) * NEIGHBOURS,
-    };
-    let start = rng.u8(..);
-    let mut has_seen_all = true;
-    for step in 0..=u8::MAX {
-        let number = start.wrapping_add(step);
-        let Some(mut partition) = state.keyspace.try_enter(number) else {
-            has_seen_all = false;
-            continue;
-        };
-        let is_copied = |node| partition.replication.as_ref().is_some_and(|own| own.is_copied_to(node));
-        if copied_to.is_some_and(|node| !is_copied(node)) {
-            continue;
-        }
-        let count = |db: &Db| evictable(db, volatile);
-        let total: usize = partition.dbs.iter().map(count).sum();
-        if total == 0 || !partition.is_led() {
-            continue;
-        }
-        if partition.is_reserved() {
-            has_seen_all = false;
-            continue;
-        }
-        // Databases are chosen in proportion to their number of entries.
-        let mut at = rng.usize(..total);
-        let chosen = partition.dbs.iter().enumerate().find(|(_, db)| {
-            let is_inside = at < count(db);
-            at = at.wrapping_sub(count(db));
-            is_inside
-        });
-        let Some((index, _)) = chosen else { continue };
-        let sample = partition.dbs[index].sample(rng, volatile, wanted);
-        sample.iter().for_each(|entry| offer(pool, score(entry), number, index, entry));
-        wanted = wanted.saturating_sub(sample.len());
-        if wanted == 0 {
-            break;
-        }
-    }
-    has_seen_all
-}
-
-fn score(entry: &Entry, order: Order, clock: AccessClock, now_ms: i64) -> u64 {
-    match order {
-        Order::Lru => u64::from(AccessClock::idle_seconds(entry.clock(), now_ms)),
-        Order::Lfu => u64::from(255 - clock.frequency(entry.clock(), now_ms)),
-        Order::Ttl => entry.expires_at().map_or(0, |at_ms| u64::MAX - at_ms.max(0) as u64),
-        Order::Random => 0,
-    }
-}
-
-/// Puts an entry into the pool if it is a better candidate than the worst one there, or the pool has space.
-fn offer(pool: &mut Vec<Candidate>, score: u64, partition: u8, db: usize, entry: &Entry) {
-    let at = pool.partition_point(|other| other.score < score);
-    if at == 0 && pool.len() == POOL {
-        return;
-    }
-    let hash = hash(entry.key());
-    if pool.iter().any(|other| (other.partition, other.db, other.hash) == (partition, db, hash)) {
-        return;
-    }
-    pool.insert(at, Candidate { score, partition, db, hash });
-    if pool.len() > POOL {
-        pool.remove(0);
-    }
 }
 
 #[cfg(test)]
@@ -444,24 +406,7 @@ mod tests {
     use crate::state::keyspace::partition::partition_of;
     use crate::state::replication::{Replication, Role};
     use crate::store::entry::{Extras, Payload};
-
-    /// The candidates that one call of [`fill`] finds on a node with the keys 0 to `count`, each used one
-    /// second after the previous one.
-    fn found(count: u32, volatile: bool) -> Vec<Candidate> {
-        let state = State::new(Config::default(), 1, Default::default());
-        for n in 0..count {
-            let key = n.to_string().into_bytes();
-            // Every fourth key expires.
-            let extras = Extras { expires_at: (n % 4 == 0).then_some(i64::MAX), ..Extras::default() };
-            let mut partition = state.keyspace.enter(partition_of(&key));
-            partition.dbs[0].put(hash(&key), &key, Payload::text(b"value"), extras, |_| n, 0);
-        }
-        let mut pool = Vec::new();
-        let score = |entry: &Entry| u64::from(count - entry.clock());
-        let search = Search { volatile, order: Order::Lru, copied_to: None };
-        fill(&state, &mut pool, &mut fastrand::Rng::with_seed(1), search, score);
-        pool
-    }
+    use crate::store::hasher::hash;
 
     /// What had been sampled before a partition was handed over was then removed from the copy alone.
     #[test]
@@ -475,8 +420,9 @@ mod tests {
             partition.dbs[0].put(hash(&key), &key, Payload::text(b"value"), Extras::default(), |_| 0, 0);
         }
         let (mut pool, stats) = (Vec::new(), state.stats.worker(0));
-        let evict =
-            |pool: &mut Vec<Candidate>| evict(&state, stats, 0, pool, None, |_| stats.evicted.get() > 0);
+        let evict = |pool: &mut Vec<Candidate>| {
+            evict(&state, stats, 0, pool, Scope::Shared, None, |_| stats.evicted.get() > 0)
+        };
         evict(&mut pool);
         assert!(stats.evicted.get() == 1 && !pool.is_empty());
         state.keyspace.each(|_, partition| {
@@ -485,27 +431,5 @@ mod tests {
         stats.evicted.reset();
         assert_eq!(evict(&mut pool).1, Room::None);
         assert_eq!(stats.evicted.get(), 0);
-    }
-
-    #[test]
-    fn few_keys_are_all_candidates_and_the_one_longest_unused_is_the_best() {
-        let scores: Vec<u64> = found(5, false).iter().map(|candidate| candidate.score).collect();
-        assert_eq!(scores, [1, 2, 3, 4, 5]);
-    }
-
-    #[test]
-    fn many_keys_are_sampled() {
-        let pool = found(20_000, false);
-        assert_eq!(pool.len(), 5 * NEIGHBOURS);
-        assert!(pool.is_sorted_by_key(|candidate| candidate.score));
-        // The longest unused of ten samples belongs to the older half, except one time in a thousand.
-        assert!(pool.last().expect("just counted").score > 10_000);
-    }
-
-    #[test]
-    fn only_keys_that_expire_are_candidates_where_the_policy_says_so() {
-        let pool = found(20, true);
-        let scores: Vec<u64> = pool.iter().map(|candidate| candidate.score).collect();
-        assert_eq!(scores, [4, 8, 12, 16, 20]);
     }
 }

@@ -3,14 +3,16 @@
 //! The key is removed, its watchers are notified, the `expired` event is published, and it is counted.
 //! Expired fields of a hash are handled the same way, with the event `hexpired`, and `del` if none is left.
 
+use super::events::is_silent;
 use super::lazyfree::Garbage;
 use super::partition::{DbKey, Partition};
 use crate::config::{id, notify};
 use crate::state::State;
+use crate::state::caches::bit;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::stats::WorkerStats;
-use crate::store::db::Gone;
-use crate::store::entry::Entry;
+use crate::store::db::{Gone, is_stale};
+use crate::store::entry::{Entry, ValueRef};
 use crate::store::table::Keyed;
 
 /// Removes expired keys and fields.
@@ -48,7 +50,7 @@ impl<'a> Expiry<'a> {
             return partition.note_change(db, entry.key());
         }
         self.state.key_changed(partition, db, entry.key(), NOBODY);
-        self.note_expired(db, entry);
+        self.note_expired(partition, db, entry);
     }
 
     /// Ends up to `limit` locks of database `db` that have run out; returns whether there may be more.
@@ -80,7 +82,9 @@ impl<'a> Expiry<'a> {
     pub fn remove_due(&mut self, number: u8, partition: &mut Partition, looks: usize) -> bool {
         if !partition.is_led() {
             let awaiting = partition.dbs.awaiting_expiry().into_iter();
-            return awaiting.fold(false, |more, db| partition.dbs[db].prune(self.now_ms) | more);
+            return awaiting.fold(false, |more, db| {
+                partition.dbs[db].prune(self.now_ms) | self.remove_remains(partition, db, looks) | more
+            });
         }
         if partition.is_reserved() {
             return false;
@@ -89,6 +93,7 @@ impl<'a> Expiry<'a> {
         for db in partition.dbs.awaiting_expiry() {
             more |= self.end_locks(partition, db, looks);
             more |= self.remove_due_in(partition, db, looks);
+            more |= self.remove_remains(partition, db, looks);
         }
         partition.tell_copies(number);
         more
@@ -128,11 +133,34 @@ impl<'a> Expiry<'a> {
         }
     }
 
-    /// Publishes and counts an expired key.
-    fn note_expired(&mut self, db: usize, entry: Entry) {
+    /// Publishes and counts an expired key. A cache may keep its value.
+    fn note_expired(&mut self, partition: &mut Partition, db: usize, entry: Entry) {
         self.stats.expired.add(1);
         self.state.notify(notify::EXPIRED, "expired", db, entry.key());
-        self.dispose(entry);
+        // Whoever follows effects is told what to keep.
+        if self.state.caches.named() & bit(db) == 0 || is_silent() {
+            return self.dispose(entry);
+        }
+        self.stats.cache(db).expiries.add(1);
+        let stale_ms = self.state.caches.rules(db).stale_ms;
+        match entry.expires_at().map(|at_ms| at_ms.saturating_add(stale_ms)) {
+            Some(until_ms) if until_ms > self.now_ms && !matches!(entry.value(), ValueRef::Object(_)) => {
+                partition.keep_stale(db, entry, until_ms, self.now_ms);
+            }
+            _ => self.dispose(entry),
+        }
+    }
+
+    /// Removes tombstones and stale values of database `db` whose time is over, as each node does for itself; returns
+    /// whether there is more to do.
+    fn remove_remains(&mut self, partition: &mut Partition, db: usize, looks: usize) -> bool {
+        let mut all = Vec::new();
+        let more = partition.dbs[db].expire_remains(self.now_ms, looks, |gone| all.push(gone));
+        if self.state.tracking.is_active() && partition.is_led() {
+            let values = all.iter().filter(|gone| is_stale(gone));
+            values.for_each(|gone| self.state.tracking.changed(partition, gone.key(), NOBODY));
+        }
+        more
     }
 
     fn dispose(&mut self, entry: Entry) {

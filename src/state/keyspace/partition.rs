@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+mod cached;
 mod dbs;
 mod fallback;
 mod locks;
@@ -51,6 +52,8 @@ pub struct Partition {
     fallback: Option<Box<fallback::Fallback>>,
     /// Whether a paused script is still using it.
     pub is_paused: bool,
+    /// What it has added to the node's memory; `None` for a scratch copy.
+    pub(super) added: Option<super::usage::Added>,
 }
 
 impl Partition {
@@ -65,6 +68,7 @@ impl Partition {
             uncommitted: None,
             fallback: None,
             is_paused: false,
+            added: None,
         }
     }
 
@@ -219,7 +223,8 @@ impl Partition {
     pub fn empty(&mut self, lazyfree: &Lazyfree) {
         self.roll_back();
         self.ledger = None;
-        let tables: Vec<Db> = self.dbs.iter_mut().filter(|db| !db.is_empty()).map(std::mem::take).collect();
+        let tables: Vec<Db> =
+            self.dbs.iter_mut().filter(|db| !db.holds_nothing()).map(std::mem::take).collect();
         if !tables.is_empty() {
             lazyfree.add(Garbage::Tables(tables));
         }
@@ -280,6 +285,7 @@ impl Partition {
     ) -> Option<(u64, usize)> {
         let mut own = self.replication.take()?;
         let (epoch, sequence, made_in) = (own.epoch, own.sequence, own.made_in);
+        let skipped = own.unreplicated;
         let sent = own.replica(node).and_then(|replica| {
             let stages = assume(replica.stream.stages());
             let mut full_sync =
@@ -292,6 +298,7 @@ impl Partition {
                 origin: full_sync.version,
             };
             let mut part = Vec::with_capacity(size + size / 4);
+            full_sync.skipped = skipped;
             let is_all = full_sync.next_part(&mut self.dbs, size, stages, &mut part);
             replica.last = replica.stream.append(&Record::Part(head), &part);
             if is_all {
@@ -316,7 +323,7 @@ impl Partition {
     /// Swaps two databases, and notifies the watchers of all keys in either.
     pub fn swap(&mut self, a: usize, b: usize) {
         self.break_reservation();
-        if self.dbs[a].is_empty() && self.dbs[b].is_empty() {
+        if self.dbs[a].holds_nothing() && self.dbs[b].holds_nothing() {
             return;
         }
         if let Some(uncommitted) = &mut self.uncommitted {

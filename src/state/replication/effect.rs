@@ -41,6 +41,16 @@ pub mod kind {
     pub const EXPIRE_FIELDS: u8 = 11;
     /// Record that the entry answers a request.
     pub const COMPLETE: u8 = 12;
+    /// Set the expiry of a key and nothing else.
+    pub(crate) const LIFETIME: u8 = 20;
+    /// Remove a key, and keep its value as a stale one.
+    pub(crate) const KEEP_STALE: u8 = 21;
+    /// Remove a key, and give it the remains that the next effect would set as an entry.
+    pub(crate) const REMAINS: u8 = 22;
+    /// Remove the remains of a key.
+    pub(crate) const DROP_REMAINS: u8 = 23;
+    /// Begin or end to keep the keys of caches without replicas: see `unreplicated.rs`.
+    pub(crate) const MOVE: u8 = 24;
     /// Set the version, the tags and the lock of a key, if it is there.
     pub(crate) const ATTACH: u8 = 13;
 }
@@ -119,6 +129,20 @@ pub fn write_expire_fields(out: &mut Vec<u8>, db: usize, key: &[u8], now_ms: i64
     bytes(out, key);
     number(out, now_ms as u64);
     number(out, count as u64);
+}
+
+/// Writes an effect of `kind` on `key` that lasts until the Unix time `until_ms`.
+pub(crate) fn write_until(out: &mut Vec<u8>, kind: u8, db: usize, key: &[u8], until_ms: i64) {
+    out.push(kind);
+    number(out, db as u64);
+    bytes(out, key);
+    number(out, until_ms as u64);
+}
+
+/// Writes the effect that sets the `remains` of a key.
+pub(crate) fn write_remains(out: &mut Vec<u8>, db: usize, remains: &Entry) {
+    out.push(kind::REMAINS);
+    write_put(out, db, remains);
 }
 
 /// Writes the effect that clears the partition's part of database `db`.

@@ -16,7 +16,10 @@ mod large;
 mod transfer;
 
 use super::effect;
+use super::staging::is_worth_staging;
+use crate::state::caches::bit;
 use crate::state::keyspace::partition::{DbKey, Dbs, Partition};
+use crate::store::db::Db;
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 use large::{LargeValues, is_large};
@@ -37,6 +40,10 @@ pub struct FullSync {
     large: LargeValues,
     /// The size of the last part that was asked for, which determines what is large.
     size: Option<usize>,
+    /// The databases that have no replicas.
+    pub(crate) skipped: u64,
+    /// Once the keys of the present database are sent: the position reached in its remains.
+    remains_cursor: Option<u64>,
 }
 
 impl FullSync {
@@ -51,7 +58,8 @@ impl FullSync {
     }
 
     fn has_passed(&self, db: usize, key: &[u8]) -> bool {
-        db < self.db || (db == self.db && u64::from(hash(key).reverse_bits()) < self.cursor)
+        let is_behind = || self.remains_cursor.is_some() || u64::from(hash(key).reverse_bits()) < self.cursor;
+        db < self.db || (db == self.db && is_behind())
     }
 
     /// Whether the state of `key` was sent ahead of its turn.
@@ -94,6 +102,14 @@ impl FullSync {
             if part.len() >= size {
                 return false;
             }
+            if self.skipped & bit(self.db) != 0 {
+                (self.db, self.cursor, self.remains_cursor) = (self.db + 1, 0, None);
+                continue;
+            }
+            if let Some(cursor) = self.remains_cursor {
+                self.send_remains(db.remains().filter(|_| stages != Some(false)), cursor, size, part);
+                continue;
+            }
             self.cursor = db.scan_until(self.cursor, |entry| {
                 if self.is_ahead(self.db, entry.key()) || self.large.contains(self.db, entry.key()) {
                 } else if stages != Some(false) && is_large(entry, size) {
@@ -103,7 +119,9 @@ impl FullSync {
                 }
                 part.len() >= size
             });
-            if self.cursor == 0 {
+            if self.cursor == 0 && db.remains().is_some() {
+                self.remains_cursor = Some(0);
+            } else if self.cursor == 0 {
                 self.db += 1;
             }
         }
@@ -112,6 +130,21 @@ impl FullSync {
             self.large.finish(dbs, part);
         }
         is_all
+    }
+
+    /// Writes `remains` of the present database from `cursor` on, until `part` has about `size` bytes. A replica goes
+    /// without stale values that would hold up others, and those with tags.
+    fn send_remains(&mut self, remains: Option<&Db>, cursor: u64, size: usize, part: &mut Vec<u8>) {
+        let cursor = remains.map_or(0, |remains| {
+            remains.scan_until(cursor, |entry| {
+                if !is_worth_staging(entry.weight()) && !entry.is_attached() {
+                    effect::write_remains(part, self.db, entry);
+                }
+                part.len() >= size
+            })
+        });
+        self.remains_cursor = Some(cursor).filter(|cursor| *cursor != 0);
+        self.db += usize::from(cursor == 0);
     }
 }
 
@@ -127,6 +160,9 @@ impl Partition {
         keys: impl FnOnce() -> Option<Vec<DbKey>>,
     ) {
         let Some(own) = self.replication.as_mut().filter(|own| own.has_changed()) else { return };
+        if own.is_moving(db) {
+            return self.note_states();
+        }
         if own.is_syncing() || own.has_staged() {
             return self.note_command_with_care(db, now_ms, args, keys());
         }

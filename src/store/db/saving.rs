@@ -30,8 +30,8 @@ const LONG_BYTES: usize = 32 << 10;
 /// Where the tables of one snapshot leave what the walk has not encoded itself.
 pub(crate) struct Outbox {
     style: Style,
-    /// Interprets an entry's access bits.
-    access: Box<dyn Fn(u32) -> Option<Access> + Send + Sync>,
+    /// Interprets the access bits of an entry of a database.
+    access: Box<dyn Fn(usize, u32) -> Option<Access> + Send + Sync>,
     pieces: Mutex<VecDeque<Piece>>,
     /// The bytes of the encoded pieces.
     backlog: Arc<AtomicUsize>,
@@ -80,7 +80,7 @@ impl Outbox {
     /// An empty one, which keeps the number of bytes that wait in it in `backlog`.
     pub(crate) fn new(
         style: Style,
-        access: impl Fn(u32) -> Option<Access> + Send + Sync + 'static,
+        access: impl Fn(usize, u32) -> Option<Access> + Send + Sync + 'static,
         backlog: Arc<AtomicUsize>,
     ) -> Arc<Outbox> {
         let (tables, left, is_closed) = Default::default();
@@ -276,7 +276,7 @@ impl Saving {
             if out.is_empty() {
                 file::select(db, out);
             }
-            Record::begin(entry, (outbox.access)(entry.clock()), outbox.style, out)
+            Record::begin(entry, (outbox.access)(db, entry.clock()), outbox.style, out)
         };
         let mut out = Vec::new();
         match entry.value() {
@@ -369,7 +369,7 @@ mod tests {
             (0..keys * 2).for_each(|_| change(&mut db, keys, &mut random));
             let mut expected: Vec<String> = db.iter().map(line).collect();
             let style = Style { version: Version::COMMON, compress: false };
-            let outbox = Outbox::new(style, |_| None, Arc::default());
+            let outbox = Outbox::new(style, |_, _| None, Arc::default());
             db.begin_saving(3, &outbox);
             let mut writer = FileWriter::begin(Vec::new(), style.version, false).unwrap();
             while !outbox.is_done() {

@@ -144,6 +144,14 @@ impl Hash {
         }
     }
 
+    /// [`Hash::allocated_bytes`] without visiting the table.
+    pub(crate) fn weight(&self) -> usize {
+        match &self.form {
+            Form::Listpack(listpack) => listpack.byte_len(),
+            Form::Table(fields) => size_of::<Fields>() + fields.weight(),
+        }
+    }
+
     /// Allocated bytes. For a large hash this visits every segment of the table.
     pub fn allocated_bytes(&self) -> usize {
         match &self.form {

@@ -162,6 +162,12 @@ impl Set {
         }
     }
 
+    /// [`Set::allocated_bytes`] without visiting the table.
+    pub(crate) fn weight(&self) -> usize {
+        let Form::Table(members) = &self.form else { return self.allocated_bytes() };
+        size_of::<Members>() + members.bytes + self.len() * crate::store::table::BYTES_PER_MEMBER
+    }
+
     /// Allocated bytes. For a table this visits every segment.
     pub fn allocated_bytes(&self) -> usize {
         match &self.form {

@@ -242,16 +242,28 @@ impl Stream {
 
     /// Bytes the stream has allocated. Of a long stream, only some nodes are measured: most are equally full.
     pub fn allocated_bytes(&self) -> usize {
+        let producers = self.producers.as_ref().map_or(0, |producers| producers.allocated_bytes());
+        self.node_bytes()
+            + producers
+            + self.groups.iter().map(|(name, group)| name.len() + group.allocated_bytes()).sum::<usize>()
+    }
+
+    /// [`Stream::allocated_bytes`] without visiting consumers and producers.
+    pub(crate) fn weight(&self) -> usize {
+        let groups: usize = self.groups.values().map(Group::weight).sum();
+        size_of::<Stream>()
+            + self.node_bytes()
+            + groups
+            + self.producers.as_ref().map_or(0, |own| own.weight())
+    }
+
+    fn node_bytes(&self) -> usize {
         let step = self.nodes.len() / SAMPLES + 1;
         let measured = self.nodes.iter().step_by(step);
         let count = measured.len().max(1);
         let listpacks =
             measured.map(|node| node.listpack.byte_len()).sum::<usize>() * self.nodes.len() / count;
-        let nodes = listpacks + self.nodes.capacity() * size_of::<Node>();
-        let producers = self.producers.as_ref().map_or(0, |producers| producers.allocated_bytes());
-        nodes
-            + producers
-            + self.groups.iter().map(|(name, group)| name.len() + group.allocated_bytes()).sum::<usize>()
+        listpacks + self.nodes.capacity() * size_of::<Node>()
     }
 
     /// The id of the first entry.

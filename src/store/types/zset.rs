@@ -256,6 +256,16 @@ impl ZSet {
         self.len() == 0
     }
 
+    /// [`ZSet::allocated_bytes`] without visiting the table and the tree.
+    pub(crate) fn weight(&self) -> usize {
+        /// An entry of the tree, whose leaves are two thirds full.
+        const BYTES_IN_TREE: usize = 24;
+        let Form::Large(large) = &self.form else { return self.allocated_bytes() };
+        size_of::<Large>()
+            + large.member_bytes
+            + self.len() * (crate::store::table::BYTES_PER_MEMBER + BYTES_IN_TREE)
+    }
+
     /// Allocated bytes. The time is proportional to a hundredth of the number of members.
     pub fn allocated_bytes(&self) -> usize {
         match &self.form {

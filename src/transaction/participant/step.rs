@@ -11,7 +11,6 @@ use crate::engine::replay::Replayer;
 use crate::engine::table;
 use crate::engine::tracking::Tracked;
 use crate::state::keyspace::Held;
-use crate::state::keyspace::access::AccessClock;
 use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet};
 use crate::state::replication::effect;
 use crate::state::transaction::{
@@ -287,10 +286,10 @@ impl<'w> Running<'_, 'w, '_> {
             (self.context.state, self.enter(PartitionSet::from_iter([wanted.partition]))?);
         let (partition, is_wanted) = (&mut *held[0].1, |db: usize| dbs.contains(&db));
         let keys = wanted_of(partition, wanted, is_wanted);
-        let copies = copy_keys(partition, wanted, &keys, is_wanted, values, &encoding::limits(state));
         if !wanted.reads.no_touch {
-            touch_keys(partition, wanted, AccessClock::of(&state.config), self.stepped.now_ms);
+            touch_keys(state, partition, wanted, self.stepped.now_ms);
         }
+        let copies = copy_keys(partition, wanted, &keys, is_wanted, values, &encoding::limits(state));
         if let Some(Tracked { tracker, .. }) = &self.context.client.tracking {
             wanted.keys.iter().for_each(|key| state.tracking.remember(partition, key, tracker.reader()));
         }

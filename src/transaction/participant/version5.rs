@@ -4,11 +4,10 @@
 //! changes with the commit.
 
 use super::copy::{copy_keys, touch_keys, wanted_of};
-use super::{Participant, is_out_of_memory, is_unchanged, led};
+use super::{Participant, is_full, is_unchanged, led};
 use crate::engine::call;
 use crate::engine::client::Client;
 use crate::engine::encoding;
-use crate::state::keyspace::access::AccessClock;
 use crate::state::keyspace::partition::Partition;
 use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::Author;
@@ -37,7 +36,7 @@ impl<'w> Participant<'w> {
         if !wanted.is_sorted_by(|a, b| a.partition < b.partition) {
             return Some(Answer::Refused);
         }
-        if needs_memory && is_out_of_memory(self.worker) {
+        if needs_memory && is_full(self.worker, 0) {
             return Some(Answer::NoMemory);
         }
         let mut held = self.enter(wanted.iter().map(|wanted| wanted.partition))?;
@@ -87,10 +86,9 @@ impl<'w> Participant<'w> {
                 return Some(Answer::TooMuch);
             }
         }
-        let clock = AccessClock::of(&state.config);
         for ((_, partition), wanted) in held.iter_mut().zip(wanted).filter(|_| brings) {
             if !wanted.reads.no_touch {
-                touch_keys(partition, wanted, clock, unix_ms());
+                touch_keys(state, partition, wanted, unix_ms());
             }
         }
         let by = self.author(id, 0);

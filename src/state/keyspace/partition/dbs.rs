@@ -1,5 +1,7 @@
 //! A partition's shares of all databases.
 
+use crate::config::cache::MAX_CACHES;
+use crate::state::caches;
 use crate::store::db::Db;
 use std::ops::{Index, IndexMut};
 
@@ -11,12 +13,19 @@ pub struct Dbs {
     /// Bit `n % 64` is set if another database `n` may have changed since [`Dbs::awaiting_expiry`]. Looking into all
     /// databases of all partitions ten times a second took 0.35 ms each time, and emptied the processor's caches.
     changed: u64,
+    /// The set of other databases that may have changed since [`Dbs::weigh`].
+    unweighed: u64,
 }
 
 impl Dbs {
     /// Creates `count` empty databases, at least one.
     pub fn new(count: usize) -> Dbs {
-        Dbs { first: Db::default(), others: (1..count).map(|_| Db::default()).collect(), changed: 0 }
+        Dbs {
+            first: Db::default(),
+            others: (1..count).map(|_| Db::default()).collect(),
+            changed: 0,
+            unweighed: u64::MAX,
+        }
     }
 
     /// How many there are.
@@ -37,6 +46,7 @@ impl Dbs {
             return Some(&mut self.first);
         }
         self.changed |= bit(number);
+        self.unweighed |= caches::bit(number);
         self.others.get_mut(number - 1)
     }
 
@@ -47,7 +57,7 @@ impl Dbs {
 
     /// All of them in order, to change them.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Db> {
-        self.changed = u64::MAX;
+        self.touch_all();
         std::iter::once(&mut self.first).chain(&mut self.others)
     }
 
@@ -57,6 +67,23 @@ impl Dbs {
             let of_a = std::mem::take(&mut self[a]);
             self[a] = std::mem::replace(&mut self[b], of_a);
         }
+    }
+
+    /// Tells `weighed` the numbers and the bytes of those in the set `counted` that are `new` to it, or may have changed since
+    /// the last call.
+    pub(crate) fn weigh(&mut self, counted: u64, new: u64, mut weighed: impl FnMut(usize, usize)) {
+        let (wanted, count) = (counted & (std::mem::take(&mut self.unweighed) | new | 1), self.count());
+        for first in caches::members(wanted).take_while(|first| *first < count) {
+            for number in first..if first == MAX_CACHES { count } else { first + 1 } {
+                let db = if number == 0 { &mut self.first } else { &mut self.others[number - 1] };
+                weighed(number, db.bytes());
+            }
+        }
+    }
+
+    /// Takes all databases for changed.
+    pub(super) fn touch_all(&mut self) {
+        (self.changed, self.unweighed) = (u64::MAX, u64::MAX);
     }
 
     /// The numbers of those for which [`Db::awaits_expiry`] holds.

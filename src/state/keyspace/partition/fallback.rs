@@ -43,6 +43,7 @@ impl Partition {
         let Some(fallback) = self.fallback.take() else { return };
         self.empty(lazyfree);
         (self.dbs, self.ledger) = (fallback.dbs, fallback.ledger);
+        self.dbs.touch_all();
         if let Some(own) = &mut self.replication {
             (own.made_in, own.sequence) = (fallback.last.epoch, fallback.last.sequence);
             own.is_whole = true;

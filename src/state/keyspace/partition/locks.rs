@@ -28,7 +28,7 @@ impl Partition {
 
     /// Tells the replicas the version, the tags and the lock of `key`. A replica that lacks the key ignores that.
     pub(crate) fn note_attachment(&mut self, db: usize, key: &[u8]) {
-        if let Some(own) = self.replication.as_mut().filter(|own| own.is_copied())
+        if let Some(own) = self.replication.as_mut().filter(|own| own.copies(db))
             && let Some(entry) = self.dbs[db].find(hash(key), key)
         {
             effect::write_attach(own.effects(), db, entry);

@@ -29,6 +29,8 @@ enum Undo {
     Entry(usize, Entry),
     /// The key had the extras, the tags and the lock of this stand-in, and this part of its value.
     Part(usize, Entry, Part),
+    /// The key had these remains.
+    Remains(DbKey, Option<Entry>),
     /// The database had these entries.
     Table(usize, Db),
     /// These databases were the other way round.
@@ -88,6 +90,11 @@ impl Uncommitted {
         if !self.has_saved(db, entry.key()) {
             self.log.push(Undo::Part(db, entry.with_value(Payload::Int(0)), part));
         }
+    }
+
+    /// Saves the remains that `key` had.
+    pub(super) fn save_remains(&mut self, db: usize, key: &[u8], remains: Option<Entry>) {
+        self.log.push(Undo::Remains((db, key.into()), remains));
     }
 
     /// Saves the entries of a database that was cleared.
@@ -152,7 +159,7 @@ impl Undo {
         match self {
             Undo::Absent((db, key)) => Some((*db, key)),
             Undo::Entry(db, entry) | Undo::Part(db, entry, _) => Some((*db, entry.key())),
-            Undo::Table(..) | Undo::Swap(..) => None,
+            Undo::Remains(..) | Undo::Table(..) | Undo::Swap(..) => None,
         }
     }
 
@@ -169,6 +176,8 @@ impl Undo {
                     dbs[db].insert(entry, now_ms);
                 }
             }
+            Undo::Remains((db, key), None) => drop(dbs[db].take_remains(hash(&key), &key)),
+            Undo::Remains((db, _), Some(remains)) => drop(dbs[db].put_remains(remains, now_ms)),
             Undo::Table(db, table) => dbs[db] = table,
             Undo::Swap(a, b) => dbs.swap(a, b),
         }
@@ -231,7 +240,7 @@ impl Partition {
             match undo {
                 Undo::Entry(_, entry) => drop(state.lazyfree.dispose_entry(entry, true)),
                 Undo::Table(_, table) => state.lazyfree.add(Garbage::Tables(vec![table])),
-                Undo::Absent(_) | Undo::Part(..) | Undo::Swap(..) => {}
+                Undo::Absent(_) | Undo::Part(..) | Undo::Remains(..) | Undo::Swap(..) => {}
             }
         }
         effects

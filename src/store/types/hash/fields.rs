@@ -38,6 +38,10 @@ impl Fields {
         &self.table
     }
 
+    pub(super) fn weight(&self) -> usize {
+        self.bytes + self.table.len() * crate::store::table::BYTES_PER_MEMBER + self.due.len() * BYTES_PER_DUE
+    }
+
     pub(super) fn allocated_bytes(&self) -> usize {
         self.bytes + self.table.allocated_bytes() + self.due.len() * BYTES_PER_DUE
     }

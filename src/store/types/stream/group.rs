@@ -309,6 +309,11 @@ impl Group {
         self.consumers.remove(name).map(|consumer| consumer.pending)
     }
 
+    /// [`Group::allocated_bytes`] without visiting the consumers, and without indexes that reads make.
+    pub(crate) fn weight(&self) -> usize {
+        size_of::<Group>() + self.consumers.len() * 112 + self.pending.len() * 72
+    }
+
     /// Approximate allocated bytes. Takes time proportional to the number of consumers, not of pending
     /// entries.
     pub fn allocated_bytes(&self) -> usize {

@@ -74,6 +74,12 @@ impl Producers {
         counts.fold((0, 0), |(producers, all), count| (producers + 1, all + count))
     }
 
+    /// [`Producers::allocated_bytes`] without visiting the producers, which are taken to have all the messages that they may.
+    pub(crate) fn weight(&self) -> usize {
+        let messages = (self.messages.len() as u64).saturating_mul(self.most).min(self.added) as usize;
+        size_of::<Producers>() + self.messages.len() * 80 + messages * (size_of::<Message>() + 16)
+    }
+
     /// Approximate allocated bytes.
     pub fn allocated_bytes(&self) -> usize {
         let message = size_of::<Message>() + 16;

@@ -1,0 +1,256 @@
+//! The rules of named caches for the keys that commands use: `ttl`, `sliding`, `tombstone` and `stale`.
+//!
+//! Commands know nothing of them. Accesses are noted while a command runs, and the rules are applied once it has ended and its
+//! own effects are written. So a replica, which runs the command without rules, gets the same result from it, and then the
+//! effects of the rules (`state/keyspace/partition/cached.rs`).
+//!
+//! A write that a tombstone stops is carried out, so that its reply is the usual one. Nobody is told of it, and the key is
+//! removed again before anybody else can see it.
+
+use super::Keys;
+use crate::engine::command::{Command, flag};
+use crate::engine::parse::is;
+use crate::state::caches::{Rules, bit};
+use crate::store::db::Tombstone;
+use crate::store::entry::Entry;
+use crate::store::table::Place;
+use shoal_protocol::resp::Args;
+use std::collections::BTreeMap;
+
+/// How long a reader has to refill a stale value before another is asked to, unless that is more than half of `stale`.
+const REFILL_MS: i64 = 1000;
+
+/// What a request is for, as far as that matters to the rules.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    /// It reads strings and nothing else, so it may get stale ones.
+    Read,
+    /// It stores what it brings, whether or not its keys exist, so tombstones stop it.
+    PlainWrite,
+    /// Anything else.
+    Other,
+}
+
+impl Purpose {
+    /// The purpose of a request.
+    pub(crate) fn of(command: &Command, args: Args) -> Purpose {
+        let has_option = |from: usize, options: &[&str]| {
+            let mut words =
+                args.iter().skip(from).take_while(|word| !is(word, "tags") && !is(word, "fields"));
+            words.any(|word| options.iter().any(|option| is(word, option)))
+        };
+        let is_plain = match command.name {
+            "get" | "mget" => return Purpose::Read,
+            "set" => !has_option(3, &["nx", "ifne", "ifdne"]),
+            "msetex" => {
+                let count = crate::engine::parse::int(&args[1]).map_or(0, |count| count.max(0) as usize);
+                !has_option(count.saturating_mul(2).saturating_add(2), &["nx"])
+            }
+            "hsetex" => !has_option(2, &["fnx"]),
+            "zadd" | "geoadd" => !args.iter().skip(2).take(2).any(|word| is(word, "nx")),
+            "setnx" | "msetnx" | "hsetnx" | "restore" | "restore-asking" | "xgroup|create" => false,
+            // What a command takes from another key would be lost. `ITEM.SET` and the like have conditions.
+            name => command.flags.has(flag::DENYOOM) && command.keys.len() == 1 && !name.contains('.'),
+        };
+        if is_plain { Purpose::PlainWrite } else { Purpose::Other }
+    }
+}
+
+/// What the running command has done to a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    Read,
+    Written,
+    /// It has set the key's expiry, or brought it along.
+    Timed,
+    /// It has removed the expiry and nothing else.
+    Persisted,
+    Deleted,
+    /// It has written the key in spite of this tombstone.
+    Dropped(Tombstone),
+}
+
+/// What the rules have yet to do for a command, transaction or script.
+#[derive(Default)]
+pub(super) struct Pending {
+    /// By key, with its database.
+    uses: BTreeMap<Box<[u8]>, (usize, Use)>,
+    /// See [`Tombstone::run`]; `None` until it is needed.
+    run: Option<i64>,
+}
+
+impl Keys<'_> {
+    /// Whether the present database is a named cache, and these are not the keys of a replica that follows its primary.
+    #[inline(always)]
+    pub(crate) fn is_cache(&self) -> bool {
+        self.caches != 0 && self.caches & bit(self.db) != 0
+    }
+
+    fn rules(&self) -> Rules {
+        self.state.caches.rules(self.db)
+    }
+
+    /// [`Keys::alive`] in a cache.
+    #[inline(never)]
+    pub(super) fn alive_in_cache(&mut self, key: &[u8], counted: bool, touch: bool) -> Option<&mut Entry> {
+        match self.place(key) {
+            Some((at, place)) if !counted => self.entry_at(at, place, touch),
+            None if !counted => None,
+            None if self.purpose == Purpose::Read && self.gets_stale(key) => {
+                let (counts, db, now_ms, clock) =
+                    (self.stats.cache(self.db), self.db, self.now_ms, self.clock());
+                [&self.stats.hits, &counts.hits, &counts.stale_hits].iter().for_each(|count| count.add(1));
+                let (partition, h) = self.enter(key);
+                let stale = partition.dbs[db].stale(h, key, now_ms)?;
+                clock.touch(stale, now_ms);
+                Some(stale)
+            }
+            found => self.count(key, found, touch),
+        }
+    }
+
+    /// Whether the reader of a missing `key` gets its stale value.
+    fn gets_stale(&mut self, key: &[u8]) -> bool {
+        let (db, now_ms, stale_ms) = (self.db, self.now_ms, self.rules().stale_ms);
+        let (partition, h) = self.enter(key);
+        stale_ms > 0
+            && partition.dbs[db].stale(h, key, now_ms).is_some()
+            && !partition.dbs[db].takes_turn_to_refill(h, key, now_ms, REFILL_MS.min(stale_ms / 2))
+    }
+
+    /// Notes that a read has found `key` at `place` of the held partition `at`, and whether it will `touch` it.
+    #[inline(never)]
+    pub(super) fn note_hit(&mut self, key: &[u8], at: usize, place: Place, touch: bool) {
+        self.stats.cache(self.db).hits.add(1);
+        let expires_at = self.held[at].1.dbs[self.db].at(place).and_then(Entry::expires_at);
+        // A read of copies has been counted as a use where they were made.
+        if self.rules().renewal(expires_at, self.now_ms).is_some()
+            && (touch || self.purpose == Purpose::Read && !self.no_touch)
+            && self.use_of(key).is_none()
+            && self.may_expire()
+            && !self.is_copy()
+        {
+            self.note_use(key, Use::Read);
+        }
+    }
+
+    /// Notes that `key` of the held partition `at` is about to get a new value.
+    #[inline(never)]
+    pub(super) fn note_put(&mut self, at: usize, h: u32, key: &[u8]) {
+        let tombstone = self.held[at].1.dbs[self.db].tombstone(h, key, self.now_ms);
+        // Whoever deletes a key and writes it again in one transaction or script means it.
+        if let Some(tombstone) = tombstone.filter(|_| self.purpose == Purpose::PlainWrite)
+            && self.rules().tombstone_ms > 0
+            && tombstone.run != self.run(at)
+        {
+            self.note_use(key, Use::Dropped(tombstone));
+        }
+    }
+
+    /// Notes an `event` of `key`, which `is_change` of it. Returns whether the write is dropped, so that nobody is to hear
+    /// of it.
+    #[inline(never)]
+    pub(super) fn note_event(&mut self, event: &str, key: &[u8], is_change: bool) -> bool {
+        let new = match (self.use_of(key), event) {
+            (Some(Use::Dropped(_)), _) => return true,
+            (_, "expire" | "restore") => Use::Timed,
+            (None | Some(Use::Read), "persist") => Use::Persisted,
+            (None | Some(Use::Read), _) if is_change => Use::Written,
+            _ => return false,
+        };
+        if self.rules().ttl_ms > 0 {
+            self.note_use(key, new);
+        }
+        false
+    }
+
+    /// Notes that a client has deleted `key`, whether or not that `existed`. Call it after [`Keys::modified`].
+    #[inline(always)]
+    pub(crate) fn note_delete(&mut self, key: &[u8], existed: bool) {
+        if self.is_cache() {
+            self.note_delete_in_cache(key, existed);
+        }
+    }
+
+    #[inline(never)]
+    fn note_delete_in_cache(&mut self, key: &[u8], existed: bool) {
+        let (state, db, now_ms, by) = (self.state, self.db, self.now_ms, self.author);
+        // The value may have expired just now.
+        let was_there = existed || self.exists(key);
+        let (partition, h) = self.enter(key);
+        if !was_there && partition.dbs[db].stale(h, key, now_ms).is_some() {
+            partition.drop_remains(db, key);
+            state.key_changed(partition, db, key, by);
+        } else if existed && self.rules().tombstone_ms > 0 {
+            self.note_use(key, Use::Deleted);
+        }
+    }
+
+    fn use_of(&self, key: &[u8]) -> Option<Use> {
+        let (db, what) = self.rare.as_ref()?.pending.uses.get(key)?;
+        (*db == self.db).then_some(*what)
+    }
+
+    fn note_use(&mut self, key: &[u8], what: Use) {
+        let db = self.db;
+        self.rare().pending.uses.insert(key.into(), (db, what));
+    }
+
+    /// The number of the transaction or script that holds partition `at`, or else of this request.
+    fn run(&mut self, at: usize) -> i64 {
+        match self.held[at].1.uncommitted.as_ref().and_then(|uncommitted| uncommitted.owner) {
+            Some(id) => (id.node ^ id.number) as i64,
+            None => *self.rare().pending.run.get_or_insert_with(|| fastrand::i64(..)),
+        }
+    }
+
+    /// Applies the rules to the keys of a command whose own effects are written.
+    #[inline(always)]
+    pub(super) fn apply_rules(&mut self) {
+        if self.rare.as_ref().is_some_and(|rare| !rare.pending.uses.is_empty()) {
+            self.apply_pending();
+        }
+    }
+
+    #[inline(never)]
+    fn apply_pending(&mut self) {
+        let own = self.db;
+        for (key, (db, what)) in std::mem::take(&mut self.rare().pending.uses) {
+            self.db = db;
+            if let Some((at, h)) = self.search(&key) {
+                self.apply_rule(at, h, &key, what);
+            }
+        }
+        self.db = own;
+    }
+
+    fn apply_rule(&mut self, at: usize, h: u32, key: &[u8], what: Use) {
+        let (db, now_ms, rules) = (self.db, self.now_ms, self.rules());
+        let tombstone = match what {
+            Use::Dropped(tombstone) => {
+                self.stats.cache(db).dropped_writes.add(1);
+                tombstone
+            }
+            Use::Deleted => {
+                self.held[at].1.save_remains(db, key, None);
+                Tombstone { until_ms: now_ms + rules.tombstone_ms, run: self.run(at) }
+            }
+            Use::Read | Use::Written | Use::Timed | Use::Persisted => {
+                let partition = &mut *self.held[at].1;
+                let until_ms = match (what, partition.dbs[db].find(h, key).map(Entry::expires_at)) {
+                    (Use::Written | Use::Timed, Some(None)) => {
+                        (rules.ttl_ms > 0).then_some(now_ms + rules.ttl_ms)
+                    }
+                    (Use::Written | Use::Read, Some(expires_at)) => rules.renewal(expires_at, now_ms),
+                    _ => None,
+                };
+                return until_ms
+                    .into_iter()
+                    .for_each(|until_ms| partition.set_lifetime(db, key, until_ms, now_ms));
+            }
+        };
+        let mut remains = tombstone.entry(key);
+        remains.set_clock(self.clock().fresh(now_ms));
+        self.held[at].1.put_remains(db, remains, now_ms);
+    }
+}

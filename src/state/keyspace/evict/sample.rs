@@ -1,0 +1,194 @@
+//! Finds the entries to evict.
+//!
+//! As in Redis, a few entries are sampled, the best candidates are kept in a small pool across calls, and the best of the pool
+//! is evicted. The samples are neighbours in the table of one partition, chosen at random, so that the processor fetches them
+//! all at once. If a partition has too few entries, the next ones are sampled as well, so this works whether memory is used by
+//! few keys or by many.
+//!
+//! Invariant: all candidates of a pool have the same policy, as the scores of different ones cannot be compared.
+
+use super::scope::{Order, Policy, Scope};
+use crate::cluster::metadata::NodeId;
+use crate::config::id;
+use crate::state::State;
+use crate::state::keyspace::access::AccessClock;
+use crate::store::db::Db;
+use crate::store::entry::Entry;
+use crate::store::hasher::hash;
+use crate::store::table::Keyed;
+
+/// The number of candidates kept.
+const POOL: usize = 16;
+/// The number of entries sampled for each one that `maxmemory-samples` requests: neighbours cost little.
+const NEIGHBOURS: usize = 2;
+
+/// A candidate for eviction, identified by its key's hash. Storing long keys would use up the memory that
+/// eviction is to free, and another key with the same hash may be evicted just as well.
+#[derive(Clone, Copy)]
+pub(super) struct Candidate {
+    /// Candidates with higher scores are evicted first.
+    pub score: u64,
+    pub policy: Policy,
+    pub partition: u8,
+    pub db: usize,
+    /// Whether it is a tombstone or a stale value.
+    pub is_remains: bool,
+    pub hash: u32,
+}
+
+/// The number of entries of a database that may be evicted, with the remains of keys.
+pub(super) fn evictable(db: &Db, policy: Policy) -> usize {
+    remains(db) + if policy.volatile { db.volatile_len() } else { db.len() }
+}
+
+fn remains(db: &Db) -> usize {
+    db.remains().map_or(0, Db::len)
+}
+
+/// Adds samples of `scope` to the pool, from as many partitions as necessary; returns false if it skipped partitions
+/// that were in use. With `copied_to`, that node must have copies of them.
+pub(super) fn fill(
+    state: &State,
+    pool: &mut Vec<Candidate>,
+    rng: &mut fastrand::Rng,
+    scope: Scope,
+    copied_to: Option<NodeId>,
+    now_ms: i64,
+) -> bool {
+    let mut wanted = state.config.size(id::MAXMEMORY_SAMPLES).max(1) * NEIGHBOURS;
+    let home = if let Scope::Cache(db) = scope { state.keyspace.sharding().home(db) } else { None };
+    let start = home.unwrap_or_else(|| rng.u8(..));
+    // The first sample decides the policy.
+    let (mut has_seen_all, mut decided) = (true, None);
+    for step in 0..=if home.is_some() { 0 } else { u8::MAX } {
+        let number = start.wrapping_add(step);
+        let Some(mut partition) = state.keyspace.try_enter(number) else {
+            has_seen_all = false;
+            continue;
+        };
+        let is_copied = |node| partition.replication.as_ref().is_some_and(|own| own.is_copied_to(node));
+        if copied_to.is_some_and(|node| !is_copied(node)) || !partition.is_led() {
+            continue;
+        }
+        let mut counts =
+            scope.range(state).filter(|db| !partition.dbs[*db].holds_nothing()).filter_map(|db| {
+                let policy =
+                    scope.policy(state, db).filter(|policy| decided.is_none_or(|own| own == *policy))?;
+                Some((db, policy, evictable(&partition.dbs[db], policy)))
+            });
+        let total: usize = counts.clone().map(|(.., count)| count).sum();
+        if total == 0 {
+            continue;
+        }
+        if partition.is_reserved() {
+            has_seen_all = false;
+            continue;
+        }
+        // Databases, and in them keys or remains, are chosen in proportion to their number of entries.
+        let mut at = rng.usize(..total);
+        let is_inside =
+            |(.., count): &(usize, Policy, usize)| at.checked_sub(*count).map(|rest| at = rest).is_none();
+        let Some((db, policy, _)) = counts.find(is_inside) else { continue };
+        if policy.order == Order::Random {
+            wanted = 1;
+        }
+        if policy.order == Order::Random || pool.first().is_some_and(|other| other.policy != policy) {
+            pool.clear();
+        }
+        let (clock, is_remains) = (AccessClock::of_db(state, db), at < remains(&partition.dbs[db]));
+        let keys = &mut partition.dbs[db];
+        let Some(table) = (if is_remains { keys.remains_mut() } else { Some(keys) }) else { continue };
+        for entry in table.sample(rng, policy.volatile, wanted) {
+            let score = score(entry, policy.order, clock, now_ms);
+            offer(pool, Candidate { score, policy, partition: number, db, is_remains, hash: 0 }, entry);
+            (wanted, decided) = (wanted.saturating_sub(1), Some(policy));
+        }
+        if wanted == 0 {
+            break;
+        }
+    }
+    has_seen_all
+}
+
+/// How good a candidate `entry` is.
+pub(super) fn score(entry: &Entry, order: Order, clock: AccessClock, now_ms: i64) -> u64 {
+    match order {
+        Order::Lru => u64::from(AccessClock::idle_seconds(entry.clock(), now_ms)),
+        Order::Lfu => u64::from(255 - clock.frequency(entry.clock(), now_ms)),
+        Order::Ttl => entry.expires_at().map_or(0, |at_ms| u64::MAX - at_ms.max(0) as u64),
+        Order::Random => 0,
+    }
+}
+
+/// Puts `new`, with the hash of its `entry`, into the pool if it is better than the worst one there, or the pool has space.
+fn offer(pool: &mut Vec<Candidate>, new: Candidate, entry: &Entry) {
+    let at = pool.partition_point(|other| other.score < new.score);
+    if at == 0 && pool.len() == POOL {
+        return;
+    }
+    let hash = hash(entry.key());
+    if pool.iter().any(|other| (other.partition, other.db, other.hash) == (new.partition, new.db, hash)) {
+        return;
+    }
+    pool.insert(at, Candidate { hash, ..new });
+    if pool.len() > POOL {
+        pool.remove(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::state::keyspace::partition::partition_of;
+    use crate::store::entry::{Extras, Payload};
+
+    /// The candidates that one call of [`fill`] finds on a node with the keys 0 to `count`, each used one
+    /// second after the previous one.
+    fn found(count: u32, volatile: bool) -> Vec<Candidate> {
+        let mut config = Config::default();
+        config
+            .set("maxmemory-policy", if volatile { "volatile-lru" } else { "allkeys-lru" })
+            .expect("correct");
+        let state = State::new(config, 1, Default::default());
+        for n in 0..count {
+            let key = n.to_string().into_bytes();
+            // Every fourth key expires.
+            let extras = Extras { expires_at: (n % 4 == 0).then_some(i64::MAX), ..Extras::default() };
+            let mut partition = state.keyspace.enter(partition_of(&key));
+            partition.dbs[0].put(hash(&key), &key, Payload::text(b"value"), extras, |_| n, 0);
+        }
+        let mut pool = Vec::new();
+        fill(
+            &state,
+            &mut pool,
+            &mut fastrand::Rng::with_seed(1),
+            Scope::Shared,
+            None,
+            i64::from(count) * 1000,
+        );
+        pool
+    }
+
+    #[test]
+    fn few_keys_are_all_candidates_and_the_one_longest_unused_is_the_best() {
+        let scores: Vec<u64> = found(5, false).iter().map(|candidate| candidate.score).collect();
+        assert_eq!(scores, [1, 2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn many_keys_are_sampled() {
+        let pool = found(20_000, false);
+        assert_eq!(pool.len(), 5 * NEIGHBOURS);
+        assert!(pool.is_sorted_by_key(|candidate| candidate.score));
+        // The longest unused of ten samples belongs to the older half, except one time in a thousand.
+        assert!(pool.last().expect("just counted").score > 10_000);
+    }
+
+    #[test]
+    fn only_keys_that_expire_are_candidates_where_the_policy_says_so() {
+        let pool = found(20, true);
+        let scores: Vec<u64> = pool.iter().map(|candidate| candidate.score).collect();
+        assert_eq!(scores, [4, 8, 12, 16, 20]);
+    }
+}

@@ -1,0 +1,135 @@
+//! Whose memory is too much, and whose keys pay for it.
+//!
+//! A cache with a quota is a scope of its own. All other databases share what `maxmemory` leaves beside the quotas, whether or
+//! not these are used. So a cache that fills up costs nobody else a key, and finds its memory free.
+
+use crate::config::cache::POLICIES;
+use crate::config::id;
+use crate::state::State;
+use crate::state::caches::members;
+use std::ops::Range;
+
+/// Unused quotas leave the other databases one part in this many of `maxmemory`, at least.
+const SHARED_DIVISOR: usize = 8;
+
+/// Databases that have a limit together.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Scope {
+    /// All that have no quota.
+    Shared,
+    /// The cache with this database.
+    Cache(usize),
+}
+
+/// The order in which a policy evicts entries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Order {
+    Lru,
+    Lfu,
+    Ttl,
+    Random,
+}
+
+/// Which entries may be evicted, and which of them first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Policy {
+    /// Whether only those that expire.
+    pub volatile: bool,
+    pub order: Order,
+}
+
+impl Policy {
+    /// The policy of database `db`; `None` for `noeviction`.
+    pub(super) fn of(state: &State, db: usize) -> Option<Policy> {
+        let name = POLICIES[state.caches.policy(&state.config, db)].as_bytes();
+        let order = match name {
+            [.., b'l', b'r', b'u'] => Order::Lru,
+            [.., b'l', b'f', b'u'] => Order::Lfu,
+            [.., b't', b't', b'l'] => Order::Ttl,
+            [.., b'd', b'o', b'm'] => Order::Random,
+            _ => return None,
+        };
+        Some(Policy { volatile: name[0] == b'v', order })
+    }
+}
+
+impl Scope {
+    /// All scopes that have a limit.
+    pub(crate) fn all(state: &State) -> impl Iterator<Item = Scope> + use<> {
+        let shared = (state.config.size(id::MAXMEMORY) != 0).then_some(Scope::Shared);
+        members(state.caches.limited()).map(Scope::Cache).chain(shared)
+    }
+
+    /// Databases among which its own are.
+    pub(super) fn range(self, state: &State) -> Range<usize> {
+        match self {
+            Scope::Shared => 0..state.keyspace.databases(),
+            Scope::Cache(db) => db..state.keyspace.databases().min(db + 1),
+        }
+    }
+
+    /// The policy of database `db`, if that belongs to the scope and evicts.
+    pub(super) fn policy(self, state: &State, db: usize) -> Option<Policy> {
+        let own = if state.caches.quota(db) == 0 { Scope::Shared } else { Scope::Cache(db) };
+        if own == self { Policy::of(state, db) } else { None }
+    }
+
+    /// Whether any of its databases evicts.
+    pub(super) fn evicts(self, state: &State) -> bool {
+        // A database beyond all caches has the node's policy.
+        members(state.caches.named()).chain([usize::MAX]).any(|db| self.policy(state, db).is_some())
+    }
+
+    /// Its limit in bytes.
+    pub(super) fn limit(self, state: &State) -> usize {
+        match self {
+            Scope::Shared => state.config.size(id::MAXMEMORY),
+            Scope::Cache(db) => state.caches.quota(db),
+        }
+    }
+
+    /// Whether it uses more memory than it may.
+    #[inline]
+    pub(crate) fn is_over(self, state: &State) -> bool {
+        let limit = self.limit(state);
+        limit != 0
+            && match self {
+                Scope::Shared if state.counted_databases() == 0 => crate::memory::counted() > limit,
+                Scope::Shared => {
+                    beside_quotas(state, state.usage.total().unwrap_or_else(crate::memory::counted)) > limit
+                }
+                Scope::Cache(db) => state.usage.of(db) > limit,
+            }
+    }
+
+    /// By how many bytes it exceeds its limit, not counting memory that is about to be freed.
+    pub(super) fn excess(self, state: &State) -> usize {
+        let used = match self {
+            _ if self.limit(state) == 0 => 0,
+            Scope::Shared => beside_quotas(state, node_bytes(state)),
+            Scope::Cache(db) => state.usage.of(db),
+        };
+        used.saturating_sub(self.limit(state))
+    }
+}
+
+/// The memory that counts against `maxmemory` and is not about to be freed, in bytes.
+pub(super) fn node_bytes(state: &State) -> usize {
+    state.usage.total().unwrap_or_else(|| {
+        crate::memory::report();
+        crate::memory::counted().saturating_sub(state.lazyfree.pending_bytes())
+    })
+}
+
+/// What a node that uses `bytes` would use if its caches were at their quotas.
+fn beside_quotas(state: &State, bytes: usize) -> usize {
+    let (mut quotas, mut used, mut staying) = (0usize, 0, 0);
+    for db in members(state.caches.limited()) {
+        let (quota, own) = (state.caches.quota(db), state.usage.of(db));
+        // A cache that is over its quota is about to evict, if it may.
+        staying += if own > quota && Policy::of(state, db).is_some() { quota } else { own };
+        (quotas, used) = (quotas.saturating_add(quota), used + own);
+    }
+    let max = state.config.size(id::MAXMEMORY);
+    bytes.saturating_sub(used) + staying.max(quotas.min(max - max / SHARED_DIVISOR))
+}

@@ -1,0 +1,81 @@
+//! The changes that the rules of a named cache make to a partition: lifetimes, and remains of keys (`store/db/remains.rs`).
+//!
+//! Only a primary applies the rules. Each change here is an effect of its own, so replicas and the log need not know the
+//! settings, which may have been others at the time.
+
+use super::Partition;
+use crate::state::replication::effect::{self, Reader, kind};
+use crate::store::entry::{Entry, Extras};
+use crate::store::hasher::hash;
+use crate::store::table::Keyed;
+use crate::store::undo::Part;
+
+impl Partition {
+    /// Sets the expiry of `key`, if it exists. That is no change for watchers, and keeps its version.
+    pub(crate) fn set_lifetime(&mut self, db: usize, key: &[u8], until_ms: i64, now_ms: i64) {
+        let h = hash(key);
+        let Some(entry) = self.dbs[db].find(h, key) else { return };
+        if let Some(uncommitted) = &mut self.uncommitted {
+            uncommitted.save_part(db, entry, Part::Nothing);
+        }
+        let extras = Extras { expires_at: Some(until_ms), ..entry.extras() };
+        self.dbs[db].set_extras(h, key, extras, now_ms);
+        self.cache_effect(db, |out| effect::write_until(out, kind::LIFETIME, db, key, until_ms));
+    }
+
+    /// Keeps the value of an entry that has expired and was just removed, until `until_ms`. The effect precedes that of
+    /// the removal.
+    pub(crate) fn keep_stale(&mut self, db: usize, entry: Entry, until_ms: i64, now_ms: i64) {
+        self.cache_effect(db, |out| effect::write_until(out, kind::KEEP_STALE, db, entry.key(), until_ms));
+        self.dbs[db].keep_stale(entry, until_ms, now_ms);
+    }
+
+    /// Gives a key these `remains`, in place of any entry that a dropped write has made.
+    pub(crate) fn put_remains(&mut self, db: usize, remains: Entry, now_ms: i64) {
+        self.cache_effect(db, |out| effect::write_remains(out, db, &remains));
+        self.dbs[db].remove(hash(remains.key()), remains.key());
+        self.dbs[db].put_remains(remains, now_ms);
+    }
+
+    /// Removes the remains of `key`.
+    pub(crate) fn drop_remains(&mut self, db: usize, key: &[u8]) {
+        let old = self.dbs[db].take_remains(hash(key), key);
+        self.cache_effect(db, |out| effect::write_until(out, kind::DROP_REMAINS, db, key, 0));
+        self.save_remains(db, key, old);
+    }
+
+    /// Notes the remains that `key` had, if changes may have to be undone.
+    pub(crate) fn save_remains(&mut self, db: usize, key: &[u8], old: Option<Entry>) {
+        if let Some(uncommitted) = &mut self.uncommitted {
+            uncommitted.save_remains(db, key, old);
+        }
+    }
+
+    /// Applies an effect that [`effect::write_until`] has written, for database `db`.
+    pub(crate) fn apply_until(
+        &mut self,
+        kind: u8,
+        db: usize,
+        reader: &mut Reader,
+        now_ms: i64,
+    ) -> Option<()> {
+        let (key, until_ms) = (reader.bytes()?, reader.number()? as i64);
+        match kind {
+            kind::LIFETIME => self.set_lifetime(db, key, until_ms, now_ms),
+            kind::KEEP_STALE => {
+                self.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.note_expired(db, key));
+                if let Some(entry) = self.dbs[db].remove(hash(key), key) {
+                    self.keep_stale(db, entry, until_ms, now_ms);
+                }
+            }
+            _ => self.drop_remains(db, key),
+        }
+        Some(())
+    }
+
+    fn cache_effect(&mut self, db: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        if let Some(own) = self.replication.as_mut().filter(|own| own.copies(db) && own.knows_caches()) {
+            write(own.effects());
+        }
+    }
+}

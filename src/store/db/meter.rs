@@ -1,0 +1,129 @@
+//! Counts the memory of a database, from the first time that somebody asks for it.
+//!
+//! Values change in place, through references that the database lends. So it notes the weight of the entry that it lends,
+//! and looks at that entry again before anything else changes.
+//!
+//! Invariant: `bytes` is the sum of the entries' weights, except for changes of the entry that is lent. Whatever moves entries
+//! in the table calls [`Db::take_back`] first.
+
+use super::Db;
+use crate::store::entry::Entry;
+use crate::store::table::{BYTES_PER_ITEM, Place};
+
+/// The size of a record in the timing wheel.
+const BYTES_PER_EXPIRY: usize = 4;
+
+/// The memory of a database's entries.
+pub(super) struct Meter {
+    bytes: usize,
+    /// The entry that may have changed, and its weight before.
+    lent: Option<(Place, usize)>,
+}
+
+impl Db {
+    /// The memory that the database takes, in bytes. The first call visits all entries.
+    pub(crate) fn bytes(&mut self) -> usize {
+        self.take_back();
+        if self.meter.is_none() && !self.is_empty() {
+            self.meter = Some(Box::new(Meter { bytes: self.iter().map(Entry::weight).sum(), lent: None }));
+        }
+        let entries = self.meter.as_ref().map_or(0, |meter| meter.bytes);
+        let indexes = self.len() * BYTES_PER_ITEM + self.volatile * BYTES_PER_EXPIRY + self.index_bytes();
+        entries + indexes + self.remains.as_mut().map_or(0, |remains| remains.bytes())
+    }
+
+    /// Notes that the entry at `place` may change.
+    #[inline(always)]
+    pub(super) fn lend(&mut self, place: Place) {
+        if self.meter.is_some() {
+            self.lend_metered(Some(place));
+        }
+    }
+
+    /// Notes that the entry of `key` may change, if there is one.
+    #[inline(always)]
+    pub(super) fn lend_key(&mut self, h: u32, key: &[u8]) {
+        if self.meter.is_some() {
+            self.lend_metered(self.table.locate(h, key));
+        }
+    }
+
+    /// Counts the change of the entry that was lent.
+    #[inline(always)]
+    pub(super) fn take_back(&mut self) {
+        if self.meter.is_some() {
+            self.lend_metered(None);
+        }
+    }
+
+    #[inline(never)]
+    fn lend_metered(&mut self, place: Option<Place>) {
+        let Some(meter) = &mut self.meter else { return };
+        let weight = |place| self.table.at(place).map_or(0, Entry::weight);
+        if let Some((place, before)) = meter.lent {
+            meter.bytes = (meter.bytes + weight(place)).saturating_sub(before);
+        }
+        meter.lent = place.map(|place| (place, weight(place)));
+    }
+
+    /// Counts an entry that is about to enter the table.
+    #[inline(always)]
+    pub(super) fn weigh_in(&mut self, entry: &Entry) {
+        self.take_back();
+        if let Some(meter) = &mut self.meter {
+            meter.bytes += entry.weight();
+        }
+    }
+
+    /// Counts an entry that has left the table.
+    #[inline(always)]
+    pub(super) fn weigh_out(&mut self, entry: &Entry) {
+        if let Some(meter) = &mut self.meter {
+            meter.bytes = meter.bytes.saturating_sub(entry.weight());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::entry::{Extras, Payload};
+    use crate::store::hasher::hash;
+    use crate::store::types::Limits;
+    use crate::store::types::set::Set;
+    use crate::store::value::Object;
+
+    #[test]
+    fn the_running_count_is_that_of_a_fresh_one_after_any_changes() {
+        let (mut db, mut rng) = (Db::default(), fastrand::Rng::with_seed(1));
+        for now_ms in 0..5000 {
+            let key = rng.u16(..300).to_string().into_bytes();
+            let (h, text) = (hash(&key), vec![b'x'; rng.usize(..6000)]);
+            let extras = Extras { expires_at: rng.bool().then_some(now_ms + 200), ..Extras::default() };
+            match rng.u8(..10) {
+                0 => drop(db.put(h, &key, Payload::text(&text), extras, |_| 0, now_ms)),
+                1 => drop(
+                    db.insert(Entry::new(&key, Payload::Object(Object::Set(Set::default())), extras), now_ms),
+                ),
+                2 => drop(db.remove(h, &key)),
+                3 => drop(db.set_extras(h, &key, extras, now_ms)),
+                4 => drop(db.version(h, &key, || 7)),
+                5 => db.changed(h, &key),
+                6 => drop(db.expire_due(now_ms, 10, drop)),
+                7 => drop(db.bytes()),
+                _ => match db.find_mut(h, &key).and_then(Entry::object_mut) {
+                    Some(Object::Set(set)) => drop(set.add(&text[..], Limits::default().set)),
+                    _ => drop(
+                        db.find_mut(h, &key)
+                            .and_then(|entry| entry.shared_mut(0))
+                            .map(|own| own.extend(text)),
+                    ),
+                },
+            }
+        }
+        let counted = db.bytes();
+        db.meter = None;
+        assert!(counted > 100_000);
+        assert_eq!(counted, db.bytes());
+    }
+}

@@ -1,0 +1,112 @@
+//! What a cache keeps for a while of a key that is gone: the *tombstone* of a deleted key, or the *stale* value of an expired
+//! string.
+//!
+//! Remains are entries of a second database inside the first. So no command takes them for keys, and they expire, are counted
+//! and are evicted as keys are.
+//!
+//! Invariant: no key has both an entry and remains.
+
+use super::{Db, Gone};
+use crate::store::entry::{Entry, Extras, Mark, Payload, ValueRef};
+use crate::store::hasher::hash;
+use crate::store::table::Keyed;
+
+/// The tombstone of a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Tombstone {
+    /// When it ends, as Unix time in ms.
+    pub until_ms: i64,
+    /// Identifies the command, transaction or script that deleted the key.
+    pub run: i64,
+}
+
+impl Tombstone {
+    /// The tombstone as remains of `key`.
+    pub(crate) fn entry(self, key: &[u8]) -> Entry {
+        Entry::new(
+            key,
+            Payload::Int(self.run),
+            Extras { expires_at: Some(self.until_ms), ..Extras::default() },
+        )
+    }
+}
+
+/// Whether these remains are a value.
+pub(crate) fn is_stale(remains: &Entry) -> bool {
+    remains.is_marked(Mark::Stale)
+}
+
+impl Db {
+    /// Whether it has neither entries nor remains.
+    pub(crate) fn holds_nothing(&self) -> bool {
+        self.is_empty() && self.remains.is_none()
+    }
+
+    /// The remains, if there are any.
+    pub(crate) fn remains(&self) -> Option<&Db> {
+        self.remains.as_deref()
+    }
+
+    /// The remains, to remove some.
+    pub(crate) fn remains_mut(&mut self) -> Option<&mut Db> {
+        self.remains.as_deref_mut()
+    }
+
+    /// The tombstone of `key`, if it has one at `now_ms`.
+    pub(crate) fn tombstone(&self, h: u32, key: &[u8], now_ms: i64) -> Option<Tombstone> {
+        let found =
+            self.remains()?.find(h, key).filter(|found| !found.is_expired(now_ms) && !is_stale(found))?;
+        let ValueRef::Int(run) = found.value() else { return None };
+        Some(Tombstone { until_ms: found.expires_at()?, run })
+    }
+
+    /// The stale value of `key`, if it has one at `now_ms`.
+    pub(crate) fn stale(&mut self, h: u32, key: &[u8], now_ms: i64) -> Option<&mut Entry> {
+        self.remains_mut()?.find_mut(h, key).filter(|found| !found.is_expired(now_ms) && is_stale(found))
+    }
+
+    /// Whether the reader of the stale value of `key` is to get a miss, so that it makes a new value. One reader in
+    /// `interval_ms` does.
+    pub(crate) fn takes_turn_to_refill(&mut self, h: u32, key: &[u8], now_ms: i64, interval_ms: i64) -> bool {
+        // A stale value has no version, so the time of the next turn lies in its place.
+        let Some(stale) = self.stale(h, key, now_ms).filter(|stale| stale.cas() as i64 <= now_ms) else {
+            return false;
+        };
+        stale.set_extras(Extras { cas: (now_ms + interval_ms) as u64, ..stale.extras() });
+        true
+    }
+
+    /// Keeps the value of an entry that has expired and was removed, until `until_ms`.
+    pub(crate) fn keep_stale(&mut self, mut entry: Entry, until_ms: i64, now_ms: i64) {
+        entry.set_extras(Extras { expires_at: Some(until_ms), cas: 0, ..entry.extras() });
+        entry = entry.with_lock(None);
+        // This is how memcached's meta commands say that another client is making a new value.
+        entry.mark(Mark::Stale, true);
+        entry.mark(Mark::Won, true);
+        self.put_remains(entry, now_ms);
+    }
+
+    /// Adds the remains of a key, unless that has an entry. Returns those that it had.
+    pub(crate) fn put_remains(&mut self, remains: Entry, now_ms: i64) -> Option<Entry> {
+        let is_gone = self.find(hash(remains.key()), remains.key()).is_none();
+        is_gone.then(|| self.remains.get_or_insert_default().insert(remains, now_ms))?
+    }
+
+    /// Removes and returns the remains of `key`.
+    #[inline]
+    pub(crate) fn take_remains(&mut self, h: u32, key: &[u8]) -> Option<Entry> {
+        self.remains.as_mut()?.remove(h, key)
+    }
+
+    /// Removes remains whose time is over, checking about `limit`, and passes each to `gone`. Returns whether there is more
+    /// to do.
+    pub(crate) fn expire_remains(&mut self, now_ms: i64, limit: usize, mut gone: impl FnMut(Entry)) -> bool {
+        let Some(remains) = &mut self.remains else { return false };
+        let more = remains.expire_due(now_ms, limit, |due| {
+            if let Gone::Entry(entry) = due {
+                gone(entry);
+            }
+        });
+        self.remains.take_if(|remains| remains.is_empty()).is_none() && more
+    }
+}
