@@ -1,7 +1,7 @@
 //! Loads an RDB file into the partitions: the calling thread reads it, and one thread for each worker decodes the keys
 //! and files them. Nobody is told of them: no client, no subscriber and no replica.
 
-use super::settings;
+use super::{settings, tombstones};
 use crate::command::script::function;
 use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::id;
@@ -133,6 +133,7 @@ impl Loader<'_> {
                 Item::Aux { name, value } if name == settings::DIRECTIVE_FIELD => {
                     settings::apply(state, &value)
                 }
+                Item::Aux { name, value } if name == tombstones::FIELD => tombstones::load(state, &value),
                 Item::Aux { name, value } => on_aux(&name, &value),
                 Item::Library(source) => function::load_saved(state, &source, self.source.replaces),
                 Item::ModuleData(module) => {

@@ -16,6 +16,7 @@ mod settings;
 pub(crate) mod snapshot;
 pub(crate) mod start;
 pub(crate) mod stop;
+mod tombstones;
 
 /// Runs `work`, which may block, on another thread.
 async fn unblocked<R: Send + 'static>(

@@ -133,6 +133,8 @@ impl<'a> Snapshot<'a> {
             Scope::Copies => (is_for_valkey(state), is_whole),
             Scope::Served { for_valkey } => (for_valkey, Partition::is_led),
         };
+        let saved = held.iter().map(|(_, partition)| &**partition).filter(|partition| is_saved(partition));
+        head.fields.extend(super::tombstones::field(state, saved));
         let with_fields = Version::with_fields(for_valkey);
         let style = Style { version: with_fields, compress: state.config.flag(id::RDBCOMPRESSION) };
         let outbox = Outbox::new(style, access_of(state), Arc::clone(&state.snapshots.backlog));

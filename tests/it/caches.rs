@@ -1,6 +1,7 @@
 //! Named caches: how they are defined, shared and reached. The modules test what their settings do.
 
 mod quotas;
+mod restarts;
 mod rules;
 mod shop;
 

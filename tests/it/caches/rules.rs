@@ -185,9 +185,22 @@ fn lifetimes_tombstones_and_stale_values_outlive_their_node() {
     let script = "redis.call('set', KEYS[1], 1) redis.call('del', KEYS[1]) redis.call('set', ARGV[1], 1) \
                   redis.call('del', ARGV[1]) redis.call('set', ARGV[1], 2) return redis.call('set', KEYS[1], 3)";
     check(&mut client, &[(&format!("EVAL \"{script}\" 1 {near} {far}"), "+OK")]);
+    // Reads in a transaction, and of copies of several nodes' keys, renew too.
+    let across = ["SET ra v EX 100", "SET rb v EX 100", "MULTI", "GET ra", "GET rb", "EXEC"];
+    let copied = ["SADD sa m", "SADD sb m", "EXPIRE sa 100", "EXPIRE sb 100", "SUNIONSTORE sc sa sb"];
+    let spread = |line: &str| {
+        let places = [("ra", 0), ("rb", 1), ("sa", 0), ("sb", 1), ("sc", 1)];
+        let name = |word: &str| {
+            places.iter().find(|(own, _)| *own == word).map(|(own, at)| key_at(&cluster.nodes[*at], own))
+        };
+        line.split(' ').map(|word| name(word).unwrap_or(word.into())).collect::<Vec<_>>().join(" ")
+    };
+    pipeline(&mut client, across.into_iter().chain(copied).map(spread));
+    let renewed = spread("ra rb sa sb sc");
     eventually("all have expired", || figure(&mut client, "c", "remains") == 240);
     signal(&cluster.nodes.remove(1), "KILL");
     check(&mut client, &[(&format!("MGET {near} {far}"), r#"["3" "2"]"#)]);
+    renewed.split(' ').for_each(|key| lives(&mut client, key, 1000));
     for name in ["early", "late"] {
         for n in 0..60 {
             ["plain", "read"].iter().for_each(|kind| lives(&mut client, &format!("{name}:{kind}{n}"), 1000));
