@@ -31,6 +31,38 @@ class ThreeNodes(AllSites):
 
         self.on_all(check)
 
+    def test_a_slow_request_does_not_bring_a_session_back(self):
+        def check(site):
+            browser = logged_in(site, "ann")
+            stolen = browser.copy()
+            # With PHP's locks, the logout waits until the lock of the slow request expires.
+            with browser.copy().slow_visit() as slow:
+                browser.get("/logout")
+            # Some frameworks notice the logout and fail the request.
+            self.assertIsInstance(slow.exception(), RequestFailed | None)
+            self.assertEqual(stolen.get("/visit"), "nobody 1")
+
+        self.on_all(check)
+
+    def test_a_visitor_has_a_working_session_right_after_a_logout(self):
+        def check(site):
+            browser = logged_in(site, "ann")
+            browser.get("/logout")
+            self.assertEqual([browser.get("/visit"), browser.get("/visit")], ["nobody 1", "nobody 2"])
+
+        self.on_all(check)
+
+    def test_every_site_keeps_its_sessions_in_the_cache_for_them(self):
+        sessions = stage.node(1, db=1)
+        for site in SITES:
+            with self.subTest(site.heading):
+                before = set(sessions.keys())
+                logged_in(site, "ann")
+                new = set(sessions.keys()) - before
+                # The session's first identifier is gone, and so are its locks.
+                self.assertEqual(len(new), 1, new)
+                self.assertGreater(sessions.ttl(new.pop()), 0)
+
     def test_requests_take_turns_by_a_lock_that_is_deleted_and_written_again(self):
         paths = {"PHP with phpredis": "/visit", "PHP with memcached": "/visit", "Laravel": "/locked-visit"}
 

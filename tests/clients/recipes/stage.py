@@ -29,7 +29,7 @@ import redis
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 PATIENCE_S = 60
-CLIENT_PORTS = [6379, 6380, 11211, 11212]
+CLIENT_PORTS = [6379, 6380, 11212]
 # What web servers log of requests that went well.
 ROUTINE = re.compile(r" 200 |(Accepted|Closing|started)$")
 
@@ -95,8 +95,10 @@ def await_port(process, address):
     eventually(listens, f"{process.args} listens")
 
 
-def node(number):
-    return redis.Redis(f"cache{number}", password="secret", socket_timeout=PATIENCE_S, decode_responses=True)
+def node(number, db=0):
+    return redis.Redis(
+        f"cache{number}", db=db, password="secret", socket_timeout=PATIENCE_S, decode_responses=True
+    )
 
 
 def write_hosts(without=None):

@@ -38,6 +38,8 @@ class Browser:
         for header in response.headers.get_all("Set-Cookie", []):
             for name, cookie in SimpleCookie(header).items():
                 self.cookies[name] = cookie.coded_value
+                if cookie["max-age"] == "0":
+                    del self.cookies[name]
         if response.status != 200:
             raise RequestFailed(f"{self.site.heading} answered {path} with {response.status}")
         return body
