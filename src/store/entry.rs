@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Absent fields take no space: a 16-byte key with a 64-byte value and a TTL takes 96 bytes.
-//! All `unsafe` code for this layout is in this file; the rest of the store uses references.
+//! All `unsafe` code for this layout is in this file and `entry/attached.rs`; the rest of the store uses references.
 //!
 //! Invariant: `tag` and `flags` say exactly which fields are present, so `size()` determines the allocation.
 
@@ -244,22 +244,6 @@ impl Entry {
         Self::allocate(key, payload, extras, 0)
     }
 
-    /// [`Entry::new`] with tags and a lock.
-    #[inline]
-    pub(crate) fn with_attachment(
-        key: &[u8],
-        payload: Payload<'_>,
-        extras: Extras,
-        attachment: Attachment,
-    ) -> Self {
-        if attachment.is_empty() {
-            return Self::new(key, payload, extras);
-        }
-        let mut entry = Self::allocate(key, payload, extras, attachment.encoded_len());
-        attachment.write(entry.attached_bytes_mut());
-        entry
-    }
-
     /// An entry that ends with so many zero bytes for an attachment.
     #[inline(always)]
     fn allocate(key: &[u8], payload: Payload<'_>, extras: Extras, attached: usize) -> Self {
@@ -491,50 +475,6 @@ impl Entry {
         }
         let object = self.displace();
         *self = self.rebuilt(object, extras, self.attachment());
-    }
-
-    /// Whether it has tags or a lock.
-    #[inline]
-    pub(crate) fn is_attached(&self) -> bool {
-        self.header().is_attached()
-    }
-
-    /// Its tags and its lock.
-    #[inline]
-    pub(crate) fn attachment(&self) -> Attachment<'_> {
-        if !self.is_attached() {
-            return Attachment::NONE;
-        }
-        let (at, len) = self.attached_place();
-        // SAFETY: so many bytes lie there, and were initialised with the entry.
-        let bytes = unsafe { std::slice::from_raw_parts(self.at::<u8>(at), len) };
-        Attachment::split(bytes).expect("an attachment was written there")
-    }
-
-    /// Replaces its tags and its lock. In a [`Db`](super::db::Db) only that may do so, because it indexes them.
-    pub(crate) fn set_attachment(&mut self, attachment: Attachment) {
-        if self.is_attached() && self.attached_place().1 == attachment.encoded_len() {
-            return attachment.write(self.attached_bytes_mut());
-        }
-        if self.is_attached() || !attachment.is_empty() {
-            let object = self.displace();
-            *self = self.rebuilt(object, self.extras(), attachment);
-        }
-    }
-
-    /// The offset and the length of the encoded attachment, which the entry must have.
-    #[inline]
-    fn attached_place(&self) -> (usize, usize) {
-        assert!(self.is_attached());
-        let end = self.header().value_end(self.key().len());
-        // SAFETY: the header says that the length follows the value.
-        (end + 4, unsafe { self.at::<u32>(end).read_unaligned() } as usize)
-    }
-
-    fn attached_bytes_mut(&mut self) -> &mut [u8] {
-        let (at, len) = self.attached_place();
-        // SAFETY: as in `attachment`, and `&mut self` is exclusive.
-        unsafe { std::slice::from_raw_parts_mut(self.at_mut::<u8>(at), len) }
     }
 
     /// This entry with other metadata. `object` is its value if that was displaced.

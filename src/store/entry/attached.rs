@@ -1,4 +1,4 @@
-//! What an entry's tags and lock mean for it.
+//! The tags and the lock at the end of an entry, and what they mean for it.
 //!
 //! A lock keeps its key from expiring. The lock of a missing key lies in a *placeholder*: an entry that expired in
 //! 1970, so that no command sees it, and that is not removed before its lock ends.
@@ -8,6 +8,66 @@ use crate::store::attachment::{Attachment, Lock, Tags};
 use crate::store::table::Keyed;
 
 impl Entry {
+    /// [`Entry::new`] with tags and a lock.
+    #[inline]
+    pub(crate) fn with_attachment(
+        key: &[u8],
+        payload: Payload<'_>,
+        extras: Extras,
+        attachment: Attachment,
+    ) -> Self {
+        if attachment.is_empty() {
+            return Self::new(key, payload, extras);
+        }
+        let mut entry = Self::allocate(key, payload, extras, attachment.encoded_len());
+        attachment.write(entry.attached_bytes_mut());
+        entry
+    }
+
+    /// Whether it has tags or a lock.
+    #[inline]
+    pub(crate) fn is_attached(&self) -> bool {
+        self.header().is_attached()
+    }
+
+    /// Its tags and its lock.
+    #[inline]
+    pub(crate) fn attachment(&self) -> Attachment<'_> {
+        if !self.is_attached() {
+            return Attachment::NONE;
+        }
+        let (at, len) = self.attached_place();
+        // SAFETY: so many bytes lie there, and were initialised with the entry.
+        let bytes = unsafe { std::slice::from_raw_parts(self.at::<u8>(at), len) };
+        Attachment::split(bytes).expect("an attachment was written there")
+    }
+
+    /// Replaces its tags and its lock. In a [`Db`](crate::store::db::Db) only that may do so, because it indexes them.
+    pub(crate) fn set_attachment(&mut self, attachment: Attachment) {
+        if self.is_attached() && self.attached_place().1 == attachment.encoded_len() {
+            return attachment.write(self.attached_bytes_mut());
+        }
+        if self.is_attached() || !attachment.is_empty() {
+            let object = self.displace();
+            *self = self.rebuilt(object, self.extras(), attachment);
+        }
+    }
+
+    /// The offset and the length of the encoded attachment, which the entry must have.
+    #[inline]
+    pub(super) fn attached_place(&self) -> (usize, usize) {
+        assert!(self.is_attached());
+        let end = self.header().value_end(self.key().len());
+        // SAFETY: the header says that the length follows the value.
+        (end + 4, unsafe { self.at::<u32>(end).read_unaligned() } as usize)
+    }
+
+    fn attached_bytes_mut(&mut self) -> &mut [u8] {
+        let (at, len) = self.attached_place();
+        // SAFETY: as in `attachment`, and `&mut self` is exclusive.
+        unsafe { std::slice::from_raw_parts_mut(self.at_mut::<u8>(at), len) }
+    }
+
     /// The placeholder for a `lock` on the missing `key`.
     pub(crate) fn placeholder(key: &[u8], lock: Lock) -> Entry {
         debug_assert!(lock.is_placeholder);

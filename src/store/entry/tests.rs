@@ -97,3 +97,32 @@ fn a_large_string_that_grows_keeps_little_spare() {
         assert!(bytes.capacity() <= LEN + 10 + MAX_SPARE_BYTES, "{}", bytes.capacity());
     }
 }
+
+#[test]
+fn tags_and_lock_survive_every_change_of_their_entry() {
+    use crate::store::attachment::{Lock, OwnedTags};
+    let lock = Lock { handle: 1, since_ms: 2, until_ms: 3, node: 4, client: 5, is_placeholder: false };
+    let tags = OwnedTags::new([&b"tag"[..]].into_iter()).expect("within the limits");
+    let tagged = Attachment { lock: None, tags: tags.as_tags() };
+    let attachments = [Attachment::NONE, tagged, Attachment { lock: Some(lock), ..tagged }];
+    let extras = Extras { expires_at: Some(5), client_flags: 9, cas: 77 };
+    for key in [&b""[..], b"k", &[b'k'; 256]] {
+        for value in [&b""[..], b"7", b"hello", b"hello!", &[b'y'; 5000]] {
+            for (before, after) in
+                attachments.into_iter().flat_map(|one| attachments.map(|other| (one, other)))
+            {
+                let list = Payload::Object(Object::List(List::new()));
+                let mut entry = Entry::with_attachment(key, list, Extras::default(), before).renamed(key);
+                entry.set_extras(extras);
+                entry.assign(Payload::string(b"hello"), extras);
+                entry.assign(Payload::string(value), extras);
+                assert_eq!((entry.attachment(), entry.copy_as(b"copy").attachment()), (before, before));
+                entry.set_attachment(after);
+                assert_eq!((entry.key(), bytes(&entry), entry.extras()), (key, value.to_vec(), extras));
+                assert_eq!(entry.attachment(), after);
+                entry.set_attachment(Attachment::NONE);
+                assert_eq!(entry.size(), Entry::new(key, Payload::string(value), extras).size());
+            }
+        }
+    }
+}
