@@ -123,41 +123,49 @@ impl<'a> Selection<'a> {
         })
     }
 
-    /// Removes its keys of `partition` from `cursor` on, which advances, as far as `budget` lasts; returns how many.
+    /// Removes its keys of `partition` from `cursor` on, and then the stale values that a cache keeps of such, as far
+    /// as `budget` lasts. Advances `cursor`, to 0 at the end, and returns the number of keys.
     pub(crate) fn remove(&self, keys: &mut Keys, partition: u8, cursor: &mut u64, budget: &mut usize) -> i64 {
-        let (db, from, mut found) = (keys.db, std::mem::take(cursor), Vec::<Box<[u8]>>::new());
-        keys.visit(partition, |partition| {
-            let db = &partition.dbs[db];
-            if db.tag_records() > 0 {
-                *cursor = self.scan(db, from, budget, |entry| found.push(entry.key().into()));
-                *budget = budget.saturating_sub(self.query.tag_count());
-            }
-        });
+        /// Set in the cursors of stale values.
+        const STALE: u64 = 1 << 32;
         let mut removed = 0;
-        for key in &found {
-            // A script may not have held the partition, so the key may have changed.
-            let matches = |entry: &Entry| self.query.matches(entry.attachment().tags);
-            if keys.peek_and_expire(key).is_some_and(matches) && keys.discard(key, true) {
-                keys.modified(notify::GENERIC, "del", key);
-                keys.note_delete(key, true);
-                removed += 1;
+        if *cursor < STALE {
+            for key in &self.find(keys, partition, |db| Some(db), cursor, budget) {
+                // A script may not have held the partition, so the key may have changed.
+                let matches = |entry: &Entry| self.query.matches(entry.attachment().tags);
+                if keys.peek_and_expire(key).is_some_and(matches) && keys.discard(key, true) {
+                    keys.modified(notify::GENERIC, "del", key);
+                    keys.note_delete(key, true);
+                    removed += 1;
+                }
             }
         }
-        if *cursor == 0 && keys.is_cache() {
-            self.remove_stale(keys, partition);
+        if (*cursor == 0 || *cursor >= STALE) && keys.is_cache() {
+            let mut next = *cursor & !STALE;
+            let stale = self.find(keys, partition, Db::remains, &mut next, budget);
+            stale.iter().for_each(|key| keys.note_delete(key, false));
+            *cursor = if next == 0 { 0 } else { next | STALE };
         }
         removed
     }
 
-    /// Removes the values that a cache keeps of its expired keys in `partition`.
-    fn remove_stale(&self, keys: &mut Keys, partition: u8) {
-        let (db, mut found, mut budget) = (keys.db, Vec::<Box<[u8]>>::new(), usize::MAX);
+    /// The next of its keys in a `table` of the present database in `partition`. Advances `cursor`.
+    fn find(
+        &self,
+        keys: &mut Keys,
+        partition: u8,
+        table: fn(&Db) -> Option<&Db>,
+        cursor: &mut u64,
+        budget: &mut usize,
+    ) -> Vec<Box<[u8]>> {
+        let (db, from, mut found) = (keys.db, std::mem::take(cursor), Vec::new());
         keys.visit(partition, |partition| {
-            if let Some(remains) = partition.dbs[db].remains() {
-                self.scan(remains, 0, &mut budget, |entry| found.push(entry.key().into()));
+            if let Some(table) = table(&partition.dbs[db]).filter(|table| table.tag_records() > 0) {
+                *cursor = self.scan(table, from, budget, |entry| found.push(entry.key().into()));
+                *budget = budget.saturating_sub(self.query.tag_count());
             }
         });
-        found.iter().for_each(|key| keys.note_delete(key, false));
+        found
     }
 }
 

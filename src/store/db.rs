@@ -298,11 +298,13 @@ impl Db {
                 }
                 entry.set_clock(clock(None));
                 self.weigh_in(&entry);
-                self.take_remains(h, key);
                 self.table.insert_new(h, entry);
                 (None, Previous::Nothing)
             }
         };
+        if let Previous::Nothing = previous {
+            self.take_remains(h, key);
+        }
         self.index_expiry(h, before, extras.expires_at, now_ms);
         if let Previous::Object(old) = &previous {
             self.fielded -= usize::from(old.field_expiry().is_some());
@@ -320,7 +322,9 @@ impl Db {
             Index::update(&mut self.index, h, Attachment::NONE, entry.attachment());
         }
         self.weigh_in(&entry);
-        self.take_remains(h, entry.key());
+        if !entry.is_no_key() {
+            self.take_remains(h, entry.key());
+        }
         let old = self.table.insert(entry);
         old.iter().for_each(|old| self.weigh_out(old));
         old.iter().for_each(|old| self.unindex(old));

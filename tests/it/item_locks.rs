@@ -1,5 +1,8 @@
 //! Versions and locks, where a request needs an earlier reply, or several clients and nodes take part.
 
+mod caches;
+mod stored;
+
 use crate::harness::cluster::{Cluster, key_at, member};
 use crate::harness::{self, eventually, text};
 use crate::tags::ask;

@@ -36,7 +36,7 @@ fn scan(client: &mut Client, query: &str) -> Vec<String> {
 }
 
 /// Sets `count` keys that begin with `prefix`. All have the tag `all`, and every other one `even`.
-fn fill(client: &mut Client, prefix: &str, count: usize) {
+pub fn fill(client: &mut Client, prefix: &str, count: usize) {
     let set =
         |n: usize| encode(&["SET", &format!("{prefix}{n}"), "v", "TAGS", "2", "all", ["even", "odd"][n % 2]]);
     for first in (0..count).step_by(1000) {

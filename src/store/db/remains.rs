@@ -4,7 +4,7 @@
 //! Remains are entries of a second database inside the first. So no command takes them for keys, and they expire, are counted
 //! and are evicted as keys are.
 //!
-//! Invariant: no key has both an entry and remains.
+//! Invariant: no key has both an entry and remains, unless the entry is the placeholder for a lock.
 
 use super::{Db, Gone};
 use crate::store::entry::{Entry, Extras, Mark, Payload, ValueRef};
@@ -88,7 +88,7 @@ impl Db {
 
     /// Adds the remains of a key, unless that has an entry. Returns those that it had.
     pub(crate) fn put_remains(&mut self, remains: Entry, now_ms: i64) -> Option<Entry> {
-        let is_gone = self.find(hash(remains.key()), remains.key()).is_none();
+        let is_gone = self.find(hash(remains.key()), remains.key()).is_none_or(Entry::is_no_key);
         is_gone.then(|| self.remains.get_or_insert_default().insert(remains, now_ms))?
     }
 

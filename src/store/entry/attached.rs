@@ -7,6 +7,9 @@ use super::{Entry, Extras, Payload};
 use crate::store::attachment::{Attachment, Lock, Tags};
 use crate::store::table::Keyed;
 
+/// The expiry of a placeholder.
+const LONG_AGO: Option<i64> = Some(0);
+
 impl Entry {
     /// [`Entry::new`] with tags and a lock.
     #[inline]
@@ -71,7 +74,7 @@ impl Entry {
     /// The placeholder for a `lock` on the missing `key`.
     pub(crate) fn placeholder(key: &[u8], lock: Lock) -> Entry {
         debug_assert!(lock.is_placeholder);
-        let extras = Extras { expires_at: Some(0), ..Extras::default() };
+        let extras = Extras { expires_at: LONG_AGO, ..Extras::default() };
         Entry::with_attachment(
             key,
             Payload::Inline(b""),
@@ -86,10 +89,16 @@ impl Entry {
         self.is_attached() && self.attachment().lock.is_some_and(|lock| lock.is_placeholder)
     }
 
+    /// Whether this is a placeholder, or has the expiry of one: a replica is sent the entry before its lock.
+    #[inline]
+    pub(crate) fn is_no_key(&self) -> bool {
+        self.expires_at() == LONG_AGO
+    }
+
     /// Whether `attachment`, which is of unknown origin, fits this entry: a placeholder has expired and has no tags.
     pub(crate) fn may_have(&self, attachment: &Attachment) -> bool {
         attachment.lock.is_none_or(|lock| !lock.is_placeholder)
-            || self.expires_at() == Some(0) && attachment.tags.is_empty()
+            || self.is_no_key() && attachment.tags.is_empty()
     }
 
     /// Whether it has a lock, which may just have run out. Such an entry is not evicted.

@@ -5,6 +5,7 @@
 
 use super::Partition;
 use crate::state::replication::effect::{self, Reader, kind};
+use crate::store::attachment::Lock;
 use crate::store::entry::{Entry, Extras};
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
@@ -30,10 +31,14 @@ impl Partition {
         self.dbs[db].keep_stale(entry, until_ms, now_ms);
     }
 
-    /// Gives a key these `remains`, in place of any entry that a dropped write has made.
+    /// Gives a key these `remains`, in place of any entry that a dropped write has made. A lock stays.
     pub(crate) fn put_remains(&mut self, db: usize, remains: Entry, now_ms: i64) {
         self.cache_effect(db, |out| effect::write_remains(out, db, &remains));
-        self.dbs[db].remove(hash(remains.key()), remains.key());
+        let old = self.dbs[db].remove(hash(remains.key()), remains.key());
+        if let Some(lock) = old.and_then(|old| old.attachment().lock) {
+            self.dbs[db]
+                .insert(Entry::placeholder(remains.key(), Lock { is_placeholder: true, ..lock }), now_ms);
+        }
         self.dbs[db].put_remains(remains, now_ms);
     }
 

@@ -1,0 +1,74 @@
+//! Tags, versions and locks are there again after a restart.
+
+use super::{lock, said, version};
+use crate::harness::cluster::Cluster;
+use crate::harness::{self, eventually};
+use crate::tags::ask;
+use shoal_testkit::resp::Client;
+use shoal_testkit::{Server, TempDir};
+use std::path::Path;
+
+/// What a client knows before the restart.
+struct Known {
+    version: i64,
+    handles: [String; 2],
+}
+
+fn write(client: &mut Client) -> Known {
+    for line in [
+        "SET page v TAGS 2 shop product",
+        "HSET cart field value",
+        "TAG.SET cart product",
+        "SET deleted v TAGS 2 shop old",
+        "TAG.DEL ANY old",
+        "MSET overdue v released v",
+    ] {
+        ask(client, line);
+    }
+    let released = lock(client, "released 600000");
+    ask(client, &format!("ITEM.UNLOCK released {released}"));
+    let handles = [lock(client, "overdue 600000"), lock(client, "missing 600000 CREATE")];
+    ask(client, "PEXPIRE overdue 1");
+    Known { version: version(client, "page"), handles }
+}
+
+fn check(node: &Server, known: &Known) {
+    let mut client = node.connect();
+    eventually("the data is loaded", || said(&mut client, "DBSIZE") == ":4");
+    assert_eq!(said(&mut client, "TAG.KEYS ALL shop product"), "[\"page\"]");
+    assert_eq!(ask(&mut client, "TAG.KEYS ANY shop product old").items().len(), 2);
+    assert_eq!(ask(&mut client, "ITEM.LOCKS").items().len(), known.handles.len());
+    assert_eq!(said(&mut client, "MGET overdue missing"), "[\"v\" nil]");
+    assert!(ask(&mut client, &format!("ITEM.SET page {} new", known.version)).int() > Some(known.version));
+    for (key, handle) in ["overdue", "missing"].into_iter().zip(&known.handles) {
+        ask(&mut client, &format!("ITEM.UNLOCK {key} {handle}"));
+    }
+    assert_eq!(said(&mut client, "EXISTS overdue missing"), ":0");
+}
+
+fn node_in(dir: &Path, args: &[&str]) -> Server {
+    harness::node(&[&["--dir", &*dir.to_string_lossy()], args].concat())
+}
+
+#[test]
+fn a_snapshot_has_them() {
+    let dir = TempDir::new().expect("a directory");
+    let node = node_in(&dir, &[]);
+    let known = write(&mut node.connect());
+    ask(&mut node.connect(), "SAVE");
+    drop(node);
+    check(&node_in(&dir, &[]), &known);
+}
+
+#[test]
+fn the_snapshot_of_a_cluster_has_them() {
+    use std::io::{BufRead, BufReader, Write};
+    let (cluster, dir) = (Cluster::start(3), TempDir::new().expect("a directory"));
+    let known = write(&mut cluster.nodes[0].connect());
+    let mut stream = BufReader::new(harness::raw(cluster.nodes[1].resp_addr()));
+    stream.get_mut().write_all(b"SYNC\r\n").expect("sent");
+    stream.read_line(&mut String::new()).expect("the length");
+    let mut file = std::fs::File::create(dir.join("dump.rdb")).expect("a file");
+    std::io::copy(&mut stream, &mut file).expect("the snapshot");
+    check(&node_in(&dir, &[]), &known);
+}
