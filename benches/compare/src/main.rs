@@ -18,6 +18,7 @@ mod moving;
 mod nodes;
 mod patterns;
 mod scale;
+mod snapshots;
 mod tags;
 mod workload;
 mod writers;
@@ -25,7 +26,7 @@ mod writers;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: shoal-compare [cost|memory|full|growth|scale|cluster|patterns|tags|all] [options]
+const USAGE: &str = "usage: shoal-compare [cost|memory|full|growth|scale|cluster|patterns|snapshots|tags|all] [options]
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
   --only TEXT     only workloads whose names contain TEXT (are TEXT, after =), or one of several separated by commas
@@ -104,6 +105,9 @@ fn compare(args: &[String]) -> Result<bool, Failure> {
     if (all || what == "tags") && options.shoal.exists() {
         held &= tags::report(&options)?;
     }
+    if (all || what == "snapshots") && options.shoal.exists() {
+        held &= snapshots::report(&options)?;
+    }
     Ok(held || !options.check)
 }
 
@@ -127,7 +131,8 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--only" => options.only = value()?.clone(),
             "--keys" => options.keys = Some(value()?.parse()?),
             "--rounds" => options.rounds = value()?.parse()?,
-            "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "tags" | "all"
+            "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "snapshots"
+            | "tags" | "all"
                 if what.is_none() =>
             {
                 what = Some(arg.clone());
