@@ -7,6 +7,7 @@ use super::needs::needs;
 use super::script_run::promises_no_writes;
 use super::table::Row;
 use crate::state::State;
+use crate::state::keyspace::Guard;
 use crate::state::snapshots::Condition;
 use shoal_protocol::resp::Args;
 
@@ -75,12 +76,13 @@ pub(crate) fn refusal_of_writes(state: &State) -> Option<CmdError> {
 
 /// Takes a step in saving the keys that a command names; returns whether there is more to do. The command itself would do
 /// it all at once, which keeps others waiting if a key is a large collection.
-fn saves_large_value(state: &State, db: usize, command: &Command, args: Args) -> bool {
+pub(crate) fn saves_large_value(state: &State, db: usize, command: &Command, args: Args) -> bool {
     let Needs::Keys(keys) = needs(state.keyspace.sharding(), db, command, args, None) else { return false };
-    keys.iter().any(|key| {
-        state
-            .keyspace
-            .try_enter(key.partition)
-            .is_none_or(|mut partition| partition.dbs[db].preserve_some(key.hash))
-    })
+    keys.iter().any(|key| saves_key(state, key.partition, db, key.hash))
+}
+
+/// [`saves_large_value`] for the key of database `db` that has the hash `h` and lies in `partition`.
+pub(crate) fn saves_key(state: &State, partition: u8, db: usize, h: u32) -> bool {
+    let step = |mut partition: Guard<'_>| partition.dbs.get_mut(db).is_some_and(|db| db.preserve_some(h));
+    state.snapshots.is(Condition::Walking) && state.keyspace.try_enter(partition).is_none_or(step)
 }

@@ -130,15 +130,15 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     loop {
         sleep(RULES_INTERVAL).await;
         let Some(purpose) = due(&worker.state) else { continue };
-        // The snapshot that keeps a node busy may be the one that is due.
+        let scheduled = worker.state.snapshots.status().scheduled.take();
         match begin(&worker, purpose, false).await {
-            Err(why) if why == BUSY || why == IN_PROGRESS => {}
-            begun => {
-                worker.state.snapshots.status().scheduled = None;
-                if let Ok(saving) = begun {
-                    let _ = saving.await;
-                }
+            Ok(saving) => drop(saving.await),
+            // The snapshot that keeps a node busy may be the one that the rules ask for.
+            Err(why) if why == BUSY || why == IN_PROGRESS => {
+                let mut status = worker.state.snapshots.status();
+                status.scheduled = status.scheduled.or(scheduled);
             }
+            Err(_) => {}
         }
     }
 }

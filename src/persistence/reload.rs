@@ -30,7 +30,7 @@ async fn reload_held(worker: &Rc<Worker>, options: Reload) -> Result<(), String>
         super::unblocked(move || stop::save_all(&state)).await?;
     }
     // Without a file, the data stays.
-    if options.flushes && path.exists() {
+    if options.flushes && path.is_file() {
         while !function::adopt(&state, &mut Clock::new(), BTreeMap::new()) {
             worker.give_way().await;
         }

@@ -31,7 +31,9 @@ pub(super) const CANCELLED: &str = "the snapshot was cancelled";
 const ENDED: &str = "it has given the snapshot up";
 
 /// How long a session waits for the next question.
-pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(90);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long it keeps other snapshots waiting for a cut that is not asked for.
+const UNCUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often it checks meanwhile whether it has to end.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -109,7 +111,8 @@ impl<'a> Session<'a> {
 
     /// Cuts when asked to. The answer has the partitions that the node serves, and whether hash fields expire.
     fn cut(&self, turn: Turn<'a>, scope: Scope) -> Option<Snapshot<'a>> {
-        let (Ask::Cut, reply) = self.next(&|| false)? else { return None };
+        let opened = Instant::now();
+        let (Ask::Cut, reply) = self.next(&|| opened.elapsed() > UNCUT_TIMEOUT)? else { return None };
         let gives_up = || self.state.is_stopping() || !self.orders.is_empty();
         let snapshot = Snapshot::cut(self.state, turn, scope, &gives_up, |_| Some(Vec::new()))?;
         if let Scope::Copies = scope {

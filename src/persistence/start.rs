@@ -3,7 +3,7 @@
 use super::load::{self, Source};
 use crate::config::{Config, id};
 use crate::state::State;
-use crate::state::snapshots::Condition;
+use crate::state::snapshots::{Condition, has_rules};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,13 +13,18 @@ const SMALL_FILE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The node's snapshot.
 pub(super) fn path(config: &Config) -> PathBuf {
-    config.path(id::DBFILENAME).unwrap_or_else(|| PathBuf::from(&*config.text(id::DIR)))
+    config.path(id::DBFILENAME).expect("dbfilename cannot be empty")
 }
 
 /// Has clients refused until [`restore`] is done, if that has anything to do. This precedes the first client.
 pub(crate) fn prepare(state: &State) {
-    match std::fs::metadata(path(&state.config)) {
+    let path = path(&state.config);
+    match std::fs::metadata(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
+        // A cache needs no directory, and may have been started in another user's.
+        Err(error) if !has_rules(&state.config) => {
+            tracing::warn!("cannot tell whether {} exists, and starts without it: {error}", path.display());
+        }
         found => {
             state.snapshots.status().load.total_bytes = found.map_or(0, |found| found.len());
             state.snapshots.set(Condition::Loading, true);

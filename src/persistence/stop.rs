@@ -40,7 +40,7 @@ pub(crate) async fn stop(state: &Arc<State>, how: Stop) -> bool {
         });
         let is_saved = saved.await.is_ok();
         state.snapshots.status().saves_at_exit = false;
-        if !is_saved && !how.is_forced {
+        if !is_saved && !how.is_forced && !state.is_stopping() {
             tracing::error!(
                 "Error trying to save the DB, can't exit. SHUTDOWN NOSAVE stops the node without its data"
             );

@@ -2,9 +2,11 @@
 
 use super::follower::{Follower, Verdict};
 use crate::cluster::link::{Frame, Sender};
+use crate::engine::saving::saves_key;
 use crate::state::keyspace::evict;
 use crate::state::replication::Record;
 use crate::state::replication::effect;
+use crate::store::hasher::hash;
 use crate::worker::Worker;
 use crate::worker::prefetch::Expected;
 use std::cell::{Cell, RefCell};
@@ -62,6 +64,13 @@ impl Applier {
         while !records.is_empty() {
             expected.begin_next(state);
             let Some((record, effects)) = Record::read(&mut records) else { return false };
+            if state.snapshots.concern_requests()
+                && let (Record::Entry(head), Some((db, key))) = (record, effect::first_key(effects))
+            {
+                while saves_key(state, head.partition, db, hash(key)) {
+                    tokio::task::yield_now().await;
+                }
+            }
             loop {
                 let seen = state.cluster.version();
                 let verdict = self.follower.borrow_mut().apply(state, record, effects);

@@ -356,7 +356,9 @@ impl Db {
 
     /// Sets the metadata of the value of `key`; returns false if the key does not exist.
     pub fn set_extras(&mut self, h: u32, key: &[u8], extras: Extras, now_ms: i64) -> bool {
-        let Some(entry) = self.find_mut(h, key) else { return false };
+        self.preserve_all_but_value(h);
+        self.lend_key(h, key);
+        let Some(entry) = self.table.find_hashed_mut(h, key) else { return false };
         let before = entry.expires_at();
         entry.set_extras(extras);
         self.versioned |= extras.cas != 0;

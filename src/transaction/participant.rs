@@ -105,6 +105,9 @@ async fn take_step(net: &Net, step: Step) -> Answer {
     if step.needs_memory && is_out_of_memory(worker, &step) {
         return Answer::NoMemory;
     }
+    if state.snapshots.concern_requests() {
+        step::help_snapshot(net, &step).await;
+    }
     let began_ns = cluster.now_ns();
     if let Err(answer) = step::reserve(net, &step).await {
         return answer;

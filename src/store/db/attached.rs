@@ -28,7 +28,7 @@ impl Db {
 
     /// Replaces the tags and the lock of `key`; returns false if it has no entry.
     pub(crate) fn set_attachment(&mut self, h: u32, key: &[u8], new: Attachment, now_ms: i64) -> bool {
-        self.preserve(h);
+        self.preserve_all_but_value(h);
         self.lend_key(h, key);
         let Some(entry) = self.table.find_hashed_mut(h, key) else { return false };
         let before = entry.next_expiry();

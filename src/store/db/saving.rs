@@ -44,8 +44,8 @@ pub(crate) struct Outbox {
 enum Piece {
     /// A database's number and whole records.
     Records(Vec<u8>),
-    /// The same, but for the string that ends the last record.
-    Text(Vec<u8>, Record, Arc<Vec<u8>>),
+    /// The same, but for the string that ends the last record. It `is_held` if the entry is about to let go of it.
+    Text { head: Vec<u8>, record: Record, text: Arc<Vec<u8>>, is_held: bool },
     /// A table that was dropped.
     Orphan(Box<Db>),
 }
@@ -74,6 +74,17 @@ struct Large {
     key: Box<[u8]>,
     record: Record,
     out: Vec<u8>,
+}
+
+impl Piece {
+    /// The memory that only the snapshot needs.
+    fn bytes(&self) -> usize {
+        match self {
+            Piece::Records(records) => records.len(),
+            Piece::Text { head, text, is_held, .. } => head.len() + if *is_held { text.len() } else { 0 },
+            Piece::Orphan(_) => 0,
+        }
+    }
 }
 
 impl Outbox {
@@ -108,10 +119,12 @@ impl Outbox {
     /// Appends the oldest piece to `out`; false if there is none.
     pub(crate) fn take(&self, out: &mut Vec<u8>) -> bool {
         let Some(piece) = self.pieces.lock().pop_front() else { return false };
+        self.backlog.fetch_sub(piece.bytes(), Relaxed);
         match piece {
-            Piece::Records(records) => self.move_to(out, records),
-            Piece::Text(head, mut record, text) => {
-                self.move_to(out, head);
+            Piece::Records(records) if out.is_empty() => *out = records,
+            Piece::Records(records) => aside(|| out.extend(records)),
+            Piece::Text { head, mut record, text, .. } => {
+                out.extend(head);
                 aside(|| record.write(ValueRef::Shared(&text), usize::MAX, out));
             }
             Piece::Orphan(mut db) => {
@@ -122,11 +135,6 @@ impl Outbox {
             }
         }
         true
-    }
-
-    fn move_to(&self, out: &mut Vec<u8>, mut records: Vec<u8>) {
-        self.backlog.fetch_sub(records.len(), Relaxed);
-        if out.is_empty() { *out = records } else { aside(|| out.append(&mut records)) }
     }
 
     /// Ends the snapshot. Tables forget it when they next notice.
@@ -146,9 +154,7 @@ impl Outbox {
     fn add(&self, piece: Piece) {
         let mut pieces = self.pieces.lock();
         if !self.is_closed() {
-            if let Piece::Records(bytes) | Piece::Text(bytes, ..) = &piece {
-                self.backlog.fetch_add(bytes.len(), Relaxed);
-            }
+            self.backlog.fetch_add(piece.bytes(), Relaxed);
             pieces.push_back(piece);
         }
     }
@@ -179,6 +185,14 @@ impl Db {
         }
     }
 
+    /// [`Db::preserve`] before a change that leaves the value alone: a large one need not be complete.
+    #[inline(always)]
+    pub(super) fn preserve_all_but_value(&mut self, h: u32) {
+        if self.saving.is_some() {
+            self.save_ahead(h, 0);
+        }
+    }
+
     /// Takes a step of [`Db::preserve`]; returns whether that has more to do.
     pub(crate) fn preserve_some(&mut self, h: u32) -> bool {
         self.save_ahead(h, STEP_BYTES);
@@ -189,7 +203,7 @@ impl Db {
     fn save_ahead(&mut self, h: u32, bytes: usize) {
         self.with_saving(|saving, table| {
             if saving.segments.of(h) >= saving.passed && saving.left > 0 && saving.begun.insert(h) {
-                table.with_hash(h).for_each(|entry| saving.begin(entry));
+                table.with_hash(h).for_each(|entry| saving.begin(entry, true));
             }
             saving.go_on(table, |large| large.h == h, bytes);
             if saving.out.len() >= STEP_BYTES {
@@ -264,12 +278,12 @@ impl Saving {
 
     fn meet(&mut self, entry: &Entry) {
         if self.begun.is_empty() || !self.begun.contains(&hash(entry.key())) {
-            self.begin(entry);
+            self.begin(entry, false);
         }
     }
 
     /// Encodes `entry`, or only its beginning if it is large.
-    fn begin(&mut self, entry: &Entry) {
+    fn begin(&mut self, entry: &Entry, will_change: bool) {
         self.left -= 1;
         let (db, outbox) = (self.db, &*self.outbox);
         let begin = |out: &mut Vec<u8>| {
@@ -282,7 +296,7 @@ impl Saving {
         match entry.value() {
             ValueRef::Shared(text) if text.len() > LONG_BYTES => {
                 let record = begin(&mut out);
-                outbox.add(Piece::Text(out, record, Arc::clone(text)));
+                outbox.add(Piece::Text { head: out, record, text: Arc::clone(text), is_held: will_change });
             }
             ValueRef::Object(object) if object.len() > LARGE_LEN || object.memory_bytes() > LARGE_BYTES => {
                 let record = begin(&mut out);

@@ -8,6 +8,7 @@ use crate::engine::encoding;
 use crate::engine::keys::Routed;
 use crate::engine::needs::reach;
 use crate::engine::replay::Replayer;
+use crate::engine::saving::saves_large_value;
 use crate::engine::table;
 use crate::engine::tracking::Tracked;
 use crate::state::keyspace::Held;
@@ -34,6 +35,19 @@ enum Obstacle {
     Younger,
     /// An older transaction, or something else that may be waiting for this one.
     Older,
+}
+
+/// Saves the large values that `step` will change for a snapshot that is being taken, while others go on.
+pub(super) async fn help_snapshot(net: &Net, step: &Step) {
+    for work in &step.work {
+        let Work::Call(call) = work else { continue };
+        let Ok(row) = table::find(call.args.as_args()) else { continue };
+        while row.command.may_change()
+            && saves_large_value(&net.worker().state, call.db, row.command, call.args.as_args())
+        {
+            net.sleep(Duration::ZERO).await;
+        }
+    }
 }
 
 /// Reserves the partitions that `step` wants; an error is the answer to it.

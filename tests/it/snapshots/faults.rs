@@ -124,3 +124,40 @@ fn a_node_with_a_full_disk_refuses_writes_until_it_can_save_again() {
         ("ok".into(), vec!["dump.rdb".into()])
     );
 }
+
+/// A node with 60 MB in strings of `len` bytes, and the requests that replace them.
+fn node_of_strings(len: usize, args: &[&str]) -> (Server, Vec<String>) {
+    let (node, count) = (node(&[&["--rdbcompression", "no"], args].concat()), 60_000_000 / len);
+    assert_eq!(says(&mut node.connect(), &format!("DEBUG POPULATE {count} key {len}")), "+OK");
+    (node, (0..count).map(|n| format!("SET key:{n} new")).collect())
+}
+
+#[test]
+fn writes_wait_for_a_slow_disk_before_they_take_much_memory() {
+    for len in [20_000, 200_000] {
+        let (node, writes) = node_of_strings(len, &["--rdb-key-save-delay", "100000000"]);
+        let (mut client, mut writer) = (node.connect(), node.connect());
+        assert_eq!(says(&mut client, "BGSAVE"), "+Background saving started");
+        std::thread::scope(|scope| {
+            let writing = scope.spawn(|| pipeline(&mut writer, &writes));
+            let mut backlog = || figure(&mut client, "current_cow_size").parse::<usize>().expect("a number");
+            eventually("the old values pile up", || backlog() > 32 << 20);
+            assert!(backlog() < 33 << 20 && !writing.is_finished());
+            assert_eq!(
+                pipeline(&mut client, ["GET key:0", "BGSAVE CANCEL"]),
+                [r#""new""#, "+Background saving cancelled"]
+            );
+            assert!(writing.join().expect("it ends").iter().all(|reply| reply == "+OK"));
+        });
+    }
+}
+
+#[test]
+fn a_client_that_does_not_read_its_snapshot_holds_up_neither_writes_nor_saving() {
+    let (node, writes) = node_of_strings(20_000, &["--client-output-buffer-limit", "replica 1mb 0 0"]);
+    let (mut client, mut stalled) = (node.connect(), node.connect());
+    stalled.send_raw(b"REPLCONF capa eof\r\nSYNC\r\n").expect("it is sent");
+    eventually("it has begun", || figure(&mut client, "current_save_keys_total") != "0");
+    assert!(pipeline(&mut client, &writes).iter().all(|reply| reply == "+OK"));
+    assert_eq!(says(&mut client, "SAVE"), "+OK");
+}
