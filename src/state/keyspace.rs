@@ -3,7 +3,7 @@
 //! A command enters the partitions it needs, does its work, and leaves. One rule avoids deadlock: a thread
 //! that needs several partitions tries them all and, if one is taken, releases all (or does without, if it
 //! merely looks ahead); a thread that holds one never waits for another. The exception is the script that runs
-//! in place, of which there is only one at a time: it may wait for any partition.
+//! in place, of which there is only one at a time: it may wait for any partition. A snapshot waits, too, but soon gives up.
 
 pub mod access;
 pub(crate) mod events;

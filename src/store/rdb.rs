@@ -453,7 +453,7 @@ fn read_expiring_listpack_redis(reader: &mut Reader<'_>, limits: &Limits) -> Opt
     (!hash.is_empty()).then_some(hash)
 }
 
-/// Adds a field; fails if it already exists.
+/// Adds a field; fails if it already exists, or if its expiry could not be written again.
 fn add_field(
     hash: &mut Hash,
     field: &[u8],
@@ -461,7 +461,7 @@ fn add_field(
     expiry_ms: Option<u64>,
     limits: &Limits,
 ) -> Option<()> {
-    if !hash.set(field, value, limits.hash) {
+    if expiry_ms.is_some_and(|at_ms| at_ms > i64::MAX as u64) || !hash.set(field, value, limits.hash) {
         return None;
     }
     if expiry_ms.is_some() {

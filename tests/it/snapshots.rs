@@ -243,6 +243,20 @@ fn sample_files_open_whole() {
 }
 
 #[test]
+fn mutated_sample_files_are_refused_or_sound() {
+    let mut random = fastrand::Rng::with_seed(0x5eed);
+    for sample in [&include_bytes!("samples/redis-6.2.rdb")[..], include_bytes!("samples/shoal-1.rdb")] {
+        for _ in 0..1500 {
+            // Without its checksum, a file may pass.
+            let mut data = [&sample[..sample.len() - 8], &[0; 8]].concat();
+            let at = random.usize(..data.len());
+            data[at] = if random.bool() { random.u8(..) } else { random.u8(..30) };
+            shoal::store::rdb::file::check(&data);
+        }
+    }
+}
+
+#[test]
 fn a_snapshot_is_of_the_instant_of_bgsave() {
     let dir = directory();
     let first = node_in(&dir, &["--rdb-key-save-delay", "1000000"]);

@@ -166,7 +166,12 @@ fn items_come_in_the_order_of_the_file() {
 #[test]
 fn errors_name_the_offset_and_the_cause() {
     for (header, items, expected) in [
-        ("SQLite fo", &b""[..], "at offset 0: not an RDB file"),
+        (
+            "REDIS0012",
+            &b"\x16\x01h\x01\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01f\x01v"[..],
+            "at offset 9: the file is corrupt: the value of key \"h\"",
+        ),
+        ("SQLite fo", b"", "at offset 0: not an RDB file"),
         ("REDIS0015", b"", "at offset 0: Redis's RDB version 15 is too new"),
         ("VALKEY081", b"", "at offset 0: Valkey's RDB version 81 is too new"),
         (
