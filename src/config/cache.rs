@@ -276,6 +276,12 @@ impl Config {
 
     /// Checks that the caches fit the other directives.
     pub(crate) fn check_caches(&self) -> Result<(), String> {
+        self.check_places_of_caches()?;
+        self.named_caches().check_quotas(self.size(id::MAXMEMORY), "this node's")
+    }
+
+    /// Checks that this node has the databases and the ports of the caches.
+    pub(crate) fn check_places_of_caches(&self) -> Result<(), String> {
         let (caches, databases) = (self.named_caches(), self.size(id::DATABASES));
         for cache @ Cache { name, db, .. } in caches.iter() {
             if *db >= databases {
@@ -295,7 +301,7 @@ impl Config {
                 }
             }
         }
-        caches.check_quotas(self.size(id::MAXMEMORY), "this node's")
+        Ok(())
     }
 }
 

@@ -175,7 +175,7 @@ fn connections_to_the_ports_of_a_cache_begin_there() {
 #[test]
 fn all_nodes_have_the_same_caches_and_take_over_their_ports() {
     let port = free_port().expect("a port");
-    let line = format!("first db=1 port={port}");
+    let line = format!("first db=1 port={port} maxmemory=600mb");
     let mut cluster = Cluster::start_with(2, &["--cache", &line]);
     let late = member_with(Some(&cluster.nodes[0]), &["--cache", "own db=9", "--maxmemory", "500mb"]);
     cluster.nodes.push(late);
@@ -191,6 +191,8 @@ fn all_nodes_have_the_same_caches_and_take_over_their_ports() {
         check(&mut node.connect(), &[("CACHE LIST", r#"["first" "c0" "c1" "c2"]"#)]);
     }
     let mut client = in_db(&cluster.nodes[1], 2);
+    // The last node is too small for the quota, which may shrink and not grow.
+    check(&mut client, &[("CACHE SET first maxmemory=550mb", "+OK")]);
     refused(&mut client, "CACHE SET c0 maxmemory=1gb", "maxmemory is 500mb");
     check(&mut client, &[("MSET a 1 b 2", "+OK")]);
     refused(&mut client, "CACHE SET c0 replicated=no", "database 2 has keys");

@@ -117,12 +117,23 @@ pub(crate) fn change(cx: &mut Cx, pairs: &[(&[u8], &[u8])]) -> Result<(), SetErr
 fn check_caches(state: &State, change: &ConfigChange) -> Result<(), (Id, String)> {
     let concerned = [id::CACHE, id::CACHE_PORT_OFFSET, id::MAXMEMORY];
     let Some(directive) = concerned.into_iter().find(|id| change.touches(*id)) else { return Ok(()) };
-    state.config.check_caches().map_err(|why| (directive, why))?;
-    let (map, caches) = (state.cluster.map(), state.config.named_caches());
-    for member in map.members.values().filter(|member| member.id != state.cluster.me() && !member.witness) {
-        if let Some(limit) =
-            Capacity::of(&map, member.id).filter(|own| own.is_limit && directive == id::CACHE)
-        {
+    let (map, caches, before) = (state.cluster.map(), state.config.named_caches(), state.caches.all());
+    // A node may have joined that the caches do not fit. That must not keep them from shrinking.
+    if change.touches(id::CACHE_PORT_OFFSET)
+        || caches.iter().any(|new| !before.iter().any(|old| **old == *new))
+    {
+        state.config.check_places_of_caches().map_err(|why| (directive, why))?;
+    }
+    let grows = caches.quota_bytes() > before.iter().fold(0, |sum, old| old.max_bytes.saturating_add(sum));
+    if grows || change.touches(id::MAXMEMORY) {
+        caches
+            .check_quotas(state.config.size(id::MAXMEMORY), "this node's")
+            .map_err(|why| (directive, why))?;
+    }
+    for member in
+        map.members.values().filter(|member| grows && member.id != state.cluster.me() && !member.witness)
+    {
+        if let Some(limit) = Capacity::of(&map, member.id).filter(|own| own.is_limit) {
             let whose = format!("node {}'s", map.name(member.id));
             caches.check_quotas(limit.bytes as usize, &whose).map_err(|why| (directive, why))?;
         }

@@ -32,7 +32,7 @@ enum Undo {
     /// The key had these remains.
     Remains(DbKey, Option<Entry>),
     /// The database had these entries.
-    Table(usize, Db),
+    Table(usize, Box<Db>),
     /// These databases were the other way round.
     Swap(usize, usize),
 }
@@ -100,7 +100,7 @@ impl Uncommitted {
     /// Saves the entries of a database that was cleared.
     pub(crate) fn save_table(&mut self, db: usize, table: Db) {
         self.saved.clear();
-        self.log.push(Undo::Table(db, table));
+        self.log.push(Undo::Table(db, Box::new(table)));
     }
 
     /// Records that two databases were swapped.
@@ -178,7 +178,7 @@ impl Undo {
             }
             Undo::Remains((db, key), None) => drop(dbs[db].take_remains(hash(&key), &key)),
             Undo::Remains((db, _), Some(remains)) => drop(dbs[db].put_remains(remains, now_ms)),
-            Undo::Table(db, table) => dbs[db] = table,
+            Undo::Table(db, table) => dbs[db] = *table,
             Undo::Swap(a, b) => dbs.swap(a, b),
         }
     }
@@ -239,7 +239,7 @@ impl Partition {
         for undo in log {
             match undo {
                 Undo::Entry(_, entry) => drop(state.lazyfree.dispose_entry(entry, true)),
-                Undo::Table(_, table) => state.lazyfree.add(Garbage::Tables(vec![table])),
+                Undo::Table(_, table) => state.lazyfree.add(Garbage::Tables(vec![*table])),
                 Undo::Absent(_) | Undo::Part(..) | Undo::Remains(..) | Undo::Swap(..) => {}
             }
         }
