@@ -74,6 +74,13 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
                 join.join(" or ")
             ),
         }
+        if let Some(path) = config.path(id::DBFILENAME).filter(|path| owner.is_none() && path.exists()) {
+            tracing::warn!(
+                "The keys of {} are dropped if this node joins a cluster that exists, and its next snapshot replaces the \
+                 file. To restore them, start this node without `join`, and let the others join it",
+                path.display()
+            );
+        }
         // This precedes the first client, which must not find a node that serves as if it were alone.
         state.cluster.turn_on(node);
         state.clients.number_for(node);
