@@ -1,33 +1,44 @@
 //! Shoal: a distributed in-memory cache that speaks RESP and the memcached protocol.
 //!
-//! A program can run a [`Node`] itself, alone or as a member of a cluster. It is configured with the directives of
-//! `shoal.conf` ([`config::Config`]), and reached through a stream that any Redis client library can use:
+//! A program can run a [`Node`] itself, alone or as a member of a cluster, and keep any serde type in its caches:
 //!
 //! ```
-//! use std::io::{Read, Write};
+//! use shoal::cache::Options;
 //!
-//! let mut config = shoal::config::Config::default();
-//! config.set("port", "0")?;
-//! config.set("memcached-port", "0")?;
-//! let node = shoal::Node::start(config)?;
+//! #[derive(serde::Serialize, serde::Deserialize)]
+//! struct Cart {
+//!     items: Vec<String>,
+//! }
 //!
-//! let mut stream = node.connect()?;
-//! stream.write_all(b"INCR visits\r\n")?;
-//! let mut reply = [0; 4];
-//! stream.read_exact(&mut reply)?;
-//! assert_eq!(&reply, b":1\r\n");
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let mut config = shoal::config::Config::default();
+//!     config.set("port", "0")?;
+//!     config.set("memcached-port", "0")?;
+//!     config.set("cache", "carts db=1 maxmemory=64mb ttl=20m sliding=yes")?;
+//!     let node = shoal::Node::start(config)?;
 //!
-//! node.leave();
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//!     let carts = node.cache("carts");
+//!     carts.set_with("ada", &Cart { items: vec!["tea".into()] }, &Options::new().tag("shop:1")).await?;
+//!     let cart: Option<Cart> = carts.get("ada").await?;
+//!     assert_eq!(cart.unwrap().items, ["tea"]);
+//!
+//!     node.leave();
+//!     Ok(())
+//! }
 //! ```
 //!
-//! `maxmemory` limits the keys and values of the node, with any allocator. The hidden modules are public for the `shoal`
-//! binary, the tests and the benchmarks; `ARCHITECTURE.md` describes them.
+//! A node is configured with the directives of `shoal.conf` ([`config::Config`]); with `port` and `join`, copies of the
+//! program form a cluster. [`cache`] has the typed API. For all other commands, [`Node::connect`] gives a stream that
+//! any Redis client library can use. `maxmemory` limits the keys and values of the node, with any allocator.
+//!
+//! The hidden modules are public for the `shoal` binary, the tests and the benchmarks; `ARCHITECTURE.md` describes them.
 
 #[cfg(not(target_os = "linux"))]
 compile_error!("Shoal runs on Linux only. On other systems, use a container: see the Dockerfile.");
 
 mod broadcast;
+pub mod cache;
 #[doc(hidden)]
 pub mod cluster;
 #[doc(hidden)]

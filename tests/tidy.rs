@@ -27,6 +27,7 @@ const LAYERS: &[&str] = &[
     "connection",
     "server",
     "membership",
+    "cache",
     "node",
     "main",
 ];
@@ -54,6 +55,7 @@ const OUTER: &[&str] = &[
     "connection/",
     "OUTER",
     "membership/",
+    "cache/",
     "node/",
 ];
 

@@ -9,6 +9,7 @@ use crate::cluster::metadata::Outcome;
 use crate::command::server::shared_settings;
 use crate::engine::client::Client;
 use crate::state::State;
+use crate::state::clients::client_flag;
 use crate::state::cluster::SettingsProposal;
 use crate::transport::data::{NOT_UNDERSTOOD, kind, link, serves_no_more};
 use crate::worker::Worker;
@@ -41,7 +42,9 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             }
             // Clients that connected before this node knew of a password must connect again.
             if held.is_none() && was_open && !state.acl.default_user().is_open() {
-                state.clients.all().iter().for_each(|client| state.clients.kill(client));
+                let strangers =
+                    state.clients.all().into_iter().filter(|c| !c.has_flag(client_flag::EMBEDDED));
+                strangers.for_each(|client| state.clients.kill(&client));
             }
             held = Some(map.settings.clone());
         }
@@ -79,7 +82,7 @@ pub(crate) async fn known(worker: &Worker, client: &Client, until: Instant) -> b
     }
     // If the node is still looking for its cluster, it cannot know the settings either.
     let _ = timeout_at(until.into(), cluster.settled(1)).await;
-    client.user.is_open()
+    client.user.is_open() || client.shared.has_flag(client_flag::EMBEDDED)
 }
 
 /// Waits until the requested changes are agreed on and applied by every node; false if that may never happen.

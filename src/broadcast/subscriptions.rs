@@ -24,6 +24,8 @@ use tokio::time::{sleep, timeout};
 
 /// Delay before a new attempt to subscribe to a node.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The first link protocol that has [`Notification::Replaced`].
+const REPLACED_SINCE_VERSION: u16 = 6;
 /// How long a client waits until other nodes know its interests.
 const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -74,7 +76,7 @@ fn forget(state: &State, partitions: impl Iterator<Item = u8>) {
 async fn listen_to(worker: &Rc<Worker>, node: NodeId) {
     let Some(link) = connect(worker, node).await else { return };
     let (sender, subscribers) = (link.sender(), &worker.state.remote_subscribers);
-    let hearing = link.run(|_, frame| hear(&worker.state, &frame));
+    let hearing = link.run(|_, frame| hear(&worker.state, node, &frame));
     let telling = async {
         let mut seen = None;
         loop {
@@ -106,14 +108,19 @@ async fn listen_to(worker: &Rc<Worker>, node: NodeId) {
 /// Invalidates everything that may have changed on `node` without a notification.
 fn forget_node(state: &State, node: NodeId) {
     if state.tracking.is_active() {
-        let map = state.cluster.map();
-        forget(state, (0..=u8::MAX).filter(|partition| map.primary(*partition) == Some(node)));
+        forget_keys_of(state, node);
         state.tracking.missed();
     }
 }
 
-/// Passes another node's notifications to this node's clients.
-fn hear(state: &State, frame: &Frame) {
+/// Invalidates everything that clients have read of the partitions that `node` serves.
+fn forget_keys_of(state: &State, node: NodeId) {
+    let map = state.cluster.map();
+    forget(state, (0..=u8::MAX).filter(|partition| map.primary(*partition) == Some(node)));
+}
+
+/// Passes the notifications of `node` to this node's clients.
+fn hear(state: &State, node: NodeId, frame: &Frame) {
     if frame.kind != kind::HEARD {
         return;
     }
@@ -130,6 +137,7 @@ fn hear(state: &State, frame: &Frame) {
                 let mut partition = state.keyspace.enter(partition_of(&key));
                 state.tracking.changed_there(&mut partition, &key, by);
             }
+            Notification::Replaced => forget_keys_of(state, node),
             Notification::Broadcast(keys) => {
                 state.tracking.changed_elsewhere(keys.iter().map(|(key, by)| (key.as_slice(), *by)));
             }
@@ -175,7 +183,10 @@ pub(crate) fn listen(
 
 /// Sends a subscriber its notifications.
 async fn speak(subscriber: Arc<RemoteSubscriber>, sender: Sender) {
-    while let Some(notifications) = poll_fn(|task| subscriber.poll(task)).await {
+    while let Some(mut notifications) = poll_fn(|task| subscriber.poll(task)).await {
+        if sender.peer().version < REPLACED_SINCE_VERSION {
+            notifications.retain(|notification| *notification != Notification::Replaced);
+        }
         // Send pieces that fit into a frame.
         for notifications in notifications.chunks(1024) {
             let sent = match postcard::to_stdvec(notifications) {

@@ -11,6 +11,7 @@ mod batch;
 mod ending;
 mod export;
 mod migrate;
+pub(crate) mod pipe;
 pub(crate) mod socket;
 mod turn;
 

@@ -1,5 +1,6 @@
 //! A connected socket of any kind.
 
+use super::pipe::Pipe;
 use shoal_protocol::resp::Output;
 use socket2::SockRef;
 use std::io::{self, IoSlice};
@@ -21,6 +22,8 @@ pub enum Stream {
     Unix(UnixStream),
     /// Over TCP, encrypted.
     Tls(Box<Encrypted>),
+    /// In memory, from the program that embeds the node.
+    Pipe(Pipe),
 }
 
 impl Stream {
@@ -31,6 +34,7 @@ impl Stream {
             Stream::Tcp(stream) => Pin::new(stream).poll_read(task, buf),
             Stream::Unix(stream) => Pin::new(stream).poll_read(task, buf),
             Stream::Tls(encrypted) => Pin::new(&mut encrypted.stream).poll_read(task, buf),
+            Stream::Pipe(pipe) => pipe.poll_read(task, buf),
         }
     }
 
@@ -53,6 +57,7 @@ impl Stream {
             Stream::Unix(stream) => stream.poll_read_ready(task),
             Stream::Tls(encrypted) if encrypted.has_read() => Poll::Ready(Ok(())),
             Stream::Tls(encrypted) => encrypted.socket().poll_read_ready(task),
+            Stream::Pipe(pipe) => pipe.poll_read_ready(task),
         }
     }
 
@@ -62,6 +67,7 @@ impl Stream {
             Stream::Tcp(stream) => stream.poll_write_ready(task),
             Stream::Unix(stream) => stream.poll_write_ready(task),
             Stream::Tls(encrypted) => encrypted.socket().poll_write_ready(task),
+            Stream::Pipe(pipe) => pipe.poll_write_ready(task),
         }
     }
 
@@ -71,6 +77,7 @@ impl Stream {
             Stream::Tcp(stream) => stream.writable().await,
             Stream::Unix(stream) => stream.writable().await,
             Stream::Tls(encrypted) => encrypted.socket().writable().await,
+            Stream::Pipe(pipe) => std::future::poll_fn(|task| pipe.poll_write_ready(task)).await,
         }
     }
 
@@ -98,6 +105,7 @@ impl Stream {
             Stream::Tcp(stream) => stream.try_write(bytes),
             Stream::Unix(stream) => stream.try_write(bytes),
             Stream::Tls(encrypted) => encrypted.try_write(&[IoSlice::new(bytes)]),
+            Stream::Pipe(pipe) => pipe.try_write(&[IoSlice::new(bytes)]),
         }
     }
 
@@ -107,6 +115,7 @@ impl Stream {
             Stream::Tcp(stream) => stream.try_write_vectored(slices),
             Stream::Unix(stream) => stream.try_write_vectored(slices),
             Stream::Tls(encrypted) => encrypted.try_write(slices),
+            Stream::Pipe(pipe) => pipe.try_write(slices),
         }
     }
 
@@ -116,6 +125,7 @@ impl Stream {
             Stream::Tcp(stream) => Pin::new(stream).poll_shutdown(task),
             Stream::Unix(stream) => Pin::new(stream).poll_shutdown(task),
             Stream::Tls(encrypted) => Pin::new(&mut encrypted.stream).poll_shutdown(task),
+            Stream::Pipe(_) => Poll::Ready(Err(io::ErrorKind::Unsupported.into())),
         }
     }
 
@@ -126,15 +136,17 @@ impl Stream {
             Stream::Tcp(stream) => SockRef::from(&*stream).send(reason),
             Stream::Unix(stream) => SockRef::from(&*stream).send(reason),
             Stream::Tls(encrypted) => encrypted.try_write(&[IoSlice::new(reason)]),
+            Stream::Pipe(pipe) => pipe.try_write(&[IoSlice::new(reason)]),
         };
     }
 
-    /// Its file descriptor.
+    /// Its file descriptor; negative if it has none.
     pub fn fd(&self) -> i32 {
         match self {
             Stream::Tcp(stream) => stream.as_raw_fd(),
             Stream::Unix(stream) => stream.as_raw_fd(),
             Stream::Tls(encrypted) => encrypted.stream.as_raw_fd(),
+            Stream::Pipe(_) => -1,
         }
     }
 }

@@ -21,6 +21,7 @@ use super::route;
 use super::table::{self, Row};
 use crate::config::id;
 use crate::state::State;
+use crate::state::clients::client_flag;
 use crate::state::clients::pause::Paused;
 use crate::state::keyspace::evict::{self, Room};
 use crate::state::keyspace::partition::{DbKey, PARTITIONS};
@@ -127,6 +128,9 @@ pub fn call(context: &mut RequestContext, args: Args, foreseen: &Prefetched) -> 
 /// Runs one request if commands have been renamed.
 #[cold]
 fn call_renamed(context: &mut RequestContext, args: Args) -> Flow {
+    if context.client.shared.has_flag(client_flag::EMBEDDED) {
+        return call_by_name(context, args, &Prefetched::default());
+    }
     match rename::resolve(&context.state.config, args) {
         Ok(None) => call_by_name(context, args, &Prefetched::default()),
         Ok(Some(own)) => call_by_name(context, own.as_args(), &Prefetched::default()),

@@ -338,6 +338,12 @@ impl Client {
         Client::new(state.clients.detached(), Arc::clone(state.acl.peer()))
     }
 
+    /// A client of the program that embeds the node, which may do everything.
+    pub(crate) fn embedded(state: &State, shared: Arc<ClientShared>) -> Client {
+        shared.set_flag(client_flag::EMBEDDED | client_flag::UNIX, true);
+        Client { authenticated: true, ..Client::new(shared, Arc::clone(state.acl.peer())) }
+    }
+
     /// A proxy client, which acts for clients of other nodes.
     pub(crate) fn proxy(state: &State) -> Client {
         Client { is_proxy: true, ..Client::detached(state) }

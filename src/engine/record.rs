@@ -380,7 +380,7 @@ mod tests {
         assert_eq!(hidden("auth a b"), [1, 2]);
         assert_eq!(hidden("hello 3 AUTH user pass SETNAME x"), [3, 4]);
         assert_eq!(hidden("config set maxmemory 1 requirepass x"), [5]);
-        assert_eq!(hidden("set auth x"), []);
+        assert!(hidden("set auth x").is_empty());
     }
 
     #[test]

@@ -33,7 +33,7 @@ use crate::cluster::metadata::{Metadata, NodeId};
 use crate::config::id;
 use crate::state::State;
 use crate::state::acl::User;
-use crate::state::clients::client_flag;
+use crate::state::clients::{ClientShared, client_flag};
 use crate::state::cluster::{Cluster, Route};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{Partition, PartitionSet, partition_of, slot};
@@ -425,13 +425,22 @@ pub fn redirects(state: &State) -> bool {
     state.cluster.is_on() && state.config.choice(id::REDIRECT) == "moved"
 }
 
+/// Whether `client` gets redirections.
+pub(super) fn is_redirected(state: &State, client: &ClientShared) -> bool {
+    redirects(state) && !client.has_flag(client_flag::EMBEDDED)
+}
+
 /// The redirection to the node that serves all keys of a request, if that is another node and redirections
 /// are on.
 pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<CmdError> {
     // Clients know only of slots.
     let is_unsharded = context.state.keyspace.sharding().home(context.client.present_db()).is_some();
     // At the other node's own port, the client of a cache's port would be in another database.
-    if !redirects(context.state) || context.client.is_proxy || is_unsharded || context.client.first_db != 0 {
+    if !is_redirected(context.state, &context.client.shared)
+        || context.client.is_proxy
+        || is_unsharded
+        || context.client.first_db != 0
+    {
         return None;
     }
     let (mut first, mut partitions) = (None, Vec::new());

@@ -118,7 +118,7 @@ pub(super) fn turn(context: &mut RequestContext, row: &Row, args: Args, held: &H
         && matches!(command.spread, Spread::Apart | Spread::Together | Spread::Keys(..))
         && !matches!(command.name, "watch" | "migrate")
         && !crate::engine::pubsub::answers_by_messages(command)
-        && !route::redirects(context.state);
+        && !route::is_redirected(context.state, &client.shared);
     match **held {
         [(partition, _)] if is_plain => {
             match signal.max(order.deferred.get(&partition).copied().unwrap_or(0)) {

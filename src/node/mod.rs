@@ -6,6 +6,7 @@ pub mod service;
 
 use super::connection::Batches;
 use crate::broadcast::{sentinel, settings, subscriptions};
+use crate::cache::{Cache, Handles};
 use crate::config::{Config, id};
 use crate::engine::rename;
 use crate::error::Error;
@@ -47,6 +48,7 @@ pub struct Node {
     threads: Vec<JoinHandle<()>>,
     jobs: Arc<Jobs>,
     listeners: Arc<Listeners>,
+    caches: Handles,
     /// The files of its Unix sockets, removed at the end.
     unix_paths: Vec<String>,
 }
@@ -154,7 +156,14 @@ impl Node {
         };
         threads.push(spawn("lazyfree".into(), lazyfree)?);
         reconfigure::warn_of_little_memory(&state);
-        Ok((Node { state, threads, jobs, listeners, unix_paths }, loaded))
+        let caches = Handles::new(Arc::clone(&state), Arc::clone(&jobs));
+        Ok((Node { state, threads, jobs, listeners, caches, unix_paths }, loaded))
+    }
+
+    /// A handle to the named cache `name`, which a `cache` directive or `CACHE SET` defines at any node of the
+    /// cluster. While there is none, its methods return [`UnknownCache`](crate::cache::Error::UnknownCache).
+    pub fn cache(&self, name: &str) -> Cache {
+        self.caches.get(name)
     }
 
     /// Opens a connection from within the program, which needs no port. It speaks RESP, so any Redis client

@@ -8,6 +8,7 @@ use crate::replication::sender;
 use crate::state::replication::ReplicationStream;
 use crate::transport::relay;
 use std::net::TcpStream;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,6 +33,8 @@ pub(crate) enum Job {
     Relay(TcpStream),
     /// Send this replication stream.
     Replicate(Arc<ReplicationStream>),
+    /// Run this task for the program that embeds the node.
+    Task(Pin<Box<dyn Future<Output = ()> + Send>>),
 }
 
 /// Distributes work among the workers.
@@ -98,6 +101,7 @@ pub(crate) async fn work(batches: Rc<Batches>, listeners: Arc<Listeners>, mut jo
                 drop(spawn_local(peer::serve(Rc::clone(worker), stream, is_relayed)))
             }
             Job::Relay(stream) => drop(spawn_local(relay::serve(Arc::clone(&worker.state), stream))),
+            Job::Task(task) => drop(spawn_local(task)),
             Job::Replicate(stream) => drop(spawn_local(sender::run(Rc::clone(worker), stream))),
         }
     }

@@ -6,6 +6,7 @@
 use super::jobs::{Jobs, Seat};
 use super::listeners::Listeners;
 use crate::config::id;
+use crate::connection::pipe::Pipe;
 use crate::connection::socket::{Encrypted, Stream};
 use crate::connection::{Batches, Connection};
 use crate::engine::client::Client;
@@ -81,6 +82,8 @@ enum Way {
     Tcp { stream: std::net::TcpStream, peer: SocketAddr, service: Service },
     /// By the Unix socket at `path`.
     Unix { stream: std::os::unix::net::UnixStream, path: String },
+    /// From the typed API of this program.
+    Embedded { pipe: Pipe, client: Box<Client> },
 }
 
 impl Arrival {
@@ -89,6 +92,11 @@ impl Arrival {
     pub(crate) fn within(stream: std::os::unix::net::UnixStream) -> io::Result<Arrival> {
         stream.set_nonblocking(true)?;
         Ok(Arrival { protocol: Protocol::Resp, way: Way::Unix { stream, path: "embedded".into() } })
+    }
+
+    /// A connection of this program's typed API, whose `client` is already registered.
+    pub(crate) fn embedded(pipe: Pipe, client: Client) -> Arrival {
+        Arrival { protocol: Protocol::Resp, way: Way::Embedded { pipe, client: Box::new(client) } }
     }
 }
 
@@ -125,6 +133,7 @@ async fn pass_on(jobs: &Jobs, protocol: Protocol, accepted: io::Result<Way>) {
 pub(crate) fn receive(batches: &Rc<Batches>, listeners: &Arc<Listeners>, arrival: Arrival, seat: Seat) {
     let protocol = arrival.protocol;
     match arrival.way {
+        Way::Embedded { pipe, client } => serve(batches, protocol, seat, Stream::Pipe(pipe), *client),
         Way::Unix { stream, path } => {
             let Ok(stream) = UnixStream::from_std(stream) else { return };
             let addr = format!("{path}:0");
@@ -256,7 +265,6 @@ fn admit(
         stream.turn_away(text);
         return None;
     }
-    worker.stats().connections.add(1);
     let shared = state.clients.add(addr, laddr, crate::state::unix_ms());
     shared.figures.fd.store(stream.fd().try_into().unwrap_or(0), Ordering::Relaxed);
     let user = match protocol {
@@ -266,10 +274,17 @@ fn admit(
     let mut client = Client::new(Arc::clone(&shared), Arc::clone(user));
     client.first_db = service.db;
     client.select(service.db);
+    serve(batches, protocol, seat, stream, client);
+    Some(shared)
+}
+
+/// Serves a connection that has been admitted.
+fn serve(batches: &Rc<Batches>, protocol: Protocol, seat: Seat, stream: Stream, client: Client) {
+    let worker = &batches.worker;
+    worker.stats().connections.add(1);
     let connection = Connection::new(Rc::clone(worker), stream, protocol, client).serve(Rc::clone(batches));
     tokio::task::spawn_local(async move {
         connection.await;
         drop(seat);
     });
-    Some(shared)
 }

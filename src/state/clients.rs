@@ -24,6 +24,9 @@ use waiting::Waiter;
 /// microseconds, but a script may hold the keys.
 const MAX_TRIES: usize = 10_000;
 
+/// The address of the clients that are [`client_flag::EMBEDDED`].
+pub(crate) const EMBEDDED_ADDR: &str = "embedded:0";
+
 /// A message that a connection handles between commands.
 pub enum Mail {
     /// Bytes to send, already in the client's protocol version.
@@ -105,6 +108,9 @@ pub mod client_flag {
     pub(crate) const REPORTS: u32 = 1 << 20;
     /// Connected to `sentinel-port`.
     pub(crate) const SENTINEL: u32 = 1 << 21;
+    /// Used by the typed API of the program that embeds the node. What is configured for clients from outside does not
+    /// apply to it: passwords, renamed commands, redirections, the idle timeout.
+    pub(crate) const EMBEDDED: u32 = 1 << 28;
 }
 
 /// Figures of a connection, updated by its worker as it goes. Sizes in bytes.
@@ -334,6 +340,11 @@ impl Clients {
     /// among the connections.
     pub fn detached(&self) -> Arc<ClientShared> {
         self.create(true, String::new(), String::new(), 0)
+    }
+
+    /// A client without a connection, for what the program that embeds the node runs on its own threads.
+    pub(crate) fn detached_for_program(&self) -> Arc<ClientShared> {
+        self.create(true, EMBEDDED_ADDR.into(), EMBEDDED_ADDR.into(), 0)
     }
 
     fn create(&self, is_detached: bool, addr: String, laddr: String, now_ms: i64) -> Arc<ClientShared> {

@@ -212,27 +212,41 @@ impl WorkerStats {
     }
 }
 
+/// How many threads of the program that embeds the node can count at the same time.
+pub(crate) const EMBEDDED_SETS: usize = 64;
+
 /// The counters of all workers.
 pub struct Stats {
     workers: Box<[CachePadded<WorkerStats>]>,
+    /// Those of the program that embeds the node, for the requests that it runs on its own threads.
+    embedded: [OnceLock<Box<CachePadded<WorkerStats>>>; EMBEDDED_SETS],
 }
 
 impl Stats {
     /// Creates counters of `commands` commands, for `workers` workers and, in the last set, for all other
     /// threads.
     pub fn new(workers: usize, commands: usize) -> Stats {
-        let worker = |_| {
-            CachePadded::new(WorkerStats {
-                commands: (0..commands).map(|_| CommandStats::default()).collect(),
-                ..WorkerStats::default()
-            })
-        };
-        Stats { workers: (0..=workers).map(worker).collect() }
+        let workers = (0..=workers).map(|_| Stats::set(commands)).collect();
+        Stats { workers, embedded: [const { OnceLock::new() }; EMBEDDED_SETS] }
+    }
+
+    fn set(commands: usize) -> CachePadded<WorkerStats> {
+        CachePadded::new(WorkerStats {
+            commands: (0..commands).map(|_| CommandStats::default()).collect(),
+            ..WorkerStats::default()
+        })
+    }
+
+    /// One of the [`EMBEDDED_SETS`] sets of counters. Only one thread at a time may count in it.
+    #[inline]
+    pub(crate) fn embedded(&self, index: usize) -> &WorkerStats {
+        self.embedded[index].get_or_init(|| Box::new(Stats::set(self.workers[0].commands.len())))
     }
 
     /// The counters of each worker.
     pub fn workers(&self) -> impl Iterator<Item = &WorkerStats> {
-        self.workers.iter().map(|worker| &**worker)
+        let embedded = self.embedded.iter().filter_map(|set| set.get().map(|set| &***set));
+        self.workers.iter().map(|worker| &**worker).chain(embedded)
     }
 
     /// The counters of one worker.
@@ -242,12 +256,12 @@ impl Stats {
 
     /// The number of commands and requests run by all workers.
     pub fn commands_processed(&self) -> u64 {
-        self.workers.iter().map(|worker| worker.processed()).sum()
+        self.workers().map(|worker| worker.processed()).sum()
     }
 
     /// Resets all counters to 0. One that its worker changes at the same moment may keep its old value.
     pub fn reset(&self) {
-        for worker in &self.workers {
+        for worker in self.workers() {
             for command in &worker.commands {
                 for counter in [&command.calls, &command.nanos, &command.rejected, &command.failed] {
                     counter.reset();
@@ -291,22 +305,22 @@ impl Stats {
 
     /// Resets the counters of the cache with database `db` to 0.
     pub(crate) fn reset_cache(&self, db: usize) {
-        let all = self.workers.iter().filter_map(|worker| worker.caches.get()?.get(db));
+        let all = self.workers().filter_map(|worker| worker.caches.get()?.get(db));
         all.flat_map(CacheStats::named).for_each(|(_, counter)| counter.reset());
     }
 
     /// Resets the counters of memcached requests to 0.
     pub fn reset_memcache(&self) {
-        self.workers.iter().for_each(|worker| worker.memcache.reset());
+        self.workers().for_each(|worker| worker.memcache.reset());
     }
 
     /// The greatest value of a counter among all workers.
     pub fn greatest(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
-        self.workers.iter().map(|worker| counter(worker).get()).max().unwrap_or(0)
+        self.workers().map(|worker| counter(worker).get()).max().unwrap_or(0)
     }
 
     /// The sum of a counter over all workers.
     pub fn sum(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
-        self.workers.iter().map(|worker| counter(worker).get()).sum()
+        self.workers().map(|worker| counter(worker).get()).sum()
     }
 }

@@ -42,6 +42,7 @@ mod tls;
 mod transactions;
 mod transcripts;
 mod transfers;
+mod typed;
 mod undo;
 mod unsharded;
 mod upgrade;

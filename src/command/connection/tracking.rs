@@ -142,7 +142,8 @@ fn check_prefixes(new: &[Box<[u8]>], old: &[Box<[u8]>]) -> Result<(), CmdError> 
 
 /// Stops the tracking of a connection.
 pub fn stop(state: &State, client: &mut Client) {
-    if let Some(tracked) = client.tracking.take() {
+    // The tracker of a near cache outlives the connections that read for it.
+    if let Some(tracked) = client.tracking.take().filter(|tracked| tracked.tracker.client().is_some()) {
         state.tracking.stop(&tracked.tracker);
         if tracked.tracker.mode == Mode::Broadcast {
             client.note_interest(state);

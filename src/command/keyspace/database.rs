@@ -167,6 +167,7 @@ fn swapdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         if is_awaited {
             cx.keys.appeared([first, second]);
         }
+        cx.state.tracking.replaced();
     }
     cx.keys.dirty += 1;
     cx.out.ok();

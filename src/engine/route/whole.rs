@@ -1,7 +1,7 @@
 //! Requests on the whole keyspace, or for all nodes: which nodes answer them, and when they may run beside distributed
 //! transactions.
 
-use super::{Part, Parts, Target, by_primary, redirects};
+use super::{Part, Parts, Target, by_primary, is_redirected};
 use crate::command::server::debug::{self, Reach};
 use crate::engine::call::RequestContext;
 use crate::engine::call::sliced::is_sliced;
@@ -34,7 +34,7 @@ pub(super) fn shared(command: &Command) -> Option<Merge> {
 /// answers it alone.
 pub(super) fn whole(context: &mut RequestContext, command: &Command, args: Args) -> Option<(Parts, Merge)> {
     let cluster = &context.state.cluster;
-    let redirects = redirects(context.state);
+    let redirects = is_redirected(context.state, &context.client.shared);
     let part = |target| Part::new(target, command, args);
     let in_partition = |partition| {
         let is_here = redirects || cluster.leads(partition) && cluster.has_lease();

@@ -101,7 +101,13 @@ impl Cluster {
     /// Whether this node may serve at this moment.
     #[inline]
     pub fn has_lease(&self) -> bool {
-        self.now_ns() < self.lease.until_ns.load(Ordering::Acquire)
+        self.has_lease_at(self.now_ns())
+    }
+
+    /// [`Cluster::has_lease`] for a caller that has just read [`Cluster::now_ns`].
+    #[inline]
+    pub(crate) fn has_lease_at(&self, now_ns: u64) -> bool {
+        now_ns < self.lease.until_ns.load(Ordering::Acquire)
     }
 
     /// Counts how often this node was granted a lease while it had none. Read it before the data: if it has

@@ -55,6 +55,9 @@ pub enum Notification {
     },
     /// One command has changed keys with prefixes that the other node listens to.
     Broadcast(Vec<(Vec<u8>, u64)>),
+    /// A database was flushed or swapped: any key that was read on behalf of the other node's clients may have changed.
+    /// Since link protocol 6.
+    Replaced,
 }
 
 impl Notification {
@@ -64,6 +67,7 @@ impl Notification {
             Notification::Message { channel, text, .. } => channel.len() + text.len(),
             Notification::Changed { key, .. } => key.len(),
             Notification::Broadcast(keys) => keys.iter().map(|(key, _)| key.len() + 32).sum(),
+            Notification::Replaced => 0,
         }
     }
 }

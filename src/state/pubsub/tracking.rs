@@ -68,7 +68,12 @@ enum Owner {
     Client(Arc<ClientShared>),
     /// The clients of another node.
     Node(Arc<RemoteSubscriber>),
+    /// A near cache of the program that embeds this node, which reads through many connections. It has a client's id.
+    Program(u64, Invalidate),
 }
+
+/// Drops a key, or all keys, from a near cache. It is called while partitions are locked.
+pub(crate) type Invalidate = Box<dyn Fn(Option<&[u8]>) + Send + Sync>;
 
 /// The tracking of one connection, or that of another node for its connections.
 pub struct Tracker {
@@ -109,8 +114,17 @@ impl Tracker {
 
     /// Creates the tracker of a node whose clients read keys here, or listen to `prefixes`.
     pub fn of_node(subscriber: &Arc<RemoteSubscriber>, mode: Mode, prefixes: Vec<Box<[u8]>>) -> Arc<Tracker> {
+        Tracker::without_connection(Owner::Node(Arc::clone(subscriber)), mode, prefixes)
+    }
+
+    /// Creates the tracker of a near cache, under an `id` that no connection has.
+    pub(crate) fn of_program(id: u64, invalidate: Invalidate) -> Arc<Tracker> {
+        Tracker::without_connection(Owner::Program(id, invalidate), Mode::All, Vec::new())
+    }
+
+    fn without_connection(owner: Owner, mode: Mode, prefixes: Vec<Box<[u8]>>) -> Arc<Tracker> {
         Arc::new(Tracker {
-            owner: Owner::Node(Arc::clone(subscriber)),
+            owner,
             redirect: None,
             mode,
             no_loop: false,
@@ -120,11 +134,11 @@ impl Tracker {
         })
     }
 
-    /// The connection that owns the tracker; `None` if another node does.
+    /// The connection that owns the tracker; `None` if another node or a near cache does.
     pub fn client(&self) -> Option<&Arc<ClientShared>> {
         match &self.owner {
             Owner::Client(client) => Some(client),
-            Owner::Node(_) => None,
+            Owner::Node(_) | Owner::Program(..) => None,
         }
     }
 
@@ -133,6 +147,7 @@ impl Tracker {
         match &self.owner {
             Owner::Client(client) => Reader::Client(client.id),
             Owner::Node(subscriber) => Reader::Node(subscriber.node),
+            Owner::Program(id, _) => Reader::Client(*id),
         }
     }
 
@@ -189,6 +204,7 @@ impl Tracker {
         match &self.owner {
             Owner::Client(_) if self.ignores(by) => {}
             Owner::Client(_) => self.tell_keys(&[key]),
+            Owner::Program(_, invalidate) => invalidate(Some(key)),
             Owner::Node(subscriber) => {
                 subscriber.tell(Notification::Changed { key: key.to_vec(), by: self.author_there(by) })
             }
@@ -403,6 +419,19 @@ impl Tracking {
         self.keys.fetch_sub(forgotten, Ordering::Relaxed);
         for tracker in self.all.read().values() {
             tracker.tell(Output::null);
+        }
+        self.replaced();
+    }
+
+    /// Tells near caches and other nodes that any key of this node may have changed. Another node may have read keys
+    /// here after its own part of a flush.
+    pub(crate) fn replaced(&self) {
+        for tracker in self.all.read().values().filter(|tracker| tracker.mode != Mode::Broadcast) {
+            match &tracker.owner {
+                Owner::Client(_) => {}
+                Owner::Node(subscriber) => subscriber.tell(Notification::Replaced),
+                Owner::Program(_, invalidate) => invalidate(None),
+            }
         }
     }
 

@@ -1,0 +1,103 @@
+//! Why a call to a cache fails, and which error replies mean what.
+
+use shoal_protocol::resp::Reply;
+use std::fmt;
+
+/// Why a call to a [`Cache`](super::Cache) has failed.
+///
+/// A write has not taken effect, except perhaps after [`UnknownOutcome`](Error::UnknownOutcome) and
+/// [`Stopped`](Error::Stopped).
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Error {
+    /// No cache has this name.
+    UnknownCache(String),
+    /// The value cannot be written as JSON.
+    Encode(Box<dyn std::error::Error + Send + Sync>),
+    /// The stored value is not one of the requested type.
+    Decode(Box<dyn std::error::Error + Send + Sync>),
+    /// The key holds a list, a hash or another of Redis's collections.
+    WrongType,
+    /// The key has another version, or is gone.
+    Conflict,
+    /// Somebody else held the lock for all of the wait.
+    Locked,
+    /// The lock has run out or was broken, or its key was removed.
+    LockLost,
+    /// The memory of the cache or of the node is used up, and nothing may be evicted. The text says which.
+    OutOfMemory(String),
+    /// The node is still loading its data.
+    Loading,
+    /// The cluster cannot serve the request at present. The text says why.
+    Unavailable(String),
+    /// The write may or may not have taken effect. The text says why.
+    UnknownOutcome(String),
+    /// The directive `notify-keyspace-events` does not enable the events of changes.
+    EventsOff,
+    /// The node has refused the request, as with a tag that is too long. The text is its error reply.
+    Refused(String),
+    /// The node has stopped.
+    Stopped,
+}
+
+impl Error {
+    /// The error that the node has answered with this `text`.
+    pub(super) fn of_reply(text: &[u8]) -> Error {
+        let text = String::from_utf8_lossy(text).into_owned();
+        match text.split(' ').next().unwrap_or_default() {
+            "WRONGTYPE" => Error::WrongType,
+            "CONFLICT" => Error::Conflict,
+            "LOCKED" => Error::Locked,
+            "NOTLOCKED" => Error::LockLost,
+            "OOM" => Error::OutOfMemory(text),
+            "LOADING" => Error::Loading,
+            "MISCONF" if text.contains("may have run") => Error::UnknownOutcome(text),
+            "CLUSTERDOWN" | "BUSY" | "NOREPLICAS" | "MISCONF" | "TRYAGAIN" => Error::Unavailable(text),
+            "UNKNOWN" => Error::UnknownOutcome(text),
+            _ => Error::Refused(text),
+        }
+    }
+
+    /// The error for a `reply` that is not the expected one.
+    pub(super) fn unexpected(reply: Reply) -> Error {
+        match reply {
+            Reply::Error(text) => Error::of_reply(&text),
+            _ => Error::UnknownOutcome("the reply has an unexpected form".into()),
+        }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Error::UnknownCache(name) => {
+                return write!(
+                    f,
+                    "there is no cache named {name:?}: a `cache` directive or CACHE SET defines one"
+                );
+            }
+            Error::Encode(_) => "the value cannot be written as JSON",
+            Error::Decode(_) => "the stored value does not have the requested type",
+            Error::WrongType => "the key holds a collection, not a single value",
+            Error::Conflict => "the key has another version",
+            Error::Locked => "the key is locked",
+            Error::LockLost => "the lock has run out or was ended",
+            Error::Loading => "the node is loading its data",
+            Error::EventsOff => "events need `notify-keyspace-events KA`",
+            Error::Stopped => "the node has stopped",
+            Error::OutOfMemory(text)
+            | Error::Unavailable(text)
+            | Error::UnknownOutcome(text)
+            | Error::Refused(text) => text,
+        })
+    }
+}
+
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Error::Encode(source) | Error::Decode(source) => Some(&**source),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Locks on keys, held by a guard.
+//!
+//! A worker asks for the lock and hands the guard to the caller. So a lock that is granted just as the caller gives up
+//! still has a guard, which ends it.
+
+use super::named::{Changes, Named};
+use super::request::{Options, Request, pair, string};
+use super::{Cache, Error, value};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// A lock on a key. Dropping it ends the lock in the background.
+///
+/// Locks are advisory: they keep out others who ask for the lock, not plain reads and writes. A locked key neither
+/// expires nor is evicted.
+#[must_use = "the lock ends when this is dropped"]
+pub struct Lock {
+    /// `None` once the lock is known to have ended.
+    holder: Option<Holder>,
+    value: Option<Vec<u8>>,
+}
+
+/// What it takes to renew and end a lock.
+#[derive(Clone)]
+pub(super) struct Holder {
+    named: Arc<Named>,
+    key: String,
+    handle: Vec<u8>,
+}
+
+impl Cache {
+    /// Locks `key`, which need not exist, for at most `hold`. If it is locked, this waits for at most `wait` and then
+    /// returns [`Error::Locked`]. Waiters of all nodes are served in order.
+    pub async fn lock(&self, key: &str, hold: Duration, wait: Duration) -> Result<Lock, Error> {
+        let request = Request::new("ITEM.LOCK").arg(key).millis(hold).arg("WAIT").millis(wait).arg("CREATE");
+        let (named, key) = (Arc::clone(&self.named), key.to_owned());
+        let (mut caller, granted) = oneshot::channel();
+        self.named.host.spawn(async move {
+            let lock = named.block(request, &mut caller).await.and_then(|reply| {
+                // The holder expects to read what earlier ones have written.
+                named.invalidate(Changes::Key(&key));
+                let [value, handle] = pair(reply)?;
+                let holder = Holder { named, key, handle: string(handle)?.unwrap_or_default() };
+                Ok(Lock { holder: Some(holder), value: string(value)? })
+            });
+            drop(caller.send(lock));
+        });
+        self.named.host.unless_stopped(granted).await?.unwrap_or(Err(Error::Stopped))
+    }
+}
+
+impl Lock {
+    /// The value that the key had when it was locked.
+    pub fn value<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
+        self.value.as_deref().map(value::decode).transpose()
+    }
+
+    /// Lets the lock last for `hold` from now.
+    pub async fn renew(&self, hold: Duration) -> Result<(), Error> {
+        self.holder().renew(hold).await
+    }
+
+    /// Ends the lock; [`Error::LockLost`] if it had already ended.
+    pub async fn unlock(self) -> Result<(), Error> {
+        let request = self.holder().request("ITEM.UNLOCK");
+        self.end(request).await
+    }
+
+    /// Stores `value` and ends the lock in one step. If the lock had already ended, this stores nothing and returns
+    /// [`Error::LockLost`]. The key keeps its lifetime and its tags, unless `options` has others.
+    pub async fn set_and_unlock<T: Serialize + ?Sized>(
+        self,
+        value: &T,
+        options: &Options,
+    ) -> Result<(), Error> {
+        let request = self.holder().request("ITEM.UNLOCK").arg("VALUE").value(value)?.options(options);
+        self.end(request).await
+    }
+
+    pub(super) fn holder(&self) -> &Holder {
+        self.holder.as_ref().expect("ending a lock consumes its guard")
+    }
+
+    async fn end(mut self, request: Request) -> Result<(), Error> {
+        let ended = self.holder().run(request).await;
+        if matches!(ended, Ok(()) | Err(Error::LockLost)) {
+            self.holder = None;
+        }
+        ended
+    }
+}
+
+impl Holder {
+    pub(super) async fn renew(&self, hold: Duration) -> Result<(), Error> {
+        self.run(self.request("ITEM.RENEW").millis(hold)).await
+    }
+
+    fn request(&self, command: &str) -> Request {
+        Request::new(command).arg(&self.key).arg(&self.handle)
+    }
+
+    async fn run(&self, request: Request) -> Result<(), Error> {
+        self.named.write(request, Changes::Key(&self.key)).await.map(drop)
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        if let Some(holder) = self.holder.take() {
+            let host = Arc::clone(&holder.named.host);
+            // If this fails, the lock runs out.
+            host.spawn(async move { drop(holder.run(holder.request("ITEM.UNLOCK")).await) });
+        }
+    }
+}
+
+impl fmt::Debug for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lock").field("key", &self.holder().key).finish_non_exhaustive()
+    }
+}

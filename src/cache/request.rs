@@ -1,0 +1,114 @@
+//! Builds the requests of the typed API, and takes their replies apart.
+
+use super::{Error, value};
+use serde::Serialize;
+use shoal_protocol::resp::{OwnedArgs, Reply};
+use std::time::Duration;
+
+/// Longer times, such as [`Duration::MAX`], are shortened to this: a hundred years.
+const MAX_MILLIS: u128 = 100 * 365 * 24 * 3600 * 1000;
+
+/// The lifetime and the tags of a value that is written.
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct Options {
+    ttl: Option<Duration>,
+    tags: Vec<String>,
+}
+
+impl Options {
+    /// No tags, and the cache's default lifetime.
+    pub fn new() -> Options {
+        Options::default()
+    }
+
+    /// Sets the lifetime, which is rounded up to milliseconds and must not be zero.
+    pub fn ttl(self, ttl: Duration) -> Options {
+        Options { ttl: Some(ttl), ..self }
+    }
+
+    /// Adds a tag.
+    pub fn tag(mut self, tag: impl Into<String>) -> Options {
+        self.tags.push(tag.into());
+        self
+    }
+}
+
+/// A command with its arguments.
+pub(super) struct Request(OwnedArgs);
+
+impl Request {
+    pub(super) fn new(command: &str) -> Request {
+        Request(OwnedArgs::new()).arg(command)
+    }
+
+    pub(super) fn arg(mut self, arg: impl AsRef<[u8]>) -> Request {
+        self.0.push(arg.as_ref());
+        self
+    }
+
+    pub(super) fn args(self, args: &[impl AsRef<str>]) -> Request {
+        args.iter().fold(self, |request, arg| request.arg(arg.as_ref()))
+    }
+
+    pub(super) fn number(self, number: impl itoa::Integer) -> Request {
+        self.arg(itoa::Buffer::new().format(number))
+    }
+
+    pub(super) fn millis(self, time: Duration) -> Request {
+        self.number(time.as_nanos().div_ceil(1_000_000).min(MAX_MILLIS))
+    }
+
+    pub(super) fn value<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Request, Error> {
+        let mut encoded = Ok(());
+        self.0.push_with(|bytes| encoded = value::encode(value, bytes));
+        encoded.map(|()| self)
+    }
+
+    pub(super) fn options(mut self, options: &Options) -> Request {
+        if let Some(ttl) = options.ttl {
+            self = self.arg("PX").millis(ttl);
+        }
+        if !options.tags.is_empty() {
+            self = self.arg("TAGS").number(options.tags.len()).args(&options.tags);
+        }
+        self
+    }
+
+    /// Appends it in RESP.
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        self.0.as_args().write_request(out);
+    }
+}
+
+pub(super) fn integer(reply: Reply) -> Result<i64, Error> {
+    match reply {
+        Reply::Int(number) => Ok(number),
+        other => Err(Error::unexpected(other)),
+    }
+}
+
+/// A string, or null.
+pub(super) fn string(reply: Reply) -> Result<Option<Vec<u8>>, Error> {
+    match reply {
+        Reply::Bulk(bytes) => Ok(Some(bytes)),
+        Reply::Null => Ok(None),
+        other => Err(Error::unexpected(other)),
+    }
+}
+
+pub(super) fn array(reply: Reply) -> Result<Vec<Reply>, Error> {
+    match reply {
+        Reply::Array(items) => Ok(items),
+        other => Err(Error::unexpected(other)),
+    }
+}
+
+pub(super) fn pair(reply: Reply) -> Result<[Reply; 2], Error> {
+    array(reply)?.try_into().map_err(|items| Error::unexpected(Reply::Array(items)))
+}
+
+/// A key or a tag. Other clients may have written one that is not UTF-8.
+pub(super) fn name(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

@@ -1,0 +1,101 @@
+//! Versions: changing a value only if nobody else has. None of this reads the near cache.
+
+use super::named::Changes;
+use super::request::{Options, Request, integer, pair, string};
+use super::{Cache, Error, value};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use shoal_protocol::resp::Reply;
+
+/// The version of a value, which every change replaces. It is the number that `ITEM.GET` and memcached's `gets` show.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+pub struct Version(pub u64);
+
+impl Version {
+    /// The version of a key that does not exist.
+    pub const MISSING: Version = Version(0);
+}
+
+/// The answer of [`Cache::get_if_newer`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Newer<T> {
+    /// The key still has the given version.
+    Unchanged,
+    /// The key has this value and this version.
+    Changed(T, Version),
+    /// There is no such key.
+    Missing,
+}
+
+impl Cache {
+    /// The value of `key` and its version.
+    pub async fn get_versioned<T: DeserializeOwned>(&self, key: &str) -> Result<Option<(T, Version)>, Error> {
+        Ok(match self.get_if_newer(key, Version::MISSING).await? {
+            Newer::Changed(value, version) => Some((value, version)),
+            Newer::Unchanged | Newer::Missing => None,
+        })
+    }
+
+    /// The value of `key`, unless it still has the version `known`.
+    pub async fn get_if_newer<T: DeserializeOwned>(
+        &self,
+        key: &str,
+        known: Version,
+    ) -> Result<Newer<T>, Error> {
+        let reply = self.named.read(Request::new("ITEM.GET").arg(key).arg("IFNEWER").number(known.0)).await?;
+        if reply == Reply::Null {
+            return Ok(Newer::Missing);
+        }
+        let [bytes, version] = pair(reply)?;
+        let Some(bytes) = string(bytes)? else { return Ok(Newer::Unchanged) };
+        Ok(Newer::Changed(value::decode(&bytes)?, Version(integer(version)? as u64)))
+    }
+
+    /// Stores `value` at `key` if that has the `expected` version, and returns the new one; else [`Error::Conflict`].
+    /// The key keeps its lifetime and its tags, unless `options` has others.
+    pub async fn set_if_version<T: Serialize + ?Sized>(
+        &self,
+        key: &str,
+        expected: Version,
+        value: &T,
+        options: &Options,
+    ) -> Result<Version, Error> {
+        self.store(key, conditional_set(key, expected, value, options)?).await
+    }
+
+    /// Replaces the value of `key` by what `change` makes of it, and returns that. If somebody else changes the key in
+    /// between, `change` is called again with their value. The key keeps its lifetime and its tags, unless `options`
+    /// has others.
+    pub async fn update<T: Serialize + DeserializeOwned>(
+        &self,
+        key: &str,
+        options: &Options,
+        mut change: impl FnMut(Option<T>) -> T,
+    ) -> Result<T, Error> {
+        let _turn = self.named.updates.take(key).await;
+        loop {
+            let (old, version) = self.get_versioned(key).await?.unzip();
+            let new = change(old);
+            let request = conditional_set(key, version.unwrap_or(Version::MISSING), &new, options)?;
+            match self.store(key, request).await {
+                Err(Error::Conflict) => {}
+                stored => return stored.map(|_| new),
+            }
+        }
+    }
+
+    /// Runs a [`conditional_set`] of `key`.
+    pub(super) async fn store(&self, key: &str, request: Request) -> Result<Version, Error> {
+        Ok(Version(integer(self.named.write(request, Changes::Key(key)).await?)? as u64))
+    }
+}
+
+/// The request that stores `value` if `key` has the `expected` version.
+pub(super) fn conditional_set<T: Serialize + ?Sized>(
+    key: &str,
+    expected: Version,
+    value: &T,
+    options: &Options,
+) -> Result<Request, Error> {
+    Ok(Request::new("ITEM.SET").arg(key).number(expected.0).value(value)?.options(options))
+}
