@@ -52,7 +52,8 @@ mod membership;
 pub mod memory;
 #[doc(hidden)]
 pub mod node;
-mod persistence;
+#[doc(hidden)]
+pub mod persistence;
 #[doc(hidden)]
 pub mod process;
 #[doc(hidden)]

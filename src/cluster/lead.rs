@@ -13,6 +13,7 @@ use super::hint_holders;
 use super::lease::{LEASE_MS, Leases};
 use super::metadata::{Change, Member, Metadata, NodeId, Standing};
 use super::plan::plan;
+use super::returning;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -298,7 +299,7 @@ impl Leader {
                         changes.push(Change::Up { node: *node, incarnation: member.incarnation });
                     }
                     Standing::Down if !self.running.contains(node) => {
-                        if silent_ns > patience_ns(self.ended.contains(node)) {
+                        if silent_ns > returning::patience_for_ns(map, *node, self.ended.contains(node)) {
                             lost.insert(*node);
                         }
                     }

@@ -14,6 +14,7 @@ pub mod lease;
 pub mod link;
 pub mod metadata;
 pub mod plan;
+pub mod returning;
 
 // Released paths.
 #[doc(hidden)]

@@ -215,10 +215,10 @@ pub(crate) fn words_of_bytes(state: &State, raw: &[u8]) -> OwnedArgs {
     parsed.map_or_else(OwnedArgs::new, |(frame, _)| words(&frame.request))
 }
 
-/// Whether the connection's replies may have to wait for replicas.
+/// Whether the connection's replies may have to wait for replicas, or for the log.
 #[inline]
 fn needs_confirmation(context: &RequestContext) -> bool {
-    context.state.cluster.is_on() && !context.client.is_proxy
+    context.state.confirms_replies() && !context.client.is_proxy
 }
 
 /// Whether to send the output before writing more. The reply to a forwarded request is always sent as a

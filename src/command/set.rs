@@ -263,7 +263,7 @@ fn spop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let rng = &mut fastrand::Rng::new();
     let mut garbage = None;
     // Replicas receive the removed members if they are fewer than the remaining ones.
-    let (is_told, mut taken) = (cx.state.cluster.is_on(), Vec::new());
+    let (is_told, mut taken) = (cx.state.writes_effects(), Vec::new());
     let mut tell = |member: &[u8]| {
         if is_told {
             taken.push(member.to_vec());

@@ -465,8 +465,10 @@ fn the_command_line_overrides_the_file() {
     assert!(matches!(start(&["--help"]), Ok(Startup::Print(text)) if text.contains("--check-config")));
     assert!(matches!(start(&["--check-config", path]), Ok(Startup::Print(_))));
     // Who moves from Redis learns here what will be different.
-    let checked = start(&["--appendonly", "yes", "--check-config"]);
-    assert!(matches!(checked, Ok(Startup::Print(text)) if text.ends_with("no effect here: appendonly\n")));
+    let checked = start(&["--activerehashing", "no", "--check-config"]);
+    assert!(
+        matches!(checked, Ok(Startup::Print(text)) if text.ends_with("no effect here: activerehashing\n"))
+    );
     for (args, complaint) in [
         (&["--port", "x"][..], "command line: port: argument couldn't be parsed into an integer"),
         (&["--prot", "1"], "command line: prot: no such directive; expected perhaps port"),

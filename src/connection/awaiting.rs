@@ -1,5 +1,5 @@
 //! Waits for other nodes before a connection's replies are sent: for their answers to forwarded requests, for
-//! replicas, and for what all nodes must know.
+//! replicas, and for what all nodes must know. Also waits for the append-only log.
 
 use super::socket::Stream;
 use super::{Connection, MAX_IDLE_BUFFER_BYTES, note_too_much};
@@ -20,6 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 use tokio::time::timeout_at;
+
+/// The end of the reply to a change that ran just before the log failed.
+const UNLOGGED: &str = "; the command may have run, but is not on disk\r\n";
 
 impl Connection {
     /// Waits for other nodes, sends the output and continues according to how the turn ended.
@@ -69,7 +72,10 @@ impl Connection {
             subscriptions::told(&self.worker, version).await;
         }
         // A replica that does not keep up is cut off long before, unless a majority of voters is gone.
-        let arrived = timeout_at((*until).into(), poll_fn(|task| waits.poll(task))).await.ok();
+        let arriving = poll_fn(|task| waits.poll(task));
+        let is_alone = !self.worker.state.cluster.is_on();
+        let arrived =
+            if is_alone { Some(arriving.await) } else { timeout_at((*until).into(), arriving).await.ok() };
         if arrived == Some(true) && was_in_time && !answered.has_lapsed {
             self.client.unconfirmed.clear();
             return routing::insert(answered, &mut self.client, &mut self.output);
@@ -78,11 +84,9 @@ impl Connection {
         if may_ask && arrived.is_none() {
             *until = Instant::now() + proxy::REQUEST_TIMEOUT;
         }
-        self.revise(
-            answered,
-            if arrived.is_none() { routing::UNCONFIRMED } else { routing::UNKNOWN },
-            may_ask,
-        );
+        let unlogged = self.worker.state.log.refusal().map(|refusal| format!("-{refusal}{UNLOGGED}"));
+        let unknown = if arrived.is_none() { routing::UNCONFIRMED } else { routing::UNKNOWN };
+        self.revise(answered, unlogged.as_ref().map_or(unknown, String::as_bytes), may_ask);
     }
 
     /// Replaces the replies that could not be confirmed: changes get the error `unknown`, and reads are forwarded if
@@ -103,6 +107,11 @@ impl Connection {
             let is_last = match revised {
                 Revised::Reply(reply) => {
                     self.output.raw(&reply);
+                    false
+                }
+                // No other node can have changed what was read.
+                Revised::Again(_) if !self.worker.state.cluster.is_on() => {
+                    self.output.raw(&written[place]);
                     false
                 }
                 Revised::Again(request) if may_ask => {

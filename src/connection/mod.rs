@@ -246,6 +246,16 @@ impl Connection {
                         worker, waiter, request, written,
                     ));
                 }
+                BackgroundJob::CountLogged(request, needs_local) => {
+                    let answer = crate::replication::wait_logged::answer(
+                        worker,
+                        waiter,
+                        request,
+                        needs_local,
+                        written,
+                    );
+                    tokio::task::spawn_local(answer);
+                }
                 BackgroundJob::Migrate(migration) => {
                     tokio::task::spawn_local(migrate::answer(Rc::clone(batches), waiter, migration));
                 }

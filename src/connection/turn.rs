@@ -232,10 +232,10 @@ impl Connection {
         turn
     }
 
-    /// Whether the output may be sent: it depends on no other node, or all of them have answered.
+    /// Whether the output may be sent: it depends on no other node and not on the log, or all of them have answered.
     #[inline]
     fn is_settled(&self) -> bool {
-        !self.worker.state.cluster.is_on()
+        !self.worker.state.writes_effects()
             || self.client.forwarded.is_empty() && self.client.conditions.is_empty()
     }
 

@@ -193,6 +193,8 @@ pub struct WaitRequest {
 pub enum BackgroundJob {
     /// WAIT: counts replicas.
     Count(WaitRequest),
+    /// WAITAOF: counts the replicas whose logs are synced, and waits for those of the primaries if this says so.
+    CountLogged(WaitRequest, bool),
     /// MIGRATE: transfers keys to another server.
     Migrate(Migration),
     /// SAVE and the like: saves or loads a snapshot.

@@ -278,7 +278,7 @@ impl<'a> Keys<'a> {
     #[inline(always)]
     #[must_use]
     pub fn leave(&mut self, waits: &mut Waits) -> Vec<DbKey> {
-        if self.state.cluster.is_on() {
+        if self.state.writes_effects() {
             self.commit(waits);
         }
         self.stats.changes.add(self.dirty);
@@ -651,7 +651,7 @@ impl<'a> Keys<'a> {
     /// Whether a key with this expiry time, a Unix time in ms, is gone at once. During an import it stays, as
     /// the source decides when it is removed.
     pub fn is_past(&self, at_ms: i64) -> bool {
-        at_ms <= self.now_ms && !self.state.config.flag(id::IMPORT_MODE)
+        at_ms <= self.due_ms && !self.state.config.flag(id::IMPORT_MODE)
     }
 
     /// Keeps values to drop once the partitions are unlocked.

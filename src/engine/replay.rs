@@ -77,6 +77,18 @@ impl Replayer {
         guard: Guard<'s>,
         effects: &[u8],
     ) -> Result<(), BadEffect> {
+        self.apply_and_hold(state, stats, number, guard, effects).map(drop)
+    }
+
+    /// [`Replayer::apply`] for a caller that goes on with the partition.
+    pub(crate) fn apply_and_hold<'s>(
+        &mut self,
+        state: &'s State,
+        stats: &'s WorkerStats,
+        number: u8,
+        guard: Guard<'s>,
+        effects: &[u8],
+    ) -> Result<Guard<'s>, BadEffect> {
         let held = Held::from_iter([(number, guard)]);
         let applied = silently(|| self.apply_all(state, stats, held, effects));
         let (_, mut guard) = applied.and_then(|mut held| held.pop()).ok_or(BadEffect)?;
@@ -87,7 +99,7 @@ impl Replayer {
             guard.discard_unreplicated(databases, &state.lazyfree);
         }
         state.count_memory(&mut guard);
-        Ok(())
+        Ok(guard)
     }
 
     /// Applies the change of a distributed transaction at the partition's primary, including events and

@@ -71,6 +71,9 @@ pub(super) fn hold_up(context: &mut RequestContext, row: &Row, args: Args) -> Op
 /// The error for writes if the node cannot store them.
 #[inline]
 pub(crate) fn refusal_of_writes(state: &State) -> Option<CmdError> {
+    if state.log.is_failing() {
+        return state.log.refusal().map(CmdError::with);
+    }
     state.snapshots.refuse_writes(&state.config).then_some(error::UNSAVED)
 }
 

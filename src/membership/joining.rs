@@ -391,13 +391,13 @@ impl Membership {
                 .await
                 .map_err(|error| format!("this node cannot be reached at {address}: {error}"))?;
         }
-        let admitted = async {
-            // If the group knows the node from an earlier attempt, this succeeds even on a follower; then the
-            // proposal fails and names the leader.
-            consensus.add_learner(member.id, &member.cluster_address()).await?;
-            consensus.propose(Change::Admit { member: member.clone(), replaces }).await
+        // If the group knows the node from an earlier attempt, this succeeds even on a follower; then the
+        // proposal fails and names the leader.
+        let admitted = match consensus.add_learner(member.id, &member.cluster_address()).await {
+            Ok(()) => self.propose_admission(&consensus, &member, replaces).await?,
+            Err(error) => Err(error),
         };
-        match admitted.await {
+        match admitted {
             Ok(Outcome::Refused(_)) => Err(replaced.into()),
             Ok(_) => Ok(Vec::new()),
             Err(ProposeError::NotLeader { leader: Some(leader) }) if leader != self.id() => {

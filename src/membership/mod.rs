@@ -14,6 +14,7 @@ mod news;
 mod peers;
 mod proposals;
 mod replicas;
+mod returning;
 mod setup;
 mod watching;
 
@@ -57,6 +58,8 @@ mod kind {
     pub const PROPOSE: u8 = 0x13;
     /// Asks a replica which entries it has.
     pub const POSITIONS: u8 = 0x14;
+    /// Asks a node which copies it has, and whether they come from its disk.
+    pub const INVENTORY: u8 = 0x16;
 }
 
 /// How often a primary checks its replicas while something is in flight.
@@ -121,6 +124,8 @@ struct Membership {
     /// Whether the node is leaving: then it asks for no lease and follows no map.
     is_leaving: Cell<bool>,
     founding: Mutex<()>,
+    /// Read while a change is proposed here, and written by one that must follow the present map directly.
+    proposing: tokio::sync::RwLock<()>,
     /// What it knows of other nodes that wait for a cluster, while it waits itself.
     bootstrap: RefCell<Option<BootstrapState>>,
 }
@@ -165,6 +170,7 @@ impl Membership {
             reconciler: Arc::new(Mutex::new(reconciler)),
             is_leaving: Cell::new(false),
             founding: Mutex::default(),
+            proposing: tokio::sync::RwLock::default(),
             bootstrap: RefCell::default(),
             state,
         }

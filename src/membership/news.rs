@@ -2,6 +2,7 @@
 
 use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Metadata, NodeId};
+use crate::cluster::returning::disk_timeout_s;
 
 /// Logs what administrators must know about a new map: partitions that are not served, lost data, and
 /// settings that cannot be met.
@@ -40,8 +41,13 @@ fn is_lost(old: &Metadata, new: &Metadata, partition: u8) -> bool {
     let has = &new.partitions[usize::from(partition)].in_sync;
     let process = |map: &Metadata, node: &NodeId| map.members.get(node).map(|member| member.incarnation);
     let is_gone = |node: &NodeId| !has.contains(node) || process(old, node) != process(new, node);
-    !had.is_empty() && !new.is_unserved(partition) && had.iter().all(is_gone) && {
-        // The partition's new primary may have received a copy in between, from a node that has gone since.
-        old.is_unserved(partition) || new.primary(partition) == had.first().copied()
-    }
+    let is_on_disk = |node: &NodeId| has.contains(node) && disk_timeout_s(new, *node).is_some();
+    !had.is_empty()
+        && !had.iter().any(is_on_disk)
+        && !new.is_unserved(partition)
+        && had.iter().all(is_gone)
+        && {
+            // The partition's new primary may have received a copy in between, from a node that has gone since.
+            old.is_unserved(partition) || new.primary(partition) == had.first().copied()
+        }
 }

@@ -91,6 +91,7 @@ impl Membership {
                 Ok(change) => self.propose_here(change).await.and_then(|outcome| encode(&outcome)),
                 Err(error) => Err(error),
             },
+            kind::INVENTORY => self.own_inventory().await.and_then(|inventory| encode(&inventory)),
             kind::POSITIONS => self.positions(&payload).await,
             _ => Err("unknown kind of request".into()),
         };

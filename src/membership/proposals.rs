@@ -83,7 +83,9 @@ impl Membership {
             },
             _ => None,
         };
+        let proposing = self.proposing.read().await;
         let outcome = consensus.propose(change).await?;
+        drop(proposing);
         let is_gone = |node: &NodeId| !consensus.metadata().borrow().members.contains_key(node);
         if let Some(node) = gone.filter(is_gone) {
             consensus.remove(node).await?;

@@ -67,11 +67,13 @@ impl Membership {
             leader = status.borrow().leader.or(leader);
             let look = self.with_reconciler(|reconciler, state| {
                 let actions = reconciler.look(state, state.cluster.now_ns());
-                (actions, reconciler.is_busy(&state.cluster.map()), reconciler.awaited())
+                let to_ask = reconciler.inventories_to_ask();
+                (actions, to_ask, reconciler.is_busy(&state.cluster.map()), reconciler.awaited())
             });
-            let actions;
-            (actions, is_busy, awaited) = look.await;
+            let (actions, to_ask);
+            (actions, to_ask, is_busy, awaited) = look.await;
             self.carry_out(actions);
+            to_ask.into_iter().for_each(|node| drop(spawn_local(Rc::clone(&self).ask_inventory(node))));
         }
     }
 

@@ -19,6 +19,13 @@ pub(crate) struct Setup {
     pub(super) node: NodeId,
 }
 
+impl Setup {
+    /// The cluster of which the node is a member, as its directory says.
+    pub(crate) fn cluster(&self) -> Option<u64> {
+        self.owner.map(|owner| owner.cluster)
+    }
+}
+
 /// Opens the ports for other nodes, as far as `config` asks for them.
 pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
     let config = &state.config;

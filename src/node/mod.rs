@@ -46,6 +46,8 @@ const LAZYFREE_DELAY: Duration = Duration::from_micros(100);
 pub struct Node {
     state: Arc<State>,
     threads: Vec<JoinHandle<()>>,
+    /// The thread that writes the append-only log. It ends after the others, which append to it.
+    log_writer: Option<JoinHandle<()>>,
     jobs: Arc<Jobs>,
     listeners: Arc<Listeners>,
     caches: Handles,
@@ -136,7 +138,7 @@ impl Node {
             let (state, listeners, jobs) = (Arc::clone(&state), Arc::clone(&listeners), Arc::clone(&jobs));
             move || {
                 // Other nodes must not find it with half of its data.
-                persistence::start::restore(&state);
+                persistence::start::restore(&state, setup.cluster());
                 drop(loading);
                 if !state.snapshots.is_loading() {
                     membership::run(&state, setup, &listeners, jobs);
@@ -144,6 +146,8 @@ impl Node {
             }
         };
         threads.push(spawn("member".into(), member)?);
+        let logged = Arc::clone(&state);
+        let log_writer = Some(spawn("log".into(), move || persistence::log::writer::run(&logged))?);
         let lazyfree = {
             let state = Arc::clone(&state);
             move || {
@@ -157,7 +161,7 @@ impl Node {
         threads.push(spawn("lazyfree".into(), lazyfree)?);
         reconfigure::warn_of_little_memory(&state);
         let caches = Handles::new(Arc::clone(&state), Arc::clone(&jobs));
-        Ok((Node { state, threads, jobs, listeners, caches, unix_paths }, loaded))
+        Ok((Node { state, threads, log_writer, jobs, listeners, caches, unix_paths }, loaded))
     }
 
     /// A handle to the named cache `name`, which a `cache` directive or `CACHE SET` defines at any node of the
@@ -262,6 +266,10 @@ impl Node {
             }
         }
         stop::exit(&self.state);
+        self.state.log.close();
+        if self.log_writer.take().is_some_and(|writer| writer.join().is_err()) {
+            tracing::error!("the writer of the append-only log ended by a panic");
+        }
         for path in self.unix_paths.drain(..) {
             let _ = std::fs::remove_file(path);
         }

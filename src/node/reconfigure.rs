@@ -32,6 +32,12 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         );
         return Err((id::MAXCLIENTS, text));
     }
+    if change.touches(id::APPENDONLY) && config.flag(id::APPENDONLY) {
+        crate::persistence::log::prepare_directory(config).map_err(|error| {
+            tracing::warn!("cannot create the directory of the append-only log: {error}");
+            (id::APPENDONLY, "Unable to turn on AOF. Check server logs.".to_string())
+        })?;
+    }
     let encrypted = match tls::touched(change) {
         Some(directive) => Some(tls::load(config).map_err(|error| {
             tracing::warn!("TLS stays as it was: {error}");

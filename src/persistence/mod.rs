@@ -1,4 +1,4 @@
-//! Data on disk: snapshots in RDB files.
+//! Data on disk: snapshots in RDB files, and the append-only [`log`].
 //!
 //! [`snapshot`] fixes one cut through a node's partitions and encodes what they held then, while clients go on. It is
 //! saved, or sent to a client ([`export`]), by a thread of its own ([`session`]). The node at which that was asked for
@@ -10,6 +10,7 @@ pub(crate) mod export;
 pub(crate) mod file;
 pub(crate) mod jobs;
 pub(crate) mod load;
+pub mod log;
 mod reload;
 pub(crate) mod session;
 mod settings;

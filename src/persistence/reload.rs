@@ -1,4 +1,4 @@
-//! DEBUG RELOAD on a lone node: saves the snapshot, removes all data and loads the file, while requests wait.
+//! DEBUG RELOAD and DEBUG LOADAOF on a lone node: removes all data and loads the snapshot or the log, while requests wait.
 
 use super::load::{self, Source};
 use super::{start, stop};
@@ -17,7 +17,12 @@ use std::sync::Arc;
 pub(super) async fn reload(worker: &Rc<Worker>, options: Reload) -> Result<(), String> {
     let state = Arc::clone(&worker.state);
     super::unblocked(move || stop::hold(&state)).await?;
-    let outcome = reload_held(worker, options).await;
+    let outcome =
+        if options.from_log { reload_log(worker).await } else { reload_held(worker, options).await };
+    if !options.from_log && worker.state.log.is_on() {
+        // Keys are loaded without effects.
+        worker.state.log.start_over();
+    }
     worker.state.snapshots.set(Condition::Held, false);
     with_keys(worker, |keys| keys.appeared(0..worker.state.keyspace.databases()));
     outcome
@@ -43,6 +48,41 @@ async fn reload_held(worker: &Rc<Worker>, options: Reload) -> Result<(), String>
         tracing::error!("{why}");
         "Error trying to load the RDB dump, check server logs.".into()
     })
+}
+
+async fn reload_log(worker: &Rc<Worker>) -> Result<(), String> {
+    let state = Arc::clone(&worker.state);
+    super::unblocked(move || {
+        // With the turn, no rewrite gets to its cut.
+        let _turn = loop {
+            let (turn, status) = (state.snapshots.try_turn(), state.log.status.lock().clone());
+            if let Some(why) = status.failure.or(state.is_stopping().then(|| "the node stops".into())) {
+                return Err(why);
+            }
+            if turn.is_some()
+                && !status.is_scheduled
+                && status.rewriting_since.is_none()
+                && state.log.backlog() == 0
+            {
+                break turn;
+            }
+            drop(turn);
+            std::thread::sleep(super::snapshot::LONG_DELAY);
+        };
+        if !state.log.is_complete() {
+            return Err("the append-only log is off".into());
+        }
+        while !function::adopt(&state, &mut Clock::new(), BTreeMap::new()) {
+            std::thread::yield_now();
+        }
+        state.keyspace.each(|_, partition| {
+            partition.touch_all_watched();
+            partition.empty(&state.lazyfree);
+        });
+        // The data is gone, and only the files have it.
+        super::log::read(&state, false).inspect_err(|why| state.fail(why.clone()))
+    })
+    .await
 }
 
 /// Calls `work`, and serves the blocked clients whose keys it has found.

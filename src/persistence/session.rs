@@ -9,7 +9,7 @@
 //! even then.
 
 use super::file::{self, Writeback};
-use super::snapshot::{Scope, Snapshot};
+use super::snapshot::{Scope, Snapshot, copies_of_member};
 use crate::cluster::link::{Frame, Sender};
 use crate::config::{ClientClass, id};
 use crate::state::snapshots::{Ask, Condition, Order, Purpose, Turn, has_rules};
@@ -114,7 +114,9 @@ impl<'a> Session<'a> {
         let opened = Instant::now();
         let (Ask::Cut, reply) = self.next(&|| opened.elapsed() > UNCUT_TIMEOUT)? else { return None };
         let gives_up = || self.state.is_stopping() || !self.orders.is_empty();
-        let snapshot = Snapshot::cut(self.state, turn, scope, &gives_up, |_| Some(Vec::new()))?;
+        let snapshot = Snapshot::cut(self.state, turn, scope, &gives_up, |held| {
+            Some(if let Scope::Copies = scope { copies_of_member(self.state, held) } else { Vec::new() })
+        })?;
         if let Scope::Copies = scope {
             self.state.snapshots.status().saving = Some((unix_ms(), self.number));
         }

@@ -2,6 +2,7 @@
 //! libraries.
 
 use super::snapshot::Aux;
+use crate::command::server::shared_settings::DATA_DIRECTIVES as DIRECTIVES;
 use crate::config::table::Id;
 use crate::config::{Caller, Config, id};
 use crate::script::REDIS_VERSION;
@@ -10,8 +11,6 @@ use crate::state::{State, unix_ms};
 /// The name of the fields that hold a directive: the version, its name and its value, separated by spaces.
 pub(super) const DIRECTIVE_FIELD: &[u8] = b"shoal-directive";
 const VERSION: &str = "1";
-/// The directives that belong to the data. Keys cannot be filed without them.
-const DIRECTIVES: [&str; 2] = ["sharded", "cache"];
 
 /// The fields with which every file begins.
 pub(super) fn fields(state: &State) -> Vec<Aux> {
@@ -35,13 +34,23 @@ pub(super) fn apply(state: &State, field: &[u8]) -> Result<(), String> {
         .filter(|(name, _)| DIRECTIVES.contains(name))
         .and_then(|(name, value)| Some((Id::find(name)?, value)));
     let (id, value) = known.ok_or_else(|| format!("the directive {field:?} is too new"))?;
+    set(state, id, value, state.config.is_named(id) || state.config.print(id) != Config::default().print(id))
+}
+
+/// Applies a value that a directive was given after the snapshot, unless the node's own configuration names it.
+pub(super) fn apply_later(state: &State, name: &str, value: &str) -> Result<(), String> {
+    let id = Id::find(name).ok_or_else(|| format!("the directive {name:?} is too new"))?;
+    set(state, id, value, state.config.is_named(id))
+}
+
+fn set(state: &State, id: Id, value: &str, is_decided: bool) -> Result<(), String> {
     let (name, own) = (id.name(), state.config.print(id));
     if own == value {
         return Ok(());
     }
     // A member's partitions hold the keys that its cluster has filed there.
     let is_binding = id == id::SHARDED && state.cluster.is_on();
-    if !is_binding && (state.config.is_named(id) || own != Config::default().print(id)) {
+    if !is_binding && is_decided {
         tracing::info!("{name} stays {own:?}, although the snapshot was saved with {value:?}");
         return Ok(());
     }

@@ -11,7 +11,7 @@ use crate::config::id;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::access::AccessClock;
 use crate::state::keyspace::partition::{PARTITIONS, Partition, PartitionSet};
-use crate::state::replication::Role;
+use crate::state::replication::{Role, restored};
 use crate::state::snapshots::{Condition, Turn};
 use crate::state::{State, unix_ms};
 use crate::store::db::Outbox;
@@ -175,12 +175,6 @@ impl<'a> Snapshot<'a> {
         })
     }
 
-    /// Writes the whole file. It is an error if the node stops meanwhile.
-    pub(crate) fn write_to(&mut self, out: impl Write) -> io::Result<()> {
-        let state = self.state;
-        self.write_unless(out, &mut || state.is_stopping())
-    }
-
     /// Writes the whole file, unless `gives_up` says otherwise between two chunks.
     pub(super) fn write_unless(
         &mut self,
@@ -315,4 +309,10 @@ fn access_of(state: &State) -> impl Fn(usize, u32) -> Option<Access> + Send + Sy
         (clock, _) if clock.is_counter() => Some(Access::Frequency(clock.frequency(bits, now_ms) as u8)),
         (clock, ages) => ages.then(|| Access::IdleS(clock.idle_s(bits, now_ms))),
     }
+}
+
+/// The field by which the copies of a member of a cluster are compared with those of others, at a cut.
+pub(super) fn copies_of_member(state: &State, held: &mut Held<'_>) -> Vec<Aux> {
+    let field = state.cluster.is_on().then(|| (restored::FIELD.to_vec(), restored::describe(state, held)));
+    field.into_iter().collect()
 }

@@ -1,9 +1,11 @@
-//! The data with which a node starts: that of the snapshot in its directory, if there is one.
+//! The data with which a node starts: with `appendonly`, that of its log or of one of Redis; else that of its snapshot.
 
 use super::load::{self, Source};
+use super::log::{self, replay::Replay};
 use crate::config::{Config, id};
 use crate::state::State;
-use crate::state::snapshots::{Condition, has_rules};
+use crate::state::replication::restored::{self, Description};
+use crate::state::snapshots::Condition;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,34 +20,77 @@ pub(super) fn path(config: &Config) -> PathBuf {
 
 /// Has clients refused until [`restore`] is done, if that has anything to do. This precedes the first client.
 pub(crate) fn prepare(state: &State) {
+    let logged = state.config.flag(id::APPENDONLY).then(|| log::size(&state.config));
     let path = path(&state.config);
     match std::fs::metadata(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) if error.kind() == ErrorKind::NotFound && logged.is_none() => {}
         // A cache needs no directory, and may have been started in another user's.
-        Err(error) if !has_rules(&state.config) => {
+        Err(error) if !state.keeps_data() => {
             tracing::warn!("cannot tell whether {} exists, and starts without it: {error}", path.display());
         }
         found => {
-            state.snapshots.status().load.total_bytes = found.map_or(0, |found| found.len());
+            state.snapshots.status().load.total_bytes =
+                found.map_or(0, |found| found.len()) + logged.unwrap_or(0);
             state.snapshots.set(Condition::Loading, true);
         }
     }
 }
 
-/// Loads the data. If it cannot, the node fails.
-pub(crate) fn restore(state: &State) {
-    if !state.snapshots.is_loading() {
-        return;
+/// Loads the data of a node that is a member of `cluster`, or of none, and opens the log. If it cannot, the node fails.
+pub(crate) fn restore(state: &State, cluster: Option<u64>) {
+    let loaded = if state.snapshots.is_loading() { load_newest(state, cluster) } else { Ok(false) };
+    if cluster.is_some() && loaded == Ok(false) {
+        tracing::warn!(
+            "This node starts empty, as it has no snapshot and no log. What no other node has is lost"
+        );
     }
-    // The primary of a partition decides when its keys expire.
-    let source = Source { keeps_expired: state.cluster.is_on(), ..Source::default() };
-    match load::file(state, &path(&state.config), source, &mut |_, _| Ok(())) {
+    let advice = if state.config.flag(id::APPENDONLY) {
+        "The file is unchanged; move it away, with all files of its log, to start without its data"
+    } else {
+        "The file is unchanged; move it away to start without its data"
+    };
+    let loaded = loaded.map(drop).map_err(|why| format!("{why}. {advice}"));
+    match loaded.and_then(|()| log::open(state)) {
         Ok(()) => _ = state.snapshots.set(Condition::Loading, false),
         Err(_) if state.is_stopping() => {}
-        Err(why) => {
-            state.fail(format!("{why}. The file is unchanged; move it away to start without its data"))
-        }
+        Err(why) => state.fail(why),
     }
+}
+
+/// Returns whether there was anything to load.
+fn load_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
+    let (is_logged, path) = (state.config.flag(id::APPENDONLY), path(&state.config));
+    if is_logged && log::resume(state, cluster.is_some())? {
+        return Ok(true);
+    }
+    let mut description = None;
+    if !(is_logged && log::redis::load(state)?) {
+        if is_logged && path.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            return Ok(false);
+        }
+        // The primary of a partition decides when its keys expire.
+        let source = Source { keeps_expired: state.cluster.is_on(), ..Source::default() };
+        load::file(state, &path, source, &mut |name, value| {
+            if name == restored::FIELD {
+                description = Some(Description::read(value)?);
+            }
+            Ok(())
+        })?;
+    }
+    let Some(cluster) = cluster else {
+        if description.is_some_and(|description| description.copies.contains(&None)) {
+            tracing::warn!(
+                "{} is that of one node of a cluster, and holds only its partitions",
+                path.display()
+            );
+        }
+        return Ok(true);
+    };
+    // The numbers of another cluster's entries mean nothing here.
+    let description = description.filter(|description| description.cluster == cluster);
+    let mut replay = Replay::new(state);
+    replay.describe(&description.unwrap_or_else(|| Description::of_all(state.keyspace.sharding())))?;
+    replay.finish(Some(restored::Source::Snapshot)).map(|_| true)
 }
 
 /// Lets a new client wait for the data, if there is little.

@@ -4,7 +4,7 @@
 //! first hands over its partitions, and saves what it has left when all its threads have ended.
 
 use super::session;
-use super::snapshot::{Scope, Snapshot, await_turn};
+use super::snapshot::{self, Scope, Snapshot, await_turn};
 use crate::config::Config;
 use crate::config::table::Id;
 use crate::state::State;
@@ -74,7 +74,8 @@ pub(super) fn save_all(state: &State) -> Result<(), String> {
             let _ = orders.send((Ask::Close, Box::new(drop)));
         }
         let snapshot =
-            Snapshot::take(state, Scope::Copies, |_| Some(Vec::new())).ok_or(session::CANCELLED)?;
+            Snapshot::take(state, Scope::Copies, |held| Some(snapshot::copies_of_member(state, held)))
+                .ok_or(session::CANCELLED)?;
         session::save(state, snapshot, Purpose::Foreground, &mut || state.is_stopping())?;
         if state.changes_since_save() == 0 {
             return Ok(());
@@ -90,8 +91,11 @@ pub(crate) fn exit(state: &State) {
     if !std::mem::take(&mut state.snapshots.status().saves_at_exit) {
         return;
     }
-    let snapshot =
-        turn.and_then(|turn| Snapshot::cut(state, turn, Scope::Copies, &gives_up, |_| Some(Vec::new())));
+    let snapshot = turn.and_then(|turn| {
+        Snapshot::cut(state, turn, Scope::Copies, &gives_up, |held| {
+            Some(snapshot::copies_of_member(state, held))
+        })
+    });
     let snapshot = snapshot.ok_or_else(|| "a script or another snapshot has not ended".to_string());
     if let Err(why) =
         snapshot.and_then(|snapshot| session::save(state, snapshot, Purpose::Foreground, &mut || false))

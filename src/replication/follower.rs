@@ -10,6 +10,7 @@ use crate::engine::replay::Replayer;
 use crate::engine::table;
 use crate::state::State;
 use crate::state::keyspace::Guard;
+use crate::state::log::item::Item;
 use crate::state::replication::recent::{EntryId, LogEntry, Recent};
 use crate::state::replication::staging;
 use crate::state::replication::{Record, Replication, Role};
@@ -87,7 +88,7 @@ impl Follower {
                 let are_others = map.partitions[usize::from(head.partition)].in_sync.len() > 2;
                 let epoch = if head.origin == 0 { head.epoch } else { head.origin };
                 note_applied(own, EntryId { epoch, sequence: head.sequence }, effects, are_others);
-                self.replay(state, guard, head.partition, effects)
+                self.replay_entry(state, guard, head.partition, effects)
             }
             Record::Begin(_) => {
                 guard.begin_resync(&state.lazyfree);
@@ -95,18 +96,22 @@ impl Follower {
                     (own.is_whole, own.stream) = (false, head.stream);
                     own.staged.clear(&state.lazyfree);
                     own.completions.restart(state.cluster.now_ns());
+                    own.log(Item::Begin(head.partition));
                 }
-                self.replay(state, guard, head.partition, effects)
+                self.replay_part(state, guard, head.partition, effects)
             }
             Record::Entry(_) | Record::Part(_) if is_synced => {
-                self.replay(state, guard, head.partition, effects)
+                self.replay_part(state, guard, head.partition, effects)
             }
+            // A staged argument is logged with the entry that refers to it.
             Record::Part(_) if own.is_whole && staging::refers(effects) => {
-                self.replay(state, guard, head.partition, effects)
+                self.replay(state, guard, head.partition, effects, |_| {})
             }
             Record::Last(_) if is_synced => {
                 let Ok(made_in) = effects.try_into().map(u64::from_le_bytes) else { return Verdict::Wrong };
                 (own.sequence, own.made_in, own.is_whole) = (head.sequence, made_in, true);
+                own.restored = None;
+                own.log_applied(head.partition, &[]);
                 guard.drop_fallback(&state.lazyfree);
                 Verdict::Applied
             }
@@ -128,7 +133,7 @@ impl Follower {
             // Another replica may have had this entry, too, and further ones.
             if own.last_entry() == before {
                 note_applied(own, entry.id, &entry.effects, true);
-                if self.replay(state, guard, question.partition, &entry.effects) != Verdict::Applied {
+                if self.replay_entry(state, guard, question.partition, &entry.effects) != Verdict::Applied {
                     return;
                 }
             }
@@ -136,12 +141,29 @@ impl Follower {
         }
     }
 
-    fn replay(&mut self, state: &State, guard: Guard<'_>, partition: u8, effects: &[u8]) -> Verdict {
-        let stats = self.stats.worker(0);
-        match self.replayer.apply(state, stats, partition, guard, effects) {
-            Ok(()) => Verdict::Applied,
-            Err(_) => Verdict::Wrong,
+    fn replay_entry(&mut self, state: &State, guard: Guard<'_>, partition: u8, effects: &[u8]) -> Verdict {
+        self.replay(state, guard, partition, effects, |own| own.log_applied(partition, effects))
+    }
+
+    fn replay_part(&mut self, state: &State, guard: Guard<'_>, partition: u8, effects: &[u8]) -> Verdict {
+        self.replay(state, guard, partition, effects, |own| own.log(Item::Part(partition, effects)))
+    }
+
+    /// Applies effects, and then calls `log`: effects that make no sense would keep the log from being loaded.
+    fn replay(
+        &mut self,
+        state: &State,
+        guard: Guard<'_>,
+        partition: u8,
+        effects: &[u8],
+        log: impl FnOnce(&mut Replication),
+    ) -> Verdict {
+        let applied = self.replayer.apply_and_hold(state, self.stats.worker(0), partition, guard, effects);
+        let Ok(mut guard) = applied else { return Verdict::Wrong };
+        if let Some(own) = &mut guard.replication {
+            log(own);
         }
+        Verdict::Applied
     }
 }
 
@@ -161,5 +183,5 @@ fn note_applied(own: &mut Replication, id: EntryId, effects: &[u8], are_others: 
     } else {
         own.recent.clear();
     }
-    (own.made_in, own.sequence) = (id.epoch, id.sequence);
+    (own.made_in, own.sequence, own.restored) = (id.epoch, id.sequence, None);
 }

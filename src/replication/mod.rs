@@ -11,3 +11,4 @@ pub mod reconciler;
 pub(crate) mod sender;
 pub(crate) mod staging;
 pub(crate) mod wait;
+pub(crate) mod wait_logged;

@@ -14,6 +14,7 @@ mod leaving;
 mod maintenance;
 mod pace;
 mod promoting;
+mod restoring;
 mod roles;
 mod room;
 // Released paths.
@@ -25,6 +26,7 @@ mod tests;
 
 pub use pace::Pace;
 pub use promoting::positions;
+pub use restoring::Inventory;
 
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Period};
 use crate::state::State;
@@ -117,6 +119,8 @@ pub struct Reconciler {
     syncing: BTreeMap<NodeId, u8>,
     /// Partitions that this node will serve once it knows what their replicas have.
     promoting: BTreeMap<u8, Promotion>,
+    /// Partitions whose copies here come from disk, and have yet to be compared with the others.
+    restoring: restoring::Restoring,
     /// Questions to send to each replica next.
     questions: BTreeMap<NodeId, Vec<Question>>,
     /// Replicas that have caught up, and so may count as in sync at any moment: replies wait for them even
@@ -186,6 +190,7 @@ impl Reconciler {
             streams: BTreeMap::new(),
             syncing: BTreeMap::new(),
             promoting: BTreeMap::new(),
+            restoring: restoring::Restoring::default(),
             questions: BTreeMap::new(),
             reported: BTreeSet::new(),
             finished: BTreeMap::new(),
@@ -203,8 +208,10 @@ impl Reconciler {
 
     /// Whether copies or partitions are in motion, so that [`Reconciler::look`] should be called often.
     pub fn is_busy(&self, map: &Metadata) -> bool {
-        let moves = |a: &Assignment| a.primary() == Some(self.me) && a.is_moving();
-        !self.promoting.is_empty() || map.partitions.iter().any(moves)
+        let moves = |(number, a): (u8, &Assignment)| {
+            a.primary() == Some(self.me) && a.is_moving() && !self.restoring.has(number)
+        };
+        !self.promoting.is_empty() || map.numbered().any(moves)
     }
 
     /// The parts of full syncs after whose acknowledgement [`Reconciler::look`] may send others.

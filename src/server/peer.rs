@@ -356,6 +356,16 @@ impl Peer {
                 settings::tell_settled(&peer.worker, sender, frame);
                 true
             }
+            kind::SYNC_LOG => {
+                let (sender, frame, state) = (sender.clone(), frame.clone(), Arc::clone(&peer.worker.state));
+                tokio::task::spawn_local(async move {
+                    sender.reply(
+                        frame.id,
+                        &crate::replication::wait_logged::asked(&state, &frame.payload).await,
+                    );
+                });
+                true
+            }
             kind::COUNT => {
                 let (sender, frame, state) = (sender.clone(), frame.clone(), Arc::clone(&peer.worker.state));
                 tokio::task::spawn_local(async move {

@@ -79,6 +79,8 @@ pub struct Cluster {
     is_closing: AtomicBool,
     /// What this node observes of its contact with other members.
     pub contact: Contact,
+    /// For CLUSTER STATUS: the nodes whose disks the partitions of this one wait for, a line each.
+    pub(crate) missing_disks: Mutex<Vec<String>>,
     /// Where moves are expected to end.
     pub outlook: Mutex<Outlook>,
     port: AtomicU16,

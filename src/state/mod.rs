@@ -7,6 +7,7 @@ pub(crate) mod caches;
 pub mod clients;
 pub mod cluster;
 pub mod keyspace;
+pub(crate) mod log;
 pub mod memcache;
 pub mod pubsub;
 pub mod replication;
@@ -21,8 +22,8 @@ use crate::config::{Config, ConfigChange, id};
 use crate::state::sync::event_count::EventCount;
 
 use memcache::logins;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 /// Applies a change of directives. On failure, returns a directive and the reason, and nothing has changed.
@@ -64,6 +65,8 @@ pub struct State {
     pub remote_subscribers: pubsub::remote_subscribers::RemoteSubscribers,
     /// Entries kept for replicas of other nodes that do not answer.
     pub hints: replication::hints::Hints,
+    /// The append-only log.
+    pub(crate) log: Arc<log::Log>,
     /// Versions of values.
     pub versions: keyspace::version::Versions,
     /// State that only the memcached protocol needs.
@@ -119,6 +122,8 @@ impl State {
         acl.set_default_password(&config.text(id::REQUIREPASS));
         let cluster = cluster::Cluster::default();
         cluster.acknowledge_at_once(config.acknowledged_at_once());
+        let log = Arc::new(log::Log::default());
+        log.configure(&config);
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
         let caches = caches::Caches::default();
         caches.configure(&config.named_caches());
@@ -142,6 +147,7 @@ impl State {
             cluster,
             remote_subscribers: pubsub::remote_subscribers::RemoteSubscribers::default(),
             hints: replication::hints::Hints::default(),
+            log,
             versions: keyspace::version::Versions::new(unix_ms()),
             memcache: memcache::Memcache::default(),
             snapshots: snapshots::Snapshots::default(),
@@ -168,6 +174,25 @@ impl State {
             leaving: EventCount::default(),
             config,
         }
+    }
+
+    /// Whether changes may have to be written as effects: for replicas, or for the log.
+    #[inline(always)]
+    pub(crate) fn writes_effects(&self) -> bool {
+        self.cluster.is_on() | self.log.is_on()
+    }
+
+    /// Whether replies may wait for something that can fail: for replicas, or for a sync of the log.
+    #[inline(always)]
+    pub(crate) fn confirms_replies(&self) -> bool {
+        self.cluster.is_on() || self.log.confirms()
+    }
+
+    /// Whether the node keeps its data on disk: it is configured to, or has saved or loaded a snapshot.
+    pub(crate) fn keeps_data(&self) -> bool {
+        let status = self.snapshots.status();
+        let has_snapshot = status.saves > 0 || status.load.keys > 0;
+        has_snapshot || self.config.flag(id::APPENDONLY) || snapshots::has_rules(&self.config)
     }
 
     /// Notifies the clients that watch or cache `key`, and the replicas, that `by` changed it.
@@ -256,6 +281,12 @@ impl State {
         }
         if change.touches(id::ACK) || change.touches(id::CACHE) {
             self.cluster.acknowledge_at_once(self.config.acknowledged_at_once());
+        }
+        if self.log.is_on() && self.keyspace.sharding() != sharding {
+            self.log.append(log::item::Item::Sharding(self.keyspace.sharding().0));
+        }
+        if change.touches(id::APPENDONLY) || change.touches(id::APPENDFSYNC) {
+            self.log.configure(&self.config);
         }
         if let Some(lines) = logins {
             self.memcache.logins.replace(lines);

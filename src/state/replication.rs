@@ -14,7 +14,9 @@ pub mod completions;
 pub mod effect;
 pub mod full_sync;
 pub mod hints;
+pub(crate) mod logged;
 pub mod recent;
+pub mod restored;
 pub(crate) mod staging;
 mod stream;
 pub(crate) mod unreplicated;
@@ -22,6 +24,7 @@ pub(crate) mod unreplicated;
 pub use stream::{Head, Record, ReplicationStream, StreamFrame, Waits, append_entries, entries};
 
 use super::keyspace::partition::DbKey;
+use super::log::{self, item::Item};
 use crate::cluster::metadata::NodeId;
 use completions::Completions;
 use full_sync::FullSync;
@@ -48,7 +51,7 @@ pub enum Role {
     None,
 }
 
-/// A partition's replication state. A node outside any cluster has none.
+/// A partition's replication state. A node outside any cluster has none, unless it has had an append-only log.
 pub struct Replication {
     /// This node's role for the partition.
     pub role: Role,
@@ -89,6 +92,10 @@ pub struct Replication {
     /// The databases without replicas, and whether their keys are sent for a hand-over: see `unreplicated.rs`.
     pub(crate) unreplicated: u64,
     pub(crate) moving: Option<unreplicated::Move>,
+    /// Its end of the append-only log, while that is on.
+    logged: Option<logged::Logged>,
+    /// Set until a copy from disk is known to be up to date, or replaced.
+    pub(crate) restored: Option<restored::Restored>,
 }
 
 /// A replica, as its primary sees it.
@@ -134,6 +141,8 @@ impl Replication {
             staged: Staged::default(),
             unreplicated: 0,
             moving: None,
+            logged: None,
+            restored: None,
         }
     }
 
@@ -155,10 +164,10 @@ impl Replication {
         EntryId { epoch: self.made_in, sequence: self.sequence }
     }
 
-    /// Whether there are replicas to send changes to, or changes are recorded anyway.
+    /// Whether there are replicas to send changes to, or changes are recorded or logged anyway.
     #[inline]
     pub fn is_copied(&self) -> bool {
-        !self.replicas.is_empty() || self.is_recording
+        !self.replicas.is_empty() || self.is_recording || self.logged.is_some() && self.role == Role::Primary
     }
 
     /// Records that `key` changed.
@@ -217,18 +226,21 @@ impl Replication {
     #[inline]
     pub fn commit(&mut self, partition: u8) {
         if !self.effects.is_empty() {
-            self.send(partition);
+            self.send(partition, None);
         }
     }
 
-    #[cold]
-    fn send(&mut self, partition: u8) {
+    /// Makes the effects an entry. In the log it becomes part of `record`, if there is one.
+    #[inline(never)]
+    fn send(&mut self, partition: u8, record: Option<&mut log::Record>) {
         self.sequence += 1;
         self.made_in = self.epoch;
         let refers = !self.referred.is_empty();
         if refers {
             self.effects.insert(0, staging::kind::REFERS);
         }
+        self.log_sent(partition, record);
+        let needs_disks = self.logged.as_ref().is_some_and(|logged| logged.log.confirms());
         for replica in &mut self.replicas {
             let head = Head {
                 partition,
@@ -238,6 +250,10 @@ impl Replication {
                 origin: 0,
             };
             replica.last = replica.stream.append(&Record::Entry(head), &self.effects);
+            if needs_disks {
+                // Hint holders keep entries only in memory.
+                replica.stream.require(replica.last);
+            }
         }
         self.referred.clear();
         self.effects.clear();
@@ -250,6 +266,13 @@ impl Replication {
     /// a reply waits only for replicas that are far behind, since unacknowledged records take memory.
     #[inline]
     pub fn add_waits(&self, waits: &mut Waits, at_once: bool) {
+        self.add_waits_of(waits, at_once, true);
+    }
+
+    /// [`Replication::add_waits`] for a reply that is known to tell of a change, or not to.
+    #[inline]
+    pub(crate) fn add_waits_of(&self, waits: &mut Waits, at_once: bool, is_change: bool) {
+        self.add_log_wait(waits, is_change);
         let allowed = if at_once { FAR_BEHIND } else { 0 };
         for replica in &self.replicas {
             if replica.in_sync && !replica.stream.is_safe(replica.last.saturating_sub(allowed)) {
@@ -298,12 +321,27 @@ impl Replication {
     pub fn begin_to_serve(&mut self, partition: u8) {
         self.role = Role::Primary;
         if self.made_in != self.epoch {
-            self.send(partition);
+            self.send(partition, None);
         }
         for replica in &mut self.replicas {
             replica.in_sync = true;
             replica.stream.require(replica.last);
         }
+    }
+
+    /// Starts the present epoch with an empty copy. A copy elsewhere with the same entry number has other entries; the
+    /// epoch tells them apart.
+    pub(crate) fn begin_anew(&mut self, partition: u8, now_ns: u64) {
+        (self.made_in, self.sequence, self.is_whole) = (self.epoch, 0, true);
+        self.completions.restart(now_ns);
+        self.log(Item::Drop(partition));
+        self.log(Item::Entry(partition, self.last_entry(), &[]));
+    }
+
+    /// Writes the entry that clears database `db`, before the partition is served.
+    pub(crate) fn note_cleared(&mut self, partition: u8, db: usize) {
+        effect::write_clear(&mut self.effects, db);
+        self.commit(partition);
     }
 
     /// Attaches a replica that is not in sync and needs a full sync, as the map of `version` says.
@@ -317,6 +355,7 @@ impl Replication {
         ledger: &[u8],
         version: u64,
     ) {
+        self.count_unnumbered();
         self.detach(stream.node);
         let head = Head { partition, epoch: self.epoch, sequence: 0, stream: stream.number, origin: version };
         let last = stream.append(&Record::Begin(head), ledger);

@@ -23,6 +23,8 @@ pub(crate) enum Condition {
     Walking = 4,
     /// The data must not change, as the node is about to stop or to load it again: requests wait.
     Held = 8,
+    /// The append-only log cannot be written: writes are refused.
+    Unlogged = 16,
 }
 
 /// What a client's command leaves to a task.
@@ -48,6 +50,8 @@ pub struct Reload {
     pub(crate) saves: bool,
     pub(crate) flushes: bool,
     pub(crate) merges: bool,
+    /// Whether the append-only log is loaded instead of a snapshot: DEBUG LOADAOF.
+    pub(crate) from_log: bool,
 }
 
 /// How a node stops.

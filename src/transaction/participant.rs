@@ -26,6 +26,7 @@ use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::completions::{Attempt, Found, MAX_ANSWER_BYTES};
 use crate::state::replication::effect;
+use crate::state::replication::effect::kind::{DECIDE, FINISH, PREPARE};
 use crate::state::replication::{Replication, Role, Waits};
 use crate::state::transaction::{
     Answer, Ask, End, PartitionChange, Replies, Seen, Step, TransactionId, WatchedKey, Work,
@@ -300,10 +301,16 @@ impl<'w> Participant<'w> {
     /// Sends a partition's changes to its replicas, and makes the answer wait for their acknowledgement.
     fn tell(&mut self, number: u8, partition: &mut Partition, write: impl FnOnce(&mut Vec<u8>)) {
         if let Some(own) = &mut partition.replication {
+            let start = own.effects().len();
             if own.is_copied() {
                 write(own.effects());
             }
+            let is_step = matches!(own.effects().get(start), Some(&(PREPARE | DECIDE | FINISH)));
             own.commit(number);
+            if is_step {
+                own.make_durable();
+            }
+            own.add_durable_wait(&mut self.waits);
             own.add_waits(&mut self.waits, false);
         }
     }

@@ -33,6 +33,8 @@ pub(crate) mod kind {
     pub const KEY_COUNTS: u8 = 0x9a;
     /// Asks how many replicas have everything of some partitions.
     pub const COUNT: u8 = 0x4f;
+    /// Asks a node to sync its log, and which replicas have everything of some partitions.
+    pub const SYNC_LOG: u8 = 0x64;
     /// What the clients of a node are interested in; answered once the receiver has recorded it.
     pub const LISTEN: u8 = 0x87;
     /// A notification for a node that has sent [`LISTEN`].

@@ -44,8 +44,8 @@ pub(crate) fn run(
         let reply = context.out.mark();
         let flow = if is_sentinel {
             sentinel::port::call(context, request.args)
-        } else if context.state.cluster.is_on() {
-            call_in_cluster(context, &request, &bytes[consumed..request.end])
+        } else if context.state.confirms_replies() {
+            call_unconfirmed(context, &request, &bytes[consumed..request.end])
         } else {
             call::call(context, request.args, request.foreseen)
         };
@@ -75,7 +75,7 @@ pub(crate) fn run(
 
 /// Runs a request, whose bytes are `raw`, and notes whether its reply has to be confirmed.
 #[inline(never)]
-fn call_in_cluster(context: &mut RequestContext, request: &Next, raw: &[u8]) -> Flow {
+fn call_unconfirmed(context: &mut RequestContext, request: &Next, raw: &[u8]) -> Flow {
     // INFO, SLOWLOG and the like include forwarded requests once these are answered.
     if !context.client.forwarded.is_empty() && context.client.multi.is_none() {
         let row = request.foreseen.row.or_else(|| table::find_any_count(request.args));

@@ -1,7 +1,7 @@
 //! Starts the Shoal binary built for this test run.
 
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use shoal_testkit::{Server, Value};
 
 pub mod cluster;
+pub mod disk;
 pub mod network;
 pub mod slow_way;
 
@@ -46,4 +47,14 @@ pub fn command() -> Command {
 /// The text of a reply; empty if it has none.
 pub fn text(reply: &Value) -> String {
     String::from_utf8_lossy(reply.text().unwrap_or_default()).into_owned()
+}
+
+/// Compiles a library for `LD_PRELOAD` from C; `None` without a compiler.
+pub fn preloadable(name: &str, source: &str) -> Option<PathBuf> {
+    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
+    let (file, library) = (place.with_extension("c"), place.with_extension("so"));
+    std::fs::write(&file, source).ok()?;
+    let made = Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&file).status();
+    let _ = std::fs::remove_file(file);
+    made.ok()?.success().then_some(library)
 }

@@ -267,7 +267,7 @@ fn a_node_in_the_background_leaves_its_id_and_a_log_and_cleans_up() {
     let port = free_port().expect("a free port");
     let args = ["--port", &port.to_string(), "--memcached-port", "0", "--workers", "1", "--daemonize", "yes"];
     let files = ["--dir", &dir.to_string_lossy(), "--pidfile", "node.pid", "--logfile", "node.log"];
-    let more = ["--appendonly", "yes", "--loglevel", "notice"];
+    let more = ["--activerehashing", "no", "--loglevel", "notice"];
     let begun = harness::command().args(args).args(files).args(more).status().expect("shoal runs");
     assert!(begun.success());
 
@@ -277,7 +277,7 @@ fn a_node_in_the_background_leaves_its_id_and_a_log_and_cleans_up() {
     let log = || fs::read_to_string(dir.join("node.log")).expect("the log is there");
     assert!(log().contains(&format!("PID: {}", pid.trim())), "{}", log());
     assert!(log().contains("Ready to accept connections"), "{}", log());
-    assert!(log().contains("have no effect here: appendonly"), "{}", log());
+    assert!(log().contains("have no effect here: activerehashing"), "{}", log());
     assert_eq!(client.line("CONFIG SET maxmemory 100").expect("a reply").to_string(), "+OK");
     assert!(log().contains("maxmemory is 100 bytes"), "{}", log());
 

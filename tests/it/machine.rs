@@ -6,7 +6,6 @@
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -57,16 +56,7 @@ int fdatasync(int file) { wait_long(); return syscall(SYS_fdatasync, file); }
 /// The path of the library, which is compiled once; `None` without a compiler.
 fn library() -> Option<&'static Path> {
     static LIBRARY: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let make = || {
-        let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("machine-{}", std::process::id()));
-        let (source, library) = (place.with_extension("c"), place.with_extension("so"));
-        std::fs::write(&source, SOURCE).ok()?;
-        let made =
-            Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).status();
-        let _ = std::fs::remove_file(source);
-        made.ok()?.success().then_some(library)
-    };
-    LIBRARY.get_or_init(make).as_deref()
+    LIBRARY.get_or_init(|| crate::harness::preloadable("machine", SOURCE)).as_deref()
 }
 
 /// A machine with one node.

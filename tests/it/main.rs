@@ -1,6 +1,7 @@
 //! Tests of Shoal's behaviour as seen by clients, with the built binary, real sockets and every command.
 
 mod admission;
+mod append_log;
 mod caches;
 mod cluster;
 mod cluster_admin;
@@ -30,6 +31,7 @@ mod migrate;
 mod outage;
 mod paused;
 mod reach;
+mod restart;
 mod room;
 mod sandbox;
 mod scripts;

@@ -3,6 +3,7 @@
 //! copies; these commands do not change them.
 
 use crate::cluster::metadata::NodeId;
+use crate::config::id;
 use crate::engine::blocking::{self, Nothing, Timeout};
 use crate::engine::client::{BackgroundJob, WaitRequest, Waiting};
 use crate::engine::command::{Command, Cx, Group, category, command, flag, flags};
@@ -242,16 +243,24 @@ fn waitaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let local = local.ok_or(CmdError::new("ERR value is out of range, value must between 0 and 1"))?;
     let replicas = parse::non_negative(&args[2])?;
     let timeout = blocking::timeout_ms(args, 3)?;
-    if local > 0 {
+    if local > 0 && !cx.state.config.flag(id::APPENDONLY) {
         return Err(CmdError::new(
             "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
         ));
     }
-    if replicas == 0 {
-        Nothing::Zeros.reply(cx.out);
-    } else {
-        blocking::wait(cx, args, std::iter::empty(), timeout, Nothing::Zeros);
+    let (log, is_alone) = (&cx.state.log, !cx.state.cluster.is_on());
+    if cx.client.waiting != Waiting::Allowed || is_alone && local == 0 && replicas == 0 {
+        // Only this node's log is known without waiting.
+        cx.out.array(2);
+        cx.out.int((is_alone && log.is_complete() && log.has_synced(log.end())).into());
+        cx.out.int(0);
+        return Ok(());
     }
+    // The code that counts the logs also replies after the timeout.
+    blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Zeros);
+    let request =
+        WaitRequest { wanted: usize::try_from(replicas).unwrap_or(usize::MAX), deadline: timeout.deadline() };
+    cx.client.errand = Some(BackgroundJob::CountLogged(request, local > 0));
     Ok(())
 }
 

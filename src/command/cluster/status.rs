@@ -10,6 +10,7 @@ use crate::cluster::consensus::FILE_NAME;
 use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Assignment, Member, Metadata, NodeId, Standing};
 use crate::cluster::plan::Movement;
+use crate::cluster::returning::disk_timeout_s;
 use crate::config::id;
 use crate::engine::command::Cx;
 use crate::engine::error::CmdError;
@@ -41,6 +42,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let mut unreached = cluster.contact.unreached(cluster.now_ns());
     unreached.retain(|node, _| map.members.contains_key(node));
     troubles(cluster, map, &unreached, &mut text);
+    missing_disks(cluster, map, &mut text);
     if map.is_founded() {
         let doubted = cluster.doubted();
         let followers = followers(cx);
@@ -94,6 +96,22 @@ fn troubles(cluster: &Cluster, map: &Metadata, unreached: &BTreeMap<NodeId, Fail
     }
     for node in cluster.contact.relayed(cluster.now_ns()).into_iter().filter(|node| map.is_up(*node)) {
         *text += &format!("reached only through another node: node {}\n", map.name(node));
+    }
+}
+
+/// Lists the nodes that partitions wait for, as their disks may have the freshest copies.
+fn missing_disks(cluster: &Cluster, map: &Metadata, text: &mut String) {
+    let own = cluster.missing_disks.lock();
+    own.iter().for_each(|line| *text += &format!("WAITING FOR A DISK: {line}\n"));
+    for node in map.members.keys().filter(|node| !map.is_up(**node)) {
+        let held = count(map, |assignment| assignment.in_sync.contains(node));
+        if let Some(timeout_s) = disk_timeout_s(map, *node).filter(|_| held > 0) {
+            *text += &format!(
+                "node {} is down with in-sync copies of {held} partitions on its disk. Those that no running node has \
+                 wait for it for {timeout_s} s, or until CLUSTER FORGET {node:016x} FORCE\n",
+                map.name(*node)
+            );
+        }
     }
 }
 
@@ -209,7 +227,7 @@ fn partitions(health: &Health, text: &mut String) {
     }
     if silent().next().is_some() {
         *text += "they are served again once such a node is back, and begin anew, empty, once all are silent for 30 seconds, \
-                  or for ten minutes if their machines do not answer; CLUSTER FORGET node FORCE has them begin anew at once\n";
+                  or for ten minutes if their machines do not answer, unless they have disks; CLUSTER FORGET node FORCE has them begin anew at once\n";
     }
 }
 

@@ -245,14 +245,14 @@ pub(super) fn prepare(state: &State, spare: &Machines) -> Result<(), Busy> {
     Ok(())
 }
 
-/// The libraries of the cluster; empty without a cluster.
+/// The libraries that the cluster or the log knows; empty without either.
 fn agreed(cx: &Cx, libraries: &Option<Libraries>) -> BTreeMap<String, Vec<u8>> {
-    if cx.state.cluster.is_on() { codes(libraries) } else { BTreeMap::new() }
+    if cx.state.writes_effects() { codes(libraries) } else { BTreeMap::new() }
 }
 
-/// Sends the libraries that have changed since `before` to all nodes.
+/// Sends the libraries that have changed since `before` to all nodes, or to the log.
 fn agree(cx: &mut Cx, before: BTreeMap<String, Vec<u8>>) {
-    if !cx.state.cluster.is_on() {
+    if !cx.state.writes_effects() {
         return;
     }
     let after = codes(&cx.state.scripts.functions());

@@ -105,6 +105,7 @@ fn debug(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         ("set-disable-deny-scripts", 3) => cx.state.scripts.allow_all(number(&args[2]) != 0),
         ("sleep", 3) => sleep(&args[2]),
+        ("loadaof", 2) if cx.state.config.flag(id::APPENDONLY) => return load_log(cx, args),
         ("change-repl-id" | "loadaof", 2)
         | ("aof-flush-sleep" | "client-enforce-reply-list" | "dict-resizing", 3)
         | ("drop-cluster-packet-filter" | "stringmatch-test", 3) => {}
@@ -133,6 +134,17 @@ fn sleep(seconds: &[u8]) {
     }
 }
 
+/// DEBUG LOADAOF
+fn load_log(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    if cx.state.cluster.is_on() || cx.state.snapshots.is_loading() {
+        return Err(CmdError::new(
+            "ERR DEBUG LOADAOF works neither in a cluster nor while data is being loaded",
+        ));
+    }
+    let options = Reload { saves: false, flushes: true, merges: false, from_log: true };
+    persistence::leave_to_task(cx, args, BackgroundJob::Snapshot(Job::Reload(options)))
+}
+
 /// DEBUG RELOAD [MERGE | NOFLUSH | NOSAVE ...]
 ///
 /// In a cluster or a transaction, whose other parts go on meanwhile, every value is encoded and decoded in place instead.
@@ -146,7 +158,8 @@ fn reload(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(error::LOADING);
     }
     if persistence::may_wait(cx) && !cx.state.cluster.is_on() {
-        let options = Reload { saves: !has("nosave"), flushes: !has("noflush"), merges: has("merge") };
+        let options =
+            Reload { saves: !has("nosave"), flushes: !has("noflush"), merges: has("merge"), from_log: false };
         return persistence::leave_to_task(cx, args, BackgroundJob::Snapshot(Job::Reload(options)));
     }
     if has("nosave") {
@@ -466,7 +479,7 @@ fn help(cx: &mut Cx) -> Result<(), CmdError> {
             "HTSTATS-KEY <key>",
             "    Like HTSTATS but for the table stored at <key>'s value.",
             "LOADAOF",
-            "    Accepted; the data stays as it is.",
+            "    Remove all data and load the append-only log, if that is on.",
             "OBJECT <key> [FAST]",
             "    Show low level info about `key` and associated value.",
             "PAUSE-CRON <0|1>",

@@ -3,6 +3,7 @@
 //! A section is a row of the table and a function that appends `name:value` lines. Statistics that exist in
 //! Redis have the same names.
 
+mod append_log;
 mod keyspace;
 
 use super::memory::Usage;
@@ -283,7 +284,7 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "mem_cluster_links", 0);
     line(text, "mem_cluster_slot_import", 0);
     line(text, "mem_cluster_slot_export", 0);
-    line(text, "mem_aof_buffer", 0);
+    line(text, "mem_aof_buffer", cx.state.log.backlog());
     line(text, "mem_allocator", "mimalloc");
     line(text, "mem_overhead_db_hashtable_rehashing", 0);
     line(text, "active_defrag_running", 0);
@@ -293,15 +294,7 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
 
 fn persistence(cx: &mut Cx, text: &mut Vec<u8>) {
     super::persistence::info(cx.state, text);
-    line(text, "aof_enabled", 0);
-    line(text, "aof_rewrite_in_progress", 0);
-    line(text, "aof_rewrite_scheduled", 0);
-    line(text, "aof_last_rewrite_time_sec", -1);
-    line(text, "aof_current_rewrite_time_sec", -1);
-    line(text, "aof_last_bgrewrite_status", "ok");
-    line(text, "aof_rewrites", 0);
-    line(text, "aof_rewrites_consecutive_failures", 0);
-    line(text, "aof_last_write_status", "ok");
+    append_log::write(cx.state, text);
     line(text, "aof_last_cow_size", 0);
     line(text, "module_fork_in_progress", 0);
     line(text, "module_fork_last_cow_size", 0);

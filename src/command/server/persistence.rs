@@ -19,7 +19,7 @@ pub const COMMANDS: &[Command] = &[
     command("bgrewriteaof", 1, Group::Server, bgrewriteaof).flags(SAVING).doc(
         "1.0.0",
         "",
-        "Answers as if the append-only file were rewritten; there is none.",
+        "Compacts this node's append-only log in the background.",
     ),
     command("bgsave", -1, Group::Server, bgsave)
         .flags(SAVING)
@@ -133,6 +133,9 @@ fn replconf(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// BGREWRITEAOF
 fn bgrewriteaof(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    if !cx.state.log.rewrite() {
+        return Err(CmdError::new("ERR Background append only file rewriting already in progress"));
+    }
     cx.out.simple("Background append only file rewriting started");
     Ok(())
 }

@@ -15,10 +15,26 @@ use crate::engine::clock::Clock;
 use crate::engine::command::Cx;
 use crate::engine::error::{self, CmdError};
 use crate::state::State;
+use crate::state::log::item::Item;
 use std::collections::BTreeMap;
 
-/// Shares `settings` with all nodes of the cluster.
-pub fn agree(cx: &mut Cx, settings: Settings) {
+/// The directives that belong to the data, and are stored with it. Keys cannot be filed without them.
+pub(crate) const DATA_DIRECTIVES: [&str; 2] = ["sharded", "cache"];
+
+/// Shares `settings` with all nodes of the cluster. A node that is alone logs those that belong to the data.
+pub fn agree(cx: &mut Cx, mut settings: Settings) {
+    let log = &cx.state.log;
+    if log.is_on() && !cx.state.cluster.is_on() {
+        settings.retain(|(setting, _)| match setting {
+            Setting::User(_) => false,
+            Setting::Library(_) => true,
+            Setting::Directive(name) => DATA_DIRECTIVES.contains(&&**name),
+        });
+        if !settings.is_empty() {
+            let position = log.append(Item::Settings(&postcard::to_stdvec(&settings).unwrap_or_default()));
+            cx.client.conditions.waits.add_logged(log, log.usual_goal(position));
+        }
+    }
     if cx.state.cluster.is_on() && !settings.is_empty() {
         cx.client.conditions.asked.push(cx.state.cluster.propose_settings(settings));
     }

@@ -37,6 +37,13 @@ pub(super) const CLUSTER: Group = Group {
         )
         .shared(),
         row(
+            "cluster-disk-timeout",
+            Kind::Int { min: 1, max: i32::MAX as i64 },
+            "600",
+            "Seconds for which the others wait for this node if it has a log or a snapshot, and no running node \
+             has what is on its disk. Then they go on with their own copies, or empty.",
+        ),
+        row(
             "copies",
             ONE31,
             "2",

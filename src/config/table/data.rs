@@ -354,51 +354,42 @@ pub(super) const SNAPSHOTS: Group = Group {
 pub(super) const APPEND_ONLY_FILE: Group = Group {
     title: "Append-only file",
     rows: &[
-        row("appendonly", BOOL, "no", "Log every write to a file.")
-            .change(Mutability::NotWhileLoading)
-            .inert(),
+        row("appendonly", BOOL, "no", "Log every write to a file.").change(Mutability::NotWhileLoading),
         row(
             "appendfilename",
             Kind::Text(value::append_file_name),
             "appendonly.aof",
             "First part of its names.",
         )
-        .immutable()
-        .inert(),
+        .immutable(),
         row(
             "appenddirname",
             Kind::Text(value::append_dir_name),
             "appendonlydir",
             "Directory of the files, in dir.",
         )
-        .immutable()
-        .inert(),
+        .immutable(),
         row(
             "appendfsync",
             Kind::Enum(&["everysec", "always", "no"]),
             "everysec",
             "When to flush it to disk.",
-        )
-        .inert(),
+        ),
         row(
             "no-appendfsync-on-rewrite",
             BOOL,
             "no",
             "Do not flush while the file is rewritten or a snapshot saved.",
-        )
-        .inert(),
+        ),
         row(
             "auto-aof-rewrite-percentage",
             COUNT31,
             "100",
             "Growth in percent that starts a rewrite; 0 never does.",
-        )
-        .inert(),
-        row("auto-aof-rewrite-min-size", BYTES, "64mb", "Size below which none starts.").inert(),
-        row("aof-load-truncated", BOOL, "yes", "Start from a file that ends in the middle of a command.")
-            .inert(),
-        row("aof-load-corrupt-tail-max-size", COUNT63, "0", "Damaged bytes at its end that may be cut off.")
-            .inert(),
+        ),
+        row("auto-aof-rewrite-min-size", BYTES, "64mb", "Size below which none starts."),
+        row("aof-load-truncated", BOOL, "yes", "Start from a file that ends in the middle of a command."),
+        row("aof-load-corrupt-tail-max-size", COUNT63, "0", "Damaged bytes at its end that may be cut off."),
         row("aof-use-rdb-preamble", BOOL, "yes", "Begin a rewritten file with a snapshot.").inert(),
         row("aof-rewrite-incremental-fsync", BOOL, "yes", "Flush a rewritten file as it is written.").inert(),
         row("aof-timestamp-enabled", BOOL, "no", "Write the time into the file, for recovery to a moment.")

@@ -7,6 +7,7 @@ use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::Waits;
 use crate::state::replication::completions::MAX_ANSWER_BYTES;
+use crate::state::replication::logged;
 use shoal_protocol::resp::{Args, Output};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ impl<'a> Keys<'a> {
     /// Records the effects of a command for the replicas of the partitions it changed.
     #[inline]
     pub fn note_effects(&mut self, command: &Command, args: Args) {
-        if self.state.cluster.is_on() && self.has_changed() {
+        if self.state.writes_effects() && self.has_changed() {
             // A connection that imports data also sees expired keys, which replicas would not.
             let sees_all = self.due_ms != self.now_ms;
             let sharding = self.state.keyspace.sharding();
@@ -31,7 +32,7 @@ impl<'a> Keys<'a> {
     /// Records the new state of changed keys, if no command describes the change.
     #[inline]
     pub fn note_states(&mut self) {
-        if self.state.cluster.is_on() && self.has_changed() {
+        if self.state.writes_effects() && self.has_changed() {
             self.write_effects(None, Args::new(&[], &[]));
         }
         self.apply_rules();
@@ -108,10 +109,13 @@ impl<'a> Keys<'a> {
     /// wait for.
     pub(super) fn commit(&mut self, waits: &mut Waits) {
         let at_once = self.state.cluster.acknowledges_at_once(self.db);
+        if self.held.len() > 1 && self.state.log.is_on() {
+            logged::commit_together(&self.state.log, &mut self.held);
+        }
         for (number, partition) in &mut self.held {
             if let Some(replication) = &mut partition.replication {
                 replication.commit(*number);
-                replication.add_waits(waits, at_once);
+                replication.add_waits_of(waits, at_once, self.dirty > 0);
             }
         }
     }

@@ -107,9 +107,10 @@ impl Keys<'_> {
         let result = visit(&mut entered);
         self.state.count_memory(&mut entered);
         if let Some(replication) = &mut entered.replication {
+            let is_change = !replication.effects().is_empty();
             replication.commit(partition);
             let at_once = self.state.cluster.acknowledges_at_once(self.db);
-            replication.add_waits(&mut self.rare().waits, at_once);
+            replication.add_waits_of(&mut self.rare().waits, at_once, is_change);
         }
         result
     }

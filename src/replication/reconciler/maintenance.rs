@@ -37,6 +37,7 @@ impl Reconciler {
             let mut wishes = if map.serves(self.me) { self.cut_down(&map) } else { Vec::new() };
             let stuck = self.cut_stuck(state, &map, now_ns);
             wishes.extend(stuck.into_iter().filter(|cut| !wishes.contains(cut)).collect::<Vec<_>>());
+            wishes.extend(self.restore(state, &map, now_ns));
             let (mut handed_over, finished) = (Vec::new(), std::mem::take(&mut self.finished));
             self.forget_refused();
             self.syncing.retain(|node, number| {
@@ -46,7 +47,10 @@ impl Reconciler {
             });
             for (number, assignment) in map.numbered() {
                 // The role of a deferred partition may not match the map yet.
-                if assignment.primary() != Some(self.me) || self.deferred.contains(&number) {
+                if assignment.primary() != Some(self.me)
+                    || self.deferred.contains(&number)
+                    || self.restoring.has(number)
+                {
                     continue;
                 }
                 self.promote(state, &map, number, now_ns);
@@ -63,6 +67,7 @@ impl Reconciler {
             if self.wishes.is_empty() {
                 wishes.extend(self.report(now_ns));
                 wishes.extend(self.mind_memory(state, &map, now_ns));
+                wishes.extend(self.tell_disk(state, &map));
             }
             let asked = std::mem::take(&mut self.questions).into_iter();
             self.actions.extend(asked.map(|(node, questions)| Action::AskPositions { node, questions }));
@@ -121,10 +126,11 @@ impl Reconciler {
     }
 
     /// The changes that cut off replicas that are down. Only now that a living primary asks for it, they no longer
-    /// count as in sync.
+    /// count as in sync. A partition that is being restored waits for them instead.
     fn cut_down(&self, map: &Metadata) -> Vec<Change> {
-        let led = map.partitions.iter().filter(|a| a.primary() == Some(self.me));
-        let replicas: BTreeSet<NodeId> = led.flat_map(|a| a.replicas()).copied().collect();
+        let led =
+            map.numbered().filter(|(number, a)| a.primary() == Some(self.me) && !self.restoring.has(*number));
+        let replicas: BTreeSet<NodeId> = led.flat_map(|(_, a)| a.replicas()).copied().collect();
         let is_down = |node: &NodeId| !map.serves(*node) && !self.cut.contains(node);
         let cut = |replica| Change::Cut { primary: self.me, incarnation: self.incarnation, replica };
         replicas.into_iter().filter(is_down).map(cut).collect()

@@ -249,5 +249,5 @@ fn position(state: &State, question: Question) -> Result<Position, &'static str>
     }
     let further = own.recent.between(question.last, own.last_entry());
     let further = further.into_iter().flatten().cloned().collect();
-    Ok(Position { last: Some(own.last_entry()), further, recall })
+    Ok(Position { last: own.comparable_entry(), further, recall })
 }

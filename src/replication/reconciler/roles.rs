@@ -1,10 +1,11 @@
 //! The role of each partition on this node under a new map.
 
 use super::promoting::Promotion;
-use super::{Action, Reconciler};
+use super::{Action, Reconciler, restoring};
 use crate::cluster::metadata::{Assignment, Metadata, NodeId};
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
+use crate::state::log::item::Item;
 use crate::state::replication::{ReplicaLink, Replication, Role, unreplicated};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -84,9 +85,11 @@ impl Reconciler {
         }
         if !assignment.involves(self.me) {
             partition.drop_fallback(&state.lazyfree);
-        } else if partition.replication.as_ref().is_some_and(|own| own.epoch != assignment.epoch) {
+        } else if !is_same_epoch && partition.has_fallback() {
             partition.fall_back(&state.lazyfree, now_ns);
+            partition.replication.iter_mut().for_each(|own| own.log(Item::FallBack(number)));
         }
+        restoring::drop_if_void(state, partition, number, assignment);
         let mut own =
             partition.replication.take().unwrap_or_else(|| Box::new(Replication::new(Role::None, 0)));
         // No request waits for a partition that is no longer served and whose entries have all been
@@ -98,6 +101,7 @@ impl Reconciler {
         }
         if assignment.primary() != Some(self.me) {
             self.promoting.remove(&number);
+            self.restoring.partitions.remove(&number);
             partition.send_waiters_on();
         }
         if own.epoch != assignment.epoch || !assignment.involves(self.me) {
@@ -107,7 +111,7 @@ impl Reconciler {
         if own.epoch != assignment.epoch {
             let is_heir = assignment.primary() == Some(self.me) && assignment.was_handed_over;
             let has_moved_here = own.moving.take().is_some() && is_heir;
-            if own.epoch != 0 && !has_moved_here {
+            if (own.epoch != 0 || own.restored.is_some()) && !has_moved_here {
                 partition.discard_unreplicated(self.unreplicated, &state.lazyfree);
             }
             own.since = map.version;
@@ -122,7 +126,7 @@ impl Reconciler {
                 partition.empty(&state.lazyfree);
             }
         } else if assignment.involves(self.me) {
-            if !assignment.in_sync.contains(&self.me) && own.role != Role::Replica {
+            if !assignment.in_sync.contains(&self.me) && own.role != Role::Replica && own.restored.is_none() {
                 own.is_whole = false;
             }
             own.replicas.clear();
@@ -132,7 +136,10 @@ impl Reconciler {
             (own.role, own.epoch) = (Role::Replica, assignment.epoch);
         } else {
             own.replicas.clear();
-            (own.is_whole, own.stream) = (false, 0);
+            if own.is_whole || own.role != Role::None {
+                own.log(Item::Drop(number));
+            }
+            (own.is_whole, own.stream, own.restored) = (false, 0, None);
             (own.role, own.epoch) = (Role::None, assignment.epoch);
             partition.empty(&state.lazyfree);
         }
@@ -158,17 +165,21 @@ impl Reconciler {
         now_ns: u64,
     ) -> bool {
         let assignment = &map.partitions[usize::from(number)];
+        if own.restored.is_some() {
+            (own.role, own.epoch) = (Role::Promoting, assignment.epoch);
+            self.restoring.partitions.entry(number).or_insert(now_ns);
+            return false;
+        }
         let mut begins_anew = false;
         if own.epoch != assignment.epoch || own.role == Role::None || own.role == Role::Replica {
             begins_anew = own.epoch != 0 && (!own.is_whole || own.epoch < assignment.empty_since);
             own.epoch = assignment.epoch;
             own.is_whole = true;
             if begins_anew {
-                // A copy elsewhere with the same entry number has other entries; the epoch tells them apart.
-                (own.made_in, own.sequence) = (assignment.epoch, 0);
-                own.completions.restart(now_ns);
+                own.begin_anew(number, now_ns);
             }
-            let has_all = begins_anew || assignment.was_handed_over;
+            // A primary that has never served, as its copy came from disk, has not passed on what hint holders keep.
+            let has_all = begins_anew || assignment.was_handed_over && own.made_in + 1 == assignment.epoch;
             let hint_holders = map.keepers.keys().copied().filter(|_| !has_all).collect();
             self.begin_rise(own, number, assignment, hint_holders, now_ns);
         }
@@ -195,7 +206,7 @@ impl Reconciler {
     }
 
     /// Starts a promotion: the partition is served once it is known what its replicas and the hint holders have.
-    fn begin_rise(
+    pub(super) fn begin_rise(
         &mut self,
         own: &mut Replication,
         number: u8,

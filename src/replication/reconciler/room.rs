@@ -45,7 +45,7 @@ impl Partition {
         (room <= next).then_some(replica.most_room.max(next))
     }
 
-    fn about_bytes(&self) -> u64 {
+    pub(crate) fn about_bytes(&self) -> u64 {
         self.dbs.iter().map(Db::about_memory_bytes).sum::<usize>() as u64
     }
 }

@@ -246,9 +246,10 @@ fn losing_a_partition_leaves_the_others_served() {
     let epoch = one.map.partitions[4].epoch;
     let asked = one.copies.look(&one.state, one.now_ns);
     let [Action::AskPositions { node: 2, questions }] = &asked[..] else { panic!("it is asked") };
-    assert_eq!(questions[..], [Question { partition: 4, epoch, last: EntryId { epoch, sequence: 1 } }]);
+    // The epoch's first entry, and the one that stands for the changes before the copy.
+    assert_eq!(questions[..], [Question { partition: 4, epoch, last: EntryId { epoch, sequence: 2 } }]);
     let alike =
-        [Position { last: Some(EntryId { epoch, sequence: 1 }), further: vec![], recall: Recall::All }];
+        [Position { last: Some(EntryId { epoch, sequence: 2 }), further: vec![], recall: Recall::All }];
     let actions = one.copies.told_positions(&one.state, 2, questions, Some(&alike), one.now_ns);
     assert!(matches!(&actions[..], [Action::Send(stream)] if !stream.is_over()));
     assert_eq!(one.role(4), Some(Role::Primary));

@@ -42,7 +42,7 @@ pub struct Partition {
     waiting: HashMap<DbKey, VecDeque<Arc<Waiter>>>,
     /// The clients that cache a key, whatever its database.
     tracked: HashMap<Box<[u8]>, HashSet<Reader>>,
-    /// Its replication state, if the node belongs to a cluster.
+    /// Its replication state, if the node belongs to a cluster or has had an append-only log.
     pub replication: Option<Box<Replication>>,
     /// Its part in distributed transactions, if any.
     ledger: Option<Box<Ledger>>,
@@ -236,6 +236,14 @@ impl Partition {
         if self.is_dirty() {
             self.roll_back();
         }
+        let effects = self.ledger_effects();
+        if let Some(own) = &mut self.replication {
+            own.attach_empty(number, stream, begun, &effects, version);
+        }
+    }
+
+    /// The effects that give another copy this one's prepared change and decisions.
+    pub(crate) fn ledger_effects(&self) -> Vec<u8> {
         let mut effects = Vec::new();
         if let Some(ledger) = &self.ledger {
             if let Some(prepared) = ledger.prepared() {
@@ -245,9 +253,7 @@ impl Partition {
                 effect::write_decide(&mut effects, id, &decision.prepared);
             }
         }
-        if let Some(own) = &mut self.replication {
-            own.attach_empty(number, stream, begun, &effects, version);
-        }
+        effects
     }
 
     /// Performs a whole full sync at once, in parts of about `size` bytes. The replica counts as in sync, so

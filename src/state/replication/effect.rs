@@ -5,7 +5,8 @@
 //! partitions, random choices, memcached requests, expiry, eviction) are replicated by their results: each
 //! key's new value, or its removal. `engine/replay.rs` applies what is written here.
 //!
-//! Effects are only sent within the cluster; nodes agree on a version of the format when they connect.
+//! Nodes agree on a version of the format when they connect. The append-only log stores effects, so the layout of a kind
+//! never changes.
 
 use crate::state::State;
 use crate::state::transaction::{PartitionChange, TransactionId};
@@ -201,7 +202,7 @@ fn transaction(out: &mut Vec<u8>, id: TransactionId) {
 }
 
 /// Writes a number in as few bytes as it needs (LEB128).
-pub(super) fn number(out: &mut Vec<u8>, mut value: u64) {
+pub(crate) fn number(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;

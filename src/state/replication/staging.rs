@@ -79,6 +79,12 @@ pub(super) fn write_text(out: &mut Vec<u8>, staged: u64, len: usize, offset: usi
     bytes(out, text);
 }
 
+/// Begins the effect that stages a whole string of `len` bytes; these must follow.
+pub(super) fn write_text_head(out: &mut Vec<u8>, staged: u64, len: usize) {
+    write_head(out, kind::TEXT, staged);
+    [len as u64, 0, len as u64].into_iter().for_each(|value| number(out, value));
+}
+
 /// Writes the effects that set `entry`, whose value is staged. `layout` tells how a list or stream is put together.
 pub(super) fn write_adopt(out: &mut Vec<u8>, staged: u64, db: usize, entry: &Entry, layout: &[u8]) {
     effect::write_put(out, db, &entry.with_value(Payload::Int(0)));

@@ -3,6 +3,7 @@
 use super::recent::{EntryId, LogEntry};
 use super::staging;
 use crate::cluster::metadata::NodeId;
+use crate::state::log::{Goal, Log};
 use atomic_waker::AtomicWaker;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -446,15 +447,15 @@ impl ReplicationStream {
     }
 }
 
-/// The positions that must be acknowledged before a client gets its reply.
+/// The positions that must be acknowledged, by replicas and by the log, before a client gets its reply.
 #[derive(Default)]
-pub struct Waits(SmallVec<[(Arc<ReplicationStream>, u64); 2]>, u32);
+pub struct Waits(SmallVec<[(Arc<ReplicationStream>, u64); 2]>, u32, Option<(Arc<Log>, Goal)>);
 
 impl Waits {
     /// Whether there is nothing to wait for.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.is_empty() && self.2.is_none()
     }
 
     /// A number that changes whenever a position is added, even one that is already awaited.
@@ -474,15 +475,34 @@ impl Waits {
     /// Whether an acknowledgement is missing that may still come.
     pub(crate) fn is_pending(&self) -> bool {
         self.0.iter().any(|(stream, at)| !stream.is_safe(*at) && !stream.lost.load(Ordering::Acquire))
+            || self.2.as_ref().is_some_and(|(log, goal)| !log.has_reached(*goal) && !log.is_failing())
+    }
+
+    /// Adds a `goal` of the log, unless it is reached.
+    #[inline]
+    pub(crate) fn add_logged(&mut self, log: &Arc<Log>, goal: Goal) {
+        if !log.has_reached(goal) {
+            self.1 = self.1.wrapping_add(1);
+            let (_, awaited) = self.2.get_or_insert_with(|| (Arc::clone(log), goal));
+            *awaited = awaited.and(goal);
+        }
     }
 
     /// Adds everything that `other` waits for.
     pub fn append(&mut self, other: Waits) {
+        other.2.iter().for_each(|(log, goal)| self.add_logged(log, *goal));
         other.0.iter().for_each(|(stream, position)| self.add(stream, *position));
     }
 
     /// Ready once everything is acknowledged; yields false if that can no longer be known.
     pub fn poll(&mut self, task: &mut Context<'_>) -> Poll<bool> {
+        // First, so that the disk syncs while the replicas work.
+        if let Some((log, goal)) = &self.2 {
+            match log.poll(*goal, task) {
+                Poll::Ready(true) => self.2 = None,
+                other => return other,
+            }
+        }
         while let Some((stream, position)) = self.0.last() {
             match stream.poll_safe(*position, task) {
                 Poll::Ready(true) => drop(self.0.pop()),

@@ -65,6 +65,8 @@ fn no_snapshot_of_a_cluster_holds_half_of_a_transaction() {
             // Each key is taken from any file that has it.
             let dir = directory();
             let merged = node_in(&dir, &[]);
+            // It must have looked for a file before one is there.
+            loaded(&merged);
             for node in &nodes {
                 std::fs::copy(node.dir().join("dump.rdb"), dir.join("dump.rdb"))
                     .expect("each node has saved");

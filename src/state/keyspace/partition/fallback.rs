@@ -30,6 +30,11 @@ impl Partition {
         self.fallback = Some(Box::new(Fallback { dbs, ledger: self.ledger.take(), last }));
     }
 
+    /// Whether it keeps a copy to fall back on.
+    pub(crate) fn has_fallback(&self) -> bool {
+        self.fallback.is_some()
+    }
+
     /// Drops the fallback: the copy has been synced, or was given up.
     pub fn drop_fallback(&mut self, lazyfree: &Lazyfree) {
         if let Some(mut fallback) = self.fallback.take() {

@@ -32,6 +32,11 @@ pub(crate) struct Argument {
 }
 
 impl Argument {
+    /// Its number and its bytes.
+    pub(crate) fn text(&self) -> (u64, &[u8]) {
+        (self.number, &self.bytes)
+    }
+
     /// Sends one part for each item, which is the position of that part in each stream.
     pub(crate) fn send(&self) -> impl Iterator<Item = Vec<(Arc<ReplicationStream>, u64)>> {
         let len = self.bytes.len();
@@ -63,7 +68,9 @@ impl Drop for Argument {
 impl Replication {
     /// Begins to stage `bytes` at the replicas of this partition; `None` unless there are some, and all of them can.
     pub(crate) fn stage(&mut self, partition: u8, bytes: Arc<Vec<u8>>) -> Option<Arc<Argument>> {
-        if !self.is_copied() || self.replicas.iter().any(|replica| replica.stream.stages() != Some(true)) {
+        if self.replicas.is_empty()
+            || self.replicas.iter().any(|replica| replica.stream.stages() != Some(true))
+        {
             return None;
         }
         let head = |stream| Head { partition, epoch: self.epoch, sequence: 0, stream, origin: 0 };

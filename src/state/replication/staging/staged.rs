@@ -69,6 +69,14 @@ impl Staged {
         std::mem::take(&mut self.values).into_values().for_each(|value| value.dispose(lazyfree));
     }
 
+    /// The staged strings, with their numbers.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.values.iter().filter_map(|(number, value)| match value {
+            Value::Text(text) => Some((*number, &text[..])),
+            _ => None,
+        })
+    }
+
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.values.is_empty()

@@ -1,0 +1,166 @@
+//! What the metadata keep for a member that returns with copies on its disk.
+//!
+//! A new process is taken out of all in-sync sets, as its memory is empty. That is right for a partition which another
+//! node has in memory: a live copy beats one on disk. For the others, [`admission`] puts the node back in the same
+//! change, as the primary of a new epoch. So the in-sync set stays the record of whose disks count, however often nodes
+//! restart, and a disk that was cut off before brings nothing back. The new primary compares the copies before it serves
+//! (`replication/reconciler/restoring.rs`).
+//!
+//! How long a member with a disk is waited for is a setting with a name that no directive has, as in `capacity.rs`.
+
+use super::lead::patience_ns;
+use super::metadata::{Change, Member, Metadata, NodeId, Outcome, Setting};
+use std::collections::BTreeMap;
+
+/// What a process has of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Has {
+    /// No copy.
+    Nothing,
+    /// A copy that has been in use.
+    Live,
+    /// A copy from its log.
+    Logged,
+    /// A copy from its snapshot.
+    Saved,
+}
+
+/// What the processes that the metadata name have of each partition, as far as they run.
+pub type Holdings = BTreeMap<NodeId, Vec<Has>>;
+
+/// The members that have to say what they have, or be marked down, before `node` can be admitted with what it `has`.
+pub fn sharers(map: &Metadata, node: NodeId, has: &[Has]) -> Vec<NodeId> {
+    let offered =
+        || map.partitions.iter().zip(has).filter(|(_, has)| matches!(has, Has::Logged | Has::Saved));
+    let shares = |other: &NodeId| *other != node && offered().any(|(a, _)| a.in_sync.contains(other));
+    map.serving_nodes().filter(shares).collect()
+}
+
+/// The change that admits a new process of `member`, which `has` these copies. `others` are the answers of the
+/// [`sharers`]. The change must follow `map` directly.
+pub fn admission(map: &Metadata, member: Member, replaces: u64, has: &[Has], others: &Holdings) -> Change {
+    let (node, is_witness) = (member.id, member.witness);
+    let admit = Change::Admit { member, replaces };
+    let mut next = map.clone();
+    if is_witness || next.apply(admit.clone()) != Outcome::Changed {
+        return admit;
+    }
+    let mut changes = vec![admit];
+    for ((partition, before), has) in map.numbered().zip(has) {
+        let after = &next.partitions[usize::from(partition)];
+        let is_live = |other: &NodeId| {
+            let has = others.get(other).and_then(|all| all.get(usize::from(partition)));
+            map.serves(*other) && has == Some(&Has::Live)
+        };
+        let Some(primary) = after.primary().filter(|primary| *primary != node) else { continue };
+        let was_in_sync = before.in_sync.contains(&node);
+        // A partition may have moved since the last snapshots, so a joining copy is the last resort.
+        let counts = *has == Has::Saved || *has == Has::Logged && was_in_sync;
+        if !counts || after.in_sync.iter().any(is_live) {
+            continue;
+        }
+        let (epoch, period) = (after.epoch, after.period());
+        changes.push(Change::AddCopy { partition, epoch, node });
+        if was_in_sync {
+            // If the primary is down, this promotes the node, and the hand-over is refused.
+            changes.push(Change::InSync { primary, caught_up: vec![(partition, period, node)] });
+            changes.push(Change::HandOver { partition, epoch, to: Some(node) });
+            changes.push(Change::HandedOver { partition, period, to: node });
+        }
+    }
+    if changes.len() == 1 { changes.remove(0) } else { Change::Several(changes) }
+}
+
+fn disk_of(node: NodeId) -> Setting {
+    Setting::Directive(format!("disk of {node}"))
+}
+
+/// For how many seconds `node` wants to be waited for, if it keeps its data on disk.
+pub(crate) fn disk_timeout_s(map: &Metadata, node: NodeId) -> Option<u64> {
+    postcard::from_bytes(map.settings.get(&disk_of(node))?.as_deref()?).ok()
+}
+
+/// The setting that makes this the result of [`disk_timeout_s`].
+pub(crate) fn disk_setting(node: NodeId, timeout_s: Option<u64>) -> (Setting, Option<Vec<u8>>) {
+    (disk_of(node), timeout_s.and_then(|timeout_s| postcard::to_stdvec(&timeout_s).ok()))
+}
+
+/// How long `node` is silent before what only it has is given up, in ns. The end of its process ends no data on disk.
+pub(crate) fn patience_for_ns(map: &Metadata, node: NodeId, has_ended: bool) -> u64 {
+    match disk_timeout_s(map, node).map(|timeout_s| timeout_s.saturating_mul(1_000_000_000)) {
+        Some(timeout_ns) if has_ended => timeout_ns,
+        timeout_ns => patience_ns(has_ended).max(timeout_ns.unwrap_or(0)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::{PARTITIONS, Standing};
+
+    fn member(id: NodeId, incarnation: u64) -> Member {
+        Member {
+            id,
+            incarnation,
+            host: format!("n{id}"),
+            port: 1,
+            tls_port: 0,
+            memcached_port: 0,
+            cluster_port: 2,
+            zone: String::new(),
+            witness: false,
+            standing: Standing::Up,
+        }
+    }
+
+    /// Three members, of which the first two hold all partitions.
+    fn map() -> Metadata {
+        let mut map = Metadata::default();
+        map.apply(Change::Found { cluster: 1, member: member(1, 1), copies: 2 });
+        for id in [2, 3] {
+            map.apply(Change::Admit { member: member(id, 1), replaces: 0 });
+        }
+        map.partitions.iter_mut().for_each(|assignment| assignment.in_sync.push(2));
+        map
+    }
+
+    fn admit(map: &mut Metadata, node: NodeId, has: Has, others: &[(NodeId, Has)]) {
+        let others = others.iter().map(|(node, has)| (*node, vec![*has; PARTITIONS])).collect();
+        let replaces = map.members[&node].incarnation;
+        map.apply(admission(map, member(node, replaces + 1), replaces, &[has; PARTITIONS], &others));
+    }
+
+    #[test]
+    fn a_live_copy_beats_one_on_disk() {
+        let mut map = map();
+        assert_eq!(sharers(&map, 1, &[Has::Logged; PARTITIONS]), [2]);
+        assert!(sharers(&map, 1, &[Has::Nothing; PARTITIONS]).is_empty());
+        admit(&mut map, 1, Has::Logged, &[(2, Has::Live)]);
+        assert_eq!(map.partitions[7].in_sync, [2]);
+    }
+
+    #[test]
+    fn the_last_in_sync_set_outlasts_any_number_of_restarts() {
+        for is_marked_down in [false, true] {
+            let mut map = map();
+            if is_marked_down {
+                map.apply(Change::Down(1));
+            }
+            for (node, other) in [(2, 1), (2, 1), (1, 2), (2, 1)] {
+                let epoch = map.partitions[7].epoch;
+                admit(&mut map, node, Has::Logged, &[]);
+                assert_eq!(map.partitions[7].in_sync, [node, other]);
+                assert!(map.partitions[7].epoch > epoch && !map.partitions[7].is_moving());
+            }
+        }
+    }
+
+    #[test]
+    fn a_disk_that_was_not_in_sync_does_not_become_so() {
+        let mut map = map();
+        admit(&mut map, 3, Has::Logged, &[]);
+        assert!(!map.partitions[7].involves(3));
+        admit(&mut map, 3, Has::Saved, &[]);
+        assert_eq!((&map.partitions[7].in_sync[..], &map.partitions[7].joining[..]), (&[1, 2][..], &[3][..]));
+    }
+}

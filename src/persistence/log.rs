@@ -1,0 +1,213 @@
+//! The append-only log on disk: a *base*, which is a snapshot, and the records that were appended after its cut.
+//!
+//! [`writer`] takes the records from `state/log.rs`, and has a new base written when they have grown. [`format`] says how
+//! they lie in a file, and [`directory`] which files count. At the start, [`replay`] applies them. A log of Redis is
+//! loaded instead if there is no other ([`redis`]), and is left as it is.
+
+mod directory;
+pub mod format;
+pub mod redis;
+pub mod replay;
+pub(crate) mod writer;
+
+use super::load::{self, Source};
+use crate::config::{Config, id};
+use crate::state::State;
+use crate::state::replication::restored::{self, Description};
+use directory::Directory;
+use format::{Damage, Records};
+use replay::Replay;
+use std::fs::File;
+use std::io::BufReader;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const BUFFER_BYTES: usize = 256 << 10;
+/// How often the log tells the progress of loading, and after how many records that is considered.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const PROGRESS_RECORDS: u64 = 1024;
+/// How often a node that starts looks whether its first base is there.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The size of all files that may have to be loaded, in bytes.
+pub(super) fn size(config: &Config) -> u64 {
+    Directory::of(config).size() + redis::plain_path(config).metadata().map_or(0, |found| found.len())
+}
+
+/// Loads the node's own log, and goes on with it; false if there is none. `is_member` tells whether the node has been let
+/// into a cluster.
+pub(super) fn resume(state: &State, is_member: bool) -> Result<bool, String> {
+    let directory = Directory::of(&state.config);
+    if !directory.manifest_path().exists() {
+        return directory.must_be_unused().map(|()| false);
+    }
+    let _alone = directory.lock().map_err(|error| format!("cannot use {directory}: {error}"))?;
+    if state.cluster.is_on() && !is_member {
+        directory.keep_aside();
+    }
+    read(state, is_member)?;
+    Ok(true)
+}
+
+/// Loads the node's own log into empty partitions, which append to it from then on.
+pub(super) fn read(state: &State, is_member: bool) -> Result<(), String> {
+    let (directory, began) = (Directory::of(&state.config), Instant::now());
+    let manifest = directory.read_manifest()?;
+    let (base, mut description) = (directory.base_path(manifest.base), None);
+    let mut replay = Replay::new(state);
+    load::file(state, &base, Source { keeps_expired: true, ..Source::default() }, &mut |name, value| {
+        if name == restored::FIELD {
+            state.keyspace.set_sharding(description.insert(Description::read(value)?).sharding)?;
+        }
+        Ok(())
+    })?;
+    let described =
+        description.ok_or("it is not the base of a log of Shoal").and_then(|all| replay.describe(&all));
+    described.map_err(|why| format!("cannot load {}: {why}", base.display()))?;
+    let paths: Vec<_> =
+        (manifest.base..=manifest.last).map(|number| directory.records_path(number)).collect();
+    for (at, path) in paths.iter().enumerate() {
+        // A file is listed before it is used.
+        let is_unused =
+            |later: &Path| later.metadata().is_ok_and(|found| found.len() <= format::HEAD.len() as u64);
+        let is_last = paths[at + 1..].iter().all(|later| is_unused(later));
+        read_records(state, &mut replay, path, is_last)
+            .map_err(|why| format!("cannot load {}: {why}", path.display()))?;
+    }
+    let is_refiled = replay.finish(is_member.then_some(restored::Source::Log))?;
+    must_fit(state).map_err(|why| format!("cannot load {directory}: {why}"))?;
+    tracing::info!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64());
+    state.log.set_on(true);
+    state.keyspace.each(|_, partition| partition.start_logging(&state.log));
+    if is_refiled {
+        state.log.start_over();
+    }
+    Ok(())
+}
+
+/// Applies the records of a file, and cuts off a torn end if it `is_last`.
+fn read_records(state: &State, replay: &mut Replay, path: &Path, is_last: bool) -> Result<(), String> {
+    let text = |error: std::io::Error| error.to_string();
+    let file = File::options().read(true).write(true).open(path).map_err(text)?;
+    let len = file.metadata().map_err(text)?.len();
+    let mut records = Records::open(BufReader::with_capacity(BUFFER_BYTES, &file), len)?;
+    let mut progress = Progress::new(state, path, len);
+    let (offset, damage) = loop {
+        let offset = records.offset();
+        match records.read() {
+            Ok(Some(record)) => replay.record(record).map_err(|why| format!("at offset {offset}: {why}"))?,
+            // What a killed process has written may not be synced, and later records will rely on it.
+            Ok(None) => return file.sync_data().map_err(text),
+            Err(damage) => break (offset, damage),
+        }
+        progress.note(offset)?;
+    };
+    may_cut(&state.config, path, &damage, offset..len, is_last)?;
+    file.set_len(offset).and_then(|()| file.sync_data()).map_err(text)
+}
+
+/// Decides whether a file is loaded without the bytes at `rest`, which begin with `damage`, and warns if so.
+fn may_cut(
+    config: &Config,
+    path: &Path,
+    damage: &Damage,
+    rest: std::ops::Range<u64>,
+    is_last: bool,
+) -> Result<(), String> {
+    let (offset, bytes) = (rest.start, rest.end - rest.start);
+    let remedy = match damage {
+        Damage::Unreadable(_) => Some(String::new()),
+        _ if !is_last => Some(", and later files build on it".into()),
+        Damage::Torn(_) if config.flag(id::AOF_LOAD_TRUNCATED) => None,
+        _ if bytes <= config.size(id::AOF_LOAD_CORRUPT_TAIL_MAX_SIZE) as u64 => None,
+        Damage::Torn(_) => Some("; aof-load-truncated yes loads what precedes it".into()),
+        Damage::Corrupt(_) => {
+            Some(format!("; aof-load-corrupt-tail-max-size {bytes} gives up all from there on"))
+        }
+    };
+    if let Some(remedy) = remedy {
+        return Err(format!("at offset {offset}: {damage}{remedy}"));
+    }
+    tracing::warn!(
+        "{} is truncated at offset {offset}: {damage}. The last {bytes} bytes are left out",
+        path.display()
+    );
+    Ok(())
+}
+
+/// Refuses data that exceeds `maxmemory` by far and cannot be evicted. A node that was full must be able to start.
+fn must_fit(state: &State) -> Result<(), String> {
+    let (limit, mut bytes) = (state.config.size(id::MAXMEMORY) as u64, 0);
+    if limit > 0 && state.config.choice(id::MAXMEMORY_POLICY) == "noeviction" {
+        state.keyspace.each(|_, partition| bytes += partition.about_bytes());
+    }
+    if bytes > limit + limit / 2 {
+        return Err(format!(
+            "the keys take more than maxmemory, {limit} bytes, and maxmemory-policy noeviction does not evict them"
+        ));
+    }
+    Ok(())
+}
+
+/// Lets the writer begin. With `appendonly`, waits until the files hold the data that the node starts with.
+pub(super) fn open(state: &State) -> Result<(), String> {
+    state.log.open();
+    while state.config.flag(id::APPENDONLY) && state.snapshots.is_loading() && !state.log.is_complete() {
+        if let Some(why) = &state.log.status.lock().failure {
+            return Err(format!(
+                "cannot write the append-only log in {}: {why}",
+                Directory::of(&state.config)
+            ));
+        }
+        if state.is_stopping() {
+            return Err("the node stops".into());
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// Checks that the log can be turned on.
+pub(crate) fn prepare_directory(config: &Config) -> std::io::Result<()> {
+    Directory::of(config).create()
+}
+
+/// Tells INFO and the log how far a file has been loaded.
+struct Progress<'a> {
+    state: &'a State,
+    path: &'a Path,
+    len: u64,
+    count: u64,
+    told: Instant,
+}
+
+impl<'a> Progress<'a> {
+    fn new(state: &'a State, path: &'a Path, len: u64) -> Progress<'a> {
+        let load = &mut state.snapshots.status().load;
+        (load.total_bytes, load.bytes) = (len, 0);
+        Progress { state, path, len, count: 0, told: Instant::now() }
+    }
+
+    /// Notes a record or a command at `offset`. It is an error if the node stops.
+    fn note(&mut self, offset: u64) -> Result<(), String> {
+        let delay_us = self.state.config.size(id::KEY_LOAD_DELAY);
+        if delay_us > 0 {
+            std::thread::sleep(Duration::from_micros(delay_us as u64));
+        }
+        self.count += 1;
+        if delay_us == 0 && !self.count.is_multiple_of(PROGRESS_RECORDS) {
+            return Ok(());
+        }
+        crate::memory::report();
+        self.state.snapshots.status().load.bytes = offset;
+        if self.told.elapsed() >= PROGRESS_INTERVAL {
+            tracing::info!(
+                "loading {}: {} %, {offset} bytes",
+                self.path.display(),
+                offset * 100 / self.len.max(1)
+            );
+            self.told = Instant::now();
+        }
+        if self.state.is_stopping() { Err("the node stops".into()) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,195 @@
+//! Applies the records of a log to the partitions, as a replica applies its stream.
+//!
+//! No partition has a role meanwhile, so nothing expires and no effects are written.
+
+use crate::cluster::metadata::{Setting, Settings};
+use crate::command::script::function;
+use crate::engine::clock::Clock;
+use crate::engine::replay::Replayer;
+use crate::engine::table;
+use crate::persistence::settings;
+use crate::state::keyspace::Guard;
+use crate::state::keyspace::partition::Sharding;
+use crate::state::log::RECORD_HEAD;
+use crate::state::log::item::Item;
+use crate::state::replication::effect::Reader;
+use crate::state::replication::restored::{Description, Restored, Source};
+use crate::state::replication::{Replication, Role};
+use crate::state::stats::Stats;
+use crate::state::{State, unix_ms};
+use crate::store::hasher::hash;
+use crate::store::table::Keyed;
+use std::collections::BTreeMap;
+
+const SENSELESS: &str =
+    "a record cannot be applied: it is of a later version of Shoal, or `databases` was higher";
+
+/// The loading of a node's copies.
+pub(crate) struct Replay<'s> {
+    state: &'s State,
+    replayer: Replayer,
+    /// Discarded counters.
+    stats: Stats,
+    /// The latest values of the settings that have changed since the base.
+    settings: BTreeMap<Setting, Option<Vec<u8>>>,
+    /// How the keys are filed.
+    sharding: Sharding,
+}
+
+impl<'s> Replay<'s> {
+    /// Takes the role off every partition.
+    pub(crate) fn new(state: &'s State) -> Replay<'s> {
+        state
+            .keyspace
+            .each(|_, partition| partition.replication = Some(Box::new(Replication::new(Role::None, 0))));
+        let (replayer, stats) = (Replayer::new(state), Stats::new(0, table::len()));
+        Replay { state, replayer, stats, settings: BTreeMap::new(), sharding: state.keyspace.sharding() }
+    }
+
+    /// Takes what a snapshot, whose keys are loaded, says about its copies.
+    pub(crate) fn describe(&mut self, description: &Description) -> Result<(), &'static str> {
+        self.sharding = description.sharding;
+        (0..=u8::MAX).zip(&description.copies).try_for_each(|(number, copy)| match copy {
+            Some((last, ledger)) => self.item(Item::Entry(number, *last, ledger)),
+            None => self.item(Item::Drop(number)),
+        })
+    }
+
+    /// Applies the items of a record.
+    pub(super) fn record(&mut self, items: &[u8]) -> Result<(), &'static str> {
+        let mut reader = Reader(items);
+        while !reader.0.is_empty() {
+            self.item(Item::read(&mut reader).ok_or(SENSELESS)?)?;
+        }
+        Ok(())
+    }
+
+    fn item(&mut self, item: Item) -> Result<(), &'static str> {
+        let (keyspace, lazyfree) = (&self.state.keyspace, &self.state.lazyfree);
+        match item {
+            Item::Entry(number, id, effects) => {
+                let mut partition = self.apply(number, effects)?;
+                partition.drop_fallback(lazyfree);
+                let own = own(&mut partition);
+                (own.made_in, own.sequence, own.is_whole) = (id.epoch, id.sequence, true);
+            }
+            Item::Part(number, effects) => drop(self.apply(number, effects)?),
+            Item::Begin(number) => {
+                let mut partition = keyspace.enter(number);
+                partition.begin_resync(lazyfree);
+                own(&mut partition).is_whole = false;
+                own(&mut partition).staged.clear(lazyfree);
+            }
+            Item::FallBack(number) => keyspace.enter(number).fall_back(lazyfree, 0),
+            Item::Drop(number) => {
+                let mut partition = keyspace.enter(number);
+                partition.drop_fallback(lazyfree);
+                partition.empty(lazyfree);
+                own(&mut partition).is_whole = false;
+            }
+            Item::Settings(bytes) => {
+                self.settings.extend(postcard::from_bytes::<Settings>(bytes).or(Err(SENSELESS))?)
+            }
+            Item::Sharding(bits) => self.sharding = Sharding(bits),
+            Item::Synced(_) => {}
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, number: u8, effects: &[u8]) -> Result<Guard<'_>, &'static str> {
+        let guard = self.state.keyspace.enter(number);
+        self.replayer
+            .apply_and_hold(self.state, self.stats.worker(0), number, guard, effects)
+            .or(Err(SENSELESS))
+    }
+
+    /// Ends the loading. The copies of a member of a cluster come from `source`, and are served once they are confirmed.
+    /// Any other node serves all that it has. Returns whether keys had to move to other partitions for that.
+    pub(crate) fn finish(self, source: Option<Source>) -> Result<bool, String> {
+        let (state, now_ns) = (self.state, self.state.cluster.now_ns());
+        self.apply_settings()?;
+        state.keyspace.set_sharding(Sharding(state.config.unsharded()))?;
+        for number in 0..=u8::MAX {
+            let mut partition = state.keyspace.enter(number);
+            partition.fall_back(&state.lazyfree, now_ns);
+            if !own(&mut partition).is_whole {
+                partition.empty(&state.lazyfree);
+            }
+            let own = own(&mut partition);
+            own.staged.clear(&state.lazyfree);
+            own.completions.restart(now_ns);
+            own.restored = source.map(|source| Restored { source, sharding: self.sharding });
+            if source.is_none() {
+                *own = Replication::alone();
+                // Only the cluster knew the outcome of a transaction that is prepared.
+                partition.with_ledger(std::mem::take);
+            }
+        }
+        let changed = self.sharding.differences(state.keyspace.sharding(), state.keyspace.databases());
+        Ok(changed.filter(|_| source.is_none()).inspect(|db| refile(state, *db)).count() > 0)
+    }
+
+    fn apply_settings(&self) -> Result<(), String> {
+        let state = self.state;
+        if self.settings.is_empty() {
+            return Ok(());
+        }
+        let mut all: BTreeMap<_, _> = function::libraries(state).into_iter().flatten().collect();
+        all.extend(self.settings.clone());
+        let mut libraries = BTreeMap::new();
+        for (setting, value) in &all {
+            match (setting, value) {
+                (Setting::Library(name), Some(code)) => drop(libraries.insert(&**name, &**code)),
+                (Setting::Directive(name), Some(value)) => {
+                    settings::apply_later(state, name, &String::from_utf8_lossy(value))?;
+                }
+                _ => {}
+            }
+        }
+        while !function::adopt(state, &mut Clock::new(), libraries.clone()) {
+            std::thread::yield_now();
+        }
+        Ok(())
+    }
+}
+
+fn own<'p>(partition: &'p mut Guard<'_>) -> &'p mut Replication {
+    partition.replication.as_deref_mut().expect("a replay gives every partition one")
+}
+
+/// Moves the keys of `db` to the partitions in which the present sharding looks for them.
+fn refile(state: &State, db: usize) {
+    let (mut tables, now_ms) = (Vec::new(), unix_ms());
+    state.keyspace.each(|_, partition| tables.push(std::mem::take(&mut partition.dbs[db])));
+    for mut table in tables {
+        let keys: Vec<Box<[u8]>> = table.iter().map(|entry| entry.key().into()).collect();
+        for entry in keys.iter().filter_map(|key| table.remove(hash(key), key)) {
+            state.keyspace.enter(state.keyspace.partition_of(db, entry.key())).dbs[db].insert(entry, now_ms);
+        }
+    }
+}
+
+/// For the simulation: starts a member with `appendfsync always` from the `records` that [`store`] has given it before.
+pub fn restore(state: &State, mut records: &[u8]) {
+    if !records.is_empty() {
+        let mut replay = Replay::new(state);
+        while let Some((head, rest)) = records.split_at_checked(RECORD_HEAD) {
+            let (items, rest) = rest.split_at(super::format::length(head) as usize);
+            replay.record(items).expect("records of this version");
+            records = rest;
+        }
+        replay.finish(Some(Source::Log)).expect("no settings");
+    }
+    state.log.set_on(true);
+    state.log.note_complete(true);
+    state.keyspace.each(|_, partition| partition.start_logging(&state.log));
+}
+
+/// For the simulation: moves all records that are queued to `disk`, where they count as synced.
+pub fn store(state: &State, disk: &mut Vec<u8>) {
+    let mut records = Vec::new();
+    let end = state.log.take(Some(&mut records)).end;
+    disk.append(&mut records);
+    state.log.note_written(end);
+    state.log.note_synced(end);
+}

@@ -1,0 +1,150 @@
+//! What replies and acknowledgements wait for in the log.
+
+use super::Log;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+
+/// How many bytes may be unwritten before changes wait for the disk, whatever `appendfsync` says.
+const MAX_BACKLOG_BYTES: u64 = 32 << 20;
+
+/// Positions that the log has to reach.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Goal {
+    /// This one is not waited for while the log cannot be written: nothing was promised of it.
+    pub(crate) written: u64,
+    pub(crate) synced: u64,
+}
+
+impl Goal {
+    /// Both goals.
+    pub(crate) fn and(self, other: Goal) -> Goal {
+        Goal { written: self.written.max(other.written), synced: self.synced.max(other.synced) }
+    }
+}
+
+impl Log {
+    /// What has to be reached before anybody is told of the record at `position`, as `appendfsync` says.
+    #[inline]
+    pub(crate) fn usual_goal(&self, position: u64) -> Goal {
+        if self.confirms() && self.can_promise() {
+            Goal { written: 0, synced: position }
+        } else {
+            Goal { written: position.saturating_sub(MAX_BACKLOG_BYTES), synced: 0 }
+        }
+    }
+
+    /// The same for a record that other nodes' disks are about to rely on. It must not be lost, unless the log is never
+    /// synced; then it outlives at least the process.
+    pub(crate) fn strict_goal(&self, position: u64) -> Goal {
+        if self.syncs() && self.can_promise() {
+            Goal { written: 0, synced: position }
+        } else {
+            Goal { written: position, synced: 0 }
+        }
+    }
+
+    /// Nothing waits for the first base, which may take minutes. What a failure has lost must not be confirmed, though.
+    #[inline]
+    fn can_promise(&self) -> bool {
+        self.is_complete() || self.is_failing()
+    }
+
+    /// Whether `goal` is reached.
+    #[inline]
+    pub(crate) fn has_reached(&self, goal: Goal) -> bool {
+        self.has_synced(goal.synced)
+            && (self.written.load(Ordering::Acquire) >= goal.written || self.is_failing())
+    }
+
+    /// Whether everything up to `position` is synced.
+    #[inline]
+    pub(crate) fn has_synced(&self, position: u64) -> bool {
+        self.synced.load(Ordering::Acquire) >= position
+    }
+
+    fn outcome(&self, goal: Goal) -> Option<bool> {
+        if self.has_reached(goal) { Some(true) } else { self.is_failing().then_some(false) }
+    }
+
+    /// Ready once `goal` is reached; yields false if the log cannot be written. The writer is asked to hurry.
+    pub(crate) fn poll(&self, goal: Goal, task: &mut Context<'_>) -> Poll<bool> {
+        let mut waiters = self.waiters.lock();
+        if let Some(outcome) = self.outcome(goal) {
+            return Poll::Ready(outcome);
+        }
+        waiters.push((goal, task.waker().clone()));
+        drop(waiters);
+        self.order(|orders| orders.sync_to = orders.sync_to.max(goal.synced));
+        Poll::Pending
+    }
+
+    /// [`Log::poll`] as a future.
+    pub(crate) async fn reach(&self, goal: Goal) -> bool {
+        std::future::poll_fn(|task| self.poll(goal, task)).await
+    }
+
+    /// Wakes the tasks that have their outcome.
+    pub(super) fn wake(&self) {
+        let mut waiters = self.waiters.lock();
+        let done: Vec<_> = waiters.extract_if(.., |(goal, _)| self.outcome(*goal).is_some()).collect();
+        drop(waiters);
+        done.into_iter().for_each(|(_, waker)| waker.wake());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::state::log::item::Item;
+    use std::task::Waker;
+
+    fn log(policy: &str) -> Log {
+        let (log, mut config) = (Log::default(), Config::default());
+        config.set("appendfsync", policy).expect("a policy");
+        log.configure(&config);
+        log.set_on(true);
+        log.note_complete(true);
+        log
+    }
+
+    fn poll(log: &Log, goal: Goal) -> Poll<bool> {
+        log.poll(goal, &mut Context::from_waker(Waker::noop()))
+    }
+
+    #[test]
+    fn a_reply_asks_for_a_sync_and_fails_with_the_disk() {
+        let log = log("always");
+        let goal = log.usual_goal(log.append(Item::Drop(3)));
+        assert_eq!(poll(&log, goal), Poll::Pending);
+        let taken = log.take(Some(&mut Vec::new()));
+        assert!(taken.orders.sync_to > 0 && taken.orders.sync_to <= taken.end);
+        log.note_written(taken.end);
+        assert_eq!(poll(&log, goal), Poll::Pending);
+        log.note_failure(Some("full".into()));
+        assert_eq!(poll(&log, goal), Poll::Ready(false));
+        log.note_synced(taken.end);
+        assert_eq!(poll(&log, goal), Poll::Ready(true));
+    }
+
+    #[test]
+    fn without_always_only_a_long_backlog_is_waited_for() {
+        let log = log("everysec");
+        assert!(log.has_reached(log.usual_goal(MAX_BACKLOG_BYTES)));
+        assert_eq!(poll(&log, log.usual_goal(MAX_BACKLOG_BYTES + 5)), Poll::Pending);
+        log.note_written(5);
+        assert!(log.has_reached(log.usual_goal(MAX_BACKLOG_BYTES + 5)));
+        assert!(!log.has_reached(log.strict_goal(5)));
+    }
+
+    #[test]
+    fn records_after_a_cut_are_taken_apart_from_those_before() {
+        let (log, mut before, mut after) = (log("no"), Vec::new(), Vec::new());
+        log.append(Item::Drop(1));
+        log.cut();
+        log.append(Item::Drop(2));
+        let (first, second) = (log.take(Some(&mut before)), log.take(Some(&mut after)));
+        assert_eq!((first.is_cut, first.end, before.last()), (true, before.len() as u64, Some(&1)));
+        assert_eq!((second.is_cut, second.end, after.last()), (false, log.end(), Some(&2)));
+    }
+}

@@ -1,0 +1,137 @@
+//! A partition's end of the append-only log (`state/log.rs`).
+//!
+//! A primary logs the entries that it sends, and a replica what it applies. An entry that refers to staged arguments is
+//! logged together with them, so that it needs no record before it.
+
+use super::staging::{self, kind};
+use super::{Replication, Role, Waits};
+use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::Partition;
+use crate::state::log::item::Item;
+use crate::state::log::{Log, Record};
+use std::sync::Arc;
+
+/// The log, and the positions of a partition's records in it.
+pub(crate) struct Logged {
+    pub(crate) log: Arc<Log>,
+    last: u64,
+    /// The last record that other disks rely on: see [`Replication::make_durable`].
+    durable: u64,
+}
+
+impl Partition {
+    /// Logs all changes from now on. Outside a cluster, the partition's entries are those of epoch 0.
+    pub(crate) fn start_logging(&mut self, log: &Arc<Log>) {
+        let own = self.replication.get_or_insert_with(|| Box::new(Replication::alone()));
+        if own.logged.is_none() {
+            if !own.is_copied() {
+                // A script that was paused when the log was last turned off has left these.
+                own.take_changed();
+                own.effects.clear();
+            }
+            own.logged = Some(Logged { log: Arc::clone(log), last: 0, durable: 0 });
+        }
+    }
+
+    /// Logs no more changes.
+    pub(crate) fn stop_logging(&mut self) {
+        self.replication.iter_mut().for_each(|own| own.logged = None);
+    }
+}
+
+impl Replication {
+    /// The state of a partition of a node outside any cluster.
+    pub(crate) fn alone() -> Replication {
+        Replication { is_whole: true, ..Replication::new(Role::Primary, 0) }
+    }
+
+    /// Logs `item`, if the log is on.
+    pub(crate) fn log(&mut self, item: Item) {
+        if let Some(logged) = &mut self.logged {
+            logged.last = logged.log.append(item);
+        }
+    }
+
+    /// At a replica: logs the last entry, whose `effects` have been applied.
+    pub(crate) fn log_applied(&mut self, partition: u8, effects: &[u8]) {
+        let entry = Item::Entry(partition, self.last_entry(), effects);
+        let Some(logged) = &mut self.logged else { return };
+        let mut record = logged.log.record();
+        let staged = staging::refers(effects).then(|| self.staged.texts());
+        add_entry(&mut record, partition, entry, staged.into_iter().flatten());
+        logged.last = record.position();
+    }
+
+    /// At the primary: logs the entry that is being sent, in `record` if there is one.
+    #[inline]
+    pub(super) fn log_sent(&mut self, partition: u8, record: Option<&mut Record>) {
+        let entry = Item::Entry(partition, self.last_entry(), &self.effects);
+        let Some(logged) = &mut self.logged else { return };
+        let add = |record: &mut Record| {
+            add_entry(record, partition, entry, self.referred.iter().map(|argument| argument.text()));
+            record.position()
+        };
+        logged.last = match record {
+            Some(record) => add(record),
+            None => add(&mut logged.log.record()),
+        };
+    }
+
+    /// Makes the answers of distributed transactions wait until all entries so far are on disk, whatever `appendfsync`
+    /// says. Each step of a commit relies on the one before, which another disk may have.
+    pub(crate) fn make_durable(&mut self) {
+        self.logged.iter_mut().for_each(|logged| logged.durable = logged.last);
+    }
+
+    /// Adds the wait that [`Replication::make_durable`] has asked for.
+    pub(crate) fn add_durable_wait(&self, waits: &mut Waits) {
+        if let Some(Logged { log, durable, .. }) = &self.logged {
+            waits.add_logged(log, log.strict_goal(*durable));
+        }
+    }
+
+    /// Adds what a reply has to wait for in the log. While the log cannot be written, only replies to changes fail.
+    #[inline]
+    pub(super) fn add_log_wait(&self, waits: &mut Waits, is_change: bool) {
+        if let Some(Logged { log, last, .. }) = &self.logged
+            && (is_change || log.confirms() && !log.is_failing())
+        {
+            waits.add_logged(log, log.usual_goal(*last));
+        }
+    }
+}
+
+/// Ends a command that holds several partitions: their entries become one record.
+#[inline(never)]
+pub(crate) fn commit_together(log: &Log, held: &mut Held) {
+    let mut record = None;
+    for (number, partition) in held {
+        if let Some(own) = &mut partition.replication
+            && own.logged.is_some()
+            && !own.effects.is_empty()
+        {
+            own.send(*number, Some(record.get_or_insert_with(|| log.record())));
+        }
+    }
+}
+
+/// Adds `entry`, between effects that stage the strings which it may refer to and effects that drop them.
+#[inline]
+fn add_entry<'t>(
+    record: &mut Record,
+    partition: u8,
+    entry: Item,
+    staged: impl Iterator<Item = (u64, &'t [u8])>,
+) {
+    let mut releases = Vec::new();
+    for (number, text) in staged {
+        let mut head = Vec::new();
+        staging::write_text_head(&mut head, number, text.len());
+        record.add_part(partition, &head, text);
+        staging::write_head(&mut releases, kind::RELEASE, number);
+    }
+    record.add(entry);
+    if !releases.is_empty() {
+        record.add(Item::Part(partition, &releases));
+    }
+}
