@@ -124,7 +124,8 @@ pub fn after_commit(w: &mut World, entry: &Entry) {
 
 fn newly_lost(w: &World) -> Vec<usize> {
     let is_lost = |(number, a): &(u8, &Assignment)| {
-        !a.in_sync.is_empty()
+        !w.setting.has_disks
+            && !a.in_sync.is_empty()
             && !w.checks.excused[usize::from(*number)]
             && !a.in_sync.iter().any(|n| is_there(w, *n))
     };

@@ -10,6 +10,7 @@ use crate::network::{self, reaches};
 use crate::planted::Fault;
 use crate::world::{MS, World};
 use shoal::cluster::metadata::{Change, Metadata, NodeId, Outcome};
+use shoal::cluster::returning::admission;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ pub enum Entry {
     /// The first entry of a new leader.
     Noop,
     Change(Change),
+    Return(crate::disks::Return),
     Learner(NodeId),
     Voters(BTreeSet<NodeId>),
 }
@@ -91,6 +93,10 @@ impl Group {
         let mut map = self.last().clone();
         let outcome = match entry {
             Entry::Change(change) => Arc::make_mut(&mut map).apply(change.clone()),
+            Entry::Return(it) => {
+                let change = admission(&map, it.member.clone(), it.replaces, &it.has, &it.others);
+                Arc::make_mut(&mut map).apply(change)
+            }
             Entry::Learner(node) => {
                 if !self.has(*node) {
                     self.learners.insert(*node);

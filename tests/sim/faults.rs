@@ -37,6 +37,9 @@ pub fn go_on(w: &mut World) {
 }
 
 fn strike(w: &mut World) {
+    if w.setting.has_disks && w.chance(30) {
+        return crate::disks::cut_power(w);
+    }
     let at = w.rng.usize(..w.nodes.len());
     let other = w.rng.usize(..w.nodes.len());
     let short = w.between_ms(20, 1200);
@@ -100,6 +103,7 @@ pub fn ambush(w: &mut World, conn: ConnId, at: usize, ask: &Ask) {
     let victim = [coordinator, at, w.rng.usize(..w.nodes.len())][w.rng.usize(..3)];
     w.after(soon, move |w| match w.rng.u32(..100) {
         _ if !w.trouble => {}
+        0..20 if w.setting.has_disks => crate::disks::cut_power(w),
         0..45 => crash(w, victim),
         45..65 => {
             let duration = w.between_ms(400, 3000);
@@ -128,7 +132,7 @@ fn isolate(w: &mut World, at: usize, duration: u64) {
 pub fn crash(w: &mut World, at: usize) {
     let with_disk = w.chance(80);
     let is_member = w.group.last().members.contains_key(&w.nodes[at].id);
-    if !w.nodes[at].alive || !is_member || !can_lose(w, at, with_disk) {
+    if !w.nodes[at].alive || !is_member || !(w.setting.has_disks || can_lose(w, at, with_disk)) {
         return;
     }
     kill(w, at, with_disk);
@@ -137,7 +141,7 @@ pub fn crash(w: &mut World, at: usize) {
 /// Ends the process of a node, which starts again if it is left `with_disk`.
 pub fn kill(w: &mut World, at: usize, with_disk: bool) {
     node::stop(w, at);
-    if with_disk {
+    if with_disk || w.setting.has_disks {
         start_again(w, at);
     }
 }

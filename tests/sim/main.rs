@@ -9,6 +9,7 @@ mod checks;
 mod clients;
 mod consensus;
 mod data;
+mod disks;
 mod executor;
 mod faults;
 mod history;
@@ -169,6 +170,16 @@ fn promises_hold_under_all_faults() {
 #[test]
 fn transactions_hold_under_all_faults() {
     run_seeds(Setting::with_accounts, 14);
+}
+
+#[test]
+fn nothing_is_lost_with_disks_when_all_nodes_lose_power() {
+    run_seeds(|seed| Setting { has_disks: true, ..Setting::of(seed) }, 30);
+}
+
+#[test]
+fn transactions_are_whole_with_disks_when_all_nodes_lose_power() {
+    run_seeds(|seed| Setting { has_disks: true, is_long: false, ..Setting::with_accounts(seed) }, 4);
 }
 
 /// Runs `count` seeds, or those that the environment names.

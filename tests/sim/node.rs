@@ -41,6 +41,8 @@ pub struct Node {
     is_proving: bool,
     late: LateAnswers,
     pub raft: Raft,
+    /// The records of its append-only log that are synced.
+    pub disk: Vec<u8>,
     /// The connections opened by this node.
     pub links: BTreeMap<(usize, bool), ConnId>,
     pub data: DataPlane,
@@ -69,6 +71,7 @@ fn member(node: &Node) -> Member {
 
 fn new_state() -> Arc<State> {
     let mut config = Config::default();
+    config.set("appendfsync", "always").expect("a directive");
     config.set("databases", "1").expect("a directive");
     let mut state = State::new(config, 1, shoal::command::server::acl::catalogue());
     state.cluster = Cluster::with_clock_by_hand();
@@ -89,6 +92,11 @@ pub fn set_clock(w: &World, at: usize) {
 fn process(w: &mut World, id: NodeId, raft: Raft, life: u64) -> Node {
     let incarnation = w.rng.u64(1..);
     let state = new_state();
+    let disk =
+        w.nodes.get_mut(consensus::place(id)).map(|old| std::mem::take(&mut old.disk)).unwrap_or_default();
+    if w.setting.has_disks {
+        shoal::persistence::log::replay::restore(&state, &disk);
+    }
     let rate = w.rng.u64(950..=1050);
     let base = w.rng.u64(MS..1_000_000 * MS);
     Node {
@@ -109,6 +117,7 @@ fn process(w: &mut World, id: NodeId, raft: Raft, life: u64) -> Node {
         is_proving: false,
         late: LateAnswers::default(),
         raft,
+        disk,
         links: BTreeMap::new(),
         is_leaving: false,
         is_drained: false,
@@ -343,8 +352,8 @@ fn admit(
 ) {
     consensus::propose(w, at, Entry::Learner(member.id), move |w, added| match added {
         Ok(_) => {
-            let change = Change::Admit { member, replaces };
-            consensus::propose(w, at, Entry::Change(change), move |w, joined| {
+            let Some(entry) = crate::disks::admission(w, at, member, replaces) else { return then(w, false) };
+            consensus::propose(w, at, entry, move |w, joined| {
                 then(w, joined.is_ok_and(|outcome| !matches!(outcome, Outcome::Refused(_))));
             });
         }
@@ -487,6 +496,7 @@ fn care_once(w: &mut World, at: usize) {
     let now_ns = node.state.cluster.now_ns();
     let actions = node.copies.look(&node.state, now_ns);
     carry_out(w, at, actions);
+    crate::disks::ask_inventories(w, at);
 }
 
 fn carry_out(w: &mut World, at: usize, actions: Vec<Action>) {

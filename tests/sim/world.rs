@@ -42,6 +42,8 @@ pub struct Setting {
     pub trouble_ms: u64,
     /// Maximum pause between two faults, in ms.
     pub pause_ms: u64,
+    /// Whether the nodes log their data: see `disks.rs`.
+    pub has_disks: bool,
     /// A bug planted on purpose.
     pub planted: Option<Fault>,
 }
@@ -62,6 +64,7 @@ impl Setting {
             is_long: false,
             trouble_ms: rng.u64(3000..9000),
             pause_ms: rng.u64(200..2000),
+            has_disks: false,
             planted: None,
         }
     }
@@ -221,6 +224,9 @@ impl World {
             crate::node::set_clock(self, place);
             task(self);
             crate::data::settle(self, place);
+            while crate::disks::sync(self, place) {
+                crate::data::settle(self, place);
+            }
             crate::checks::after_task(self, place);
         }
         self.now = until;
