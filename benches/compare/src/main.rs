@@ -4,6 +4,7 @@
 //! servers that did the same work in turns, and they are based on the CPU time of the servers instead of the
 //! elapsed time. The bounds that Shoal must meet are printed beside them.
 
+mod append_log;
 mod collection;
 mod contender;
 mod cost;
@@ -26,7 +27,7 @@ mod writers;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: shoal-compare [cost|memory|full|growth|scale|cluster|patterns|snapshots|tags|all] [options]
+const USAGE: &str = "usage: shoal-compare [cost|memory|full|growth|scale|cluster|patterns|log|snapshots|tags|all] [options]
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
   --only TEXT     only workloads whose names contain TEXT (are TEXT, after =), or one of several separated by commas
@@ -105,6 +106,9 @@ fn compare(args: &[String]) -> Result<bool, Failure> {
     if (all || what == "tags") && options.shoal.exists() {
         held &= tags::report(&options)?;
     }
+    if (all || what == "log") && options.shoal.exists() {
+        held &= append_log::report(&options)?;
+    }
     if (all || what == "snapshots") && options.shoal.exists() {
         held &= snapshots::report(&options)?;
     }
@@ -131,8 +135,8 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--only" => options.only = value()?.clone(),
             "--keys" => options.keys = Some(value()?.parse()?),
             "--rounds" => options.rounds = value()?.parse()?,
-            "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "snapshots"
-            | "tags" | "all"
+            "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "log"
+            | "snapshots" | "tags" | "all"
                 if what.is_none() =>
             {
                 what = Some(arg.clone());

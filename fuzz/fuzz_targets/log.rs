@@ -1,0 +1,5 @@
+//! Any bytes as a file of the append-only log: see the check for what must hold.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| shoal::persistence::log::format::check(data));
