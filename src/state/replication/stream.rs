@@ -472,10 +472,10 @@ impl Waits {
         }
     }
 
-    /// Whether an acknowledgement is missing that may still come.
+    /// Whether a replica's acknowledgement is missing that may still come. The log does not count: it hurries only for
+    /// those who [poll](Waits::poll).
     pub(crate) fn is_pending(&self) -> bool {
         self.0.iter().any(|(stream, at)| !stream.is_safe(*at) && !stream.lost.load(Ordering::Acquire))
-            || self.2.as_ref().is_some_and(|(log, goal)| !log.has_reached(*goal) && !log.is_failing())
     }
 
     /// Adds a `goal` of the log, unless it is reached.

@@ -2,8 +2,9 @@
 
 use super::{lock, said, version};
 use crate::harness::cluster::Cluster;
+use crate::harness::disk::{Host, await_rewrite};
 use crate::harness::{self, eventually};
-use crate::tags::ask;
+use crate::tags::{ask, fill};
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, TempDir};
 use std::path::Path;
@@ -71,4 +72,23 @@ fn the_snapshot_of_a_cluster_has_them() {
     let mut file = std::fs::File::create(dir.join("dump.rdb")).expect("a file");
     std::io::copy(&mut stream, &mut file).expect("the snapshot");
     check(&node_in(&dir, &[]), &known);
+}
+
+#[test]
+fn the_log_has_them_before_and_after_a_rewrite() {
+    for rewrites in [false, true] {
+        let Some(mut host) = Host::new(&["--appendonly", "yes", "--appendfsync", "always"]) else { return };
+        let mut client = host.start();
+        // This deletion takes several slices.
+        fill(&mut client, "key", 2000);
+        assert_eq!(said(&mut client, "TAG.DEL ANY all"), ":2000");
+        let known = write(&mut client);
+        if rewrites {
+            ask(&mut client, "BGREWRITEAOF");
+            await_rewrite(&mut client);
+        }
+        host.cut_power();
+        host.start();
+        check(host.server(), &known);
+    }
 }
