@@ -139,6 +139,7 @@ class NodeDies(AllSites):
                 visits[site, group].result()
             if site.repeats:
                 self.assertEqual(slow[site].result(), "dawdler 2")
+                self.assertEqual(dawdlers[site].get("/visit"), "dawdler 3", "the slow visit was saved")
             else:
                 self.assertIsInstance(slow[site].exception(), RequestFailed | None)
             self.assertEqual(dawdlers[site].get("/user"), "dawdler")
