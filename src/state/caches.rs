@@ -160,13 +160,6 @@ impl Caches {
         }
     }
 
-    /// Whether `ttl`, `sliding`, `tombstone` or `stale` apply in database `db`.
-    #[inline]
-    pub(crate) fn has_rules(&self, db: usize) -> bool {
-        let rules = self.rules(db);
-        rules.ttl_ms | rules.tombstone_ms | rules.stale_ms != 0
-    }
-
     #[inline]
     fn of(&self, db: usize) -> &Settings {
         &self.settings[db.min(MAX_CACHES)]

@@ -50,3 +50,34 @@ fn a_snapshot_has_the_caches_with_their_lifetimes_and_tombstones() {
     check_sessions(&second);
     assert_eq!(figure(&mut second.connect(), "sessions", "keys"), 1002);
 }
+
+#[test]
+fn the_log_has_the_caches_with_their_lifetimes_tombstones_and_stale_values() {
+    let (dir, logs) =
+        (TempDir::new().expect("a directory"), ["--appendonly", "yes", "--appendfsync", "always"]);
+    let mut first = start_in(&dir, &logs);
+    let mut pages = in_db(&first, 2);
+    let definitions =
+        [&format!("CACHE SET {SESSIONS}"), "CACHE SET pages db=2 stale=1h replicated=no sharded=no"];
+    check(&mut pages, &definitions.map(|line| (line, "+OK")));
+    write_sessions(&first);
+    check(&mut pages, &[("SET page old PX 1", "+OK")]);
+    eventually("it expires", || figure(&mut pages, "pages", "remains") == 1);
+    check(&mut pages, &[("SET last v", "+OK")]);
+    // Reads that renew nothing write nothing.
+    let (mut reader, size) = (in_db(&first, 1), info(&mut pages, "aof_current_size"));
+    pipeline(&mut reader, ["GET read"; 1000]);
+    assert_eq!(info(&mut pages, "aof_current_size"), size);
+    signal(&first, "KILL");
+    first.wait(std::time::Duration::from_secs(20)).expect("it ends");
+    let second = start_in(&dir, &logs);
+    assert_eq!(
+        configured(&mut second.connect()),
+        format!("{SESSIONS} pages db=2 sharded=no replicated=no stale=1h")
+    );
+    check_sessions(&second);
+    assert_eq!(
+        pipeline(&mut in_db(&second, 2), ["GET page", "GET page", "GET last"]),
+        ["nil", "\"old\"", "\"v\""]
+    );
+}
