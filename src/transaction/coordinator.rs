@@ -360,6 +360,7 @@ impl<'a> Coordinator<'a> {
     pub(crate) async fn freeze_empty(&mut self, dbs: &[usize]) -> Result<impl Sized + use<>, String> {
         let args = OwnedArgs::from_iter([b"DBSIZE".as_slice()]);
         let (args, row) = (args.as_args(), table::find(args.as_args()).expect("a command"));
+        let began_ns = self.origin.net.worker().state.cluster.now_ns();
         loop {
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
             let frozen = async {
@@ -390,6 +391,13 @@ impl<'a> Coordinator<'a> {
             match frozen.await {
                 Ok(result) => return result.map(|()| attempt),
                 Err(Abort::Conflict) => self.origin.net.sleep(Duration::ZERO).await,
+                // As any request does, it waits for a failover, a move or a lease.
+                Err(Abort::Unserved)
+                    if self.origin.net.worker().state.cluster.now_ns() - began_ns < UNSERVED_TIMEOUT_NS =>
+                {
+                    drop(attempt);
+                    self.origin.net.sleep(RETRY_DELAY).await;
+                }
                 Err(Abort::Slow) => return Err("a script is running".to_string()),
                 Err(_) => return Err("not all partitions are served; see CLUSTER STATUS".to_string()),
             }

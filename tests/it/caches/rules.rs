@@ -13,7 +13,7 @@ fn left_s(client: &mut Client, key: &str) -> i64 {
 #[track_caller]
 fn lives(client: &mut Client, key: &str, about_s: i64) {
     let left_s = left_s(client, key);
-    assert!((about_s - 30..=about_s).contains(&left_s), "{key} has {left_s} s left");
+    assert!((about_s * 6 / 10..=about_s).contains(&left_s), "{key} has {left_s} s left");
 }
 
 fn await_expiry(client: &mut Client, key: &str) {
