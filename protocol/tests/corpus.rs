@@ -6,6 +6,8 @@ use std::path::Path;
 mod memcache;
 #[path = "../fuzz/checks/memcache_binary.rs"]
 mod memcache_binary;
+#[path = "../fuzz/checks/replication.rs"]
+mod replication;
 #[path = "../fuzz/checks/resp_reply.rs"]
 mod resp_reply;
 #[path = "../fuzz/checks/resp_request.rs"]
@@ -38,6 +40,11 @@ fn resp_requests_keep_their_promises() {
 #[test]
 fn resp_replies_keep_their_promises() {
     replay("resp_reply", RESP, resp_reply::check);
+}
+
+#[test]
+fn replication_streams_keep_their_promises() {
+    replay("replication", RESP, replication::check);
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod double;
 mod number;
 mod parse;
 mod read;
+pub mod replication;
 mod short;
 mod words;
 mod write;
