@@ -377,6 +377,11 @@ impl Config {
         Ok(ConfigChange { before, is_adopted: false })
     }
 
+    /// Stores the valid `text` of a directive that a command other than CONFIG SET has changed.
+    pub(crate) fn show(&self, id: Id, text: &str) {
+        self.store(&mut self.texts.write(), id, Value::Text(text.into()));
+    }
+
     /// Reverts a change.
     pub fn roll_back(&self, change: ConfigChange) {
         let mut texts = self.texts.write();

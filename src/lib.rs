@@ -39,6 +39,7 @@ compile_error!("Shoal runs on Linux only. On other systems, use a container: see
 
 mod broadcast;
 pub mod cache;
+mod client;
 #[doc(hidden)]
 pub mod cluster;
 #[doc(hidden)]
@@ -48,6 +49,8 @@ mod connection;
 #[doc(hidden)]
 pub mod engine;
 pub mod error;
+#[doc(hidden)]
+pub mod import;
 mod membership;
 pub mod memory;
 #[doc(hidden)]

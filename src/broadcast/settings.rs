@@ -95,8 +95,13 @@ pub(crate) async fn agreed(worker: &Rc<Worker>, asked: Vec<Arc<SettingsProposal>
             None => return false,
         }
     }
-    let _ = timeout(AGREEMENT_TIMEOUT, await_applied(worker, version)).await;
+    applied(worker, version).await;
     true
+}
+
+/// Waits until the serving nodes have applied the settings of the map's `version`, or have had the time.
+pub(crate) async fn applied(worker: &Rc<Worker>, version: u64) {
+    let _ = timeout(AGREEMENT_TIMEOUT, await_applied(worker, version)).await;
 }
 
 /// Waits until every serving node has applied the settings of the map's `version`.

@@ -7,6 +7,7 @@
 
 mod admin;
 pub(super) mod health;
+pub(crate) mod import;
 mod memory;
 pub mod replication;
 pub mod sentinel;

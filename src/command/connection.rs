@@ -219,7 +219,7 @@ fn describe(cx: &mut Cx) {
     } else {
         out.bulk(super::cluster::mode(cx.state).as_bytes());
         out.bulk(b"role");
-        out.bulk(b"master");
+        out.bulk(if cx.state.import.is_following() { &b"replica"[..] } else { b"master" });
     }
     out.bulk(b"modules");
     out.array(0);

@@ -117,6 +117,10 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
         say(context.out, request.noreply(), Fault::FlushRefused.line());
         return Flow::Next;
     }
+    if context.state.import.is_following() && writes(request) {
+        say(context.out, request.noreply(), READ_ONLY);
+        return Flow::Next;
+    }
     if wants_copies(context.state)
         && writes(request)
         && has_few_copies(context, request.key(&mut KeyScratch::default()))
@@ -182,6 +186,10 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
         binary::decline(context, frame, Status::AuthFailure);
         return Flow::Next;
     }
+    if context.state.import.is_following() && binary::writes(&frame.request) {
+        binary::decline(context, frame, Status::NotStored);
+        return Flow::Next;
+    }
     if wants_copies(context.state)
         && binary::writes(&frame.request)
         && has_few_copies(context, frame.request.key())
@@ -234,6 +242,9 @@ fn ran(context: &mut RequestContext, flow: Flow) -> Flow {
     }
     flow
 }
+
+/// The answer to a write while a source is followed (REPLICAOF).
+const READ_ONLY: &[u8] = b"SERVER_ERROR read only while importing\r\n";
 
 /// Whether CLIENT PAUSE delays a request.
 #[cold]

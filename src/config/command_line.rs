@@ -15,6 +15,7 @@ use crate::error::{Error, Place};
 
 const USAGE: &str = "\
 Usage: shoal [FILE]... [-] [--DIRECTIVE VALUE... | -OPTION [VALUE]]...
+       shoal compare SOURCE TARGET    check that two servers hold the same data; see shoal compare --help
 
   FILE                  read this configuration file: Shoal's, a redis.conf or a memcached.conf
                         (conf/shoal.conf lists all directives)

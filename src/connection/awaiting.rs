@@ -171,7 +171,7 @@ impl Connection {
             shared.figures.input.store(input.len(), Ordering::Relaxed);
             limits::account(&worker.state, worker.stats(), &shared, others + input.capacity());
             let limit = worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
-            input.len() <= limit || {
+            input.len() <= limit || crate::state::import::is_importer(shared.id) || {
                 note_too_much(worker, &shared);
                 false
             }

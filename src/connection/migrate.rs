@@ -5,28 +5,24 @@
 //! the keys only if they have not changed since they were read; otherwise it transfers them again. After
 //! several attempts it briefly holds back writes to this node.
 
-use super::socket::Stream;
-use super::{Batches, Connection};
+use super::Batches;
+use crate::client::{self, Address, ClientError, Endpoint};
 use crate::engine::client::Client;
 use crate::engine::client::Migration;
 use crate::engine::error::CmdError;
-use crate::state::clients::client_flag;
 use crate::state::clients::pause::Paused;
 use crate::state::clients::waiting::Waiter;
 use crate::state::unix_ms;
 use crate::worker::Worker;
-use crate::worker::codec::Protocol;
 use crate::worker::mail;
-use shoal_protocol::resp::{OwnedArgs, Reply};
+use shoal_protocol::resp::Reply;
 use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpStream, UnixStream};
-use tokio::time::timeout;
+use tokio::net::UnixStream;
 
 /// Maximum attempts to transfer keys that keep changing.
 const ATTEMPTS: usize = 100;
@@ -58,7 +54,7 @@ enum Outcome {
 /// An idle connection to another server.
 struct Parked {
     target: (String, String),
-    stream: TcpStream,
+    client: client::Client,
     since: Instant,
 }
 
@@ -85,7 +81,7 @@ pub(super) async fn answer(batches: Rc<Batches>, waiter: Arc<Waiter>, migration:
 
 async fn carry(batches: &Rc<Batches>, waiter: &Waiter, migration: &Migration) -> Result<Outcome, CmdError> {
     let worker = &batches.worker;
-    let mut own = Server::own(batches, waiter)?;
+    let mut own = Own::connect(batches, waiter)?;
     let mut keys: Vec<&[u8]> = migration.keys.iter().map(Vec::as_slice).collect();
     let mut found = own.read(&keys).await?;
     let mut exists = found.iter().map(Option::is_some);
@@ -94,7 +90,7 @@ async fn carry(batches: &Rc<Batches>, waiter: &Waiter, migration: &Migration) ->
     if keys.is_empty() {
         return Ok(Outcome::NoKey);
     }
-    let mut target = Server::other(worker, migration).await?;
+    let mut target = Destination::connect(worker, migration).await?;
     let mut replaces = migration.replace;
     for attempt in 1..=ATTEMPTS {
         let taken = target.restore(migration, &keys, &found, replaces).await?;
@@ -126,80 +122,38 @@ async fn carry(batches: &Rc<Batches>, waiter: &Waiter, migration: &Migration) ->
 /// A value and its remaining time in ms, 0 for ever; `None` if there is no such key.
 type Found = Option<(Vec<u8>, i64)>;
 
-/// A connection to a server.
-struct Server<S> {
-    stream: S,
-    /// How long to wait for the server at a time.
-    timeout: Duration,
-    requests: Vec<u8>,
-    asked: usize,
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
-    fn new(stream: S, timeout: Duration) -> Server<S> {
-        Server { stream, timeout, requests: Vec::new(), asked: 0 }
-    }
-
-    /// Adds a request to the next batch.
-    fn ask<'a>(&mut self, request: impl IntoIterator<Item = &'a [u8]>) {
-        OwnedArgs::from_iter(request).as_args().write_request(&mut self.requests);
-        self.asked += 1;
-    }
-
-    /// Sends the batch and reads the replies.
-    async fn replies(&mut self) -> Result<Vec<Reply>, CmdError> {
-        let requests = std::mem::take(&mut self.requests);
-        let mut unsent = &requests[..];
-        while !unsent.is_empty() {
-            match timeout(self.timeout, self.stream.write(unsent)).await {
-                Ok(Ok(sent @ 1..)) => unsent = &unsent[sent..],
-                _ => return Err(NOT_WRITTEN),
-            }
-        }
-        let mut replies = Vec::with_capacity(self.asked);
-        let (mut received, mut decoded) = (Vec::new(), 0);
-        while replies.len() < self.asked {
-            match Reply::decode(&received[decoded..]) {
-                Ok(Some((reply, len))) => {
-                    replies.push(reply);
-                    decoded += len;
-                }
-                Ok(None) => {
-                    if !matches!(
-                        timeout(self.timeout, self.stream.read_buf(&mut received)).await,
-                        Ok(Ok(1..))
-                    ) {
-                        return Err(NOT_READ);
-                    }
-                }
-                Err(_) => return Err(NOT_READ),
-            }
-        }
-        self.asked = 0;
-        Ok(replies)
+/// The reply for a failure of the connection to a server.
+fn failed(error: ClientError) -> CmdError {
+    match error {
+        // Redis reports this error only when it first writes.
+        ClientError::Connect(error) if error.kind() == io::ErrorKind::ConnectionRefused => NOT_WRITTEN,
+        ClientError::Connect(_) => NOT_CONNECTED,
+        ClientError::Write(_) => NOT_WRITTEN,
+        ClientError::Refused(text) => refused(&text),
+        ClientError::Read(_) | ClientError::Garbled(_) => NOT_READ,
     }
 }
 
-impl Server<UnixStream> {
-    /// Connects to this node. The user's right to run MIGRATE has already been checked.
-    fn own(batches: &Rc<Batches>, waiter: &Waiter) -> Result<Server<UnixStream>, CmdError> {
-        let (stream, served) = UnixStream::pair()
+/// A connection to this node.
+struct Own(client::Client);
+
+impl Own {
+    /// Connects. The user's right to run MIGRATE has already been checked.
+    fn connect(batches: &Rc<Batches>, waiter: &Waiter) -> Result<Own, CmdError> {
+        let mut own = Client::detached(&batches.worker.state);
+        own.db = waiter.db;
+        let stream = super::open_internal(batches, own)
+            .and_then(UnixStream::from_std)
             .map_err(|error| CmdError::with(format!("ERR the keys cannot be read: {error}")))?;
-        let worker = Rc::clone(&batches.worker);
-        let mut client = Client::detached(&worker.state);
-        (client.db, client.is_unpaused) = (waiter.db, true);
-        client.shared.set_flag(client_flag::INTERNAL, true);
-        let connection = Connection::new(worker, Stream::Unix(served), Protocol::Resp, client);
-        tokio::task::spawn_local(connection.serve(Rc::clone(batches)));
-        Ok(Server::new(stream, Duration::MAX))
+        Ok(Own(client::Client::over(stream, Duration::MAX)))
     }
 
     /// Reads `keys` and watches them from then on.
     async fn read(&mut self, keys: &[&[u8]]) -> Result<Vec<Found>, CmdError> {
-        self.ask([&b"WATCH"[..]].into_iter().chain(keys.iter().copied()));
+        self.0.queue([&b"WATCH"[..]].into_iter().chain(keys.iter().copied()));
         for key in keys {
-            self.ask([b"DUMP", *key]);
-            self.ask([b"PTTL", *key]);
+            self.0.queue([b"DUMP", *key]);
+            self.0.queue([b"PTTL", *key]);
         }
         let replies = self.own_replies().await?;
         let found = replies[1..].chunks(2).map(|pair| match pair {
@@ -218,16 +172,16 @@ impl Server<UnixStream> {
         if waiter.is_over() {
             return Ok(true);
         }
-        self.ask([&b"MULTI"[..]]);
-        self.ask([&b"DEL"[..]].into_iter().chain(keys.iter().copied()));
-        self.ask([&b"EXEC"[..]]);
+        self.0.queue([&b"MULTI"[..]]);
+        self.0.queue([&b"DEL"[..]].into_iter().chain(keys.iter().copied()));
+        self.0.queue([&b"EXEC"[..]]);
         let replies = self.own_replies().await?;
         Ok(!matches!(replies.last(), Some(Reply::Null)))
     }
 
     /// The replies of this node; fails if one is an error.
     async fn own_replies(&mut self) -> Result<Vec<Reply>, CmdError> {
-        let replies = self.replies().await?;
+        let replies = self.0.replies().await.map_err(failed)?;
         match replies.iter().find(|reply| matches!(reply, Reply::Error(_))) {
             Some(Reply::Error(text)) => Err(CmdError::quoting(&[text])),
             _ => Ok(replies),
@@ -235,31 +189,25 @@ impl Server<UnixStream> {
     }
 }
 
-impl Server<TcpStream> {
-    /// Connects to the destination server.
-    async fn other(worker: &Worker, migration: &Migration) -> Result<Server<TcpStream>, CmdError> {
+/// A connection to the destination server.
+struct Destination(client::Client);
+
+impl Destination {
+    async fn connect(worker: &Worker, migration: &Migration) -> Result<Destination, CmdError> {
         if migration.login.is_empty()
-            && let Some(stream) = unpark(worker, migration)
+            && let Some(mut client) = unpark(worker, migration)
         {
-            return Ok(Server::new(stream, migration.timeout));
+            client.timeout = migration.timeout;
+            return Ok(Destination(client));
         }
-        let port: u16 = migration.port.parse().map_err(|_| NOT_CONNECTED)?;
-        let connecting = TcpStream::connect((&*migration.host, port));
-        let stream = match timeout(migration.timeout, connecting).await {
-            Ok(Ok(stream)) => stream,
-            // Redis reports this error only when it first writes.
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => return Err(NOT_WRITTEN),
-            _ => return Err(NOT_CONNECTED),
+        let port = migration.port.parse().map_err(|_| NOT_CONNECTED)?;
+        let endpoint = Endpoint {
+            address: Address { host: migration.host.clone(), port },
+            login: migration.login.clone(),
+            tls: None,
+            timeout: migration.timeout,
         };
-        let _ = stream.set_nodelay(true);
-        let mut server = Server::new(stream, migration.timeout);
-        if !migration.login.is_empty() {
-            server.ask([&b"AUTH"[..]].into_iter().chain(migration.login.iter().map(Vec::as_slice)));
-            if let [Reply::Error(text)] = &server.replies().await?[..] {
-                return Err(refused(text));
-            }
-        }
-        Ok(server)
+        client::Client::connect(&endpoint).await.map(Destination).map_err(failed)
     }
 
     /// Stores the values found for `keys` on the server and returns its answers. Keys that no longer exist
@@ -271,17 +219,17 @@ impl Server<TcpStream> {
         found: &[Found],
         replaces: bool,
     ) -> Result<Vec<Reply>, CmdError> {
-        self.ask([&b"SELECT"[..], migration.db.to_string().as_bytes()]);
+        self.0.queue([&b"SELECT"[..], migration.db.to_string().as_bytes()]);
         for (key, found) in keys.iter().zip(found) {
             let Some((value, ttl_ms)) = found else {
-                self.ask([&b"DEL"[..], *key]);
+                self.0.queue([&b"DEL"[..], *key]);
                 continue;
             };
             let ttl_ms = ttl_ms.to_string();
             let request = [&b"RESTORE"[..], *key, ttl_ms.as_bytes(), value];
-            self.ask(request.into_iter().chain(replaces.then_some(&b"REPLACE"[..])));
+            self.0.queue(request.into_iter().chain(replaces.then_some(&b"REPLACE"[..])));
         }
-        let mut replies = self.replies().await?;
+        let mut replies = self.0.replies().await.map_err(failed)?;
         // If the database could not be selected, the other answers are meaningless.
         match &replies[0] {
             Reply::Error(text) => Err(refused(text)),
@@ -296,7 +244,7 @@ impl Server<TcpStream> {
             return;
         }
         let target = (migration.host.clone(), migration.port.clone());
-        let parked = Parked { target, stream: self.stream, since: Instant::now() };
+        let parked = Parked { target, client: self.0, since: Instant::now() };
         PARKED.with_borrow_mut(|all| all.push(parked));
         worker.state.migration_sockets.fetch_add(1, Ordering::Relaxed);
         let worker = Rc::clone(worker);
@@ -310,13 +258,10 @@ impl Server<TcpStream> {
 }
 
 /// Returns a usable idle connection to the same server.
-fn unpark(worker: &Worker, migration: &Migration) -> Option<TcpStream> {
+fn unpark(worker: &Worker, migration: &Migration) -> Option<client::Client> {
     let is_meant = |parked: &Parked| parked.target == (migration.host.clone(), migration.port.clone());
-    let stream =
-        PARKED.with_borrow_mut(|all| Some(all.swap_remove(all.iter().position(is_meant)?).stream))?;
+    let mut client =
+        PARKED.with_borrow_mut(|all| Some(all.swap_remove(all.iter().position(is_meant)?).client))?;
     worker.state.migration_sockets.fetch_sub(1, Ordering::Relaxed);
-    // A connection that the server has closed is readable.
-    let would_wait =
-        stream.try_read(&mut [0]).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
-    would_wait.then_some(stream)
+    client.is_quiet().then_some(client)
 }

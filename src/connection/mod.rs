@@ -470,6 +470,21 @@ impl Connection {
     }
 }
 
+/// Opens a connection of the node to itself, over which `client` reaches the keys of all nodes. CLIENT PAUSE and the
+/// slow log ignore it. The stream does not block.
+pub(crate) fn open_internal(
+    batches: &Rc<Batches>,
+    mut client: Client,
+) -> std::io::Result<std::os::unix::net::UnixStream> {
+    let (stream, served) = tokio::net::UnixStream::pair()?;
+    client.is_unpaused = true;
+    client.shared.set_flag(client_flag::INTERNAL, true);
+    let connection =
+        Connection::new(Rc::clone(&batches.worker), Stream::Unix(served), Protocol::Resp, client);
+    tokio::task::spawn_local(connection.serve(Rc::clone(batches)));
+    stream.into_std()
+}
+
 /// Records that a client is disconnected as it has sent more than `client-query-buffer-limit`.
 fn note_too_much(worker: &Worker, client: &ClientShared) {
     worker.stats().input_limit_disconnections.add(1);

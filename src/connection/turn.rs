@@ -116,7 +116,8 @@ impl Connection {
     /// Whether `len` bytes of input exceed `client-query-buffer-limit`.
     fn has_sent_too_much(&self, len: usize) -> bool {
         let queued = self.client.multi.as_ref().map_or(0, |multi| multi.bytes);
-        let too_much = len + queued > self.worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
+        let too_much = len + queued > self.worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT)
+            && !self.client.is_importer();
         if too_much {
             note_too_much(&self.worker, &self.client.shared);
         }

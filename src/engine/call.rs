@@ -19,7 +19,6 @@ use super::record::{self, Cost};
 use super::rename;
 use super::route;
 use super::table::{self, Row};
-use crate::config::id;
 use crate::state::State;
 use crate::state::clients::client_flag;
 use crate::state::clients::pause::Paused;
@@ -75,7 +74,7 @@ impl<'s> RequestContext<'s, '_> {
         let client = &*self.client;
         let mut keys = Keys::new(self.state, self.stats, held, routed, client.db, self.clock.unix_ms);
         (keys.no_touch, keys.author) = (client.no_touch, client.author);
-        if client.imports && self.state.config.flag(id::IMPORT_MODE) {
+        if client.imports && self.state.keeps_expired() {
             keys.due_ms = i64::MIN;
         }
         keys
@@ -134,6 +133,7 @@ fn call_renamed(context: &mut RequestContext, args: Args) -> Flow {
     match rename::resolve(&context.state.config, args) {
         Ok(None) => call_by_name(context, args, &Prefetched::default()),
         Ok(Some(own)) => call_by_name(context, own.as_args(), &Prefetched::default()),
+        Err(_) if context.client.is_importer() => call_by_name(context, args, &Prefetched::default()),
         Err(error) => {
             reject(context, args, &error);
             Flow::Next
@@ -237,6 +237,12 @@ fn guard(context: &mut RequestContext, row: &Row, args: Args, is_full: bool) -> 
     if context.state.scripts.is_busy() && !flags.has(flag::ALLOW_BUSY) {
         return Err(super::script_run::busy(context.state, context.client.is_proxy));
     }
+    if flags.any(flag::WRITE.or(flag::EXEC))
+        && context.state.import.refuses(context.client.author.client)
+        && (flags.has(flag::WRITE) || has_queued_write(context.client))
+    {
+        return Err(error::READ_ONLY);
+    }
     if flags.any(flag::SCRIPT.or(flag::EXEC)) {
         // What a script may run depends on the memory used when it begins.
         context.client.script_oom = is_full;
@@ -266,6 +272,12 @@ fn queue_lacks_copies(context: &RequestContext) -> bool {
         row.command.flags.has(flag::WRITE)
             && lacks_copies(context.state, context.client.db, row.command, args.as_args())
     })
+}
+
+/// Whether the transaction that `client` has queued has a write.
+#[cold]
+fn has_queued_write(client: &Client) -> bool {
+    client.multi.iter().flat_map(|multi| &multi.queue).any(|(row, _)| row.command.flags.has(flag::WRITE))
 }
 
 /// Whether a command is refused when memory is used up.

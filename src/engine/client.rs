@@ -408,6 +408,12 @@ impl Client {
         }
     }
 
+    /// Whether it writes what a source that is followed has sent (REPLICAOF).
+    #[inline]
+    pub(crate) fn is_importer(&self) -> bool {
+        crate::state::import::is_importer(self.author.client)
+    }
+
     /// Closes it once its replies are sent.
     pub fn close(&mut self) {
         self.ending = self.ending.max(Ending::AfterReplies);

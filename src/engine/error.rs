@@ -130,6 +130,8 @@ pub(crate) const REPLY_TOO_LARGE: CmdError =
 /// A command, or the transaction before it, takes more memory than a request may.
 pub(crate) const TAKES_TOO_MUCH: CmdError =
     CmdError::new("OOM the command was not run, as it needs more memory than a request may take");
+/// A source is followed (REPLICAOF).
+pub(crate) const READ_ONLY: CmdError = CmdError::new("READONLY You can't write against a read only replica.");
 /// Too few replicas are in sync; see `min-replicas-to-write`.
 pub const FEW_COPIES: CmdError = CmdError::new("NOREPLICAS Not enough good replicas to write.");
 /// The node is loading its data.

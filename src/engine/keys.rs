@@ -188,7 +188,7 @@ impl<'a> Keys<'a> {
             no_touch: false,
             looks_only: false,
             purpose: Purpose::Other,
-            caches: state.caches.named(),
+            caches: state.caches_with_rules(),
             state,
             stats,
             held,
@@ -645,7 +645,8 @@ impl<'a> Keys<'a> {
     pub fn may_expire(&self) -> bool {
         !self.looks_only
             && self.state.pause.at(self.now_ms).is_none()
-            && !self.state.config.flag(id::IMPORT_MODE)
+            && self.due_ms != i64::MIN
+            && !self.state.keeps_expired()
     }
 
     /// Whether a key with this expiry time, a Unix time in ms, is gone at once. During an import it stays, as

@@ -249,7 +249,13 @@ impl Replayer {
     ) -> Option<Held<'s>> {
         let row = table::find(args).ok()?;
         self.client.db = db;
+        // See `Keys::effect_time`.
+        let sees_expired = clock.unix_ms < 0;
+        clock.unix_ms = clock.unix_ms.max(!clock.unix_ms);
         let mut keys = Keys::new(state, stats, held, Routed::new(), db, clock.unix_ms);
+        if sees_expired {
+            keys.due_ms = i64::MIN;
+        }
         keys.author = self.author;
         keys.confine();
         keys.save_before(row.command, args);

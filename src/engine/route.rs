@@ -427,7 +427,9 @@ pub fn redirects(state: &State) -> bool {
 
 /// Whether `client` gets redirections.
 pub(super) fn is_redirected(state: &State, client: &ClientShared) -> bool {
-    redirects(state) && !client.has_flag(client_flag::EMBEDDED)
+    redirects(state)
+        && !client.has_flag(client_flag::EMBEDDED)
+        && !crate::state::import::is_importer(client.id)
 }
 
 /// The redirection to the node that serves all keys of a request, if that is another node and redirections

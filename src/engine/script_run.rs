@@ -111,6 +111,9 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
         if !flags.allow_oom && !flags.no_writes && !script.read_only && cx.client.script_oom {
             return Err(error::OOM);
         }
+        if !flags.no_writes && !script.read_only && cx.state.import.refuses(cx.client.author.client) {
+            return Err(CmdError::new("READONLY Can not run script with write flag on readonly replica"));
+        }
         if !flags.no_writes && lacks_copies(cx.state, cx.client.db, cx.command, request) {
             return Err(error::FEW_COPIES);
         }
@@ -193,6 +196,9 @@ impl Run<'_, '_, '_> {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
         if command.flags.has(flag::WRITE) {
+            if self.cx.state.import.refuses(self.cx.client.author.client) {
+                return Err(String::from_utf8_lossy(error::READ_ONLY.text()).into_owned().into());
+            }
             // The script may have selected another database since it began.
             let is_full = self.cx.client.script_oom || evict::is_used_up(self.cx.state, self.cx.client.db);
             if is_full && self.needs_memory(row) {

@@ -486,7 +486,12 @@ async fn take_scripts_along(worker: &Rc<Worker>, part: &mut Part) {
 
 /// Limits for requests on links: everything that clients may send.
 pub(crate) fn limits(state: &State) -> Limits {
-    Limits { max_bulk: state.config.size(id::PROTO_MAX_BULK_LEN), ..Limits::default() }
+    let max_bulk = if state.import.is_following() {
+        u32::MAX as usize
+    } else {
+        state.config.size(id::PROTO_MAX_BULK_LEN)
+    };
+    Limits { max_bulk, ..Limits::default() }
 }
 
 /// The client's reply when no node served some of `partitions` for too long.

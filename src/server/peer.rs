@@ -96,6 +96,7 @@ impl Handler for Receiver {
         match frame.kind {
             kind::REPLICATION => Applier::take(&self.applier, sender, frame),
             kind::KEY_COUNTS => crate::broadcast::key_counts::learn(&self.worker.state, &frame.payload),
+            kind::IMPORT => crate::broadcast::import::learn(&self.worker.state, &frame.payload),
             kind::HINT => keep(&self.worker.state, self.node, sender, &frame),
             // These must not queue behind requests that wait for what they may release.
             kind::TWO_PHASE => {

@@ -120,6 +120,44 @@ pub fn load(config: &Config) -> Result<Tls, Error> {
     Ok(tls)
 }
 
+/// The setup for connections to other servers. If `config` names authorities, any certificate that they have signed is
+/// accepted, as in Redis. Otherwise it must be for the server's name, and of an authority that the system trusts.
+pub(crate) fn connector(config: &Config) -> Result<tokio_rustls::TlsConnector, Error> {
+    let provider = Arc::new(provider(config)?);
+    let builder =
+        ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions(config)?);
+    let builder = builder.map_err(|error| bad(id::TLS_PROTOCOLS, error))?;
+    let builder =
+        if [id::TLS_CA_CERT_FILE, id::TLS_CA_CERT_DIR].into_iter().any(|id| config.path(id).is_some()) {
+            let algorithms = provider.signature_verification_algorithms;
+            let signed = NodeVerifier { authorities: Arc::new(authorities(config)?), algorithms };
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(signed))
+        } else {
+            builder.with_root_certificates(system_authorities()?)
+        };
+    let own = [(id::TLS_CLIENT_CERT_FILE, id::TLS_CLIENT_KEY_FILE), (id::TLS_CERT_FILE, id::TLS_KEY_FILE)];
+    let client = match own.into_iter().find(|(cert, _)| config.path(*cert).is_some()) {
+        Some((cert, private)) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key(
+            config, cert, private, &provider,
+        )?))),
+        None => builder.with_no_client_auth(),
+    };
+    Ok(Arc::new(client).into())
+}
+
+/// The authorities that the system trusts, from where Linux distributions keep them.
+fn system_authorities() -> Result<rustls::RootCertStore, Error> {
+    let usual =
+        ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+    let mut paths = std::env::var_os("SSL_CERT_FILE").into_iter().chain(usual.map(Into::into));
+    let bytes = paths.find_map(|path| std::fs::read(path).ok());
+    let bytes = bytes
+        .ok_or_else(|| bad(id::TLS_CA_CERT_FILE, "this is not set, and the system has no authorities"))?;
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&bytes).flatten());
+    Ok(roots)
+}
+
 fn bad(directive: Id, reason: impl ToString) -> Error {
     Error::Tls { directive: directive.name().into(), reason: reason.to_string() }
 }

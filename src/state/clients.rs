@@ -347,6 +347,13 @@ impl Clients {
         self.create(true, EMBEDDED_ADDR.into(), EMBEDDED_ADDR.into(), 0)
     }
 
+    /// A client without a connection that has this `id`.
+    pub(crate) fn detached_as(&self, id: u64) -> Arc<ClientShared> {
+        let mut client = self.detached();
+        Arc::get_mut(&mut client).expect("nobody else has a new client").id = id;
+        client
+    }
+
     fn create(&self, is_detached: bool, addr: String, laddr: String, now_ms: i64) -> Arc<ClientShared> {
         Arc::new(ClientShared {
             is_detached,

@@ -6,6 +6,7 @@ pub mod acl;
 pub(crate) mod caches;
 pub mod clients;
 pub mod cluster;
+pub(crate) mod import;
 pub mod keyspace;
 pub(crate) mod log;
 pub mod memcache;
@@ -67,6 +68,8 @@ pub struct State {
     pub hints: replication::hints::Hints,
     /// The append-only log.
     pub(crate) log: Arc<log::Log>,
+    /// The import from a Redis (REPLICAOF).
+    pub(crate) import: import::Import,
     /// Versions of values.
     pub versions: keyspace::version::Versions,
     /// State that only the memcached protocol needs.
@@ -148,6 +151,7 @@ impl State {
             remote_subscribers: pubsub::remote_subscribers::RemoteSubscribers::default(),
             hints: replication::hints::Hints::default(),
             log,
+            import: import::Import::new(&config),
             versions: keyspace::version::Versions::new(unix_ms()),
             memcache: memcache::Memcache::default(),
             snapshots: snapshots::Snapshots::default(),
@@ -278,6 +282,9 @@ impl State {
             let before = self.caches.named();
             self.caches.configure(&self.config.named_caches());
             caches::members(before & !self.caches.named()).for_each(|db| self.stats.reset_cache(db));
+        }
+        if [id::PRIMARYAUTH, id::PRIMARYUSER, id::TLS_REPLICATION].into_iter().any(|id| change.touches(id)) {
+            self.import.login_set_ms.store(unix_ms(), Ordering::Relaxed);
         }
         if change.touches(id::ACK) || change.touches(id::CACHE) {
             self.cluster.acknowledge_at_once(self.config.acknowledged_at_once());

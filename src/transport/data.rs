@@ -31,6 +31,8 @@ pub(crate) mod kind {
     pub const UNBLOCK: u8 = 0x46;
     /// How many keys the sender's partitions have.
     pub const KEY_COUNTS: u8 = 0x9a;
+    /// How the import is going, and how to log in at its source.
+    pub const IMPORT: u8 = 0xa8;
     /// Asks how many replicas have everything of some partitions.
     pub const COUNT: u8 = 0x4f;
     /// Asks a node to sync its log, and which replicas have everything of some partitions.

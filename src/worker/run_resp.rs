@@ -109,7 +109,12 @@ fn parse<'a>(
     bytes: &'a [u8],
     at: usize,
 ) -> Result<Option<Next<'a>>, ParseError> {
-    let max_bulk = context.state.config.size(id::PROTO_MAX_BULK_LEN);
+    // The dump of a collection may be longer than any string.
+    let max_bulk = if context.client.is_importer() {
+        u32::MAX as usize
+    } else {
+        context.state.config.size(id::PROTO_MAX_BULK_LEN)
+    };
     let limits = Limits { max_bulk, authenticated: has_logged_in(context), ..Limits::default() };
     let rest = &bytes[at..];
     let parsed = parser.parse(rest, &limits)?;

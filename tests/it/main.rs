@@ -16,6 +16,7 @@ mod failover;
 mod full_disk;
 mod harness;
 mod histories;
+mod import;
 mod item_locks;
 mod joining;
 mod keyspace;

@@ -23,13 +23,13 @@ use crate::harness::cluster;
 use crate::harness::{self, eventually};
 
 /// A certificate authority with a directory for the certificates it signs.
-struct Authority {
+pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     dir: TempDir,
 }
 
 impl Authority {
-    fn new(name: &str) -> Authority {
+    pub fn new(name: &str) -> Authority {
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
@@ -41,7 +41,7 @@ impl Authority {
     }
 
     /// Signs a certificate for `name`, replacing an existing one.
-    fn sign(&self, name: &str) {
+    pub fn sign(&self, name: &str) {
         let names = ["localhost".to_string(), "127.0.0.1".to_string()];
         let params = CertificateParams::new(names).expect("names");
         let key = KeyPair::generate().expect("a key");
@@ -50,7 +50,7 @@ impl Authority {
         fs::write(self.dir.join(format!("{name}.key")), key.serialize_pem()).expect("written");
     }
 
-    fn path(&self, file: &str) -> String {
+    pub fn path(&self, file: &str) -> String {
         self.dir.join(file).display().to_string()
     }
 

@@ -2,6 +2,7 @@
 //! as a primary, and the nodes that hold copies of its partitions as its replicas. The cluster manages the
 //! copies; these commands do not change them.
 
+use super::import::{self, replicaof};
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::engine::blocking::{self, Nothing, Timeout};
@@ -10,7 +11,6 @@ use crate::engine::command::{Command, Cx, Group, category, command, flag, flags}
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
 use crate::state::replication::ReplicationStream;
-use crate::text::number::parse_i64;
 use shoal_protocol::resp::Args;
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub const COMMANDS: &[Command] = &[
     command("replicaof", 3, Group::Server, replicaof).flags(REPLICAOF).doc(
         "5.0.0",
         "<host port | NO ONE>",
-        "Accepts NO ONE; a node gets copies by joining a cluster.",
+        "Follows a Redis or Valkey, whose data replaces all keys, or cuts over.",
     ),
     command("role", 1, Group::Server, role)
         .flags(flags([flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::FAST, flag::WHOLE]))
@@ -38,7 +38,7 @@ pub const COMMANDS: &[Command] = &[
     command("slaveof", 3, Group::Server, replicaof).flags(REPLICAOF).deprecated("5.0.0", "`REPLICAOF`").doc(
         "1.0.0",
         "<host port | NO ONE>",
-        "Accepts NO ONE; a node gets copies by joining a cluster.",
+        "Follows a Redis or Valkey, whose data replaces all keys, or cuts over.",
     ),
     command("wait", 3, Group::Generic, wait)
         .flags(flag::BLOCKING)
@@ -164,6 +164,10 @@ fn role(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         super::sentinel::write_role(cx);
         return Ok(());
     }
+    if let Some((plan, progress)) = cx.state.import_progress() {
+        import::write_role(cx.out, &plan, &progress);
+        return Ok(());
+    }
     let replicas = replicas(cx);
     cx.out.array(3);
     cx.out.bulk(b"master");
@@ -176,18 +180,6 @@ fn role(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         cx.out.bulk_int(replica.offset as i64);
     }
     Ok(())
-}
-
-/// REPLICAOF host port | NO ONE
-fn replicaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    if parse::is(&args[1], "no") && parse::is(&args[2], "one") {
-        cx.out.ok();
-        return Ok(());
-    }
-    if !parse_i64(&args[2]).is_some_and(|port| (0..=65_535).contains(&port)) {
-        return Err(CmdError::new("ERR Invalid master port"));
-    }
-    Err(CmdError::new("ERR REPLICAOF is not supported: start a node with --join host:port to give it copies"))
 }
 
 /// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]

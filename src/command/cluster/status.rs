@@ -23,7 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let cluster = &cx.state.cluster;
     if !cluster.is_on() {
-        cx.out.verbatim(*b"txt", b"alone: no other node has joined this one; it serves all 256 partitions\n");
+        let alone = "alone: no other node has joined this one; it serves all 256 partitions\n";
+        cx.out.verbatim(*b"txt", (alone.to_string() + &super::import::status(cx.state)).as_bytes());
         return Ok(());
     }
     let health = Health::of(cluster);
@@ -61,6 +62,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         placed(map, &mut text);
         drained(&health, &mut text);
         gone(map, &mut text);
+        text += &super::import::status(cx.state);
     }
     cx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())

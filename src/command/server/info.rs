@@ -398,7 +398,15 @@ fn stats(cx: &mut Cx, text: &mut Vec<u8>) {
 }
 
 fn replication(cx: &mut Cx, text: &mut Vec<u8>) {
-    line(text, "role", "master");
+    let import = cx.state.import_progress();
+    match &import {
+        Some((plan, progress)) => {
+            let fields = crate::command::cluster::import::info(cx.state, plan, progress);
+            fields.into_iter().for_each(|(name, value)| line(text, &name, value));
+        }
+        None => line(text, "role", "master"),
+    }
+    let progress = import.map(|(_, progress)| progress);
     let replicas = crate::command::cluster::replication::replicas(cx);
     let offset = crate::command::cluster::replication::offset(&replicas);
     line(text, "connected_slaves", replicas.len());
@@ -415,9 +423,11 @@ fn replication(cx: &mut Cx, text: &mut Vec<u8>) {
     }
     line(text, "replicas_waiting_psync", 0);
     line(text, "master_failover_state", "no-failover");
-    line(text, "master_replid", &cx.state.run_id);
+    let source_id =
+        progress.iter().flat_map(|progress| &progress.shards).map(|shard| &shard.replication_id).next();
+    line(text, "master_replid", source_id.filter(|id| !id.is_empty()).unwrap_or(&cx.state.run_id));
     line(text, "master_replid2", "0".repeat(40));
-    line(text, "master_repl_offset", offset);
+    line(text, "master_repl_offset", progress.map_or(offset, |progress| progress.sum(|shard| shard.applied)));
     line(text, "second_repl_offset", -1);
     line(text, "repl_backlog_active", 0);
     line(text, "repl_backlog_size", cx.state.config.int(id::REPL_BACKLOG_SIZE));

@@ -70,6 +70,7 @@ pub fn own(state: &State) -> Option<Settings> {
     let mut settings = function::libraries(state)?;
     settings.extend(acl::settings_of_users(state));
     settings.extend(directives(state, Id::all()));
+    settings.extend(state.import.settings(state.cluster.me()));
     Some(settings)
 }
 
@@ -108,6 +109,7 @@ pub fn adopt(
     before: Option<&BTreeMap<Setting, Option<Vec<u8>>>>,
     settings: &BTreeMap<Setting, Option<Vec<u8>>>,
 ) -> bool {
+    state.adopt_import(settings);
     for setting in before.into_iter().flat_map(BTreeMap::keys) {
         if let Setting::User(name) = setting
             && !settings.contains_key(setting)

@@ -247,32 +247,29 @@ pub(super) const REPLICATION: Group = Group {
             "replicaof",
             Kind::Words(value::primary_address),
             "no one",
-            "Primary to copy: <host> <port>, or no one.",
+            "A Redis or Valkey to follow: <host> <port>, or no one. Its data replaces all keys. In a cluster, \
+             this counts only at the node that founds it; later, use REPLICAOF.",
         )
         .alias("slaveof")
-        .immutable()
-        .inert(),
-        row("primaryauth", TEXT, "", "Password for the primary.").alias("masterauth").sensitive().inert(),
-        row("primaryuser", TEXT, "", "User for the primary.").alias("masteruser").sensitive().inert(),
+        .immutable(),
+        row("primaryauth", TEXT, "", "Password at the server that replicaof names.").alias("masterauth").sensitive(),
+        row("primaryuser", TEXT, "", "User at the server that replicaof names.").alias("masteruser").sensitive(),
         row("replica-serve-stale-data", BOOL, "yes", "Serve a copy while its primary cannot be reached.")
             .alias("slave-serve-stale-data")
             .inert(),
         row("replica-read-only", BOOL, "yes", "Refuse writes to a copy.").alias("slave-read-only").inert(),
-        row("replica-ignore-maxmemory", BOOL, "yes", "Leave eviction on a copy to its primary.")
-            .alias("slave-ignore-maxmemory")
-            .inert(),
+        row("replica-ignore-maxmemory", BOOL, "yes", "Evict nothing while replicaof is set: the import stops if the data does not fit.")
+            .alias("slave-ignore-maxmemory"),
         row("replica-ignore-disk-write-errors", BOOL, "no", "Go on after a copy could not write to disk.")
             .inert(),
         row("replica-priority", COUNT31, "100", "Lower numbers are promoted first; 0 never.")
             .alias("slave-priority")
             .inert(),
         row("replica-announced", BOOL, "yes", "Show this copy to those who list them.").inert(),
-        row("replica-announce-ip", TEXT, "", "Address a copy announces to its primary.")
-            .alias("slave-announce-ip")
-            .inert(),
-        row("replica-announce-port", PORT, "0", "Port a copy announces to its primary; 0 means port.")
-            .alias("slave-announce-port")
-            .inert(),
+        row("replica-announce-ip", TEXT, "", "Address announced to the server that replicaof names.")
+            .alias("slave-announce-ip"),
+        row("replica-announce-port", PORT, "0", "Port announced to the server that replicaof names; 0 means port.")
+            .alias("slave-announce-port"),
         row(
             "min-replicas-to-write",
             COUNT31,
@@ -285,8 +282,7 @@ pub(super) const REPLICATION: Group = Group {
         row("min-replicas-max-lag", COUNT31, "10", "Seconds a copy may lag and still count.")
             .alias("min-slaves-max-lag")
             .inert(),
-        row("repl-timeout", ONE31, "60", "Seconds of silence after which a replication link is closed.")
-            .inert(),
+        row("repl-timeout", ONE31, "60", "Seconds of silence after which the link of replicaof is opened again."),
         row("repl-ping-replica-period", ONE31, "10", "Seconds between a primary's pings.")
             .alias("repl-ping-slave-period")
             .inert(),

@@ -186,8 +186,7 @@ pub(super) const TLS: Group = Group {
             "Seconds between looks for new certificates; 0 never looks.",
         )
         .inert(),
-        row("tls-replication", BOOL, "no", "Use TLS on links that carry copies: tls-cluster decides for all links.")
-            .inert(),
+        row("tls-replication", BOOL, "no", "Use TLS to the server that replicaof names. Between nodes, tls-cluster decides."),
         row(
             "tls-cluster",
             BOOL,

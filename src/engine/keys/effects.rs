@@ -17,8 +17,9 @@ impl<'a> Keys<'a> {
     #[inline]
     pub fn note_effects(&mut self, command: &Command, args: Args) {
         if self.state.writes_effects() && self.has_changed() {
-            // A connection that imports data also sees expired keys, which replicas would not.
-            let sees_all = self.due_ms != self.now_ms;
+            // A connection that imports data also sees expired keys, which replicas would not. Only all nodes
+            // of a cluster that follows a source can be told so.
+            let sees_all = self.due_ms != self.now_ms && !self.state.import.is_following();
             let sharding = self.state.keyspace.sharding();
             let partition = replay::replayed_in(sharding, self.db, command, args).filter(|_| !sees_all);
             // Replicas may lack one of the databases of MOVE and COPY.
@@ -41,10 +42,15 @@ impl<'a> Keys<'a> {
     /// Lets replicas run this command in place of the present one, which is not deterministic or also concerns
     /// other partitions, if that has changed anything. `key` must be the command's key.
     pub fn replay_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
-        let (db, now_ms) = (self.db, self.now_ms);
+        let (db, now_ms) = (self.db, self.effect_time());
         if let Some((at, _)) = self.held_at(key) {
             self.held[at].1.note_command(db, now_ms, args, || Some(vec![(db, key.into())]));
         }
+    }
+
+    /// The time at which replicas run a command; its complement, which is negative, if they must see expired keys.
+    pub(crate) fn effect_time(&self) -> i64 {
+        if self.due_ms == i64::MIN && self.state.import.is_following() { !self.now_ms } else { self.now_ms }
     }
 
     fn has_changed(&self) -> bool {
@@ -53,7 +59,7 @@ impl<'a> Keys<'a> {
 
     #[cold]
     fn write_effects(&mut self, replayed: Option<(u8, &Command)>, args: Args) {
-        let (db, now_ms) = (self.db, self.now_ms);
+        let (db, now_ms) = (self.db, self.effect_time());
         for (number, partition) in &mut self.held {
             match replayed {
                 Some((at, command)) if at == *number => {

@@ -257,7 +257,7 @@ fn evict(
     copied_to: Option<NodeId>,
     is_enough: impl Fn(i64) -> bool,
 ) -> (i64, Room) {
-    if !scope.evicts(state) || state.config.flag(id::IMPORT_MODE) {
+    if !scope.evicts(state) || state.forbids_eviction() {
         return (0, Room::None);
     }
     let mut rng = fastrand::Rng::new();

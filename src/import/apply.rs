@@ -1,0 +1,140 @@
+//! Applies what a shard has received: its snapshot, then its stream, in batches.
+
+use super::session::{End, Session};
+use super::shard::{Fate, Shard};
+use super::snapshot;
+use super::writer::Writer;
+use crate::client::shown;
+use crate::engine::parse::is;
+use crate::state::keyspace::partition::SLOTS;
+use shoal_protocol::resp::replication::{StreamParser, Unit};
+use shoal_protocol::resp::{Args, OwnedArgs, parse_u64};
+use std::io::Read;
+use std::ops::RangeInclusive;
+
+/// How much of the stream is applied at a time.
+const BATCH_BYTES: u64 = 64 << 10;
+
+/// Applies everything that `shard` receives, until it is closed.
+pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
+    let (mut parser, mut db, mut offset, mut snapshots) = (StreamParser::default(), 0, 0, 0);
+    let mut bytes = Vec::new();
+    loop {
+        shard.until(|feed| feed.snapshot.is_some() || feed.stream.len() > 0 || feed.is_closed).await;
+        let address = shard.feed().address.clone();
+        if let Some(snapshot) = shard.change(|feed| feed.snapshot.take()) {
+            snapshots = shard.feed().snapshots;
+            offset = shard.change(|feed| feed.received - feed.stream.len());
+            (parser, db) = (StreamParser::default(), snapshot::load(session, shard, snapshot).await?);
+        } else if shard.feed().stream.len() > 0 {
+            bytes.clear();
+            let read = shard.change(|feed| (&mut feed.stream).take(BATCH_BYTES).read_to_end(&mut bytes));
+            read.map_err(|error| End::Restart(format!("cannot read back what {address} has sent: {error}")))?;
+            parser.feed(&bytes);
+            let mut writer = session.writer.lock().await;
+            let applied = apply(session, &mut writer, shard.number, &mut parser, &mut db, &mut offset).await;
+            // What came before a command that cannot be followed is kept.
+            if matches!(applied, Ok(()) | Err(End::Stop(_))) {
+                writer.commit(session).await?;
+            }
+            applied.map_err(|end| match end {
+                End::Stop(why) => {
+                    End::Stop(format!("at offset {offset} of the stream from {address}: {why}"))
+                }
+                other => other,
+            })?;
+        } else {
+            break;
+        }
+        if shard.feed().snapshots == snapshots {
+            shard.change(|feed| feed.note_applied(offset));
+        }
+    }
+    if shard.feed().fate == Fate::Gone {
+        session.writer.lock().await.recheck(session, |owner, _| owner == shard.number).await?;
+    }
+    Ok(())
+}
+
+/// Hands the whole units in `parser` to `writer`, and advances `offset`.
+async fn apply(
+    session: &Session,
+    writer: &mut Writer,
+    shard: Option<usize>,
+    parser: &mut StreamParser,
+    db: &mut usize,
+    offset: &mut u64,
+) -> Result<(), End> {
+    while let Some(Unit { commands, bytes }) = parser.parse().map_err(|error| End::Stop(error.to_string()))? {
+        let meanings = commands.iter().map(|command| meaning(command.as_args(), shard.is_some()));
+        let meanings: Vec<Meaning> = meanings.collect::<Result<_, _>>()?;
+        // Nothing of a transaction is applied unless all of it can be.
+        let mut checked_db = *db;
+        for (command, meaning) in commands.iter().zip(&meanings) {
+            match meaning {
+                Meaning::Select(selected) => checked_db = *selected,
+                Meaning::Run => drop(writer.check(checked_db, command.as_args())?),
+                _ => {}
+            }
+        }
+        writer.begin_unit(meanings.iter().filter(|meaning| matches!(meaning, Meaning::Run)).count() > 1);
+        for (command, meaning) in commands.iter().map(OwnedArgs::as_args).zip(meanings) {
+            match meaning {
+                Meaning::Nothing => {}
+                Meaning::Select(selected) => *db = selected,
+                Meaning::Run => writer.add(shard, *db, command)?,
+                Meaning::FlushShard { all } => {
+                    writer.flush_shard(session, shard, Some(*db).filter(|_| !all)).await?
+                }
+                Meaning::DropSlots(slots) => {
+                    writer
+                        .recheck(session, |_, slot| slots.iter().any(|range| range.contains(&slot)))
+                        .await?;
+                }
+            }
+        }
+        *offset += bytes;
+    }
+    Ok(())
+}
+
+/// What a command of the stream means for the import.
+enum Meaning {
+    Nothing,
+    Select(usize),
+    Run,
+    /// A shard of a cluster has removed its keys, of all databases or of the selected one.
+    FlushShard {
+        all: bool,
+    },
+    /// A shard of a cluster has removed its keys of these slots, which another may have got.
+    DropSlots(Vec<RangeInclusive<u16>>),
+}
+
+fn meaning(args: Args, in_cluster: bool) -> Result<Meaning, End> {
+    let malformed = || End::Stop(format!("the source sends a malformed {}", shown(&args[0])));
+    let is_named = |name| is(&args[0], name);
+    let has_subcommand = |name| is_named("cluster") && args.get(1).is_some_and(|word| is(word, name));
+    // The slots among the arguments; options are no numbers.
+    let slots = |from| args.from(from).iter().filter_map(parse_u64).map(|slot| slot.min(SLOTS.into()) as u16);
+    let ranges =
+        |from| slots(from).step_by(2).zip(slots(from).skip(1).step_by(2)).map(|(first, last)| first..=last);
+    // GETACK advances the offset, which the link acknowledges.
+    Ok(if is_named("ping") || is_named("replconf") || has_subcommand("syncslots") {
+        Meaning::Nothing
+    } else if is_named("select") {
+        Meaning::Select(args.get(1).and_then(parse_u64).ok_or_else(malformed)? as usize)
+    } else if !in_cluster {
+        Meaning::Run
+    } else if is_named("flushall") || is_named("flushdb") {
+        Meaning::FlushShard { all: is_named("flushall") }
+    } else if is_named("trimslots") && args.len() > 3 {
+        Meaning::DropSlots(ranges(3).collect())
+    } else if is_named("sflush") {
+        Meaning::DropSlots(ranges(1).collect())
+    } else if has_subcommand("flushslot") {
+        Meaning::DropSlots(slots(2).map(|slot| slot..=slot).collect())
+    } else {
+        Meaning::Run
+    })
+}

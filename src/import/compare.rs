@@ -1,0 +1,193 @@
+//! `shoal compare SOURCE TARGET`: checks that two servers or clusters hold the same keys, values and expiries.
+//!
+//! Each side is scanned once. A key that differs is only a suspect, as a change may be on its way: it is read again a
+//! few times, and counts as different if it has stayed as it is on both sides.
+
+mod options;
+mod values;
+
+use crate::client::deployment::{Cursor, Deployment, Dump};
+use crate::client::{ClientError, shown};
+use indicatif::{ProgressBar, ProgressStyle};
+use options::{Options, USAGE};
+use std::ffi::OsString;
+use std::io::Write;
+use std::process::ExitCode;
+use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The pauses before the suspects are read again.
+const RECHECK_DELAYS_MS: [u64; 5] = [50, 100, 200, 400, 800];
+/// For so many of the last readings a key must have stayed as it is to count as different.
+const STEADY_READINGS: usize = 2;
+/// The memory for suspects, and what each takes besides its key.
+const MAX_SUSPECT_BYTES: usize = 32 << 20;
+const SUSPECT_OVERHEAD: usize = 128;
+
+/// The exit codes besides 0.
+const DIFFERENT: u8 = 1;
+const FAILED: u8 = 2;
+const CHANGING: u8 = 3;
+
+/// Runs the command with the arguments after `compare`.
+pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let outcome = Options::parse(args).and_then(|options| {
+        let Some(options) = options else {
+            return write!(std::io::stdout(), "{USAGE}").map(|()| 0).map_err(|error| error.to_string());
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(|error| error.to_string())?.block_on(compare(options))
+    });
+    ExitCode::from(outcome.unwrap_or_else(|why| {
+        // There is no other place to say it.
+        let _ = writeln!(std::io::stderr(), "shoal compare: {why}");
+        FAILED
+    }))
+}
+
+async fn compare(options: Options) -> Result<u8, String> {
+    let failed = |side: usize| {
+        let (name, address) = (["source", "target"][side], options.endpoints[side].address.clone());
+        move |error: ClientError| format!("the {name} {address}: {error}")
+    };
+    let mut source = Deployment::open(options.endpoints[0].clone()).await.map_err(failed(0))?;
+    let mut target = Deployment::open(options.endpoints[1].clone()).await.map_err(failed(1))?;
+    let sizes = [source.databases().await.map_err(failed(0))?, target.databases().await.map_err(failed(1))?];
+    let mut pairs: Vec<[usize; 2]> = sizes.iter().flat_map(|sizes| sizes.keys()).map(|db| [*db; 2]).collect();
+    pairs.sort_unstable();
+    pairs.dedup();
+    let pairs = options.dbs.map_or(pairs, |pair| vec![pair]);
+    let total =
+        pairs.iter().flat_map(|pair| [sizes[0].get(&pair[0]), sizes[1].get(&pair[1])]).flatten().sum();
+    // It draws nothing unless the standard error is a terminal.
+    let style = ProgressStyle::with_template("{wide_bar} {percent}% {eta} left")
+        .map_err(|error| error.to_string())?;
+    let bar = ProgressBar::new(total).with_style(style).with_finish(indicatif::ProgressFinish::AndClear);
+    let mut comparison = Comparison {
+        sides: [source, target],
+        options: &options,
+        bar,
+        dbs: [0; 2],
+        suspects: Vec::new(),
+        suspect_bytes: 0,
+        keys: 0,
+        different: 0,
+        changing: 0,
+    };
+    for pair in pairs {
+        comparison.database(pair).await.map_err(|(side, error)| failed(side)(error))?;
+    }
+    let Comparison { bar, keys, different, changing, .. } = comparison;
+    drop(bar);
+    let unsure = if changing == 0 { String::new() } else { format!(", {changing} kept changing") };
+    let _ = writeln!(std::io::stdout(), "{keys} keys compared: {different} differ{unsure}");
+    Ok(if different > 0 {
+        DIFFERENT
+    } else if changing > 0 {
+        CHANGING
+    } else {
+        0
+    })
+}
+
+/// An error, with the side that has caused it.
+type Failure = (usize, ClientError);
+
+/// A key that differed when it was last read.
+struct Suspect {
+    key: Vec<u8>,
+    difference: String,
+    /// The hashes of what the two sides held, and for how many readings that has been so.
+    seen: [u64; 2],
+    steady: usize,
+}
+
+struct Comparison<'o> {
+    /// The source and the target.
+    sides: [Deployment; 2],
+    options: &'o Options,
+    bar: ProgressBar,
+    /// The databases that are being compared.
+    dbs: [usize; 2],
+    suspects: Vec<Suspect>,
+    suspect_bytes: usize,
+    keys: u64,
+    different: u64,
+    changing: u64,
+}
+
+impl Comparison<'_> {
+    async fn database(&mut self, dbs: [usize; 2]) -> Result<(), Failure> {
+        self.dbs = dbs;
+        for side in [0, 1] {
+            let mut cursor = Cursor::default();
+            while let Some(mut keys) =
+                self.sides[side].scan(dbs[side], &mut cursor).await.map_err(|error| (side, error))?
+            {
+                self.bar.inc(keys.len() as u64);
+                if side == 1 {
+                    // The others have been compared.
+                    keys = self.sides[0].lacking(dbs[0], keys).await.map_err(|error| (0, error))?;
+                }
+                self.keys += keys.len() as u64;
+                let unread = |key| Suspect { key, difference: String::new(), seen: [0; 2], steady: 0 };
+                self.read(keys.into_iter().map(unread).collect()).await?;
+                if self.suspect_bytes > MAX_SUSPECT_BYTES {
+                    self.judge().await?;
+                }
+            }
+        }
+        self.judge().await
+    }
+
+    /// Reads `keys` on both sides, and adds those that differ to the suspects.
+    async fn read(&mut self, keys: Vec<Suspect>) -> Result<(), Failure> {
+        let (mut left, [source, target]) = (keys.into_iter(), &mut self.sides);
+        while left.len() > 0 {
+            let batch: Vec<Suspect> =
+                left.by_ref().take(source.batch_keys().min(target.batch_keys())).collect();
+            let keys: Vec<Vec<u8>> = batch.iter().map(|suspect| suspect.key.clone()).collect();
+            let (theirs, ours) =
+                tokio::join!(source.dump(self.dbs[0], &keys), target.dump(self.dbs[1], &keys));
+            let pairs =
+                theirs.map_err(|error| (0, error))?.into_iter().zip(ours.map_err(|error| (1, error))?);
+            for (suspect, (theirs, ours)) in batch.into_iter().zip(pairs) {
+                let dumps = [theirs.as_ref(), ours.as_ref()];
+                let Some(difference) = values::difference(dumps, self.options.tolerance_ms) else { continue };
+                // An expiry that is computed from PTTL is never quite the same.
+                let hash = |dump: &Dump| xxh3_64_with_seed(&dump.payload, dump.expires_at.is_some().into());
+                let seen = dumps.map(|dump| dump.map_or(0, hash));
+                let steady = if seen == suspect.seen { suspect.steady + 1 } else { 0 };
+                self.suspect_bytes += suspect.key.len() + SUSPECT_OVERHEAD;
+                self.suspects.push(Suspect { key: suspect.key, difference, seen, steady });
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the suspects again, and reports those that remain.
+    async fn judge(&mut self) -> Result<(), Failure> {
+        self.suspects.sort_by(|a, b| a.key.cmp(&b.key));
+        self.suspects.dedup_by(|a, b| a.key == b.key);
+        for delay_ms in RECHECK_DELAYS_MS {
+            if !self.suspects.is_empty() {
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                let suspects = std::mem::take(&mut self.suspects);
+                self.read(suspects).await?;
+            }
+        }
+        self.suspect_bytes = 0;
+        for Suspect { key, difference, steady, .. } in std::mem::take(&mut self.suspects) {
+            let is_steady = steady >= STEADY_READINGS;
+            *(if is_steady { &mut self.different } else { &mut self.changing }) += 1;
+            if self.different + self.changing <= self.options.max_lines {
+                let what = if is_steady { &difference } else { "keeps changing" };
+                // The exit code tells the result to a reader that has gone.
+                let _ = self.bar.suspend(|| {
+                    writeln!(std::io::stdout(), "db {} \"{}\": {what}", self.dbs[0], shown(&key))
+                });
+            }
+        }
+        Ok(())
+    }
+}

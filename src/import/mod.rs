@@ -1,0 +1,260 @@
+//! Moves the data of a running Redis or Valkey in (REPLICAOF), and compares two servers (`shoal compare`).
+//!
+//! One node imports, for the whole cluster. It is a replica to the source and a client to Shoal, so routing, copies and
+//! the log treat its writes like any others. This file decides which node imports, and carries out REPLICAOF. The work
+//! is a [`session`], on a thread of its own, so that nothing keeps it from reading what the source sends.
+//!
+//! Invariant: a session begins with a full sync, and under a new claim, which makes all nodes refuse the writes of
+//! earlier ones. So no command is applied twice, whatever was in flight when a session ended.
+
+mod apply;
+mod cluster;
+pub mod compare;
+mod link;
+mod scan;
+mod session;
+mod shard;
+mod snapshot;
+mod spool;
+mod writer;
+
+use crate::broadcast::{import::SINCE_VERSION, settings};
+use crate::client::{Address, Client};
+use crate::cluster::metadata::Settings;
+use crate::connection::{Batches, open_internal};
+use crate::engine::client;
+use crate::state::import::{Order, Plan, Progress, new_importer};
+use crate::state::{State, unix_ms};
+use crate::transport::data;
+use crate::worker::{Worker, mail};
+use session::{End, Method, Setup};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+/// How often a node looks whether it has to take over.
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// The bounds of the pause before an import starts over. It grows, as each full sync is a burden to the source.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
+/// How often it may start over during a cut-over.
+const MAX_RESTARTS_WHILE_ENDING: usize = 3;
+/// How long REPLICAOF waits to learn whether the source is a node of Shoal.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+const IS_SHOAL: &str = "the source is a Shoal node, and only Redis and Valkey can be followed: start a node with \
+                        --join host:port to give it copies";
+const NOT_AGREED: &str =
+    "CLUSTERDOWN the nodes have not agreed on this so far: look at CLUSTER STATUS and ask again";
+
+/// Carries out REPLICAOF, and imports when it is this node's turn, as long as the node runs.
+pub(crate) async fn run(batches: Rc<Batches>) {
+    let (worker, state) = (&batches.worker, &*batches.worker.state);
+    spawn_local(crate::broadcast::import::run(Rc::clone(worker)));
+    spawn_local(take_orders(Rc::clone(worker)));
+    loop {
+        state.import.changes.wait_for(|_| state.import.is_following()).await;
+        if let Some(plan) = state.import.plan().filter(|plan| is_own_turn(state, plan)) {
+            import(&batches, plan).await;
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// Whether this node is the one to import: the plan names it, or a node that is gone.
+fn is_own_turn(state: &State, plan: &Plan) -> bool {
+    let cluster = &state.cluster;
+    if cluster.is_learning() || state.snapshots.is_loading() {
+        return false;
+    }
+    let (me, map) = (cluster.me(), cluster.map());
+    let is_named = plan.node == me || !map.is_up(plan.node) && map.serving_nodes().next() == Some(me);
+    !cluster.is_on() || cluster.is_settled() && cluster.has_lease() && is_named
+}
+
+/// Runs one session after another, until the import is over or another node has it.
+async fn import(batches: &Rc<Batches>, mut plan: Plan) {
+    let (worker, state) = (&batches.worker, &batches.worker.state);
+    // An earlier importer has probably replaced the data.
+    let has_begun = Arc::new(AtomicBool::new(plan.client != 0));
+    let (mut method, mut restarts, mut delay) = (Method::Psync, 0, RESTART_DELAY);
+    let outcome = loop {
+        (plan.node, plan.client) = (state.cluster.me(), new_importer());
+        let (client, began) = (plan.client, Instant::now());
+        if !agree(worker, plan.claim()).await || state.import.refuses(client) {
+            return;
+        }
+        let replaced = || state.import.changes.wait_for(|_| state.import.refuses(client));
+        let is_ending = || state.import.plan().is_some_and(|plan| plan.is_ending);
+        let setup = Setup { state: Arc::clone(state), client, method, has_begun: Arc::clone(&has_begun) };
+        let ended = tokio::select! {
+            ended = run_session(batches, setup) => ended,
+            () = replaced() => return,
+            () = loses_data(state) => Err(End::Restart("the cluster has lost all copies of a partition".into())),
+        };
+        method = match ended {
+            Ok(()) => break Ok(()),
+            Err(End::Switch(method)) => method,
+            Err(End::IsShoal) if !has_begun.load(Ordering::Relaxed) => break Err(IS_SHOAL.to_string()),
+            Err(End::Restart(why)) if restarts < MAX_RESTARTS_WHILE_ENDING => {
+                tracing::warn!("the import starts over: {why}");
+                restarts += usize::from(is_ending());
+                if is_ending() || began.elapsed() > MAX_RESTART_DELAY {
+                    delay = RESTART_DELAY;
+                }
+                let progress = Progress { client, problem: Some(why), ..Progress::default() };
+                hold_back(state, progress, delay).await;
+                delay = MAX_RESTART_DELAY.min(delay * 2);
+                Method::Psync
+            }
+            Err(end) => {
+                let why = if let End::Stop(why) | End::Restart(why) = end { why } else { IS_SHOAL.into() };
+                tracing::error!(
+                    "the import has stopped: {why}. REPLICAOF starts it again; REPLICAOF NO ONE ends it"
+                );
+                let last = state.import_progress().map(|(_, progress)| progress).unwrap_or_default();
+                state.note_import_progress(Progress { client, stopped: Some(why.clone()), ..last });
+                tokio::select! {
+                    () = state.import.changes.wait_for(|_| is_ending()) => break Err(why),
+                    () = replaced() => return,
+                }
+            }
+        };
+        if state.import.refuses(client) {
+            return;
+        }
+    };
+    if let Err(why) = outcome {
+        tracing::warn!("the import ends, but is incomplete: {why}");
+    }
+    while !state.import.refuses(plan.client) && !agree(worker, Plan::end()).await {
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// Reports `progress` for the time of a `delay`, or until the plan changes.
+async fn hold_back(state: &State, progress: Progress, delay: Duration) {
+    let (began, seen) = (Instant::now(), state.import.changes.get());
+    while began.elapsed() < delay && state.import.changes.get() == seen {
+        state.note_import_progress(progress.clone());
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// Runs a session on a thread of its own, which ends if this is cancelled.
+async fn run_session(batches: &Rc<Batches>, setup: Setup) -> Result<(), End> {
+    let state = &*batches.worker.state;
+    all_can_import(&batches.worker).await.map_err(End::Restart)?;
+    let mut own = client::Client::new(state.clients.detached_as(setup.client), Arc::clone(state.acl.peer()));
+    own.imports = true;
+    let failed = |error| End::Restart(format!("cannot begin: {error}"));
+    let socket = open_internal(batches, own).map_err(failed)?;
+    let (sender, ended) = tokio::sync::oneshot::channel();
+    let thread = std::thread::Builder::new().name("import".into());
+    thread.spawn(move || session::run(setup, socket, sender)).map_err(failed)?;
+    ended.await.unwrap_or_else(|_| Err(End::Stop("its thread has failed".into())))
+}
+
+/// Ready once a partition has started again, empty.
+async fn loses_data(state: &State) {
+    let epochs = || state.cluster.map().partitions.iter().map(|partition| partition.empty_since).sum::<u64>();
+    let before = epochs();
+    loop {
+        let seen = state.cluster.version();
+        if epochs() != before {
+            return;
+        }
+        state.cluster.newer(seen).await;
+    }
+}
+
+/// Fails if a node is of a version that would take writes of clients meanwhile.
+async fn all_can_import(worker: &Rc<Worker>) -> Result<(), String> {
+    let (me, map) = (worker.state.cluster.me(), worker.state.cluster.map());
+    for node in map.members.keys().copied().filter(|node| *node != me && map.is_up(*node)) {
+        if data::link(worker, node).await.is_some_and(|sender| sender.peer().version < SINCE_VERSION) {
+            return Err(format!(
+                "node {} is of a version without REPLICAOF: upgrade all nodes first",
+                map.name(node)
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Changes the plan at all nodes; false if that may not have happened.
+async fn agree(worker: &Rc<Worker>, changes: Settings) -> bool {
+    worker.state.change_import_alone(&changes)
+        || settings::agreed(worker, vec![worker.state.cluster.propose_settings(changes)]).await
+}
+
+async fn take_orders(worker: Rc<Worker>) {
+    loop {
+        for Order { source, waiter } in worker.state.import.orders.receive().await {
+            let worker = Rc::clone(&worker);
+            spawn_local(async move {
+                let outcome = match source {
+                    Some((host, port)) => follow(&worker, Address { host, port }).await,
+                    None => cut_over(&worker).await,
+                };
+                match (waiter, outcome) {
+                    (Some(waiter), outcome) => {
+                        mail::answer(&worker, &waiter, Duration::ZERO, |out| match outcome {
+                            Ok(status) => out.simple(status),
+                            Err(error) => out.error(error),
+                        })
+                    }
+                    (None, Err(error)) => tracing::warn!("REPLICAOF in a transaction has failed: {error}"),
+                    (None, Ok(_)) => {}
+                }
+            });
+        }
+    }
+}
+
+/// REPLICAOF host port
+async fn follow(worker: &Rc<Worker>, source: Address) -> Result<&'static str, String> {
+    let state = &*worker.state;
+    if state.import_login().set_ms > 0 && !state.import.is_following() {
+        state.import.login_set_ms.store(unix_ms(), Ordering::Relaxed);
+    }
+    let endpoint = session::endpoint(state, source.clone()).map_err(|why| format!("ERR {why}"))?;
+    // As in Redis, a source that cannot be reached yet is no error.
+    let probe = async { Client::connect(&endpoint).await?.info().await };
+    if matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(info)) if info.is_shoal()) {
+        return Err(format!("ERR {IS_SHOAL}"));
+    }
+    all_can_import(worker).await.map_err(|why| format!("ERR {why}"))?;
+    let Address { host, port } = source.clone();
+    let changes = match state.import_progress() {
+        Some((plan, _)) if plan.is_ending => return Err("ERR REPLICAOF NO ONE is still cutting over".into()),
+        Some((plan, Progress { stopped: None, .. })) if (&plan.host, plan.port) == (&host, port) => {
+            return Ok("OK Already connected to specified master");
+        }
+        // The new source may be able to go on with the stream of the old one.
+        Some((plan, Progress { stopped: None, .. })) => Plan { host, port, ..plan }.source(),
+        _ => {
+            let plan = Plan::new(host, port, state.cluster.me());
+            [plan.source(), plan.claim()].concat()
+        }
+    };
+    tracing::info!("REPLICAOF {source}: its data will replace all keys and functions");
+    if agree(worker, changes).await { Ok("OK") } else { Err(NOT_AGREED.into()) }
+}
+
+/// REPLICAOF NO ONE
+async fn cut_over(worker: &Rc<Worker>) -> Result<&'static str, String> {
+    let import = &worker.state.import;
+    let Some(plan) = import.plan() else { return Ok("OK") };
+    if !agree(worker, plan.ending()).await {
+        return Err(NOT_AGREED.into());
+    }
+    import.changes.wait_for(|_| import.plan().is_none_or(|present| present.id != plan.id)).await;
+    if worker.state.cluster.is_on() {
+        settings::applied(worker, worker.state.cluster.version()).await;
+    }
+    Ok("OK")
+}

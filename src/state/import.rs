@@ -1,0 +1,281 @@
+//! Whether this node follows a Redis (REPLICAOF), and who may write meanwhile. `import/` does the work.
+//!
+//! The [`Plan`] is three settings, which a cluster shares and a lone node keeps to itself. Commands write the source and
+//! the wish to cut over; the node that imports writes its claim, and removes the source at the end. So no late proposal
+//! undoes another.
+//!
+//! Invariant: while a source is followed, only the client named by the latest claim may write, at any node. What an
+//! earlier importer still has on its way is refused.
+
+mod progress;
+
+pub(crate) use progress::{Phase, Progress, ShardProgress};
+
+use super::State;
+use super::clients::waiting::Waiter;
+use super::sync::event_count::EventCount;
+use super::sync::mailbox::Mailbox;
+use crate::cluster::metadata::{NodeId, Setting, Settings};
+use crate::config::{Config, id, to_bytes};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+/// The names of the settings. Their values are `id port host`, `id node client` and `id`.
+const SOURCE: &str = "import-source";
+const CLAIM: &str = "import-claim";
+const ENDING: &str = "import-ending";
+/// The ids of importers' clients begin here, far beyond those of connections.
+const FIRST_IMPORTER: u64 = 1 << 62;
+/// How long a report of progress is believed, in ns.
+const PROGRESS_NS: u64 = 3_000_000_000;
+
+/// Whether the client with this id is an importer's.
+#[inline]
+pub(crate) fn is_importer(client: u64) -> bool {
+    client >= FIRST_IMPORTER
+}
+
+/// A new id for an importer's client.
+pub(crate) fn new_importer() -> u64 {
+    fastrand::u64(FIRST_IMPORTER..2 * FIRST_IMPORTER)
+}
+
+/// What all nodes know of an import.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Plan {
+    /// Tells it from earlier imports.
+    pub(crate) id: u64,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    /// The node that imports, or is to; 0 outside a cluster.
+    pub(crate) node: NodeId,
+    /// The id of its client; 0 before it has begun.
+    pub(crate) client: u64,
+    /// Whether REPLICAOF NO ONE has asked to cut over.
+    pub(crate) is_ending: bool,
+}
+
+impl Plan {
+    /// A new import, for `node` to begin.
+    pub(crate) fn new(host: String, port: u16, node: NodeId) -> Plan {
+        Plan { id: fastrand::u64(1..), host, port, node, ..Plan::default() }
+    }
+
+    /// The setting that names the source.
+    pub(crate) fn source(&self) -> Settings {
+        setting(SOURCE, Some(format!("{} {} {}", self.id, self.port, self.host)))
+    }
+
+    /// The setting that names the importer.
+    pub(crate) fn claim(&self) -> Settings {
+        setting(CLAIM, Some(format!("{} {} {}", self.id, self.node, self.client)))
+    }
+
+    /// The setting that asks to cut over.
+    pub(crate) fn ending(&self) -> Settings {
+        setting(ENDING, Some(self.id.to_string()))
+    }
+
+    /// The setting that ends the import.
+    pub(crate) fn end() -> Settings {
+        setting(SOURCE, None)
+    }
+
+    fn settings(&self) -> Settings {
+        [self.source(), self.claim(), if self.is_ending { self.ending() } else { Vec::new() }].concat()
+    }
+
+    fn read(settings: &BTreeMap<Setting, Option<Vec<u8>>>) -> Option<Plan> {
+        let words = |name: &str| -> Vec<&str> {
+            let value = settings.get(&Setting::Directive(name.into())).and_then(Option::as_deref);
+            value
+                .and_then(|value| std::str::from_utf8(value).ok())
+                .unwrap_or_default()
+                .splitn(3, ' ')
+                .collect()
+        };
+        let [id, port, host] = words(SOURCE)[..] else { return None };
+        let (node, client) = match words(CLAIM)[..] {
+            [claimed, node, client] if claimed == id => (node.parse().ok()?, client.parse().ok()?),
+            _ => (0, 0),
+        };
+        let is_ending = words(ENDING) == [id];
+        Some(Plan {
+            id: id.parse().ok()?,
+            host: host.into(),
+            port: port.parse().ok()?,
+            node,
+            client,
+            is_ending,
+        })
+    }
+}
+
+fn setting(name: &str, value: Option<String>) -> Settings {
+    vec![(Setting::Directive(name.into()), value.map(String::into_bytes))]
+}
+
+/// How to log in at the source. Nodes tell each other while they import, and never store it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Login {
+    /// When it was set, as Unix time in ms; 1 if at the start, and 0 if never. The latest one counts.
+    pub(crate) set_ms: i64,
+    /// The arguments of AUTH.
+    pub(crate) words: Vec<Vec<u8>>,
+    pub(crate) is_tls: bool,
+}
+
+/// A REPLICAOF request.
+pub(crate) struct Order {
+    /// The host and port to follow; `None` to cut over.
+    pub(crate) source: Option<(String, u16)>,
+    /// The request, if it waits for the outcome.
+    pub(crate) waiter: Option<Arc<Waiter>>,
+}
+
+/// The import, as this node sees it.
+#[derive(Default)]
+pub(crate) struct Import {
+    plan: Mutex<Option<Plan>>,
+    /// The id of the only client that may write; 0 if no source is followed.
+    writer: AtomicU64,
+    /// Grows when the plan changes.
+    pub(crate) changes: EventCount,
+    pub(crate) orders: Mailbox<Order>,
+    /// The latest report of the importer, and when it came, in ns.
+    progress: Mutex<(Progress, u64)>,
+    /// When this node's directives for logging in were last changed, as Unix time in ms.
+    pub(crate) login_set_ms: AtomicI64,
+    /// The latest login that another node has told of.
+    pub(crate) heard_login: Mutex<Login>,
+}
+
+impl Import {
+    /// The state at the start, by the directive `replicaof`.
+    pub(crate) fn new(config: &Config) -> Import {
+        let (import, source) = (Import::default(), config.text(id::REPLICAOF));
+        let source = source.rsplit_once(' ').and_then(|(host, port)| Some((host.into(), port.parse().ok()?)));
+        import.store(&mut import.plan.lock(), source.map(|(host, port)| Plan::new(host, port, 0)));
+        import
+    }
+
+    /// Whether a source is followed.
+    #[inline]
+    pub(crate) fn is_following(&self) -> bool {
+        self.writer.load(Ordering::Relaxed) != 0
+    }
+
+    /// Whether the client with this id must not write.
+    #[inline]
+    pub(crate) fn refuses(&self, client: u64) -> bool {
+        match self.writer.load(Ordering::Relaxed) {
+            0 => is_importer(client),
+            writer => writer != client,
+        }
+    }
+
+    /// The plan, if a source is followed.
+    pub(crate) fn plan(&self) -> Option<Plan> {
+        self.plan.lock().clone()
+    }
+
+    /// The plan as the settings of a cluster that node `me` has founded.
+    pub(crate) fn settings(&self, me: NodeId) -> Settings {
+        self.plan().map_or_else(Vec::new, |plan| Plan { node: me, ..plan }.settings())
+    }
+
+    fn store(&self, own: &mut Option<Plan>, plan: Option<Plan>) {
+        let writer = plan.as_ref().map_or(0, |plan| if plan.client == 0 { u64::MAX } else { plan.client });
+        self.writer.store(writer, Ordering::SeqCst);
+        *own = plan;
+        self.changes.increase();
+    }
+}
+
+impl State {
+    /// Whether no key may expire here, as another server decides when it goes.
+    #[inline]
+    pub(crate) fn keeps_expired(&self) -> bool {
+        self.config.flag(id::IMPORT_MODE) || self.import.is_following()
+    }
+
+    /// Whether no key may be evicted here, as another server decides when it goes.
+    pub(crate) fn forbids_eviction(&self) -> bool {
+        self.config.flag(id::IMPORT_MODE)
+            || self.import.is_following() && self.config.flag(id::REPLICA_IGNORE_MAXMEMORY)
+    }
+
+    /// The databases in which the rules of named caches apply, one bit each: none while a source decides about the keys.
+    #[inline]
+    pub(crate) fn caches_with_rules(&self) -> u64 {
+        match self.caches.named() {
+            1.. if self.import.is_following() => 0,
+            named => named,
+        }
+    }
+
+    /// Takes the plan from the `settings` of the cluster, whatever this node's file says.
+    pub(crate) fn adopt_import(&self, settings: &BTreeMap<Setting, Option<Vec<u8>>>) {
+        self.replace_plan(&mut self.import.plan.lock(), Plan::read(settings));
+    }
+
+    /// Changes the plan of a lone node; false in a cluster, where the members must agree on that.
+    pub(crate) fn change_import_alone(&self, changes: &Settings) -> bool {
+        // A cluster that is founded meanwhile gets the changed plan.
+        let mut own = self.import.plan.lock();
+        if self.cluster.is_on() {
+            return false;
+        }
+        let settings = own.iter().flat_map(Plan::settings).chain(changes.iter().cloned()).collect();
+        self.replace_plan(&mut own, Plan::read(&settings));
+        true
+    }
+
+    fn replace_plan(&self, own: &mut Option<Plan>, plan: Option<Plan>) {
+        if *own == plan {
+            return;
+        }
+        if plan.is_none() {
+            tracing::info!("no source is followed (replicaof no one): clients may write");
+            *self.import.heard_login.lock() = Login::default();
+        }
+        // CONFIG REWRITE must not write a file that is refused.
+        if !self.config.flag(id::CLUSTER_ENABLED) {
+            let source = plan.as_ref().map(|plan| format!("{} {}", plan.host, plan.port));
+            self.config.show(id::REPLICAOF, &source.unwrap_or_default());
+        }
+        self.import.store(own, plan);
+    }
+
+    /// The latest login for the source that any node was given.
+    pub(crate) fn import_login(&self) -> Login {
+        let [user, password] =
+            [id::PRIMARYUSER, id::PRIMARYAUTH].map(|id| to_bytes(&self.config.text(id)).to_vec());
+        let mut words = if password.is_empty() { Vec::new() } else { vec![user, password] };
+        words.retain(|word| !word.is_empty());
+        let is_tls = self.config.flag(id::TLS_REPLICATION);
+        let set_ms =
+            self.import.login_set_ms.load(Ordering::Relaxed).max((is_tls || !words.is_empty()).into());
+        let heard = self.import.heard_login.lock();
+        if heard.set_ms > set_ms { heard.clone() } else { Login { set_ms, words, is_tls } }
+    }
+
+    /// Records what an importer reports, unless it has been replaced.
+    pub(crate) fn note_import_progress(&self, progress: Progress) {
+        if is_importer(progress.client) && !self.import.refuses(progress.client) {
+            *self.import.progress.lock() = (progress, self.cluster.now_ns());
+        }
+    }
+
+    /// The plan, and what its importer has reported of late; `None` if no source is followed.
+    pub(crate) fn import_progress(&self) -> Option<(Plan, Progress)> {
+        let plan = self.import.plan()?;
+        let (progress, at_ns) = self.import.progress.lock().clone();
+        let is_recent = self.cluster.now_ns().saturating_sub(at_ns) < PROGRESS_NS;
+        let is_valid = progress.client == plan.client && (is_recent || progress.stopped.is_some());
+        Some((plan, if is_valid { progress } else { Progress::default() }))
+    }
+}
