@@ -38,10 +38,21 @@ pub(super) fn size(config: &Config) -> u64 {
 /// into a cluster.
 pub(super) fn resume(state: &State, is_member: bool) -> Result<bool, String> {
     let directory = Directory::of(&state.config);
-    if !directory.manifest_path().exists() {
-        return directory.must_be_unused().map(|()| false);
+    let unusable = |error| format!("cannot use {directory}: {error}");
+    let implied = match directory.manifest_path().try_exists() {
+        Ok(true) => None,
+        Ok(false) if let Some(implied) = directory.implied_manifest() => Some(implied),
+        Ok(false) => return Ok(false),
+        Err(error) => return Err(unusable(error)),
+    };
+    let _alone = directory.lock().map_err(unusable)?;
+    if let Some(implied) = implied {
+        tracing::warn!(
+            "{} is missing, and is written for the files there",
+            directory.manifest_path().display()
+        );
+        directory.write_manifest(implied).map_err(unusable)?;
     }
-    let _alone = directory.lock().map_err(|error| format!("cannot use {directory}: {error}"))?;
     if state.cluster.is_on() && !is_member {
         directory.keep_aside();
     }

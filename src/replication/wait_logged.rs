@@ -139,5 +139,5 @@ async fn here(state: &State, partitions: &[u8]) -> Option<Answer> {
 /// Syncs all that this node has logged; false if it has no log that holds it.
 async fn sync(state: &State) -> bool {
     let log = &state.log;
-    log.is_complete() && log.reach(Goal { written: 0, synced: log.end() }).await && log.is_complete()
+    log.is_complete() && log.reach(Goal { synced: log.end(), ..Goal::default() }).await && log.is_complete()
 }

@@ -266,3 +266,51 @@ fn the_sample_of_each_format_is_loaded() {
     let replies = pipeline(&mut host.start(), reads);
     assert_eq!(replies, [":32", r#""1.1""#, r#"["1" "2" "3"]"#, ":4", ":42", "+OK", r#""1""#]);
 }
+
+/// A script's FLUSHALL visited the partitions that the script did not hold one by one, and made a record of each.
+#[test]
+fn a_script_that_flushes_is_logged_as_a_whole() {
+    let Some(mut host) = Host::new(ALWAYS) else { return };
+    let script = r#"EVAL "redis.call('FLUSHALL') redis.call('SET', KEYS[1], 1)" 1 new"#;
+    pipeline(&mut host.start(), ["MSET a 1 b 2 c 3 d 4", script]);
+    host.cut_power();
+    let file = fs::File::options().write(true).open(&host.records()[0]).expect("it is there");
+    file.set_len(file.metadata().expect("it is open").len() - 1).expect("it is cut");
+    assert_eq!(pipeline(&mut host.start(), ["EXISTS a b c d", "EXISTS new"]), [":4", ":0"]);
+}
+
+#[test]
+fn a_first_base_is_finished_at_a_stop_and_found_without_its_manifest() {
+    let Some(mut host) = Host::new(&["--rdb-key-save-delay", "100000"]) else { return };
+    pipeline(&mut host.start(), ["MSET a 1 b 2 c 3", "CONFIG SET appendonly yes", "SET d 4"]);
+    host.stop();
+    fs::remove_file(host.dir.join("appendonlydir/appendonly.aof.shoal.manifest")).expect("it is there");
+    host.args = vec!["--appendonly".into(), "yes".into()];
+    assert_eq!(says(&mut host.start(), "DBSIZE"), ":4", "{}", host.log());
+}
+
+#[test]
+fn a_node_that_joins_a_cluster_keeps_its_earlier_log_aside() {
+    let (Some(mut host), Some(mut seed)) = (Host::new(ALWAYS), Host::new(&[])) else { return };
+    assert_eq!(says(&mut host.start(), "SET own 1"), "+OK");
+    host.kill();
+    seed.start();
+    host.args.extend(["--join".into(), seed.place.addr.to_string()]);
+    let mut client = host.start();
+    eventually("it is a member", || says(&mut client, "EXISTS own") == ":0");
+    host.stop();
+    fs::rename(host.dir.join("appendonlydir/before-joining"), host.dir.join("kept")).expect("it is there");
+    fs::remove_file(host.dir.join("shoal-cluster.redb")).expect("it is there");
+    host.args.splice(ALWAYS.len().., ["--appenddirname".into(), "kept".into()]);
+    assert_eq!(says(&mut host.start(), "EXISTS own"), ":1");
+}
+
+#[test]
+fn a_killed_process_loses_no_acknowledged_write_even_without_syncs() {
+    let Some(mut host) = Host::new(&["--appendonly", "yes", "--appendfsync", "no"]) else { return };
+    for round in 0..3 {
+        let mut client = host.start();
+        (1..=50).for_each(|nth| assert_eq!(says(&mut client, "INCR n"), format!(":{}", round * 50 + nth)));
+        host.kill();
+    }
+}

@@ -250,8 +250,7 @@ fn waitaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     // The code that counts the logs also replies after the timeout.
     blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Zeros);
-    let request =
-        WaitRequest { wanted: usize::try_from(replicas).unwrap_or(usize::MAX), deadline: timeout.deadline() };
+    let request = WaitRequest { wanted: replicas, deadline: timeout.deadline() };
     cx.client.errand = Some(BackgroundJob::CountLogged(request, local > 0));
     Ok(())
 }

@@ -31,12 +31,17 @@ impl<'a> Keys<'a> {
     #[cold]
     pub(super) fn enter_more(&mut self, key: &[u8]) -> (usize, u32) {
         assert!(self.grows, "a command touched a key that its row does not name");
+        let partition = self.partition_of(key);
+        (self.hold_more(partition, self.state.keyspace.enter(partition)), hash(key))
+    }
+
+    /// Adds a partition to those held, and returns its index.
+    pub(super) fn hold_more(&mut self, partition: u8, guard: Guard<'a>) -> usize {
         // The indexes of held partitions change.
         self.forget_routed();
-        let (partition, h) = (self.partition_of(key), hash(key));
         let at = self.held.partition_point(|(held, _)| *held < partition);
-        self.held.insert(at, (partition, self.state.keyspace.enter(partition)));
-        (at, h)
+        self.held.insert(at, (partition, guard));
+        at
     }
 }
 

@@ -108,6 +108,11 @@ impl Keys<'_> {
         self.state.count_memory(&mut entered);
         if let Some(replication) = &mut entered.replication {
             let is_change = !replication.effects().is_empty();
+            if self.grows && (is_change || replication.has_changed()) && !self.state.cluster.is_on() {
+                // All that a script changes is one record of the log.
+                self.hold_more(partition, entered);
+                return result;
+            }
             replication.commit(partition);
             let at_once = self.state.cluster.acknowledges_at_once(self.db);
             replication.add_waits_of(&mut self.rare().waits, at_once, is_change);

@@ -117,31 +117,24 @@ impl Directory {
             .sum()
     }
 
-    /// Checks that a directory without a manifest has not lost it. A first base that was interrupted leaves no base
-    /// together with records, but for the moment before its manifest is written.
-    pub(super) fn must_be_unused(&self) -> Result<(), String> {
-        let has_records =
-            |number| self.records_path(number).metadata().is_ok_and(|found| found.len() > HEAD.len() as u64);
-        match self
-            .files()
-            .into_iter()
-            .find(|(number, _)| has_records(*number) && self.base_path(*number).exists())
-        {
-            None => Ok(()),
-            Some((number, _)) => Err(format!(
-                "cannot load {}: it is missing. With the lines `{MANIFEST_HEAD}`, `base {number}` and `last {number}` it \
-                 would name the files that are there",
-                self.manifest_path().display()
-            )),
-        }
+    /// The manifest that a directory without one should have, if it has a base. A base is whole once it has its name, and
+    /// a node may be killed between that and its first manifest.
+    pub(super) fn implied_manifest(&self) -> Option<Manifest> {
+        let numbers = || self.files().into_iter().map(|(number, _)| number);
+        let is_base = |number: &u64| self.base_path(*number).exists() && self.records_path(*number).exists();
+        Some(Manifest { base: numbers().filter(is_base).max()?, last: numbers().max()? })
     }
 
-    /// Gives the files second names, unless they have some: a node that joins a cluster gives up its own data.
+    /// Keeps the files as they are in another directory, unless that is there: a node that joins a cluster gives up its own data.
     pub(super) fn keep_aside(&self) {
         let aside = self.path.join("before-joining");
         if fs::create_dir(&aside).is_ok() {
             for path in self.files().into_iter().map(|(_, path)| path).chain([self.manifest_path()]) {
-                let _ = fs::hard_link(&path, aside.join(path.file_name().unwrap_or_default()));
+                let kept = aside.join(path.file_name().unwrap_or_default());
+                // Only records are ever appended to.
+                if path.to_string_lossy().ends_with(RECORDS) || fs::hard_link(&path, &kept).is_err() {
+                    let _ = fs::copy(&path, kept);
+                }
             }
             tracing::warn!(
                 "if this node joins a cluster, it gives up the data of its log; that stays in {}",

@@ -34,6 +34,8 @@ const SLOW_SYNC: Duration = Duration::from_secs(2);
 /// The delay after a failed rewrite doubles from one second so many times: less often while changes are refused.
 const DOUBLINGS: u64 = 6;
 const DOUBLINGS_IF_INCOMPLETE: u64 = 2;
+/// How long a node that stops waits for a moment at which it can cut a base.
+const LAST_CUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many bytes are kept for a disk that fails. Replicas go on applying, and keys go on expiring.
 const MAX_UNWRITTEN_BYTES: u64 = 128 << 20;
 /// A larger buffer is freed when the writer is idle.
@@ -56,6 +58,7 @@ struct Writer<'scope, 'env> {
     synced_at: Instant,
     rewrite: Option<Rewrite<'scope>>,
     is_rewrite_asked: bool,
+    has_tried_last_base: bool,
     /// The earliest time for a rewrite that nobody has asked for.
     retry_at: Instant,
 }
@@ -93,6 +96,7 @@ pub(crate) fn run(state: &State) {
             synced_at: Instant::now(),
             rewrite: None,
             is_rewrite_asked: false,
+            has_tried_last_base: false,
             retry_at: Instant::now(),
         };
         if log.is_on()
@@ -142,6 +146,10 @@ impl Writer<'_, '_> {
         if ends && is_written && (taken.is_cut || !takes) {
             return true;
         }
+        if orders.is_closed && is_wanted && self.awaits_last_base() {
+            thread::sleep(GATHER_DELAY);
+            return true;
+        }
         if orders.is_closed {
             self.cancel_rewrite();
             if self.log.is_on() && !(is_written && self.manifest.is_some()) {
@@ -166,6 +174,15 @@ impl Writer<'_, '_> {
         }
         self.rest(had_records, is_written, is_wanted);
         true
+    }
+
+    /// Whether a node that stops is writing a base, without which its files would lack its data. It tries that once.
+    fn awaits_last_base(&mut self) -> bool {
+        let is_needed = self.manifest.is_none() && !self.state.snapshots.is_loading();
+        if is_needed && self.rewrite.is_none() && !std::mem::replace(&mut self.has_tried_last_base, true) {
+            self.begin_rewrite(true);
+        }
+        is_needed && self.rewrite.is_some()
     }
 
     fn rest(&mut self, had_records: bool, is_written: bool, is_wanted: bool) {
@@ -220,7 +237,10 @@ impl Writer<'_, '_> {
     fn sync(&mut self, marks: bool) {
         let Some(segment) = &mut self.segment else { return };
         self.synced_at = Instant::now();
-        if let Err(error) = segment.sync() {
+        self.log.note_syncing(true);
+        let synced = segment.sync();
+        self.log.note_syncing(false);
+        if let Err(error) = synced {
             self.fail(&error);
             self.retry_at = Instant::now() + SYNC_INTERVAL;
             return self.lose_records();
@@ -424,16 +444,20 @@ fn is_half_synced(partition: &Partition) -> bool {
 
 /// Cuts a snapshot and saves it at `path`. If it `attaches` the partitions, they append to the log from the cut on.
 fn write_base(state: &State, path: &Path, attaches: bool, is_cancelled: &AtomicBool) -> io::Result<()> {
-    let mut gives_up = || is_cancelled.load(Ordering::Relaxed) || state.is_stopping();
+    // A node that stops still needs the base of an incomplete log.
+    let is_needed = || attaches && !state.log.is_complete() && !state.snapshots.is_loading();
+    let mut gives_up = || is_cancelled.load(Ordering::Relaxed) || state.is_stopping() && !is_needed();
+    let began = Instant::now();
+    let stops_waiting = || gives_up() || state.is_stopping() && began.elapsed() > LAST_CUT_TIMEOUT;
     let mut snapshot = loop {
-        if gives_up() {
+        if stops_waiting() {
             return Err(io::ErrorKind::Interrupted.into());
         }
         let is_ready = !(0..=u8::MAX)
             .any(|number| state.keyspace.try_enter(number).is_some_and(|it| is_half_synced(&it)));
         let turn = state.snapshots.try_turn().filter(|_| is_ready);
         let cut = turn.and_then(|turn| {
-            Snapshot::cut(state, turn, Scope::Copies, &gives_up, |held| {
+            Snapshot::cut(state, turn, Scope::Copies, &stops_waiting, |held| {
                 if held.iter().any(|(_, partition)| is_half_synced(partition)) {
                     return None;
                 }

@@ -13,12 +13,18 @@ pub(crate) struct Goal {
     /// This one is not waited for while the log cannot be written: nothing was promised of it.
     pub(crate) written: u64,
     pub(crate) synced: u64,
+    /// This one is to be written as well, but is not waited for during a sync either. Redis does the same.
+    pub(crate) promptly: u64,
 }
 
 impl Goal {
     /// Both goals.
     pub(crate) fn and(self, other: Goal) -> Goal {
-        Goal { written: self.written.max(other.written), synced: self.synced.max(other.synced) }
+        Goal {
+            written: self.written.max(other.written),
+            synced: self.synced.max(other.synced),
+            promptly: self.promptly.max(other.promptly),
+        }
     }
 }
 
@@ -27,9 +33,9 @@ impl Log {
     #[inline]
     pub(crate) fn usual_goal(&self, position: u64) -> Goal {
         if self.confirms() && self.can_promise() {
-            Goal { written: 0, synced: position }
+            Goal { synced: position, ..Goal::default() }
         } else {
-            Goal { written: position.saturating_sub(MAX_BACKLOG_BYTES), synced: 0 }
+            Goal { written: position.saturating_sub(MAX_BACKLOG_BYTES), synced: 0, promptly: position }
         }
     }
 
@@ -37,9 +43,9 @@ impl Log {
     /// synced; then it outlives at least the process.
     pub(crate) fn strict_goal(&self, position: u64) -> Goal {
         if self.syncs() && self.can_promise() {
-            Goal { written: 0, synced: position }
+            Goal { synced: position, ..Goal::default() }
         } else {
-            Goal { written: position, synced: 0 }
+            Goal { written: position, ..Goal::default() }
         }
     }
 
@@ -52,8 +58,9 @@ impl Log {
     /// Whether `goal` is reached.
     #[inline]
     pub(crate) fn has_reached(&self, goal: Goal) -> bool {
-        self.has_synced(goal.synced)
-            && (self.written.load(Ordering::Acquire) >= goal.written || self.is_failing())
+        let written = self.written.load(Ordering::Acquire);
+        let is_prompt = written >= goal.promptly || self.is_syncing.load(Ordering::Acquire);
+        self.has_synced(goal.synced) && (written >= goal.written && is_prompt || self.is_failing())
     }
 
     /// Whether everything up to `position` is synced.
@@ -128,8 +135,10 @@ mod tests {
     }
 
     #[test]
-    fn without_always_only_a_long_backlog_is_waited_for() {
+    fn without_always_a_write_is_waited_for_and_during_a_sync_only_a_long_backlog() {
         let log = log("everysec");
+        assert_eq!(poll(&log, log.usual_goal(1)), Poll::Pending);
+        log.note_syncing(true);
         assert!(log.has_reached(log.usual_goal(MAX_BACKLOG_BYTES)));
         assert_eq!(poll(&log, log.usual_goal(MAX_BACKLOG_BYTES + 5)), Poll::Pending);
         log.note_written(5);
