@@ -310,7 +310,8 @@ fn trim_args<'a>(cx: &Cx, args: Args<'a>, is_add: bool) -> Result<TrimArgs<'a>, 
     if limit.is_some() && !approximate {
         return Err(CmdError::new("ERR syntax error, LIMIT cannot be used without the special ~ option"));
     }
-    if sent.is_some() && !matches!(id, None | Some(NewId::Auto)) {
+    // The source of an import sends the id that it has chosen.
+    if sent.is_some() && !matches!(id, None | Some(NewId::Auto)) && !cx.keys.is_importing() {
         return Err(CmdError::new(
             "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
         ));
@@ -386,6 +387,7 @@ fn xadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         None => (producer, name_of_content(pairs).to_vec()),
     });
     if let Some((producer, name)) = &named
+        && !cx.keys.is_importing()
         && let Some(id) = sent_before(cx, key, producer, name)?
     {
         reply_id(cx.out, id);

@@ -48,9 +48,14 @@ impl<'a> Keys<'a> {
         }
     }
 
+    /// Whether the command has already run at another server, whose data is imported.
+    pub(crate) fn is_importing(&self) -> bool {
+        self.due_ms == i64::MIN
+    }
+
     /// The time at which replicas run a command; its complement, which is negative, if they must see expired keys.
     pub(crate) fn effect_time(&self) -> i64 {
-        if self.due_ms == i64::MIN && self.state.import.is_following() { !self.now_ms } else { self.now_ms }
+        if self.is_importing() && self.state.import.is_following() { !self.now_ms } else { self.now_ms }
     }
 
     fn has_changed(&self) -> bool {
