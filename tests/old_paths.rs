@@ -58,6 +58,7 @@ use shoal::{
 
 use shoal::cluster::joining::Vigil;
 use shoal::command::cluster::view::to_ask as _;
+use shoal::command::debug::Reach;
 use shoal::command::dump::{Migration as _, limits as _};
 use shoal::command::engine::call::{Foreseen, Site};
 use shoal::command::engine::client::Errand;

@@ -34,18 +34,9 @@ const LAYERS: &[&str] = &[
     "main",
 ];
 
-/// The files that use the layer above them, and what of it. Scripts and transactions run commands, so the engine needs
-/// the list of them. The others ask a command what its arguments mean.
-const EXCEPTIONS: &[(&str, &str)] = &[
-    ("engine/table.rs", "command"),
-    ("engine/blocking.rs", "command"),
-    ("engine/keys/undo/part.rs", "command"),
-    ("engine/route/whole.rs", "command"),
-    // Requests of the memcached protocol have no rows.
-    ("engine/footprint.rs", "command"),
-    ("engine/report.rs", "command"),
-    ("engine/unconfirmed.rs", "command"),
-];
+/// The one file that uses a layer above its own, and that layer: scripts and transactions run commands, so the engine
+/// needs the list of them.
+const EXCEPTION: (&str, &str) = ("src/engine/table.rs", "command");
 
 /// The layers that have sockets and timers.
 const OUTER: &[&str] = &[
@@ -72,13 +63,13 @@ const EVERYWHERE: &[&str] = &["config", "error", "memory", "process"];
 /// Identifiers that access the outside world, and the files or directories under `src` that may use them. `OUTER`
 /// stands for the layers of that name.
 const REACH: &[(&str, &[&str])] = &[
-    // Waiting for a number needs no async runtime.
+    // Channels and signals need no async runtime.
     (
         "tokio::",
         &[
             "cluster/link",
             "cluster/consensus",
-            "state/sync/event_count.rs",
+            "state/sync/",
             "worker/",
             "transaction/attempt/commit.rs",
             "OUTER",
@@ -126,7 +117,7 @@ fn layers_know_only_those_below() {
         let module = file.module();
         let Some(layer) = module.first().map(String::as_str) else { continue };
         for (line, known) in file.references() {
-            if !may_know(layer, &known) && !EXCEPTIONS.contains(&(&file.name["src/".len()..], &known)) {
+            if !may_know(layer, &known) && (&*file.name, &*known) != EXCEPTION {
                 wrong.push(format!("{}:{line}: {layer} must not know {known}", file.name));
             }
         }

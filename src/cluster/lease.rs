@@ -117,6 +117,10 @@ impl Leases {
         let is_due =
             length.wanted_ms > length.bound_ms || length.wanted_ms < length.bound_ms && are_longer_over;
         length.proposed_ms = length.proposed_ms.or(is_due.then_some(length.wanted_ms));
+        debug_assert!(
+            length.proposed_ms.is_none_or(|bound_ms| bound_ms >= length.granted_ms),
+            "the bound would be below the leases that are granted"
+        );
         let value = length.proposed_ms?.to_string().into_bytes();
         Some(Change::Set(vec![(Setting::Directive(BOUND.into()), Some(value))]))
     }
@@ -137,6 +141,7 @@ impl Leases {
         let until_ns =
             self.confirmed_ns.checked_add(self.length.granted_ms * MS).filter(|_| self.confirmed_ns > 0)?;
         let left = until_ns.checked_sub(now_ns)?;
+        debug_assert!(left <= self.length.bound_ms * MS, "a lease would outlast what leaders wait for");
         self.heard_ns.insert(node, now_ns);
         Some(left)
     }

@@ -3,7 +3,7 @@
 //! The decisions made here are pure functions: [`metadata`] is the state that all members agree on, with its
 //! possible changes; [`plan`] says which changes a leader wants; [`lease`] limits how long a node may serve;
 //! [`lead`] is how a leader treats its members. Only [`link`] and [`consensus`] use sockets, files and
-//! clocks; `membership/mod.rs` drives it all.
+//! clocks; `membership/` drives it all.
 
 pub(crate) mod capacity;
 pub mod consensus;

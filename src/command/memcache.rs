@@ -22,25 +22,22 @@ mod unconfirmed;
 
 use crate::engine::call::{self, Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
+pub use crate::engine::memcache::words;
 use crate::engine::min_replicas::{have_few_copies, wants_copies};
-use crate::engine::record;
 use crate::engine::route::is_late;
 use crate::engine::saving::{Obstacle, obstacle};
-use crate::state::State;
 use crate::state::clients::pause::Paused;
 use crate::state::keyspace::Held;
 use crate::state::memcache::Count;
 use crate::state::memcache::watchers::Topic;
 pub use admin::flush_due;
-pub use binary::words;
 pub use item::limits;
 use item::{Outcome, Storing, Value, Version};
-use shoal_protocol::memcache::binary::{Frame, MAGIC, Request as BinaryRequest, RequestParser, Status};
+use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens, WireKey, write};
-use shoal_protocol::resp::{Output, OwnedArgs};
+use shoal_protocol::resp::Output;
 use stats::Form;
 use std::iter;
-pub(crate) use unconfirmed::{footprints_of_bytes, read_again};
 
 /// The memcached version whose behaviour clients may expect.
 pub const MEMCACHED_VERSION: &str = "1.6.45";
@@ -212,15 +209,6 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
         binary::run(context, frame, progress)
     };
     ran(context, flow)
-}
-
-/// The words of the request of either protocol that is in `raw`, for display to administrators.
-pub(crate) fn words_of_bytes(state: &State, raw: &[u8]) -> OwnedArgs {
-    if raw.first() != Some(&MAGIC) {
-        return record::text_words(raw);
-    }
-    let parsed = RequestParser::new().parse(raw, &item::configured_limits(state)).ok().flatten();
-    parsed.map_or_else(OwnedArgs::new, |(frame, _)| words(&frame.request))
 }
 
 /// Whether the connection's replies may have to wait for replicas, or for the log.

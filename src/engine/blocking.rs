@@ -14,8 +14,6 @@ use super::needs;
 use super::permission;
 use super::record::{self, Cost};
 use super::{parse, table};
-use crate::command::item::lock;
-use crate::command::stream::read;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
 use crate::state::clients::{Mail, Unblock, client_flag};
@@ -256,13 +254,12 @@ fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>, now_ms: i64) -> b
     let needs_key = command.flags.has(flag::NEEDS_KEY);
     match (command.group, object) {
         (Group::Stream, Some(Object::Stream(found))) => {
-            read::has_news(found, key, waiter.request.as_args(), needs_key)
+            (command.inspect.has_news)(found, key, waiter.request.as_args())
         }
         (Group::Stream, _) => needs_key,
         (Group::List, object) => matches!(object, Some(Object::List(_))),
         (Group::SortedSet, object) => matches!(object, Some(Object::ZSet(_))),
-        _ if command.name == lock::LOCK => !entry.is_some_and(|entry| entry.is_locked(now_ms)),
-        _ => entry.is_some(),
+        _ => (command.inspect.is_ready)(entry, now_ms),
     }
 }
 

@@ -3,6 +3,7 @@
 use super::client::Client;
 use super::clock::Clock;
 use super::error::CmdError;
+use super::inspect::Inspect;
 use super::keys::Keys;
 use super::parse;
 use super::spec::{self, KeySpec};
@@ -70,6 +71,8 @@ pub struct Command {
     pub channels: Channels,
     /// How a request is executed if its data is on several nodes.
     pub spread: Spread,
+    /// What the engine can find out about a request without running it.
+    pub(crate) inspect: &'static Inspect,
     /// The function that runs the command.
     pub run: Run,
     /// The subcommands of a container.
@@ -95,6 +98,7 @@ pub const fn command(name: &'static str, arity: i32, group: Group, run: Run) -> 
         databases: Databases::None,
         channels: Channels::None,
         spread: Spread::Apart,
+        inspect: &Inspect::NONE,
         run,
         subcommands: &[],
     }
@@ -166,6 +170,12 @@ impl Command {
     /// Sets how a request is executed if its data is on several nodes.
     pub const fn spread(mut self, spread: Spread) -> Self {
         self.spread = spread;
+        self
+    }
+
+    /// Sets the functions that tell about a request without running it.
+    pub(crate) const fn inspect(mut self, inspect: &'static Inspect) -> Self {
+        self.inspect = inspect;
         self
     }
 

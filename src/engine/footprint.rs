@@ -5,9 +5,9 @@
 
 use super::command::{Command, flag};
 use super::keys::Located;
+use super::memcache;
 use super::route::{Form, Part};
 use super::table;
-use crate::command::memcache;
 use crate::state::State;
 use crate::state::keyspace::partition::{PartitionSet, Sharding, partition_of};
 use hashbrown::HashSet;

@@ -245,7 +245,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Prefetches the entries of all keys if there are several, which would otherwise be waited for one after
-    /// the other (MGET of 10 keys out of 100,000: 0.44 us a key without, 0.28 with).
+    /// the other.
     #[inline(always)]
     pub fn prefetch(&self) {
         if self.routed.len() > 1 {
@@ -343,32 +343,12 @@ impl<'a> Keys<'a> {
         if self.is_cache() {
             return self.alive_in_cache(key, counted, touch);
         }
-        let (at, h) = self.enter_at(key);
-        let (clock, now_ms, stats, seen) =
-            (AccessClock::of(&self.state.config), self.now_ms, self.stats, self.seen());
-        let due_ms = self.due_ms;
-        let db = &mut self.held[at].1.dbs[self.db];
-        let place = db.locate_near(h, key, seen);
-        if let Some(entry) = place.and_then(|place| db.at_mut(place)).map(std::ptr::from_mut) {
-            // SAFETY: the entry lies in a held partition, which `self` borrows for longer than the returned
-            // reference lives, and `self` is not used while that exists. The compiler cannot see the latter.
-            // Looking up the entry's place again, which it accepts, took 60 instructions of every command.
-            let entry = unsafe { &mut *entry };
-            if !entry.is_expired(due_ms) {
-                if counted {
-                    stats.hits.add(1);
-                }
-                if touch {
-                    clock.touch(entry, now_ms);
-                }
-                return Some(entry);
-            }
-            self.expire(key);
-        }
+        let found = self.place(key);
         if counted {
-            self.missed(key);
+            return self.count(key, found, touch);
         }
-        None
+        let (at, place) = found?;
+        self.entry_at(at, place, touch)
     }
 
     /// Counts a read of `key`, which was `found` there or does not exist.

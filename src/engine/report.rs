@@ -7,10 +7,10 @@
 use super::call::RequestContext;
 use super::client::{Client, Waiting};
 use super::command::{Merge, flag};
+use super::memcache;
 use super::record::{self, Cost};
 use super::route::{Form, Forwarded, Part};
 use super::table::{self, Row};
-use crate::command::memcache;
 use crate::config::id;
 use crate::state::State;
 use crate::state::memcache::Count;

@@ -3,7 +3,7 @@
 //!
 //! This is a state machine. Its inputs are maps ([`Reconciler::adopt`]), acknowledgements and the current time
 //! ([`Reconciler::look`]), and answers to its own requests; it returns [`Action`]s for its caller to carry out.
-//! It knows neither sockets nor a clock: `membership/mod.rs` drives it in production, `tests/sim` in a
+//! It knows neither sockets nor a clock: `membership/replicas.rs` drives it in production, `tests/sim` in a
 //! simulation.
 //!
 //! Invariants: of the changes that are proposed in sequence, only one is pending at a time. This node treats
@@ -228,7 +228,11 @@ impl Reconciler {
                 if let Change::Cut { replica, .. } = change {
                     self.note_cut(*replica, outcome);
                 }
-                self.wishes.pop_front();
+                let pending = self.wishes.pop_front();
+                debug_assert!(
+                    pending.is_none_or(|pending| pending == *change),
+                    "one change is pending at a time"
+                );
                 self.propose_next();
             }
         }

@@ -233,6 +233,8 @@ impl Replication {
     /// Makes the effects an entry. In the log it becomes part of `record`, if there is one.
     #[inline(never)]
     fn send(&mut self, partition: u8, record: Option<&mut log::Record>) {
+        debug_assert!(!matches!(self.role, Role::Replica | Role::None), "only a primary writes entries");
+        debug_assert!(self.made_in <= self.epoch, "an entry follows one of a later epoch");
         self.sequence += 1;
         self.made_in = self.epoch;
         let refers = !self.referred.is_empty();
@@ -319,6 +321,7 @@ impl Replication {
     /// Nothing is answered before all replicas have this entry themselves. So whatever a replica lacks of what clients
     /// were told belongs to the epoch in which its copy ends.
     pub fn begin_to_serve(&mut self, partition: u8) {
+        debug_assert!(!self.is_syncing(), "a replica in a full sync would count as in sync");
         self.role = Role::Primary;
         if self.made_in != self.epoch {
             self.send(partition, None);

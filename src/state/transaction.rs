@@ -228,6 +228,7 @@ impl Ledger {
 
     /// Stores a prepared change, as replicas do after the primary.
     pub fn keep(&mut self, id: TransactionId, decider: u8, change: PartitionChange, now_ns: u64) {
+        debug_assert!(self.holder().is_none_or(|holder| holder.id == id), "one transaction at a time");
         self.prepared = Some(Prepared { id, decider, change, since_ns: now_ns });
     }
 
@@ -244,6 +245,7 @@ impl Ledger {
         let since_ns = self.reservation.as_ref().map_or(0, |reservation| reservation.since_ns);
         let may = self.is_reserved_by(id, epoch, now_ns) && now_ns.saturating_sub(since_ns) < within_ns;
         if may {
+            debug_assert!(self.prepared.is_none(), "the decider prepares nothing");
             self.reservation = None;
             self.note_decision(id, prepared.to_vec(), now_ns);
         }

@@ -56,7 +56,7 @@ pub struct Worker {
 }
 
 /// Size of a script's stack in bytes; only the used part takes memory. A script may return tables nested some
-/// two thousand deep, which took one megabyte and more in unoptimised builds.
+/// two thousand deep, which takes one megabyte and more in unoptimised builds.
 const OWN_STACK: usize = 16 << 20;
 /// How many stacks a worker keeps. Each script that waits for other nodes has one.
 const KEPT_STACKS: usize = 64;

@@ -1,5 +1,5 @@
 //! A simulated node: the real state and decision logic, with a driver on virtual time instead of
-//! `membership/mod.rs`.
+//! `membership/`.
 
 use crate::consensus::{self, Entry, Raft, Role};
 use crate::data::DataPlane;

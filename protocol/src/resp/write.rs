@@ -127,7 +127,7 @@ impl Output {
         };
         // SAFETY: there is capacity for a complete line (of which only `len` bytes count), the value and its
         // line end after the existing bytes; all bytes up to the new length are written. In safe code, with a
-        // capacity check at each step, this took half the instructions of an LRANGE.
+        // capacity check at each step, this takes half the instructions of an LRANGE.
         unsafe {
             let at = self.buf.as_mut_ptr().add(self.buf.len());
             at.cast::<[u8; LINE_MAX]>().write(line);

@@ -212,6 +212,15 @@ pub enum Refusal {
 impl Metadata {
     /// Applies `change` if it is possible.
     pub fn apply(&mut self, change: Change) -> Outcome {
+        let before = cfg!(debug_assertions).then(|| self.primaries());
+        let outcome = self.apply_unchecked(change);
+        if let Some(before) = before {
+            self.assert_invariants(&before);
+        }
+        outcome
+    }
+
+    fn apply_unchecked(&mut self, change: Change) -> Outcome {
         let outcome = match change {
             Change::Several(changes) => return self.several(changes),
             Change::Set(settings) => return self.set(settings),
@@ -523,7 +532,7 @@ impl Metadata {
     fn several(&mut self, changes: Vec<Change>) -> Outcome {
         let mut outcome = Outcome::Unchanged;
         for change in changes {
-            let next = self.apply(change);
+            let next = self.apply_unchecked(change);
             if outcome != Outcome::Changed {
                 outcome = next;
             }
@@ -535,7 +544,7 @@ impl Metadata {
         match self.answered.get(&node) {
             Some((last, outcome)) if *last == number => *outcome,
             _ => {
-                let outcome = self.apply(change);
+                let outcome = self.apply_unchecked(change);
                 self.answered.insert(node, (number, outcome));
                 outcome
             }

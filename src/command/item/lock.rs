@@ -15,6 +15,7 @@ use crate::engine::blocking::{self, Nothing};
 use crate::engine::client::Waiting;
 use crate::engine::command::{Command, Cx, Flags, Group, Merge, Spread, category, command, flag, flags};
 use crate::engine::error::{self, CmdError};
+use crate::engine::inspect::Inspect;
 use crate::engine::parse::{Time, is, operand};
 use crate::engine::permission::KeyFilter;
 use crate::engine::{spec, table};
@@ -40,6 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     command(LOCK, -3, Group::String, item_lock)
         .flags(flags([CHANGE, flag::DENYOOM, flag::BLOCKING, flag::NEEDS_KEY]))
         .keys(spec::ACCESS_UPDATE)
+        .inspect(&Inspect { is_ready: |entry, now_ms| !entry.is_some_and(|entry| entry.is_locked(now_ms)), ..Inspect::NONE })
         .doc(
             SINCE,
             "key milliseconds [WAIT timeout] [CREATE]",

@@ -7,13 +7,14 @@ use super::Progress;
 use crate::cluster::metadata::NodeId;
 use crate::engine::call::RequestContext;
 use crate::engine::command::Merge;
-use crate::engine::route::{Caller, Form, Forwarded, Part, Parts, Target, by_primary, owes};
+use crate::engine::memcache::part;
+use crate::engine::route::{Caller, Forwarded, Part, Parts, Target, by_primary, owes};
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::memcache::Count;
 use crate::state::replication::staging::is_worth_staging;
 use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens};
-use shoal_protocol::resp::{OwnedArgs, Proto};
+use shoal_protocol::resp::Proto;
 use smallvec::smallvec;
 
 /// Forwards a request of the text protocol, whose bytes are `raw`, if it must not run on this node; returns
@@ -172,11 +173,6 @@ fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8]) -> bool {
     };
     push(context, parts, Merge::Same);
     true
-}
-
-pub(super) fn part(target: Target, raw: &[u8], is_repeatable: bool) -> Part {
-    let requests = smallvec![OwnedArgs::from_iter([raw])];
-    Part { target, requests, form: Form::Memcached, is_repeatable, is_recorded: false, places: Vec::new() }
 }
 
 fn push(context: &mut RequestContext, parts: Parts, merge: Merge) {

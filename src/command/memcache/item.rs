@@ -3,10 +3,10 @@
 //! All functions except [`store`] require that the partition has been entered.
 
 use super::on_key;
-use crate::config::{id, notify};
+use crate::config::notify;
 use crate::engine::call::{Flow, RequestContext, make_room};
 use crate::engine::keys::{Keys, Longs, Purpose, text};
-use crate::state::State;
+use crate::engine::memcache::configured_limits;
 use crate::state::memcache::watchers::Topic;
 use crate::state::memcache::{Count, PrefixCounts};
 use crate::state::stats::WorkerStats;
@@ -98,10 +98,6 @@ pub fn limits(context: &RequestContext) -> Limits {
         return Limits { max_item: 16 << 10, max_line: 2048 };
     }
     configured_limits(context.state)
-}
-
-pub(super) fn configured_limits(state: &State) -> Limits {
-    Limits { max_item: state.config.size(id::MEMCACHED_MAX_ITEM_SIZE), ..Limits::default() }
 }
 
 /// An item as read by a client.

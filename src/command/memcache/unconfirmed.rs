@@ -1,13 +1,12 @@
 //! Lists the replies to memcached requests that are not confirmed yet: see `engine/unconfirmed.rs`.
 
-use super::{Progress, item};
+use super::Progress;
 use crate::engine::call::{Flow, RequestContext};
-use crate::engine::footprint::Footprint;
-use crate::engine::route::{Form, Part, Target};
+use crate::engine::memcache::{binary_footprint, footprints};
+use crate::engine::route::Form;
 use crate::engine::unconfirmed::Before;
-use crate::state::State;
-use shoal_protocol::memcache::binary::{self, Frame};
-use shoal_protocol::memcache::{KeyScratch, Request, RequestParser};
+use shoal_protocol::memcache::Request;
+use shoal_protocol::memcache::binary::Frame;
 
 /// Has `run` run or continue a request of the text protocol on this node, and lists its reply if necessary.
 pub(super) fn text(
@@ -62,37 +61,4 @@ pub(super) fn binary(
         before.end(context);
     }
     flow
-}
-
-fn footprints(request: &Request, all: &mut Vec<Footprint>) {
-    match *request {
-        Request::Get { keys, .. } | Request::Gat { keys, .. } => all.extend(keys.map(Footprint::of_key)),
-        _ => all.push(request.key(&mut KeyScratch::default()).map_or(Footprint::All, Footprint::of_key)),
-    }
-}
-
-fn binary_footprint(frame: &Frame) -> Footprint {
-    frame.request.key().map_or(Footprint::All, Footprint::of_key)
-}
-
-/// Appends the footprints of the request of either protocol that is in `raw`.
-pub(crate) fn footprints_of_bytes(state: &State, raw: &[u8], all: &mut Vec<Footprint>) {
-    let limits = item::configured_limits(state);
-    if raw.first() == Some(&binary::MAGIC) {
-        let parsed = binary::RequestParser::new().parse(raw, &limits).ok().flatten();
-        all.push(parsed.map_or(Footprint::All, |(frame, _)| binary_footprint(&frame)));
-    } else if let Ok(Some((request, _))) = RequestParser::new().parse(raw, &limits) {
-        footprints(&request, all);
-    } else {
-        all.push(Footprint::All);
-    }
-}
-
-/// The part that has the nodes which serve its keys answer the read in `raw`.
-pub(crate) fn read_again(state: &State, raw: &[u8]) -> Option<Part> {
-    let mut keys = Vec::new();
-    footprints_of_bytes(state, raw, &mut keys);
-    let Footprint::Key(partition, _) = *keys.first()? else { return None };
-    let places = if keys.len() > 1 { (0..keys.len()).collect() } else { Vec::new() };
-    Some(Part { places, ..super::forward::part(Target::Partition(partition), raw, true) })
 }

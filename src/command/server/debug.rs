@@ -9,6 +9,7 @@ use crate::engine::client::{BackgroundJob, Client};
 use crate::engine::command::reply_help;
 use crate::engine::command::{Command, Cx, Group, Spread, command, flag, flags};
 use crate::engine::error::{self, CmdError};
+use crate::engine::inspect::{self, Inspect};
 use crate::engine::parse;
 use crate::memory;
 use crate::state::State;
@@ -28,6 +29,7 @@ use std::time::Duration;
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[command("debug", -2, Group::Server, debug)
     .spread(Spread::Subcommand)
+    .inspect(&Inspect { reach, ..Inspect::NONE })
     .flags(flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::WHOLE]))
     .doc("1.0.0", "subcommand [arg [arg ...]]", "A container for debugging commands.")];
 
@@ -37,29 +39,17 @@ const NOT_ALLOWED: CmdError = CmdError::new(
      server.",
 );
 
-/// Which nodes run a subcommand.
-pub enum Reach<'a> {
-    /// The client's node.
-    Node,
-    /// The node that serves this key.
-    Key(&'a [u8]),
-    /// All nodes, each for the keys that it serves.
-    Partitions,
-    /// All nodes, as it is about all keys.
-    Nodes,
-}
-
 /// Which nodes run DEBUG with these arguments, if this node's settings let the client use it.
-pub fn reach<'a>(state: &State, client: &Client, args: Args<'a>) -> Reach<'a> {
+pub fn reach<'a>(state: &State, client: &Client, args: Args<'a>) -> inspect::Reach<'a> {
     let is = |word| parse::is(&args[1], word);
     if !is_allowed(state, client) {
-        return Reach::Node;
+        return inspect::Reach::Node;
     }
     match args.get(2) {
-        Some(key) if is("object") || is("htstats-key") => Reach::Key(key),
-        _ if is("populate") => Reach::Partitions,
-        _ if is("reload") || is("set-active-expire") => Reach::Nodes,
-        _ => Reach::Node,
+        Some(key) if is("object") || is("htstats-key") => inspect::Reach::Key(key),
+        _ if is("populate") => inspect::Reach::Partitions,
+        _ if is("reload") || is("set-active-expire") => inspect::Reach::Nodes,
+        _ => inspect::Reach::Node,
     }
 }
 
@@ -505,3 +495,7 @@ fn help(cx: &mut Cx) -> Result<(), CmdError> {
     );
     Ok(())
 }
+
+// Released paths.
+#[doc(hidden)]
+pub use crate::engine::inspect::Reach;

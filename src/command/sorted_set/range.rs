@@ -6,6 +6,7 @@ use super::{members_gone, open_members, reply_member, store};
 use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::encoding::sorted_set_limits;
 use crate::engine::error::{self, CmdError};
+use crate::engine::inspect::Inspect;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::spec;
 use crate::store::types::zset::{AddOptions, Iter, LexRange, ScoreRange, ZSet};
@@ -72,12 +73,12 @@ pub const COMMANDS: &[Command] = &[
             "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
             "Stores a range of members from sorted set in a key.",
         ),
-    row("zremrangebylex", 4, zremrangebylex).flags(REMOVE).keys(spec::DELETE).complexity("O(log(N)+M)").doc(
+    row("zremrangebylex", 4, zremrangebylex).inspect(&Inspect { ranks_removed: |args, zset| ranks(By::Lex, args, zset), ..Inspect::NONE }).flags(REMOVE).keys(spec::DELETE).complexity("O(log(N)+M)").doc(
         "2.8.9",
         "key min max",
         "Removes members in a sorted set within a lexicographical range. Deletes the sorted set if all members were removed.",
     ),
-    row("zremrangebyrank", 4, zremrangebyrank)
+    row("zremrangebyrank", 4, zremrangebyrank).inspect(&Inspect { ranks_removed: |args, zset| ranks(By::Rank, args, zset), ..Inspect::NONE })
         .flags(REMOVE)
         .keys(spec::DELETE)
         .complexity("O(log(N)+M)")
@@ -86,7 +87,7 @@ pub const COMMANDS: &[Command] = &[
             "key start stop",
             "Removes members in a sorted set within a range of indexes. Deletes the sorted set if all members were removed.",
         ),
-    row("zremrangebyscore", 4, zremrangebyscore)
+    row("zremrangebyscore", 4, zremrangebyscore).inspect(&Inspect { ranks_removed: |args, zset| ranks(By::Score, args, zset), ..Inspect::NONE })
         .flags(REMOVE)
         .keys(spec::DELETE)
         .complexity("O(log(N)+M)")
@@ -255,17 +256,6 @@ fn window(ranks: Range<usize>, reverse: bool, offset: i64, count: i64) -> Range<
     }
 }
 
-/// The ranks of the members that a request removes by their rank, score or name; `None` for all other requests.
-pub(crate) fn ranks_removed(command: &str, args: Args, zset: &ZSet) -> Option<Range<usize>> {
-    let by = match command {
-        "zremrangebyrank" => By::Rank,
-        "zremrangebyscore" => By::Score,
-        "zremrangebylex" => By::Lex,
-        _ => return None,
-    };
-    Some(Bounds::parse(by, &args[2], &args[3]).map_or(0..0, |bounds| bounds.ranks(zset, false)))
-}
-
 /// ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
 fn zrange(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     range(cx, args, None, None)
@@ -343,6 +333,11 @@ fn count(cx: &mut Cx, args: Args, by: By) -> Result<(), CmdError> {
     let count = zset.map_or(0, |zset| bounds.ranks(zset, false).len());
     cx.out.int(count as i64);
     Ok(())
+}
+
+/// The ranks of the members that a request removes.
+fn ranks(by: By, args: Args, zset: &ZSet) -> Option<Range<usize>> {
+    Some(Bounds::parse(by, &args[2], &args[3]).map_or(0..0, |bounds| bounds.ranks(zset, false)))
 }
 
 /// ZREMRANGEBYRANK key start stop

@@ -86,6 +86,7 @@ pub const COMMANDS: &[Command] =
         command("xreadgroup", -7, Family::Stream, xreadgroup)
             .flags(flags([flag::WRITE, flag::BLOCKING, flag::MOVABLE_KEYS, flag::NEEDS_KEY]))
             .keys(&[read::behind_streams(4)])
+            .inspect(&read::OF_GROUP)
             .complexity("O(M)")
             .doc(
                 "5.0.0",

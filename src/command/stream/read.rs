@@ -4,6 +4,7 @@ use super::{reply_entry, stream_id};
 use crate::engine::blocking::{self, Nothing};
 use crate::engine::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
+use crate::engine::inspect::Inspect;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::spec::{Begin, Find, KeySpec, Usage};
 use crate::store::types::stream::{Stream, StreamId};
@@ -24,6 +25,7 @@ pub const COMMANDS: &[Command] = &[
     command("xread", -4, Group::Stream, xread)
         .flags(flags([flag::READONLY, flag::BLOCKING, flag::MOVABLE_KEYS]))
         .keys(&[behind_streams(1)])
+        .inspect(&Inspect { has_news: |stream, key, args| has_news(stream, key, args, false), ..Inspect::NONE })
         .complexity("O(N)")
         .doc(
             "5.0.0",
@@ -140,7 +142,7 @@ fn min_idle(arg: &[u8]) -> Result<i64, CmdError> {
 }
 
 /// The group of an XREADGROUP request that asks only for new entries.
-pub(crate) fn group_reading_on(request: Args<'_>) -> Option<&[u8]> {
+fn group_reading_on(request: Args<'_>) -> Option<&[u8]> {
     let read = ReadArgs::parse(request, true).ok()?;
     let (group, _) = read.group?;
     (read.claim.is_none() && read.ids.iter().all(|id| id == b">")).then_some(group)
@@ -169,9 +171,16 @@ pub fn part_read(stream: &Stream, key: &[u8], request: Args) -> Option<Stream> {
     Some(stream.excerpt(least, count, group))
 }
 
+/// What the engine can ask about XREADGROUP.
+pub(super) const OF_GROUP: Inspect = Inspect {
+    has_news: |stream, key, args| has_news(stream, key, args, true),
+    group_read: group_reading_on,
+    ..Inspect::NONE
+};
+
 /// Whether `stream`, stored at `key`, may have entries for a waiting XREAD or, `with_group`, XREADGROUP
 /// request.
-pub(crate) fn has_news(stream: &Stream, key: &[u8], request: Args, with_group: bool) -> bool {
+fn has_news(stream: &Stream, key: &[u8], request: Args, with_group: bool) -> bool {
     let Ok(read) = ReadArgs::parse(request, with_group) else { return true };
     if let Some((group, _)) = read.group {
         // The client must also be woken if the group no longer exists, or if entries were given back.

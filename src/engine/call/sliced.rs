@@ -8,11 +8,11 @@
 //! then finds fewer keys.
 
 use super::{Flow, RequestContext, end_caching};
-use crate::command::tag::Selection;
 use crate::engine::command::Command;
 use crate::engine::keys::Routed;
 use crate::engine::record::{self, Cost};
 use crate::engine::table::Row;
+use crate::engine::tagged::Selection;
 use crate::engine::{blocking, route};
 use crate::state::cluster::Route;
 use crate::state::keyspace::Held;

@@ -2,10 +2,10 @@
 //! transactions.
 
 use super::{Part, Parts, Target, by_primary, is_redirected};
-use crate::command::server::debug::{self, Reach};
 use crate::engine::call::RequestContext;
 use crate::engine::call::sliced::is_sliced;
 use crate::engine::command::{Command, Merge, Spread, flag};
+use crate::engine::inspect::Reach;
 use crate::engine::needs::{is_keyless, partition_of_slot, reach};
 use crate::engine::table;
 use crate::state::keyspace::Held;
@@ -69,7 +69,7 @@ pub(super) fn whole(context: &mut RequestContext, command: &Command, args: Args)
             asks.then(|| (smallvec![part(Target::Partition(partition))], merge))
         }
         Spread::Slot => in_partition(partition_of_slot(keyspace.sharding(), args)?),
-        Spread::Subcommand => match debug::reach(context.state, context.client, args) {
+        Spread::Subcommand => match (command.inspect.reach)(context.state, context.client, args) {
             Reach::Node => None,
             Reach::Key(key) => in_partition(keyspace.partition_of(db, key)),
             Reach::Partitions => in_partitions(Merge::Same),

@@ -109,6 +109,7 @@ impl Reconciler {
         }
         own.unreplicated = self.unreplicated;
         if own.epoch != assignment.epoch {
+            debug_assert!(own.epoch < assignment.epoch, "maps are adopted in order");
             let is_heir = assignment.primary() == Some(self.me) && assignment.was_handed_over;
             let has_moved_here = own.moving.take().is_some() && is_heir;
             if (own.epoch != 0 || own.restored.is_some()) && !has_moved_here {

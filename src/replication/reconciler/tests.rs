@@ -353,7 +353,8 @@ fn a_partition_is_handed_over_between_transactions() {
 #[test]
 fn entries_of_one_number_may_differ() {
     let mut one = Fixture::new();
-    let epoch = one.map.partitions[3].epoch;
+    let epoch = 5;
+    one.map.partitions[3].epoch = epoch;
     one.map.apply(Change::AddCopy { partition: 3, epoch, node: 2 });
     let period = one.map.partitions[3].period();
     one.apply(Change::InSync { primary: 1, caught_up: vec![(3, period, 2)] });

@@ -289,6 +289,7 @@ impl Partition {
         size: usize,
         assume: fn(Option<bool>) -> Option<bool>,
     ) -> Option<(u64, usize)> {
+        debug_assert!(!self.is_dirty(), "a full sync would send uncommitted changes");
         let mut own = self.replication.take()?;
         let (epoch, sequence, made_in) = (own.epoch, own.sequence, own.made_in);
         let skipped = own.unreplicated;

@@ -338,6 +338,10 @@ impl ReplicationStream {
     pub fn ack(&self, position: u64) {
         self.acked.fetch_max(position, Ordering::AcqRel);
         let mut queue = self.queue.lock();
+        debug_assert!(
+            position <= queue.appended || position == u64::MAX,
+            "more is acknowledged than was sent"
+        );
         while queue.frames.pop_front_if(|frame| frame.end <= position).is_some() {}
         drop(queue);
         self.wake(|at| self.is_safe(at));

@@ -8,10 +8,10 @@
 //!
 //! Invariant: a thread that has a [`Guard`] has exclusive access.
 
-use crate::store::prefetch::prefetch_to_write;
+use super::platform::{AtomicBool, prefetch_to_write, sleep, spin_loop, yield_now};
 use std::cell::UnsafeCell;
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The number of attempts before a waiting thread yields the processor between them.
@@ -48,7 +48,7 @@ impl<T> Lock<T> {
     /// Prefetches the lock. An exchange waits for all earlier ones, but several prefetches wait together.
     #[inline(always)]
     pub fn prefetch(&self) {
-        prefetch_to_write(self.taken.as_ptr().cast());
+        prefetch_to_write(std::ptr::from_ref(&self.taken).cast());
     }
 
     /// Takes the lock if it is free.
@@ -77,9 +77,9 @@ impl<T> Lock<T> {
             }
             attempts += 1;
             match attempts {
-                ..SPINS => std::hint::spin_loop(),
-                SPINS..YIELDS => std::thread::yield_now(),
-                YIELDS.. => std::thread::sleep(SLEEP_INTERVAL),
+                ..SPINS => spin_loop(),
+                SPINS..YIELDS => yield_now(),
+                YIELDS.. => sleep(SLEEP_INTERVAL),
             }
         }
     }
@@ -107,47 +107,5 @@ impl<T> Drop for Guard<'_, T> {
     #[inline(always)]
     fn drop(&mut self) {
         self.lock.taken.store(false, Ordering::Release);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_at_a_time() {
-        let lock = Lock::new((0u64, 0u64));
-        let each = if cfg!(miri) { 50 } else { 20_000 };
-        std::thread::scope(|scope| {
-            for _ in 0..4 {
-                scope.spawn(|| {
-                    for _ in 0..each {
-                        let mut pair = lock.lock();
-                        assert_eq!(pair.0, pair.1);
-                        pair.0 += 1;
-                        pair.1 += 1;
-                    }
-                });
-            }
-        });
-        assert_eq!(*lock.lock(), (4 * each, 4 * each));
-    }
-
-    #[test]
-    fn is_taken_until_the_guard_is_gone() {
-        let lock = Lock::new(1);
-        let guard = lock.try_lock().expect("nobody has it");
-        assert!(lock.try_lock().is_none());
-        drop(guard);
-        assert_eq!(lock.try_lock().as_deref(), Some(&1));
-        let panicked = std::thread::scope(|scope| {
-            scope
-                .spawn(|| {
-                    let _guard = lock.lock();
-                    panic!("as a command may");
-                })
-                .join()
-        });
-        assert!(panicked.is_err() && lock.try_lock().is_some());
     }
 }

@@ -1,37 +1,33 @@
-//! A queue to a task, which waits for what is sent.
+//! Both ends of a channel, for shared state that exists before the task that receives from it.
 
-use atomic_waker::AtomicWaker;
-use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::future::poll_fn;
-use std::task::Poll;
+use tokio::sync::Mutex;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// A queue from any thread to one task.
+/// A channel from any thread to one task.
 pub struct Mailbox<T> {
-    queue: Mutex<VecDeque<T>>,
-    receiver: AtomicWaker,
+    sender: UnboundedSender<T>,
+    receiver: Mutex<UnboundedReceiver<T>>,
 }
 
 impl<T> Default for Mailbox<T> {
     fn default() -> Self {
-        Mailbox { queue: Mutex::default(), receiver: AtomicWaker::new() }
+        let (sender, receiver) = unbounded_channel();
+        Mailbox { sender, receiver: Mutex::new(receiver) }
     }
 }
 
 impl<T> Mailbox<T> {
     /// Adds a message.
     pub fn send(&self, message: T) {
-        self.queue.lock().push_back(message);
-        self.receiver.wake();
+        // This fails only without a receiver, which lives as long as the sender.
+        let _ = self.sender.send(message);
     }
 
     /// Takes all messages once there are any.
     pub async fn receive(&self) -> VecDeque<T> {
-        poll_fn(|task| {
-            self.receiver.register(task.waker());
-            let messages = std::mem::take(&mut *self.queue.lock());
-            if messages.is_empty() { Poll::Pending } else { Poll::Ready(messages) }
-        })
-        .await
+        let mut messages = Vec::new();
+        self.receiver.lock().await.recv_many(&mut messages, usize::MAX).await;
+        messages.into()
     }
 }

@@ -1,7 +1,6 @@
 //! Which part of a large value a request may change in place. A command that is not known here gets the whole value
 //! saved, which is slow and right. Saving more than a command changes does no harm, except at the ends of a list.
 
-use crate::command::sorted_set::range::ranks_removed;
 use crate::engine::command::{Command, Group};
 use crate::engine::encoding;
 use crate::engine::parse::is;
@@ -64,9 +63,9 @@ pub(super) fn before(
             }
         }
         (ValueRef::Object(Object::ZSet(zset)), Group::SortedSet | Group::Geo) if !zset.is_small() => {
-            of_zset(command.name, args, zset)
+            of_zset(command, args, zset)
         }
-        (ValueRef::Object(Object::Stream(stream)), Group::Stream) => of_stream(command.name, args, stream),
+        (ValueRef::Object(Object::Stream(stream)), Group::Stream) => of_stream(command, args, stream),
         (ValueRef::Object(Object::List(_)), Group::List)
         | (ValueRef::Object(Object::Hash(_)), Group::Hash)
         | (ValueRef::Object(Object::Set(_)), Group::Set)
@@ -177,7 +176,8 @@ fn of_list(command: &str, args: Args, at: usize, list: &List, limits: ListLimits
     (total <= len / FEW_OF_LIST).then(|| Before::Parts(ends.into_iter().map(part).collect()))
 }
 
-fn of_zset(command: &str, args: Args, zset: &ZSet) -> Option<Part> {
+fn of_zset(row: &Command, args: Args, zset: &ZSet) -> Option<Part> {
+    let command = row.name;
     Some(match command {
         "zadd" | "zincrby" | "zrem" | "geoadd" => Part::of_zset(zset, args.iter().skip(2)),
         "zpopmin" | "zpopmax" | "bzpopmin" | "bzpopmax" | "zmpop" | "bzmpop" => {
@@ -185,11 +185,12 @@ fn of_zset(command: &str, args: Args, zset: &ZSet) -> Option<Part> {
             let ends = [("max", 0..count), ("min", len - count..len)].into_iter();
             Part::of_ranks(zset, ends.filter(|(other, _)| !command.ends_with(other)).map(|(_, ranks)| ranks))
         }
-        _ => Part::of_ranks(zset, [ranks_removed(command, args, zset)?]),
+        _ => Part::of_ranks(zset, [(row.inspect.ranks_removed)(args, zset)?]),
     })
 }
 
-fn of_stream(command: &str, args: Args, stream: &Stream) -> Option<Part> {
+fn of_stream(row: &Command, args: Args, stream: &Stream) -> Option<Part> {
+    let command = row.name;
     let has = |word: &str| args.iter().any(|arg| is(arg, word));
     let keep = |at: usize| {
         let is_length = is(&args[at], "maxlen");
@@ -211,7 +212,7 @@ fn of_stream(command: &str, args: Args, stream: &Stream) -> Option<Part> {
         "xdelex" | "xackdel" => stream.checkpoint(&[], &ids(), Groups::All),
         "xack" => stream.checkpoint(&[], &ids(), Groups::Read(&args[2])),
         "xreadgroup" => {
-            let group = crate::command::stream::read::group_reading_on(args);
+            let group = (row.inspect.group_read)(args);
             stream.checkpoint(&[], &[], group.map_or(Groups::All, Groups::Read))
         }
         "xsetid" | "xclaim" | "xautoclaim" | "xnack" => stream.checkpoint(&[], &[], Groups::All),

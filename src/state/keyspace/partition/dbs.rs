@@ -11,7 +11,7 @@ pub struct Dbs {
     first: Db,
     others: Box<[Db]>,
     /// Bit `n % 64` is set if another database `n` may have changed since [`Dbs::awaiting_expiry`]. Looking into all
-    /// databases of all partitions ten times a second took 0.35 ms each time, and emptied the processor's caches.
+    /// databases of all partitions ten times a second would empty the processor's caches.
     changed: u64,
     /// The set of other databases that may have changed since [`Dbs::weigh`].
     unweighed: u64,

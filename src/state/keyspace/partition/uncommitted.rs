@@ -231,6 +231,10 @@ impl Partition {
     /// lack.
     pub(crate) fn keep_changes(&mut self, state: &State) -> Vec<u8> {
         let Some(uncommitted) = self.end_undoable() else { return Vec::new() };
+        debug_assert!(
+            self.replication.as_ref().is_none_or(|own| !matches!(own.role, Role::Replica | Role::None)),
+            "only a primary has uncommitted changes"
+        );
         let Uncommitted { log, changed, watchers, events, effects, .. } = *uncommitted;
         self.dbs.iter_mut().for_each(|db| db.count_deferred_removals(|_| true));
         watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));

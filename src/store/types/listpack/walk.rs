@@ -123,8 +123,8 @@ fn compare_each(
 /// Comparing the end of the entry, two bytes of text and the length, excludes most others, because similar
 /// names differ at the end.
 fn find_spelled(bytes: &[u8], from: usize, entry: &[u8]) -> Option<usize> {
-    // AVX2 checks twice as many offsets at once in half the time: an HGET of one of 50 fields took 4,420
-    // instructions without it and takes 3,700 with it.
+    // AVX2 checks twice as many offsets at once in half the time, which saves a sixth of an HGET in a
+    // hash of 50 fields.
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: the processor supports the instructions the function is compiled for.

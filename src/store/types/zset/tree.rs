@@ -3,7 +3,6 @@
 //! Entries store the score beside a reference to the member, so a search reads the bytes of members only if
 //! scores are equal. Within a node, a search counts the lower scores instead of bisecting: independent loads
 //! are faster than a binary search, in which every probe is a cache miss that waits for the previous one.
-//! (Storing scores and members in separate columns was measured too and was no faster.)
 //!
 //! Inner nodes store the first entry and the number of entries of each child. Finding the *rank* of an entry
 //! (its position in the order, from 0), or the entry at a rank, is therefore a single descent. All other

@@ -1,0 +1,111 @@
+//! What the engine knows of memcached requests, which have no rows: their keys, and their words for the logs.
+
+use super::footprint::Footprint;
+use super::record;
+use super::route::{Form, Part, Target};
+use crate::config::id;
+use crate::state::State;
+use shoal_protocol::memcache::binary::{self, Frame};
+use shoal_protocol::memcache::{KeyScratch, Limits, Request, RequestParser, Verb};
+use shoal_protocol::resp::OwnedArgs;
+use smallvec::smallvec;
+
+/// The limits that requests are parsed with.
+pub(crate) fn configured_limits(state: &State) -> Limits {
+    Limits { max_item: state.config.size(id::MEMCACHED_MAX_ITEM_SIZE), ..Limits::default() }
+}
+
+/// Appends the footprints of a request of the text protocol.
+pub(crate) fn footprints(request: &Request, all: &mut Vec<Footprint>) {
+    match *request {
+        Request::Get { keys, .. } | Request::Gat { keys, .. } => all.extend(keys.map(Footprint::of_key)),
+        _ => all.push(request.key(&mut KeyScratch::default()).map_or(Footprint::All, Footprint::of_key)),
+    }
+}
+
+/// The footprint of a request of the binary protocol.
+pub(crate) fn binary_footprint(frame: &Frame) -> Footprint {
+    frame.request.key().map_or(Footprint::All, Footprint::of_key)
+}
+
+/// Appends the footprints of the request of either protocol that is in `raw`.
+pub(crate) fn footprints_of_bytes(state: &State, raw: &[u8], all: &mut Vec<Footprint>) {
+    let limits = configured_limits(state);
+    if raw.first() == Some(&binary::MAGIC) {
+        let parsed = binary::RequestParser::new().parse(raw, &limits).ok().flatten();
+        all.push(parsed.map_or(Footprint::All, |(frame, _)| binary_footprint(&frame)));
+    } else if let Ok(Some((request, _))) = RequestParser::new().parse(raw, &limits) {
+        footprints(&request, all);
+    } else {
+        all.push(Footprint::All);
+    }
+}
+
+/// The part that has the nodes which serve its keys answer the read in `raw`.
+pub(crate) fn read_again(state: &State, raw: &[u8]) -> Option<Part> {
+    let mut keys = Vec::new();
+    footprints_of_bytes(state, raw, &mut keys);
+    let Footprint::Key(partition, _) = *keys.first()? else { return None };
+    let places = if keys.len() > 1 { (0..keys.len()).collect() } else { Vec::new() };
+    Some(Part { places, ..part(Target::Partition(partition), raw, true) })
+}
+
+/// The part that sends the request in `raw` to `target`.
+pub(crate) fn part(target: Target, raw: &[u8], is_repeatable: bool) -> Part {
+    let requests = smallvec![OwnedArgs::from_iter([raw])];
+    Part { target, requests, form: Form::Memcached, is_repeatable, is_recorded: false, places: Vec::new() }
+}
+
+/// The words of the request of either protocol that is in `raw`, for display to administrators.
+pub(crate) fn words_of_bytes(state: &State, raw: &[u8]) -> OwnedArgs {
+    if raw.first() != Some(&binary::MAGIC) {
+        return record::text_words(raw);
+    }
+    let parsed = binary::RequestParser::new().parse(raw, &configured_limits(state)).ok().flatten();
+    parsed.map_or_else(OwnedArgs::new, |(frame, _)| words(&frame.request))
+}
+
+/// The equivalent request of the text protocol, for display to administrators; empty if it must not be shown.
+#[cold]
+pub fn words(request: &binary::Request) -> OwnedArgs {
+    use binary::Request;
+    let mut words = OwnedArgs::new();
+    let mut say = |all: &[&[u8]]| all.iter().for_each(|word| words.push(word));
+    let digits = |number: u64| number.to_string().into_bytes();
+    match *request {
+        Request::Get { key, .. } => say(&[b"get", key]),
+        Request::Touch { key, exptime, with_value: true, .. } => say(&[b"gat", &digits(exptime.into()), key]),
+        Request::Touch { key, exptime, .. } => say(&[b"touch", key, &digits(exptime.into())]),
+        Request::Store { verb, key, flags, exptime, data, .. } => {
+            let verb: &[u8] = match verb {
+                Verb::Set => b"set",
+                Verb::Add => b"add",
+                Verb::Replace => b"replace",
+                Verb::Append => b"append",
+                Verb::Prepend => b"prepend",
+            };
+            let len = digits(data.len() as u64);
+            say(&[verb, key, &digits(flags.into()), &digits(exptime.into()), &len, data]);
+        }
+        Request::Delete { key, .. } => say(&[b"delete", key]),
+        Request::Arith { key, delta, decr, .. } => {
+            say(&[if decr { &b"decr"[..] } else { b"incr" }, key, &digits(delta)]);
+        }
+        Request::FlushAll { exptime } => say(&[b"flush_all", &digits(exptime.into())]),
+        Request::Noop => say(&[b"mn"]),
+        Request::Version => say(&[b"version"]),
+        Request::Quit => say(&[b"quit"]),
+        Request::Stats(what) => {
+            say(&[b"stats"]);
+            what.for_each(|word| words.push(word));
+        }
+        Request::ListMechanisms
+        | Request::Authenticate { .. }
+        | Request::AuthenticateOn
+        | Request::TooLarge { .. }
+        | Request::Unknown
+        | Request::Broken(_)
+        | Request::Ignored => {}
+    }
+    words
+}
