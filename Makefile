@@ -1,6 +1,9 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster check test test-upgrade has-previous sim lint bench-compare bench-compare-quick fuzz miri
+.PHONY: run cluster check test test-upgrade previous has-previous sim lint lint-scripts bench-compare bench-compare-quick fuzz fuzz-files miri
+
+# The same packages and features everywhere, so that each crate is built once.
+ALL := --workspace --all-features
 
 run:
 	cargo run --release
@@ -12,23 +15,23 @@ cluster:
 
 # The lints, and the tests that need no other program and start no cluster.
 check: lint
-	cargo test --workspace --lib
-	cargo test --test tidy
-	cargo test --doc
+	cargo test $(ALL) --lib --test tidy --test old_paths --test loom
+	cargo test $(ALL) --doc
 
 # Rust first, then real clients against a node. The differential tests and the transcripts' oracle want
 # redis-server and memcached, the clients' suites python3, node, php, ruby, perl and gcc: what is missing is skipped and said so.
 test:
-	cargo test --workspace --no-fail-fast
-	cargo build
+	cargo test $(ALL) --no-fail-fast
 	tests/clients/run
 
 # A rolling upgrade from the previous release, which is built from the history with the same dependencies. Its own crates
-# get another profile, or cargo would take them for those of this tree.
+# get another profile and its binary another name, or cargo would take them for those of this tree.
 PREVIOUS ?= 464403f
 
 test-upgrade: target/previous/$(PREVIOUS)/shoal
-	SHOAL_PREVIOUS=$< cargo test --test it upgrade::
+	SHOAL_PREVIOUS=$< cargo test $(ALL) --test it upgrade::
+
+previous: target/previous/$(PREVIOUS)/shoal
 
 has-previous:
 	git cat-file -e $(PREVIOUS)^{commit}
@@ -36,33 +39,47 @@ has-previous:
 target/previous/%/shoal: | has-previous
 	mkdir -p $(@D)/source
 	git archive $* | tar -x -m -C $(@D)/source
-	cargo build --locked --manifest-path $(@D)/source/Cargo.toml --target-dir target --bin shoal \
+	sed -i '/^\[\[bin\]\]/,/^path/s/^name = .*/name = "shoal-previous"/; /^\[profile.dev.package."\*"\]/a debug = false' $(@D)/source/Cargo.toml
+	cargo build --locked --manifest-path $(@D)/source/Cargo.toml --target-dir target --bin shoal-previous \
 		--config profile.dev.package.shoal.debug=false --config profile.dev.package.shoal-protocol.debug=false
-	mv target/debug/shoal $@
+	mv target/debug/shoal-previous $@
 
 # A cluster in one thread, by so many seeds: what goes wrong in each follows from its seed.
 SEEDS ?= 1000
 FIRST ?= 1
 
 sim:
-	SHOAL_SIM_SEEDS=$(SEEDS) SHOAL_SIM_FIRST=$(FIRST) cargo test --test sim -- --nocapture
+	SHOAL_SIM_SEEDS=$(SEEDS) SHOAL_SIM_FIRST=$(FIRST) cargo test $(ALL) --test sim -- --nocapture
 
 lint:
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets -- -D warnings
+	cargo clippy $(ALL) --all-targets -- -D warnings
 	python3 .ci/licences
 	if command -v cargo-deny >/dev/null; then .ci/deny; else echo "cargo-deny is not installed: advisories were not looked up"; fi
+
+# The shell, Python and JavaScript of the tests. Needs shellcheck, and installs ruff and eslint.
+lint-scripts: target/tools/ruff/bin/ruff
+	shellcheck -x .ci/run tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh
+	$< check --no-cache tests/clients/recipes
+	$< format --no-cache --check --line-length 110 tests/clients/recipes
+	tests/clients/run --install
+	tests/clients/node/node_modules/.bin/eslint -c tests/clients/node/eslint.config.mjs tests/clients
+
+target/tools/ruff/bin/ruff:
+	python3 -m venv target/tools/ruff
+	target/tools/ruff/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8
 
 # Full: about a quarter of an hour. Wants redis-server, memcached and nothing else running.
 bench-compare:
 	cargo build --profile dist
 	cargo run --release --package shoal-compare -- all
+	cargo bench --profile dist --bench embedded
 
 bench-compare-quick:
 	cargo build --profile dist
 	cargo run --release --package shoal-compare -- all --quick
 
-# A minute for each codec; needs a nightly compiler and cargo-fuzz. `make -j3 fuzz` runs them side by side. It begins with the inputs
+# A minute for each codec; needs a nightly compiler and cargo-fuzz. `make -j fuzz` runs them side by side. It begins with the inputs
 # in protocol/fuzz/corpus and keeps what it finds in target/fuzz.
 FUZZ_SECONDS ?= 60
 FUZZ_TARGETS := $(basename $(notdir $(wildcard protocol/fuzz/fuzz_targets/*.rs)))
@@ -72,6 +89,13 @@ fuzz: $(FUZZ_TARGETS:%=fuzz-%)
 fuzz-%:
 	mkdir -p target/fuzz/$*
 	cd protocol && cargo +nightly fuzz run $* ../target/fuzz/$* fuzz/corpus/$* -- -max_total_time=$(FUZZ_SECONDS)
+
+# The same for the readers of snapshots and logs, from the sample files. This builds all of Shoal with a sanitizer, which takes long.
+fuzz-files:
+	for name in rdb log redis_aof; do \
+		mkdir -p target/fuzz/$$name && \
+		cargo +nightly fuzz run --fuzz-dir tests/fuzz $$name target/fuzz/$$name tests/it/samples -- -max_total_time=$(FUZZ_SECONDS) || exit; \
+	done
 
 # The unsafe code of the store under Miri, which knows what the compiler may assume of it; needs a nightly compiler with miri.
 miri:
