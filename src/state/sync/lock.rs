@@ -54,7 +54,7 @@ impl<T> Lock<T> {
     /// Takes the lock if it is free.
     #[inline(always)]
     pub fn try_lock(&self) -> Option<Guard<'_, T>> {
-        let is_mine = !self.taken.swap(true, Ordering::Acquire);
+        let is_mine = self.taken.compare_exchange(false, true, Ordering::Acquire, Ordering::Relaxed).is_ok();
         is_mine.then(|| Guard { lock: self })
     }
 
