@@ -387,10 +387,15 @@ fn xadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         None => (producer, name_of_content(pairs).to_vec()),
     });
     if let Some((producer, name)) = &named
-        && !cx.keys.is_importing()
+        && matches!(id, NewId::Auto)
         && let Some(id) = sent_before(cx, key, producer, name)?
     {
         reply_id(cx.out, id);
+        return Ok(());
+    }
+    // The source of an import leaves the id open only for a duplicate, which may be forgotten here by now.
+    if named.is_some() && matches!(id, NewId::Auto) && cx.client.is_importer() {
+        cx.out.null();
         return Ok(());
     }
     let id = id.resolve(last.unwrap_or_default(), now_ms).ok_or(CmdError::new(

@@ -42,6 +42,7 @@ const CHANGES: &[&str] = &[
     "XREADGROUP GROUP group c% COUNT 1 STREAMS stream >",
     "XAUTOCLAIM stream group other 0 0 COUNT 1",
     "XADD once IDMP producer id# * f #",
+    "XADD once IDMP producer id# * again #",
     "XADD once IDMPAUTO producer * f #",
     "HSET fields f% #",
     "HEXPIRE fields 1000 FIELDS 1 f%",
