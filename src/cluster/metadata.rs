@@ -287,27 +287,4 @@ impl Metadata {
     pub fn numbered(&self) -> impl Iterator<Item = (u8, &Assignment)> {
         (0..=u8::MAX).zip(&self.partitions)
     }
-
-    /// The epoch and the primary of each partition.
-    fn primaries(&self) -> Vec<(u64, Option<NodeId>)> {
-        self.partitions.iter().map(|assignment| (assignment.epoch, assignment.primary())).collect()
-    }
-
-    /// Checks the invariants at the top of this file. `before` are the [`Metadata::primaries`] before a change.
-    fn assert_invariants(&self, before: &[(u64, Option<NodeId>)]) {
-        for (now, (epoch, primary)) in self.partitions.iter().zip(before) {
-            let nodes = || now.in_sync.iter().chain(&now.joining);
-            for node in nodes() {
-                assert!(self.members.contains_key(node), "a copy is on a node that is no member: {now:?}");
-                assert_eq!(
-                    nodes().filter(|other| *other == node).count(),
-                    1,
-                    "two copies on one node: {now:?}"
-                );
-            }
-            assert!(now.epoch >= *epoch, "the epoch was {epoch}: {now:?}");
-            let is_replaced = now.primary().is_some() && now.primary() != *primary;
-            assert!(now.epoch > *epoch || !is_replaced, "a new primary has the old epoch: {now:?}");
-        }
-    }
 }

@@ -155,6 +155,20 @@ impl Change {
             _ => 64,
         }
     }
+
+    /// The numbers of the partitions whose copies it may change itself, not by the changes that it contains.
+    fn partitions(&self) -> Box<dyn Iterator<Item = usize> + '_> {
+        match self {
+            Change::AddCopy { partition, .. }
+            | Change::DropCopy { partition, .. }
+            | Change::HandOver { partition, .. }
+            | Change::HandedOver { partition, .. }
+            | Change::Restart { partition, .. } => Box::new(std::iter::once(usize::from(*partition))),
+            Change::InSync { caught_up, .. } => Box::new(caught_up.iter().map(|(at, ..)| usize::from(*at))),
+            Change::Several(_) | Change::Once { .. } | Change::Set(_) => Box::new(std::iter::empty()),
+            _ => Box::new(0..),
+        }
+    }
 }
 
 /// The approximate size of settings in bytes.
@@ -212,12 +226,29 @@ pub enum Refusal {
 impl Metadata {
     /// Applies `change` if it is possible.
     pub fn apply(&mut self, change: Change) -> Outcome {
-        let before = cfg!(debug_assertions).then(|| self.primaries());
+        if !cfg!(debug_assertions) {
+            return self.apply_unchecked(change);
+        }
+        let concerned = change.partitions().take_while(|number| *number < self.partitions.len());
+        let before: Vec<_> =
+            concerned.map(|at| (at, self.partitions[at].epoch, self.partitions[at].primary())).collect();
         let outcome = self.apply_unchecked(change);
-        if let Some(before) = before {
-            self.assert_invariants(&before);
+        for (at, epoch, primary) in before {
+            self.assert_invariants(&self.partitions[at], epoch, primary);
         }
         outcome
+    }
+
+    /// Checks the invariants at the top of `metadata.rs` for a partition that had `epoch` and `primary` before a change.
+    fn assert_invariants(&self, now: &Assignment, epoch: u64, primary: Option<NodeId>) {
+        let nodes = [&now.in_sync[..], &now.joining].concat();
+        for (at, node) in nodes.iter().enumerate() {
+            assert!(self.members.contains_key(node), "a copy is on a node that is no member: {now:?}");
+            assert!(!nodes[..at].contains(node), "two copies are on one node: {now:?}");
+        }
+        assert!(now.epoch >= epoch, "the epoch was {epoch}: {now:?}");
+        let is_replaced = now.primary().is_some() && now.primary() != primary;
+        assert!(now.epoch > epoch || !is_replaced, "a new primary has the old epoch: {now:?}");
     }
 
     fn apply_unchecked(&mut self, change: Change) -> Outcome {
@@ -532,7 +563,7 @@ impl Metadata {
     fn several(&mut self, changes: Vec<Change>) -> Outcome {
         let mut outcome = Outcome::Unchanged;
         for change in changes {
-            let next = self.apply_unchecked(change);
+            let next = self.apply(change);
             if outcome != Outcome::Changed {
                 outcome = next;
             }
@@ -544,7 +575,7 @@ impl Metadata {
         match self.answered.get(&node) {
             Some((last, outcome)) if *last == number => *outcome,
             _ => {
-                let outcome = self.apply_unchecked(change);
+                let outcome = self.apply(change);
                 self.answered.insert(node, (number, outcome));
                 outcome
             }

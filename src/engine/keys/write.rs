@@ -1,0 +1,173 @@
+//! Stores and removes entries, and sets their expiry and version.
+
+use super::Keys;
+use crate::config::id;
+use crate::engine::error::{CmdError, WRONG_TYPE};
+use crate::state::State;
+use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::expiry::Expiry;
+use crate::state::keyspace::lazyfree::Garbage;
+use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet, partition_of};
+use crate::state::keyspace::{Guard, Held};
+use crate::state::pubsub::tracking::{Author, NOBODY};
+use crate::state::replication::Waits;
+use crate::state::stats::WorkerStats;
+use crate::store::attachment::{Lock, Tags};
+use crate::store::db::Previous;
+use crate::store::entry::{Entry, Extras, Payload, ValueRef};
+use crate::store::hasher::hash;
+use crate::store::table::Place;
+use crate::store::value::{Object, Stored};
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+use std::ptr::NonNull;
+
+impl Keys<'_> {
+    /// Sets the value of `key`, replacing any old one and its tags.
+    #[inline]
+    pub fn put(&mut self, key: &[u8], payload: Payload<'_>, extras: Extras) {
+        self.put_tagged(key, payload, extras, Some(Tags::NONE));
+    }
+
+    /// Sets `key` to a value that was computed from its old one, so that it keeps its tags.
+    #[inline]
+    pub(crate) fn update(&mut self, key: &[u8], payload: Payload<'_>, extras: Extras) {
+        self.put_tagged(key, payload, extras, None);
+    }
+
+    /// Sets the value of `key` and, unless they are `None`, its tags.
+    #[inline]
+    pub(crate) fn put_tagged(
+        &mut self,
+        key: &[u8],
+        payload: Payload<'_>,
+        extras: Extras,
+        tags: Option<Tags>,
+    ) {
+        let (clock, now_ms, db) = (self.clock(), self.now_ms, self.db);
+        let (at, h) = self.enter_at(key);
+        if self.is_cache() {
+            self.note_put(at, h, key);
+        }
+        let stand_in =
+            if self.held[at].1.uncommitted.is_some() { self.save_before_put(at, h, key) } else { None };
+        let clock = |old| match old {
+            Some(old) => clock.next(old, now_ms),
+            None => clock.fresh(now_ms),
+        };
+        match (self.held[at].1.dbs[db].put_tagged(h, key, payload, (extras, tags), clock, now_ms), stand_in) {
+            (Previous::Nothing, _) => self.event(crate::config::notify::NEW_KEY, "new", key),
+            (Previous::String, _) => {}
+            (Previous::Object(old), Some(mut entry)) => {
+                entry.assign(Payload::Object(old), entry.extras());
+                self.bury_entry(at, db, entry, self.lazy_server_del());
+            }
+            (Previous::Object(old), None) => {
+                let in_thread = self.lazy_server_del();
+                if let Some(dead) = self.state.lazyfree.dispose(old, in_thread) {
+                    self.rare().dead.push(dead);
+                }
+            }
+        }
+    }
+
+    /// Sets the object of `key`, replacing any old value.
+    pub fn put_object(&mut self, key: &[u8], object: Object, expires_at: Option<i64>) {
+        let extras = Extras { expires_at, ..Extras::default() };
+        self.put(key, Payload::Object(object), extras);
+    }
+
+    /// Inserts an entry taken from elsewhere, under its own key, into database `db`. A lock on that key stays.
+    pub fn insert(&mut self, db: usize, mut entry: Entry) {
+        use crate::store::table::Keyed;
+        let own = std::mem::replace(&mut self.db, db);
+        self.forget_routed();
+        let (at, h) = self.enter_at(entry.key());
+        self.db = own;
+        let partition = &mut *self.held[at].1;
+        let old = partition.dbs[db].remove(h, entry.key());
+        if let (Some(uncommitted), None) = (&mut partition.uncommitted, &old) {
+            uncommitted.save(db, entry.key(), None);
+        }
+        if let Some(lock) = old.as_ref().and_then(|old| old.lock(self.now_ms)) {
+            entry = entry.with_lock(Some(Lock { is_placeholder: false, ..lock }));
+        }
+        self.state.notify(crate::config::notify::NEW_KEY, "new", db, entry.key());
+        partition.dbs[db].insert(entry, self.now_ms);
+        if let Some(old) = old {
+            self.bury_entry(at, db, old, self.lazy_server_del());
+        }
+    }
+
+    /// Removes `key`; false if there is no such key.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        self.discard(key, self.lazy_server_del())
+    }
+
+    /// Removes `key`; false if there is no such key. With `in_thread`, the lazy-free thread drops a large
+    /// value.
+    pub fn discard(&mut self, key: &[u8], in_thread: bool) -> bool {
+        let Some((at, entry)) = self.take_out(key) else { return false };
+        self.bury_entry(at, self.db, entry, in_thread);
+        true
+    }
+
+    /// Removes `key` after a change took its last element. That change has already been announced.
+    pub fn remove_emptied(&mut self, key: &[u8]) {
+        self.remove(key);
+        self.event(crate::config::notify::GENERIC, "del", key);
+    }
+
+    /// [`Keys::remove_emptied`] if a change left the object at `key` `empty`.
+    pub fn remove_if_emptied(&mut self, key: &[u8], empty: bool) {
+        if empty {
+            self.remove_emptied(key);
+        }
+    }
+
+    /// Drops `garbage` in the lazy-free thread, or here once the partitions are unlocked.
+    pub fn dispose(&mut self, garbage: Garbage, in_thread: bool) {
+        if in_thread { self.state.lazyfree.add(garbage) } else { self.rare().dead.push(garbage) }
+    }
+
+    /// Removes the entry of `key` and returns it.
+    pub fn take(&mut self, key: &[u8]) -> Option<Entry> {
+        let (at, entry) = self.take_out(key)?;
+        if let Some(uncommitted) = &mut self.held[at].1.uncommitted {
+            uncommitted.save_copy(self.db, &entry);
+        }
+        Some(entry)
+    }
+
+    /// Removes the entry of `key`, and returns it with the index of its partition.
+    pub(super) fn take_out(&mut self, key: &[u8]) -> Option<(usize, Entry)> {
+        self.place(key)?;
+        let (at, h) = self.enter_at(key);
+        Some((at, self.held[at].1.dbs[self.db].remove(h, key)?))
+    }
+
+    /// Sets or clears the expiry time of `key`; false if there is no such key.
+    pub fn set_expiry(&mut self, key: &[u8], expires_at: Option<i64>) -> bool {
+        let Some(extras) = self.entry_mut(key).map(|entry| entry.extras()) else { return false };
+        self.set_extras(key, Extras { expires_at, ..extras })
+    }
+
+    /// Sets the extras of `key`; false if there is no such key.
+    pub fn set_extras(&mut self, key: &[u8], extras: Extras) -> bool {
+        let (db, now_ms) = (self.db, self.now_ms);
+        let (partition, h) = self.enter(key);
+        partition.dbs[db].set_extras(h, key, extras, now_ms)
+    }
+
+    /// The version number of `key`, assigned now if it has none; `None` if there is no such key.
+    pub fn version(&mut self, key: &[u8]) -> Option<u64> {
+        let (db, state, number) = (self.db, self.state, self.partition_of(key));
+        let (partition, h) = self.enter(key);
+        partition.dbs[db].version(h, key, || state.versions.next(number))
+    }
+
+    /// A new version number for the value of `key`.
+    pub(crate) fn next_version(&self, key: &[u8]) -> u64 {
+        self.state.versions.next(self.partition_of(key))
+    }
+}
