@@ -218,6 +218,17 @@ fn a_disk_that_fails_gives_misconf_until_it_works_again() {
 }
 
 #[test]
+fn a_node_stops_although_the_disk_has_filled_up_during_its_first_base() {
+    let Some(mut host) = Host::new(&["--rdb-key-save-delay", "100000"]) else { return };
+    let mut client = host.start();
+    host.set("full", true);
+    assert_eq!(pipeline(&mut client, ["DEBUG POPULATE 20", "CONFIG SET appendonly yes"]), ["+OK"; 2]);
+    eventually("writes are refused", || says(&mut client, "SET key 1").starts_with("-MISCONF"));
+    host.stop();
+    assert!(host.log().contains("lacks the latest changes"), "{}", host.log());
+}
+
+#[test]
 fn a_disk_that_hangs_holds_up_writers_and_nobody_else() {
     let Some(mut host) = Host::new(&["--appendonly", "yes"]) else { return };
     let (mut writer, mut reader) = (host.start(), host.server().connect());

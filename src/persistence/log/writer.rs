@@ -146,7 +146,9 @@ impl Writer<'_, '_> {
         if ends && is_written && (taken.is_cut || !takes) {
             return true;
         }
-        if orders.is_closed && is_wanted && self.awaits_last_base() {
+        // A rewrite cannot be ended while records are unwritten, and the disk may stay full.
+        let is_stuck = has_rewritten && !is_written;
+        if orders.is_closed && is_wanted && !is_stuck && self.awaits_last_base() {
             thread::sleep(GATHER_DELAY);
             return true;
         }
