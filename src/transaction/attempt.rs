@@ -51,6 +51,8 @@ pub(super) enum Abort {
     Unforeseen,
     /// A node is out of memory.
     NoMemory,
+    /// A node refuses writes, as it cannot store them.
+    Unsaved,
     /// A script that has exceeded its time limit holds a partition.
     Slow,
     /// A node of protocol version 5 would have to send too many keys.
@@ -102,6 +104,7 @@ struct Member {
     work: Vec<Work>,
     work_bytes: usize,
     needs_memory: bool,
+    writes: bool,
     /// The results so far, unless they were taken, and how many there will be once the queued work is done.
     outputs: BTreeMap<usize, Output>,
     expected: usize,
@@ -286,13 +289,16 @@ impl Attempt {
             caller,
             user,
             needs_memory: std::mem::take(&mut member.needs_memory),
+            writes: std::mem::take(&mut member.writes),
             work: std::mem::take(&mut member.work),
             end,
         }
     }
 
     fn note_answer(&mut self, node: NodeId, answer: Answer) -> Result<(), Abort> {
-        if matches!(answer, Answer::Busy | Answer::NoMemory | Answer::Slow) && !self.has_old_member() {
+        if matches!(answer, Answer::Busy | Answer::NoMemory | Answer::Unsaved | Answer::Slow)
+            && !self.has_old_member()
+        {
             // Nothing was reserved.
             self.enlisted(node).wanted = PartitionSet::default();
         }
@@ -300,6 +306,7 @@ impl Attempt {
             Answer::Stepped(stepped) => stepped,
             Answer::Busy => return Err(Abort::Conflict),
             Answer::NoMemory => return Err(Abort::NoMemory),
+            Answer::Unsaved => return Err(Abort::Unsaved),
             Answer::Slow => return Err(Abort::Slow),
             Answer::TooMuch => return Err(Abort::TooMuch),
             _ => return Err(Abort::Unserved),

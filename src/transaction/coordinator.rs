@@ -40,6 +40,10 @@ const TOO_MUCH: CmdError = CmdError::new(
     "ERR the keys that match the pattern are too large to collect from a node that has not been upgraded yet",
 );
 
+const UNSAVED: CmdError = CmdError::new(
+    "MISCONF A node that serves these keys is unable to persist to disk, and refuses writes. Please check the logs.",
+);
+
 /// How a request ended.
 pub enum Outcome {
     /// It is committed, or refused, with this reply.
@@ -136,6 +140,7 @@ impl<'a> Coordinator<'a> {
                     self.foresight.retreat()
                 }
                 Abort::NoMemory => return self.refuse(request, &error::OOM),
+                Abort::Unsaved => return self.refuse(request, &UNSAVED),
                 Abort::TooMuch => return self.refuse(request, &TOO_MUCH),
                 Abort::Slow => return self.refuse(request, &script_run::busy_elsewhere()),
                 Abort::Unserved => {

@@ -16,6 +16,7 @@ use super::{Net, within};
 use crate::engine::blocking::{Nothing, Timeout};
 use crate::engine::client::{Blocked, Client};
 use crate::engine::replay::Replayer;
+use crate::engine::saving::refusal_of_writes;
 use crate::engine::table;
 use crate::engine::tracking::Tracked;
 use crate::state::clients::waiting::Waiter;
@@ -107,6 +108,9 @@ async fn take_step(net: &Net, step: Step) -> Answer {
         return Answer::NoMemory;
     }
     if state.snapshots.concern_requests() {
+        if step.writes && refusal_of_writes(state).is_some() {
+            return Answer::Unsaved;
+        }
         step::help_snapshot(net, &step).await;
     }
     let began_ns = cluster.now_ns();

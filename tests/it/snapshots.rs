@@ -82,6 +82,11 @@ fn directory() -> TempDir {
     TempDir::new().expect("a directory")
 }
 
+/// A `dbfilename` under which not even root can save: the name of its temporary file is too long.
+fn unusable_name() -> String {
+    "x".repeat(250)
+}
+
 fn files_in(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).expect("a directory");
     entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into()).collect()

@@ -316,6 +316,8 @@ pub enum Answer {
     Stepped(Stepped),
     /// A script that has exceeded its time limit holds a partition, or runs on the node that was asked.
     Slow,
+    /// The node refuses writes, as it cannot store them; nothing was done.
+    Unsaved,
 }
 
 impl Answer {

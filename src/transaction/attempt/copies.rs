@@ -62,6 +62,7 @@ impl Attempt {
             let member = self.enlisted(node);
             member.changing.insert(partition);
             member.needs_memory |= request.needs_memory;
+            member.writes |= request.writes();
             self.queue(node, Work::Apply(partition, change));
         }
         Ok(Pending::Ready(reply))

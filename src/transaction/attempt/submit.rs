@@ -32,6 +32,13 @@ pub(in crate::transaction) struct Request<'a> {
     pub waiting: Waiting,
 }
 
+impl Request<'_> {
+    /// Whether it is a write command.
+    pub(super) fn writes(&self) -> bool {
+        self.row.command.flags.has(flag::WRITE)
+    }
+}
+
 /// The reply to a command, and how long that has run.
 #[derive(Clone, Default)]
 pub(in crate::transaction) struct Reply {
@@ -119,6 +126,7 @@ impl Attempt {
     ) -> Slot {
         let member = self.enlisted(node);
         member.needs_memory |= request.needs_memory;
+        member.writes |= request.writes();
         if table::find(args.as_args()).is_ok_and(|row| row.command.may_change()) {
             member.changing.extend(&partitions);
         }

@@ -1,7 +1,7 @@
 //! Snapshots of a cluster: the file of each node, and one file of all.
 
 use super::*;
-use crate::harness::cluster::{Cluster, member_with};
+use crate::harness::cluster::{Cluster, key_at, member_with};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Command;
 
@@ -94,4 +94,24 @@ fn a_node_that_cannot_save_is_named() {
     let port = cluster.nodes[0].resp_addr().port();
     assert!(reply.starts_with("-ERR node") && reply.contains(&format!("{port}): cannot save")), "{reply}");
     assert_eq!(figure(&mut client, "rdb_last_bgsave_status"), "err");
+}
+
+#[test]
+fn a_node_that_cannot_save_refuses_the_writes_of_transactions_that_others_coordinate() {
+    let name = unusable_name();
+    let first =
+        member_with(None, &[&PATIENT[..], &["--save", "900 1", "--dbfilename", name.as_str()]].concat());
+    let second = member_with(Some(&first), &PATIENT);
+    let cluster = Cluster { nodes: vec![first, second] };
+    cluster.settle(2);
+    let (failing, healthy) = (key_at(&cluster.nodes[0], "a"), key_at(&cluster.nodes[1], "b"));
+    let mut client = cluster.nodes[1].connect();
+    assert_eq!(says(&mut client, &format!("MSET {failing} 1 {healthy} 2")), "+OK");
+    assert_eq!(says(&mut client, "BGSAVE"), "+Background saving started");
+    await_saved(&mut client);
+    for line in [format!("MSET {failing} 3 {healthy} 4"), format!("RENAME {healthy} {failing}")] {
+        let reply = says(&mut client, &line);
+        assert!(reply.starts_with("-MISCONF"), "{line}: {reply}");
+    }
+    assert_eq!(says(&mut client, &format!("MGET {failing} {healthy}")), r#"["1" "2"]"#);
 }
