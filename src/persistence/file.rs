@@ -32,6 +32,12 @@ pub(super) fn create_beside(path: &Path) -> io::Result<(File, PathBuf)> {
     Ok((file, temporary))
 }
 
+/// Checks that the temporary file for `path` can be created.
+pub(super) fn probe(path: &Path) -> io::Result<()> {
+    let (_file, temporary) = create_beside(path)?;
+    fs::remove_file(temporary)
+}
+
 fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

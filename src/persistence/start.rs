@@ -5,7 +5,7 @@ use super::log::{self, replay::Replay};
 use crate::config::{Config, id};
 use crate::state::State;
 use crate::state::replication::restored::{self, Description};
-use crate::state::snapshots::Condition;
+use crate::state::snapshots::{Condition, has_rules};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,6 +22,15 @@ pub(super) fn path(config: &Config) -> PathBuf {
 pub(crate) fn prepare(state: &State) {
     let logged = state.config.flag(id::APPENDONLY).then(|| log::size(&state.config));
     let path = path(&state.config);
+    if has_rules(&state.config)
+        && let Err(error) = super::file::probe(&path)
+    {
+        tracing::warn!(
+            "save is set, but {} cannot be written: {error}. A lone node does not stop on SIGTERM then, and writes \
+             may get MISCONF once a snapshot is due. Choose another dir, or set save \"\"",
+            path.display()
+        );
+    }
     match std::fs::metadata(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound && logged.is_none() => {}
         // A cache needs no directory, and may have been started in another user's.
