@@ -45,6 +45,8 @@ impl Seat {
         let mut command = Command::new(binary);
         self.place.tell(&mut command);
         command.args(["--workers", "2", "--memcached-port", &self.memcached.port().to_string()]);
+        // The previous release accepts these without effect.
+        command.args(["--save", "1 1", "--appendonly", "yes"]);
         if seed.place.addr != self.place.addr {
             command.args(["--join", &seed.place.addr.to_string()]);
         }
