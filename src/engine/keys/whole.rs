@@ -122,6 +122,9 @@ impl Keys<'_> {
 
     /// Removes all keys of some databases. With `in_thread`, the lazy-free thread frees their memory, else it
     /// is freed once the partitions are unlocked.
+    ///
+    /// The memory of a cache with a quota always goes to that thread, and counts as freed as soon as it has left the
+    /// cache. Otherwise the databases without a quota would be charged for it meanwhile, and evict.
     pub fn flush(&mut self, dbs: Range<usize>, in_thread: bool) {
         let (mut tables, mut forgotten) = (Vec::new(), 0);
         // This also covers keys of other nodes, which invalidate them as well, and clients that have
@@ -135,7 +138,8 @@ impl Keys<'_> {
                 };
             }
         }
-        let mut removed = 0;
+        let (state, mut removed) = (self.state, 0);
+        let (mut of_quotas, mut announced) = (Vec::new(), 0);
         self.each_partition(|_, partition| {
             for db in dbs.clone() {
                 if partition.dbs[db].holds_nothing() {
@@ -145,6 +149,12 @@ impl Keys<'_> {
                 removed += table.len() as u64;
                 match &mut partition.uncommitted {
                     Some(uncommitted) => uncommitted.save_table(db, table),
+                    None if state.caches.quota(db) != 0 => {
+                        let bytes = table.bytes_to_free();
+                        state.lazyfree.announce(bytes);
+                        announced += bytes;
+                        of_quotas.push(table);
+                    }
                     None => tables.push(table),
                 }
             }
@@ -152,6 +162,9 @@ impl Keys<'_> {
         self.state.tracking.flushed(forgotten);
         // A flush counts as a change even if there were no keys.
         self.dirty += 1 + removed;
+        if !of_quotas.is_empty() {
+            state.lazyfree.add_announced(Garbage::Tables(of_quotas), announced);
+        }
         if !tables.is_empty() {
             self.dispose(Garbage::Tables(tables), in_thread);
         }

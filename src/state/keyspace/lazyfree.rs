@@ -44,7 +44,7 @@ impl Garbage {
     fn bytes(&self) -> usize {
         match self {
             Garbage::Object(object) => object.memory_bytes(),
-            Garbage::Tables(tables) => tables.iter().map(Db::about_memory_bytes).sum(),
+            Garbage::Tables(tables) => tables.iter().map(Db::bytes_to_free).sum(),
         }
     }
 
@@ -105,8 +105,18 @@ impl Lazyfree {
     /// Queues `garbage` for the thread.
     pub fn add(&self, garbage: Garbage) {
         let bytes = garbage.bytes();
-        self.pending.fetch_add(garbage.len(), Ordering::Relaxed);
+        self.announce(bytes);
+        self.add_announced(garbage, bytes);
+    }
+
+    /// Counts `bytes` as about to be freed. [`Lazyfree::add_announced`] must follow.
+    pub(crate) fn announce(&self, bytes: usize) {
         self.pending_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Queues `garbage`, for which so many `bytes` were announced.
+    pub(crate) fn add_announced(&self, garbage: Garbage, bytes: usize) {
+        self.pending.fetch_add(garbage.len(), Ordering::Relaxed);
         self.send(Job::Drop(garbage, bytes));
     }
 

@@ -28,8 +28,20 @@ impl Db {
             self.meter = Some(Box::new(Meter { bytes: self.iter().map(Entry::weight).sum(), lent: None }));
         }
         let entries = self.meter.as_ref().map_or(0, |meter| meter.bytes);
-        let indexes = self.len() * BYTES_PER_ITEM + self.volatile * BYTES_PER_EXPIRY + self.index_bytes();
-        entries + indexes + self.remains.as_mut().map_or(0, |remains| remains.bytes())
+        entries + self.bytes_beside_entries() + self.remains.as_mut().map_or(0, |remains| remains.bytes())
+    }
+
+    /// The memory that dropping the database frees, in bytes: what was counted for it, or else an estimate.
+    pub(crate) fn bytes_to_free(&self) -> usize {
+        let own = match &self.meter {
+            Some(meter) => meter.bytes + self.bytes_beside_entries(),
+            None => self.about_memory_bytes(),
+        };
+        own + self.remains().map_or(0, Db::bytes_to_free)
+    }
+
+    fn bytes_beside_entries(&self) -> usize {
+        self.len() * BYTES_PER_ITEM + self.volatile * BYTES_PER_EXPIRY + self.index_bytes()
     }
 
     /// Notes that the entry at `place` may change.
@@ -122,6 +134,7 @@ mod tests {
             }
         }
         let counted = db.bytes();
+        assert_eq!(counted, db.bytes_to_free());
         db.meter = None;
         assert!(counted > 100_000);
         assert_eq!(counted, db.bytes());

@@ -94,6 +94,18 @@ fn a_full_node_takes_no_key_and_no_room_from_a_cache_with_a_quota() {
 }
 
 #[test]
+fn the_flush_of_a_cache_costs_the_others_no_key() {
+    let node = node(&["--maxmemory-policy", "allkeys-lru", "--cache", "c db=1 maxmemory=24mb"]);
+    let (mut cache, mut other) = (in_db(&node, 1), in_db(&node, 0));
+    let limit = info(&mut other, "used_memory") + 34 * MB as u64;
+    check(&mut other, &[(&format!("CONFIG SET maxmemory {limit}"), "+OK")]);
+    assert_eq!(fill(&mut cache, "k", 20_000) + fill(&mut other, "k", 500), 0);
+    check(&mut cache, &[("FLUSHDB SYNC", "+OK")]);
+    eventually("it is freed", || info(&mut other, "lazyfreed_objects") == 20_000);
+    check(&mut other, &[("DBSIZE", ":500")]);
+}
+
+#[test]
 fn each_embedded_node_keeps_to_its_own_limit() {
     let start = |limit: &str| {
         let mut config = Config::default();
