@@ -79,6 +79,9 @@ impl<'a> Selection<'a> {
             let stale = self.find(keys, partition, Db::remains, &mut next, budget);
             stale.iter().for_each(|key| keys.note_delete(key, false));
             *cursor = if next == 0 { 0 } else { next | STALE };
+        } else if *cursor >= STALE {
+            // The database has ceased to be a cache since the last call.
+            *cursor = 0;
         }
         removed
     }
