@@ -148,6 +148,7 @@ impl Keys<'_> {
         let (key, db) = (&args[at], self.db);
         let Some((place, h)) = self.held_at(key) else { return };
         let partition = &mut *self.held[place].1;
+        partition.save_copy_of_remains(db, h, key);
         let (Some(uncommitted), Some(entry)) = (&mut partition.uncommitted, partition.dbs[db].find(h, key))
         else {
             return;

@@ -56,6 +56,16 @@ impl Partition {
         }
     }
 
+    /// Saves a copy of the remains of `key`, which a write would end, if changes may have to be undone.
+    pub(crate) fn save_copy_of_remains(&mut self, db: usize, h: u32, key: &[u8]) {
+        let remains = self.dbs[db].remains().filter(|_| self.uncommitted.is_some());
+        let Some(old) = remains.and_then(|remains| remains.find(h, key)) else { return };
+        let mut copy = old.copy_as(key);
+        copy.set_extras(old.extras());
+        copy.set_marks(old.marks());
+        self.save_remains(db, key, Some(copy));
+    }
+
     /// Applies an effect that [`effect::write_until`] has written, for database `db`.
     pub(crate) fn apply_until(
         &mut self,
@@ -82,5 +92,26 @@ impl Partition {
         if let Some(own) = self.replication.as_mut().filter(|own| own.copies(db) && own.knows_caches()) {
             write(own.effects());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::db::Tombstone;
+    use crate::store::entry::Payload;
+
+    #[test]
+    fn a_write_that_is_undone_leaves_the_tombstone() {
+        let (mut partition, h) = (Partition::new(1), hash(b"key"));
+        let tombstone = Tombstone { until_ms: crate::state::unix_ms() + 60_000, run: 7 };
+        partition.put_remains(0, tombstone.entry(b"key"), 0);
+        partition.begin_undoable(0, None);
+        partition.save_copy_of_remains(0, h, b"key");
+        partition.uncommitted.as_mut().expect("just begun").save(0, b"key", None);
+        partition.dbs[0].put(h, b"key", Payload::text(b"value"), Extras::default(), |_| 0, 0);
+        assert_eq!(partition.dbs[0].tombstone(h, b"key", 0), None);
+        partition.roll_back();
+        assert_eq!(partition.dbs[0].tombstone(h, b"key", 0), Some(tombstone));
     }
 }
