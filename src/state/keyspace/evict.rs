@@ -25,6 +25,7 @@ use crate::state::caches::bit;
 use crate::state::memcache::watchers::Topic;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::stats::WorkerStats;
+use crate::store::db::is_stale;
 use crate::store::entry::Entry;
 use crate::store::table::Keyed;
 use parking_lot::Mutex;
@@ -307,6 +308,9 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
         let Some(gone) = db.remains_mut().and_then(|all| all.remove_if(best.hash, still_fits)) else {
             return 0;
         };
+        if is_stale(&gone) && state.tracking.is_active() {
+            state.tracking.changed(&mut partition, gone.key(), NOBODY);
+        }
         partition.drop_remains(best.db, gone.key());
         partition.tell_copies(best.partition);
         state.count_memory(&mut partition);
