@@ -47,7 +47,14 @@ impl Purpose {
                 !has_option(count.saturating_mul(2).saturating_add(2), &["nx"])
             }
             "hsetex" => !has_option(2, &["fnx"]),
-            "zadd" | "geoadd" => !args.iter().skip(2).take(2).any(|word| is(word, "nx")),
+            "zadd" | "geoadd" => {
+                // The options end at the first number.
+                let mut options = args
+                    .iter()
+                    .skip(2)
+                    .take_while(|word| word.iter().all(u8::is_ascii_alphabetic) && !is(word, "inf"));
+                !options.any(|word| is(word, "nx"))
+            }
             "setnx" | "msetnx" | "hsetnx" | "restore" | "restore-asking" | "xgroup|create" => false,
             // What a command takes from another key would be lost. `ITEM.SET` and the like have conditions.
             name => command.flags.has(flag::DENYOOM) && command.keys.len() == 1 && !name.contains('.'),

@@ -127,6 +127,16 @@ fn a_tombstone_drops_plain_writes_and_nothing_else() {
 }
 
 #[test]
+fn only_an_option_makes_zadd_pass_a_tombstone() {
+    let node = node(&["--cache", "c db=0 tombstone=1h"]);
+    let mut client = node.connect();
+    pipeline(&mut client, ["SET k v", "DEL k"]);
+    check(&mut client, &[("ZADD k 1 nx", ":1"), ("EXISTS k", ":0")]);
+    say(&mut client, "ZADD k CH INCR NX 1 member");
+    check(&mut client, &[("EXISTS k", ":1")]);
+}
+
+#[test]
 fn one_reader_refills_an_expired_string_while_the_others_get_the_old_one() {
     let node = node(&["--cache", "c db=0 stale=1h"]);
     let (mut client, mut items) = (node.connect(), node.connect_memcached());
