@@ -49,6 +49,8 @@ const IS_SHOAL: &str = "the source is a Shoal node, and only Redis and Valkey ca
                         --join host:port to give it copies";
 const NOT_AGREED: &str =
     "CLUSTERDOWN the nodes have not agreed on this so far: look at CLUSTER STATUS and ask again";
+const STOPPED_WHILE_ENDING: &str = "ERR the import has stopped before it had all data; INFO replication says why. Another \
+                                    REPLICAOF NO ONE keeps what there is";
 
 /// Carries out REPLICAOF, and imports when it is this node's turn, as long as the node runs.
 pub(crate) async fn run(batches: Rc<Batches>) {
@@ -117,6 +119,11 @@ async fn import(batches: &Rc<Batches>, mut plan: Plan) {
                 );
                 let last = state.import_progress().map(|(_, progress)| progress).unwrap_or_default();
                 state.note_import_progress(Progress { client, stopped: Some(why.clone()), ..last });
+                // Whoever has asked for the cut-over expects all data, and is told that some is missing.
+                while is_ending() && !state.import.refuses(client) && !agree(worker, Plan::not_ending()).await
+                {
+                    sleep(LOOK_INTERVAL).await;
+                }
                 tokio::select! {
                     () = state.import.changes.wait_for(|_| is_ending()) => break Err(why),
                     () = replaced() => return,
@@ -252,7 +259,11 @@ async fn cut_over(worker: &Rc<Worker>) -> Result<&'static str, String> {
     if !agree(worker, plan.ending()).await {
         return Err(NOT_AGREED.into());
     }
-    import.changes.wait_for(|_| import.plan().is_none_or(|present| present.id != plan.id)).await;
+    let present = || import.plan().filter(|present| present.id == plan.id);
+    import.changes.wait_for(|_| present().is_none_or(|present| !present.is_ending)).await;
+    if present().is_some() {
+        return Err(STOPPED_WHILE_ENDING.into());
+    }
     if worker.state.cluster.is_on() {
         settings::applied(worker, worker.state.cluster.version()).await;
     }

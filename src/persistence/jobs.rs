@@ -5,6 +5,7 @@ use super::session::{BUSY, CANCELLED};
 use super::{reload, stop};
 use crate::config::id;
 use crate::state::clients::waiting::Waiter;
+use crate::state::import::Phase;
 use crate::state::snapshots::{Condition, Job, Purpose, has_rules};
 use crate::state::{State, unix_ms};
 use crate::worker::{Worker, mail};
@@ -151,6 +152,10 @@ fn due(state: &State) -> Option<Purpose> {
     }
     if status.scheduled.is_some() || !has_rules(&state.config) {
         return status.scheduled;
+    }
+    // The last snapshot is better than one of half a full sync.
+    if state.import_progress().is_some_and(|(_, progress)| progress.phase() == Phase::Loading) {
+        return None;
     }
     if status.has_failed || state.snapshots.is(Condition::Failed) {
         return (!(0..RETRY_DELAY_MS).contains(&(now_ms - status.ended_ms))).then_some(Purpose::Rules);

@@ -79,6 +79,11 @@ impl Plan {
         setting(ENDING, Some(self.id.to_string()))
     }
 
+    /// The setting that calls a cut-over off.
+    pub(crate) fn not_ending() -> Settings {
+        setting(ENDING, None)
+    }
+
     /// The setting that ends the import.
     pub(crate) fn end() -> Settings {
         setting(SOURCE, None)

@@ -62,7 +62,8 @@ pub(super) fn may_wait(cx: &Cx) -> bool {
 
 /// Answers FLUSHALL. With `save` set, a snapshot follows, so that the keys do not return after a crash.
 pub(crate) fn answer_flushall(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    if has_rules(&cx.state.config) {
+    // The flush of an import precedes its full sync, and must not replace the last good snapshot.
+    if has_rules(&cx.state.config) && cx.state.import.plan().is_none() {
         if may_wait(cx) && !cx.state.cluster.is_on() {
             return leave_to_task(cx, args, BackgroundJob::Snapshot(Job::Flushed));
         }
