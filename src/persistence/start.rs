@@ -7,7 +7,7 @@ use crate::state::State;
 use crate::state::replication::restored::{self, Description};
 use crate::state::snapshots::{Condition, has_rules};
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How long after the start clients wait for a small file, instead of being told that it is being loaded.
@@ -22,6 +22,9 @@ pub(super) fn path(config: &Config) -> PathBuf {
 pub(crate) fn prepare(state: &State) {
     let logged = state.config.flag(id::APPENDONLY).then(|| log::size(&state.config));
     let path = path(&state.config);
+    if logged.is_none() && log::size(&state.config) > 0 {
+        tracing::warn!("dir holds an append-only log, which is not loaded, as appendonly is no");
+    }
     if has_rules(&state.config)
         && let Err(error) = super::file::probe(&path)
     {
@@ -85,6 +88,9 @@ fn load_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
             }
             Ok(())
         })?;
+        if cluster.is_none() && state.cluster.is_on() {
+            keep_aside(&path)?;
+        }
     }
     let Some(cluster) = cluster else {
         if description.is_some_and(|description| description.copies.contains(&None)) {
@@ -100,6 +106,21 @@ fn load_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
     let mut replay = Replay::new(state);
     replay.describe(&description.unwrap_or_else(|| Description::of_all(state.keyspace.sharding())))?;
     replay.finish(Some(restored::Source::Snapshot)).map(|_| true)
+}
+
+/// Gives the snapshot a second name: a node that joins a cluster drops its keys, and its next snapshot replaces the file.
+fn keep_aside(path: &Path) -> Result<(), String> {
+    let kept = path.with_added_extension("before-joining");
+    if !kept.exists() {
+        std::fs::hard_link(path, &kept)
+            .or_else(|_| std::fs::copy(path, &kept).map(drop))
+            .map_err(|error| format!("cannot keep {} as {}: {error}", path.display(), kept.display()))?;
+        tracing::warn!(
+            "if this node joins a cluster, it drops the keys of its snapshot; they stay in {}",
+            kept.display()
+        );
+    }
+    Ok(())
 }
 
 /// Lets a new client wait for the data, if there is little.

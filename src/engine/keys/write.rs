@@ -1,26 +1,11 @@
 //! Stores and removes entries, and sets their expiry and version.
 
 use super::Keys;
-use crate::config::id;
-use crate::engine::error::{CmdError, WRONG_TYPE};
-use crate::state::State;
-use crate::state::keyspace::access::AccessClock;
-use crate::state::keyspace::expiry::Expiry;
 use crate::state::keyspace::lazyfree::Garbage;
-use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet, partition_of};
-use crate::state::keyspace::{Guard, Held};
-use crate::state::pubsub::tracking::{Author, NOBODY};
-use crate::state::replication::Waits;
-use crate::state::stats::WorkerStats;
 use crate::store::attachment::{Lock, Tags};
 use crate::store::db::Previous;
-use crate::store::entry::{Entry, Extras, Payload, ValueRef};
-use crate::store::hasher::hash;
-use crate::store::table::Place;
-use crate::store::value::{Object, Stored};
-use smallvec::SmallVec;
-use std::collections::BTreeMap;
-use std::ptr::NonNull;
+use crate::store::entry::{Entry, Extras, Payload};
+use crate::store::value::Object;
 
 impl Keys<'_> {
     /// Sets the value of `key`, replacing any old one and its tags.

@@ -349,7 +349,7 @@ mod tests {
         let (key, limits) = (format!("key {}", random.usize(..keys)).into_bytes(), Limits::default());
         let (h, number) = (hash(&key), random.u32(..).to_string());
         let extras = Extras { expires_at: random.bool().then(|| random.i64(1..10_000)), ..Extras::default() };
-        let len = [0, 20, 4000, 40_000][random.usize(..200).checked_sub(196).unwrap_or(0)];
+        let len = [0, 20, 4000, 40_000][random.usize(..200).saturating_sub(196)];
         match random.u8(..100) {
             0 => {
                 let mut set = Set::default();

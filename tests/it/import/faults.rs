@@ -84,6 +84,31 @@ fn data_that_does_not_fit_stops_the_import() {
     assert_eq!(ask(&node, "DBSIZE"), ":400");
 }
 
+/// The import failed while it fetched the last changes, and the cut-over answered OK all the same.
+#[test]
+fn a_cut_over_that_misses_data_is_an_error() {
+    let Some(source) = source("redis-server", &[]) else { return };
+    ask(&source, "SET k text");
+    let node = harness::node(&[]);
+    follow(&node, &source);
+    await_info(&node, "master_link_status", "up");
+    // The next change cannot be applied, which the import finds out only after the pause.
+    ask(&node, "CLIENT PAUSE 60000 WRITE");
+    ask(&node, "CONFIG SET maxmemory 1");
+    ask(&source, "SET other text");
+    std::thread::scope(|scope| {
+        let cut_over = scope.spawn(|| ask(&node, "REPLICAOF NO ONE"));
+        await_info(&node, "shoal_import_state", "ending");
+        ask(&node, "CLIENT UNPAUSE");
+        let reply = cut_over.join().unwrap();
+        assert!(reply.contains("the import has stopped before it had all data"), "{reply}");
+    });
+    ask(&node, "CONFIG SET maxmemory 0");
+    assert!(ask(&node, "SET k new").starts_with("-READONLY"));
+    assert_eq!(ask(&node, "REPLICAOF NO ONE"), "+OK");
+    assert_eq!(ask(&node, "SET k new"), "+OK");
+}
+
 /// A node with the key `old` that follows a server which answers PSYNC with `answer`.
 fn following(answer: Vec<u8>) -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");

@@ -115,3 +115,23 @@ fn a_node_that_cannot_save_refuses_the_writes_of_transactions_that_others_coordi
     }
     assert_eq!(says(&mut client, &format!("MGET {failing} {healthy}")), r#"["1" "2"]"#);
 }
+
+/// A backup was put into the directory of a node that was told to join an empty cluster, whose next snapshot replaced it.
+#[test]
+fn a_node_that_joins_keeps_its_snapshot_aside() {
+    let dir = directory();
+    let alone = node_in(&dir, &[]);
+    assert_eq!(says(&mut alone.connect(), "SET k v"), "+OK");
+    assert_eq!(says(&mut alone.connect(), "SAVE"), "+OK");
+    drop(alone);
+    let backup = std::fs::read(dir.join("dump.rdb")).unwrap();
+
+    let first = member_with(None, &PATIENT);
+    let path = dir.display().to_string();
+    let second = member_with(Some(&first), &[&PATIENT[..], &["--dir", path.as_str()]].concat());
+    let cluster = Cluster { nodes: vec![first, second] };
+    cluster.settle(2);
+    assert_eq!(says(&mut cluster.nodes[1].connect(), "SAVE"), "+OK");
+    assert_ne!(std::fs::read(dir.join("dump.rdb")).unwrap(), backup);
+    assert_eq!(std::fs::read(dir.join("dump.rdb.before-joining")).unwrap(), backup);
+}

@@ -113,7 +113,7 @@ fn replicas_follow_also_during_a_full_sync_and_nothing_is_left_behind() {
             let is_syncing = partition.is_syncing();
             drop(partition);
             follow(&replica, &mut follower, &stream);
-            let [ours, theirs] = [&primary, &replica].map(|state| entries(state));
+            let [ours, theirs] = [&primary, &replica].map(entries);
             assert!(is_syncing || ours == theirs, "seed {seed}, step {step}: {line}\n{ours:#?}\n{theirs:#?}");
         }
         while primary.keyspace.enter(number).continue_full_sync(number, 2, 32).is_some() {}
