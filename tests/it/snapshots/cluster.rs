@@ -109,7 +109,7 @@ fn a_node_that_cannot_save_refuses_the_writes_of_transactions_that_others_coordi
     assert_eq!(says(&mut client, &format!("MSET {failing} 1 {healthy} 2")), "+OK");
     assert_eq!(says(&mut client, "BGSAVE"), "+Background saving started");
     await_saved(&mut client);
-    for line in [format!("MSET {failing} 3 {healthy} 4"), format!("RENAME {healthy} {failing}")] {
+    for line in [format!("COPY {healthy} {failing} REPLACE"), format!("RENAME {healthy} {failing}")] {
         let reply = says(&mut client, &line);
         assert!(reply.starts_with("-MISCONF"), "{line}: {reply}");
     }
