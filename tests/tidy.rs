@@ -296,6 +296,9 @@ fn sources(directory: &str) -> Vec<Source> {
     while let Some(directory) = left.pop() {
         let entries = fs::read_dir(&directory).unwrap_or_else(|e| panic!("{}: {e}", directory.display()));
         for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
+            if path.ends_with("node_modules") || path.ends_with("target") {
+                continue;
+            }
             if path.is_dir() {
                 left.push(path);
             } else if path.extension().is_some_and(|e| e == "rs") {
