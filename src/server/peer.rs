@@ -37,7 +37,6 @@ use crate::worker::Worker;
 use crate::worker::prefetch::{Expected, peek_resp};
 use crate::worker::proxy;
 use crate::worker::run_memcache;
-use bytes::Buf;
 use shoal_protocol::memcache;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
 use std::cell::RefCell;

@@ -34,7 +34,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::notation::{Pattern, words};
 use crate::server::Server;
@@ -399,6 +399,24 @@ impl Run<'_> {
         }
     }
 
+    /// Before `INFO keyspace`, waits until all nodes have heard of each other's keys, which may take a second.
+    fn await_key_counts(&self, args: &[Vec<u8>]) {
+        if self.others.is_empty() || !args.join(&b' ').eq_ignore_ascii_case(b"info keyspace") {
+            return;
+        }
+        let counts = |node: &Server| -> Option<Vec<String>> {
+            let reply = resp::Client::connect(node.resp_addr()).ok()?.call(&["INFO", "keyspace"]).ok()?;
+            let text = String::from_utf8_lossy(reply.text()?).into_owned();
+            Some(text.lines().filter_map(|line| Some(line.split_once(",avg_ttl")?.0.to_string())).collect())
+        };
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while self.others.iter().any(|other| counts(other) != counts(self.server))
+            && Instant::now() < deadline
+        {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
     fn client(&mut self, name: &str) -> io::Result<&mut resp::Client> {
         if !self.resp.contains_key(name) {
             let addr = self.server.resp_addr();
@@ -421,6 +439,9 @@ impl Run<'_> {
         }
         // Replies that are not checked are not waited for.
         let is_judged = !step.newer || self.level != Level::Redis70;
+        if let Action::Call(args) = &step.action {
+            self.await_key_counts(args);
+        }
         let client = self.client(&step.connection)?;
         match &step.action {
             Action::Call(args) => client.send(args)?,
