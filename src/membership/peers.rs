@@ -1,7 +1,7 @@
 //! Control requests between members: accepts links on the cluster port, answers requests, and sends them.
 
 use super::{Failure, Membership, decode, encode, kind};
-use crate::cluster::consensus::{self};
+use crate::cluster::consensus;
 use crate::cluster::joining::address_of;
 use crate::cluster::lease::{self, LEASE_MS};
 use crate::cluster::link::{Frame, LinkError, Peer, Sender};

@@ -2,7 +2,7 @@
 
 use super::leading::HEARTBEAT_INTERVAL;
 use super::{Failure, Membership, decode, encode, kind};
-use crate::cluster::consensus::{self};
+use crate::cluster::consensus;
 use crate::cluster::metadata::{self, Change, NodeId, Outcome};
 use crate::state::cluster::AdminProposal;
 use crate::transport::control::ANSWER_TIMEOUT;

@@ -18,7 +18,17 @@ pub(crate) fn replace(path: &Path, write: impl FnOnce(&mut File) -> io::Result<(
     let (mut file, temporary) = create_beside(path)?;
     let written = write(&mut file).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&temporary, path));
     written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-    File::open(directory_of(path))?.sync_all()
+    sync_directory(directory_of(path))
+}
+
+/// Makes the names in a directory last through a power cut.
+pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+/// Gives a file that never changes in place a second name, by a copy where the file system has no hard links.
+pub(super) fn link_or_copy(path: &Path, second: &Path) -> io::Result<()> {
+    fs::hard_link(path, second).or_else(|_| fs::copy(path, second).map(drop))
 }
 
 /// Creates a temporary file in the directory of `path`.

@@ -112,8 +112,7 @@ fn load_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
 fn keep_aside(path: &Path) -> Result<(), String> {
     let kept = path.with_added_extension("before-joining");
     if !kept.exists() {
-        std::fs::hard_link(path, &kept)
-            .or_else(|_| std::fs::copy(path, &kept).map(drop))
+        super::file::link_or_copy(path, &kept)
             .map_err(|error| format!("cannot keep {} as {}: {error}", path.display(), kept.display()))?;
         tracing::warn!(
             "if this node joins a cluster, it drops the keys of its snapshot; they stay in {}",

@@ -69,7 +69,7 @@ impl Directory {
     pub(super) fn create(&self) -> io::Result<()> {
         if !self.path.is_dir() {
             fs::create_dir(&self.path)?;
-            File::open(self.path.join(".."))?.sync_all()?;
+            file::sync_directory(&self.path.join(".."))?;
         }
         Ok(())
     }
@@ -132,8 +132,10 @@ impl Directory {
             for path in self.files().into_iter().map(|(_, path)| path).chain([self.manifest_path()]) {
                 let kept = aside.join(path.file_name().unwrap_or_default());
                 // Only records are ever appended to.
-                if path.to_string_lossy().ends_with(RECORDS) || fs::hard_link(&path, &kept).is_err() {
+                if path.to_string_lossy().ends_with(RECORDS) {
                     let _ = fs::copy(&path, kept);
+                } else {
+                    let _ = file::link_or_copy(&path, &kept);
                 }
             }
             tracing::warn!(
@@ -175,7 +177,7 @@ impl Directory {
             let mut file = File::create(&path)?;
             file.write_all(HEAD)?;
             file.sync_all()?;
-            File::open(&self.path)?.sync_all()?;
+            file::sync_directory(&self.path)?;
             Ok(Segment { file, len: HEAD.len() as u64, is_dirty: false })
         };
         create().inspect_err(|_| drop(fs::remove_file(&path)))

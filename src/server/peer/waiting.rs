@@ -5,7 +5,7 @@ use crate::cluster::link::{Frame, Sender};
 use crate::engine::blocking;
 use crate::engine::call::{self, Flow, Prefetched, RequestContext};
 use crate::engine::client::Client;
-use crate::engine::report::{self};
+use crate::engine::report;
 use crate::routing;
 use crate::routing::dedup::{Forgotten, recall};
 use crate::state::clients::client_flag;
