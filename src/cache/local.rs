@@ -165,7 +165,7 @@ impl Reader {
         out.clear();
         clock.sync();
         client.db = db;
-        client.conditions.lease.begin(cluster);
+        client.begin_batch(cluster);
         let stats = state.stats.embedded(index);
         let mut context = RequestContext { state, stats, client, out, clock, pause: None };
         let mut flows = (0..ATTEMPTS).map(|_| call::call(&mut context, args, &prefetched));

@@ -132,7 +132,7 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
     if forward::text(context, request, raw, progress) {
         return Flow::Next;
     }
-    if context.client.is_owed {
+    if context.client.would_overtake(&context.state.cluster) {
         return Flow::Contended;
     }
     let flow = if needs_confirmation(context) {
@@ -200,7 +200,7 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
     if forward::binary(context, frame, raw) {
         return Flow::Next;
     }
-    if context.client.is_owed {
+    if context.client.would_overtake(&context.state.cluster) {
         return Flow::Contended;
     }
     let flow = if needs_confirmation(context) {

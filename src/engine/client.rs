@@ -13,7 +13,7 @@ use crate::state::State;
 use crate::state::acl::User;
 use crate::state::clients::waiting::Waiter;
 use crate::state::clients::{ClientShared, client_flag};
-use crate::state::cluster::{LeaseCheck, SettingsProposal};
+use crate::state::cluster::{Cluster, LeaseCheck, SettingsProposal};
 use crate::state::keyspace::partition::{DbKey, PartitionSet};
 use crate::state::pubsub::Kind;
 use crate::state::pubsub::tracking::Author;
@@ -281,6 +281,9 @@ pub struct Client {
     pub again: Option<OwnedArgs>,
     /// Requests for other nodes, in the order of their replies.
     pub forwarded: Vec<Forwarded>,
+    /// The version of the map before the first of them was routed. Requests that are routed by different maps may take
+    /// different ways to one key.
+    pub(crate) routed_under: u64,
     /// The mean size of the answers to the last ones, in bytes.
     pub answer_bytes: usize,
     /// Whether one of them has a part for this node. Further requests must wait until that has run.
@@ -379,6 +382,7 @@ impl Client {
             would_wait: None,
             again: None,
             forwarded: Vec::new(),
+            routed_under: 0,
             is_owed: false,
             is_barred: false,
             answer_bytes: 1 << 20,
@@ -509,6 +513,22 @@ impl Client {
     pub fn is_local(&self) -> bool {
         let addr = &self.shared.addr;
         addr.starts_with("127.") || addr.starts_with("[::1]") || self.shared.has_flag(client_flag::UNIX)
+    }
+
+    /// Call this before a batch of requests runs.
+    #[inline]
+    pub(crate) fn begin_batch(&mut self, cluster: &Cluster) {
+        self.conditions.lease.begin(cluster);
+        if self.forwarded.is_empty() {
+            self.routed_under = cluster.version();
+        }
+    }
+
+    /// Whether a request that is to run here might overtake a forwarded one. Ask after a look at the roles of its
+    /// partitions.
+    #[inline]
+    pub(crate) fn would_overtake(&self, cluster: &Cluster) -> bool {
+        self.is_owed || !self.forwarded.is_empty() && self.routed_under != cluster.version()
     }
 }
 

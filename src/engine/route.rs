@@ -229,7 +229,7 @@ pub fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held
     if context.client.forwarded.get(asked).is_some_and(|request| request.distributed.is_none()) {
         record::passed_on(context, row, args);
     }
-    if flow.is_none() && context.client.is_owed {
+    if flow.is_none() && context.client.would_overtake(&context.state.cluster) {
         context.client.reads_copy = false;
         return Some(Flow::Contended);
     }

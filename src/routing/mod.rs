@@ -156,7 +156,7 @@ pub(crate) async fn answer(
     for place in places.iter().copied() {
         if wave.replace(rest[0].wave) != Some(rest[0].wave) {
             let len = rest.partition_point(|request| Some(request.wave) == wave);
-            (asked, sent) = (ask_all(worker, &rest[..len]), 0);
+            (asked, sent) = (ask_all(worker, &rest[..len], client.routed_under), 0);
         }
         let (request, later) = std::mem::take(&mut rest).split_first_mut().expect("one for each place");
         let (own, queue) = (&mut asked[sent..sent + request.parts.len()], queues.remove(&place));
@@ -214,8 +214,10 @@ pub(crate) async fn answer(
     (answered.requests, answered.answers) = (forwarded, inserts);
 }
 
-/// Sends the parts of these requests without waiting, as far as links take them.
-fn ask_all(worker: &Worker, requests: &[Forwarded]) -> Vec<Option<Asked>> {
+/// Sends the parts of these requests without waiting, as far as links take them. If the map is another than that of
+/// version `routed_under`, nothing is sent: the keys of one part may have several primaries, and later requests for some
+/// of them would arrive first.
+fn ask_all(worker: &Worker, requests: &[Forwarded], routed_under: u64) -> Vec<Option<Asked>> {
     let (map, began, mut asked) =
         (worker.state.cluster.map(), Instant::now(), Vec::with_capacity(requests.len()));
     // The nodes that were sent something, and whether they were sent everything so far. Later requests
@@ -223,7 +225,7 @@ fn ask_all(worker: &Worker, requests: &[Forwarded]) -> Vec<Option<Asked>> {
     let mut nodes: SmallVec<[(NodeId, bool); 4]> = SmallVec::new();
     let parts = requests.iter().flat_map(|request| request.parts.iter().map(move |part| (request, part)));
     for (request, part) in parts {
-        let Some(node) = node_of(&map, part) else {
+        let Some(node) = node_of(&map, part).filter(|_| map.version == routed_under) else {
             asked.push(None);
             continue;
         };

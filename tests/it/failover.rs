@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use shoal_testkit::memcache_binary::{self, Packet};
-use shoal_testkit::resp::Client;
+use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::server::Place;
 use shoal_testkit::{Server, Value};
 
@@ -96,7 +96,7 @@ fn what_a_killed_node_was_asked_is_answered_by_the_next() {
     signal(victim, "KILL");
     assert_eq!(taker.recv().expect("a reply").text(), Some(job.as_bytes()));
     let answers: Vec<String> = (0..4).map(|_| taker.recv().expect("a reply").to_string()).collect();
-    assert_eq!(answers, ["+OK", ":20", "+OK", ":20"], "{}", cluster.logs());
+    assert_eq!(answers, ["+OK", ":20", "+OK", ":20"], "{answers:?}{}", cluster.logs());
     // Either client may come first.
     for made in [[2, 3], [1, 2]] {
         let mut answers = clients.each_mut().map(|client| client.recv().expect("a reply").int());
@@ -105,6 +105,25 @@ fn what_a_killed_node_was_asked_is_answered_by_the_next() {
     }
     assert_eq!(other.connect().line(&format!("RPUSH {queue} job")).expect("a reply").int(), Some(1));
     assert_eq!(blocked.recv().expect("a reply").items().last().and_then(Value::text), Some(&b"job"[..]));
+}
+
+/// The requests after the slow ones are routed by a newer map than those before, some to this node itself.
+#[test]
+fn a_pipeline_keeps_its_order_when_the_map_changes_in_its_midst() {
+    let cluster = Cluster::start(3);
+    let [node, _, victim] = &cluster.nodes[..] else { panic!("three were started") };
+    let keys: Vec<String> = (0..8).map(|i| key_at(victim, &format!("{i}-"))).collect();
+    let (mut client, near) = (node.connect(), key_at(node, "near"));
+    client.call(&["SET", &near, &"ab".repeat(300)]).expect("a reply");
+    let mset = ["MSET"].into_iter().chain(keys.iter().flat_map(|key| [key, "new"])).collect::<Vec<_>>();
+    let slow = vec![encode(&["LCS", &near, &near, "LEN"]); 100];
+    let reads = keys.iter().map(|key| encode(&["GET", key]));
+    let requests: Vec<_> = [encode(&mset)].into_iter().chain(slow).chain(reads).collect();
+    signal(victim, "KILL");
+    client.send_raw(&requests.concat()).expect("sent");
+    let replies: Vec<String> = requests.iter().map(|_| client.recv().expect("a reply").to_string()).collect();
+    assert_eq!(replies[0], "+OK");
+    assert_eq!(replies[101..], ["\"new\""; 8]);
 }
 
 /// Clients of memcached were told that the outcome was unknown, too, and lost their connection in the binary protocol.

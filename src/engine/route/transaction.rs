@@ -38,7 +38,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         || !wandering.is_empty() && queued().any(|(row, _)| is_keyless(row.command))
         || !is_proxy && queued().any(|(row, args)| moves_keys(state.keyspace.sharding(), row.command, args));
     if held.is_empty() && !wanders {
-        return context.client.is_owed.then_some(Flow::Contended);
+        return context.client.would_overtake(&state.cluster).then_some(Flow::Contended);
     }
     if held.iter().any(|(_, partition)| is_late(context.client, partition)) {
         context.client.refused = true;
@@ -68,10 +68,12 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         }
         // A distributed transaction takes its turn among the others.
         Route::Reserved if stays => return Some(Flow::Reserved),
-        Route::Here if stays && !stages => return context.client.is_owed.then_some(Flow::Contended),
+        Route::Here if stays && !stages => {
+            return context.client.would_overtake(&state.cluster).then_some(Flow::Contended);
+        }
         _ if context.client.is_proxy => context.client.refused = true,
         _ if !watches && queued().all(|(row, _)| is_keyless(row.command)) => {
-            return context.client.is_owed.then_some(Flow::Contended);
+            return context.client.would_overtake(&state.cluster).then_some(Flow::Contended);
         }
         Route::Here | Route::At(_) | Route::Nowhere
             if sent && (route != Route::Nowhere || held.len() == 1) =>
