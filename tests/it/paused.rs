@@ -106,12 +106,14 @@ fn reads_of_unconfirmed_writes_are_answered_by_the_next_primary() {
     let is_added = mixed.line(&format!("XLEN {{{tag}}}stream")).expect("a reply") == Value::Int(1);
     assert!(!entries.is_error() && (is_added || entries == Value::NullArray), "{entries}");
 
-    let value = text(&value);
-    let expected =
-        format!("VALUE {kept} 0 4\r\nsame\r\nVALUE {key} 0 3\r\n{value}\r\nEND\r\nVA 4\r\nsame\r\n");
-    let mut items = vec![0; expected.len()];
+    let expected = |value: &str| {
+        format!("VALUE {kept} 0 4\r\nsame\r\nVALUE {key} 0 3\r\n{value}\r\nEND\r\nVA 4\r\nsame\r\n")
+    };
+    let mut items = vec![0; expected("old").len()];
     memcached.read_exact(&mut items).expect("a reply");
-    assert_eq!(String::from_utf8_lossy(&items), expected);
+    let items = String::from_utf8_lossy(&items);
+    // This is another connection, whose read may have come before the write.
+    assert!(items == expected(&text(&value)) || items == expected("old"), "{items}");
     let mut packet = [0; 24 + 4 + 4];
     binary.read_exact(&mut packet).expect("a reply");
     assert!(packet.ends_with(b"same"), "{packet:?}");
