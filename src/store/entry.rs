@@ -428,10 +428,11 @@ impl Entry {
         (self.header().flags & EXPIRY != 0).then(|| unsafe { self.at::<i64>(HEADER).read() })
     }
 
-    /// Whether the entry has expired at `now_ms`. A locked value has not.
+    /// Whether the entry has expired at `now_ms`. A locked value has not, and a placeholder has at any time.
     #[inline]
     pub fn is_expired(&self, now_ms: i64) -> bool {
-        self.expires_at().is_some_and(|at_ms| at_ms <= now_ms) && !self.is_kept_by_lock(now_ms)
+        self.expires_at().is_some_and(|at_ms| at_ms <= now_ms || self.is_no_key())
+            && !self.is_kept_by_lock(now_ms)
     }
 
     /// The earliest Unix time in ms at which a part of the value expires; see [`Object::field_expiry`].

@@ -126,9 +126,11 @@ fn while_data_is_brought_in_nothing_expires() {
     source.line("HSETEX h PXAT 1 FIELDS 2 a 1 b 2").expect("a reply");
     source.line("HSET h c 3").expect("a reply");
     source.line("HSETEX gone PXAT 1 FIELDS 1 a 1").expect("a reply");
+    assert!(!client.line("ITEM.LOCK missing 600000 CREATE").expect("a reply").is_error());
     let says = |client: &mut Client, line: &str| client.line(line).expect("a reply").to_string();
     for (line, seen, hidden) in [
         ("GET past", "\"1\"", "nil"),
+        ("GET missing", "nil", "nil"),
         ("TTL late", ":0", ":-2"),
         ("DBSIZE", ":4", ":4"),
         ("EXISTS past late h gone", ":4", ":2"),
