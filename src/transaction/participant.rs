@@ -542,10 +542,21 @@ impl<'w> Participant<'w> {
                 expiry.remove_key(&mut partition, db, h, key);
             }
         }
-        let table = &mut partition.dbs[db];
-        let mut see = |key: &Vec<u8>| match table.version(hash(key), key, || state.versions.next(number)) {
-            Some(version) => Seen::Version { epoch, version },
-            None => Seen::Absent { epoch, removals: table.count_removals(hash(key)) },
+        let knows_attachments = partition.replication.as_ref().is_some_and(|own| own.knows_caches());
+        let mut see = |key: &Vec<u8>| {
+            let (h, mut is_new) = (hash(key), false);
+            let version = partition.dbs[db].version(h, key, || {
+                is_new = true;
+                state.versions.next(number)
+            });
+            // Clients that ask for the version later get this one, so it has to outlast a failover.
+            if is_new && knows_attachments {
+                partition.note_attachment(db, key);
+            }
+            match version {
+                Some(version) => Seen::Version { epoch, version },
+                None => Seen::Absent { epoch, removals: partition.dbs[db].count_removals(h) },
+            }
         };
         let seen = keys.iter().map(&mut see).collect();
         self.ready.append(&mut expiry.ready);

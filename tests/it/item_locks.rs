@@ -194,14 +194,18 @@ fn locks_and_versions_outlast_moves_and_a_failover() {
     }
     assert_eq!(said(&mut client, "DBSIZE"), ":11");
 
-    let [locked, versioned] = ["locked", "versioned"].map(|name| key_at(&cluster.nodes[0], name));
-    ask(&mut client, &format!("MSET {locked} v {versioned} \"x\"*2000000"));
+    let [locked, versioned, watched] =
+        ["locked", "versioned", "watched"].map(|name| key_at(&cluster.nodes[0], name));
+    ask(&mut client, &format!("MSET {locked} v {versioned} \"x\"*2000000 {watched} v"));
+    ask(&mut cluster.nodes[1].connect(), &format!("WATCH {watched}"));
+    let given_for_watch = version(&mut client, &watched);
     let (handle, known) = (lock(&mut client, &format!("{locked} 600000")), version(&mut client, &versioned));
     let mut waiter = queue_up(&cluster.nodes[1], &locked, "600000", 0);
     drop(cluster.nodes.remove(0));
     let mut client = cluster.nodes[1].connect();
     assert!(said(&mut client, &format!("ITEM.LOCK {locked} 1000")).starts_with("-LOCKED"));
     assert!(ask(&mut client, &format!("ITEM.SET {versioned} {known} short")).int() > Some(known));
+    assert_eq!(version(&mut client, &watched), given_for_watch);
     ask(&mut client, &format!("ITEM.UNLOCK {locked} {handle} VALUE new"));
     assert_eq!(text(&waiter.recv().expect("the lock").items()[0]), "new");
     assert!(said(&mut client, &format!("ITEM.UNLOCK {locked} {handle}")).starts_with("-NOTLOCKED"));
