@@ -70,6 +70,7 @@ impl Keys<'_> {
         let (at, h) = self.enter_at(entry.key());
         self.db = own;
         let partition = &mut *self.held[at].1;
+        partition.save_copy_of_remains(db, h, entry.key());
         let old = partition.dbs[db].remove(h, entry.key());
         if let (Some(uncommitted), None) = (&mut partition.uncommitted, &old) {
             uncommitted.save(db, entry.key(), None);
@@ -154,5 +155,32 @@ impl Keys<'_> {
     /// A new version number for the value of `key`.
     pub(crate) fn next_version(&self, key: &[u8]) -> u64 {
         self.state.versions.next(self.partition_of(key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::engine::keys::Routed;
+    use crate::state::keyspace::partition::partition_of;
+    use crate::state::{State, unix_ms};
+    use crate::store::db::Tombstone;
+    use crate::store::hasher::hash;
+
+    #[test]
+    fn an_insert_into_another_database_that_is_undone_leaves_the_tombstone() {
+        let state = State::new(Config::default(), 1, Default::default());
+        let (number, now_ms) = (partition_of(b"key"), unix_ms());
+        let tombstone = Tombstone { until_ms: now_ms + 60_000, run: 7 };
+        let mut partition = state.keyspace.enter(number);
+        partition.put_remains(1, tombstone.entry(b"key"), now_ms);
+        let held = [(number, partition)].into_iter().collect();
+        let mut keys = Keys::new(&state, state.stats.worker(0), held, Routed::new(), 0, now_ms);
+        keys.begin_undoable(u64::MAX);
+        keys.insert(1, Entry::new(b"key", Payload::Int(1), Extras::default()));
+        keys.stray();
+        assert!(!keys.end_undoable());
+        assert_eq!(keys.held[0].1.dbs[1].tombstone(hash(b"key"), b"key", now_ms), Some(tombstone));
     }
 }
