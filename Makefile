@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster check test test-upgrade previous has-previous sim lint lint-scripts bench-compare bench-compare-quick fuzz fuzz-files miri
+.PHONY: run cluster check test test-upgrade previous has-previous sim lint lint-scripts bench-compare bench-compare-quick bench-targets fuzz fuzz-files miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
@@ -69,15 +69,24 @@ target/tools/ruff/bin/ruff:
 	python3 -m venv target/tools/ruff
 	target/tools/ruff/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8
 
-# Full: about a quarter of an hour. Wants redis-server, memcached and nothing else running.
+# Full: about half an hour. Wants the servers that the tests compare with, and nothing else running. CHARTS=docs/charts
+# draws the charts of docs/performance.md.
+CHARTS ?= target/charts
+COMPARE := PATH="$$PATH:$(CURDIR)/target/tools/bin" cargo run --release --package shoal-compare --
+
 bench-compare:
 	cargo build --profile dist
-	cargo run --release --package shoal-compare -- all
+	$(COMPARE) all --charts $(CHARTS)
 	cargo bench --profile dist --bench embedded
 
 bench-compare-quick:
 	cargo build --profile dist
-	cargo run --release --package shoal-compare -- all --quick
+	$(COMPARE) all --quick
+
+# Only the headline figures: six minutes.
+bench-targets:
+	cargo build --profile dist
+	$(COMPARE) targets --charts $(CHARTS)
 
 # A minute for each codec; needs a nightly compiler and cargo-fuzz. `make -j fuzz` runs them side by side. It begins with the inputs
 # in protocol/fuzz/corpus and keeps what it finds in target/fuzz.

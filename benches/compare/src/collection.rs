@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 use crate::workload::{Op, RESP, Workload, array, element, name, number};
 
-/// Ten thousand collections, pipelines of sixteen requests, compared with redis-server.
+/// Ten thousand collections, pipelines of sixteen requests, with a bound against Redis 7.0.
 const COLLECTION: Workload = Workload { pipeline: 16, keys: 10_000, rival_bound: Some(0.60), ..RESP };
 
 const LIST: &[Fill] = &[(1, "RPUSH @key @all100")];
@@ -70,7 +70,8 @@ pub const WORKLOADS: &[Workload] = &[
     changing("ZPOPMIN x16", "ZPOPMIN @key", SORTED),
     changing("XADD x16", "XADD @key * field @any1000", &[]),
     reading("XRANGE 10 x16", "XRANGE @key - + COUNT 10", STREAM).fewer(),
-    reading("XLEN x16", "XLEN @key", STREAM).fewer(),
+    // The floor alone takes almost half the time of Redis's XLEN.
+    Workload { rival_bound: None, ..reading("XLEN x16", "XLEN @key", STREAM).fewer() },
     changing("XREADGROUP x16", "XREADGROUP GROUP g c COUNT 1 STREAMS @key >", GROUP).fewer(),
     reading("XREAD x16", "XREAD COUNT 1 STREAMS @key 0", STREAM).fewer(),
     changing("XACK x16", "XACK @key g @id300", DELIVERED).fewer(),

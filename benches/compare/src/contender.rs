@@ -1,5 +1,6 @@
 //! The measured servers: starts them on specific cores and reads their resource usage from the kernel.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,22 +19,42 @@ pub enum Kind {
     Floor(usize),
     /// The same server with one thread, which asks another one on this port before it replies.
     Relay(u16),
-    /// redis-server.
+    /// Redis 8.
     Redis,
+    /// Redis 7.0, against which the bounds of single commands are set.
+    Redis7,
+    /// Valkey.
+    Valkey,
     /// memcached with this many worker threads.
     Memcached(usize),
     /// Shoal with this many workers.
     Shoal(usize),
 }
 
+/// The servers for RESP that a user would choose among.
+pub const RIVALS: [Kind; 2] = [Kind::Redis, Kind::Valkey];
+
 impl Kind {
+    /// The program of another product.
+    fn program(self) -> Option<&'static str> {
+        match self {
+            Kind::Redis => Some("redis-server-8"),
+            Kind::Redis7 => Some("redis-server"),
+            Kind::Valkey => Some("valkey-server"),
+            Kind::Memcached(_) => Some("memcached"),
+            Kind::Floor(_) | Kind::Relay(_) | Kind::Shoal(_) => None,
+        }
+    }
+
     /// The name in reports.
     pub fn name(self) -> String {
         match self {
             Kind::Floor(1) => "floor".into(),
             Kind::Floor(n) => format!("floor x{n}"),
             Kind::Relay(_) => "relay".into(),
-            Kind::Redis => "redis".into(),
+            Kind::Redis => "redis 8".into(),
+            Kind::Redis7 => "redis 7".into(),
+            Kind::Valkey => "valkey".into(),
             Kind::Memcached(1) => "memcached".into(),
             Kind::Memcached(n) => format!("memcached -t {n}"),
             Kind::Shoal(1) => "shoal".into(),
@@ -59,11 +80,14 @@ impl Contender {
         workload: &Workload,
         options: &Options,
     ) -> Result<Contender, Failure> {
+        if let Some(program) = kind.program().filter(|program| version(program).is_none()) {
+            return Err(format!("{program} is not on the PATH; CONTRIBUTING.md says where to get it").into());
+        }
         let port = free_port()?;
         let text = port.to_string();
         let here = |port| Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let mut command = Command::new("taskset");
-        command.args(["-c", cores]);
+        command.args(["-c", cores]).args(kind.program());
         let (mut resp, mut memcached) = (here(port), None);
         match kind {
             Kind::Floor(_) | Kind::Relay(_) => {
@@ -81,12 +105,12 @@ impl Contender {
                 }
                 memcached = resp;
             }
-            Kind::Redis => {
-                command.args(["redis-server", "--port", &text, "--bind", "127.0.0.1", "--save", ""]);
+            Kind::Redis | Kind::Redis7 | Kind::Valkey => {
+                command.args(["--port", &text, "--bind", "127.0.0.1", "--save", ""]);
                 command.args(["--appendonly", "no"]).stdout(std::process::Stdio::null());
             }
             Kind::Memcached(threads) => {
-                command.args(["memcached", "-p", &text, "-U", "0", "-l", "127.0.0.1", "-u", "nobody"]);
+                command.args(["-p", &text, "-U", "0", "-l", "127.0.0.1", "-u", "nobody"]);
                 let memory_mb = workload.memory_mb.unwrap_or(16 * 1024);
                 command.args(["-m", &memory_mb.to_string(), "-t", &threads.to_string()]);
                 (resp, memcached) = (None, here(port));
@@ -99,7 +123,9 @@ impl Contender {
                 memcached = here(other);
             }
         }
-        if let (Kind::Redis | Kind::Shoal(_), Some(memory_mb)) = (kind, workload.memory_mb) {
+        if let (Kind::Redis | Kind::Redis7 | Kind::Valkey | Kind::Shoal(_), Some(memory_mb)) =
+            (kind, workload.memory_mb)
+        {
             command.args(["--maxmemory", &format!("{memory_mb}mb"), "--maxmemory-policy", "allkeys-lru"]);
         }
         let is_floor = matches!(kind, Kind::Floor(_) | Kind::Relay(_));
@@ -143,14 +169,19 @@ impl Contender {
         Ok(log.items().iter().filter_map(|entry| entry.items().get(2)?.int()).max())
     }
 
+    /// The process id.
+    pub fn pid(&self) -> u32 {
+        self.server.pid()
+    }
+
     /// CPU time used by all threads together, in nanoseconds.
     pub fn cpu_ns(&self) -> io::Result<u64> {
-        cpu_ns(self.server.pid())
+        cpu_ns(self.pid())
     }
 
     /// Resident memory in bytes.
     pub fn resident(&self) -> io::Result<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.server.pid()))?;
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
         let kb =
             status.lines().find_map(|l| l.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse().ok());
         kb.map(|kb: u64| kb * 1024).ok_or_else(|| io::Error::other("no VmRSS"))
@@ -226,17 +257,37 @@ pub fn cores() -> usize {
     info.lines().filter(|l| l.starts_with("processor")).count().max(1)
 }
 
+/// All cores, in the format of `taskset -c`.
+pub fn all_cores() -> String {
+    format!("0-{}", cores() - 1)
+}
+
 /// A line that describes the machine.
 pub fn machine() -> String {
     let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model =
         info.lines().find_map(|l| l.strip_prefix("model name")?.split_once(": ")).map_or("?", |m| m.1);
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let version = |program: &str| {
-        let output = Command::new(program).arg("--version").output().ok()?;
-        Some(String::from_utf8_lossy(&output.stdout).lines().next()?.to_string())
-    };
-    let redis = version("redis-server").unwrap_or("no redis-server".into());
-    let memcached = version("memcached").unwrap_or("no memcached".into());
-    format!("{model}, {} cores, Linux {}\n{redis}\n{memcached}", cores(), kernel.trim())
+    format!("{model}, {} cores, Linux {}", cores(), kernel.trim())
+}
+
+/// A line with the versions of the servers that are installed.
+pub fn versions(options: &Options) -> String {
+    let products = [
+        ("Redis", Kind::Redis),
+        ("Redis", Kind::Redis7),
+        ("Valkey", Kind::Valkey),
+        ("memcached", Kind::Memcached(1)),
+    ];
+    let others = products.map(|(name, kind)| (name, kind.program().and_then(version)));
+    let all = [("Shoal", version(&options.shoal))].into_iter().chain(others);
+    all.filter_map(|(name, version)| Some(format!("{name} {}", version?))).collect::<Vec<_>>().join(", ")
+}
+
+/// The version number that `program` prints; `None` if it does not run.
+fn version(program: impl AsRef<OsStr>) -> Option<String> {
+    let output = Command::new(program).arg("--version").output().ok()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let mut words = text.split_whitespace().map(|word| word.trim_start_matches("v="));
+    words.find(|word| word.starts_with(|first: char| first.is_ascii_digit())).map(String::from)
 }

@@ -3,59 +3,52 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 
-use crate::collection;
-use crate::contender::{self, Contender, Kind, SERVER_CORE};
+use crate::contender::{self, Contender, Kind, RIVALS, SERVER_CORE};
+use crate::forwarded::judged;
 use crate::load::{self, Keys, Load};
+use crate::targets::Row;
 use crate::workload::{CONNECTIONS, Op, Protocol, WORKLOADS, Workload};
-use crate::{Failure, Options};
+use crate::{Failure, Options, chart, collection};
 
-/// Maximum ratio of the CPU time per request with two workers to that with one.
+/// By how much a second worker may raise the CPU time per request, beyond what a second thread costs the floor.
 const SECOND_WORKER_BOUND: f64 = 1.1;
 
 /// Measures and prints the results; returns whether all bounds were met.
 pub fn report(options: &Options) -> Result<bool, Failure> {
     let chosen = |w: &&Workload| options.names(w.name) && (w.quick || !options.quick);
-    let workloads: Vec<&Workload> = WORKLOADS.iter().chain(collection::WORKLOADS).filter(chosen).collect();
     let mut held = true;
 
     println!("\nServer processor time per request, one core, us (medians of {} rounds)\n", options.rounds);
-    println!("| {:<22} | floor | redis / memcached | shoal | shoal : floor | shoal : rival |", "");
-    println!("|{:-<24}|------:|------------------:|------:|:--------------|:--------------|", "");
-    for workload in &workloads {
-        let rival = match workload.protocol {
-            Protocol::Resp => Kind::Redis,
-            Protocol::Memcached => Kind::Memcached(1),
-        };
-        // The floor has a constant reply, so it is not comparable where replies differ.
-        let kinds = match workload.op {
-            Op::Line(_) => vec![rival, Kind::Shoal(1)],
-            _ => vec![Kind::Floor(1), rival, Kind::Shoal(1)],
-        };
-        let figures = Figures::take(workload, &kinds, true, options)?;
-        let shoal = Kind::Shoal(1);
-        let (floor_cell, below_floor) = figures.judged(shoal, Kind::Floor(1), workload.floor_bound);
-        let (rival_cell, below_rival) = figures.judged(shoal, rival, workload.rival_bound);
-        held &= below_floor && below_rival;
-        println!(
-            "| {:<22} | {:>5} | {:>17} | {:>5} | {floor_cell:<13} | {rival_cell:<13} |",
-            workload.name,
-            figures.cell(Kind::Floor(1)),
-            figures.cell(rival),
-            figures.cell(shoal),
-        );
+    println!(
+        "| {:<23} | floor | redis 7 / memcached | redis 8 | valkey | shoal | : floor       | : 7 / memcached | : fastest |",
+        ""
+    );
+    println!(
+        "|{:-<25}|------:|--------------------:|--------:|-------:|------:|:--------------|:----------------|----------:|",
+        ""
+    );
+    for (name, workloads) in [("requests", WORKLOADS), ("collections", collection::WORKLOADS)] {
+        let mut rows = Vec::new();
+        for workload in workloads.iter().filter(chosen) {
+            held &= compare(workload, &mut rows, options)?;
+        }
+        let title = "CPU time per request: Shoal to the fastest other server";
+        chart::save(name, title, &rows, options)?;
     }
 
     println!("\nThe same with a second worker, on all cores together with the load, us\n");
     println!("| {:<22} | floor | floor x2 | x2 : x1 | shoal | shoal x2 | x2 : x1       |", "");
     println!("|{:-<24}|------:|---------:|:--------|------:|---------:|:--------------|", "");
-    let has_two = |w: &&&Workload| !w.changes && !matches!(w.op, Op::Line(_)) && w.value == 64;
-    for workload in workloads.iter().filter(has_two) {
+    let has_two = |w: &&Workload| !w.changes && !matches!(w.op, Op::Line(_)) && w.value == 64;
+    for workload in WORKLOADS.iter().filter(chosen).filter(has_two) {
         // The additional cost of two threads in a server without shared data is that of the machine.
         let kinds = [Kind::Floor(1), Kind::Floor(2), Kind::Shoal(1), Kind::Shoal(2)];
         let figures = Figures::take(workload, &kinds, false, options)?;
         let (machine, _) = figures.judged(Kind::Floor(2), Kind::Floor(1), None);
-        let (cell, below) = figures.judged(Kind::Shoal(2), Kind::Shoal(1), Some(SECOND_WORKER_BOUND));
+        let bound = figures.ratio(Kind::Floor(2), Kind::Floor(1)).map(|floor| floor * SECOND_WORKER_BOUND);
+        let (cell, below) = figures.judged(Kind::Shoal(2), Kind::Shoal(1), bound);
         held &= below;
         println!(
             "| {:<22} | {:>5} | {:>8} | {machine:<7} | {:>5} | {:>8} | {cell:<13} |",
@@ -69,14 +62,49 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
     Ok(held)
 }
 
+/// Measures and prints one workload, and adds it to the `rows` of a chart; returns whether it met its bounds.
+fn compare(workload: &Workload, rows: &mut Vec<Row>, options: &Options) -> Result<bool, Failure> {
+    let rivals = match workload.protocol {
+        Protocol::Resp => &[Kind::Redis7, RIVALS[0], RIVALS[1]][..],
+        Protocol::Memcached => &[Kind::Memcached(1)],
+    };
+    let (floor, shoal) = (Kind::Floor(1), Kind::Shoal(1));
+    let mut kinds = [rivals, &[shoal]].concat();
+    // The floor has a constant reply, so it is not comparable where replies differ.
+    if !matches!(workload.op, Op::Line(_)) {
+        kinds.insert(0, floor);
+    }
+    let figures = Figures::take(workload, &kinds, true, options)?;
+    let (floor_cell, below_floor) = figures.judged(shoal, floor, workload.floor_bound);
+    let (rival_cell, below_rival) = figures.judged(shoal, rivals[0], workload.rival_bound);
+    let fastest = figures.fastest(rivals);
+    println!(
+        "| {:<23} | {:>5} | {:>19} | {:>7} | {:>6} | {:>5} | {floor_cell:<13} | {rival_cell:<15} | {:>9} |",
+        workload.name,
+        figures.cell(floor),
+        figures.cell(rivals[0]),
+        figures.cell(Kind::Redis),
+        figures.cell(Kind::Valkey),
+        figures.cell(shoal),
+        figures.judged(shoal, fastest, None).0,
+    );
+    let row = |figure| Row { name: workload.name.into(), figure, bound: None, detail: String::new() };
+    rows.extend(figures.ratio(shoal, fastest).map(row));
+    Ok(below_floor && below_rival)
+}
+
 /// Microseconds per request of each server, one value per round.
-struct Figures(BTreeMap<String, Vec<f64>>);
+pub struct Figures(BTreeMap<String, Vec<f64>>);
 
 impl Figures {
-    /// Runs `workload` against all of `kinds` in turns.
-    fn take(workload: &Workload, kinds: &[Kind], apart: bool, options: &Options) -> Result<Figures, Failure> {
-        let all = || format!("0-{}", contender::cores() - 1);
-        let server_cores = if apart { SERVER_CORE.to_string() } else { all() };
+    /// Runs `workload` against all of `kinds` in turns. `apart`: the servers share one core, and the load has another.
+    pub fn take(
+        workload: &Workload,
+        kinds: &[Kind],
+        apart: bool,
+        options: &Options,
+    ) -> Result<Figures, Failure> {
+        let server_cores = if apart { SERVER_CORE.to_string() } else { contender::all_cores() };
         let mut contenders = Vec::new();
         for &kind in kinds {
             if matches!(kind, Kind::Shoal(_)) && !options.shoal.exists() {
@@ -97,8 +125,8 @@ impl Figures {
                 if workload.changes {
                     contender.flush(workload.protocol)?;
                 }
-                if workload.changes || round == 0 {
-                    fill(contender, workload)?;
+                if (workload.changes || round == 0) && !matches!(contender.kind, Kind::Floor(_)) {
+                    fill(contender.addr(workload.protocol), workload)?;
                 }
             }
             let costs = in_turns(&mut meters, workload, round as u64, options)?;
@@ -113,21 +141,25 @@ impl Figures {
         self.0.get(&kind.name()).map_or(&[], Vec::as_slice)
     }
 
-    fn cell(&self, kind: Kind) -> String {
+    /// The median time of a server.
+    pub fn cell(&self, kind: Kind) -> String {
         median(self.of(kind).to_vec()).map_or("-".into(), |us| format!("{us:.2}"))
     }
 
-    /// The ratio of two servers (the median of the ratios of each round) and whether it meets the bound.
+    /// The one of `kinds` with the lowest median.
+    pub fn fastest(&self, kinds: &[Kind]) -> Kind {
+        let us = |kind: &Kind| median(self.of(*kind).to_vec()).unwrap_or(f64::INFINITY);
+        *kinds.iter().min_by(|one, other| us(one).total_cmp(&us(other))).expect("there is a rival")
+    }
+
+    /// The ratio of two servers: the median of the ratios of each round.
+    pub fn ratio(&self, kind: Kind, to: Kind) -> Option<f64> {
+        median(self.of(kind).iter().zip(self.of(to)).map(|(a, b)| a / b).collect())
+    }
+
+    /// That ratio as text, and whether it meets the bound.
     fn judged(&self, kind: Kind, to: Kind, bound: Option<f64>) -> (String, bool) {
-        let ratios = self.of(kind).iter().zip(self.of(to)).map(|(a, b)| a / b).collect();
-        let Some(ratio) = median(ratios) else { return ("-".into(), true) };
-        match bound {
-            None => (format!("{ratio:.2}"), true),
-            Some(bound) => {
-                let over = if ratio > bound { " OVER" } else { "" };
-                (format!("{ratio:.2} <={bound:.2}{over}"), ratio <= bound)
-            }
-        }
+        self.ratio(kind, to).map_or(("-".into(), true), |ratio| judged(ratio, bound, ""))
     }
 }
 
@@ -153,6 +185,7 @@ pub fn in_turns(
 ) -> io::Result<Vec<f64>> {
     let turns = if options.quick { 6 } else { 18 };
     let batches = match (workload.pipeline, workload.value) {
+        _ if matches!(workload.op, Op::Script { keys: 2.., .. }) => 20,
         (1, _) => 80,
         (_, 1024..) => 4,
         _ if matches!(workload.op, Op::Line(_)) => 13,
@@ -174,12 +207,12 @@ pub fn in_turns(
     Ok(used_ns.into_iter().map(|ns| ns as f64 / (turns * requests) as f64 / 1000.0).collect())
 }
 
-/// Fills the keys of `workload`.
-fn fill(contender: &Contender, workload: &Workload) -> Result<(), Failure> {
+/// Fills the keys of `workload` at the server at `addr`.
+pub fn fill(addr: SocketAddr, workload: &Workload) -> Result<(), Failure> {
     let each = Keys::Each { from: 0, to: workload.keys };
     for (times, filling) in workload.filling() {
-        for _ in 0..if matches!(contender.kind, Kind::Floor(_)) { 0 } else { times } {
-            load::run(contender.addr(workload.protocol), &filling, CONNECTIONS, 0, each)?;
+        for _ in 0..times {
+            load::run(addr, &filling, CONNECTIONS, 0, each)?;
         }
     }
     Ok(())

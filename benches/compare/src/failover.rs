@@ -157,7 +157,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
 
 /// The cluster for a fault; `None` if it needs namespaces, and there are none.
 fn start(fault: &Fault, options: &Options) -> Result<Option<Cluster>, Failure> {
-    let all = format!("0-{}", contender::cores() - 1);
+    let all = contender::all_cores();
     let network = match fault.blow {
         Blow::Cut(_) => match Network::new() {
             None => return Ok(None),

@@ -103,7 +103,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
 /// client's PING, because both processes must be woken up on cores that others use too.
 fn latency(options: &Options) -> Result<bool, Failure> {
     contender::pin(None);
-    let all = format!("0-{}", contender::cores() - 1);
+    let all = contender::all_cores();
     let set = Workload { op: Op::Set, ..RESP };
     let floor = Contender::start(Kind::Floor(1), &all, &set, options)?;
     let relay = Contender::start(Kind::Relay(floor.addr(RESP.protocol).port()), &all, &set, options)?;

@@ -35,6 +35,8 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
     for (kind, policy) in [
         (Kind::Redis, "allkeys-lru"),
         (Kind::Redis, "allkeys-lfu"),
+        (Kind::Valkey, "allkeys-lru"),
+        (Kind::Valkey, "allkeys-lfu"),
         (Kind::Memcached(1), "segmented"),
         (Kind::Shoal(1), "allkeys-lru"),
         (Kind::Shoal(1), "allkeys-lfu"),

@@ -22,7 +22,7 @@ pub fn report(options: &Options) -> Result<(), Failure> {
     println!(
         "|------------|---------:|-------:|-------:|----------:|----------:|-----------:|---------------:|----------------:|"
     );
-    for kind in [Kind::Redis, Kind::Memcached(1), Kind::Shoal(1)] {
+    for kind in [Kind::Redis, Kind::Valkey, Kind::Memcached(1), Kind::Shoal(1)] {
         if matches!(kind, Kind::Shoal(_)) && !options.shoal.exists() || !options.names(&kind.name()) {
             continue;
         }

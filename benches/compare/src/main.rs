@@ -1,10 +1,11 @@
-//! Compares Shoal with redis-server, memcached and a minimal tokio server on this machine.
+//! Compares Shoal with Redis, Valkey, memcached and a minimal tokio server on this machine.
 //!
 //! Absolute times vary between machines and from minute to minute. The results are therefore ratios between
 //! servers that did the same work in turns, and they are based on the CPU time of the servers instead of the
 //! elapsed time. The bounds that Shoal must meet are printed beside them.
 
 mod append_log;
+mod chart;
 mod collection;
 mod contender;
 mod cost;
@@ -17,22 +18,26 @@ mod load;
 mod memory;
 mod moving;
 mod nodes;
+mod one_node;
 mod patterns;
 mod scale;
 mod snapshots;
 mod tags;
+mod targets;
+mod three_nodes;
 mod workload;
 mod writers;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: shoal-compare [cost|memory|full|growth|scale|cluster|patterns|log|snapshots|tags|all] [options]
+const USAGE: &str = "usage: shoal-compare [targets|cost|memory|full|growth|scale|cluster|patterns|log|snapshots|tags|all] [options]
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
   --only TEXT     only workloads whose names contain TEXT (are TEXT, after =), or one of several separated by commas
   --rounds N      measured rounds per workload and server
   --keys N        to how many keys the servers grow: 10 million, at most 50
+  --charts DIR    draw the results as SVG files in this directory
   --check         fail if a bound is exceeded";
 
 /// The selected measurements and their duration.
@@ -42,6 +47,7 @@ pub struct Options {
     only: String,
     rounds: usize,
     keys: Option<u64>,
+    charts: Option<PathBuf>,
     check: bool,
 }
 
@@ -75,11 +81,21 @@ fn main() -> ExitCode {
 fn compare(args: &[String]) -> Result<bool, Failure> {
     let (what, options) = parse(args)?;
     if !options.shoal.exists() {
+        if what == "targets" {
+            return Err(format!(
+                "{} is not there: build it, or name another with --shoal",
+                options.shoal.display()
+            )
+            .into());
+        }
         eprintln!("{} is not there: measuring the others alone", options.shoal.display());
     }
-    println!("{}", contender::machine());
+    println!("{}\n{}", contender::machine(), contender::versions(&options));
     let all = what == "all";
     let mut held = true;
+    if (all || what == "targets") && options.shoal.exists() {
+        held &= targets::report(&options)?;
+    }
     if all || what == "cost" {
         held &= cost::report(&options)?;
     }
@@ -123,6 +139,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
         only: String::new(),
         rounds: 0,
         keys: None,
+        charts: None,
         check: false,
     };
     let mut args = args.iter();
@@ -132,10 +149,11 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--quick" => options.quick = true,
             "--check" => options.check = true,
             "--shoal" => options.shoal = PathBuf::from(value()?),
+            "--charts" => options.charts = Some(PathBuf::from(value()?)),
             "--only" => options.only = value()?.clone(),
             "--keys" => options.keys = Some(value()?.parse()?),
             "--rounds" => options.rounds = value()?.parse()?,
-            "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "log"
+            "targets" | "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "log"
             | "snapshots" | "tags" | "all"
                 if what.is_none() =>
             {
@@ -145,7 +163,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
         }
     }
     if options.rounds == 0 {
-        options.rounds = if options.quick { 3 } else { 7 };
+        options.rounds = if options.quick || what.as_deref() == Some("targets") { 3 } else { 7 };
     }
     // Servers run in directories of their own, so the path must be absolute.
     if let Ok(absolute) = options.shoal.canonicalize() {

@@ -19,11 +19,12 @@ const ITEMS: &[(&str, Op, Option<f64>)] = &[
 pub fn report(options: &Options) -> Result<bool, Failure> {
     let items = if options.quick { 300_000 } else { 2_000_000 };
     println!("\nResident bytes per item, {items} items\n");
-    println!("| {:<28} | redis | memcached | shoal        |", "");
-    println!("|{:-<30}|------:|----------:|:-------------|", "");
+    println!("| {:<28} | redis 8 | valkey | memcached | shoal        |", "");
+    println!("|{:-<30}|--------:|-------:|----------:|:-------------|", "");
     let mut held = true;
     for &(name, op, bound) in ITEMS.iter().filter(|(name, ..)| options.names(name)) {
         let redis = per_item(Kind::Redis, op, items, options)?;
+        let valkey = per_item(Kind::Valkey, op, items, options)?;
         let memcached = match op {
             Op::HsetFive => None,
             _ => per_item(Kind::Memcached(1), op, items, options)?,
@@ -36,7 +37,12 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
         if let Some(bound) = bound {
             judged.push_str(&format!(" <={bound:.0}{}", if over { " OVER" } else { "" }));
         }
-        println!("| {name:<28} | {:>5} | {:>9} | {judged:<12} |", cell(redis), cell(memcached));
+        println!(
+            "| {name:<28} | {:>7} | {:>6} | {:>9} | {judged:<12} |",
+            cell(redis),
+            cell(valkey),
+            cell(memcached)
+        );
     }
     Ok(held & report_collections(options)?)
 }
@@ -52,7 +58,7 @@ fn taken(kind: Kind, workload: &Workload, times: u32, options: &Options) -> Resu
     if matches!(kind, Kind::Shoal(_)) && !options.shoal.exists() {
         return Ok(None);
     }
-    let all = format!("0-{}", crate::contender::cores() - 1);
+    let all = crate::contender::all_cores();
     crate::contender::pin(None);
     let contender = Contender::start(kind, &all, workload, options)?;
     let write =
@@ -90,20 +96,22 @@ const COLLECTIONS: &[(&str, &str, u64, u32, u64)] = &[
     ("streams of 100 k", "XADD @huge * field value:0123456789", 1_000_000, 1, 1),
 ];
 
-/// Maximum memory per item in Shoal, relative to redis-server.
+/// Maximum memory per item in Shoal, relative to Redis 7.0.
 const COLLECTION_BOUND: f64 = 1.0;
 
 /// Measures collections and prints the results; returns whether all met the bound.
 fn report_collections(options: &Options) -> Result<bool, Failure> {
     println!("\nResident bytes per item of collections of 16 B elements (and 16 B values), keys included\n");
-    println!("| {:<28} | redis | shoal | shoal : redis |", "");
-    println!("|{:-<30}|------:|------:|:--------------|", "");
+    println!("| {:<28} | redis 7 | redis 8 | valkey | shoal | : redis 7     |", "");
+    println!("|{:-<30}|--------:|--------:|-------:|------:|:--------------|", "");
     let mut held = true;
     for &(name, line, keys, times, adds) in COLLECTIONS.iter().filter(|(name, ..)| options.names(name)) {
         let keys = if options.quick { keys / 10 } else { keys };
         let workload = Workload { op: Op::Line(line), pipeline: 16, keys, ..RESP };
         let items = (keys * u64::from(times) * adds) as f64;
-        let redis = taken(Kind::Redis, &workload, times, options)?;
+        let redis = taken(Kind::Redis7, &workload, times, options)?;
+        let newer = taken(Kind::Redis, &workload, times, options)?;
+        let valkey = taken(Kind::Valkey, &workload, times, options)?;
         let shoal = taken(Kind::Shoal(2), &workload, times, options)?;
         let cell = |bytes: Option<f64>| bytes.map_or("-".into(), |bytes| format!("{:.1}", bytes / items));
         let ratio = redis.zip(shoal).map(|(redis, shoal)| shoal / redis);
@@ -112,7 +120,8 @@ fn report_collections(options: &Options) -> Result<bool, Failure> {
         let judged = ratio.map_or("-".into(), |ratio| {
             format!("{ratio:.2} <={COLLECTION_BOUND:.2}{}", if over { " OVER" } else { "" })
         });
-        println!("| {name:<28} | {:>5} | {:>5} | {judged:<13} |", cell(redis), cell(shoal));
+        let [redis, newer, valkey, shoal] = [redis, newer, valkey, shoal].map(cell);
+        println!("| {name:<28} | {redis:>7} | {newer:>7} | {valkey:>6} | {shoal:>5} | {judged:<13} |");
     }
     Ok(held)
 }

@@ -63,7 +63,7 @@ const MOVES: &[Move] = &[
 /// For how long after a change of the load no latency counts as calm.
 const WARM: Duration = Duration::from_secs(1);
 
-/// Maximum ratio of the p99 latency during the move to that before.
+/// Maximum ratio of the p99 latency during the move to that before, or afterwards if a node has joined.
 const P99_BOUND: f64 = 3.0;
 
 /// Moves a quarter of all slots: an eighth to the second node, after which the plan gives the same number
@@ -82,7 +82,7 @@ fn move_slots(cluster: &mut Cluster, _: &Options) -> Result<(), Failure> {
 
 /// Adds a node, which receives its share of the partitions.
 fn add_node(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
-    let all = format!("0-{}", contender::cores() - 1);
+    let all = contender::all_cores();
     cluster.add(&all, &[], options)
 }
 
@@ -122,7 +122,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
         "A host that steals 1 % of the processor time, before or meanwhile, sets the 99th percentile.\n"
     );
     println!(
-        "| {:<20} | keys moved | seconds        | p99 calm, ms | afterwards | p99 meanwhile   | to calm       | max, ms          | errors | stolen, % |",
+        "| {:<20} | keys moved | seconds        | p99 calm, ms | afterwards | p99 meanwhile   | ratio         | max, ms          | errors | stolen, % |",
         ""
     );
     println!(
@@ -139,7 +139,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
 
 fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
     contender::pin(None);
-    let all = format!("0-{}", contender::cores() - 1);
+    let all = contender::all_cores();
     let keys = if options.quick { row.keys / 4 } else { row.keys };
     let mut cluster = Cluster::start(row.nodes, row.copies, &all, options)?;
     let fill = Workload { op: Op::Set, value: 100, pipeline: 16, ..RESP };
@@ -175,7 +175,9 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
     let lost = written.iter().map(|written| written.lost(addrs[0])).sum::<Result<usize, Failure>>()?;
     let errors = lost + written.iter().map(|written| written.failed.len()).sum::<usize>();
     let p99 = |times: &Histogram<u64>| times.value_at_quantile(0.99) as f64 / 1e6;
-    let growth = p99(&meanwhile) / p99(&calm);
+    // More nodes forward more of the calls, also once nothing moves.
+    let has_grown = cluster.nodes.len() > row.nodes;
+    let growth = p99(&meanwhile) / p99(if has_grown { &afterwards } else { &calm });
     let cells = [
         judged((ended - begun).as_secs_f64(), row.seconds, ""),
         judged(p99(&meanwhile), row.p99_ms, ""),

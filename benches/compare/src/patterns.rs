@@ -1,5 +1,5 @@
 //! Measures what job queues and caches with tags cost on three nodes: the CPU time of all nodes together, against that
-//! of one redis-server for the same requests. The keys have no hash tags, and both must give the same replies.
+//! of one Redis 7.0 for the same requests. The keys have no hash tags, and both must give the same replies.
 
 use std::io;
 use std::net::SocketAddr;
@@ -53,12 +53,12 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
     }
     contender::pin(None);
     let redis = Server::redis(&[])?;
-    let cluster = Cluster::start(3, 2, &format!("0-{}", contender::cores() - 1), options)?;
+    let cluster = Cluster::start(3, 2, &contender::all_cores(), options)?;
     let mut held = true;
 
     println!("\nProcessor time of three nodes with two copies, ms (medians of {} rounds)\n", options.rounds);
-    println!("| {:<36} |  redis | three nodes | three nodes : redis |", "");
-    println!("|{:-<38}|-------:|------------:|:--------------------|", "");
+    println!("| {:<36} | redis 7 | three nodes | three nodes : redis |", "");
+    println!("|{:-<38}|--------:|------------:|:--------------------|", "");
     for pattern in chosen {
         let sharded = if pattern.is_sharded { "yes" } else { "no" };
         prepare(cluster.nodes[0].addr(), &[words(&format!("CONFIG SET sharded {sharded}"))])?;
@@ -78,7 +78,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
         let (ratio, bound) = (column(2), pattern.bound);
         held &= ratio <= bound;
         let cell = format!("{ratio:.1} <={bound:.0}{}", if ratio > bound { " OVER" } else { "" });
-        println!("| {:<36} | {:>6.1} | {:>11.1} | {cell:<19} |", pattern.name, column(0), column(1));
+        println!("| {:<36} | {:>7.1} | {:>11.1} | {cell:<19} |", pattern.name, column(0), column(1));
     }
     Ok(held)
 }

@@ -38,7 +38,7 @@ const ROWS: &[(&str, Fill, u64)] = &[
 
 /// Measures and prints the results.
 pub fn report(options: &Options) -> Result<(), Failure> {
-    println!("\nProcessor time per request on one collection of so many items, us (redis / shoal)\n");
+    println!("\nProcessor time per request on one collection of so many items, us (redis 8 / shoal)\n");
     println!("| {:<46} |            10^3 |            10^4 |            10^5 |            10^6 |", "");
     println!("|{:-<48}|----------------:|----------------:|----------------:|----------------:|", "");
     for &(line, fill, requests) in ROWS.iter().filter(|(line, ..)| options.names(line)) {

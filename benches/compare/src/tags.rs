@@ -57,7 +57,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
     }
     if options.names("TAG.DEL, three nodes") {
         contender::pin(None);
-        let cluster = Cluster::start(3, 2, &format!("0-{}", contender::cores() - 1), options)?;
+        let cluster = Cluster::start(3, 2, &contender::all_cores(), options)?;
         held &= report_deletion("TAG.DEL, three nodes", cluster.nodes[0].addr(), keys)?;
     }
     Ok(held)

@@ -26,8 +26,8 @@ pub enum Op {
     HsetFive,
     /// Increment a counter.
     Incr,
-    /// Run a script of two commands on a key.
-    Eval,
+    /// Run a script on so many keys.
+    Script { source: &'static str, keys: usize },
     /// Write one of 1000 fields of a hash.
     Hset,
     /// Push 16 bytes to the head of a list.
@@ -63,7 +63,7 @@ pub struct Workload {
     pub keys: u64,
     /// Maximum CPU time per request of Shoal, relative to the floor.
     pub floor_bound: Option<f64>,
-    /// Maximum CPU time per request of Shoal, relative to redis-server or memcached.
+    /// Maximum CPU time per request of Shoal, relative to the server that the report compares it with.
     pub rival_bound: Option<f64>,
     /// Whether the workload is part of a quick run.
     pub quick: bool,
@@ -104,9 +104,18 @@ const MEMCACHED: Workload = Workload { protocol: Protocol::Memcached, rival_boun
 const MEMCACHED16: Workload = Workload { pipeline: 16, rival_bound: Some(0.75), ..MEMCACHED };
 
 /// A script that increments a counter, starting at 1.
-const SCRIPT: &[u8] =
-    b"local v = redis.call('get', KEYS[1])\nif v then return redis.call('incr', KEYS[1]) end\n\
-      return redis.call('set', KEYS[1], 1)";
+const COUNTER: Op = Op::Script {
+    source: "local v = redis.call('get', KEYS[1])\nif v then return redis.call('incr', KEYS[1]) end\n\
+             return redis.call('set', KEYS[1], 1)",
+    keys: 1,
+};
+
+/// The script of a rate limiter, which counts the calls of a minute.
+pub const RATE_LIMITER: Op = Op::Script {
+    source: "local calls = redis.call('incr', KEYS[1])\n\
+             if calls == 1 then redis.call('expire', KEYS[1], 60) end\nreturn calls",
+    keys: 1,
+};
 
 /// The rows.
 pub const WORKLOADS: &[Workload] = &[
@@ -120,7 +129,8 @@ pub const WORKLOADS: &[Workload] = &[
     Workload { name: "MGET 10 x16", op: Op::GetTen, pipeline: 16, ..RESP },
     Workload { name: "INCR", op: Op::Incr, ..RESP },
     Workload { name: "INCR x16", op: Op::Incr, pipeline: 16, ..RESP },
-    Workload { name: "EVAL x16", op: Op::Eval, pipeline: 16, rival_bound: Some(1.0), ..RESP },
+    Workload { name: "EVAL x16", op: COUNTER, pipeline: 16, rival_bound: Some(1.0), ..RESP },
+    Workload { name: "rate limiter x16", op: RATE_LIMITER, pipeline: 16, ..RESP },
     Workload { name: "HSET", op: Op::Hset, pipeline: 1, rival_bound: None, ..COLLECTION },
     Workload { name: "HSET x16", op: Op::Hset, quick: true, ..COLLECTION },
     Workload { name: "LPUSH x16", op: Op::Lpush, ..COLLECTION },
@@ -193,7 +203,13 @@ impl Workload {
                 }
             }
             Op::Incr => array(&[b"INCR", &key], out),
-            Op::Eval => array(&[b"EVAL", SCRIPT, b"1", &key], out),
+            Op::Script { source, keys } => {
+                value_header(b'*', 3 + keys, out);
+                for word in [b"EVAL", source.as_bytes(), keys.to_string().as_bytes(), &key] {
+                    bulk(word, out);
+                }
+                (1..keys).for_each(|_| bulk(&name(rng.u64(..self.keys)), out));
+            }
             Op::Hset => array(&[b"HSET", &key, &drawn(rng), b"value:0123456789"], out),
             Op::Lpush => array(&[b"LPUSH", &key, &drawn(rng)], out),
             Op::Sadd => array(&[b"SADD", &key, &drawn(rng)], out),

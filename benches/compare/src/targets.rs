@@ -1,0 +1,44 @@
+//! The headline figures: where Shoal stands against Redis 8 and Valkey, beside its targets. They take six minutes.
+
+use crate::forwarded::judged;
+use crate::{Failure, Options, chart, one_node, three_nodes};
+
+/// A ratio; lower is better.
+pub struct Row {
+    /// What is compared.
+    pub name: String,
+    /// The ratio.
+    pub figure: f64,
+    /// The highest ratio that meets the target.
+    pub bound: Option<f64>,
+    /// The figures behind the ratio.
+    pub detail: String,
+}
+
+impl Row {
+    /// Whether the row meets its target, if it has one.
+    pub fn is_within_bound(&self) -> bool {
+        self.bound.is_none_or(|bound| self.figure <= bound)
+    }
+}
+
+/// Measures those of some rows that the options select.
+type Group = fn(&Options) -> Result<Vec<Row>, Failure>;
+
+const GROUPS: &[Group] = &[one_node::rows, three_nodes::rows];
+
+/// Measures and prints the results; returns whether all bounds were met.
+pub fn report(options: &Options) -> Result<bool, Failure> {
+    let mut rows = Vec::new();
+    for group in GROUPS {
+        rows.extend(group(options)?);
+    }
+    println!("\nThe targets, as ratios: lower is better\n");
+    println!("| {:<56} | ratio             | from |", "");
+    println!("|{:-<58}|:------------------|:-----|", "");
+    for row in &rows {
+        println!("| {:<56} | {:<17} | {} |", row.name, judged(row.figure, row.bound, "").0, row.detail);
+    }
+    chart::save("targets", "Shoal and its targets, as ratios", &rows, options)?;
+    Ok(rows.iter().all(Row::is_within_bound))
+}
