@@ -30,6 +30,7 @@ pub mod notify;
 mod rewrite;
 mod substitute;
 pub mod table;
+pub(crate) mod upstream;
 mod value;
 
 pub use command_line::{Startup, parse_command_line};
@@ -506,6 +507,7 @@ impl Config {
                 )));
             }
         }
+        self.upstreams().map_err(Error::Conflict)?;
         self.check_caches().map_err(Error::Conflict)
     }
 
@@ -548,7 +550,7 @@ impl fmt::Debug for Config {
         for id in Id::all() {
             let value = self.print(id);
             if value != defaults.print(id) {
-                map.entry(&id, &if id.row().sensitive { "<hidden>" } else { &value });
+                map.entry(&id, &upstream::without_secrets(id, &value));
             }
         }
         map.finish()

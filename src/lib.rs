@@ -76,6 +76,7 @@ pub mod text;
 #[doc(hidden)]
 pub mod transaction;
 mod transport;
+mod upstream;
 #[doc(hidden)]
 pub mod worker;
 

@@ -21,6 +21,7 @@ const LAYERS: &[&str] = &[
     "transaction",
     "transport",
     "client",
+    "upstream",
     "broadcast",
     "replication",
     "routing",
@@ -42,6 +43,7 @@ const EXCEPTION: (&str, &str) = ("src/engine/table.rs", "command");
 const OUTER: &[&str] = &[
     "transport/",
     "client/",
+    "upstream/",
     "import/",
     "broadcast/",
     "replication/",

@@ -317,7 +317,7 @@ pub(crate) async fn scan(client: &mut Client, cursor: u64) -> Result<(u64, Vec<V
 }
 
 /// Where MOVED or ASK points, and whether it is ASK.
-fn redirection(error: &[u8]) -> Option<(Address, bool)> {
+pub(crate) fn redirection(error: &[u8]) -> Option<(Address, bool)> {
     let words: Vec<&str> = std::str::from_utf8(error).ok()?.split(' ').collect();
     let [code @ ("MOVED" | "ASK"), _, address] = words[..] else { return None };
     Some((Address::parse(address)?, code == "ASK"))

@@ -1,12 +1,16 @@
-//! A client of other servers that speak RESP: for MIGRATE, the import and `shoal compare`.
+//! A client of other servers that speak RESP or memcached's protocols: for MIGRATE, the import, `shoal compare` and
+//! upstream servers.
 //!
 //! A [`Client`] is one connection. Requests are queued, sent together, and answered in order. A
-//! [`Deployment`](deployment::Deployment) is a server or a whole Redis Cluster. Neither knows the node that it runs in.
+//! [`Deployment`](deployment::Deployment) is a server or a whole Redis Cluster. A
+//! [`Pipeline`](pipeline::Pipeline) lets many tasks share a connection. None of them knows the node that it runs in.
 //!
 //! Invariant: every wait ends after the timeout, and the input grows only by bytes that have arrived, up to a limit.
 
 pub(crate) mod deployment;
 mod endpoint;
+pub(crate) mod memcached;
+pub(crate) mod pipeline;
 pub(crate) mod topology;
 
 pub(crate) use endpoint::{Address, Endpoint, Url};
@@ -216,7 +220,7 @@ impl Client {
     pub(crate) async fn fill(&mut self) -> Result<(), ClientError> {
         self.input.reserve(READ_BYTES);
         match within(self.timeout, self.socket.read_buf(&mut self.input)).await.map_err(ClientError::Read)? {
-            0 => Err(ClientError::Read(io::Error::other("the server has closed the connection"))),
+            0 => Err(closed()),
             _ => Ok(()),
         }
     }
@@ -268,8 +272,15 @@ impl Info {
 }
 
 async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer for {timeout:?}"));
-    tokio::time::timeout(timeout, work).await.map_err(late)?
+    tokio::time::timeout(timeout, work).await.map_err(|_| timed_out(timeout))?
+}
+
+fn timed_out(timeout: Duration) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("no answer for {timeout:?}"))
+}
+
+fn closed() -> ClientError {
+    ClientError::Read(io::Error::other("the server has closed the connection"))
 }
 
 /// An error of AUTH without the `password`, which a server that does not know the command quotes.

@@ -106,7 +106,8 @@ fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         };
         entered.into_iter().for_each(|mut partition| held.add(state, &mut partition, cache.db));
     }
-    let (settings, figures) = (cache.settings(), figures(state, cache.db, held));
+    let settings: Vec<_> = cache.settings().into_iter().chain(cache.upstream.shown()).collect();
+    let figures = figures(state, cache.db, held);
     cx.out.map(1 + settings.len() + figures.len() + 1);
     for (name, value) in [("name", cache.name.clone())].into_iter().chain(settings) {
         cx.out.bulk(name.as_bytes());

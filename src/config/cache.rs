@@ -6,6 +6,7 @@
 //! Invariant: no two caches of a [`Caches`] have the same name, database or port.
 
 use super::table::{Id, Kind};
+use super::upstream::{Overrides, has_password};
 use super::value::print_memory;
 use super::{Config, id};
 use crate::text::number::{parse_memory, parse_yes_no};
@@ -51,6 +52,8 @@ pub(crate) struct Cache {
     pub stale_ms: i64,
     pub port: u16,
     pub memcached_port: u16,
+    /// The servers that it stands in front of.
+    pub upstream: Overrides,
 }
 
 impl Cache {
@@ -58,7 +61,7 @@ impl Cache {
         Cache { name: name.into(), db: NO_DB, replicated: true, ..Cache::default() }
     }
 
-    /// All settings, with their values as they are written.
+    /// All settings but those of `upstream`, with their values as they are written.
     pub(crate) fn settings(&self) -> [(&'static str, String); 12] {
         let switch = |on: bool| if on { "yes" } else { "no" };
         let ack = |at_once: bool| if at_once { "primary" } else { "copy" };
@@ -78,12 +81,14 @@ impl Cache {
         ]
     }
 
-    /// Applies a word of the form `setting=value`.
-    fn set(&mut self, word: &str) -> Result<(), String> {
-        let Some((setting, value)) = word.split_once('=') else {
-            return Err(format!("{} is not of the form setting=value", shown(word)));
-        };
-        let (setting, value) = (setting.to_ascii_lowercase(), value.to_ascii_lowercase());
+    /// Applies a word of the form `setting=value`, which is one of these `words`.
+    fn set(&mut self, word: &str, words: &[&str]) -> Result<(), String> {
+        let Some((setting, value)) = word.split_once('=') else { return Err(no_setting(word, words)) };
+        let setting = setting.to_ascii_lowercase();
+        if setting.starts_with("upstream") {
+            return self.upstream.set(&setting, value);
+        }
+        let value = value.to_ascii_lowercase();
         let must_be = |what: &str| format!("{setting} must be {what}, not {}", shown(&value));
         let switch = || parse_yes_no(value.as_bytes()).ok_or_else(|| must_be("yes or no"));
         let duration = || {
@@ -166,8 +171,10 @@ impl fmt::Display for Cache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)?;
         let settings = self.settings().into_iter().zip(Cache::new("").settings());
-        let mut changed = settings.filter(|(own, default)| own != default);
-        changed.try_for_each(|((setting, value), _)| write!(f, " {setting}={value}"))
+        let changed = settings.filter(|(own, default)| own != default).map(|(own, _)| own);
+        changed
+            .chain(self.upstream.written())
+            .try_for_each(|(setting, value)| write!(f, " {setting}={value}"))
     }
 }
 
@@ -189,7 +196,7 @@ impl Caches {
             let (name, settings) = (group[0], &group[1..]);
             let has_db = |word: &&str| word.to_ascii_lowercase().starts_with("db=");
             if place > 0 && !settings.iter().any(has_db) {
-                return Err(format!("{} is not of the form setting=value", shown(name)));
+                return Err(no_setting(name, words));
             }
             self.set(name, settings)?;
         }
@@ -210,7 +217,7 @@ impl Caches {
         }
         let mut cache =
             self.iter().find(|cache| cache.name == name).map_or_else(|| Cache::new(name), Cache::clone);
-        let applied = settings.iter().try_for_each(|word| cache.set(word));
+        let applied = settings.iter().try_for_each(|word| cache.set(word, settings));
         let checked = applied.and_then(|()| cache.check(self.iter().filter(|other| other.name != name)));
         checked.map_err(|why| format!("cache '{name}': {why}"))?;
         self.remove(name);
@@ -309,6 +316,12 @@ impl Config {
 pub(crate) fn shown(text: &str) -> String {
     let start: String = text.chars().take(MAX_NAME_BYTES + 1).flat_map(char::escape_debug).collect();
     format!("'{start}'")
+}
+
+/// The error for a `word` that is no setting. If one of the `words` has a password, it may be a part of that.
+fn no_setting(word: &str, words: &[&str]) -> String {
+    let is_secret = words.iter().any(|word| has_password(word.as_bytes()));
+    format!("{} is not of the form setting=value", if is_secret { "a word".into() } else { shown(word) })
 }
 
 fn digits<T: std::str::FromStr>(text: &str) -> Option<T> {

@@ -136,6 +136,7 @@ pub const GROUPS: &[Group] = &[
     serving::CLIENTS,
     data::MEMORY,
     data::CACHES,
+    data::UPSTREAM,
     data::LAZY_FREE,
     data::DEFRAGMENTATION,
     data::ENCODINGS,

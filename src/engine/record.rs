@@ -11,6 +11,7 @@ use super::command::{Command, flag};
 use super::error::CmdError;
 use super::report;
 use super::table::Row;
+use crate::config::upstream::has_password;
 use crate::config::{Config, id};
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
@@ -359,7 +360,11 @@ fn is_secret(command: &Command, args: Args, index: usize) -> bool {
         "hello" => follows(args, index, b"auth", 2),
         "migrate" => follows(args, index, b"auth", 1) || follows(args, index, b"auth2", 2),
         "acl|setuser" | "acl|deluser" | "acl|getuser" => index > 1,
-        "config|set" => index > 2 && index % 2 == 1 && Config::is_sensitive(&args[index - 1]),
+        "config|set" => {
+            index > 2 && index % 2 == 1 && Config::is_sensitive(&args[index - 1])
+                || has_password(&args[index])
+        }
+        "cache|set" => has_password(&args[index]) || index > 0 && has_password(&args[index - 1]),
         _ => false,
     }
 }

@@ -101,7 +101,7 @@ impl Node {
             tracing::warn!("cannot adjust the OOM score: {error}");
         }
         let workers = config.workers();
-        let tls = tls::load(&config)?;
+        let (tls, upstream_tls) = (tls::load(&config)?, tls::for_upstreams(&config)?);
         // The ports come first: if another node has them, the Unix sockets are its own, too.
         let listeners = Arc::new(Listeners::new(workers));
         *listeners.tls.write() = tls.clients;
@@ -117,6 +117,7 @@ impl Node {
         reconfigure::install(&state, &listeners);
         state.clients.hang_up_with(crate::connection::socket::hang_up);
         state.cluster.encrypt(tls.links);
+        *state.upstreams.tls.write() = upstream_tls;
         let setup = membership::set_up(&state)?;
         // A member opens the ports of caches once it knows which caches the cluster has.
         if !state.cluster.is_learning() {

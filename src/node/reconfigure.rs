@@ -45,6 +45,18 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         })?),
         None => None,
     };
+    let of_upstreams = [id::UPSTREAM_TLS, id::UPSTREAM, id::CACHE].into_iter().find(|id| change.touches(*id));
+    let for_upstreams = of_upstreams.or(tls::touched(change)).map(|directive| {
+        tls::for_upstreams(config).or_else(|error| {
+            tracing::warn!("cannot set up TLS for the upstream servers: {error}");
+            // Requests for the servers then fail, instead of being answered from this node's store.
+            change
+                .is_adopted
+                .then_some(None)
+                .ok_or((directive, "Unable to set up TLS. Check server logs.".into()))
+        })
+    });
+    let for_upstreams = for_upstreams.transpose()?;
     let moved = [
         (id::PORT, "Unable to listen on this port. Check server logs."),
         (id::TLS_PORT, "Unable to listen on this port. Check server logs."),
@@ -81,6 +93,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         *listeners.tls.write() = clients;
         state.cluster.encrypt(links);
         state.memcache.certificates_ms.store(unix_ms(), Ordering::Relaxed);
+    }
+    if let Some(connector) = for_upstreams {
+        *state.upstreams.tls.write() = connector;
     }
     if let Some(opened) = opened {
         listeners.move_to(opened);

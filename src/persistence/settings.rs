@@ -4,6 +4,7 @@
 use super::snapshot::Aux;
 use crate::command::server::shared_settings::DATA_DIRECTIVES as DIRECTIVES;
 use crate::config::table::Id;
+use crate::config::upstream::without_secrets;
 use crate::config::{Caller, Config, id};
 use crate::script::REDIS_VERSION;
 use crate::state::{State, unix_ms};
@@ -48,21 +49,22 @@ fn set(state: &State, id: Id, value: &str, is_decided: bool) -> Result<(), Strin
     if own == value {
         return Ok(());
     }
+    let (own, saved) = (without_secrets(id, &own), without_secrets(id, value));
     // A member's partitions hold the keys that its cluster has filed there.
     let is_binding = id == id::SHARDED && state.cluster.is_on();
     if !is_binding && is_decided {
-        tracing::info!("{name} stays {own:?}, although the snapshot was saved with {value:?}");
+        tracing::info!("{name} stays {own:?}, although the snapshot was saved with {saved:?}");
         return Ok(());
     }
     let change =
         state.config.change(&[(name.as_bytes(), value.as_bytes())], Caller { local: true, loading: false });
-    let refused = |why| format!("{name} cannot be {value:?}, as it was when the file was saved: {why}");
+    let refused = |why| format!("{name} cannot be {saved:?}, as it was when the file was saved: {why}");
     let mut change = change.map_err(|error| refused(error.to_string()))?;
     change.is_adopted = true;
     if let Err((_, why)) = state.reconfigure(&change) {
         state.config.roll_back(change);
         return Err(refused(why));
     }
-    tracing::info!("{name} is {value:?}, as it was when the snapshot was saved");
+    tracing::info!("{name} is {saved:?}, as it was when the snapshot was saved");
     Ok(())
 }

@@ -145,6 +145,12 @@ pub(crate) fn connector(config: &Config) -> Result<tokio_rustls::TlsConnector, E
     Ok(Arc::new(client).into())
 }
 
+/// The [`connector`], if the servers of any database need one.
+pub(crate) fn for_upstreams(config: &Config) -> Result<Option<tokio_rustls::TlsConnector>, Error> {
+    let upstreams = config.upstreams().map_err(Error::Conflict)?;
+    upstreams.iter().flatten().any(|settings| settings.is_tls).then(|| connector(config)).transpose()
+}
+
 /// The authorities that the system trusts, from where Linux distributions keep them.
 fn system_authorities() -> Result<rustls::RootCertStore, Error> {
     let usual =

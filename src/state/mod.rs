@@ -17,6 +17,7 @@ pub mod snapshots;
 pub mod stats;
 pub mod sync;
 pub mod transaction;
+pub(crate) mod upstream;
 
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id};
@@ -38,6 +39,8 @@ pub struct State {
     pub acl: acl::Acl,
     /// The named caches.
     pub(crate) caches: caches::Caches,
+    /// The servers that databases stand in front of.
+    pub(crate) upstreams: upstream::Upstreams,
     /// All entries, by partition.
     pub keyspace: keyspace::Keyspace,
     /// The memory of the databases.
@@ -130,9 +133,12 @@ impl State {
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
         let caches = caches::Caches::default();
         caches.configure(&config.named_caches());
+        let upstreams = upstream::Upstreams::default();
+        upstreams.configure(config.upstreams().unwrap_or_default());
         State {
             acl,
             caches,
+            upstreams,
             keyspace: keyspace::Keyspace::with_sharding(
                 databases,
                 keyspace::partition::Sharding(config.unsharded()),
@@ -271,6 +277,9 @@ impl State {
         let logins = change.touches(id::MEMCACHED_AUTH_FILE).then(|| logins::Lines::read(&self.config));
         let logins =
             logins.transpose().map_err(|error| (id::MEMCACHED_AUTH_FILE, crate::error::chain(&error)))?;
+        let mut of_upstreams = crate::config::upstream::DIRECTIVES.into_iter().chain([id::CACHE]);
+        let upstreams = of_upstreams.find(|id| change.touches(*id));
+        let upstreams = upstreams.map(|id| self.config.upstreams().map_err(|why| (id, why))).transpose()?;
         let sharding = self.keyspace.sharding();
         if let Some(directive) = [id::SHARDED, id::CACHE].into_iter().find(|id| change.touches(*id)) {
             let wanted = keyspace::partition::Sharding(self.config.unsharded());
@@ -282,6 +291,9 @@ impl State {
             let before = self.caches.named();
             self.caches.configure(&self.config.named_caches());
             caches::members(before & !self.caches.named()).for_each(|db| self.stats.reset_cache(db));
+        }
+        if let Some(upstreams) = upstreams {
+            self.upstreams.configure(upstreams);
         }
         if [id::PRIMARYAUTH, id::PRIMARYUSER, id::TLS_REPLICATION].into_iter().any(|id| change.touches(id)) {
             self.import.login_set_ms.store(unix_ms(), Ordering::Relaxed);

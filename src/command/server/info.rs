@@ -5,6 +5,7 @@
 
 mod append_log;
 mod keyspace;
+mod upstream;
 
 use super::memory::Usage;
 use crate::cluster::metadata::Assignment;
@@ -48,6 +49,8 @@ struct Section {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shown {
     Default,
+    /// By default, at a node that has or had upstream servers.
+    WithUpstream,
     All,
     Everything,
     Never,
@@ -66,6 +69,7 @@ const SECTIONS: &[Section] = &[
     section("errorstats", "Errorstats", Shown::Default, errorstats),
     section("latencystats", "Latencystats", Shown::All, latencystats),
     section("cluster", "Cluster", Shown::Default, cluster),
+    section("upstream", "Upstream", Shown::WithUpstream, upstream::upstream),
     section("keyspace", "Keyspace", Shown::Default, keyspace::keyspace),
     section("caches", "Caches", Shown::Never, crate::command::cache::describe_all),
     section("debug", "Debug", Shown::Never, debug),
@@ -113,7 +117,8 @@ fn write_sections(cx: &mut Cx, sections: &[Section], names: Args) -> Vec<u8> {
     let mut text = Vec::with_capacity(6 * 1024);
     for section in sections {
         let shown = match section.shown {
-            Shown::Default => default || named("all") || named("everything"),
+            Shown::WithUpstream if !cx.state.upstreams.is_on() => false,
+            Shown::Default | Shown::WithUpstream => default || named("all") || named("everything"),
             Shown::All => named("all") || named("everything"),
             Shown::Everything => named("everything"),
             Shown::Never => false,

@@ -10,6 +10,7 @@ use super::acl;
 use crate::cluster::metadata::{Setting, Settings};
 use crate::command::script::function;
 use crate::config::table::{Id, Mutability};
+use crate::config::upstream::{self, without_secrets};
 use crate::config::{self, Caller};
 use crate::engine::clock::Clock;
 use crate::engine::command::Cx;
@@ -74,31 +75,40 @@ pub fn own(state: &State) -> Option<Settings> {
     Some(settings)
 }
 
-/// Applies the cluster's value of a directive. Ignores directives that this node does not know or share.
-fn adopt_directive(state: &State, name: &str, value: &[u8]) {
-    let Some(id) = Id::find(name).filter(|id| id.row().shared) else { return };
-    let own = state.config.get(&[name.as_bytes()]).pop().map_or_else(String::new, |(_, own)| own);
-    if own.as_bytes() == value {
+/// Applies the cluster's values of some directives at once. Ignores those that this node does not know or share.
+fn adopt_directives(state: &State, values: &[(&str, &[u8])]) {
+    let (mut pairs, mut differences) = (Vec::new(), Vec::new());
+    for &(name, value) in values {
+        let Some(id) = Id::find(name).filter(|id| id.row().shared) else { continue };
+        let own = state.config.print(id);
+        if own.as_bytes() == value {
+            continue;
+        }
+        let (own, theirs) = (without_secrets(id, &own), without_secrets(id, &String::from_utf8_lossy(value)));
+        if id.row().mutability == Mutability::Immutable {
+            return state.fail(format!(
+                "cannot be a member of the cluster: {name} is {own:?} at this node and {theirs:?} at the others. Start it with theirs"
+            ));
+        }
+        pairs.push((name.as_bytes(), value));
+        differences.push((id, name, own, theirs));
+    }
+    if pairs.is_empty() {
         return;
     }
-    let theirs = String::from_utf8_lossy(value);
-    if id.row().mutability == Mutability::Immutable {
-        return state.fail(format!(
-            "cannot be a member of the cluster: {name} is {own:?} at this node and {theirs:?} at the others. Start it with theirs"
-        ));
-    }
-    let caller = Caller { local: true, loading: false };
-    let changed = state.config.change(&[(name.as_bytes(), value)], caller).map_err(|error| error.to_string());
-    let apply = |mut change: config::ConfigChange| {
+    let changed = state.config.change(&pairs, Caller { local: true, loading: false });
+    let applied = changed.map_err(|error| error.to_string()).and_then(|mut change| {
         change.is_adopted = true;
         state.reconfigure(&change).map_err(|(_, why)| why)
-    };
-    match changed.and_then(apply) {
-        Ok(()) => tracing::info!("{name} is {theirs:?}, as in all of the cluster, and no longer {own:?}"),
-        Err(why) => tracing::warn!("the cluster's {name} {theirs:?} cannot be this node's: {why}"),
-    }
-    if let Some(why) = state.config.check_caches().err().filter(|_| id == config::id::CACHE) {
-        tracing::warn!("the cluster's caches do not fit this node: {why}");
+    });
+    for (id, name, own, theirs) in differences {
+        match &applied {
+            Ok(()) => tracing::info!("{name} is {theirs:?}, as in all of the cluster, and no longer {own:?}"),
+            Err(why) => tracing::warn!("the cluster's {name} {theirs:?} cannot be this node's: {why}"),
+        }
+        if let Some(why) = state.config.check_caches().err().filter(|_| id == config::id::CACHE) {
+            tracing::warn!("the cluster's caches do not fit this node: {why}");
+        }
     }
 }
 
@@ -121,13 +131,18 @@ pub fn adopt(
     let is_shared = |id: Id| settings.contains_key(&Setting::Directive(id.name().into()));
     for id in [config::id::SHARDED, config::id::CACHE] {
         if is_shared(config::id::ACK) && !is_shared(id) {
-            adopt_directive(state, id.name(), id.row().default.as_bytes());
+            adopt_directives(state, &[(id.name(), id.row().default.as_bytes())]);
         }
     }
+    // With only some of these, keys would go to the wrong servers.
+    let of_upstream = upstream::DIRECTIVES
+        .into_iter()
+        .filter_map(|id| Some((id.name(), settings.get(&Setting::Directive(id.name().into()))?.as_deref()?)));
+    adopt_directives(state, &of_upstream.collect::<Vec<_>>());
     for (setting, value) in settings {
         match (setting, value) {
             (Setting::User(name), rules) => acl::adopt(state, name, rules.as_deref()),
-            (Setting::Directive(name), Some(value)) => adopt_directive(state, name, value),
+            (Setting::Directive(name), Some(value)) => adopt_directives(state, &[(name, value)]),
             (Setting::Directive(_) | Setting::Library(_), _) => {}
         }
     }

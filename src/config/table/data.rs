@@ -1,7 +1,7 @@
 //! Directives for the data: memory, encodings, keys and files.
 
 use super::{BOOL, BYTES, COUNT31, COUNT63, Group, INT32, Kind, Mutability, OR_NEVER, row};
-use crate::config::value;
+use crate::config::{upstream, value};
 
 pub(super) const MEMORY: Group = Group {
     title: "Memory and eviction",
@@ -64,6 +64,68 @@ pub(super) const CACHES: Group = Group {
             "0",
             "Added to the ports of all caches at this node, so that several nodes on one machine each have their own.",
         ),
+    ],
+};
+
+pub(super) const UPSTREAM: Group = Group {
+    title: "Upstream servers",
+    rows: &[
+        row(
+            "upstream",
+            Kind::Words(upstream::servers),
+            "",
+            "The servers that this cache stands in front of: memcached, redis or redis-cluster, then \
+             host:port[:weight][=name] for each. A named cache takes these directives as settings; see docs/proxy.md.",
+        )
+        .shared(),
+        row(
+            "upstream-mode",
+            Kind::Enum(&["warm", "proxy"]),
+            "warm",
+            "Whether the data is here, and misses are fetched from the servers, or stays at the servers.",
+        )
+        .shared(),
+        row(
+            "upstream-hash",
+            Kind::Enum(&[
+                "fnv1a_64", "fnv1_64", "fnv1a_32", "fnv1_32", "one_at_a_time", "md5", "crc16", "crc32", "crc32a",
+                "hsieh", "murmur", "jenkins",
+            ]),
+            "fnv1a_64",
+            "The hash function with which the old client has placed the keys, as twemproxy calls it.",
+        )
+        .shared(),
+        row(
+            "upstream-distribution",
+            Kind::Enum(&["ketama", "modula", "random", "libmemcached-modula", "libmemcached-consistent", "all"]),
+            "ketama",
+            "How a key's hash chooses its server. With all, warm mode asks every server.",
+        )
+        .shared(),
+        row(
+            "upstream-hash-tag",
+            Kind::Text(upstream::hash_tag),
+            "",
+            "Two characters, such as {}: if a key has something between them, only that is hashed.",
+        )
+        .shared(),
+        row(
+            "upstream-timeout",
+            Kind::Int { min: 1, max: 86_400_000 },
+            "1000",
+            "Milliseconds after which a request to a server fails.",
+        )
+        .shared(),
+        row(
+            "upstream-auth",
+            Kind::Words(upstream::login),
+            "",
+            "The password for the servers, or a user and a password.",
+        )
+        .sensitive()
+        .shared(),
+        row("upstream-tls", BOOL, "no", "Connect to the servers with TLS, as the tls- directives set it up.")
+            .shared(),
     ],
 };
 

@@ -1,0 +1,452 @@
+//! One [`Client`] that all tasks of a thread share. Their requests leave together, and each reply is added to the
+//! [`Replies`] of the task that has asked.
+//!
+//! A task of its own opens the connection when there is a request, and then writes and reads at the same time. At any
+//! doubt about which request a reply belongs to, it drops the connection.
+//!
+//! Invariant: a request is sent at most once, and has a reply or a [`Failure`] within the timeout.
+
+use super::{Client, ClientError, Endpoint, MAX_IDLE_BUFFER_BYTES, READ_BYTES, memcached, within};
+use crate::state::unix_ms;
+use crate::state::upstream::ServerStats;
+use shoal_protocol::resp::{FrameScanner, Reply};
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::ops::Range;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use std::{fmt, io};
+use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, Sleep};
+
+/// After a connection that has given no reply, requests fail at once for a time that doubles between these bounds.
+const FIRST_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// With so many unsent bytes or unanswered requests, further requests fail at once.
+const MAX_UNSENT_BYTES: usize = 256 << 20;
+const MAX_WAITING: usize = 1 << 20;
+/// The failures of a server are logged at most once in this time.
+const LOG_INTERVAL_MS: i64 = 10_000;
+
+/// What a connection speaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    Resp2,
+    Resp3,
+    /// memcached's classic and meta commands.
+    Text,
+    /// memcached's binary protocol.
+    Binary,
+}
+
+/// The form of the reply to a request. Every request must have one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expect {
+    /// So many replies of RESP: one, or those of a transaction.
+    Resp(usize),
+    /// Items and `END`.
+    Values,
+    /// One line, for a classic command without data.
+    Line,
+    /// One line, for a classic or meta command with data.
+    Stored,
+    /// The reply to a meta command without data.
+    Meta,
+    /// One packet of the binary protocol.
+    Binary,
+}
+
+/// Why a request has no reply.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    /// False if no byte of the request has been sent.
+    pub may_have_run: bool,
+    why: Rc<str>,
+}
+
+impl Failure {
+    pub(crate) fn new(may_have_run: bool, why: impl Into<Rc<str>>) -> Failure {
+        Failure { may_have_run, why: why.into() }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.why)
+    }
+}
+
+/// The replies that one task waits for, by the numbers that it has given its requests.
+#[derive(Default)]
+pub(crate) struct Replies {
+    bytes: Vec<u8>,
+    outcomes: Vec<Option<Result<Range<usize>, Failure>>>,
+    /// How many outcomes are `None`.
+    missing: usize,
+    waker: Option<Waker>,
+}
+
+impl Replies {
+    /// Waits for the reply with this `number`: the next one, or one that is asked for again.
+    pub(crate) fn expect(&mut self, number: usize) {
+        match self.outcomes.get_mut(number) {
+            Some(outcome) => *outcome = None,
+            None => self.outcomes.push(None),
+        }
+        self.missing += 1;
+    }
+
+    /// The outcome of a request; `None` until there is one.
+    #[inline]
+    pub(crate) fn get(&self, number: usize) -> Option<Result<&[u8], &Failure>> {
+        Some(self.outcomes[number].as_ref()?.as_ref().map(|range| &self.bytes[range.clone()]))
+    }
+
+    /// Gives a request its outcome, unless it has one.
+    #[inline]
+    pub(crate) fn set(&mut self, number: usize, outcome: Result<&[u8], Failure>) {
+        // The task may have given up, and taken its replies away.
+        if self.outcomes.get(number).is_none_or(Option::is_some) {
+            return;
+        }
+        self.outcomes[number] = Some(outcome.and_then(|reply| {
+            let (start, room) = (self.bytes.len(), self.bytes.capacity() - self.bytes.len());
+            if room < reply.len() && !crate::memory::reserve_replies(&mut self.bytes, reply.len() + 256, true)
+            {
+                return Err(Failure::new(true, "the replies of the upstream take too much memory"));
+            }
+            self.bytes.extend_from_slice(reply);
+            Ok(start..self.bytes.len())
+        }));
+        self.missing -= 1;
+        if let Some(waker) = self.waker.take_if(|_| self.missing == 0) {
+            waker.wake();
+        }
+    }
+
+    /// Ready once every request has an outcome.
+    pub(crate) fn poll(&mut self, task: &Context<'_>) -> Poll<()> {
+        if self.missing == 0 {
+            return Poll::Ready(());
+        }
+        self.waker = Some(task.waker().clone());
+        Poll::Pending
+    }
+}
+
+/// A request, and where its reply goes.
+pub(crate) struct Ticket {
+    pub replies: Rc<RefCell<Replies>>,
+    pub number: usize,
+    pub expect: Expect,
+    /// When its timeout begins.
+    pub asked: Instant,
+}
+
+/// Gives the endpoint for a new connection, or the reason why there is none.
+pub(crate) type Locate = Rc<dyn Fn() -> io::Result<Endpoint>>;
+
+/// A shared connection. Dropping this closes it.
+pub(crate) struct Pipeline(Rc<Shared>);
+
+struct Shared {
+    /// What messages call the server.
+    name: String,
+    locate: Locate,
+    dialect: Dialect,
+    db: usize,
+    stats: Arc<ServerStats>,
+    queue: RefCell<Queue>,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// The requests without a reply, each with its position among all bytes of requests.
+    waiting: VecDeque<(usize, Ticket)>,
+    output: Vec<u8>,
+    /// The positions of the first byte of `output`, and of the first that is not sent.
+    start: usize,
+    sent: usize,
+    task: Option<AbortHandle>,
+    /// Wakes the task for new requests.
+    waker: Option<Waker>,
+    backoff: Duration,
+    /// Until when requests fail at once, and why.
+    down: Option<(Instant, Failure)>,
+}
+
+impl Pipeline {
+    /// A connection that uses database `db`, once it is opened.
+    pub(crate) fn new(
+        name: String,
+        locate: Locate,
+        dialect: Dialect,
+        db: usize,
+        stats: Arc<ServerStats>,
+    ) -> Pipeline {
+        Pipeline(Rc::new(Shared { name, locate, dialect, db, stats, queue: RefCell::default() }))
+    }
+
+    /// Queues the request that `write` appends. It leaves once the tasks that are ready now have run.
+    #[inline]
+    pub(crate) fn send(&self, ticket: Ticket, write: impl FnOnce(&mut Vec<u8>)) {
+        let queue = &mut *self.0.queue.borrow_mut();
+        let end = queue.start + queue.output.len();
+        let refusal = match &queue.down {
+            Some((until, failure)) if ticket.asked < *until => Some(failure.clone()),
+            _ if end - queue.sent > MAX_UNSENT_BYTES || queue.waiting.len() > MAX_WAITING => {
+                Some(Failure::new(false, format!("{}: too many requests are waiting", self.0.name)))
+            }
+            _ => None,
+        };
+        if let Some(failure) = refusal {
+            self.0.stats.failed.fetch_add(1, Relaxed);
+            return ticket.replies.borrow_mut().set(ticket.number, Err(failure));
+        }
+        write(&mut queue.output);
+        queue.waiting.push_back((end, ticket));
+        if let Some(waker) = queue.waker.take() {
+            waker.wake();
+        } else if queue.task.is_none() {
+            queue.task = Some(tokio::task::spawn_local(Rc::clone(&self.0).serve()).abort_handle());
+        }
+    }
+
+    /// Closes the connection. The requests that wait fail for this reason.
+    pub(crate) fn close(&self, why: &str) {
+        let task = self.0.queue.borrow_mut().task.take();
+        task.into_iter().for_each(|task| task.abort());
+        self.0.fail(why, Duration::ZERO);
+    }
+}
+
+impl Drop for Pipeline {
+    fn drop(&mut self) {
+        let task = self.0.queue.borrow_mut().task.take();
+        task.into_iter().for_each(|task| task.abort());
+    }
+}
+
+impl Shared {
+    async fn serve(self: Rc<Self>) {
+        loop {
+            let mut reader = Reader::default();
+            let error = match self.connect().await {
+                Ok(mut client) => {
+                    let mut timer = pin!(tokio::time::sleep_until(Instant::now()));
+                    poll_fn(|task| match self.step(&mut client, &mut reader, timer.as_mut(), task) {
+                        Ok(()) => Poll::Pending,
+                        Err(error) => Poll::Ready(error),
+                    })
+                    .await
+                }
+                Err(error) => error,
+            };
+            let queue = self.queue.borrow();
+            // Servers close idle connections, perhaps just as they are needed again.
+            let is_unsent = queue.waiting.front().is_some_and(|(position, _)| *position >= queue.sent);
+            let is_late =
+                matches!(&error, ClientError::Read(error) if error.kind() == io::ErrorKind::TimedOut);
+            if reader.has_reply && is_unsent && !is_late {
+                continue;
+            }
+            let backoff = (queue.backoff * 2).clamp(FIRST_BACKOFF, MAX_BACKOFF);
+            drop(queue);
+            return self.fail(&error.to_string(), if reader.has_reply { Duration::ZERO } else { backoff });
+        }
+    }
+
+    async fn connect(&self) -> Result<Client, ClientError> {
+        let endpoint = (self.locate)().map_err(ClientError::Connect)?;
+        let opening = async {
+            if matches!(self.dialect, Dialect::Text | Dialect::Binary) {
+                let mut client = Client::connect(&Endpoint { login: Vec::new(), ..endpoint.clone() }).await?;
+                client.log_in_to_memcached(&endpoint.login, self.dialect == Dialect::Binary).await?;
+                return Ok(client);
+            }
+            let mut client = Client::connect(&endpoint).await?;
+            if self.dialect == Dialect::Resp3 {
+                client.queue(["HELLO", "3"]);
+            }
+            if self.db != 0 {
+                client.queue(["SELECT", &self.db.to_string()]);
+            }
+            match client.replies().await?.into_iter().find(|reply| matches!(reply, Reply::Error(_))) {
+                Some(refusal) => Err(ClientError::unexpected("HELLO or SELECT", refusal)),
+                None => Ok(client),
+            }
+        };
+        let client =
+            within(endpoint.timeout, async { Ok(opening.await) }).await.map_err(ClientError::Connect)??;
+        self.stats.connects.fetch_add(1, Relaxed);
+        Ok(client)
+    }
+
+    /// Reads and writes what the socket allows, and checks the timeout. The `task` is woken when there is more to do.
+    fn step(
+        &self,
+        client: &mut Client,
+        reader: &mut Reader,
+        mut timer: Pin<&mut Sleep>,
+        task: &mut Context<'_>,
+    ) -> Result<(), ClientError> {
+        let queue = &mut *self.queue.borrow_mut();
+        while client.try_fill(task)? {
+            let before = queue.waiting.len();
+            let delivered = reader.deliver(client, queue);
+            if queue.waiting.len() < before {
+                self.stats.answered.fetch_add((before - queue.waiting.len()) as u64, Relaxed);
+                self.stats.is_failing.store(false, Relaxed);
+            }
+            delivered?;
+        }
+        queue.write(client, task).map_err(ClientError::Write)?;
+        // The timer is moved only when it has fired, so most requests do not pay for it.
+        while let Some((_, oldest)) = queue.waiting.front()
+            && timer.as_mut().poll(task).is_ready()
+        {
+            if oldest.asked + client.timeout <= Instant::now() {
+                return Err(ClientError::Read(super::timed_out(client.timeout)));
+            }
+            timer.as_mut().reset(oldest.asked + client.timeout);
+        }
+        queue.waker.get_or_insert_with(|| task.waker().clone());
+        Ok(())
+    }
+
+    /// Fails the requests that wait, and those that come during the `backoff`.
+    fn fail(&self, why: &str, backoff: Duration) {
+        let Queue { waiting, sent, .. } = self.queue.take();
+        let why: Rc<str> = format!("{}: {why}", self.name).into();
+        if waiting.is_empty() {
+            return;
+        }
+        let (stats, now_ms) = (&self.stats, unix_ms());
+        stats.failed.fetch_add(waiting.len() as u64, Relaxed);
+        stats.is_failing.store(true, Relaxed);
+        if now_ms - stats.logged_ms.load(Relaxed) >= LOG_INTERVAL_MS {
+            stats.logged_ms.store(now_ms, Relaxed);
+            tracing::warn!("{why}");
+        }
+        for (position, ticket) in waiting {
+            let failure = Failure::new(position < sent, Rc::clone(&why));
+            ticket.replies.borrow_mut().set(ticket.number, Err(failure));
+        }
+        let down = (!backoff.is_zero()).then(|| (Instant::now() + backoff, Failure::new(false, why)));
+        self.queue.replace(Queue { backoff, down, ..Queue::default() });
+    }
+}
+
+impl Queue {
+    /// Sends what the socket takes.
+    fn write(&mut self, client: &mut Client, task: &mut Context<'_>) -> io::Result<()> {
+        while let unsent @ [_, ..] = &self.output[self.sent - self.start..] {
+            match Pin::new(&mut client.socket).poll_write(task, unsent)? {
+                Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(len) => self.sent += len,
+                Poll::Pending => break,
+            }
+        }
+        if self.sent - self.start > self.output.len() / 2 {
+            self.output.drain(..self.sent - self.start);
+            self.start = self.sent;
+            if self.output.is_empty() && self.output.capacity() > MAX_IDLE_BUFFER_BYTES {
+                self.output = Vec::new();
+            }
+        }
+        let _ = Pin::new(&mut client.socket).poll_flush(task)?;
+        Ok(())
+    }
+}
+
+/// Finds the ends of the replies on one connection.
+#[derive(Default)]
+struct Reader {
+    has_reply: bool,
+    scanner: FrameScanner,
+    /// The bytes of the next reply that are whole frames or items, and the number of those frames.
+    scanned: usize,
+    frames: usize,
+}
+
+impl Reader {
+    /// Hands the complete replies in the input to those who wait for them.
+    fn deliver(&mut self, client: &mut Client, queue: &mut Queue) -> Result<(), ClientError> {
+        let mut input = client.input();
+        while !input.is_empty() {
+            let asked = queue.waiting.front().filter(|(position, _)| *position < queue.sent);
+            let (_, ticket) =
+                asked.ok_or_else(|| ClientError::Garbled("more than it was asked for".into()))?;
+            let Some(len) = self.reply_len(input, ticket.expect)? else { break };
+            let reply;
+            (reply, input) = input.split_at(len);
+            // After these errors, the server takes the data for further requests.
+            if ticket.expect == Expect::Stored
+                && (reply.starts_with(b"ERROR") || reply.starts_with(b"CLIENT_ERROR bad"))
+            {
+                return Err(ClientError::Refused(reply.trim_ascii_end().to_vec()));
+            }
+            ticket.replies.borrow_mut().set(ticket.number, Ok(reply));
+            queue.waiting.pop_front();
+            (self.has_reply, self.scanned, self.frames) = (true, 0, 0);
+        }
+        if !crate::memory::may_copy(input.len()) {
+            return Err(ClientError::Garbled("a reply that takes too much memory".into()));
+        }
+        client.consume(client.input().len() - input.len());
+        Ok(())
+    }
+
+    #[inline]
+    fn reply_len(&mut self, input: &[u8], expect: Expect) -> Result<Option<usize>, ClientError> {
+        match expect {
+            Expect::Resp(frames) => {
+                while self.frames < frames {
+                    let scanned = self.scanner.scan(&input[self.scanned..]);
+                    let Some(len) = scanned.map_err(|error| ClientError::Garbled(error.to_string()))? else {
+                        return Ok(None);
+                    };
+                    if input[self.scanned] == b'>' {
+                        return Err(ClientError::Garbled("a message in place of a reply".into()));
+                    }
+                    (self.scanned, self.frames) = (self.scanned + len, self.frames + 1);
+                }
+                Ok(Some(self.scanned))
+            }
+            Expect::Values => memcached::values_len(input, &mut self.scanned),
+            Expect::Line => memcached::line_len(input, |word| {
+                matches!(word, b"DELETED" | b"NOT_FOUND" | b"TOUCHED" | b"OK")
+                    || word.iter().all(u8::is_ascii_digit)
+            }),
+            Expect::Stored => memcached::line_len(input, |word| {
+                matches!(
+                    word,
+                    b"STORED" | b"NOT_STORED" | b"EXISTS" | b"NOT_FOUND" | b"HD" | b"NS" | b"EX" | b"NF"
+                )
+            }),
+            Expect::Meta => memcached::line_len(input, |word| {
+                matches!(word, b"VA" | b"HD" | b"EN" | b"NF" | b"NS" | b"EX" | b"ME")
+            }),
+            Expect::Binary => memcached::binary_len(input),
+        }
+    }
+}
+
+impl Client {
+    /// Adds to the input what has arrived; false if there is nothing, in which case the `task` is woken later.
+    fn try_fill(&mut self, task: &mut Context<'_>) -> Result<bool, ClientError> {
+        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
+            self.input.reserve(READ_BYTES);
+        }
+        match pin!(self.socket.read_buf(&mut self.input)).poll(task).map_err(ClientError::Read)? {
+            Poll::Ready(0) => Err(super::closed()),
+            polled => Ok(polled.is_ready()),
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! The section `upstream` of INFO: the servers that databases stand in front of.
+
+use super::line;
+use crate::config::cache::MAX_CACHES;
+use crate::config::upstream::Mode;
+use crate::engine::command::Cx;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Appends a line for each database that has servers, unless they are those of the one before, and for each server.
+pub(super) fn upstream(cx: &mut Cx, text: &mut Vec<u8>) {
+    let (mut before, mut servers) = (None, BTreeMap::new());
+    for db in 0..cx.state.keyspace.databases().min(MAX_CACHES + 1) {
+        let upstream = cx.state.upstreams.of(db);
+        let is_new = |upstream: &&_| before.as_ref().is_none_or(|before| !Arc::ptr_eq(before, upstream));
+        if let Some(upstream) = upstream.as_ref().filter(is_new) {
+            let (settings, stats) = (&upstream.settings, upstream.all_stats());
+            let mode = if settings.mode == Mode::Warm { "warm" } else { "proxy" };
+            let summary = format!("kind={},mode={mode},servers={}", settings.kind.name(), stats.len());
+            line(text, &format!("upstream_db{db}"), summary);
+            for (address, stats) in stats {
+                servers.entry((address, Arc::as_ptr(upstream))).or_insert((db, stats));
+            }
+        }
+        before = upstream;
+    }
+    for (at, ((address, _), (db, stats))) in servers.into_iter().enumerate() {
+        let state = if stats.is_failing.load(Relaxed) { "failing" } else { "ok" };
+        let [answered, failed, connects] =
+            [&stats.answered, &stats.failed, &stats.connects].map(|count| count.load(Relaxed));
+        let figures = format!("answered={answered},failed={failed},connects={connects}");
+        line(
+            text,
+            &format!("upstream_server{at}"),
+            format!("address={address},db={db},state={state},{figures}"),
+        );
+    }
+}

@@ -1,0 +1,302 @@
+//! The servers that a database stands in front of: the `upstream` directives, and a named cache's settings of the same
+//! names.
+//!
+//! A cache writes commas where a directive has blanks. It takes what it lacks from the directives, but a cache with
+//! servers of its own never gets their password.
+
+use super::cache::{MAX_CACHES, shown};
+use super::table::Id;
+use super::{Config, id, to_bytes, value};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The directives that describe the servers together.
+pub(crate) const DIRECTIVES: [Id; 8] = [
+    id::UPSTREAM,
+    id::UPSTREAM_MODE,
+    id::UPSTREAM_HASH,
+    id::UPSTREAM_DISTRIBUTION,
+    id::UPSTREAM_HASH_TAG,
+    id::UPSTREAM_TIMEOUT,
+    id::UPSTREAM_AUTH,
+    id::UPSTREAM_TLS,
+];
+/// The setting of a cache that names its database in a Redis.
+const DB_SETTING: &str = "upstream-db";
+const HIDDEN: &str = "<hidden>";
+const MAX_SERVERS: usize = 1024;
+
+/// What the servers are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Memcached,
+    Redis,
+    RedisCluster,
+}
+
+impl Kind {
+    /// Its word in the directive.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Kind::Memcached => "memcached",
+            Kind::Redis => "redis",
+            Kind::RedisCluster => "redis-cluster",
+        }
+    }
+}
+
+/// Where the data is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// Here; misses are fetched from the servers.
+    Warm,
+    /// At the servers.
+    Proxy,
+}
+
+/// A server as it is configured.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Server {
+    pub host: String,
+    pub port: u16,
+    pub weight: u32,
+    /// What stands for it when keys are placed, if that is not its address.
+    pub name: Option<String>,
+}
+
+impl Server {
+    /// Parses `host:port[:weight][=name]`, and tells whether it has a weight.
+    fn parse(word: &str) -> Result<(Server, bool), &'static str> {
+        const FORM: &str = "a server is host:port, host:port:weight, or either followed by =name";
+        let (word, name) = word.split_once('=').map_or((word, None), |(word, name)| (word, Some(name)));
+        let (host, rest) = match word.strip_prefix('[') {
+            Some(word) => word.split_once("]:"),
+            None => word.split_once(':'),
+        }
+        .ok_or(FORM)?;
+        let is_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(&byte);
+        if host.is_empty() || !host.bytes().all(is_host) || name.is_some_and(|name| !is_name(name)) {
+            return Err(FORM);
+        }
+        let (port, weight) = rest.split_once(':').map_or((rest, None), |(port, weight)| (port, Some(weight)));
+        let server = Server {
+            host: host.into(),
+            port: port.parse().ok().filter(|port| *port > 0).ok_or("a port is a number from 1 to 65535")?,
+            weight: (weight.unwrap_or("1").parse().ok().filter(|weight| (1..=1_000_000).contains(weight)))
+                .ok_or("a weight is a number from 1 to 1000000")?,
+            name: name.map(Into::into),
+        };
+        Ok((server, weight.is_some()))
+    }
+
+    /// `host:port`.
+    pub(crate) fn address(&self) -> String {
+        let Server { host, port, .. } = self;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    !name.is_empty() && !name.chars().any(|char| char.is_whitespace() || char.is_control() || char == ',')
+}
+
+/// Parses the words of `upstream`; `None` if there are none.
+fn parse_servers(words: &[&str]) -> Result<Option<(Kind, Vec<Server>)>, &'static str> {
+    let mut words = words.iter().flat_map(|word| word.split_ascii_whitespace());
+    let Some(first) = words.next() else { return Ok(None) };
+    let mut kinds = [Kind::Memcached, Kind::Redis, Kind::RedisCluster].into_iter();
+    let kind = kinds.find(|kind| kind.name().eq_ignore_ascii_case(first));
+    let kind = kind.ok_or("the first word must be memcached, redis or redis-cluster")?;
+    let (mut servers, mut takes_name): (Vec<Server>, bool) = (Vec::new(), false);
+    for word in words {
+        match servers.last_mut() {
+            // As in twemproxy's files: `host:port:weight name`.
+            Some(last) if takes_name && !word.contains(':') && is_name(word) => {
+                (last.name, takes_name) = (Some(word.into()), false);
+            }
+            _ => {
+                let (server, has_weight) = Server::parse(word)?;
+                takes_name = has_weight && server.name.is_none();
+                servers.push(server);
+            }
+        }
+    }
+    if !(1..=MAX_SERVERS).contains(&servers.len()) {
+        return Err("there must be 1 to 1024 servers");
+    }
+    let mut names: Vec<String> =
+        servers.iter().map(|server| server.name.clone().unwrap_or_else(|| server.address())).collect();
+    names.sort_unstable();
+    if names.windows(2).any(|pair| pair[0] == pair[1]) {
+        return Err("two servers have the same name or address");
+    }
+    Ok(Some((kind, servers)))
+}
+
+/// The text to store for `upstream`.
+pub(super) fn servers(words: &[&str]) -> Result<String, &'static str> {
+    let Some((kind, servers)) = parse_servers(words)? else { return Ok(String::new()) };
+    let mut text = kind.name().to_string();
+    for server in servers {
+        let weight = if server.weight == 1 { String::new() } else { format!(":{}", server.weight) };
+        let name = server.name.as_ref().map_or_else(String::new, |name| format!("={name}"));
+        text += &format!(" {}{weight}{name}", server.address());
+    }
+    Ok(text)
+}
+
+/// The text to store for `upstream-auth`: a password, or a user and a password that may have blanks.
+pub(super) fn login(words: &[&str]) -> Result<String, &'static str> {
+    match words {
+        [user, _, ..] if user.is_empty() || user.contains(' ') => Err("the user must be one word"),
+        [password] if password.contains(' ') => Ok(format!("default {password}")),
+        _ => Ok(words.join(" ")),
+    }
+}
+
+/// Checks a value of `upstream-hash-tag`.
+pub(super) fn hash_tag(text: &str) -> Result<(), &'static str> {
+    let is_pair = text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_graphic());
+    if text.is_empty() || is_pair { Ok(()) } else { Err("a hash tag is two characters, such as {}") }
+}
+
+/// Everything about the servers of a database. It has no `Debug`, as it holds a password.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Settings {
+    pub kind: Kind,
+    pub mode: Mode,
+    /// At least one. Those of a Redis Cluster are only the first to be asked for its nodes.
+    pub servers: Vec<Server>,
+    /// The words of `upstream-hash` and `upstream-distribution`.
+    pub hash: String,
+    pub distribution: String,
+    pub hash_tag: Option<[u8; 2]>,
+    pub timeout: Duration,
+    /// Nothing, a password, or a user and a password.
+    pub login: Vec<Vec<u8>>,
+    pub is_tls: bool,
+    /// The database at the servers, unless it has the same number as here.
+    pub db: Option<usize>,
+}
+
+impl Settings {
+    /// The settings for which `text` gives the valid values; `None` without servers.
+    fn of(text: impl Fn(Id) -> String, db: Option<usize>) -> Result<Option<Settings>, String> {
+        let Some((kind, servers)) = parse_servers(&[&text(id::UPSTREAM)])? else { return Ok(None) };
+        let login = text(id::UPSTREAM_AUTH);
+        let settings = Settings {
+            kind,
+            mode: if text(id::UPSTREAM_MODE) == "proxy" { Mode::Proxy } else { Mode::Warm },
+            servers,
+            hash: text(id::UPSTREAM_HASH),
+            distribution: text(id::UPSTREAM_DISTRIBUTION),
+            hash_tag: text(id::UPSTREAM_HASH_TAG).as_bytes().try_into().ok(),
+            timeout: Duration::from_millis(text(id::UPSTREAM_TIMEOUT).parse().expect("it is a number")),
+            login: login.splitn(2, ' ').filter(|_| !login.is_empty()).map(to_bytes).collect(),
+            is_tls: text(id::UPSTREAM_TLS) == "yes",
+            db,
+        };
+        if settings.mode == Mode::Proxy && settings.distribution == "all" {
+            return Err("upstream-distribution all names no server for a key, which proxy mode needs".into());
+        }
+        if kind != Kind::Redis && db.is_some_and(|db| db != 0) {
+            return Err(format!("{DB_SETTING} must be 0 for {}", kind.name()));
+        }
+        Ok(Some(settings))
+    }
+}
+
+/// The settings of a cache that concern its servers: their stored values, by name.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Overrides(BTreeMap<&'static str, String>);
+
+impl Overrides {
+    /// Applies `setting=given`.
+    pub(super) fn set(&mut self, setting: &str, given: &str) -> Result<(), String> {
+        let directive = DIRECTIVES.into_iter().find(|id| id.name() == setting);
+        let Some(name) = directive.map(Id::name).or((setting == DB_SETTING).then_some(DB_SETTING)) else {
+            let known = DIRECTIVES.map(Id::name).join(", ");
+            return Err(format!("unknown setting {}; there are {known} and {DB_SETTING}", shown(setting)));
+        };
+        let text = match directive {
+            _ if given == "default" => {
+                self.0.remove(name);
+                return Ok(());
+            }
+            _ if given.contains(char::is_whitespace) => return Err(format!("{name} cannot have blanks")),
+            None => given.parse::<u32>().map_err(|_| format!("{name} must be a number"))?.to_string(),
+            Some(id::UPSTREAM) if given == "none" => String::new(),
+            Some(id) => {
+                let words: Vec<&str> = match id {
+                    id::UPSTREAM => given.split(',').collect(),
+                    id::UPSTREAM_AUTH => given.splitn(2, ',').collect(),
+                    _ => vec![given],
+                };
+                let value = value::parse(id.row(), &words, "").map_err(|why| format!("{name}: {why}"))?;
+                value::print(id.row().kind, &value)
+            }
+        };
+        self.0.insert(name, text);
+        Ok(())
+    }
+
+    /// The settings with their values as they are written, the password among them.
+    pub(super) fn written(&self) -> impl Iterator<Item = (&'static str, String)> {
+        self.0.iter().map(|(name, text)| match text.is_empty() && *name == id::UPSTREAM.name() {
+            true => (*name, "none".into()),
+            false => (*name, text.replace(' ', ",")),
+        })
+    }
+
+    /// [`Overrides::written`] without the password.
+    pub(crate) fn shown(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let is_secret = |name| name == id::UPSTREAM_AUTH.name();
+        self.written().map(move |(name, text)| (name, if is_secret(name) { HIDDEN.into() } else { text }))
+    }
+}
+
+impl std::fmt::Debug for Overrides {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_map().entries(self.shown()).finish()
+    }
+}
+
+/// Whether some words have the password of a cache's servers, or a mistyped form of it.
+pub(crate) fn has_password(words: &[u8]) -> bool {
+    words.windows(5).any(|part| part.eq_ignore_ascii_case(b"auth="))
+}
+
+/// The value of a directive for a log: without secrets.
+pub(crate) fn without_secrets(id: Id, text: &str) -> String {
+    if id.row().sensitive {
+        return HIDDEN.into();
+    }
+    let hide = |word: &str| match word.split_once('=') {
+        Some((name, _)) if has_password(word.as_bytes()) => format!("{name}={HIDDEN}"),
+        _ => word.into(),
+    };
+    text.split(' ').map(hide).collect::<Vec<_>>().join(" ")
+}
+
+impl Config {
+    /// The servers of each database; the last element stands for all further ones.
+    pub(crate) fn upstreams(&self) -> Result<Vec<Option<Settings>>, String> {
+        let mut all = vec![Settings::of(|id| self.print(id), None)?; MAX_CACHES + 1];
+        for cache in self.named_caches().iter().filter(|cache| !cache.upstream.0.is_empty()) {
+            let own = &cache.upstream.0;
+            let has_servers = own.contains_key(id::UPSTREAM.name());
+            let text = |id: Id| match own.get(id.name()) {
+                Some(text) => text.clone(),
+                None if has_servers && id == id::UPSTREAM_AUTH => String::new(),
+                None => self.print(id),
+            };
+            let db = own.get(DB_SETTING).and_then(|db| db.parse().ok()).or(has_servers.then_some(0));
+            all[cache.db] = Settings::of(text, db).map_err(|why| format!("cache '{}': {why}", cache.name))?;
+        }
+        // Only a Redis has more than one database.
+        for settings in &mut all[1..] {
+            settings.take_if(|settings| settings.kind != Kind::Redis && settings.db.is_none());
+        }
+        Ok(all)
+    }
+}

@@ -1,0 +1,310 @@
+//! Requests that one task sends to the servers of a pool, and their replies.
+//!
+//! In a Redis Cluster, a request is sent again until the timeout if it has been redirected, has been refused for the
+//! moment, could not be sent, or only reads.
+//!
+//! Invariant: a write that may have run is never sent again.
+
+use super::pool::{Pool, Target};
+use super::slots::{REFRESH_INTERVAL, Slots};
+use crate::client::deployment::redirection;
+use crate::client::pipeline::{Dialect, Expect, Failure, Replies, Ticket};
+use shoal_protocol::resp::frame_len;
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+/// How long a node of a cluster may be silent before the others are asked whether it has been replaced.
+const PATIENCE: Duration = Duration::from_millis(200);
+/// After so many redirections in a row, the nodes disagree, and the next one is followed after a pause.
+const QUICK_ROUNDS: usize = 4;
+/// The errors with which a node refuses a request that it may soon take.
+const PASSING_ERRORS: [&[u8]; 4] =
+    [b"-TRYAGAIN Multiple keys", b"-CLUSTERDOWN The cluster is", b"-CLUSTERDOWN Hash slot", b"-LOADING "];
+
+/// What a request does, which decides whether it may be sent again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Reads,
+    Writes,
+    /// It writes, and chooses its own errors. So it is redirected only to nodes that are known.
+    Script,
+}
+
+/// A request for a slot.
+struct Routed {
+    number: usize,
+    slot: u16,
+    expect: Expect,
+    effect: Effect,
+    /// Its part of [`Exchange::requests`].
+    bytes: Range<usize>,
+    /// Where it was last sent.
+    node: usize,
+}
+
+/// What is to be done about a request for a slot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    Nothing,
+    /// It goes to this node, after ASKING if this says so.
+    Redirect(usize, bool),
+    /// It is sent again after a pause.
+    Retry,
+}
+
+/// Some requests, numbered from 0, and their replies.
+pub(crate) struct Exchange {
+    pool: Rc<Pool>,
+    dialect: Dialect,
+    len: usize,
+    /// When the first request that is not finished was sent.
+    began: Option<Instant>,
+    /// The replies are in `arriving` while `began` is set, and else in `arrived`.
+    arriving: Rc<RefCell<Replies>>,
+    arrived: Replies,
+    routed: Vec<Routed>,
+    requests: Vec<u8>,
+}
+
+impl Exchange {
+    pub(crate) fn new(pool: Rc<Pool>, dialect: Dialect) -> Exchange {
+        let (arriving, arrived) = Default::default();
+        Exchange {
+            pool,
+            dialect,
+            len: 0,
+            began: None,
+            arriving,
+            arrived,
+            routed: Vec::new(),
+            requests: Vec::new(),
+        }
+    }
+
+    /// The number that the next request gets.
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Sends the request that `write` appends, and returns its number.
+    #[inline]
+    pub(crate) fn send(
+        &mut self,
+        to: &Target,
+        expect: Expect,
+        effect: Effect,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> usize {
+        let asked = *self.began.get_or_insert_with(|| {
+            self.arriving.replace(std::mem::take(&mut self.arrived));
+            Instant::now()
+        });
+        let number = self.len;
+        self.len += 1;
+        match *to {
+            Target::Server(server) => self.queue(server, number, expect, asked, write),
+            Target::Slot(slot) => {
+                let (start, node) = (self.requests.len(), self.slots().owner(slot));
+                write(&mut self.requests);
+                self.queue(node, number, expect, asked, |out| out.extend_from_slice(&self.requests[start..]));
+                self.routed.push(Routed {
+                    number,
+                    slot,
+                    expect,
+                    effect,
+                    bytes: start..self.requests.len(),
+                    node,
+                });
+            }
+        }
+        number
+    }
+
+    /// [`Exchange::send`] for one command of RESP.
+    pub(crate) fn command(&mut self, to: &Target, effect: Effect, words: &[&[u8]]) -> usize {
+        self.send(to, Expect::Resp(1), effect, |out| write_request(out, words))
+    }
+
+    /// Waits until every request has a reply or has failed, which takes at most the timeout.
+    pub(crate) async fn finish(&mut self) {
+        if let Some(began) = self.began.filter(|_| !self.routed.is_empty()) {
+            Box::pin(self.follow(began + self.pool.settings().timeout)).await;
+            self.routed.clear();
+            self.requests.clear();
+        }
+        self.finish_as_sent().await;
+    }
+
+    /// [`Exchange::finish`] without sending anything again.
+    pub(super) async fn finish_as_sent(&mut self) {
+        self.arrival().await;
+        if self.began.take().is_some() {
+            self.arrived = self.arriving.take();
+            // A reply that comes too late must not be taken for that of a later request.
+            if Rc::strong_count(&self.arriving) > 1 {
+                self.arriving = Rc::default();
+            }
+        }
+    }
+
+    /// The outcome of a request that is finished. An error of the server is a reply.
+    #[inline]
+    pub(crate) fn reply(&self, number: usize) -> Result<&[u8], &Failure> {
+        self.arrived.get(number).expect("the exchange is finished")
+    }
+
+    /// Forgets all requests and replies.
+    pub(crate) fn clear(&mut self) {
+        *self = Exchange::new(Rc::clone(&self.pool), self.dialect);
+    }
+
+    fn slots(&self) -> &Slots {
+        self.pool.slots.as_ref().expect("only a cluster has slots")
+    }
+
+    #[inline]
+    fn queue(
+        &self,
+        server: usize,
+        number: usize,
+        expect: Expect,
+        asked: Instant,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        self.arriving.borrow_mut().expect(number);
+        let ticket = Ticket { replies: Rc::clone(&self.arriving), number, expect, asked };
+        self.pool.server(server).pipelines[self.dialect as usize].send(ticket, write);
+    }
+
+    async fn arrival(&self) {
+        poll_fn(|task| self.arriving.borrow_mut().poll(task)).await;
+    }
+
+    /// Sends the requests for slots again as often as they need it, `until` the time is up.
+    async fn follow(&mut self, until: Instant) {
+        for round in 0.. {
+            while timeout_at(until.min(Instant::now() + PATIENCE), self.arrival()).await.is_err() {
+                self.slots().refresh(&self.pool);
+                if Instant::now() >= until {
+                    return self.give_up();
+                }
+            }
+            if self.routed.iter().all(|request| self.next(request) == Next::Nothing) {
+                return;
+            }
+            self.slots().refresh(&self.pool);
+            let steps = self.next_steps();
+            if steps.iter().all(|step| *step == Next::Nothing) {
+                return;
+            }
+            if round >= QUICK_ROUNDS || steps.contains(&Next::Retry) {
+                let resumed = Instant::now() + REFRESH_INTERVAL;
+                if resumed >= until {
+                    return;
+                }
+                sleep_until(resumed).await;
+            }
+            self.send_again(steps);
+        }
+    }
+
+    /// What is to be done about each request for a slot.
+    fn next_steps(&self) -> Vec<Next> {
+        let mut steps: Vec<Next> = self.routed.iter().map(|request| self.next(request)).collect();
+        // The slots for which a later request has run, and whether any of those writes.
+        let mut overtaken: HashMap<u16, bool> = HashMap::new();
+        for (request, step) in self.routed.iter().zip(&mut steps).rev() {
+            let writes = request.effect != Effect::Reads;
+            if *step == Next::Retry && overtaken.get(&request.slot).is_some_and(|later| *later || writes) {
+                *step = Next::Nothing;
+            } else if *step == Next::Nothing {
+                *overtaken.entry(request.slot).or_default() |= writes;
+            }
+        }
+        steps
+    }
+
+    fn next(&self, request: &Routed) -> Next {
+        let arriving = self.arriving.borrow();
+        let mut rest = match arriving.get(request.number) {
+            Some(Ok(replies)) => replies,
+            Some(Err(failure)) if !failure.may_have_run || request.effect == Effect::Reads => {
+                return Next::Retry;
+            }
+            _ => return Next::Nothing,
+        };
+        // A transaction is refused at any of its commands.
+        while rest.first() != Some(&b'-') {
+            match (request.expect != Expect::Resp(1)).then(|| frame_len(rest)) {
+                Some(Ok(Some(len))) => rest = &rest[len..],
+                _ => return Next::Nothing,
+            }
+        }
+        if PASSING_ERRORS.iter().any(|error| rest.starts_with(error)) {
+            return Next::Retry;
+        }
+        let text = &rest[1..memchr::memchr(b'\r', rest).unwrap_or(rest.len())];
+        let is_own =
+            |_: &_| text.split(|byte| *byte == b' ').nth(1) == Some(request.slot.to_string().as_bytes());
+        let Some((address, is_ask)) = redirection(text).filter(is_own) else { return Next::Nothing };
+        let address = address.told_by(&self.pool.server(request.node).address);
+        let node = if request.effect == Effect::Script {
+            self.pool.find(&address)
+        } else {
+            self.pool.admit(&address)
+        };
+        node.map_or(Next::Retry, |node| Next::Redirect(node, is_ask))
+    }
+
+    fn send_again(&mut self, steps: Vec<Next>) {
+        let (now, mut routed) = (Instant::now(), std::mem::take(&mut self.routed));
+        for (request, step) in routed.iter_mut().zip(steps) {
+            match step {
+                Next::Nothing => continue,
+                Next::Retry => request.node = self.slots().owner(request.slot),
+                Next::Redirect(node, false) => {
+                    request.node = node;
+                    self.slots().moved(request.slot, node);
+                }
+                Next::Redirect(node, true) => {
+                    request.node = node;
+                    let mut asking = Exchange::new(Rc::clone(&self.pool), self.dialect);
+                    asking.command(&Target::Server(node), Effect::Reads, &[b"ASKING"]);
+                }
+            }
+            let write = |out: &mut Vec<u8>| out.extend_from_slice(&self.requests[request.bytes.clone()]);
+            self.queue(request.node, request.number, request.expect, now, write);
+        }
+        self.routed = routed;
+    }
+
+    /// Fails the requests that have no reply yet.
+    fn give_up(&self) {
+        let (mut arriving, timeout) = (self.arriving.borrow_mut(), self.pool.settings().timeout);
+        for request in &self.routed {
+            let address = &self.pool.server(request.node).address;
+            let failure = Failure::new(true, format!("upstream {address}: no answer for {timeout:?}"));
+            arriving.set(request.number, Err(failure));
+        }
+    }
+}
+
+/// Appends a request of RESP.
+pub(crate) fn write_request(out: &mut Vec<u8>, words: &[&[u8]]) {
+    let header = |out: &mut Vec<u8>, kind: u8, len: usize| {
+        out.push(kind);
+        out.extend_from_slice(itoa::Buffer::new().format(len).as_bytes());
+        out.extend_from_slice(b"\r\n");
+    };
+    header(out, b'*', words.len());
+    for word in words {
+        header(out, b'$', word.len());
+        out.extend_from_slice(word);
+        out.extend_from_slice(b"\r\n");
+    }
+}

@@ -1,0 +1,14 @@
+//! The servers that a database stands in front of: where their keys are, and each worker's connections to them.
+//!
+//! A worker has one [`Pool`] for each such database, and talks to it in an [`Exchange`]. Nothing here is shared between
+//! threads but the settings and statistics (`state/upstream.rs`).
+
+mod exchange;
+mod hash;
+mod placement;
+mod pool;
+mod slots;
+
+pub(crate) use crate::client::pipeline::{Dialect, Expect, Failure};
+pub(crate) use exchange::{Effect, Exchange, write_request};
+pub(crate) use pool::{Pool, Target, pool};

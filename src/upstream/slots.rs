@@ -1,0 +1,132 @@
+//! Which node of a Redis Cluster serves each slot, as far as a worker knows.
+//!
+//! A wrong entry costs a redirection. That, or a node that does not answer, has the worker ask the nodes in turn for
+//! the whole map.
+
+use super::exchange::{Effect, Exchange};
+use super::pool::{Pool, Target};
+use crate::client::ClientError;
+use crate::client::pipeline::{Dialect, Failure};
+use crate::client::topology::{self, Shard};
+use crate::state::keyspace::partition::SLOTS;
+use shoal_protocol::resp::Reply;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The map is asked for at most once in this time.
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The map of a Redis Cluster. Nodes are given by their places in the pool.
+pub(super) struct Slots {
+    owners: RefCell<Vec<u16>>,
+    /// The nodes of the last map.
+    nodes: RefCell<Vec<usize>>,
+    /// How many nodes are configured.
+    seeds: usize,
+    /// How often the map has been asked for, and when last.
+    asked: Cell<(usize, Option<Instant>)>,
+    /// Which of those times the present map is from; 0 before the first.
+    learned: Cell<usize>,
+}
+
+impl Slots {
+    pub(super) fn new(seeds: usize) -> Slots {
+        let owners = RefCell::new(vec![0; SLOTS.into()]);
+        Slots { owners, nodes: RefCell::default(), seeds, asked: Cell::default(), learned: Cell::new(0) }
+    }
+
+    #[inline]
+    pub(super) fn owner(&self, slot: u16) -> usize {
+        self.owners.borrow()[usize::from(slot)].into()
+    }
+
+    /// Notes that `slot` has moved to `node`.
+    pub(super) fn moved(&self, slot: u16, node: usize) {
+        self.owners.borrow_mut()[usize::from(slot)] = node as u16;
+    }
+
+    /// Has the map asked for, unless that has just been done.
+    pub(super) fn refresh(&self, pool: &Rc<Pool>) {
+        if self.asked.get().1.is_none_or(|last| last.elapsed() >= REFRESH_INTERVAL) {
+            tokio::task::spawn_local(self.ask_next(pool));
+        }
+    }
+
+    /// The nodes that have slots, by the first map that arrives.
+    pub(super) async fn primaries(&self, pool: &Rc<Pool>) -> Result<Vec<Target>, Failure> {
+        let (until, before) = (Instant::now() + pool.settings().timeout, self.asked.get().0);
+        let mut failure = Failure::new(false, "no node of the upstream cluster answers");
+        while self.learned.get() <= before {
+            if Instant::now() >= until {
+                return Err(failure);
+            }
+            // A node that hangs goes on being asked while the next one is.
+            let next = Instant::now() + REFRESH_INTERVAL;
+            let asking = tokio::task::spawn_local(self.ask_next(pool));
+            if let Ok(Ok(Err(why))) = tokio::time::timeout_at(next, asking).await {
+                failure = Failure::new(false, why.to_string());
+                tokio::time::sleep_until(next).await;
+            }
+        }
+        let mut owners = self.owners.borrow().clone();
+        owners.sort_unstable();
+        owners.dedup();
+        let mut owners: Vec<usize> = owners.into_iter().map(usize::from).collect();
+        // All workers and nodes must agree on the order, as a cursor of SCAN refers to it.
+        owners.sort_by_key(|node| pool.server(*node).address.clone());
+        Ok(owners.into_iter().map(Target::Server).collect())
+    }
+
+    /// Asks the node whose turn it is for the map, and takes that over.
+    fn ask_next(&self, pool: &Rc<Pool>) -> impl Future<Output = Result<(), Failure>> + use<> {
+        let (times, nodes, pool) = (self.asked.get().0, self.nodes.borrow(), Rc::clone(pool));
+        self.asked.set((times + 1, Some(Instant::now())));
+        let turn = times % (self.seeds + nodes.len());
+        let node = turn.checked_sub(self.seeds).map_or(turn, |at| nodes[at]);
+        async move {
+            let mut exchange = Exchange::new(Rc::clone(&pool), Dialect::Resp2);
+            exchange.command(&Target::Server(node), Effect::Reads, &[b"CLUSTER", b"NODES"]);
+            exchange.finish_as_sent().await;
+            let address = pool.server(node).address.clone();
+            let reply = Reply::decode(exchange.reply(0).map_err(Failure::clone)?);
+            let reply = reply.ok().flatten().map_or(Reply::Null, |(reply, _)| reply);
+            let shards = match &reply {
+                Reply::Bulk(text) => topology::parse(&String::from_utf8_lossy(text), &address),
+                _ => None,
+            };
+            let unexpected =
+                || format!("upstream {address}: {}", ClientError::unexpected("CLUSTER NODES", reply));
+            let shards = shards.ok_or_else(|| Failure::new(false, unexpected()))?;
+            pool.slots.iter().for_each(|slots| slots.learn(&pool, &shards, times + 1));
+            Ok(())
+        }
+    }
+
+    /// Takes over the `shards` that were asked for this `time`, unless a later answer has come.
+    fn learn(&self, pool: &Pool, shards: &[Shard], time: usize) {
+        if time < self.learned.get() {
+            return;
+        }
+        self.learned.set(time);
+        let (mut nodes, mut owners) = (Vec::new(), self.owners.borrow_mut());
+        for shard in shards {
+            let Some(node) = pool.admit(&shard.address) else { continue };
+            // A slot that nobody serves is asked of any node that has others, which says so.
+            if nodes.is_empty() {
+                owners.fill(node as u16);
+            }
+            shard.each_slot().for_each(|slot| owners[slot] = node as u16);
+            nodes.push(node);
+            nodes.extend(shard.replicas.iter().filter_map(|(_, address)| pool.admit(address)));
+        }
+        // Requests need not wait for a node that the cluster has given up.
+        for gone in self.nodes.replace(nodes.clone()).into_iter().filter(|node| !nodes.contains(node)) {
+            pool.server(gone)
+                .pipelines
+                .iter()
+                .for_each(|pipeline| pipeline.close("it has failed or left the cluster"));
+        }
+    }
+}
