@@ -1,5 +1,6 @@
 //! Commands on keys of any type: removing, counting, renaming, copying, moving.
 
+pub(crate) mod bigkeys;
 pub mod database;
 pub mod dump;
 pub mod expire;

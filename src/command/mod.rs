@@ -28,6 +28,7 @@ pub mod transaction;
 /// The command families with their rows.
 pub(crate) const FAMILIES: &[&[crate::engine::command::Command]] = &[
     server::acl::COMMANDS,
+    keyspace::bigkeys::COMMANDS,
     string::bitfield::COMMANDS,
     string::bitmap::COMMANDS,
     cache::COMMANDS,

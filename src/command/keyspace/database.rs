@@ -286,14 +286,29 @@ pub(crate) fn scan_partitions(
     range: RangeInclusive<u8>,
     count: usize,
     is_alone: bool,
-    mut scan_one: impl FnMut(&Db, u64, &mut usize, &mut dyn FnMut(&Entry)) -> u64,
+    scan_one: impl FnMut(&Db, u64, &mut usize, &mut dyn FnMut(&Entry)) -> u64,
 ) {
+    let mut reply = scan::Reply::new(cx.out);
+    let found = |entry: &Entry| reply.push(Element::Str(entry.key()));
+    let next = walk_partitions(cx, cursor, range, count, is_alone, scan_one, found);
+    reply.send(cx.out, next);
+}
+
+/// [`scan_partitions`] that passes the entries to `found`, and returns the next cursor.
+pub(crate) fn walk_partitions(
+    cx: &mut Cx,
+    cursor: u64,
+    range: RangeInclusive<u8>,
+    count: usize,
+    is_alone: bool,
+    mut scan_one: impl FnMut(&Db, u64, &mut usize, &mut dyn FnMut(&Entry)) -> u64,
+    mut found: impl FnMut(&Entry),
+) -> u64 {
     let (mut partition, mut cursor) = ((cursor >> 32) as usize, cursor & u64::from(u32::MAX));
     if partition < usize::from(*range.start()) {
         (partition, cursor) = (usize::from(*range.start()), 0);
     }
     let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
-    let mut reply = scan::Reply::new(cx.out);
     let (mut left, mut went_on) = (count, false);
     let mut expired: Vec<Box<[u8]>> = Vec::new();
     while left > 0 && partition <= usize::from(*range.end()) {
@@ -314,7 +329,7 @@ pub(crate) fn scan_partitions(
                 if entry.is_expired(due_ms) {
                     expired.push(entry.key().into());
                 } else {
-                    reply.push(Element::Str(entry.key()));
+                    found(entry);
                 }
             })
         });
@@ -322,7 +337,7 @@ pub(crate) fn scan_partitions(
         partition += usize::from(cursor == 0);
     }
     let done = partition > usize::from(*range.end());
-    reply.send(cx.out, if done { 0 } else { (partition as u64) << 32 | cursor });
+    if done { 0 } else { (partition as u64) << 32 | cursor }
 }
 
 /// RANDOMKEY

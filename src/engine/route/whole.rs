@@ -64,8 +64,8 @@ pub(super) fn whole(context: &mut RequestContext, command: &Command, args: Args)
             let cursor = crate::engine::scan::cursor(args.get(1)?).ok()?;
             let partition = u8::try_from(cursor >> 32).ok()?.max(reached().iter().next()?);
             let merge = Merge::Scan(crate::engine::scan::count(args));
-            // Cluster-aware clients do not know that TAG.SCAN concerns all nodes.
-            let asks = !redirects || command.name == "tag.scan";
+            // Cluster-aware clients do not know that these concern all nodes.
+            let asks = !redirects || matches!(command.name, "tag.scan" | "bigkeys");
             asks.then(|| (smallvec![part(Target::Partition(partition))], merge))
         }
         Spread::Slot => in_partition(partition_of_slot(keyspace.sharding(), args)?),
