@@ -8,7 +8,7 @@ ALL := --workspace --all-features
 run:
 	cargo run --release
 
-# Three nodes on this machine, on ports 6379 to 6381, until it is interrupted; PORT=7001 has them use 7001 to 7003.
+# Three nodes on this machine, on ports 6379 to 6381, with a dashboard, until it is interrupted; PORT=7001 has them use 7001 to 7003.
 cluster:
 	cargo build --release
 	conf/three-nodes target/release/shoal $(PORT)
@@ -57,13 +57,13 @@ lint:
 	python3 .ci/licences
 	if command -v cargo-deny >/dev/null; then .ci/deny; else echo "cargo-deny is not installed: advisories were not looked up"; fi
 
-# The shell, Python and JavaScript of the tests. Needs shellcheck, and installs ruff and eslint.
+# The shell, Python and JavaScript of the tests, and the dashboard. Needs shellcheck, and installs ruff and eslint.
 lint-scripts: target/tools/ruff/bin/ruff
 	shellcheck -x .ci/run tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh
 	$< check --no-cache tests/clients/recipes
 	$< format --no-cache --check --line-length 110 tests/clients/recipes
 	tests/clients/run --install
-	tests/clients/node/node_modules/.bin/eslint -c tests/clients/node/eslint.config.mjs tests/clients
+	tests/clients/node/node_modules/.bin/eslint -c tests/clients/node/eslint.config.mjs tests/clients src/admin/page
 
 target/tools/ruff/bin/ruff:
 	python3 -m venv target/tools/ruff

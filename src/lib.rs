@@ -37,6 +37,7 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("Shoal runs on Linux only. On other systems, use a container: see the Dockerfile.");
 
+mod admin;
 mod broadcast;
 pub mod cache;
 mod client;

@@ -86,6 +86,7 @@ fn announce(node: &Node) {
         ("memcached", node.memcached_addresses(), "echo version | nc -q1 HOST PORT"),
         ("RESP over TLS", node.tls_addresses(), "redis-cli --tls --cacert FILE -h HOST -p PORT ping"),
         ("memcached over TLS", node.memcached_tls_addresses(), "openssl s_client -connect HOST:PORT"),
+        ("HTTP", node.admin_addresses(), "curl http://HOST:PORT/health/ready"),
     ] {
         let Some(first) = addresses.first() else { continue };
         let all: Vec<String> = addresses.iter().map(ToString::to_string).collect();

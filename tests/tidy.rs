@@ -31,6 +31,7 @@ const LAYERS: &[&str] = &[
     "membership",
     "import",
     "cache",
+    "admin",
     "node",
     "main",
 ];
@@ -53,6 +54,7 @@ const OUTER: &[&str] = &[
     "server/",
     "membership/",
     "cache/",
+    "admin/",
     "node/",
 ];
 

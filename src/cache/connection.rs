@@ -14,7 +14,7 @@ use shoal_protocol::resp::{FrameScanner, Reply};
 use std::future::poll_fn;
 use std::sync::Arc;
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     pub db: usize,
     /// Whether it reads for the near cache.
     pub is_tracked: bool,
@@ -29,26 +29,31 @@ pub(super) struct Connection {
 impl Connection {
     /// Opens a connection to the database `db`, whose reads are recorded for `tracker`.
     pub(super) fn open(host: &Host, db: usize, tracker: Option<&Arc<Tracker>>) -> Connection {
-        let ((theirs, pipe), state) = (pipe::pair(), &host.state);
-        let shared = state.clients.add(EMBEDDED_ADDR.into(), EMBEDDED_ADDR.into(), unix_ms());
-        let mut client = Client::embedded(state, Arc::clone(&shared));
+        let shared = host.state.clients.add(EMBEDDED_ADDR.into(), EMBEDDED_ADDR.into(), unix_ms());
+        let mut client = Client::embedded(&host.state, shared);
         client.select(db);
         client.tracking = tracker.map(|tracker| Tracked { tracker: Arc::clone(tracker), caching: false });
+        Connection::of(host, client)
+    }
+
+    /// Opens a connection for a `client` that is already registered.
+    pub(crate) fn of(host: &Host, client: Client) -> Connection {
+        let ((theirs, pipe), shared) = (pipe::pair(), Arc::clone(&client.shared));
+        let (db, is_tracked, scanner) = (client.db, client.tracking.is_some(), FrameScanner::new());
         if !host.jobs.welcome(Arrival::embedded(theirs, client)) {
-            state.clients.remove(shared.id);
+            host.state.clients.remove(shared.id);
         }
-        let (is_tracked, scanner) = (tracker.is_some(), FrameScanner::new());
         Connection { db, is_tracked, pipe, client: shared, input: Vec::new(), start: 0, scanner }
     }
 
-    pub(super) fn send(&self, requests: &[Request]) {
+    pub(crate) fn send(&self, requests: &[Request]) {
         let mut bytes = Vec::new();
         requests.iter().for_each(|request| request.write(&mut bytes));
         self.pipe.send(bytes);
     }
 
     /// The next reply or push; `None` if the node has closed the connection. Nothing is lost if it is cancelled.
-    pub(super) async fn receive(&mut self, host: &Host) -> Result<Option<Reply>, Error> {
+    pub(crate) async fn receive(&mut self, host: &Host) -> Result<Option<Reply>, Error> {
         loop {
             let rest = &self.input[self.start..];
             let Ok(len) = self.scanner.scan(rest) else { return Ok(None) };

@@ -9,10 +9,10 @@ use crate::state::State;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-pub(super) struct Host {
+pub(crate) struct Host {
     pub state: Arc<State>,
     pub jobs: Arc<Jobs>,
-    pub readers: Readers,
+    pub(super) readers: Readers,
 }
 
 impl Host {

@@ -47,15 +47,15 @@
 //! Every future may be dropped. A write that is dropped takes effect wholly or not at all, and leaves no lock behind.
 
 mod compute;
-mod connection;
+pub(crate) mod connection;
 mod error;
 mod events;
-mod host;
+pub(crate) mod host;
 mod local;
 mod lock;
 mod named;
 mod near;
-mod request;
+pub(crate) mod request;
 #[cfg(any(feature = "tower-sessions", test))]
 mod sessions;
 mod tags;

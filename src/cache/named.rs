@@ -46,6 +46,10 @@ impl Handles {
         Handles { host: Arc::new(Host { state, jobs, readers }), by_name: Mutex::default() }
     }
 
+    pub(crate) fn host(&self) -> Arc<Host> {
+        Arc::clone(&self.host)
+    }
+
     pub(crate) fn get(&self, name: &str) -> Cache {
         let mut by_name = self.by_name.lock();
         if !by_name.contains_key(name) {

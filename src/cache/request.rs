@@ -35,10 +35,10 @@ impl Options {
 }
 
 /// A command with its arguments.
-pub(super) struct Request(OwnedArgs);
+pub(crate) struct Request(OwnedArgs);
 
 impl Request {
-    pub(super) fn new(command: &str) -> Request {
+    pub(crate) fn new(command: &str) -> Request {
         Request(OwnedArgs::new()).arg(command)
     }
 
@@ -47,7 +47,7 @@ impl Request {
         self
     }
 
-    pub(super) fn args(self, args: &[impl AsRef<str>]) -> Request {
+    pub(crate) fn args(self, args: &[impl AsRef<str>]) -> Request {
         args.iter().fold(self, |request, arg| request.arg(arg.as_ref()))
     }
 

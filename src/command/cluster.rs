@@ -6,7 +6,7 @@
 //! with one member.
 
 mod admin;
-pub(super) mod health;
+pub(crate) mod health;
 pub(crate) mod import;
 mod memory;
 pub mod replication;

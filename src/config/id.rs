@@ -14,6 +14,7 @@ pub const MEMCACHED_FLUSH_ALL: Id = Id::of("memcached-flush-all");
 pub const MEMCACHED_SHUTDOWN: Id = Id::of("memcached-shutdown");
 pub const MEMCACHED_MAX_ITEM_SIZE: Id = Id::of("memcached-max-item-size");
 pub const ADMIN_PORT: Id = Id::of("admin-port");
+pub(crate) const ADMIN_HOSTS: Id = Id::of("admin-hosts");
 pub const PROTECTED_MODE: Id = Id::of("protected-mode");
 pub const TCP_BACKLOG: Id = Id::of("tcp-backlog");
 pub const TCP_KEEPALIVE: Id = Id::of("tcp-keepalive");

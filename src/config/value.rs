@@ -292,6 +292,11 @@ pub(super) fn addresses(words: &[&str]) -> Result<String, &'static str> {
     }
 }
 
+/// Glob patterns; a single empty word means none.
+pub(super) fn patterns(words: &[&str]) -> Result<String, &'static str> {
+    Ok(words.join(" "))
+}
+
 /// Names, at least one.
 pub(super) fn names(words: &[&str]) -> Result<String, &'static str> {
     if words.iter().all(|name| name.is_empty()) { Err("a name is missing") } else { Ok(words.join(" ")) }

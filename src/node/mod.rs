@@ -162,6 +162,8 @@ impl Node {
         threads.push(spawn("lazyfree".into(), lazyfree)?);
         reconfigure::warn_of_little_memory(&state);
         let caches = Handles::new(Arc::clone(&state), Arc::clone(&jobs));
+        let admin = crate::admin::prepare(caches.host(), Arc::clone(&listeners));
+        threads.push(spawn("admin".into(), admin.map_err(|source| Error::Thread { source })?)?);
         Ok((Node { state, threads, log_writer, jobs, listeners, caches, unix_paths }, loaded))
     }
 
@@ -200,6 +202,11 @@ impl Node {
     /// Its addresses for the memcached protocols over TLS.
     pub fn memcached_tls_addresses(&self) -> Vec<SocketAddr> {
         self.listeners.addresses(id::MEMCACHED_TLS_PORT)
+    }
+
+    /// Its addresses for HTTP: health checks, metrics and the dashboard.
+    pub fn admin_addresses(&self) -> Vec<SocketAddr> {
+        self.listeners.addresses(id::ADMIN_PORT)
     }
 
     /// Its state.

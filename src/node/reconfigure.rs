@@ -61,6 +61,7 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         (id::PORT, "Unable to listen on this port. Check server logs."),
         (id::TLS_PORT, "Unable to listen on this port. Check server logs."),
         (id::SENTINEL_PORT, "Unable to listen on this port. Check server logs."),
+        (id::ADMIN_PORT, "Unable to listen on this port. Check server logs."),
         (id::BIND, "Failed to bind to specified addresses."),
     ];
     let opened = match moved.into_iter().find(|(directive, _)| change.touches(*directive)) {
@@ -97,6 +98,10 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     if let Some(connector) = for_upstreams {
         *state.upstreams.tls.write() = connector;
     }
+    if change.touches(id::ADMIN_PORT) {
+        // If there are no more, it shares those of the clients.
+        let _ = reserve_descriptors(config);
+    }
     if let Some(opened) = opened {
         listeners.move_to(opened);
     }
@@ -131,7 +136,8 @@ pub fn apply_oom_score(config: &Config) -> io::Result<()> {
 
 /// Reserves descriptors for `maxclients` connections; the error says for how many there are enough.
 pub fn reserve_descriptors(config: &Config) -> Result<(), u64> {
-    let own = OWN_DESCRIPTORS + WORKER_DESCRIPTORS * config.workers() as u64;
+    let admin = if config.int(id::ADMIN_PORT) == 0 { 0 } else { crate::admin::MAX_CONNECTIONS as u64 };
+    let own = OWN_DESCRIPTORS + WORKER_DESCRIPTORS * config.workers() as u64 + admin;
     let wanted = config.size(id::MAXCLIENTS) as u64 + own;
     let limit = crate::process::raise_descriptor_limit(wanted);
     if limit >= wanted { Ok(()) } else { Err(limit.saturating_sub(own).max(1)) }

@@ -10,6 +10,7 @@ use crate::connection::pipe::Pipe;
 use crate::connection::socket::{Encrypted, Stream};
 use crate::connection::{Batches, Connection};
 use crate::engine::client::Client;
+use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::worker::Worker;
 use crate::worker::codec::Protocol;
@@ -223,6 +224,12 @@ async fn agree(
     }
 }
 
+/// Whether protected mode refuses a connection from `peer`.
+pub(crate) fn is_protected_from(state: &State, peer: SocketAddr) -> bool {
+    let guarded = state.config.flag(id::PROTECTED_MODE) && state.acl.default_user().rules().no_password;
+    guarded && !peer.ip().to_canonical().is_loopback()
+}
+
 fn admit_tcp(
     batches: &Rc<Batches>,
     service: Service,
@@ -232,8 +239,7 @@ fn admit_tcp(
     local: String,
 ) -> Option<Arc<ClientShared>> {
     let (worker, state) = (&batches.worker, &batches.worker.state);
-    let guarded = state.config.flag(id::PROTECTED_MODE) && state.acl.default_user().rules().no_password;
-    if guarded && !peer.ip().to_canonical().is_loopback() {
+    if is_protected_from(state, peer) {
         worker.stats().rejected_connections.add(1);
         stream.turn_away(match service.protocol {
             Protocol::Resp => PROTECTED,

@@ -25,15 +25,18 @@ use std::task::{Context, Poll};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-/// The client ports: the directive of each, and what it offers. They are opened in this order, so that a client which
-/// can connect to `port` can rely on the others, too.
-const PORTS: [(Id, Service); 5] = [
-    (id::MEMCACHED_TLS_PORT, Service::encrypted(Protocol::Memcache)),
-    (id::MEMCACHED_PORT, Service::plain(Protocol::Memcache)),
-    (id::SENTINEL_PORT, Service::SENTINEL),
-    (id::TLS_PORT, Service::encrypted(Protocol::Resp)),
-    (id::PORT, Service::plain(Protocol::Resp)),
+/// The ports: the directive of each, and what the workers offer there. They are opened in this order, so that a client
+/// which can connect to `port` can rely on the others, too.
+const PORTS: [(Id, Option<Service>); 6] = [
+    (id::ADMIN_PORT, None),
+    (id::MEMCACHED_TLS_PORT, Some(Service::encrypted(Protocol::Memcache))),
+    (id::MEMCACHED_PORT, Some(Service::plain(Protocol::Memcache))),
+    (id::SENTINEL_PORT, Some(Service::SENTINEL)),
+    (id::TLS_PORT, Some(Service::encrypted(Protocol::Resp))),
+    (id::PORT, Some(Service::plain(Protocol::Resp))),
 ];
+/// The place of `admin-port` in [`PORTS`]. One thread serves it, which is no worker.
+const ADMIN: usize = 0;
 
 /// What a worker has to listen on next.
 #[derive(Default)]
@@ -78,9 +81,10 @@ pub struct Unavailable {
 impl Listeners {
     /// Creates listeners for `workers` workers, without any port yet.
     pub fn new(workers: usize) -> Listeners {
-        let slots = || (0..workers).map(|_| Slot::default()).collect();
-        let ports =
-            PORTS.map(|_| Port { addresses: Mutex::default(), open: Mutex::default(), slots: slots() });
+        let ports = PORTS.map(|(_, service)| {
+            let slots = (0..service.map_or(1, |_| workers)).map(|_| Slot::default()).collect();
+            Port { addresses: Mutex::default(), open: Mutex::default(), slots }
+        });
         Listeners {
             ports,
             caches: CachePorts::default(),
@@ -126,6 +130,11 @@ impl Listeners {
         self.caches.close();
     }
 
+    /// Ready with the sockets of `admin-port` when it is opened, moved or closed.
+    pub(crate) async fn admin_sockets(&self) -> Vec<Socket> {
+        poll_fn(|task| self.ports[ADMIN].slots[0].poll_take(task)).await
+    }
+
     /// Accepts connections on the sockets of a worker for ever, also after they have moved.
     pub(crate) fn serve(self: &Arc<Self>, state: &Arc<State>, worker: usize, jobs: &Arc<Jobs>) {
         for at in 0..PORTS.len() {
@@ -139,7 +148,7 @@ impl Listeners {
     }
 
     async fn serve_port(self: Arc<Self>, state: Arc<State>, at: usize, worker: usize, jobs: Arc<Jobs>) {
-        let (_, service) = PORTS[at];
+        let (_, Some(service)) = PORTS[at] else { return };
         let mut tasks: Vec<(i32, JoinHandle<()>)> = Vec::new();
         loop {
             let sockets = poll_fn(|task| self.ports[at].slots[worker].poll_take(task)).await;

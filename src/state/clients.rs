@@ -347,6 +347,11 @@ impl Clients {
         self.create(true, EMBEDDED_ADDR.into(), EMBEDDED_ADDR.into(), 0)
     }
 
+    /// A client without a connection, which stands for an HTTP request from `addr` to `laddr` in ACL LOG.
+    pub(crate) fn detached_at(&self, addr: String, laddr: String, now_ms: i64) -> Arc<ClientShared> {
+        self.create(true, addr, laddr, now_ms)
+    }
+
     /// A client without a connection that has this `id`.
     pub(crate) fn detached_as(&self, id: u64) -> Arc<ClientShared> {
         let mut client = self.detached();

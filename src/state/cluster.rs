@@ -84,6 +84,7 @@ pub struct Cluster {
     /// Where moves are expected to end.
     pub outlook: Mutex<Outlook>,
     port: AtomicU16,
+    failovers: AtomicU64,
 }
 
 /// Settings of the cluster that a client has changed.
@@ -193,8 +194,25 @@ impl Cluster {
     /// Publishes a newer map. The roles of partitions must be set before.
     pub fn publish(&self, map: Arc<Metadata>) {
         let version = map.version;
+        let before = self.map();
+        let has_failed_over = before.partitions.iter().zip(&map.partitions).any(|(old, new)| {
+            old.primary().is_some() && old.primary() != new.primary() && !new.was_handed_over
+        });
+        self.failovers.fetch_add(has_failed_over.into(), Ordering::Relaxed);
         *self.map.write() = map;
         self.version.set(version);
+    }
+
+    /// How often this node has seen partitions get another primary without a hand-over.
+    pub(crate) fn failovers(&self) -> u64 {
+        self.failovers.load(Ordering::Relaxed)
+    }
+
+    /// How many records of this node each of its replicas has not acknowledged.
+    pub(crate) fn lags(&self) -> BTreeMap<NodeId, u64> {
+        let streams: Vec<_> = self.streams.lock().iter().filter_map(Weak::upgrade).collect();
+        let open = streams.iter().filter(|stream| !stream.is_over() && !stream.is_broken());
+        open.map(|stream| (stream.node, stream.behind())).collect()
     }
 
     /// Records the current leader.

@@ -11,6 +11,7 @@ pub mod keyspace;
 pub(crate) mod log;
 pub mod memcache;
 pub mod pubsub;
+pub(crate) mod readiness;
 pub mod replication;
 pub mod scripts;
 pub mod snapshots;

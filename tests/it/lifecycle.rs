@@ -86,12 +86,15 @@ fn a_node_started_twice_by_mistake_keeps_its_unix_socket() {
 #[test]
 fn three_nodes_of_which_one_finds_its_port_in_use_end_and_say_so() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let port = taken.local_addr().expect("an address").port().to_string();
+    let number = taken.local_addr().expect("an address").port();
+    let port = number.to_string();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/conf/three-nodes");
     let output = Command::new(script).args([harness::BINARY, &port]).output().expect("a script runs");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains(&format!("cannot listen on 127.0.0.1:{port}")), "{said}");
+    // Its port for HTTP is opened first, and may be another test's.
+    let is_named = |above| said.contains(&format!("cannot listen on 127.0.0.1:{}", number + above));
+    assert!(is_named(0) || is_named(2000), "{said}");
     assert!(said.contains(&format!("use ports {port} to ")), "{said}");
 }
 

@@ -1,5 +1,6 @@
 //! Tests of Shoal's behaviour as seen by clients, with the built binary, real sockets and every command.
 
+mod admin_port;
 mod admission;
 mod append_log;
 mod caches;

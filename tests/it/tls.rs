@@ -55,7 +55,7 @@ impl Authority {
     }
 
     /// The configuration of a client that trusts this authority and presents the certificate `own`, if given.
-    fn client(&self, own: Option<(&Authority, &str)>) -> Arc<ClientConfig> {
+    pub fn client(&self, own: Option<(&Authority, &str)>) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.issuer.der().clone()).expect("a certificate");
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -69,7 +69,7 @@ impl Authority {
     }
 
     /// Starts a node with the certificate `node.crt` and additional directives; also returns its TLS address.
-    fn node(&self, directives: &[&str]) -> (Server, SocketAddr) {
+    pub fn node(&self, directives: &[&str]) -> (Server, SocketAddr) {
         self.sign("node");
         let port = free_port().expect("a free port");
         let (port_text, cert, key) = (port.to_string(), self.path("node.crt"), self.path("node.key"));

@@ -49,9 +49,14 @@ pub(super) const NETWORK: Group = Group {
             PORT,
             "0",
             "HTTP port for health checks, metrics and administration; 0 turns it off.",
-        )
-        .change(Mutability::Startup)
-        .inert(),
+        ),
+        row(
+            "admin-hosts",
+            Kind::Words(value::patterns),
+            "",
+            "Host names by which admin-port may be reached, besides IP addresses, localhost and the name \
+             that the node announces; '*' matches any text. Health checks may use any name.",
+        ),
         row(
             "protected-mode",
             BOOL,

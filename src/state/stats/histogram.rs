@@ -56,7 +56,7 @@ impl Histogram {
 }
 
 /// The sum of several histograms.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Latencies {
     counts: Vec<u64>,
     total: u64,
@@ -89,6 +89,16 @@ impl Latencies {
             }
         }
         0
+    }
+
+    /// For each of the ascending `bounds` in ns, the number of durations up to it that exceed the one before.
+    pub(crate) fn between(&self, bounds: &[u64]) -> Vec<u64> {
+        let mut from = 0;
+        let count = |bound: &u64| {
+            let to = (bucket(MAX.min(*bound)) + 1).min(self.counts.len());
+            self.counts[std::mem::replace(&mut from, to)..to].iter().sum::<u64>()
+        };
+        bounds.iter().map(count).collect()
     }
 
     /// The number of durations up to each bound, as pairs of bound in us and count. The bounds are about 1,
@@ -141,6 +151,7 @@ mod tests {
         let p50 = sum.percentile(50.0) as f64;
         assert!((500_000.0..520_000.0).contains(&p50), "{p50}");
         assert!(sum.percentile(100.0) >= MAX);
+        assert_eq!(sum.between(&[500, 1000, 10_000, 2_000_000, u64::MAX]), [0, 1, 9, 990, 1]);
         let pairs = sum.cumulative_usec();
         assert_eq!(pairs[0], (1, 1));
         assert_eq!(pairs.last().map(|pair| pair.1), Some(1001));

@@ -1,0 +1,114 @@
+//! The members and the partitions, as this node knows them. It asks no other node, so it answers at once while they fail.
+
+use super::Answer;
+use crate::admin::session::Session;
+use crate::cluster::metadata::{Assignment, Member, NodeId, PARTITIONS};
+use crate::command::cluster::health::Health;
+use crate::config::id;
+use crate::state::State;
+use axum::{Extension, Json};
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// A partition; nodes are named by their places in `nodes`.
+#[derive(Serialize)]
+struct Partition {
+    /// The node that serves it, if any does.
+    primary: Option<usize>,
+    /// The nodes that run and have all of it, with the primary.
+    copies: Vec<usize>,
+    /// The nodes that are being given a copy.
+    joining: Vec<usize>,
+    /// The node to which it is being handed over.
+    moving_to: Option<usize>,
+}
+
+/// GET /api/cluster
+pub(super) async fn show(Extension(session): Extension<Session>) -> Answer {
+    session.require(&["CLUSTER", "STATUS"])?;
+    let state = session.state();
+    let mut answer = if state.cluster.is_on() { of_cluster(state) } else { of_lone_node(state) };
+    answer["not_ready"] = json!(state.readiness().err().map(|why| why.to_string()));
+    answer["keeps_data"] = state.keeps_data().into();
+    Ok(Json(answer))
+}
+
+fn of_lone_node(state: &State) -> Value {
+    let partition = json!(Partition { primary: Some(0), copies: vec![0], joining: vec![], moving_to: None });
+    json!({
+        "id": null,
+        "copies": 1,
+        "degraded": 0,
+        "unserved": 0,
+        "moving": 0,
+        "pinned": 0,
+        "failovers": 0,
+        "nodes": [{
+            "id": null,
+            "address": null,
+            "zone": &*state.config.text(id::AVAILABILITY_ZONE),
+            "state": "up",
+            "is_self": true,
+            "leads": false,
+            "votes": false,
+            "serves": PARTITIONS,
+            "copies": 0,
+        }],
+        "partitions": vec![partition; PARTITIONS],
+    })
+}
+
+fn of_cluster(state: &State) -> Value {
+    let (cluster, health) = (&state.cluster, Health::of(&state.cluster));
+    let (map, doubted) = (&*health.map, cluster.doubted());
+    let mut members: Vec<&Member> = map.members.values().collect();
+    members.sort_by_key(|member| (&member.host, member.port, !map.is_up(member.id)));
+    let place = |node: &NodeId| members.iter().position(|member| member.id == *node);
+    let partition = |assignment: &Assignment| Partition {
+        primary: health.server(assignment).as_ref().and_then(place),
+        copies: assignment.in_sync.iter().filter(|node| health.is_up(**node)).filter_map(place).collect(),
+        joining: assignment.joining.iter().filter_map(place).collect(),
+        moving_to: assignment.hand_over.as_ref().and_then(place),
+    };
+    json!({
+        "id": format!("{:016x}", map.cluster),
+        "copies": map.copies,
+        "degraded": health.degraded(),
+        "unserved": health.unserved(),
+        "moving": map.moving(),
+        "pinned": map.pins.len(),
+        "failovers": cluster.failovers(),
+        "nodes": members.iter().map(|member| node(&health, &doubted, cluster.me(), member)).collect::<Vec<_>>(),
+        "partitions": map.partitions.iter().map(partition).collect::<Vec<_>>(),
+    })
+}
+
+fn node(health: &Health, doubted: &BTreeSet<NodeId>, me: NodeId, member: &Member) -> Value {
+    let (map, id) = (&*health.map, member.id);
+    let count = |counts: &dyn Fn(&Assignment) -> bool| map.partitions.iter().filter(|a| counts(a)).count();
+    let state = if !map.is_up(id) {
+        "down"
+    } else if doubted.contains(&id) {
+        "unreached"
+    } else if map.is_draining(id) && (count(&|a| a.involves(id)) > 0 || health.needs_vote_of(id)) {
+        "draining"
+    } else if map.is_draining(id) {
+        "drained"
+    } else if member.witness {
+        "witness"
+    } else {
+        "up"
+    };
+    json!({
+        "id": format!("{id:016x}"),
+        "address": format!("{}:{}", member.host, member.port),
+        "zone": member.zone,
+        "state": state,
+        "is_self": id == me,
+        "leads": health.leader == Some(id),
+        "votes": health.voters.nodes.contains(&id),
+        "serves": count(&|a| health.server(a) == Some(id)),
+        "copies": count(&|a| a.replicas().contains(&id)),
+    })
+}

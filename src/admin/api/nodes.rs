@@ -1,0 +1,81 @@
+//! The statistics and the slow commands of all nodes.
+
+use super::{Answer, shown};
+use crate::admin::info;
+use crate::admin::session::{Session, bytes, field, items, number, pairs, text};
+use axum::{Extension, Json};
+use serde_json::json;
+use shoal_protocol::resp::Reply;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// How many slow commands are shown.
+const SLOW_COMMANDS: usize = 20;
+/// The commands of the dashboard and the metrics, whose times say nothing about those of clients.
+const OWN_COMMANDS: [&[u8]; 7] = [
+    b"info",
+    b"cluster|each",
+    b"latency|histogram",
+    b"slowlog|get",
+    b"item.locks",
+    b"bigkeys",
+    b"hotkeys|get",
+];
+
+/// GET /api/nodes
+pub(super) async fn statistics(Extension(session): Extension<Session>) -> Answer {
+    let mut commands = session.connect(0)?;
+    let histogram = ["LATENCY", "HISTOGRAM"];
+    let infos = commands.run_on_each(&info::REQUEST).await?;
+    let histograms =
+        if session.may(0, &histogram) { commands.run_on_each(&histogram).await? } else { Vec::new() };
+    let node = |(address, reply): &(String, Reply)| match reply {
+        Reply::Error(why) => json!({ "address": address, "error": text(why) }),
+        _ => {
+            let own =
+                histograms.iter().find(|(other, reply)| other == address && matches!(reply, Reply::Array(_)));
+            json!({
+                "address": address,
+                "info": info::to_json(&text(bytes(reply))),
+                "latency_us": own.map(|(_, reply)| latencies(reply)),
+            })
+        }
+    };
+    Ok(Json(json!({ "nodes": infos.iter().map(node).collect::<Vec<_>>() })))
+}
+
+/// From the reply to LATENCY HISTOGRAM: for each bound in us, how many commands took at most so long, and longer than
+/// the bound before.
+fn latencies(reply: &Reply) -> BTreeMap<i64, i64> {
+    let mut counts = BTreeMap::new();
+    for (_, command) in pairs(reply).filter(|(name, _)| !OWN_COMMANDS.contains(&bytes(name))) {
+        let mut shorter = 0;
+        for (bound, up_to) in pairs(field(command, "histogram_usec")) {
+            *counts.entry(number(bound)).or_default() += number(up_to) - shorter;
+            shorter = number(up_to);
+        }
+    }
+    counts
+}
+
+/// GET /api/slowlog
+pub(super) async fn slow_commands(Extension(session): Extension<Session>) -> Answer {
+    let logs = session.connect(0)?.run_on_each(&["SLOWLOG", "GET", &SLOW_COMMANDS.to_string()]).await?;
+    let mut all = Vec::new();
+    for (node, log) in &logs {
+        for entry in items(log) {
+            let [_, time, duration, args, client, name, ..] = items(entry) else { continue };
+            all.push(json!({
+                "node": node,
+                "time": number(time),
+                "duration_us": number(duration),
+                "command": items(args).iter().map(|arg| shown(bytes(arg))).collect::<Vec<_>>(),
+                "client": shown(bytes(client)),
+                "client_name": shown(bytes(name)),
+            }));
+        }
+    }
+    all.sort_by_key(|entry| Reverse(entry["time"].as_i64()));
+    all.truncate(SLOW_COMMANDS);
+    Ok(Json(json!({ "commands": all })))
+}

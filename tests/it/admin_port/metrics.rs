@@ -1,0 +1,122 @@
+//! The metrics, as Prometheus and its tools see them, and the files that name them.
+
+use std::fs;
+use std::io::{ErrorKind, Write};
+use std::process::{Command, Stdio};
+
+use shoal_testkit::{Server, TempDir};
+
+use super::{Http, node, run};
+use crate::harness::cluster::Cluster;
+use crate::harness::eventually;
+
+fn path(file: &str) -> String {
+    format!("{}/{file}", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Runs promtool, which must find no fault.
+fn promtool(args: &[&str], input: &str) {
+    let mut command = Command::new("promtool");
+    command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = match command.spawn() {
+        Err(error) if error.kind() == ErrorKind::NotFound => return shoal_testkit::missing("promtool"),
+        child => child.expect("promtool starts"),
+    };
+    child.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("written");
+    let output = child.wait_with_output().expect("promtool ends");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+}
+
+#[test]
+fn the_metrics_count_what_clients_do() {
+    let (node, http) = node(&["--cache", "pages", "db=1", "maxmemory=1mb", "--maxmemory", "1gb"]);
+    run(
+        &node,
+        &[
+            "SET a 1 EX 1000",
+            "SET b 2",
+            "GET a",
+            "GET c",
+            "SELECT 1",
+            "SET p 1",
+            "GET p",
+            "DEBUG SLEEP 0.002",
+        ],
+    );
+    node.connect().call(&["EVAL", r#"return redis.error_reply('A"\\}\255 b')"#, "0"]).expect("a reply");
+    eventually("INFO answers", || http.metric("redis_up") == Some(1.0));
+    for (series, value) in [
+        (r#"redis_commands_total{cmd="set"}"#, 3),
+        (r#"redis_db_keys{db="db0"}"#, 2),
+        (r#"redis_db_keys_expiring{db="db0"}"#, 1),
+        (r#"redis_db_keys{db="db2"}"#, 0),
+        ("redis_keyspace_hits_total", 2),
+        ("redis_keyspace_misses_total", 1),
+        ("redis_memory_max_bytes", 1 << 30),
+        ("redis_rdb_last_bgsave_status", 1),
+        (r#"shoal_cache_hits_total{cache="pages"}"#, 1),
+        (r#"shoal_cache_memory_max_bytes{cache="pages"}"#, 1 << 20),
+        (r#"shoal_command_duration_seconds_count{cmd="get"}"#, 3),
+        (r#"shoal_command_duration_seconds_bucket{cmd="debug",le="0.001"}"#, 0),
+        (r#"shoal_command_duration_seconds_bucket{cmd="debug",le="+Inf"}"#, 1),
+        ("redis_errors_total{err=\"A\\\"\\\\}\u{fffd}\"}", 1),
+    ] {
+        assert_eq!(http.metric(series), Some(f64::from(value)), "{series} in\n{}", http.get("/metrics").body);
+    }
+    promtool(&["check", "metrics"], &http.get("/metrics").body);
+}
+
+#[test]
+fn the_alerts_fire_when_they_should_and_the_queries_of_the_dashboard_are_valid() {
+    promtool(&["check", "rules", &path("conf/prometheus-alerts.yml")], "");
+    promtool(&["test", "rules", &path("tests/it/admin_port/alerts.yml")], "");
+    let dashboard = fs::read_to_string(path("conf/grafana-dashboard.json")).expect("readable");
+    let dashboard: serde_json::Value = serde_json::from_str(&dashboard).expect("JSON");
+    let panels = dashboard["panels"].as_array().expect("panels");
+    let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
+    let queries =
+        targets.map(|target| target["expr"].as_str().expect("a query").replace("$__rate_interval", "1m"));
+    let rule = |(at, query)| serde_json::json!({ "record": format!("query{at}"), "expr": query });
+    let rules: Vec<_> = queries.enumerate().map(rule).collect();
+    assert!(rules.len() > 20);
+    let dir = TempDir::new().expect("a directory");
+    let file = dir.join("rules.yml").display().to_string();
+    fs::write(&file, serde_json::json!({ "groups": [{ "name": "all", "rules": rules }] }).to_string())
+        .expect("written");
+    promtool(&["check", "rules", &file], "");
+}
+
+#[test]
+fn prometheus_scrapes_a_node_as_a_user_with_one_right() {
+    let (node, http) = node(&[]);
+    run(
+        &node,
+        &["MSET a 1 b 2 c 3", "ACL SETUSER prometheus on >secret +info", "CONFIG SET requirepass other"],
+    );
+    let (dir, prometheus) = (TempDir::new().expect("a directory"), Http::at_free_port());
+    let config = serde_json::json!({
+        "rule_files": [path("conf/prometheus-alerts.yml")],
+        "scrape_configs": [{
+            "job_name": "shoal",
+            "scrape_interval": "2s",
+            "basic_auth": { "username": "prometheus", "password": "secret" },
+            "static_configs": [{ "targets": [http.addr.to_string()] }],
+        }],
+    });
+    fs::write(dir.join("prometheus.yml"), config.to_string()).expect("written");
+    let mut command = Command::new("prometheus");
+    command
+        .arg("--config.file")
+        .arg(dir.join("prometheus.yml"))
+        .arg("--storage.tsdb.path")
+        .arg(dir.join("data"));
+    command.arg(format!("--web.listen-address={}", prometheus.addr)).stderr(Stdio::null());
+    let _server = match Server::other(command, Some(prometheus.addr), None) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return shoal_testkit::missing("prometheus"),
+        server => server.expect("prometheus starts"),
+    };
+    Cluster { nodes: vec![node] }.await_that("it has stored the number of keys", || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        prometheus.get("/api/v1/query?query=sum(redis_db_keys)").body.contains(r#","3"]"#)
+    });
+}
