@@ -2,7 +2,7 @@
 //! replicas, and for what all nodes must know. Also waits for the append-only log.
 
 use super::socket::Stream;
-use super::{Connection, MAX_IDLE_BUFFER_BYTES, note_too_much};
+use super::{Connection, READ_ON_BYTES, note_too_much};
 use crate::broadcast::{settings, subscriptions};
 use crate::config::id;
 use crate::engine::client::{Conditions, Ending};
@@ -218,7 +218,7 @@ impl Drop for WaitElsewhere<'_> {
 /// Reads more input until the client disconnects, or has sent more than `may_go_on` accepts.
 async fn until_closed(stream: &mut Stream, input: &mut Vec<u8>, may_go_on: impl Fn(&Vec<u8>) -> bool) {
     while may_go_on(input) {
-        input.reserve(MAX_IDLE_BUFFER_BYTES);
+        input.reserve(READ_ON_BYTES);
         let start = input.len();
         if poll_fn(|task| stream.poll_append(task, input)).await.is_err() || input.len() == start {
             return;

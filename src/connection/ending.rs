@@ -1,6 +1,6 @@
 //! The end of a connection: its last replies are sent, and everything that refers to it is undone.
 
-use super::{Connection, MAX_IDLE_BUFFER_BYTES};
+use super::{Connection, READ_ON_BYTES};
 use crate::command::connection::tracking;
 use crate::command::pubsub;
 use crate::command::server::debug;
@@ -28,15 +28,14 @@ impl Connection {
             self.flush();
         }
         if self.client.ending != Ending::Now && !self.input.is_empty() {
-            // Few connections come here, and all would have to hold the state of this call.
-            let _ = Box::pin(timeout(LAST_INPUT_TIMEOUT, self.ignore_input())).await;
+            let _ = timeout(LAST_INPUT_TIMEOUT, self.ignore_input()).await;
         }
     }
 
     /// Ends the sending direction and reads on until the client has closed the connection. If a socket closes
     /// while input arrives, the kernel resets the connection, and the client may lose the replies that say why.
     async fn ignore_input(&mut self) -> io::Result<()> {
-        self.input = vec![0; MAX_IDLE_BUFFER_BYTES];
+        self.input = vec![0; READ_ON_BYTES];
         poll_fn(|task| self.stream.poll_shutdown(task)).await?;
         loop {
             let read = poll_fn(|task| {

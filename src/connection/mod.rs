@@ -47,7 +47,9 @@ const MAX_PAUSED_INPUT_BYTES: usize = 1 << 20;
 /// How long after the start clients wait for the cluster's shared settings.
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection's own buffers above this size are freed once they are empty.
-const MAX_IDLE_BUFFER_BYTES: usize = 16 * 1024;
+const MAX_IDLE_BUFFER_BYTES: usize = 256;
+/// The least room for a read into a connection's own input, in bytes.
+const READ_ON_BYTES: usize = 16 * 1024;
 
 /// A connection, as its task and its batch share it. The task leaves it alone while it [`Connection::is_joined`].
 type Shared = Rc<RefCell<Connection>>;
@@ -132,9 +134,17 @@ impl Connection {
 
     /// Serves the connection until it ends.
     pub fn serve(self, batches: Rc<Batches>) -> impl Future<Output = ()> {
+        self.serve_holding(batches, ())
+    }
+
+    /// [`Connection::serve`], which drops `held` at the end.
+    ///
+    /// An idle connection takes as much memory as the largest state of this future, so larger waits are boxed.
+    pub(crate) fn serve_holding<T>(self, batches: Rc<Batches>, held: T) -> impl Future<Output = ()> {
         let this = Rc::new(RefCell::new(self));
         #[expect(clippy::await_holding_refcell_ref, reason = "no batch has the connection meanwhile")]
         async move {
+            let _held = held;
             this.borrow_mut().begin().await;
             loop {
                 let event = poll_fn(|task| Connection::poll_task(&this, &batches, task)).await;
@@ -169,7 +179,7 @@ impl Connection {
         if state.cluster.is_learning() {
             // This usually takes milliseconds. Until then no password can be checked.
             let left = SETTINGS_TIMEOUT.saturating_sub(state.started.elapsed());
-            let _ = timeout(left, state.cluster.settled(1)).await;
+            let _ = Box::pin(timeout(left, state.cluster.settled(1))).await;
         }
     }
 
@@ -223,9 +233,9 @@ impl Connection {
         loop {
             match turn {
                 Turn::Again => self.worker.give_way().await,
-                Turn::Reserved => network::released(&self.worker.state).await,
+                Turn::Reserved => Box::pin(network::released(&self.worker.state)).await,
                 Turn::AwaitNodes => {
-                    turn = self.await_nodes().await;
+                    turn = Box::pin(self.await_nodes()).await;
                     continue;
                 }
                 _ => break,
@@ -270,7 +280,7 @@ impl Connection {
         }
         match turn {
             Turn::Close => {
-                self.drain().await;
+                Box::pin(self.drain()).await;
                 return End::Closed;
             }
             Turn::OnStack => return End::OnStack,

@@ -1,7 +1,7 @@
 //! The steps of a connection's turn: read, run, send. None of them waits.
 
 use super::socket::Stream;
-use super::{Connection, MAX_IDLE_BUFFER_BYTES, note_too_much};
+use super::{Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, note_too_much};
 use crate::config::id;
 use crate::engine::call::RequestContext;
 use crate::engine::client::Ending;
@@ -51,10 +51,10 @@ impl Connection {
         // Grow by what is missing, not by doubling: the memory limit would count half of a long request as a whole
         // one.
         let (missing, spare) = (self.codec.missing(), self.input.capacity() - start);
-        if spare < missing.clamp(1, MAX_IDLE_BUFFER_BYTES) {
+        if spare < missing.clamp(1, READ_ON_BYTES) {
             // What is announced counts as used memory, and may never come.
             let most = start.clamp(1 << 20, 64 << 20);
-            self.input.reserve_exact(missing.clamp(MAX_IDLE_BUFFER_BYTES, most).max(start / 8));
+            self.input.reserve_exact(missing.clamp(READ_ON_BYTES, most).max(start / 8));
         }
         let polled = self.stream.poll_append(&mut Context::from_waker(&self.waker), &mut self.input);
         self.count_read(polled, self.input.len() - start)

@@ -58,7 +58,7 @@ use std::time::{Duration, Instant};
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(1);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// For how many forwarded requests a connection keeps room between two batches.
-const MAX_KEPT_REQUESTS: usize = 16;
+const MAX_KEPT_REQUESTS: usize = 4;
 /// First byte of an answer to [`kind::BLOCKING`]: the reply follows.
 pub(crate) const ANSWERED: u8 = 0;
 /// First byte of an answer to [`kind::BLOCKING`]: the node has stopped waiting, and the request that follows

@@ -288,9 +288,6 @@ fn admit(
 fn serve(batches: &Rc<Batches>, protocol: Protocol, seat: Seat, stream: Stream, client: Client) {
     let worker = &batches.worker;
     worker.stats().connections.add(1);
-    let connection = Connection::new(Rc::clone(worker), stream, protocol, client).serve(Rc::clone(batches));
-    tokio::task::spawn_local(async move {
-        connection.await;
-        drop(seat);
-    });
+    let connection = Connection::new(Rc::clone(worker), stream, protocol, client);
+    tokio::task::spawn_local(connection.serve_holding(Rc::clone(batches), seat));
 }

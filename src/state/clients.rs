@@ -12,13 +12,16 @@ pub mod waiting;
 use super::replication::Waits;
 use crate::cluster::metadata::NodeId;
 use crossbeam::atomic::AtomicCell;
-use crossbeam::queue::SegQueue;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use waiting::Waiter;
+
+/// For how many messages an empty inbox keeps room.
+const MAX_KEPT_MAIL: usize = 4;
 
 /// How often CLIENT UNBLOCK tries to end a wait while another thread tries to serve the client. That usually takes
 /// microseconds, but a script may hold the keys.
@@ -174,7 +177,7 @@ pub struct ClientShared {
     pub waiter: Mutex<Option<Arc<Waiter>>>,
     /// How its wait at other nodes must end, if it must.
     unblock: AtomicCell<Option<Unblock>>,
-    inbox: SegQueue<Mail>,
+    inbox: Mutex<VecDeque<Mail>>,
     inbox_bytes: AtomicUsize,
     pushes_sent: AtomicUsize,
     pushes_received: AtomicUsize,
@@ -195,7 +198,7 @@ impl ClientShared {
             self.inbox_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
             self.pushes_sent.fetch_add(1, Ordering::Relaxed);
         }
-        self.inbox.push(mail);
+        self.inbox.lock().push_back(mail);
         if !self.mail.swap(true, Ordering::AcqRel) {
             self.wake();
         }
@@ -282,13 +285,17 @@ impl ClientShared {
     pub fn receive(&self) -> Option<Mail> {
         // The flag is cleared before the queue is read, so that a message added in between sets it again.
         self.mail.store(false, Ordering::Release);
-        let mail = self.inbox.pop()?;
+        let mut inbox = self.inbox.lock();
+        let mail = inbox.pop_front()?;
+        if !inbox.is_empty() {
+            self.mail.store(true, Ordering::Release);
+        } else if inbox.capacity() > MAX_KEPT_MAIL {
+            *inbox = VecDeque::new();
+        }
+        drop(inbox);
         if let Mail::Push(bytes) = &mail {
             self.inbox_bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
             self.pushes_received.fetch_add(1, Ordering::Relaxed);
-        }
-        if !self.inbox.is_empty() {
-            self.mail.store(true, Ordering::Release);
         }
         Some(mail)
     }
@@ -376,7 +383,7 @@ impl Clients {
             subscriptions: Default::default(),
             waiter: Mutex::default(),
             unblock: AtomicCell::default(),
-            inbox: SegQueue::new(),
+            inbox: Mutex::default(),
             inbox_bytes: AtomicUsize::new(0),
             pushes_sent: AtomicUsize::new(0),
             pushes_received: AtomicUsize::new(0),

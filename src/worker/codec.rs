@@ -97,8 +97,9 @@ impl Codec {
     pub fn shrink(&mut self, keep: usize) {
         if let Codec::Resp(parser) = self
             && parser.memory() > keep
+            && parser.is_fresh()
         {
-            parser.shrink();
+            *parser = RequestParser::new();
         }
     }
 
