@@ -8,7 +8,7 @@ use shoal::{Node, Signals, memory, process};
 use std::process::ExitCode;
 
 #[global_allocator]
-static ALLOCATOR: memory::Counting<mimalloc::MiMalloc> = memory::Counting(mimalloc::MiMalloc);
+static ALLOCATOR: memory::Counting<memory::Mimalloc> = memory::Counting(memory::Mimalloc);
 
 fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == "compare") {
@@ -30,8 +30,8 @@ fn main() -> ExitCode {
 
 fn run() -> Result<(), Error> {
     memory::dedicate();
-    // SAFETY: any thread may call this at any time.
-    memory::collect_with(|| unsafe { libmimalloc_sys::mi_collect(true) });
+    // SAFETY: that is the global allocator, and no thread has been started.
+    unsafe { memory::Mimalloc::install() };
     let config = match config::parse_command_line(std::env::args_os().skip(1))? {
         Startup::Print(text) => {
             print!("{text}");

@@ -6,7 +6,10 @@
 
 mod aside;
 mod limit;
+mod mimalloc;
 
+pub use self::mimalloc::Mimalloc;
+pub(crate) use self::mimalloc::{Heap, Occupancy};
 pub(crate) use aside::{Aside, aside, bytes_aside};
 pub use limit::has_room;
 pub(crate) use limit::{Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies};
@@ -88,8 +91,8 @@ pub fn of_thread() -> i64 {
     reported.wrapping_add(UNREPORTED.try_with(Cell::get).unwrap_or(0))
 }
 
-/// Sets the function by which the allocator returns the calling thread's free memory to the system. Only the first
-/// call counts.
+/// Sets the function by which the allocator returns the calling thread's free memory to the system, for a program
+/// that embeds a node. Only the first call counts.
 pub fn collect_with(collect: fn()) {
     let _ = COLLECT.set(collect);
 }
@@ -102,16 +105,21 @@ pub fn take_back() {
     }
 }
 
-/// Has every [`Collector`] return free memory.
+/// Has every thread of a node return free memory.
 pub fn purge() {
     PURGES.fetch_add(1, Ordering::Relaxed);
+}
+
+/// How often [`purge`] was called.
+pub(crate) fn purges() -> u64 {
+    PURGES.load(Ordering::Relaxed)
 }
 
 /// Returns a thread's free memory to the system once much has been freed. The allocator itself does that only when
 /// the thread that allocated the memory allocates again, but other threads free large values.
 ///
 /// The kernel takes 0.1 s for a gigabyte, and the thread does nothing else meanwhile, so this waits for a quiet
-/// moment.
+/// moment. It uses the function of [`collect_with`]; the binary has none, as it defragments its memory in steps.
 #[derive(Default)]
 pub struct Collector {
     /// The most memory that was in use since the last time, in bytes.
@@ -126,7 +134,7 @@ impl Collector {
     /// Looks whether it is time, given how many requests the process has run. For the thread that allocated the
     /// memory, some ten times a second.
     pub fn look(&mut self, requests: u64) {
-        let (used, purges) = (used(), PURGES.load(Ordering::Relaxed));
+        let (used, purges) = (used(), purges());
         self.peak = self.peak.max(used);
         self.quiet = if self.requests == requests { self.quiet + 1 } else { 0 };
         self.requests = requests;

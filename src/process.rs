@@ -22,9 +22,21 @@ pub fn uptime_ns() -> u64 {
 
 /// The resident memory of the process, in bytes.
 pub fn resident() -> usize {
+    resident_and_of_files().0
+}
+
+/// The part of that which is not mapped from files, such as the program.
+pub(crate) fn resident_data() -> usize {
+    let (resident, of_files) = resident_and_of_files();
+    resident.saturating_sub(of_files)
+}
+
+fn resident_and_of_files() -> (usize, usize) {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages: usize = statm.split(' ').nth(1).and_then(|word| word.parse().ok()).unwrap_or(0);
-    pages * page_bytes()
+    let bytes = |nth| {
+        statm.split(' ').nth(nth).and_then(|pages| pages.parse().ok()).unwrap_or(0_usize) * page_bytes()
+    };
+    (bytes(1), bytes(2))
 }
 
 /// The size of a page of memory.

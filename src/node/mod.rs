@@ -25,7 +25,7 @@ use crate::store::hasher;
 use crate::transaction::participant;
 use crate::transport::LOOKUP_TIMEOUT;
 use crate::worker::codec::Protocol;
-use crate::worker::{Worker, tick};
+use crate::worker::{Worker, defrag, tick};
 use sha2::{Digest, Sha256};
 use std::io;
 use std::net::SocketAddr;
@@ -236,6 +236,8 @@ impl Node {
     /// Serves until one of `signals` arrives or [`Node::stop`] is called, then shuts down in order.
     pub fn run_until(self, signals: Signals) {
         let Signals { runtime, mut terminate, mut interrupt } = signals;
+        // It runs on this thread, like all tasks of this runtime.
+        runtime.spawn(defrag::run(Arc::clone(&self.state), defrag::Role::Main));
         runtime.block_on(async {
             let state = &self.state;
             // A node that cannot save its data goes on.
@@ -444,6 +446,7 @@ fn run_worker(
         }
         let freed = Arc::clone(&state);
         tokio::task::spawn_local(async move { freed.lazyfree.take_back().await });
+        tokio::task::spawn_local(defrag::run(Arc::clone(&state), defrag::Role::Worker));
         tokio::task::spawn_local(tick::run(worker.clone(), jobs.workers()));
         if index == 0 {
             tokio::task::spawn_local(participant::keep(network::of(&worker)));

@@ -6,6 +6,7 @@ pub mod acl;
 pub(crate) mod caches;
 pub mod clients;
 pub mod cluster;
+pub(crate) mod defrag;
 pub(crate) mod import;
 pub mod keyspace;
 pub(crate) mod log;
@@ -52,6 +53,8 @@ pub struct State {
     pub eviction: keyspace::evict::Eviction,
     /// Large values that are being freed.
     pub lazyfree: keyspace::lazyfree::Lazyfree,
+    /// Defragmentation.
+    pub(crate) defrag: defrag::Defrag,
     /// Whether housekeeping removes expired keys (DEBUG SET-ACTIVE-EXPIRE).
     pub active_expire: AtomicBool,
     /// Whether RESTORE accepts a value whatever its checksum (DEBUG SET-SKIP-CHECKSUM-VALIDATION).
@@ -148,6 +151,7 @@ impl State {
             key_counts: cluster::key_counts::KeyCounts::default(),
             eviction: keyspace::evict::Eviction::default(),
             lazyfree: keyspace::lazyfree::Lazyfree::default(),
+            defrag: defrag::Defrag::default(),
             active_expire: AtomicBool::new(true),
             skip_checksums: AtomicBool::new(false),
             housekeeping_paused_by: AtomicU64::new(0),

@@ -10,9 +10,11 @@
 //! wheel has a record for each of them; while the wheel is being rebuilt, the record may be in the old wheel.
 
 mod attached;
+mod defrag;
 mod index;
 mod saving;
 
+pub(crate) use defrag::Visit;
 pub(crate) use index::Query;
 
 use super::attachment::{Attachment, Tags};

@@ -8,11 +8,12 @@
 //! ```
 //!
 //! Absent fields take no space: a 16-byte key with a 64-byte value and a TTL takes 96 bytes.
-//! All `unsafe` code for this layout is in this file and `entry/attached.rs`; the rest of the store uses references.
+//! All `unsafe` code for this layout is in this file and in `entry/`; the rest of the store uses references.
 //!
 //! Invariant: `tag` and `flags` say exactly which fields are present, so `size()` determines the allocation.
 
 mod attached;
+mod defrag;
 
 use super::attachment::Attachment;
 use super::prefetch::prefetch;

@@ -59,6 +59,11 @@ impl Journal {
         let mut readers = self.0.iter().flat_map(|readers| &readers.0);
         readers.any(|names| names.as_ptr() == Arc::as_ptr(&changes.0))
     }
+
+    /// Whether the collection is being copied.
+    pub(crate) fn is_followed(&self) -> bool {
+        self.0.iter().flat_map(|readers| &readers.0).any(|names| names.strong_count() > 0)
+    }
 }
 
 impl Changes {

@@ -2,6 +2,7 @@
 
 pub(crate) mod attachment;
 pub mod db;
+pub(crate) mod defrag;
 pub mod digest;
 pub mod entry;
 pub mod hasher;

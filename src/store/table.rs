@@ -16,6 +16,8 @@
 //! Invariant: an item with hash `h` is in segment `segment_of(h)`; tags never decrease within a segment;
 //! `len` is the sum of the segments' lengths.
 
+mod defrag;
+
 use super::hasher::hash;
 use super::prefetch::prefetch;
 use std::ops::Range;
@@ -403,7 +405,7 @@ impl<T: Keyed> Table<T> {
 
     /// The items of segment `at`, counted from 0; `None` past the last segment. Later insertions move items
     /// only to segments with higher numbers, so a caller that visits the segments in order sees every item
-    /// that was there at the start.
+    /// that was there at the start. Defragmentation must be kept from merging segments meanwhile.
     pub fn segment(&self, at: usize) -> Option<&[T]> {
         self.segments.get(at).map(|segment| &*segment.items)
     }

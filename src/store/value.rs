@@ -1,5 +1,6 @@
 //! The values of keys other than strings, and Redis's names for their types and encodings.
 
+use super::defrag::{Mover, Position};
 use super::prefetch::prefetch_lines;
 use super::table::Step;
 use super::types::hash::Hash;
@@ -134,6 +135,21 @@ impl Object {
                 Object::Stream(stream) => size_of::<Stream>() + stream.allocated_bytes(),
                 Object::ZSet(zset) => zset.allocated_bytes(),
             }
+    }
+
+    /// Offers the allocations of the contents from `at` on; returns whether it is done. Its table `may_merge` segments
+    /// unless a snapshot is reading it.
+    pub(crate) fn defragment(&mut self, at: &mut Position, may_merge: bool, mover: &mut Mover) -> bool {
+        match self {
+            Object::List(list) => list.defragment(at, mover),
+            Object::Hash(hash) => hash.defragment(at, may_merge, mover),
+            Object::Set(set) => set.defragment(at, may_merge, mover),
+            Object::Stream(stream) => {
+                mover.boxed(stream);
+                stream.defragment(at, mover)
+            }
+            Object::ZSet(zset) => zset.defragment(at, may_merge, mover),
+        }
     }
 }
 

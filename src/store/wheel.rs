@@ -11,6 +11,8 @@
 //! Invariant: for the hash of every key with an expiry there is a record no later than the earliest such
 //! expiry.
 
+use super::defrag::{Mover, join, split};
+
 /// Length of a tick in ms, as a power of two: 128 ms.
 const TICK_BITS: u32 = 7;
 /// Number of slots per level, as a power of two.
@@ -213,6 +215,32 @@ impl Wheel {
             }
         }
         None
+    }
+
+    /// Offers its allocations; returns whether it is done.
+    pub(crate) fn defragment(&mut self, cursor: &mut u128, mover: &mut Mover) -> bool {
+        let (first, mut block) = split(*cursor);
+        if *cursor == 0 {
+            mover.vec(&mut self.few);
+            self.levels.iter_mut().flatten().for_each(|level| mover.boxed(level));
+        }
+        let slots = self.levels.iter_mut().flatten().flat_map(|level| level.iter_mut());
+        for (nth, slot) in slots.enumerate().skip(first).filter(|(_, slot)| !slot.is_empty()) {
+            if block == 0 {
+                mover.vec(&mut slot.open);
+                mover.vec(&mut slot.full);
+            }
+            while let Some(records) = slot.full.get_mut(block) {
+                mover.slice(records);
+                block += 1;
+                if mover.is_spent() {
+                    *cursor = join(nth, block);
+                    return false;
+                }
+            }
+            block = 0;
+        }
+        true
     }
 }
 

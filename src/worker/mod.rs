@@ -1,6 +1,7 @@
 //! A worker: one thread with its own runtime, its connections, and the housekeeping of its partitions.
 
 pub(crate) mod codec;
+pub(crate) mod defrag;
 pub(crate) mod mail;
 pub(crate) mod on_stack;
 pub(crate) mod prefetch;

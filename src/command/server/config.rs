@@ -171,6 +171,7 @@ fn resetstat(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     cx.state.errors.reset();
     cx.state.rates.reset();
     cx.state.lazyfree.reset_freed();
+    cx.state.defrag.figures.lock().reset();
     cx.state.acl.log.reset_counts();
     cx.out.ok();
     Ok(())

@@ -245,6 +245,7 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     let figure = |figure: &AtomicUsize| figure.load(Ordering::Relaxed);
     let (config, lazyfree) = (&cx.state.config, &cx.state.lazyfree);
     let lost = usage.resident as i64 - usage.used as i64;
+    let active = super::memory::Active::of(cx.state, &usage);
     bytes(text, "used_memory", usage.used);
     bytes(text, "used_memory_rss", usage.resident);
     bytes(text, "used_memory_peak", usage.peak);
@@ -255,7 +256,7 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "used_memory_dataset", usage.dataset());
     line(text, "used_memory_dataset_perc", format_args!("{:.2}%", usage.dataset_percent()));
     line(text, "allocator_allocated", usage.used);
-    line(text, "allocator_active", usage.used);
+    line(text, "allocator_active", active.bytes);
     line(text, "allocator_resident", usage.resident);
     line(text, "allocator_muzzy", 0);
     bytes(text, "total_system_memory", process::machine_memory());
@@ -272,10 +273,10 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     bytes(text, "maxmemory", config.size(id::MAXMEMORY));
     line(text, "maxmemory_policy", config.choice(id::MAXMEMORY_POLICY));
     bytes(text, "request_memory_limit", crate::memory::request_limit(0));
-    line(text, "allocator_frag_ratio", "1.00");
-    line(text, "allocator_frag_bytes", 0);
-    line(text, "allocator_rss_ratio", format_args!("{:.2}", usage.fragmentation()));
-    line(text, "allocator_rss_bytes", lost);
+    line(text, "allocator_frag_ratio", format_args!("{:.2}", active.over_used.0));
+    line(text, "allocator_frag_bytes", active.over_used.1);
+    line(text, "allocator_rss_ratio", format_args!("{:.2}", active.under_resident.0));
+    line(text, "allocator_rss_bytes", active.under_resident.1);
     line(text, "rss_overhead_ratio", "1.00");
     line(text, "rss_overhead_bytes", 0);
     line(text, "mem_fragmentation_ratio", format_args!("{:.2}", usage.fragmentation()));
@@ -292,7 +293,7 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "mem_aof_buffer", cx.state.log.backlog());
     line(text, "mem_allocator", "mimalloc");
     line(text, "mem_overhead_db_hashtable_rehashing", 0);
-    line(text, "active_defrag_running", 0);
+    line(text, "active_defrag_running", cx.state.defrag.figures.lock().effort);
     line(text, "lazyfree_pending_objects", lazyfree.pending());
     line(text, "lazyfreed_objects", lazyfree.freed());
 }
@@ -350,12 +351,13 @@ fn stats(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "total_forks", 0);
     line(text, "migrate_cached_sockets", cx.state.migration_sockets.load(Ordering::Relaxed));
     line(text, "slave_expires_tracked_keys", 0);
-    line(text, "active_defrag_hits", 0);
-    line(text, "active_defrag_misses", 0);
-    line(text, "active_defrag_key_hits", 0);
-    line(text, "active_defrag_key_misses", 0);
-    line(text, "total_active_defrag_time", 0);
-    line(text, "current_active_defrag_time", 0);
+    let defrag = *cx.state.defrag.figures.lock();
+    line(text, "active_defrag_hits", defrag.moves.hits);
+    line(text, "active_defrag_misses", defrag.moves.misses);
+    line(text, "active_defrag_key_hits", defrag.moves.key_hits);
+    line(text, "active_defrag_key_misses", defrag.moves.key_misses);
+    line(text, "total_active_defrag_time", defrag.total_time().as_millis() as u64);
+    line(text, "current_active_defrag_time", defrag.current_time().as_millis() as u64);
     line(text, "tracking_total_keys", cx.state.tracking.keys());
     line(text, "tracking_total_items", cx.state.tracking.keys());
     line(text, "tracking_total_prefixes", cx.state.tracking.prefixes());

@@ -6,6 +6,7 @@ use crate::engine::command::{Command, Cx, Flags, Group, command, flag};
 use crate::engine::error::{self, CmdError};
 use crate::engine::{parse, spec};
 use crate::process;
+use crate::state::State;
 use shoal_protocol::resp::Args;
 use std::sync::atomic::Ordering;
 
@@ -113,6 +114,29 @@ impl Usage {
     }
 }
 
+/// The pages that hold data: what is in use, and the holes in sparse ones as they were last measured.
+pub(super) struct Active {
+    pub bytes: usize,
+    /// Its ratio to the memory in use, and the difference.
+    pub over_used: (f64, i64),
+    /// The ratio of resident memory to it, and the difference.
+    pub under_resident: (f64, i64),
+}
+
+impl Active {
+    pub fn of(state: &State, usage: &Usage) -> Active {
+        let holes = state.defrag.figures.lock().holes.min(state.defrag.waste.load(Ordering::Relaxed));
+        let bytes = usage.used + holes;
+        let compare =
+            |more: usize, less: usize| (more as f64 / less.max(1) as f64, more as i64 - less as i64);
+        Active {
+            bytes,
+            over_used: compare(bytes.max(1), usage.used.max(1)),
+            under_resident: compare(usage.resident, bytes),
+        }
+    }
+}
+
 /// Memory of all connections.
 fn clients(cx: &Cx) -> usize {
     let memory = |client: &crate::state::clients::ClientShared| {
@@ -143,6 +167,7 @@ fn usage(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// MEMORY STATS
 fn stats(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let usage = Usage::of(cx, 0);
+    let active = Active::of(cx.state, &usage);
     let out = &mut *cx.out;
     let lut: usize = usage.tables.iter().sum();
     let map = out.deferred_map();
@@ -188,16 +213,16 @@ fn stats(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         out.double(value);
     }
     int(out, "allocator.allocated", usage.used as i64);
-    int(out, "allocator.active", usage.used as i64);
+    int(out, "allocator.active", active.bytes as i64);
     int(out, "allocator.resident", usage.resident as i64);
     int(out, "allocator.muzzy", 0);
     let lost = usage.resident as i64 - usage.used as i64;
     let ratios = [
-        ("allocator-fragmentation", 1.0, 0),
-        ("allocator-rss", usage.fragmentation(), lost),
-        ("rss-overhead", 1.0, 0),
+        ("allocator-fragmentation", active.over_used),
+        ("allocator-rss", active.under_resident),
+        ("rss-overhead", (1.0, 0)),
     ];
-    for (name, ratio, bytes) in ratios {
+    for (name, (ratio, bytes)) in ratios {
         out.bulk(format!("{name}.ratio").as_bytes());
         out.double(ratio);
         out.bulk(format!("{name}.bytes").as_bytes());
@@ -247,7 +272,7 @@ fn malloc_stats(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// MEMORY PURGE. The workers return free memory to the system within a tenth of a second, and pause for that.
+/// MEMORY PURGE. Within a tenth of a second, all threads begin to defragment their memory, whatever the directives say.
 fn purge(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     crate::memory::purge();
     cx.out.ok();

@@ -143,50 +143,51 @@ pub(super) const LAZY_FREE: Group = Group {
     ],
 };
 
-const NO_DEFRAG: &str = "Active defragmentation cannot be enabled: it requires a server compiled with a \
-                         modified Jemalloc, and this one uses another allocator";
-
 pub(super) const DEFRAGMENTATION: Group = Group {
     title: "Defragmentation",
     rows: &[
-        row("activedefrag", Kind::OnlyNo(NO_DEFRAG), "no", "Move data about to free memory pages.").inert(),
+        row(
+            "activedefrag",
+            BOOL,
+            "yes",
+            "Move data out of sparsely used pages, and return those to the system.",
+        ),
         row(
             "active-defrag-ignore-bytes",
             Kind::Memory { min: 1, max: i64::MAX },
-            "100mb",
-            "Waste below which nothing is moved.",
-        )
-        .inert(),
+            "4mb",
+            "Unused memory that is always tolerated.",
+        ),
         row(
             "active-defrag-threshold-lower",
             Kind::Int { min: 0, max: 1000 },
             "10",
-            "Percentage of waste to start at.",
-        )
-        .inert(),
+            "Unused memory that is tolerated, as a percentage of that in use.",
+        ),
         row(
             "active-defrag-threshold-upper",
             Kind::Int { min: 0, max: 1000 },
             "100",
-            "Percentage of greatest effort.",
-        )
-        .inert(),
-        row("active-defrag-cycle-min", Kind::Int { min: 1, max: 99 }, "1", "Least percentage of CPU to use.")
-            .inert(),
+            "The percentage from which moving data takes the most time.",
+        ),
+        row(
+            "active-defrag-cycle-min",
+            Kind::Int { min: 1, max: 99 },
+            "1",
+            "Least percentage of a worker's time for moving data.",
+        ),
         row(
             "active-defrag-cycle-max",
             Kind::Int { min: 1, max: 99 },
             "25",
-            "Greatest percentage of CPU to use.",
-        )
-        .inert(),
+            "Greatest percentage of a worker's time for moving data.",
+        ),
         row(
             "active-defrag-cycle-us",
             Kind::Int { min: 0, max: 100_000 },
             "500",
-            "Microseconds of one round.",
-        )
-        .inert(),
+            "Microseconds for which a worker moves data before it serves clients again.",
+        ),
         row(
             "active-defrag-max-scan-fields",
             Kind::Int { min: 1, max: i64::MAX },

@@ -65,7 +65,7 @@ fn no_complaint_shows_a_secret() {
 fn directives_and_values_of_redis_8_are_accepted() {
     let config = read(
         "array-slice-size 4096\narray-sparse-kmax 10\nlookahead 8\nstream-idmp-duration 100\n\
-         maxmemory-policy allkeys-lrm\nnotify-keyspace-events KEgoc\nactivedefrag yes\n\
+         maxmemory-policy allkeys-lrm\nnotify-keyspace-events KEgoc\nmptcp yes\n\
          repl-diskless-load flushdb\ncluster-slot-stats-enabled cpu net\nlocale-collate en_US.UTF-8\n",
     )
     .expect("correct");
@@ -74,9 +74,7 @@ fn directives_and_values_of_redis_8_are_accepted() {
         ["allkeys-lru", "gKE"]
     );
     let vain = config.set_in_vain().expect("some have no effect");
-    for part in
-        ["lookahead", "allkeys-lrm (taken as \"allkeys-lru\")", "KEgoc (taken as \"KEg\")", "activedefrag"]
-    {
+    for part in ["lookahead", "allkeys-lrm (taken as \"allkeys-lru\")", "KEgoc (taken as \"KEg\")", "mptcp"] {
         assert!(vain.contains(part), "{vain}");
     }
     change(&config, &[("maxmemory-policy", "allkeys-lrm")]).expect_err("only a start goes on without it");

@@ -8,6 +8,7 @@
 //! neither has no index.
 
 use crate::store::attachment::{Attachment, Sorted, TagLimit, Tags, sorted};
+use crate::store::defrag::Mover;
 use crate::store::hasher::hash;
 use smallvec::SmallVec;
 use std::cmp::Reverse;
@@ -161,6 +162,11 @@ impl Index {
             }
         }
         None
+    }
+
+    /// Offers the records of the tags; returns whether it is done. Those of locks are soon gone anyway.
+    pub(super) fn defragment(&mut self, cursor: &mut u128, mover: &mut Mover) -> bool {
+        mover.map(&mut self.tags, cursor)
     }
 }
 

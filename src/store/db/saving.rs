@@ -338,6 +338,8 @@ impl Saving {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::db::Visit;
+    use crate::store::defrag::Mover;
     use crate::store::digest::Digest;
     use crate::store::entry::{Extras, Payload};
     use crate::store::rdb::file::{FileReader, FileWriter, Item, Version};
@@ -386,9 +388,11 @@ mod tests {
             let outbox = Outbox::new(style, |_, _| None, Arc::default());
             db.begin_saving(3, &outbox);
             let mut writer = FileWriter::begin(Vec::new(), style.version, false).unwrap();
+            let mut visit = Visit::default();
             while !outbox.is_done() {
-                // The table grows meanwhile, so that its segments are split.
+                // The table grows meanwhile, so that its segments are split, and its entries are moved.
                 (0..random.usize(..200)).for_each(|_| change(&mut db, keys * 4, &mut random));
+                (0..20).for_each(|_| _ = db.defragment(&mut visit, &mut Mover::new(|_| true)));
                 match random.u8(..30) {
                     0 => db = Db::default(),
                     1 => std::mem::take(&mut db).into_entries().for_each(drop),

@@ -8,6 +8,7 @@
 //! as u32 LE; the allocation has the layout for that length, and all its bytes are initialised, including
 //! those after the length.
 
+use crate::store::defrag::Mover;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::ops::{Deref, Range};
 use std::ptr::NonNull;
@@ -85,6 +86,12 @@ impl Block {
         if total < len {
             self.resize(total);
         }
+    }
+
+    /// Offers the allocation.
+    pub(super) fn defragment(&mut self, mover: &mut Mover) {
+        // SAFETY: allocated with the layout of its length, and `&mut self` is the only way to it.
+        self.0 = unsafe { mover.block(self.0, layout(self.len())) };
     }
 
     #[inline]

@@ -18,6 +18,7 @@ mod fields;
 mod tests;
 
 use super::listpack::{self, Draft, Element, Listpack};
+use crate::store::defrag::{Mover, Position};
 use crate::store::journal::{Journal, Name};
 use crate::store::table::Step;
 use field::Field;
@@ -469,6 +470,20 @@ impl Hash {
         match &mut self.form {
             Form::Table(fields) => fields,
             Form::Listpack(_) => unreachable!("a listpack was replaced just now"),
+        }
+    }
+
+    /// See [`Object::defragment`](crate::store::value::Object::defragment).
+    pub(crate) fn defragment(&mut self, at: &mut Position, may_merge: bool, mover: &mut Mover) -> bool {
+        match &mut self.form {
+            Form::Listpack(listpack) => {
+                listpack.defragment(mover);
+                true
+            }
+            Form::Table(fields) => {
+                mover.boxed(fields);
+                fields.defragment(at, may_merge, mover)
+            }
         }
     }
 }

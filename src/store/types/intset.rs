@@ -13,6 +13,8 @@
 //!
 //! Invariant: `bytes` passes [`IntSet::validate`], or is only the header of an empty set.
 
+use crate::store::defrag::Mover;
+
 /// Size of the header in bytes.
 const HEADER: usize = 8;
 
@@ -209,6 +211,11 @@ impl IntSet {
         let len = self.len() + 1;
         self.bytes = wide;
         self.write_len(len);
+    }
+
+    /// Offers its memory.
+    pub(crate) fn defragment(&mut self, mover: &mut Mover) {
+        mover.vec(&mut self.bytes);
     }
 }
 

@@ -15,6 +15,7 @@ mod quicklist;
 mod tests;
 
 use super::listpack::{self, Element, Listpack, Needle};
+use crate::store::defrag::{Mover, Position};
 use quicklist::Quicklist;
 use std::ops::Range;
 
@@ -411,6 +412,20 @@ impl List {
         };
         let position = self.listpack(nth).and_then(|listpack| listpack.seek(index as isize));
         (nth, position.expect("an index below the length"))
+    }
+
+    /// See [`Object::defragment`](crate::store::value::Object::defragment).
+    pub(crate) fn defragment(&mut self, at: &mut Position, mover: &mut Mover) -> bool {
+        match &mut self.form {
+            Form::Listpack(only) => {
+                only.listpack.defragment(mover);
+                true
+            }
+            Form::Quicklist(quicklist) => {
+                mover.boxed(quicklist);
+                at.part(0, |cursor| quicklist.defragment(cursor, mover))
+            }
+        }
     }
 }
 

@@ -29,6 +29,7 @@ pub use draft::Draft;
 pub use entry::{Element, Needle};
 
 use super::block::Block;
+use crate::store::defrag::Mover;
 use entry::{Encoded, backlen_size, checked_entry_end, decode, entry_end, read_backlen};
 use smallvec::SmallVec;
 use std::collections::HashSet;
@@ -446,6 +447,11 @@ impl Listpack {
         }
         assert!(self.bytes.len() - old + new <= Listpack::MAX_BYTES, "callers ask whether an element fits");
         self.bytes.resize_span(position, old, new);
+    }
+
+    /// Offers its memory.
+    pub(crate) fn defragment(&mut self, mover: &mut Mover) {
+        self.bytes.defragment(mover);
     }
 }
 

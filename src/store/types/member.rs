@@ -14,6 +14,7 @@
 //!
 //! Invariant: `start` is an allocation with exactly the layout given by its own length.
 
+use crate::store::defrag::Mover;
 use crate::store::prefetch::prefetch;
 use crate::store::table::Keyed;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -99,6 +100,12 @@ impl<H: Copy> Member<H> {
     pub unsafe fn alias(&self) -> MemberRef {
         // SAFETY: the length lies behind the head, within the allocation.
         MemberRef(unsafe { self.start.add(size_of::<H>()) })
+    }
+
+    /// A copy to take its place, if the `mover` wants that.
+    pub(crate) fn moved(&self, mover: &mut Mover) -> Option<Self> {
+        // SAFETY: this is its allocation.
+        unsafe { mover.wants(self.start.as_ptr(), self.allocated_bytes()) }.then(|| self.clone())
     }
 
     fn layout(len: usize) -> Layout {

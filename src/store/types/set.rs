@@ -14,6 +14,7 @@ mod tests;
 use super::intset::IntSet;
 use super::listpack::{Element, Listpack};
 use super::member::Member;
+use crate::store::defrag::{Mover, Position};
 use crate::store::hasher::hash;
 use crate::store::journal::{Journal, Name};
 use crate::store::table::{Step, Table};
@@ -444,6 +445,25 @@ impl Set {
             Form::Table(members) => members,
             _ => unreachable!("made a table just now"),
         }
+    }
+
+    /// See [`Object::defragment`](crate::store::value::Object::defragment).
+    pub(crate) fn defragment(&mut self, at: &mut Position, may_merge: bool, mover: &mut Mover) -> bool {
+        match &mut self.form {
+            Form::Ints(ints) => ints.defragment(mover),
+            Form::Listpack(listpack) => listpack.defragment(mover),
+            Form::Table(members) => {
+                mover.boxed(members);
+                let may_merge = may_merge && !members.journal.is_followed();
+                let visit = |member: &mut Member<()>, mover: &mut Mover| {
+                    if let Some(moved) = member.moved(mover) {
+                        *member = moved;
+                    }
+                };
+                return at.part(0, |cursor| members.table.defragment(cursor, may_merge, mover, visit));
+            }
+        }
+        true
     }
 }
 

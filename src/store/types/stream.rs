@@ -23,6 +23,7 @@ pub use node::Pairs;
 pub use producers::Producers;
 
 use super::listpack::Listpack;
+use crate::store::defrag::{Mover, Position, TreeKey};
 use crate::store::prefetch::{prefetch, prefetch_lines};
 use crate::store::table::Step;
 use node::{Node, Slot, packed_bytes};
@@ -85,6 +86,16 @@ impl StreamId {
             Some(seq) => Some(StreamId { seq, ..self }),
             None => self.ms.checked_sub(1).map(|ms| StreamId { ms, seq: u64::MAX }),
         }
+    }
+}
+
+impl TreeKey for StreamId {
+    fn to_cursor(self) -> u128 {
+        u128::from(self.ms) << 64 | u128::from(self.seq)
+    }
+
+    fn from_cursor(cursor: u128) -> Self {
+        StreamId { ms: (cursor >> 64) as u64, seq: cursor as u64 }
     }
 }
 
@@ -469,5 +480,21 @@ impl Stream {
             self.len -= doomed.len() as u64;
             return gone + doomed.len() as u64;
         }
+    }
+
+    /// Offers its nodes and its groups from `at` on; returns whether it is done.
+    pub(crate) fn defragment(&mut self, at: &mut Position, mover: &mut Mover) -> bool {
+        let has_moved_own = at.part(0, |cursor| {
+            let is_done = mover.queue(&mut self.nodes, cursor, |node, mover| node.listpack.defragment(mover));
+            if is_done {
+                mover.small_map(&mut self.groups);
+            }
+            is_done
+        });
+        if !has_moved_own {
+            return false;
+        }
+        let mut groups = (1..).zip(self.groups.values_mut()).skip(at.parts_done() - 1);
+        groups.all(|(nth, group)| at.part(nth, |cursor| !mover.is_spent() && group.defragment(cursor, mover)))
     }
 }

@@ -13,6 +13,7 @@
 //! Invariant: scores are never NaN. In the large encoding, table and tree have the same members with the same
 //! scores, and an entry is removed from the tree before the table frees the member it refers to.
 
+mod defrag;
 mod range;
 mod scores;
 mod small;

@@ -10,6 +10,7 @@
 //!
 //! Invariant: the pointer owns a block of exactly `total` bytes with this layout.
 
+use crate::store::defrag::Mover;
 use crate::store::prefetch::prefetch;
 use crate::store::table::Keyed;
 use std::ptr::{self, NonNull};
@@ -121,6 +122,13 @@ impl Field {
     fn block(&self, parts: &Parts) -> &[u8] {
         // SAFETY: the block is `total` bytes long.
         unsafe { slice::from_raw_parts(self.0.as_ptr(), parts.total()) }
+    }
+
+    /// Offers its memory.
+    pub(super) fn defragment(&mut self, mover: &mut Mover) {
+        let layout = std::alloc::Layout::array::<u8>(self.parts().total()).expect("it has been allocated");
+        // SAFETY: `new` made the block from a boxed slice of this length, and `&mut self` is the only way to it.
+        self.0 = unsafe { mover.block(self.0, layout) };
     }
 }
 

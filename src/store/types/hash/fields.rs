@@ -12,6 +12,7 @@
 //! and `expiring` counts these fields; `bytes` is the total size of the fields' blocks.
 
 use super::field::Field;
+use crate::store::defrag::{Mover, Position};
 use crate::store::hasher::hash;
 use crate::store::journal::Journal;
 use crate::store::table::Table;
@@ -188,5 +189,12 @@ impl Fields {
         if !self.table.with_hash(h).any(|field| field.expiry_ms() == Some(expiry_ms)) {
             self.due.remove(&(expiry_ms, h));
         }
+    }
+
+    /// Offers its allocations; returns whether it is done.
+    pub(super) fn defragment(&mut self, at: &mut Position, may_merge: bool, mover: &mut Mover) -> bool {
+        let may_merge = may_merge && !self.journal.is_followed();
+        at.part(0, |cursor| self.table.defragment(cursor, may_merge, mover, Field::defragment))
+            && at.part(1, |cursor| mover.set(&mut self.due, cursor))
     }
 }

@@ -7,6 +7,7 @@
 //! Invariant: no listpack is empty; `len` and `bytes` are the sums over all listpacks.
 
 use super::{End, ListLimits, pop, push, remove};
+use crate::store::defrag::Mover;
 use crate::store::journal::Stamp;
 use crate::store::types::listpack::{Listpack, Needle};
 use std::collections::VecDeque;
@@ -274,5 +275,10 @@ impl Quicklist {
         if self.nodes.capacity() > 16 && self.nodes.len() < self.nodes.capacity() / 4 {
             self.nodes.shrink_to(self.nodes.len() * 2);
         }
+    }
+
+    /// Offers its allocations; returns whether it is done.
+    pub(super) fn defragment(&mut self, cursor: &mut u128, mover: &mut Mover) -> bool {
+        mover.queue(&mut self.nodes, cursor, |node, mover| node.listpack.defragment(mover))
     }
 }

@@ -5,6 +5,7 @@
 //! when they are first needed, and agree with `pending` from then on: a group that only reads and acknowledges needs none.
 
 use super::StreamId;
+use crate::store::defrag::Mover;
 use crate::store::journal::Journal;
 use crate::store::prefetch::{prefetch, prefetch_lines};
 use crate::store::table::Step;
@@ -320,5 +321,15 @@ impl Group {
         let consumers: usize = self.consumers.keys().map(|name| name.len() + 96).sum();
         let indexes = self.by_consumer.get().map_or(0, |_| 24) + self.by_time.as_ref().map_or(0, |_| 32);
         consumers + self.pending.len() * (72 + indexes)
+    }
+
+    /// Offers the pending entries and the consumers; returns whether it is done.
+    pub(super) fn defragment(&mut self, cursor: &mut u128, mover: &mut Mover) -> bool {
+        mover.spend(1);
+        let is_done = mover.map(&mut self.pending, cursor);
+        if is_done {
+            mover.small_map(&mut self.consumers);
+        }
+        is_done
     }
 }

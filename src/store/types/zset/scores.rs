@@ -7,6 +7,7 @@
 //! Removals do not narrow them: a set that once had a fraction is likely to get another. -0 loses its sign, as in
 //! the listpacks of Redis.
 
+use crate::store::defrag::Mover;
 use crate::store::types::block::Block;
 use std::ops::Range;
 
@@ -153,6 +154,11 @@ impl Scores {
     #[inline]
     fn offset(&self, rank: usize) -> usize {
         HEADER + rank * self.width().bytes()
+    }
+
+    /// Offers its memory.
+    pub(super) fn defragment(&mut self, mover: &mut Mover) {
+        self.bytes.defragment(mover);
     }
 }
 

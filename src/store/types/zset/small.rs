@@ -5,6 +5,7 @@
 
 use super::scores::Scores;
 use super::{ScoreRange, ZSetLimits};
+use crate::store::defrag::Mover;
 use crate::store::prefetch::prefetch_lines;
 use crate::store::types::listpack::{self, Draft, Element, Listpack};
 use crate::text::number::format_f64;
@@ -164,6 +165,12 @@ impl Small {
             }
         }
         Place { rank, position }
+    }
+
+    /// Offers its memory.
+    pub(super) fn defragment(&mut self, mover: &mut Mover) {
+        self.members.defragment(mover);
+        self.scores.defragment(mover);
     }
 }
 

@@ -17,6 +17,8 @@
 //! Invariant: all leaves have the same depth and only the root may be empty; entries ascend; `firsts` and
 //! `counts` are correct for every child. Scores are never NaN. Every member outlives its entry.
 
+mod defrag;
+
 use crate::store::types::member::MemberRef;
 use std::mem;
 use std::ops::Range;
