@@ -6,6 +6,7 @@
 
 mod aside;
 mod limit;
+mod loan;
 mod mimalloc;
 
 pub use self::mimalloc::Mimalloc;
@@ -13,6 +14,7 @@ pub(crate) use self::mimalloc::{Heap, Occupancy};
 pub(crate) use aside::{Aside, aside, bytes_aside};
 pub use limit::has_room;
 pub(crate) use limit::{Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies};
+pub(crate) use loan::{Loan, is_worth_lending, keep_lent};
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -196,7 +198,39 @@ fn unmark(block: *mut u8, size: usize) -> Option<Aside> {
     if size >= aside::MIN_BYTES { aside::unmark(block, taken(size)) } else { None }
 }
 
-// SAFETY: every call is passed to `A` unchanged; counting neither allocates nor panics.
+impl<A: GlobalAlloc> Counting<A> {
+    /// # Safety
+    /// As for [`GlobalAlloc::dealloc`].
+    #[inline(never)]
+    unsafe fn dealloc_large(&self, at: *mut u8, layout: Layout) {
+        if layout.size() >= loan::MIN_BYTES && loan::free_view(at) {
+            return;
+        }
+        let mark = unmark(at, layout.size());
+        count(-(taken(layout.size()) as i64));
+        drop(mark);
+        // SAFETY: the caller upholds the contract of `A`.
+        unsafe { self.0.dealloc(at, layout) }
+    }
+
+    /// # Safety
+    /// As for [`GlobalAlloc::realloc`].
+    #[cold]
+    unsafe fn realloc_view(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller promises a valid size, and both blocks have the bytes that are copied.
+        unsafe {
+            let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+            if !moved.is_null() {
+                moved.copy_from_nonoverlapping(at, size.min(layout.size()));
+                loan::free_view(at);
+            }
+            moved
+        }
+    }
+}
+
+// SAFETY: every call is passed to `A` unchanged, unless it concerns a view (`memory/loan.rs`), which lies within another
+// block. Counting neither allocates nor panics.
 unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the contract of `A`.
@@ -204,9 +238,11 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        let mark = unmark(at, layout.size());
+        if layout.size() >= aside::MIN_BYTES {
+            // SAFETY: the contract is the same.
+            return unsafe { self.dealloc_large(at, layout) };
+        }
         count(-(taken(layout.size()) as i64));
-        drop(mark);
         // SAFETY: the caller upholds the contract of `A`.
         unsafe { self.0.dealloc(at, layout) }
     }
@@ -217,6 +253,10 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        if layout.size() >= loan::MIN_BYTES && loan::is_view(at) {
+            // SAFETY: the contract is the same.
+            return unsafe { self.realloc_view(at, layout, size) };
+        }
         let mark = unmark(at, layout.size());
         // SAFETY: the caller upholds the contract of `A`.
         let moved = unsafe { self.0.realloc(at, layout, size) };

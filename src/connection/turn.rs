@@ -5,6 +5,7 @@ use super::{Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, note_too_much};
 use crate::config::id;
 use crate::engine::call::RequestContext;
 use crate::engine::client::Ending;
+use crate::memory::{Loan, is_worth_lending};
 use crate::worker::Buffers;
 use crate::worker::codec::Turn;
 use crate::worker::mail;
@@ -54,7 +55,12 @@ impl Connection {
         if spare < missing.clamp(1, READ_ON_BYTES) {
             // What is announced counts as used memory, and may never come.
             let most = start.clamp(1 << 20, 64 << 20);
-            self.input.reserve_exact(missing.clamp(READ_ON_BYTES, most).max(start / 8));
+            let step = missing.clamp(READ_ON_BYTES, most).max(start / 8);
+            // The input may become the value of a huge string: it gets room for that and some options, and no more.
+            let is_one_string = missing > READ_ON_BYTES && !self.waits() && self.codec.parsed() < start / 8;
+            let is_last_step =
+                is_one_string && is_worth_lending(start + missing) && missing <= step + step / 8;
+            self.input.reserve_exact(if is_last_step { missing + READ_ON_BYTES } else { step });
         }
         let polled = self.stream.poll_append(&mut Context::from_waker(&self.waker), &mut self.input);
         self.count_read(polled, self.input.len() - start)
@@ -133,12 +139,17 @@ impl Connection {
 
     /// [`Connection::turn`] in other `buffers`, and with `pause` if that happens on a separate stack.
     pub(super) fn turn_in(&mut self, buffers: &mut Buffers, pause: Option<&dyn Fn()>) -> Turn {
-        let mut bytes = std::mem::take(&mut self.input);
-        let input = [self.input_at(0..bytes.len())];
-        let (consumed, turn) = self.run(buffers, &mut Ahead::new(&bytes, &input), pause);
-        if consumed < bytes.len() {
-            bytes.drain(..consumed);
-            self.input = bytes;
+        let input = [self.input_at(0..self.input.len())];
+        let own = Loan::new(std::mem::take(&mut self.input));
+        let bytes = own.as_ref().map_or_else(Vec::as_slice, Loan::bytes);
+        let (consumed, turn) = self.run(buffers, &mut Ahead::new(bytes, &input), pause);
+        match own {
+            Ok(loan) => self.input = loan.into_rest(consumed),
+            Err(mut bytes) if consumed < bytes.len() => {
+                bytes.drain(..consumed);
+                self.input = bytes;
+            }
+            Err(_) => {}
         }
         self.conclude(turn, buffers, None)
     }

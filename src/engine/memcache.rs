@@ -68,6 +68,12 @@ pub(crate) fn words_of_bytes(state: &State, raw: &[u8]) -> OwnedArgs {
 /// The equivalent request of the text protocol, for display to administrators; empty if it must not be shown.
 #[cold]
 pub fn words(request: &binary::Request) -> OwnedArgs {
+    record::with_data(words_and_data(request))
+}
+
+/// [`words`] with the data of a storage request apart.
+#[cold]
+pub(crate) fn words_and_data<'r>(request: &binary::Request<'r>) -> (OwnedArgs, Option<&'r [u8]>) {
     use binary::Request;
     let mut words = OwnedArgs::new();
     let mut say = |all: &[&[u8]]| all.iter().for_each(|word| words.push(word));
@@ -85,7 +91,8 @@ pub fn words(request: &binary::Request) -> OwnedArgs {
                 Verb::Prepend => b"prepend",
             };
             let len = digits(data.len() as u64);
-            say(&[verb, key, &digits(flags.into()), &digits(exptime.into()), &len, data]);
+            say(&[verb, key, &digits(flags.into()), &digits(exptime.into()), &len]);
+            return (words, Some(data));
         }
         Request::Delete { key, .. } => say(&[b"delete", key]),
         Request::Arith { key, delta, decr, .. } => {
@@ -107,5 +114,5 @@ pub fn words(request: &binary::Request) -> OwnedArgs {
         | Request::Broken(_)
         | Request::Ignored => {}
     }
-    words
+    (words, None)
 }

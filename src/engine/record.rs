@@ -18,7 +18,7 @@ use crate::state::clients::{ClientShared, client_flag};
 use crate::state::stats::WorkerStats;
 use crate::state::stats::command_log::{CommandLog, Logged, shorten};
 use crate::state::stats::histogram::Histogram;
-use shoal_protocol::resp::{Args, OwnedArgs};
+use shoal_protocol::resp::{Args, OwnedArgs, Span};
 use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -145,7 +145,7 @@ fn is_shown_elsewhere(context: &RequestContext) -> bool {
 /// its reply.
 #[inline]
 pub fn memcached(context: &mut RequestContext, bytes: &[u8], began_ns: u64, reply: usize) {
-    memcached_as(context, bytes.len(), began_ns, reply, || text_words(bytes));
+    memcached_with_data(context, bytes.len(), began_ns, reply, || text_words_and_data(bytes));
 }
 
 /// Records a memcached request of the given length. `words` describes it for MONITOR; without words it is not
@@ -158,15 +158,27 @@ pub fn memcached_as(
     reply: usize,
     words: impl FnOnce() -> OwnedArgs,
 ) {
+    memcached_with_data(context, extent, began_ns, reply, || (words(), None));
+}
+
+/// [`memcached_as`] with the request's data apart from its words. It may be huge, and only monitors get all of it.
+#[inline]
+pub(crate) fn memcached_with_data<'d>(
+    context: &mut RequestContext,
+    extent: usize,
+    began_ns: u64,
+    reply: usize,
+    words: impl FnOnce() -> (OwnedArgs, Option<&'d [u8]>),
+) {
     context.clock.lap();
     let cost = Cost { nanos: context.clock.now_ns() - began_ns, reply };
     if context.client.report.is_on() {
         return context.client.report.took(cost.nanos);
     }
     if context.state.monitors.any() || is_notable(&context.state.config, extent, cost) {
-        let words = words();
-        log_memcached(context.state, &context.client.shared, words.as_args(), extent, cost);
-        memcached_passed_on(context, || words);
+        let (words, data) = words();
+        log_memcached(context.state, &context.client.shared, words.as_args(), data, extent, cost);
+        memcached_passed_on(context, || with_data((words, data)));
     }
 }
 
@@ -190,25 +202,41 @@ pub(super) fn memcached_answered(
     words: impl FnOnce() -> OwnedArgs,
 ) {
     if is_notable(&state.config, extent, cost) {
-        log_memcached(state, client, words().as_args(), extent, cost);
+        log_memcached(state, client, words().as_args(), None, extent, cost);
     }
 }
 
 /// The words of the first line and the data after it, as arguments.
 pub(crate) fn text_words(bytes: &[u8]) -> OwnedArgs {
+    with_data(text_words_and_data(bytes))
+}
+
+/// The words of a request, followed by its data.
+pub(crate) fn with_data((mut words, data): (OwnedArgs, Option<&[u8]>)) -> OwnedArgs {
+    if let Some(data) = data {
+        words.push(data);
+    }
+    words
+}
+
+fn text_words_and_data(bytes: &[u8]) -> (OwnedArgs, Option<&[u8]>) {
     let end = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |end| end + 1);
     let (line, data) = bytes.split_at(end);
-    let mut args: OwnedArgs = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
-    if !data.is_empty() {
-        args.push(data.strip_suffix(b"\r\n").unwrap_or(data));
-    }
-    args
+    let words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
+    (words, (!data.is_empty()).then(|| data.strip_suffix(b"\r\n").unwrap_or(data)))
 }
 
 #[cold]
-fn log_memcached(state: &State, client: &ClientShared, args: Args, extent: usize, cost: Cost) {
+fn log_memcached(
+    state: &State,
+    client: &ClientShared,
+    args: Args,
+    data: Option<&[u8]>,
+    extent: usize,
+    cost: Cost,
+) {
     if !args.is_empty() && is_notable(&state.config, extent, cost) {
-        let noted = Noted { args, extent, cause: "fast-command", is_logged: true, hidden: &|_| false };
+        let noted = Noted { args, data, extent, cause: "fast-command", is_logged: true, hidden: &|_| false };
         note(state, client, &noted, cost);
     }
 }
@@ -248,6 +276,8 @@ pub(super) fn is_notable(config: &Config, extent: usize, cost: Cost) -> bool {
 /// A request that exceeds a threshold.
 struct Noted<'a> {
     args: Args<'a>,
+    /// The data of a memcached request, unless it is among the arguments.
+    data: Option<&'a [u8]>,
     /// Its length in bytes.
     extent: usize,
     /// Its event name in LATENCY.
@@ -266,6 +296,7 @@ fn note_command(state: &State, shared: &ClientShared, command: &Command, args: A
     }
     let noted = Noted {
         args,
+        data: None,
         extent: args.extent(),
         cause: if command.flags.has(flag::FAST) { "fast-command" } else { "command" },
         is_logged: !command.flags.has(flag::SKIP_SLOWLOG),
@@ -285,7 +316,10 @@ fn note(state: &State, shared: &ClientShared, noted: &Noted, cost: Cost) {
         return;
     }
     let log = |log: &CommandLog, cost: u64, max| {
-        let args = shorten(noted.args, noted.hidden);
+        let mut args = shorten(noted.args, noted.hidden);
+        if let Some(data) = noted.data {
+            args.extend(shorten(Args::new(data, &[Span { start: 0, len: data.len() }]), |_| false));
+        }
         let name = shared.labels.lock().name.clone();
         log.add(Logged { id: 0, at, cost, args, addr: shared.addr.clone(), name }, config.size(max));
     };

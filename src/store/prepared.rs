@@ -25,12 +25,16 @@ pub(crate) fn withdraw(text: &Arc<Vec<u8>>) {
     let _ = OFFERED.try_with(|offered| offered.borrow_mut().retain(is_other));
 }
 
-/// A string of these `bytes`: an offered one, or else a copy.
+/// A string of these `bytes`: an offered one, the input that they have arrived in, or else a copy.
 #[inline]
-pub(super) fn shared(bytes: &[u8]) -> Arc<Vec<u8>> {
+pub(crate) fn shared(bytes: &[u8]) -> Arc<Vec<u8>> {
     let find =
         |offered: &Vec<Weak<Vec<u8>>>| offered.iter().filter_map(Weak::upgrade).find(|text| **text == bytes);
-    let found = if bytes.len() >= MIN_BYTES { OFFERED.with_borrow(find) } else { None };
+    let found = if bytes.len() >= MIN_BYTES {
+        OFFERED.with_borrow(find).or_else(|| crate::memory::keep_lent(bytes))
+    } else {
+        None
+    };
     found.unwrap_or_else(|| Arc::new(bytes.to_vec()))
 }
 

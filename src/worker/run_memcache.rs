@@ -7,6 +7,7 @@ use super::codec::{Protocol, Turn};
 use super::prefetch::{Ahead, Input};
 use crate::command::memcache::{self, Progress};
 use crate::engine::call::{Flow, RequestContext};
+use crate::engine::memcache::words_and_data;
 use crate::engine::record;
 use crate::state::clients::client_flag;
 use shoal_protocol::memcache::{RequestParser, binary};
@@ -147,12 +148,11 @@ fn run_binary(
                 match memcache::call_binary(context, &frame, &bytes[consumed..consumed + len], progress) {
                     Flow::Next => {
                         *progress = Progress::Fresh;
-                        let (reply, words) =
-                            (context.out.len_since(mark), || memcache::words(&frame.request));
+                        let (reply, words) = (context.out.len_since(mark), || words_and_data(&frame.request));
                         if context.client.forwarded.len() > forwarded {
-                            record::memcached_passed_on(context, words);
+                            record::memcached_passed_on(context, || record::with_data(words()));
                         } else {
-                            record::memcached_as(context, len, began_ns, reply, words);
+                            record::memcached_with_data(context, len, began_ns, reply, words);
                         }
                         consumed += len;
                     }

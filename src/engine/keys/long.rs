@@ -5,6 +5,7 @@ use super::Keys;
 use crate::state::keyspace::Keyspace;
 use crate::state::keyspace::partition::partition_of;
 use crate::store::entry::Payload;
+use crate::store::prepared;
 use std::sync::Arc;
 
 /// Length in bytes above which copying takes longer than most commands.
@@ -35,7 +36,7 @@ impl Longs {
     ) -> Option<Longs> {
         keyspace.try_enter(partition_of(key))?;
         let long = sent.into_iter().filter(|text| text.len() > LONG);
-        Some(Longs(long.map(|text| (std::ptr::from_ref(text), Arc::new(text.to_vec()))).collect()))
+        Some(Longs(long.map(|text| (std::ptr::from_ref(text), prepared::shared(text))).collect()))
     }
 }
 
