@@ -29,6 +29,7 @@ mod membership;
 mod memcache;
 mod memcache_admin;
 mod memcache_details;
+mod memory;
 mod migrate;
 mod outage;
 mod paused;
