@@ -111,6 +111,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     if change.touches(id::LOGLEVEL) {
         log::set_level(config);
     }
+    if change.touches(id::LOG_FORMAT) || change.touches(id::LOG_TIMESTAMP_FORMAT) {
+        log::set_format(config);
+    }
     if change.touches(id::MAXMEMORY) {
         warn_of_little_memory(state);
     }

@@ -24,6 +24,7 @@ mod keyspace;
 mod large_values;
 mod lifecycle;
 mod limits;
+mod log_format;
 mod machine;
 mod membership;
 mod memcache;

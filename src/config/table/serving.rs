@@ -412,15 +412,13 @@ pub(super) const LOGGING: Group = Group {
         ),
         row("logfile", TEXT, "", "File to log to, opened anew for each line; empty logs to standard output.")
             .immutable(),
-        row("log-format", Kind::Enum(&["legacy", "logfmt", "json"]), "legacy", "Shape of a log line.")
-            .inert(),
+        row("log-format", Kind::Enum(&["legacy", "logfmt", "json"]), "legacy", "Shape of a log line."),
         row(
             "log-timestamp-format",
             Kind::Enum(&["legacy", "iso8601", "milliseconds"]),
             "legacy",
             "Shape of a log line's time.",
-        )
-        .inert(),
+        ),
         row("hide-user-data-from-log", BOOL, "yes", "Keep keys, values and arguments out of the log.")
             .inert(),
         row("syslog-enabled", BOOL, "no", "Log to the system logger as well.").immutable().inert(),
