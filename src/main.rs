@@ -11,8 +11,10 @@ use std::process::ExitCode;
 static ALLOCATOR: memory::Counting<memory::Mimalloc> = memory::Counting(memory::Mimalloc);
 
 fn main() -> ExitCode {
-    if std::env::args_os().nth(1).is_some_and(|word| word == "compare") {
-        return shoal::import::compare::run(std::env::args_os().skip(2));
+    match std::env::args_os().nth(1).as_ref().and_then(|word| word.to_str()) {
+        Some("compare") => return shoal::import::compare::run(std::env::args_os().skip(2)),
+        Some("health") => return shoal::node::health::check(std::env::args_os().skip(2)),
+        _ => {}
     }
     match run() {
         Ok(()) => ExitCode::SUCCESS,
@@ -58,9 +60,7 @@ fn run() -> Result<(), Error> {
         background.ready().map_err(|source| Error::Thread { source })?;
     }
     let state = std::sync::Arc::clone(node.state());
-    service::notify(&state.config, "READY=1");
     node.run_until(signals);
-    service::notify(&state.config, "STOPPING=1");
     state.failure().map_or(Ok(()), |why| Err(Error::Failed(why.to_string())))
 }
 

@@ -10,12 +10,13 @@ use std::io::Read;
 use super::complaint::name_in;
 use super::encoding::{to_bytes, to_path, to_text};
 use super::table::Id;
-use super::{Config, file, id, memcached};
+use super::{Config, PORTS, file, id, memcached};
 use crate::error::{Error, Place};
 
 const USAGE: &str = "\
 Usage: shoal [FILE]... [-] [--DIRECTIVE VALUE... | -OPTION [VALUE]]...
        shoal compare SOURCE TARGET    check that two servers hold the same data; see shoal compare --help
+       shoal health [SOCKET]          ask a node whether it serves; see shoal health --help
 
   FILE                  read this configuration file: Shoal's, a redis.conf or a memcached.conf
                         (conf/shoal.conf lists all directives)
@@ -66,10 +67,13 @@ pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<St
         (args, only_check) = (others, true);
     }
     let mut config = Config::default();
-    let mut is_memcached = false;
+    let (mut is_memcached, mut is_other_server) = (false, false);
     while let Some(arg) = skip(&mut args, |arg| is_file_or_program(arg, config.file.is_none())) {
         match program(arg) {
-            Some(name) => is_memcached |= name == "memcached",
+            Some(name) => {
+                is_memcached |= name == "memcached";
+                is_other_server |= name != "shoal";
+            }
             None => file::load(&mut config, &to_path(arg))?,
         }
     }
@@ -90,12 +94,31 @@ pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<St
     }
     apply(&mut config, args, is_memcached)?;
     memcached::finish(&mut config)?;
+    if !is_other_server {
+        preset_admin_port(&config)?;
+    }
     config.check()?;
     if !only_check {
         return Ok(Startup::Serve(Box::new(config)));
     }
     let vain = config.set_in_vain().map(|vain| format!("Directives that have no effect here: {vain}\n"));
     Ok(Startup::Print(format!("The configuration is correct.\n{}", vain.unwrap_or_default())))
+}
+
+/// Gives `admin-port` the default that the environment names, as the container image does.
+///
+/// Nobody has asked for this port, so it must not open a node whose plain port is closed, nor keep one from starting.
+/// The command line of another server does not get it: the number may be that of its exporter.
+fn preset_admin_port(config: &Config) -> Result<(), Error> {
+    const VARIABLE: &str = "SHOAL_ADMIN_PORT";
+    let Some(text) = std::env::var_os(VARIABLE).filter(|text| !text.is_empty()) else { return Ok(()) };
+    let port = text.to_str().and_then(|text| text.parse::<u16>().ok());
+    let port = port.ok_or_else(|| Error::Conflict(format!("{VARIABLE} must be a port, not {text:?}")))?;
+    let is_own = PORTS.iter().any(|&other| config.int(other) == i64::from(port));
+    if config.int(id::PORT) != 0 && !is_own && crate::process::listening(port).is_empty() {
+        config.preset(id::ADMIN_PORT, &port.to_string());
+    }
+    Ok(())
 }
 
 /// Whether an argument before the first dash names a file or a program, and is no directive without its dashes.

@@ -19,6 +19,7 @@ const CONCLUDE_TIMEOUT: Duration = Duration::from_millis(500);
 impl Membership {
     /// Hands over all partitions and deregisters, so that the others need not detect that this node is gone.
     pub(super) async fn leave(&self) {
+        tracing::info!("handing over its partitions");
         let limit = Duration::from_secs(self.state.config.int(id::SHUTDOWN_TIMEOUT) as u64);
         let hand_over_limit = limit.saturating_sub(AFTER_HAND_OVER).max(limit / 2);
         let _ = timeout(hand_over_limit, self.hand_over()).await;

@@ -1,5 +1,6 @@
 //! A running node: its state and its worker threads.
 
+pub mod health;
 pub mod log;
 mod reconfigure;
 pub mod service;
@@ -31,7 +32,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Barrier, mpsc};
+use std::sync::{Arc, Barrier, Once, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::net::UnixListener;
@@ -71,6 +72,8 @@ impl Node {
     pub fn start_unless(config: Config, signals: &mut Signals) -> Result<Option<Node>, Error> {
         let (node, _) = Node::launch(config)?;
         let Signals { runtime, terminate, interrupt } = signals;
+        runtime.spawn(health::serve(Arc::clone(&node.state)));
+        runtime.spawn(service::report_status(Arc::clone(&node.state)));
         let is_loaded = runtime.block_on(async {
             tokio::select! {
                 biased;
@@ -238,8 +241,17 @@ impl Node {
         let Signals { runtime, mut terminate, mut interrupt } = signals;
         // It runs on this thread, like all tasks of this runtime.
         runtime.spawn(defrag::run(Arc::clone(&self.state), defrag::Role::Main));
-        runtime.block_on(async {
-            let state = &self.state;
+        let (state, reported) = (&self.state, Once::new());
+        let report_stop = || reported.call_once(|| service::notify(&state.config, "STOPPING=1"));
+        let reports = async {
+            tokio::select! {
+                () = service::report_ready(state) => state.asked_to_leave().await,
+                () = state.asked_to_leave() => {}
+            }
+            report_stop();
+            std::future::pending().await
+        };
+        let serves = async {
             // A node that cannot save its data goes on.
             loop {
                 let (name, directive) = tokio::select! {
@@ -248,6 +260,10 @@ impl Node {
                     () = state.stopped() => return,
                 };
                 tracing::info!("{name}: stopping");
+                // A lone node may yet go on, which systemd would not let it after this.
+                if state.cluster.is_on() {
+                    report_stop();
+                }
                 let stopped = async {
                     let stops = stop::stop(state, stop::by_signal(&state.config, directive)).await;
                     if stops {
@@ -262,7 +278,15 @@ impl Node {
                     stops = stopped => if stops { return },
                 }
             }
+        };
+        runtime.block_on(async {
+            tokio::select! {
+                biased;
+                () = reports => {}
+                () = serves => {}
+            }
         });
+        report_stop();
         self.stop();
         self.join();
         // Scripts that stop redis-server wait for these words.

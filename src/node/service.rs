@@ -3,13 +3,24 @@
 
 use crate::config::{Config, id, to_bytes};
 use crate::error::Error;
-use std::ffi::CString;
+use crate::state::State;
+use std::ffi::{CString, OsString};
 use std::fs;
 use std::io::{self, PipeWriter, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How often a node that does not serve yet looks whether it does.
+const READINESS_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a node tells systemd what it waits for.
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
+/// For how long systemd is then to wait for the next word.
+const START_EXTENSION: Duration = Duration::from_secs(60);
 
 /// A background process whose parent waits until it is ready.
 pub struct Background {
@@ -119,12 +130,43 @@ impl Drop for PidFile {
     }
 }
 
-/// Reports `READY=1` or `STOPPING=1` to systemd, if systemd started this process and `config` says so.
-pub fn notify(config: &Config, news: &str) {
-    if !matches!(config.choice(id::SUPERVISED), "systemd" | "auto") {
+/// Reports `READY=1` once the node serves.
+pub(super) async fn report_ready(state: &State) {
+    if notify_socket(&state.config).is_none() {
         return;
     }
-    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    while state.readiness().is_err() {
+        sleep(READINESS_INTERVAL).await;
+    }
+    notify(&state.config, "READY=1");
+}
+
+/// Keeps the line of `systemctl status` current. Until the node has served, it also asks for more time: loading may take
+/// long, the other members may start much later, and a restart would help with neither.
+pub(super) async fn report_status(state: Arc<State>) {
+    let (mut reported, mut has_served) = (String::new(), false);
+    while notify_socket(&state.config).is_some() {
+        sleep(STATUS_INTERVAL).await;
+        let status = super::health::status(&state);
+        has_served |= state.readiness().is_ok();
+        if !has_served && !state.is_stopping() {
+            let extension_us = START_EXTENSION.as_micros();
+            notify(&state.config, &format!("STATUS={status}\nEXTEND_TIMEOUT_USEC={extension_us}"));
+        } else if status != reported {
+            notify(&state.config, &format!("STATUS={status}"));
+        }
+        reported = status;
+    }
+}
+
+/// Where systemd listens, if it started this process and `config` says so.
+fn notify_socket(config: &Config) -> Option<OsString> {
+    std::env::var_os("NOTIFY_SOCKET").filter(|_| matches!(config.choice(id::SUPERVISED), "systemd" | "auto"))
+}
+
+/// Reports `news`, such as `READY=1`, to systemd, if systemd started this process and `config` says so.
+pub fn notify(config: &Config, news: &str) {
+    let Some(path) = notify_socket(config) else { return };
     let send = || {
         let path = path.as_encoded_bytes();
         let to = match path.strip_prefix(b"@") {

@@ -5,10 +5,11 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
 
 /// Listens at `path`. Replaces a socket left behind by an earlier node, or an empty placeholder file, but
 /// not the socket of a process that runs.
-pub fn listen(config: &Config, path: &str) -> io::Result<UnixListener> {
+pub(crate) fn bind(path: &Path) -> io::Result<UnixListener> {
     if UnixStream::connect(path).is_ok() {
         return Err(io::Error::from_raw_os_error(libc::EADDRINUSE));
     }
@@ -19,6 +20,12 @@ pub fn listen(config: &Config, path: &str) -> io::Result<UnixListener> {
     }
     let listener = UnixListener::bind(path)?;
     listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+/// Listens for clients at `path`, with the permissions and the group that `config` gives.
+pub fn listen(config: &Config, path: &str) -> io::Result<UnixListener> {
+    let listener = bind(Path::new(path))?;
     let mode = config.int(id::UNIXSOCKETPERM) as u32;
     if mode != 0 {
         fs::set_permissions(path, Permissions::from_mode(mode))?;

@@ -129,8 +129,10 @@ fn supervised_auto_stays_in_the_foreground_only_under_a_service_manager() {
     supervised.env("NOTIFY_SOCKET", dir.join("notify"));
     let node = Server::other(supervised, None, None).expect("it starts");
     let mut news = [0; 7];
-    manager.recv(&mut news).expect("it reports");
-    assert_eq!(&news, b"READY=1");
+    while &news != b"READY=1" {
+        manager.recv(&mut news).expect("it reports");
+        assert!([b"STATUS=", b"READY=1"].contains(&&news), "{}", news.escape_ascii());
+    }
     assert_eq!(fs::read_to_string(node.dir().join("pid")).expect("written").trim(), node.pid().to_string());
 }
 
