@@ -2,12 +2,18 @@ FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev make && rm -rf /var/lib/apt/lists/*
 WORKDIR /shoal
 COPY . .
-RUN cargo build --profile dist --bin shoal
+# This profile strips the symbols.
+RUN cargo build --locked --profile dist --bin shoal
 
 FROM debian:bookworm-slim
-RUN useradd --system --no-create-home --shell /usr/sbin/nologin shoal && install -d -o shoal -g shoal /data
+RUN groupadd --system --gid 999 shoal \
+    && useradd --system --uid 999 --gid 999 --no-create-home --shell /usr/sbin/nologin shoal \
+    && install -d -o shoal -g shoal /data
 COPY --from=build /shoal/target/dist/shoal /usr/local/bin/shoal
 COPY conf/shoal.conf /usr/share/doc/shoal/shoal.conf
+# CONFIG REWRITE replaces the file, so it lies in a directory that the user may write to. /etc/shoal is left for mounts.
+RUN install -d -o shoal -g shoal /etc/shoal-image && install -m 644 -o shoal -g shoal /dev/null /etc/shoal-image/shoal.conf \
+    && ln -s shoal-image/shoal.conf /etc/shoal.conf
 # Nobody can reach a container's loopback interface: listen on all addresses, and leave access to the container's network.
 RUN printf 'bind * -::*\nprotected-mode no\n' >> /etc/shoal.conf
 # For definitions that replace the entry point with the name of the server that they were written for.
@@ -17,6 +23,10 @@ RUN for name in redis-server valkey-server memcached; do \
 USER shoal
 # Members of a cluster store its metadata here.
 WORKDIR /data
-EXPOSE 6379 11211
+# The default of admin-port, and where the node answers `shoal health`, whatever its ports and passwords are.
+ENV SHOAL_ADMIN_PORT=9121 SHOAL_HEALTH_SOCKET=/dev/shm/shoal-health
+EXPOSE 6379 9121 11211
+# Healthy while the node serves. It may take long to load its data.
+HEALTHCHECK --interval=5s --timeout=15s --start-period=10m CMD ["shoal", "health"]
 # The command may be directives, a file, or the command line of redis-server or memcached.
 ENTRYPOINT ["shoal", "/etc/shoal.conf"]

@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster check test test-upgrade previous has-previous sim lint lint-scripts bench-compare bench-compare-quick bench-targets fuzz fuzz-files miri
+.PHONY: run cluster deb check test test-upgrade previous has-previous sim lint lint-scripts bench-compare bench-compare-quick bench-targets fuzz fuzz-files miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
@@ -12,6 +12,10 @@ run:
 cluster:
 	cargo build --release
 	conf/three-nodes target/release/shoal $(PORT)
+
+# A Debian package, in target/debian. Needs cargo-deb (cargo install --locked cargo-deb) and dpkg-dev.
+deb:
+	cargo deb --locked
 
 # The lints, and the tests that need no other program and start no cluster.
 check: lint
@@ -59,7 +63,7 @@ lint:
 
 # The shell, Python and JavaScript of the tests, and the dashboard. Needs shellcheck, and installs ruff and eslint.
 lint-scripts: target/tools/ruff/bin/ruff
-	shellcheck -x .ci/run tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh
+	shellcheck -x .ci/run tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* tests/it/packages/machine.sh
 	$< check --no-cache tests/clients/recipes
 	$< format --no-cache --check --line-length 110 tests/clients/recipes
 	tests/clients/run --install

@@ -1,7 +1,7 @@
 # Three nodes in containers: docker compose -f conf/compose.yaml up --build
 #
-# Programs on this machine reach them on ports 6379 to 6381, other containers by name (first:6379). Before anyone else
-# can reach them, change the secret and set the same requirepass on all.
+# Programs on this machine reach them on ports 6379 to 6381, other containers by name (first:6379). Their dashboards and
+# metrics are on ports 9121 to 9123. Before anyone else can reach them, change the secret and set the same requirepass on all.
 #
 # The volumes hold cluster metadata. Nodes announce their names, as a container's address may change: so
 # clients for Redis Cluster or Sentinel, which follow these names, must run in containers, too.
@@ -18,18 +18,18 @@ services:
   first:
     <<: *node
     build: ..
-    command: ["--cluster-secret", "change-me", "--cluster-announce-ip", "first", "--join", "first:6379 second:6379 third:6379"]
-    ports: ["127.0.0.1:6379:6379", "127.0.0.1:11211:11211"]
+    command: ["--admin-port", "9121", "--cluster-secret", "change-me", "--cluster-announce-ip", "first", "--join", "first:6379 second:6379 third:6379"]
+    ports: ["127.0.0.1:6379:6379", "127.0.0.1:11211:11211", "127.0.0.1:9121:9121"]
     volumes: ["first:/data"]
   second:
     <<: *node
-    command: ["--cluster-secret", "change-me", "--cluster-announce-ip", "second", "--join", "first:6379 second:6379 third:6379"]
-    ports: ["127.0.0.1:6380:6379"]
+    command: ["--admin-port", "9121", "--cluster-secret", "change-me", "--cluster-announce-ip", "second", "--join", "first:6379 second:6379 third:6379"]
+    ports: ["127.0.0.1:6380:6379", "127.0.0.1:9122:9121"]
     volumes: ["second:/data"]
   third:
     <<: *node
-    command: ["--cluster-secret", "change-me", "--cluster-announce-ip", "third", "--join", "first:6379 second:6379 third:6379"]
-    ports: ["127.0.0.1:6381:6379"]
+    command: ["--admin-port", "9121", "--cluster-secret", "change-me", "--cluster-announce-ip", "third", "--join", "first:6379 second:6379 third:6379"]
+    ports: ["127.0.0.1:6381:6379", "127.0.0.1:9123:9121"]
     volumes: ["third:/data"]
 
 volumes:

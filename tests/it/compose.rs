@@ -28,24 +28,30 @@ pub fn configuration() -> String {
     added.expect("added directives").replace("\\n", "\n")
 }
 
+/// Runs the image with `args` in the network namespace `space`, where it is to listen at `addr`. It has the volume
+/// `name` in `dir`, and finds names in the file `hosts` there.
+pub fn container(space: &str, dir: &TempDir, name: &str, args: &[&str], addr: SocketAddr) -> Server {
+    let conf = dir.join(name).with_extension("conf");
+    fs::write(&conf, configuration()).expect("written");
+    fs::create_dir_all(dir.join(name)).expect("a volume");
+    // `ip netns exec` gives the process mounts of its own.
+    let script = r#"mount --bind "$0" /etc/hosts && cd "$1" && shift && exec "$@""#;
+    let mut command = Command::new("ip");
+    command.args(["netns", "exec", space, "sh", "-c", script]);
+    command.arg(dir.join("hosts")).arg(dir.join(name)).arg(BINARY).arg(&conf).args(args);
+    Server::other(command, Some(addr), None).expect("a container starts")
+}
+
 /// Starts the services, with their volumes in `dir`: the first in the namespace `first`, the others in the next ones.
 /// A name resolves only once its service starts.
 fn up(network: &Network, dir: &TempDir, first: usize) -> Cluster {
-    let (conf, hosts_file) = (dir.join("shoal.conf"), dir.join("hosts"));
-    fs::write(&conf, configuration()).expect("written");
     let mut hosts = String::from("127.0.0.1 localhost\n");
     let start = |(at, (name, args)): (usize, (&str, Vec<&str>))| {
         let space = (first + at) % NODES;
         hosts += &format!("{} {name}\n", network.node(space));
-        fs::write(&hosts_file, &hosts).expect("written");
-        fs::create_dir_all(dir.join(name)).expect("a volume");
-        // `ip netns exec` gives the process mounts of its own.
-        let script = r#"mount --bind "$0" /etc/hosts && cd "$1" && shift && exec "$@""#;
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &network.space(space), "sh", "-c", script]);
-        command.arg(&hosts_file).arg(dir.join(name)).arg(BINARY).arg(&conf).args(args);
+        fs::write(dir.join("hosts"), &hosts).expect("written");
         let addr = SocketAddr::from((network.node(space), PORT));
-        Server::other(command, Some(addr), None).expect("a service starts")
+        container(&network.space(space), dir, name, &args, addr)
     };
     let cluster = Cluster { nodes: services().into_iter().enumerate().map(start).collect() };
     cluster.settle(NODES);

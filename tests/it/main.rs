@@ -33,6 +33,7 @@ mod memcache_details;
 mod memory;
 mod migrate;
 mod outage;
+mod packages;
 mod paused;
 mod reach;
 mod restart;
