@@ -13,6 +13,7 @@
 //! process.
 
 use super::metadata::{Change, Metadata, NodeId, Standing};
+use super::zones;
 use std::collections::BTreeSet;
 
 /// The number of hint holders in a cluster that has so many members, unless more are [`needed`].
@@ -37,24 +38,38 @@ pub fn suffices(hint_holders: &BTreeSet<NodeId>, holders: &BTreeSet<NodeId>, cop
 /// Whether the hint holders that have not told what they have, including the failed primary, may have been enough to
 /// answer a client.
 pub fn may_lack(hint_holders: &BTreeSet<NodeId>, silent: &BTreeSet<NodeId>) -> bool {
+    hint_holders.intersection(silent).count() >= too_many_silent(hint_holders.len())
+}
+
+/// The fewest of `count` hint holders whose silence makes a successor wait.
+fn too_many_silent(count: usize) -> usize {
     // One of the hint holders may have been added since.
-    let least = quorum(hint_holders.len()).min(quorum(hint_holders.len().saturating_sub(1)));
-    hint_holders.intersection(silent).count() >= least
+    quorum(count).min(quorum(count.saturating_sub(1)))
+}
+
+/// The members that should be hint holders: the present ones if possible, spread over the zones.
+fn wanted(map: &Metadata) -> BTreeSet<NodeId> {
+    let mut living: Vec<NodeId> = map.members.keys().copied().filter(|node| map.is_up(*node)).collect();
+    living.sort_by_key(|node| !map.keepers.contains_key(node));
+    let spread = |count| zones::spread(map, &living, count, |_| false);
+    let (usual, three) = (spread(USUAL.max(needed(map.copies))), spread(3));
+    // If the loss of one zone would make successors wait, one hint holder in each of three zones is better.
+    let is_exposed = zones::crowd(map, &usual) >= too_many_silent(usual.len());
+    let chosen = if is_exposed && zones::crowd(map, &three) == 1 { three } else { usual };
+    // With too few hint holders, failures that the copies outlive could take a majority of them along, and successors would
+    // wait for these. A single failure never does.
+    if map.copies > 2 && chosen.len() < needed(map.copies) { BTreeSet::new() } else { chosen }
 }
 
 /// The next change towards living hint holders, if one is needed. `is_informed` tells of each member whether it knows of
 /// the last change of hint holders, primaries and the number of copies, and has no client's answer resting on hint holders.
 pub fn step(map: &Metadata, is_informed: impl Fn(NodeId) -> bool) -> Option<Change> {
     let living = || map.members.values().filter(|member| member.standing == Standing::Up);
-    // With too few hint holders, failures that the copies outlive could take a majority of them along, and successors would
-    // wait for these. A single failure never does.
-    let is_too_few = map.copies > 2 && living().count() < needed(map.copies);
-    let most = if is_too_few { 0 } else { USUAL.max(needed(map.copies)) };
+    let wanted = wanted(map);
     let dead = map.keepers.keys().find(|node| !map.is_up(**node));
-    let gone = dead.or(map.keepers.keys().nth(most));
-    let fresh = living().find(|member| match map.keepers.get(&member.id) {
-        Some(process) => *process != member.incarnation,
-        None => map.keepers.len() < most,
+    let gone = dead.or(map.keepers.keys().find(|node| !wanted.contains(node)));
+    let fresh = living().find(|member| {
+        wanted.contains(&member.id) && map.keepers.get(&member.id) != Some(&member.incarnation)
     });
     let change = match (gone, fresh) {
         (Some(node), _) => Change::Keeper { node: *node, keeps: false },

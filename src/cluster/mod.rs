@@ -15,6 +15,7 @@ pub mod link;
 pub mod metadata;
 pub mod plan;
 pub mod returning;
+pub(crate) mod zones;
 
 // Released paths.
 #[doc(hidden)]

@@ -10,6 +10,7 @@
 
 use super::capacity::{self, Capacity, Shortage};
 use super::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Refusal};
+use super::zones;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[cfg(test)]
@@ -31,6 +32,7 @@ pub fn plan(metadata: &Metadata, lost: &BTreeSet<NodeId>) -> Vec<Change> {
     planner.add_copies();
     planner.copy_to_pinned();
     planner.drop_copies();
+    planner.separate_zones();
     planner.spread_copies();
     planner.hand_over();
     planner.changes
@@ -199,7 +201,7 @@ impl Planner {
     }
 
     fn zone(&self, node: NodeId) -> &str {
-        self.next.members.get(&node).map_or("", |member| member.zone.as_str())
+        zones::of(&self.next, node)
     }
 
     /// Whether another node with a copy is in `node`'s zone.
@@ -347,6 +349,38 @@ impl Planner {
 
     fn lightest(&self, nodes: &[NodeId], load: &Load) -> Option<NodeId> {
         nodes.iter().copied().filter(|node| load.contains_key(node)).min_by_key(|node| load[node])
+    }
+
+    /// Starts moving copies that share a zone to a zone that has none: [`Planner::drop_copies`] then gives up one of those
+    /// that share it. A node with a limit would evict keys for copies beyond its share, so it gets only as many as make
+    /// [`Planner::spread_copies`] take others away.
+    fn separate_zones(&mut self) {
+        if zones::all(&self.next).is_empty() {
+            return;
+        }
+        let nodes = self.nodes();
+        let wanted = self.next.copies.min(nodes.len());
+        let (mut load, share) = self.weighed(&nodes, wanted, Assignment::involves);
+        let is_limited = Capacity::is_any_limited(&self.next, nodes.iter().copied());
+        let mut joining = self.under_way(&nodes);
+        for partition in self.numbers() {
+            let assignment = &self.next.partitions[usize::from(partition)];
+            let is_at_rest = assignment.in_sync.len() == wanted
+                && !assignment.is_moving()
+                && assignment.in_sync.iter().all(|node| nodes.contains(node));
+            if !is_at_rest || !assignment.in_sync.iter().any(|node| self.shares_zone(assignment, *node)) {
+                continue;
+            }
+            let fits = |node: &NodeId| {
+                joining[node] < JOINING_PER_NODE
+                    && !self.shares_zone(assignment, *node)
+                    && (!is_limited || load[node] < share + 2)
+            };
+            let Some(node) = self.node_for(partition, &load, share, fits) else { continue };
+            self.change(Change::AddCopy { partition, epoch: self.epoch(partition), node });
+            add(&mut load, node);
+            add(&mut joining, node);
+        }
     }
 
     /// Starts moving copies from nodes with many to nodes with few.

@@ -1,9 +1,11 @@
 //! Which members vote.
 //!
 //! An odd number of living members do. Members that are being drained are about to be stopped, in any order and by any
-//! means, so the others must have a majority without them.
+//! means, so the others must have a majority without them. Voters are spread over zones, so that no zone has a
+//! majority of them if that can be avoided.
 
 use crate::cluster::metadata::{Metadata, NodeId};
+use crate::cluster::zones;
 use std::collections::BTreeSet;
 
 /// The maximum number of voters in a cluster.
@@ -33,13 +35,21 @@ pub(crate) fn choose_voters_as(
     learners: &BTreeSet<NodeId>,
     is_there: impl Fn(NodeId) -> bool,
 ) -> Option<BTreeSet<NodeId>> {
-    let wanted = wanted(map, voters)?;
+    let mut wanted = wanted(map, voters)?;
     let mut order: Vec<NodeId> = voters.union(learners).copied().filter(|node| map.is_up(*node)).collect();
     order.sort_by_key(|node| (map.is_draining(*node), !voters.contains(node), Some(*node) != leader, *node));
-    let best: BTreeSet<NodeId> = order.iter().copied().take(wanted).collect();
-    let chosen: BTreeSet<NodeId> = order.into_iter().filter(|node| is_there(*node)).take(wanted).collect();
     let draining = |nodes: &BTreeSet<NodeId>| nodes.iter().filter(|node| map.is_draining(**node)).count();
-    let is_as_good = chosen.len() == wanted && draining(&chosen) == draining(&best);
+    let spread = |order: &[NodeId], count| zones::spread(map, order, count, |node| map.is_draining(node));
+    let (mut best, fewer) = (spread(&order, wanted), spread(&order, 3));
+    // Three voters in three zones outlast the loss of a zone; five do not if three share one.
+    if wanted > 3 && zones::crowd(map, &best) > wanted / 2 && zones::crowd(map, &fewer) == 1 {
+        (best, wanted) = (fewer, 3);
+    }
+    order.retain(|node| is_there(*node));
+    let chosen = spread(&order, wanted);
+    let is_as_good = chosen.len() == wanted
+        && draining(&chosen) == draining(&best)
+        && zones::crowd(map, &chosen) <= zones::crowd(map, &best);
     (best != *voters && is_as_good && chosen != *voters).then_some(chosen)
 }
 
