@@ -1,9 +1,50 @@
 //! What every node must learn of the others: shared settings, subscriptions, numbers of keys, and who has gone.
+//! Also what administrators ask of all nodes.
 //!
 //! Each module is a task on a worker, and acts on the data of the same name in `state/`.
 
 pub(crate) mod import;
 pub(crate) mod key_counts;
+pub(crate) mod load;
+pub(crate) mod monitor;
 pub(crate) mod sentinel;
 pub(crate) mod settings;
 pub(crate) mod subscriptions;
+pub(crate) mod survey;
+
+use crate::cluster::metadata::NodeId;
+use crate::transport::data::link;
+use crate::worker::Worker;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use tokio::task::{JoinHandle, spawn_local};
+
+/// The first version of the protocol between nodes that has announcements and surveys.
+const SINCE_VERSION: u16 = 6;
+
+/// Sends the other running members news of which the next replaces one that is lost.
+#[derive(Default)]
+struct Announcer {
+    sending: BTreeMap<NodeId, JoinHandle<()>>,
+}
+
+impl Announcer {
+    fn tell(&mut self, worker: &Rc<Worker>, kind: u8, news: &impl serde::Serialize) {
+        let Ok(bytes) = postcard::to_stdvec(news) else { return };
+        let (me, map) = (worker.state.cluster.me(), worker.state.cluster.map());
+        self.sending.retain(|_, task| !task.is_finished());
+        for node in map.members.keys().copied().filter(|node| *node != me && map.is_up(*node)) {
+            let (worker, bytes) = (Rc::clone(worker), bytes.clone());
+            // A node that does not answer must not delay the others.
+            self.sending.entry(node).or_insert_with(|| {
+                spawn_local(async move {
+                    if let Some(sender) =
+                        link(&worker, node).await.filter(|to| to.peer().version >= SINCE_VERSION)
+                    {
+                        let _ = sender.try_send(kind, &bytes);
+                    }
+                })
+            });
+        }
+    }
+}

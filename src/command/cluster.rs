@@ -6,12 +6,14 @@
 //! with one member.
 
 mod admin;
+pub(crate) mod each;
 pub(crate) mod health;
 pub(crate) mod import;
+mod load;
 mod memory;
 pub mod replication;
 pub mod sentinel;
-mod slots;
+pub(super) mod slots;
 mod stackexchange;
 mod status;
 pub mod view;
@@ -91,6 +93,15 @@ pub const COMMANDS: &[Command] = &[
                 "node [DRYRUN | CANCEL]",
                 "Empties a node, so that it can be stopped, and gives it nothing more.",
             ),
+            sub("cluster|each", -3, each::each)
+                .flags(flags([STALE, flag::LOADING, flag::NOSCRIPT, flag::NO_MULTI, flag::ALLOW_BUSY]))
+                .tips(NONDETERMINISTIC)
+                .complexity("O(N) where N is the number of nodes")
+                .doc(
+                    "7.2.0",
+                    "command [arg [arg ...]]",
+                    "Returns the reply of each node to a command such as INFO.",
+                ),
             sub("cluster|failover", -2, admin::failover).flags(STEERING).doc(
                 "3.0.0",
                 "[FORCE | TAKEOVER]",
@@ -203,7 +214,7 @@ pub const COMMANDS: &[Command] = &[
                     "Returns how many keys the slots that a node serves have.",
                 ),
             sub("cluster|status", 2, status::status)
-                .flags(STALE.or(flag::WHOLE))
+                .flags(STALE.or(flag::ALLOW_BUSY))
                 .tips(NONDETERMINISTIC)
                 .complexity("O(N)")
                 .doc("7.2.0", "", "Returns the nodes of the cluster and what they hold, for people to read."),
@@ -529,6 +540,8 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             "    Return the number of keys in <slot>.",
             "DRAIN <node> [DRYRUN|CANCEL]",
             "    Empty <node>, or tell what that would move, or take it back.",
+            "EACH <command> [<arg> ...]",
+            "    Return the reply of each node to INFO, CLIENT LIST, SLOWLOG and the like. See also MONITOR EACH.",
             "FAILOVER [FORCE|TAKEOVER]",
             "    Have this node take over what it keeps copies of, until REBALANCE.",
             "FORGET <node> [FORCE]",

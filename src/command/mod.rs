@@ -45,6 +45,7 @@ pub(crate) const FAMILIES: &[&[crate::engine::command::Command]] = &[
     geo::search::COMMANDS,
     hash::COMMANDS,
     hash::expire::COMMANDS,
+    server::hot_keys::COMMANDS,
     string::hyperloglog::COMMANDS,
     server::info::COMMANDS,
     server::introspect::COMMANDS,

@@ -4,6 +4,7 @@
 pub mod acl;
 pub mod config;
 pub mod debug;
+pub(crate) mod hot_keys;
 pub mod info;
 pub mod introspect;
 pub mod latency;
@@ -14,8 +15,7 @@ pub mod slowlog;
 pub mod syntax;
 
 use crate::engine::blocking::{self, Nothing, Timeout};
-use crate::engine::client::BackgroundJob;
-use crate::engine::client::Waiting;
+use crate::engine::client::{BackgroundJob, Survey, Waiting};
 use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
@@ -57,9 +57,13 @@ pub const COMMANDS: &[Command] = &[
                 .flags(ADMIN.or(flag::NO_ASYNC_LOADING))
                 .doc("4.0.0", "name", "Refuses: there are no modules."),
         ]),
-    command("monitor", 1, Group::Server, monitor)
+    command("monitor", -1, Group::Server, monitor)
         .flags(flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE]))
-        .doc("1.0.0", "", "Listens for all requests received by the server in real-time."),
+        .doc(
+            "1.0.0",
+            "[EACH]",
+            "Listens for all requests received by the server, or by each node, in real-time.",
+        ),
     command("shutdown", -1, Group::Server, shutdown)
         .flags(flags([
             flag::ADMIN,
@@ -207,10 +211,17 @@ fn time(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// MONITOR
-fn monitor(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+/// MONITOR [EACH]
+fn monitor(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let is_of_each = args.len() == 2 && parse::is(&args[1], "each");
+    if args.len() > 1 && !is_of_each {
+        return Err(error::wrong_arity(cx.command.name));
+    }
     if cx.client.waiting != Waiting::Allowed {
         return Err(CmdError::new("ERR MONITOR isn't allowed for DENY BLOCKING client"));
+    }
+    if is_of_each {
+        return super::cluster::each::survey(cx, args, Survey::Monitor);
     }
     cx.state.monitors.add(&cx.client.shared);
     cx.out.ok();

@@ -272,6 +272,9 @@ impl Connection {
                 BackgroundJob::Snapshot(job) => {
                     tokio::task::spawn_local(persistence::jobs::answer(worker, waiter, job));
                 }
+                BackgroundJob::Survey(survey, own) => {
+                    tokio::task::spawn_local(crate::broadcast::survey::answer(worker, waiter, survey, own));
+                }
                 BackgroundJob::Export => {
                     Box::pin(self.export(self.client.export)).await;
                     return End::Closed;

@@ -333,6 +333,7 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
         let cost = Cost { nanos: context.clock.now_ns() - began_ns, reply: out.len() };
         stats.note_calls(row.id, 1, cost.nanos);
         record::served(state, stats, &waiter.client, row, args, cost);
+        super::hot_keys::count(state, &waiter.client, row.command, args, cost);
     }
     for key in &waiter.keys {
         keys.with_partition(keys.partition_of(key), |partition| partition.dequeue(waiter, key));

@@ -201,6 +201,18 @@ pub enum BackgroundJob {
     Snapshot(crate::state::snapshots::Job),
     /// SYNC: sends the client a snapshot.
     Export,
+    /// CLUSTER EACH and the like: asks all nodes. The text is the address by which the client knows this one.
+    Survey(Survey, String),
+}
+
+/// What all nodes are asked for.
+pub enum Survey {
+    /// Their replies to a command.
+    Command(OwnedArgs),
+    /// Their part in HOTKEYS.
+    HotKeys(crate::state::stats::hot_keys::Order),
+    /// The lines of MONITOR.
+    Monitor,
 }
 
 /// What must hold before replies may be sent.

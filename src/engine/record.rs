@@ -1,4 +1,4 @@
-//! What is recorded about each command that ran: counters, the logs of COMMANDLOG, latency events, MONITOR.
+//! What is recorded about each command that ran: counters, the logs of COMMANDLOG, latency events, MONITOR, HOTKEYS.
 //!
 //! After a command a few numbers are compared with thresholds; only commands that exceed one cost more time.
 //! Secrets never reach a log or a monitor: [`is_secret`] knows their positions.
@@ -9,6 +9,7 @@ use super::call::RequestContext;
 use super::client::Client;
 use super::command::{Command, flag};
 use super::error::CmdError;
+use super::hot_keys;
 use super::report;
 use super::table::Row;
 use crate::config::upstream::has_password;
@@ -87,6 +88,9 @@ pub(crate) fn answered(
     let cost = Cost { nanos, reply: reply.len() };
     count(context, row, cost);
     served(context.state, context.stats, &context.client.shared, row, args, cost);
+    if !context.client.in_script {
+        hot_keys::count(context.state, &context.client.shared, row.command, args, cost);
+    }
 }
 
 /// Counts an error reply, whose code a script may have made up.
@@ -110,11 +114,20 @@ pub fn ran(context: &mut RequestContext, row: &Row, args: Args, cost: Cost) {
     if context.client.blocked.is_none() {
         served(context.state, context.stats, &context.client.shared, row, args, cost);
     }
-    if context.state.monitors.any()
-        && !row.command.flags.any(HIDDEN_FROM_MONITOR)
-        && !is_shown_elsewhere(context)
-    {
-        monitor(context.state, context.client, row.command, args);
+    if context.state.monitors.is_watched() {
+        watched(context, row.command, args, cost);
+    }
+}
+
+/// Passes a command that ran to the monitors and to HOTKEYS.
+#[cold]
+fn watched(context: &RequestContext, command: &Command, args: Args, cost: Cost) {
+    let (state, client) = (context.state, &*context.client);
+    if client.blocked.is_none() && !client.in_script {
+        hot_keys::count(state, &client.shared, command, args, cost);
+    }
+    if state.monitors.any() && !command.flags.any(HIDDEN_FROM_MONITOR) && !is_shown_elsewhere(context) {
+        monitor(state, client, command, args);
     }
 }
 
@@ -175,7 +188,7 @@ pub(crate) fn memcached_with_data<'d>(
     if context.client.report.is_on() {
         return context.client.report.took(cost.nanos);
     }
-    if context.state.monitors.any() || is_notable(&context.state.config, extent, cost) {
+    if context.state.monitors.is_watched() || is_notable(&context.state.config, extent, cost) {
         let (words, data) = words();
         log_memcached(context.state, &context.client.shared, words.as_args(), data, extent, cost);
         memcached_passed_on(context, || with_data((words, data)));
@@ -201,7 +214,7 @@ pub(super) fn memcached_answered(
     cost: Cost,
     words: impl FnOnce() -> OwnedArgs,
 ) {
-    if is_notable(&state.config, extent, cost) {
+    if state.monitors.tracks_keys() || is_notable(&state.config, extent, cost) {
         log_memcached(state, client, words().as_args(), None, extent, cost);
     }
 }
@@ -235,6 +248,7 @@ fn log_memcached(
     extent: usize,
     cost: Cost,
 ) {
+    hot_keys::count_memcached(state, args, data.is_none(), extent, cost);
     if !args.is_empty() && is_notable(&state.config, extent, cost) {
         let noted = Noted { args, data, extent, cause: "fast-command", is_logged: true, hidden: &|_| false };
         note(state, client, &noted, cost);
@@ -399,6 +413,10 @@ fn is_secret(command: &Command, args: Args, index: usize) -> bool {
                 || has_password(&args[index])
         }
         "cache|set" => has_password(&args[index]) || index > 0 && has_password(&args[index - 1]),
+        "cluster|each" if index > 2 => match super::table::find(args.from(2)) {
+            Ok(row) if row.command.name != command.name => is_secret(row.command, args.from(2), index - 2),
+            _ => true,
+        },
         _ => false,
     }
 }
@@ -419,6 +437,7 @@ mod tests {
         assert_eq!(hidden("auth a b"), [1, 2]);
         assert_eq!(hidden("hello 3 AUTH user pass SETNAME x"), [3, 4]);
         assert_eq!(hidden("config set maxmemory 1 requirepass x"), [5]);
+        assert_eq!(hidden("cluster each config set masterauth x"), [5]);
         assert!(hidden("set auth x").is_empty());
     }
 

@@ -7,6 +7,7 @@
 use super::call::RequestContext;
 use super::client::{Client, Waiting};
 use super::command::{Merge, flag};
+use super::hot_keys;
 use super::memcache;
 use super::record::{self, Cost};
 use super::route::{Form, Forwarded, Part};
@@ -287,7 +288,7 @@ impl Tally<'_> {
             Event::Scripted { name, nanos, reply, db, args } => {
                 let Some(row) = table::by_name(name.as_bytes()) else { return };
                 let args: OwnedArgs = args.into_iter().collect();
-                self.call(row, args.as_args(), Cost { nanos, reply });
+                self.count(row, args.as_args(), Cost { nanos, reply });
                 record::show_scripted(state, db, row.command, args.as_args());
             }
             Event::ScriptedRefused(name) => {
@@ -307,7 +308,13 @@ impl Tally<'_> {
         }
     }
 
+    /// Counts a command that the client has sent.
     fn call(&mut self, row: &Row, args: Args, cost: Cost) {
+        self.count(row, args, cost);
+        hot_keys::count(self.state, &self.client.shared, row.command, args, cost);
+    }
+
+    fn count(&mut self, row: &Row, args: Args, cost: Cost) {
         let Tally { state, stats, client, .. } = self;
         stats.note_calls(row.id, 1, cost.nanos);
         stats.commands[row.id].failed.add(std::mem::take(&mut self.has_failed).into());
@@ -342,7 +349,7 @@ impl Tally<'_> {
                 let extent = request.parts.iter().map(|part| part.requests[0].as_args().extent()).sum();
                 if request.parts.len() > 1
                     && !first.places.is_empty()
-                    && record::is_notable(&state.config, extent, cost)
+                    && (state.monitors.tracks_keys() || record::is_notable(&state.config, extent, cost))
                 {
                     joined = join(&request.parts);
                     joined.as_args()

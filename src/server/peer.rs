@@ -8,7 +8,7 @@
 mod large;
 mod waiting;
 
-use crate::broadcast::{settings, subscriptions};
+use crate::broadcast::{load, monitor, settings, subscriptions, survey};
 use crate::cluster::link::{Frame, Handler, LARGE_BYTES, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::engine::call::sliced::Progress;
@@ -94,6 +94,17 @@ impl Handler for Receiver {
             kind::REPLICATION => Applier::take(&self.applier, sender, frame),
             kind::KEY_COUNTS => crate::broadcast::key_counts::learn(&self.worker.state, &frame.payload),
             kind::IMPORT => crate::broadcast::import::learn(&self.worker.state, &frame.payload),
+            kind::LOAD => load::learn(&self.worker.state, self.node, &frame.payload),
+            kind::SURVEY => {
+                tokio::task::spawn_local(survey::asked(Rc::clone(&self.worker), sender.clone(), frame));
+            }
+            kind::MONITOR => {
+                tokio::task::spawn_local(monitor::asked(
+                    Arc::clone(&self.worker.state),
+                    sender.clone(),
+                    frame,
+                ));
+            }
             kind::HINT => keep(&self.worker.state, self.node, sender, &frame),
             // These must not queue behind requests that wait for what they may release.
             kind::TWO_PHASE => {

@@ -7,6 +7,7 @@
 pub mod contact;
 pub(crate) mod key_counts;
 mod lease;
+pub(crate) mod load;
 
 pub use lease::LeaseCheck;
 
@@ -69,6 +70,10 @@ pub struct Cluster {
     at_once: AtomicU64,
     /// Changes that administrators ask for, on their way to the member's thread.
     pub admin_proposals: Mailbox<AdminProposal>,
+    /// The nodes that administrators want this one to meet, on their way to the member's thread.
+    pub(crate) meetings: Mailbox<Meeting>,
+    /// How full and how busy the other nodes are.
+    pub(crate) loads: load::Loads,
     /// The distributed transactions that this node coordinates.
     pub(crate) coordinated: Coordinated,
     /// Whatever sends entries to hint holders holds a clone, and every partition that asks hint holders before it is served.
@@ -118,6 +123,14 @@ pub struct AdminProposal {
     pub change: Change,
     /// Called with the outcome, or with the reason why it is unknown.
     pub done: Box<dyn FnOnce(Result<Outcome, String>) + Send>,
+}
+
+/// A request of CLUSTER MEET.
+pub(crate) struct Meeting {
+    /// The other node, as `join` would name it.
+    pub seed: String,
+    /// Called once both are in one cluster, or with the reason why they are not.
+    pub done: Box<dyn FnOnce(Result<(), String>) + Send>,
 }
 
 /// Where to run a request.
@@ -261,6 +274,13 @@ impl Cluster {
         streams.retain(|stream| stream.strong_count() > 0);
         streams.push(Arc::downgrade(&stream));
         stream
+    }
+
+    /// How many records `node` has not acknowledged, if this node sends it any.
+    pub(crate) fn unacknowledged_by(&self, node: NodeId) -> Option<u64> {
+        let streams = self.streams.lock();
+        let mut open = streams.iter().filter_map(Weak::upgrade).filter(|stream| !stream.is_over());
+        open.rfind(|stream| stream.node == node).map(|stream| stream.behind())
     }
 
     /// Prevents further distributed transactions from starting here.

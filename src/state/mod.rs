@@ -99,6 +99,8 @@ pub struct State {
     pub latency: stats::latency::Latency,
     /// Connections that see all requests (MONITOR).
     pub monitors: clients::monitors::Monitors,
+    /// The session of HOTKEYS.
+    pub(crate) hot_keys: stats::hot_keys::HotKeys,
     /// Scripts and functions.
     pub scripts: scripts::Scripts,
     /// The number of connections to other servers that MIGRATE keeps open for further keys.
@@ -174,6 +176,7 @@ impl State {
             large_replies: stats::command_log::CommandLog::default(),
             latency: stats::latency::Latency::default(),
             monitors: clients::monitors::Monitors::default(),
+            hot_keys: stats::hot_keys::HotKeys::new(workers),
             scripts: scripts::Scripts::default(),
             migration_sockets: AtomicUsize::new(0),
             pause: clients::pause::Pause::default(),
@@ -189,6 +192,14 @@ impl State {
             leaving: EventCount::default(),
             config,
         }
+    }
+
+    /// Makes this node, which is called `me`, serve nothing until it is in a cluster and knows its settings.
+    pub(crate) fn await_cluster(&self, me: crate::cluster::metadata::NodeId) {
+        self.cluster.turn_on(me);
+        self.clients.number_for(me);
+        self.cluster.learn_settings();
+        self.note_interest();
     }
 
     /// Whether changes may have to be written as effects: for replicas, or for the log.

@@ -5,6 +5,7 @@
 pub mod command_log;
 pub mod errors;
 pub mod histogram;
+pub(crate) mod hot_keys;
 pub mod latency;
 pub mod rates;
 

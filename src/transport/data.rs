@@ -33,6 +33,14 @@ pub(crate) mod kind {
     pub const KEY_COUNTS: u8 = 0x9a;
     /// How the import is going, and how to log in at its source.
     pub const IMPORT: u8 = 0xa8;
+    /// How full and how busy the sender is.
+    pub const LOAD: u8 = 0xb5;
+    /// A question to every node: see `broadcast/survey.rs`.
+    pub const SURVEY: u8 = 0xb4;
+    /// Asks for the lines of MONITOR, with the label that they are to have; answered once they are sent.
+    pub const MONITOR: u8 = 0xb6;
+    /// The next bytes of these lines.
+    pub const MONITORED: u8 = 0xb7;
     /// Asks how many replicas have everything of some partitions.
     pub const COUNT: u8 = 0x4f;
     /// Asks a node to sync its log, and which replicas have everything of some partitions.

@@ -108,7 +108,7 @@ async fn make_room(worker: &Worker, scope: Scope) {
     }
 }
 
-/// Samples the values of which INFO reports a rate or a peak.
+/// Samples the values of which INFO reports a rate or a peak, and ends a session of HOTKEYS whose time is up.
 fn take_figures(state: &State) {
     let stats = &state.stats;
     let counts = Counts {
@@ -120,6 +120,9 @@ fn take_figures(state: &State) {
     };
     state.rates.sample(unix_ms(), counts);
     state.used_memory();
+    if state.monitors.tracks_keys() {
+        state.order_hot_keys(&crate::state::stats::hot_keys::Order::Check);
+    }
 }
 
 /// Removes due keys in the partitions of `worker`, pausing regularly so that nothing else waits long. Returns

@@ -46,6 +46,7 @@ const KNOWN: &[(&str, &str, &str)] = &[
         "arity",
         "7.2 takes a command without arguments and says that it has no keys",
     ),
+    ("monitor", "arity", "it takes EACH, for all nodes"),
     ("multi", "flags", "Valkey 8 ends the transaction in which it is sent"),
     ("select", "flags", "Valkey 9 allows it while a script overruns its time"),
     ("wait", "flags", "7.2 says that it blocks"),

@@ -53,3 +53,4 @@ mod typed;
 mod undo;
 mod unsharded;
 mod upgrade;
+mod views;

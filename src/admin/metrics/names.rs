@@ -128,7 +128,7 @@ pub(super) const OF_NODE: &[(&str, Metric)] = &[
     ("shoal_keys_served", ("shoal_keys_served", "Keys in the partitions that this node serves.")),
     ("shoal_requests_served_for_others", ("shoal_forwarded_requests_total", "Requests that other nodes forwarded here.")),
     ("shoal_without_lease_ms", ("shoal_without_lease_seconds", "Time since this node's lease ended.")),
-    ("cluster_zones_critical", ("shoal_cluster_zones_critical", "Zones that the cluster cannot lose.")),
+    ("shoal_zones_critical", ("shoal_cluster_zones_critical", "Zones that the cluster cannot lose.")),
     ("master_link_status", ("shoal_import_link_up", "Whether an import follows its source.")),
     ("shoal_import_lag_bytes", ("shoal_import_lag_bytes", "What it has received and not applied.")),
     ("shoal_import_lag_ms", ("shoal_import_lag_seconds", "How far it is behind its source.")),

@@ -34,7 +34,7 @@ export function isSafe(cluster, stats) {
   if (voters.filter((node) => !isGone(node)).length - 1 <= voters.length / 2) {
     return ["warn", "Yes, with no node to spare", `${loss}${copies}, but the loss of a voter would stop the cluster.`];
   }
-  if (having((info) => info.cluster_zones_critical > 0)) {
+  if (having((info) => info.shoal_zones_critical > 0)) {
     return ["warn", "Yes, unless a zone fails", `${copies}, but the cluster cannot do without one of its zones.`];
   }
   const moves = cluster.moving > 0 ? `; ${cluster.moving} are moving` : "";

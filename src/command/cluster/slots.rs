@@ -62,7 +62,7 @@ pub fn parse_slot(arg: &[u8]) -> Result<u16, CmdError> {
 }
 
 /// Fails unless this node presents itself as part of a cluster.
-fn check_enabled(cx: &Cx) -> Result<(), CmdError> {
+pub(crate) fn check_enabled(cx: &Cx) -> Result<(), CmdError> {
     if is_shown(cx.state) || cx.state.cluster.is_on() { Ok(()) } else { Err(DISABLED) }
 }
 

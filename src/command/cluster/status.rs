@@ -1,19 +1,21 @@
 //! CLUSTER STATUS: a human-readable summary of the cluster.
 //!
 //! The reply is based only on what this node knows. If most voters are unreachable, the information may be
-//! outdated; the reply then says so first and adds what the node has observed since.
+//! outdated; the reply then says so first and adds what the node has observed since. It waits for no
+//! partition, so it also comes while a script runs.
 
 use super::health::Health;
-use super::replication::{Follower, followers};
 use super::view::slots_text;
 use crate::cluster::consensus::FILE_NAME;
 use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Assignment, Member, Metadata, NodeId, Standing};
 use crate::cluster::plan::Movement;
 use crate::cluster::returning::disk_timeout_s;
+use crate::cluster::zones;
 use crate::config::id;
 use crate::engine::command::Cx;
 use crate::engine::error::CmdError;
+use crate::state::State;
 use crate::state::cluster::Cluster;
 use crate::state::cluster::contact::Failure;
 use shoal_protocol::resp::Args;
@@ -23,8 +25,11 @@ use std::collections::{BTreeMap, BTreeSet};
 pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let cluster = &cx.state.cluster;
     if !cluster.is_on() {
-        let alone = "alone: no other node has joined this one; it serves all 256 partitions\n";
-        cx.out.verbatim(*b"txt", (alone.to_string() + &super::import::status(cx.state)).as_bytes());
+        let mut text = "alone: no other node has joined this one; it serves all 256 partitions\n".to_string();
+        slow_script(cx.state, &mut text);
+        text += &super::import::status(cx.state);
+        super::load::describe_alone(cx, &mut text);
+        cx.out.verbatim(*b"txt", text.as_bytes());
         return Ok(());
     }
     let health = Health::of(cluster);
@@ -44,12 +49,12 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     unreached.retain(|node, _| map.members.contains_key(node));
     troubles(cluster, map, &unreached, &mut text);
     missing_disks(cluster, map, &mut text);
+    slow_script(cx.state, &mut text);
     if map.is_founded() {
-        let doubted = cluster.doubted();
-        let followers = followers(cx);
         text.push('\n');
-        members(&health, &followers, |node| doubted.contains(&node), &mut text);
+        members(cluster, &health, &mut text);
         voters(&health, &mut text);
+        zones::risks(map, &health.voters.nodes).iter().for_each(|risk| text += &format!("WARNING: {risk}\n"));
         lease_time(map, cx.state.config.int(id::CLUSTER_LEASE_TIME) as u64, &mut text);
         partitions(&health, &mut text);
         if health.is_stalled {
@@ -63,6 +68,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         drained(&health, &mut text);
         gone(map, &mut text);
         text += &super::import::status(cx.state);
+        super::load::describe(cx.state, &health, &mut text);
     }
     cx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
@@ -101,6 +107,13 @@ fn troubles(cluster: &Cluster, map: &Metadata, unreached: &BTreeMap<NodeId, Fail
     }
 }
 
+/// Says if a script keeps this node from serving.
+fn slow_script(state: &State, text: &mut String) {
+    if state.scripts.is_busy() {
+        *text += "a script has exceeded busy-reply-threshold: this node refuses most requests until it ends or is killed\n";
+    }
+}
+
 /// Lists the nodes that partitions wait for, as their disks may have the freshest copies.
 fn missing_disks(cluster: &Cluster, map: &Metadata, text: &mut String) {
     let own = cluster.missing_disks.lock();
@@ -128,18 +141,17 @@ fn count(map: &Metadata, counts: impl Fn(&Assignment) -> bool) -> usize {
 }
 
 /// Writes a line per member. The number of unacknowledged records is known only for replicas of this node.
-fn members(health: &Health, followers: &[Follower], is_doubted: impl Fn(NodeId) -> bool, text: &mut String) {
-    let map = &*health.map;
+fn members(cluster: &Cluster, health: &Health, text: &mut String) {
+    let (map, doubted) = (&*health.map, cluster.doubted());
     *text += "node              address                memcached  zone        standing   serves  copies  joining  unacknowledged records\n";
     for member in map.members.values() {
         let standing = match member.standing {
             Standing::Down => "DOWN",
-            Standing::Up if is_doubted(member.id) => "unreached",
+            Standing::Up if doubted.contains(&member.id) => "unreached",
             Standing::Up if map.is_draining(member.id) => "draining",
             Standing::Up if member.witness => "witness",
             Standing::Up => "up",
         };
-        let behind = followers.iter().find(|follower| follower.node == member.id);
         *text += &format!(
             "{:016x}  {:<21}  {:<9}  {:<10}  {:<9}  {:>6}  {:>6}  {:>7}  {}\n",
             member.id,
@@ -150,7 +162,7 @@ fn members(health: &Health, followers: &[Follower], is_doubted: impl Fn(NodeId) 
             count(map, |a| health.server(a) == Some(member.id)),
             count(map, |a| a.replicas().contains(&member.id)),
             count(map, |a| a.joining.contains(&member.id)),
-            behind.map_or_else(|| "-".to_string(), |follower| follower.stream.behind().to_string()),
+            cluster.unacknowledged_by(member.id).map_or_else(|| "-".to_string(), |count| count.to_string()),
         );
     }
 }

@@ -69,6 +69,11 @@ pub struct View {
 }
 
 impl View {
+    /// The client address of the node that runs the command.
+    pub(super) fn own_address(&self) -> String {
+        self.place(self.me).map(|me| format!("{}:{}", me.host, me.port)).unwrap_or_default()
+    }
+
     /// The cluster as known to the node that runs the command.
     pub fn of(cx: &Cx) -> View {
         let (host, port) = own_address(cx);

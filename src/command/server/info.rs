@@ -9,6 +9,7 @@ mod upstream;
 
 use super::memory::Usage;
 use crate::cluster::metadata::Assignment;
+use crate::cluster::zones;
 use crate::config::id;
 use crate::engine::client_filter::{ClientKind, kind_of};
 use crate::engine::command::{Command, Cx, Group, category, command, flag, flags};
@@ -64,6 +65,7 @@ const SECTIONS: &[Section] = &[
     section("stats", "Stats", Shown::Default, stats),
     section("replication", "Replication", Shown::Default, replication),
     section("cpu", "CPU", Shown::Default, cpu),
+    section("hotkeys", "Hotkeys", Shown::Default, super::hot_keys::describe),
     section("modules", "Modules", Shown::Everything, |_, _| {}),
     section("commandstats", "Commandstats", Shown::All, commandstats),
     section("errorstats", "Errorstats", Shown::Default, errorstats),
@@ -146,7 +148,7 @@ fn bytes(text: &mut Vec<u8>, name: &str, value: usize) {
 }
 
 /// Formats a number of bytes with a unit.
-fn human(bytes: usize) -> String {
+pub(crate) fn human(bytes: usize) -> String {
     let units = [(1u64 << 40, "T"), (1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
     match units.iter().find(|(size, _)| bytes as u64 >= *size) {
         Some((size, unit)) => format!("{:.2}{unit}", bytes as f64 / *size as f64),
@@ -531,6 +533,8 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "shoal_partitions_moving", map.moving());
     line(text, "shoal_partitions_degraded", health.degraded());
     line(text, "shoal_partitions_unserved", health.unserved());
+    line(text, "shoal_zones", zones::all(map).len());
+    line(text, "shoal_zones_critical", zones::risks(map, &health.voters.nodes).len());
     let mut keys = 0;
     cx.keys.look_at_each(|partition| keys += partition.dbs.iter().map(|db| db.len()).sum::<usize>());
     line(text, "shoal_keys_served", keys);

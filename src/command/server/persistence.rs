@@ -46,7 +46,7 @@ pub const COMMANDS: &[Command] = &[
 ];
 
 /// Makes the client wait for `job`.
-pub(super) fn leave_to_task(cx: &mut Cx, args: Args, job: BackgroundJob) -> Result<(), CmdError> {
+pub(crate) fn leave_to_task(cx: &mut Cx, args: Args, job: BackgroundJob) -> Result<(), CmdError> {
     if !may_wait(cx) {
         return Err(error::NOT_IN_MULTI);
     }

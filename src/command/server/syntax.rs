@@ -67,7 +67,9 @@ fn operand_kind(name: &str) -> &'static str {
             | "end" | "stop" | "seconds" | "milliseconds" | "ms" | "timeout" | "index" | "index1"
             | "index2" | "db" | "cursor" | "ttl" | "port" | "bit" | "rank" | "maxlen" | "len"
             | "protover" | "threshold" | "slot" | "frequency" | "numreplicas" | "numlocal" | "entries"
-            | "version" | "samples" | "retrycount" | "decrement" | "position" | "epoch" => "integer",
+            | "version" | "samples" | "retrycount" | "decrement" | "position" | "epoch" | "k" | "ratio" => {
+                "integer"
+            }
             _ => "string",
         },
     }

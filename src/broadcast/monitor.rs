@@ -1,0 +1,178 @@
+//! MONITOR EACH: brings a client the lines of all nodes.
+//!
+//! The client's node opens a link of its own to each member. There a monitor without a connection receives the lines,
+//! which travel as a stream of bytes, as one may be larger than a frame.
+
+use super::SINCE_VERSION;
+use super::survey::{ANSWER_TIMEOUT, Silence, others};
+use crate::cluster::link::{Frame, Sender};
+use crate::cluster::metadata::NodeId;
+use crate::state::State;
+use crate::state::clients::waiting::Waiter;
+use crate::state::clients::{ClientShared, Mail};
+use crate::state::sync::event_count::EventCount;
+use crate::transport::data::{connect, kind};
+use crate::worker::{Worker, mail};
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// Delay before a new attempt to watch a node, and how often a node checks that it is still watched.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Maximum bytes of lines in a frame.
+const FRAME_BYTES: usize = 64 << 10;
+/// A node with more bytes of unsent lines ends the link.
+const MAX_BACKLOG_BYTES: usize = 32 << 20;
+
+/// A client that watches all nodes.
+struct Watcher {
+    worker: Rc<Worker>,
+    client: Arc<ClientShared>,
+    /// How many nodes have been tried.
+    tried: EventCount,
+    /// 1 once the client has its reply, which no line may precede.
+    answered: EventCount,
+}
+
+/// Answers `waiter` once all nodes have been asked for their lines, and passes these on until it is no monitor any more.
+/// `own` is this node's address.
+pub(super) async fn watch(worker: Rc<Worker>, waiter: Arc<Waiter>, own: String) {
+    let (tried, answered) = Default::default();
+    let watcher =
+        Rc::new(Watcher { worker: Rc::clone(&worker), client: Arc::clone(&waiter.client), tried, answered });
+    let (state, mut followed, mut tasks) = (&worker.state, BTreeSet::new(), JoinSet::new());
+    let mut follow_members = || {
+        let members = others(state);
+        followed.retain(|node| members.iter().any(|(member, _)| member == node));
+        for (node, address) in members.into_iter().filter(|(node, _)| followed.insert(*node)) {
+            tasks.spawn_local(Rc::clone(&watcher).follow(node, address));
+        }
+        followed.len() as u64
+    };
+    let (mut seen, count) = (state.cluster.version(), follow_members());
+    watcher.tried.wait_for(|tried| tried >= count).await;
+    if waiter.is_over() {
+        return;
+    }
+    mail::answer(&worker, &waiter, Duration::ZERO, |out| out.ok());
+    watcher.answered.set(1);
+    let ended = state.monitors.add_labelled(&waiter.client, own);
+    loop {
+        tokio::select! {
+            () = ended.wait_for(|ended| ended == 1) => return,
+            () = state.cluster.newer(seen) => seen = state.cluster.version(),
+        }
+        follow_members();
+    }
+}
+
+impl Watcher {
+    /// Passes on the lines of `node` while it is a member, and says when there is a gap in them.
+    async fn follow(self: Rc<Self>, node: NodeId, address: String) {
+        let (mut is_tried, mut has_gap) = (false, false);
+        while self.worker.state.cluster.map().members.contains_key(&node) {
+            let begun = || {
+                if !std::mem::replace(&mut is_tried, true) {
+                    self.tried.increase();
+                }
+                if std::mem::take(&mut has_gap) {
+                    self.push(format!("+REACHED node {address}\r\n").as_bytes());
+                }
+            };
+            let silence = self.listen(node, &address, begun).await;
+            if !std::mem::replace(&mut is_tried, true) {
+                self.tried.increase();
+            }
+            self.answered.wait_for(|answered| answered == 1).await;
+            if !std::mem::replace(&mut has_gap, true) {
+                self.push(format!("+{}\r\n", silence.error(&address)).as_bytes());
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        if !is_tried {
+            self.tried.increase();
+        }
+    }
+
+    /// Passes on the lines of `node` until the link ends. Calls `begun` once the node sends them.
+    async fn listen(&self, node: NodeId, address: &str, begun: impl FnOnce()) -> Silence {
+        let state = &self.worker.state;
+        let Some(link) = connect(&self.worker, node).await else { return Silence::without_link(state, node) };
+        let (sender, mut partial) = (link.sender(), Vec::new());
+        if sender.peer().version < SINCE_VERSION {
+            return Silence::Older;
+        }
+        let hearing = link.run(|_, frame| {
+            let whole = memchr::memrchr(b'\n', &frame.payload).map(|end| partial.len() + end + 1);
+            partial.extend_from_slice(&frame.payload);
+            if let Some(whole) = whole {
+                let rest = partial.split_off(whole);
+                self.push(&std::mem::replace(&mut partial, rest));
+            }
+        });
+        let asking = async {
+            let limit = state.cluster.stretched(ANSWER_TIMEOUT);
+            match timeout(limit, sender.request(kind::MONITOR, address.as_bytes())).await {
+                Ok(Ok(_)) => begun(),
+                Ok(Err(error)) => return Silence::Unreachable(error.to_string()),
+                Err(_) => return Silence::after(limit),
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            end = hearing => Silence::Unreachable(end.to_string()),
+            silence = asking => silence,
+        }
+    }
+
+    fn push(&self, lines: &[u8]) {
+        if self.answered.get() == 1 {
+            self.client.send(Mail::Push(lines.into()));
+        }
+    }
+}
+
+/// Sends this node's lines to the node that has asked for them in `frame`, until the link ends.
+pub(crate) async fn asked(state: Arc<State>, sender: Sender, frame: Frame) {
+    let client = state.clients.detached();
+    state.monitors.add_labelled(&client, String::from_utf8_lossy(&frame.payload).into_owned());
+    sender.reply(frame.id, &[]);
+    let sending = async {
+        loop {
+            poll_fn(|task| {
+                client.wake_with(task.waker());
+                if client.has_mail() { Poll::Ready(()) } else { Poll::Pending }
+            })
+            .await;
+            let mut lines = Vec::new();
+            while lines.len() < FRAME_BYTES
+                && let Some(Mail::Push(line)) = client.receive()
+            {
+                lines.extend_from_slice(&line);
+            }
+            for part in lines.chunks(FRAME_BYTES) {
+                if sender.send(kind::MONITORED, part).await.is_err() {
+                    return;
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+    };
+    let checking = async {
+        while sender.closed().is_none() && client.inbox_bytes() <= MAX_BACKLOG_BYTES {
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = sending => {}
+        () = checking => {}
+    }
+    state.monitors.remove(&client);
+    sender.close();
+}

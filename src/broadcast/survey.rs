@@ -1,0 +1,214 @@
+//! Asks every member the same question, for CLUSTER EACH and HOTKEYS.
+//!
+//! No lease and no majority is needed. All members are asked at once, and one that does not answer in time is named as
+//! such, so administrators get an answer when they need it most.
+
+use super::{SINCE_VERSION, monitor};
+use crate::cluster::link::{Frame, Sender};
+use crate::cluster::metadata::NodeId;
+use crate::command::server::hot_keys;
+use crate::engine::call::{self, Flow, Prefetched};
+use crate::engine::client::{Client, Survey};
+use crate::engine::report::Detail;
+use crate::state::State;
+use crate::state::clients::waiting::Waiter;
+use crate::state::stats::hot_keys::{Answer, Order};
+use crate::transport::data::{NOT_UNDERSTOOD, kind, link};
+use crate::worker::{Worker, mail};
+use serde::{Deserialize, Serialize};
+use shoal_protocol::resp::{Output, OwnedArgs, Proto};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+/// How long a node may take to answer. This grows with the length of leases.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before a command is tried again whose partitions are taken.
+const RETRY_DELAY: Duration = Duration::from_millis(1);
+
+/// What a node is asked. Nodes exchange these: add variants only at the end.
+#[derive(Serialize, Deserialize)]
+enum Question {
+    /// Answered by the reply to a command, which runs with the rights of `user`, or with all.
+    Command { args: Vec<Vec<u8>>, db: usize, is_resp3: bool, user: Option<Vec<u8>> },
+    /// Answered by an [`Answer`].
+    HotKeys(Order),
+}
+
+/// Why a node has given no answer.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Silence {
+    /// It speaks a protocol without the question.
+    Older,
+    Unreachable(String),
+}
+
+impl Silence {
+    /// The reason why there is no link to `node`.
+    pub(super) fn without_link(state: &State, node: NodeId) -> Silence {
+        let is_up = state.cluster.map().is_up(node);
+        Silence::Unreachable(if is_up { "it accepts no connection" } else { "it is down" }.into())
+    }
+
+    /// The reason for a node that has taken longer than `limit`.
+    pub(super) fn after(limit: Duration) -> Silence {
+        Silence::Unreachable(format!("it has not answered within {} ms", limit.as_millis()))
+    }
+
+    /// The text of the error in place of the answer of the node at `address`.
+    pub(super) fn error(&self, address: &str) -> String {
+        let text = match self {
+            Silence::Older => {
+                format!("ERR node {address} runs an older version: upgrade it, or ask it directly")
+            }
+            Silence::Unreachable(why) => format!("UNREACHABLE node {address}: {why}"),
+        };
+        text.replace(['\r', '\n'], " ")
+    }
+}
+
+/// The other members, with the addresses that name them.
+pub(super) fn others(state: &State) -> Vec<(NodeId, String)> {
+    let map = state.cluster.map();
+    let others = map.members.values().filter(|member| member.id != state.cluster.me());
+    let name = |member: &crate::cluster::metadata::Member| {
+        // A node that has lost its disk comes back as another member, at the same address.
+        let is_replaced = !map.is_up(member.id)
+            && map.members.values().any(|other| {
+                other.id != member.id && (&other.host, other.port) == (&member.host, member.port)
+            });
+        if is_replaced { format!("{:016x}", member.id) } else { format!("{}:{}", member.host, member.port) }
+    };
+    others.map(|member| (member.id, name(member))).collect()
+}
+
+/// Answers `waiter` once all nodes have been asked. `own` is this node's address.
+pub(crate) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, survey: Survey, own: String) {
+    let mut out = Output::new(waiter.proto);
+    match survey {
+        Survey::Command(args) => run_everywhere(&worker, &waiter, &args, &own, &mut out).await,
+        Survey::HotKeys(order) => order_everywhere(&worker, order, &own, &mut out).await,
+        Survey::Monitor => return monitor::watch(worker, waiter, own).await,
+    }
+    mail::answer(&worker, &waiter, Duration::ZERO, |reply| *reply = out);
+}
+
+/// Writes each node's reply to a command.
+async fn run_everywhere(worker: &Rc<Worker>, waiter: &Waiter, args: &OwnedArgs, own: &str, out: &mut Output) {
+    let question = Question::Command {
+        args: args.as_args().iter().map(<[u8]>::to_vec).collect(),
+        db: waiter.db,
+        is_resp3: waiter.proto == Proto::Resp3,
+        user: (!waiter.user.is_free()).then(|| waiter.user.name.to_vec()),
+    };
+    let answers = ask_all(worker, question, own).await;
+    out.map(answers.len());
+    for (address, answer) in answers {
+        out.bulk(address.as_bytes());
+        match answer {
+            Ok(reply) => out.raw(&reply),
+            Err(silence) => out.error(silence.error(&address)),
+        }
+    }
+}
+
+/// Gives all nodes an `order` of HOTKEYS, and writes the reply.
+async fn order_everywhere(worker: &Rc<Worker>, order: Order, own: &str, out: &mut Output) {
+    let decode =
+        |answer: &Result<Vec<u8>, Silence>| postcard::from_bytes::<Answer>(answer.as_ref().ok()?).ok();
+    if let Some(refusal) = hot_keys::refusal_while_active(&order) {
+        let answers = ask_all(worker, Question::HotKeys(Order::Check), own).await;
+        if answers.iter().filter_map(|(_, answer)| decode(answer)).any(|answer| answer.was_active) {
+            return out.error(refusal.text());
+        }
+        let older = answers.iter().find(|(_, answer)| *answer == Err(Silence::Older));
+        if let (Some((address, _)), Order::Start(_)) = (older, &order) {
+            return out
+                .error(format!("ERR HOTKEYS needs all nodes, and node {address} runs an older version"));
+        }
+    }
+    let answers = ask_all(worker, Question::HotKeys(order.clone()), own).await;
+    let decoded: Vec<Answer> = answers.iter().map(|(_, answer)| decode(answer).unwrap_or_default()).collect();
+    let merged = Answer::merge(&decoded);
+    // A node that has started during the session knows nothing of it.
+    let missing = answers.iter().zip(&decoded).filter(|(_, own)| own.session() != merged.session());
+    hot_keys::reply(out, &order, &merged, &missing.map(|((address, _), _)| &**address).collect::<Vec<_>>());
+}
+
+/// The answers of all nodes, in the order of their addresses.
+type Answers = Vec<(String, Result<Vec<u8>, Silence>)>;
+
+async fn ask_all(worker: &Rc<Worker>, question: Question, own: &str) -> Answers {
+    let (state, question) = (&worker.state, Rc::new(question));
+    let (limit, mut asked) = (state.cluster.stretched(ANSWER_TIMEOUT), Vec::new());
+    for (node, address) in others(state).into_iter().chain([(state.cluster.me(), own.to_string())]) {
+        let (worker, question) = (Rc::clone(worker), Rc::clone(&question));
+        asked
+            .push((address, spawn_local(async move { timeout(limit, ask(&worker, node, &question)).await })));
+    }
+    asked.sort_by(|(one, _), (other, _)| one.cmp(other));
+    let mut answers = Answers::new();
+    for (address, task) in asked {
+        let answer = task.await.ok().and_then(Result::ok);
+        answers.push((address, answer.unwrap_or_else(|| Err(Silence::after(limit)))));
+    }
+    answers
+}
+
+async fn ask(worker: &Rc<Worker>, node: NodeId, question: &Question) -> Result<Vec<u8>, Silence> {
+    if node == worker.state.cluster.me() {
+        return Ok(answer_here(worker, question).await);
+    }
+    let is_up = worker.state.cluster.map().is_up(node);
+    let sender = if is_up { link(worker, node).await } else { None };
+    let sender = sender.ok_or_else(|| Silence::without_link(&worker.state, node))?;
+    if sender.peer().version < SINCE_VERSION {
+        return Err(Silence::Older);
+    }
+    let answer = sender.request(kind::SURVEY, &postcard::to_stdvec(question).unwrap_or_default()).await;
+    answer.map(Vec::from).map_err(|error| Silence::Unreachable(error.to_string()))
+}
+
+/// Answers the question of another node.
+pub(crate) async fn asked(worker: Rc<Worker>, sender: Sender, frame: Frame) {
+    let Ok(question) = postcard::from_bytes(&frame.payload) else {
+        return sender.refuse(frame.id, NOT_UNDERSTOOD);
+    };
+    match timeout(worker.state.cluster.stretched(ANSWER_TIMEOUT), answer_here(&worker, &question)).await {
+        Ok(answer) => sender.reply(frame.id, &answer),
+        Err(_) => sender.refuse(frame.id, "its partitions are in use"),
+    }
+}
+
+async fn answer_here(worker: &Worker, question: &Question) -> Vec<u8> {
+    let state = &worker.state;
+    let (args, db, is_resp3, user) = match question {
+        Question::HotKeys(order) => {
+            return postcard::to_stdvec(&state.order_hot_keys(order)).unwrap_or_default();
+        }
+        Question::Command { args, db, is_resp3, user } => (args, *db, *is_resp3, user),
+    };
+    let args: OwnedArgs = args.iter().map(Vec::as_slice).collect();
+    let mut client = Client::proxy(state);
+    (client.db, client.is_unpaused) = (db.min(state.keyspace.databases() - 1), true);
+    if let Some(name) = user {
+        let Some(user) = state.acl.user(name) else {
+            return b"-NOPERM this node does not know the user\r\n".to_vec();
+        };
+        client.user = user;
+    }
+    loop {
+        // The report is dropped: what counts is the request of the client, at its own node.
+        client.report.begin(Detail::Figures);
+        let mut out = Output::new(if is_resp3 { Proto::Resp3 } else { Proto::Resp2 });
+        let flow = worker.with_site(&mut client, &mut out, |context| {
+            call::call(context, args.as_args(), &Prefetched::default())
+        });
+        if flow == Flow::Next {
+            return out.take_bytes();
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}

@@ -1,0 +1,35 @@
+//! What administrators see of all nodes through one, and how they add nodes and spread them over zones.
+
+mod each;
+mod hot_keys;
+
+use shoal_testkit::resp::Client;
+use shoal_testkit::{Server, Value};
+
+use crate::harness::text;
+
+/// With these directives, no node is taken for silent on a busy machine.
+const PATIENT: [&str; 2] = ["--cluster-lease-time", "1500"];
+
+fn ask(client: &mut Client, line: &str) -> Value {
+    client.line(line).expect("a reply")
+}
+
+/// The text of the reply to a request on a new connection.
+fn say(node: &Server, line: &str) -> String {
+    text(&ask(&mut node.connect(), line))
+}
+
+/// The names and values of a map, in either version of RESP.
+fn pairs(map: &Value) -> Vec<(String, Value)> {
+    match map {
+        Value::Map(pairs) => pairs.iter().map(|(name, value)| (text(name), value.clone())).collect(),
+        _ => map.items().chunks(2).map(|pair| (text(&pair[0]), pair[1].clone())).collect(),
+    }
+}
+
+/// The value of `name` in a map.
+fn field(map: &Value, name: &str) -> Value {
+    let found = pairs(map).into_iter().find(|(other, _)| other == name);
+    found.unwrap_or_else(|| panic!("no {name} in {map}")).1
+}
