@@ -10,6 +10,7 @@ pub(crate) mod each;
 pub(crate) mod health;
 pub(crate) mod import;
 mod load;
+mod meet;
 mod memory;
 pub mod replication;
 pub mod sentinel;
@@ -145,7 +146,11 @@ pub const COMMANDS: &[Command] = &[
                 .tips(NONDETERMINISTIC)
                 .complexity("O(N)")
                 .doc("7.0.0", "", "Returns a list of all TCP links to and from peer nodes."),
-            unused("cluster|meet", -4, "3.0.0", "ip port [cluster-bus-port]"),
+            sub("cluster|meet", -4, meet::meet).flags(PLACING).doc(
+                "3.0.0",
+                "ip port [cluster-bus-port]",
+                "Brings this node and another into one cluster, if either is empty and alone.",
+            ),
             unused(
                 "cluster|migrateslots",
                 -4,
@@ -556,6 +561,8 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             "    Return the hash slot for <key>.",
             "LINKS",
             "    Return information about all network links between this node and its peers.",
+            "MEET <ip> <port> [<bus-port>]",
+            "    Bring this node and that one into one cluster. One of them must be empty and alone.",
             "MOVE <first>-<last> <node> [DRYRUN]",
             "    Have <node> serve these slots until REBALANCE, or tell what that would move.",
             "MYID",

@@ -82,6 +82,7 @@ impl Membership {
         self.state.cluster.turn_on(me.id);
         self.state.clients.number_for(me.id);
         self.state.cluster.note_founded();
+        self.state.note_interest();
         self.begin(consensus);
         tracing::info!("founded cluster {:016x} as node {}", owner.cluster, me.name());
         Ok(owner)
@@ -98,14 +99,16 @@ impl Membership {
         Ok(consensus.name(owner).await?)
     }
 
-    /// Joins the cluster of any of `seeds`, retrying until one accepts this node. If this node is a member
-    /// already, it tells the cluster about its new process instead.
+    /// Joins the cluster of any of `seeds` or of the nodes it has met, retrying until one accepts this node. If this
+    /// node is a member already, it tells the cluster about its new process instead.
     pub(super) async fn join(self: &Rc<Self>, seeds: &[String]) {
         let contact = &self.state.cluster.contact;
-        let asks = seeds.join(" ");
-        contact.joining(&asks, "", self.now_ns());
+        let all = || [&self.met.borrow()[..], seeds].concat();
+        contact.joining(&all().join(" "), "", self.now_ns());
         let mut said_ns: Option<u64> = None;
         loop {
+            let seeds = &all();
+            let asks = seeds.join(" ");
             // A file alone does not make this node a member: it may have been stopped before a cluster
             // accepted it.
             if !self.map().members.is_empty() {
@@ -195,7 +198,7 @@ impl Membership {
 
     /// Asks a member at its client address at which address it listens for other nodes. Returns that address,
     /// and a hint in case it does not help.
-    async fn find(&self, seed: &str) -> Result<(String, String), Failure> {
+    pub(super) async fn find(&self, seed: &str) -> Result<(String, String), Failure> {
         if let Some(address) = named(seed).filter(|_| seed.contains('@')) {
             return Ok((address, String::new()));
         }
@@ -250,7 +253,7 @@ impl Membership {
     }
 
     /// The local address from which this node reaches `other`, and at which `other` can thus reach it.
-    fn own_address(&self, other: &str) -> std::io::Result<IpAddr> {
+    pub(super) fn own_address(&self, other: &str) -> std::io::Result<IpAddr> {
         let reach = |from: IpAddr| {
             let probe = UdpSocket::bind((from, 0))?;
             probe.connect(other)?;
@@ -327,7 +330,7 @@ impl Membership {
 
     /// Tells the cluster once that this node runs in a new process, at an address that may be new, too. Any
     /// member passes this on to the leader. If all have moved, `seeds` may name their new addresses.
-    async fn tell_any_member(&self, seeds: &[String]) -> Result<(), Failure> {
+    pub(super) async fn tell_any_member(&self, seeds: &[String]) -> Result<(), Failure> {
         let map = self.map();
         let known = map.members.get(&self.id());
         let kept = known.filter(|known| self.listens_on(&known.host)).map(|known| known.host.clone());

@@ -10,6 +10,7 @@
 mod joining;
 mod leading;
 mod leaving;
+mod meeting;
 mod news;
 mod peers;
 mod proposals;
@@ -17,6 +18,7 @@ mod replicas;
 mod returning;
 mod setup;
 mod watching;
+mod zones;
 
 use crate::cluster::consensus::{self, Consensus, Owner};
 use crate::cluster::joining::BootstrapState;
@@ -59,6 +61,10 @@ mod kind {
     pub const POSITIONS: u8 = 0x14;
     /// Asks a node which copies it has, and whether they come from its disk.
     pub const INVENTORY: u8 = 0x16;
+    /// Asks a node whether it could join a cluster.
+    pub const INTRODUCE: u8 = 0x1a;
+    /// Asks a node to join the sender.
+    pub const INVITE: u8 = 0x1b;
 }
 
 /// How often a primary checks its replicas while something is in flight.
@@ -127,6 +133,8 @@ struct Membership {
     proposing: tokio::sync::RwLock<()>,
     /// What it knows of other nodes that wait for a cluster, while it waits itself.
     bootstrap: RefCell<Option<BootstrapState>>,
+    /// The nodes by which CLUSTER MEET has asked it to join.
+    met: RefCell<Vec<String>>,
 }
 
 impl Membership {
@@ -171,6 +179,7 @@ impl Membership {
             founding: Mutex::default(),
             proposing: tokio::sync::RwLock::default(),
             bootstrap: RefCell::default(),
+            met: RefCell::default(),
             state,
         }
     }
@@ -206,6 +215,8 @@ impl Membership {
         {
             return self.state.fail(format!("cannot go on as a member of the cluster: {error}"));
         }
+        spawn_local(Rc::clone(&self).meet_for_admins());
+        spawn_local(Rc::clone(&self).watch_zones());
         if !setup.join.is_empty() {
             self.join(&setup.join).await;
         } else if setup.owner.is_some() {

@@ -92,6 +92,8 @@ impl Membership {
                 Err(error) => Err(error),
             },
             kind::INVENTORY => self.own_inventory().await.and_then(|inventory| encode(&inventory)),
+            kind::INTRODUCE => encode(&self.profile().await),
+            kind::INVITE => self.invited(&payload).await,
             kind::POSITIONS => self.positions(&payload).await,
             _ => Err("unknown kind of request".into()),
         };

@@ -89,9 +89,7 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
             );
         }
         // This precedes the first client, which must not find a node that serves as if it were alone.
-        state.cluster.turn_on(node);
-        state.clients.number_for(node);
-        state.cluster.learn_settings();
+        state.await_cluster(node);
     }
     Ok(Setup { listeners, port, join, dir, owner, node })
 }

@@ -2,6 +2,8 @@
 
 mod each;
 mod hot_keys;
+mod meeting;
+mod zones;
 
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};

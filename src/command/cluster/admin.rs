@@ -202,27 +202,41 @@ fn propose(cx: &mut Cx, args: Args, change: Change) -> Result<(), CmdError> {
 
 /// [`propose`] with a `reply` for the client once the change is applied.
 fn propose_saying(cx: &mut Cx, args: Args, change: Change, reply: String) -> Result<(), CmdError> {
+    let answer = defer(cx, args)?;
+    let done = move |outcome: Result<Outcome, String>| {
+        answer(match outcome {
+            Ok(Outcome::Changed | Outcome::Unchanged | Outcome::Set(_)) => Ok(reply),
+            Ok(Outcome::Refused(why)) => Err(refusal(why)),
+            Err(why) => Err(CmdError::with(format!(
+                "ERR no leader has made the change so far ({why}): look at CLUSTER STATUS and ask again"
+            ))),
+        });
+    };
+    cx.state.cluster.admin_proposals.send(AdminProposal { change, done: Box::new(done) });
+    Ok(())
+}
+
+/// Makes the connection wait; returns the function with which another thread answers it.
+pub(super) fn defer(
+    cx: &mut Cx,
+    args: Args,
+) -> Result<impl FnOnce(Result<String, CmdError>) + Send + use<>, CmdError> {
     blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Null);
     let Some(waiter) = cx.client.blocked.as_ref().map(|blocked| Arc::clone(&blocked.waiter)) else {
         return Err(CmdError::new("ERR the cluster cannot be changed from here"));
     };
-    let done = move |outcome: Result<Outcome, String>| {
+    Ok(move |reply: Result<String, CmdError>| {
         if !waiter.begin() {
             return;
         }
         let mut out = Output::new(waiter.proto);
-        match outcome {
-            Ok(Outcome::Changed | Outcome::Unchanged | Outcome::Set(_)) => out.simple(reply),
-            Ok(Outcome::Refused(why)) => out.error(refusal(why).text()),
-            Err(why) => out.error(format!(
-                "ERR no leader has made the change so far ({why}): look at CLUSTER STATUS and ask again"
-            )),
+        match reply {
+            Ok(text) => out.simple(text),
+            Err(error) => out.error(error.text()),
         }
         waiter.served();
         waiter.client.send(Mail::Unblocked { reply: out.take_bytes(), waits: Waits::default() });
-    };
-    cx.state.cluster.admin_proposals.send(AdminProposal { change, done: Box::new(done) });
-    Ok(())
+    })
 }
 
 fn refusal(why: Refusal) -> CmdError {

@@ -306,7 +306,7 @@ pub(super) const PROCESS: Group = Group {
         )
         .inert(),
         row("ignore-warnings", TEXT, "", "Warnings to leave out at start.").inert(),
-        row("availability-zone", TEXT, "", "Where this node runs; shown to clients by INFO and HELLO."),
+        row("availability-zone", TEXT, "", "The rack, room or zone of this node. Copies and voters are spread over zones."),
         row(
             "extended-redis-compatibility",
             BOOL,
