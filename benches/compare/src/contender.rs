@@ -181,10 +181,18 @@ impl Contender {
 
     /// Resident memory in bytes.
     pub fn resident(&self) -> io::Result<u64> {
+        self.status_bytes("VmRSS:")
+    }
+
+    /// The most memory that has been resident, in bytes.
+    pub fn peak_resident(&self) -> io::Result<u64> {
+        self.status_bytes("VmHWM:")
+    }
+
+    fn status_bytes(&self, name: &str) -> io::Result<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
-        let kb =
-            status.lines().find_map(|l| l.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse().ok());
-        kb.map(|kb: u64| kb * 1024).ok_or_else(|| io::Error::other("no VmRSS"))
+        let kb = status.lines().find_map(|l| l.strip_prefix(name)?.trim().strip_suffix(" kB")?.parse().ok());
+        kb.map(|kb: u64| kb * 1024).ok_or_else(|| io::Error::other(format!("no {name}")))
     }
 }
 
