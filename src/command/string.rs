@@ -163,7 +163,7 @@ pub const COMMANDS: &[Command] = &[
 ];
 
 /// Replies with the string of an entry.
-#[inline]
+#[inline(always)]
 pub fn reply_text(out: &mut Output, entry: &Entry) -> Result<(), CmdError> {
     match entry.value() {
         ValueRef::Inline(bytes) => out.bulk(bytes),

@@ -5,7 +5,7 @@
 //! and publishes keyspace events. Functions that take a key use the connection's current database.
 //!
 //! Invariant: every key accessed lies in a held partition, as the key specifications of the command's row
-//! ensure. A script on a node outside any cluster may access further keys; their partitions are locked on the
+//! ensure. A script that has the claim outside any cluster may access further keys; their partitions are locked on the
 //! way.
 
 mod attached;
@@ -154,6 +154,16 @@ struct Rare {
     pending: cached::Pending,
 }
 
+impl Rare {
+    /// Adds to `waits`, and returns the keys that are ready, if any. Drops the values that were too large for that under
+    /// the locks.
+    #[inline(never)]
+    fn end(self: Box<Self>, waits: &mut Waits) -> Option<Vec<DbKey>> {
+        waits.append(self.waits);
+        Some(self.ready).filter(|ready| !ready.is_empty())
+    }
+}
+
 /// The object of an entry as the type `T`, or WRONGTYPE.
 fn object<T: Stored>(entry: &Entry) -> Result<&T, CmdError> {
     match entry.value() {
@@ -204,8 +214,10 @@ impl<'a> Keys<'a> {
     #[inline(always)]
     pub fn hold_only(&mut self, key: Located, guard: Guard<'a>) {
         debug_assert!(self.held.is_empty() && self.routed.is_empty());
-        self.held.push((key.partition, guard));
-        self.routed.push(key);
+        debug_assert!(!self.held.spilled() && !self.routed.spilled());
+        // Empty lists own nothing.
+        std::mem::forget(std::mem::replace(&mut self.held, Held::from_buf([(key.partition, guard)])));
+        std::mem::forget(std::mem::replace(&mut self.routed, Routed::from_buf([key])));
     }
 
     /// Takes all keys for those of the only partition that is held. A replica needs no more than that to run a
@@ -277,6 +289,13 @@ impl<'a> Keys<'a> {
     #[inline(always)]
     #[must_use]
     pub fn leave(&mut self, waits: &mut Waits) -> Vec<DbKey> {
+        self.unlock(waits).unwrap_or_default()
+    }
+
+    /// [`Keys::leave`]; `None` if no key is ready.
+    #[inline(always)]
+    #[must_use]
+    pub(crate) fn unlock(&mut self, waits: &mut Waits) -> Option<Vec<DbKey>> {
         if self.state.writes_effects() {
             self.commit(waits);
         }
@@ -286,15 +305,7 @@ impl<'a> Keys<'a> {
         if self.held.pop().is_some() && !self.held.is_empty() {
             self.held.clear();
         }
-        match self.rare.take() {
-            None => Vec::new(),
-            Some(rare) => {
-                waits.append(rare.waits);
-                // Values that were too large to drop under the locks are dropped here with the rest of
-                // `rare`.
-                rare.ready
-            }
-        }
+        self.rare.take()?.end(waits)
     }
 
     #[inline(always)]
@@ -384,15 +395,16 @@ impl<'a> Keys<'a> {
     /// afterwards.
     #[inline]
     pub fn entry_mut(&mut self, key: &[u8]) -> Option<&mut Entry> {
-        self.preserve(key);
-        self.alive(key, false, !self.no_touch)
+        let (at, place) = self.place_to_change(key)?;
+        self.entry_at(at, place, !self.no_touch)
     }
 
-    /// Lets a snapshot save `key`, which is about to change in place.
+    /// [`Keys::place`] of a key that is about to change in place, which a snapshot saves first.
     #[inline(always)]
-    fn preserve(&mut self, key: &[u8]) {
+    fn place_to_change(&mut self, key: &[u8]) -> Option<(usize, Place)> {
         let (at, h) = self.enter_at(key);
         self.held[at].1.dbs[self.db].preserve(h);
+        self.place_in(at, h, key)
     }
 
     /// Whether `key` exists. Counts no hit or miss.
@@ -438,8 +450,7 @@ impl<'a> Keys<'a> {
         key: &[u8],
         make: impl FnOnce() -> T,
     ) -> Result<&mut T, CmdError> {
-        self.preserve(key);
-        let (at, place) = match self.place(key) {
+        let (at, place) = match self.place_to_change(key) {
             Some(found) => found,
             None => self.create(key, make),
         };
@@ -572,6 +583,12 @@ impl<'a> Keys<'a> {
     #[inline(always)]
     fn place(&mut self, key: &[u8]) -> Option<(usize, Place)> {
         let (at, h) = self.enter_at(key);
+        self.place_in(at, h, key)
+    }
+
+    /// [`Keys::place`] of a key with hash `h` in the held partition `at`.
+    #[inline(always)]
+    fn place_in(&mut self, at: usize, h: u32, key: &[u8]) -> Option<(usize, Place)> {
         let db = &self.held[at].1.dbs[self.db];
         let place = db.locate_near(h, key, self.seen())?;
         if db.at(place)?.is_expired(self.due_ms) {

@@ -203,11 +203,18 @@ pub fn by_primary(all: PartitionSet, map: &Metadata) -> BTreeMap<Option<NodeId>,
 
 /// Forwards a request if it must not run here. Returns `None` if it may run here. The caller holds its
 /// partitions, `held`.
-#[inline]
+#[inline(always)]
 pub fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>) -> Option<Flow> {
-    if !context.state.cluster.is_on() {
-        return None;
-    }
+    if context.state.cluster.is_on() { forward_in_turn(context, row, args, held) } else { None }
+}
+
+#[inline(never)]
+fn forward_in_turn(
+    context: &mut RequestContext,
+    row: &'static Row,
+    args: Args,
+    held: &Held<'_>,
+) -> Option<Flow> {
     let asked = context.client.forwarded.len();
     match if asked > 0 { waves::turn(context, row, args, held) } else { Turn::Now } {
         Turn::Now => {}
@@ -348,7 +355,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
 }
 
 /// Whether a request is a script that uses keys beyond the partitions of those it declares, or that this node lacks;
-/// `None` if that is not known. The caller holds the claim.
+/// `None` if that is not known.
 fn wanders(context: &RequestContext, row: &Row, args: Args) -> Option<bool> {
     let Some(called) = Distributed::called(row, args) else { return Some(false) };
     if crate::engine::script_run::is_unknown(context.state, row.command, args) {

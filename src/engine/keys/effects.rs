@@ -14,9 +14,17 @@ use std::collections::BTreeMap;
 
 impl<'a> Keys<'a> {
     /// Records the effects of a command for the replicas of the partitions it changed.
-    #[inline]
+    #[inline(always)]
     pub fn note_effects(&mut self, command: &Command, args: Args) {
-        if self.state.writes_effects() && self.has_changed() {
+        if self.state.writes_effects() {
+            self.note_changes(command, args);
+        }
+        self.apply_rules();
+    }
+
+    #[inline(never)]
+    fn note_changes(&mut self, command: &Command, args: Args) {
+        if self.has_changed() {
             // A connection that imports data also sees expired keys, which replicas would not. Only all nodes
             // of a cluster that follows a source can be told so.
             let sees_all = self.due_ms != self.now_ms && !self.state.import.is_following();
@@ -27,7 +35,6 @@ impl<'a> Keys<'a> {
             let replayed = partition.filter(|_| is_known).map(|number| (number, command));
             self.write_effects(replayed, args);
         }
-        self.apply_rules();
     }
 
     /// Records the new state of changed keys, if no command describes the change.

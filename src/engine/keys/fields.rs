@@ -75,15 +75,14 @@ impl Keys<'_> {
         change: impl FnOnce(&mut Hash) -> R,
     ) -> Result<R, CmdError> {
         let touch = !self.no_touch;
-        self.preserve(key);
+        let (_, h) = self.enter_at(key);
+        self.held[at].1.dbs[self.db].preserve(h);
         let entry = self.entry_at(at, place, touch).expect("nothing moved since");
         let before = entry.field_expiry();
         let result = change(object_mut(entry)?);
         let after = entry.field_expiry();
         if before != after {
-            let (db, now_ms) = (self.db, self.now_ms);
-            let (partition, h) = self.enter(key);
-            partition.dbs[db].index_fields(h, before, after, now_ms);
+            self.held[at].1.dbs[self.db].index_fields(h, before, after, self.now_ms);
         }
         Ok(result)
     }

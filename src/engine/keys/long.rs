@@ -42,7 +42,7 @@ impl Longs {
 
 impl Keys<'_> {
     /// Provides the copies for the next command.
-    #[inline]
+    #[inline(always)]
     pub fn bring(&mut self, longs: Longs) {
         if !longs.0.is_empty() {
             self.rare().longs = longs;

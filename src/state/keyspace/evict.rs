@@ -117,9 +117,10 @@ pub fn is_over(state: &State) -> bool {
 }
 
 /// Whether a request in database `db` has to [`make_room_for`] itself.
-#[inline]
+#[inline(always)]
 pub(crate) fn is_over_for(state: &State, db: usize) -> bool {
-    is_over(state) || state.caches.limited() != 0 && Scope::Cache(db).is_over(state)
+    Scope::Shared.limit(state) != 0 && is_over(state)
+        || state.caches.limited() != 0 && Scope::Cache(db).is_over(state)
 }
 
 /// Whether database `db` is a cache whose quota is used up, and that has nothing to evict.

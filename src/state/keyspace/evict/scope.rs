@@ -81,6 +81,7 @@ impl Scope {
     }
 
     /// Its limit in bytes.
+    #[inline(always)]
     pub(super) fn limit(self, state: &State) -> usize {
         match self {
             Scope::Shared => state.config.size(id::MAXMEMORY),
