@@ -176,6 +176,7 @@ impl Connection {
         }
         let mut context =
             RequestContext { state, stats, client: &mut self.client, out: &mut self.output, clock, pause };
+        ahead.set_on_stack(pause.is_some());
         let ran = self.codec.run(&mut context, ahead);
         self.client.conditions.lease.try_pass(&state.cluster);
         ran

@@ -54,7 +54,7 @@ pub(super) fn needs_by_slot(command: &Command, args: Args, known: Option<Located
                     return Needs::All;
                 }
                 spec.visit(args, &mut |at| {
-                    if routed.is_empty() {
+                    if routed.len() == 1 {
                         routed.reserve(args.len() - at);
                     }
                     routed.push(locate(&args[at]));

@@ -313,7 +313,7 @@ impl KeySpec {
                 if number == 0 || number > args.len().saturating_sub(first).div_ceil(step) {
                     return false;
                 }
-                (first..).step_by(step).take(number).for_each(visit);
+                (0..number).for_each(|key| visit(first + key * step));
             }
         }
         true
@@ -330,7 +330,12 @@ impl KeySpec {
         }
     }
 
+    #[inline(always)]
     fn begin(&self, args: Args<'_>) -> Option<usize> {
+        if let Begin::Index(index) = self.begin { Some(index) } else { self.search_begin(args) }
+    }
+
+    fn search_begin(&self, args: Args<'_>) -> Option<usize> {
         match self.begin {
             Begin::SortPatterns => None,
             Begin::SortStore => {

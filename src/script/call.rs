@@ -1,5 +1,4 @@
-//! The hot paths of every script, implemented with Lua's stack API: `redis.call`, `redis.pcall` and calling a
-//! script.
+//! The hot path of every script, implemented with Lua's stack API: `redis.call` and `redis.pcall`.
 //!
 //! The safe wrappers create a guard for each value, which would take most of the time of a short script. They
 //! are used where scripts spend little time.
@@ -7,12 +6,11 @@
 //! Invariant: where Lua may raise an error, which leaves a frame without running destructors, the frame owns
 //! nothing. Any allocation may raise one, so buffers belong to the machine.
 
-use super::meter::{self, Meter, Stop};
-use super::{convert, frame, host};
-use mlua::{Function, Lua, Result, Table, Value, ffi};
-use shoal_protocol::resp::{Args, Output, OwnedArgs};
-use std::ffi::{CStr, c_char, c_int};
-use std::panic::resume_unwind;
+use super::meter::{self, Meter};
+use super::{frame, host};
+use mlua::{Function, Lua, Result, Table, ffi};
+use shoal_protocol::resp::{Output, OwnedArgs};
+use std::ffi::{c_char, c_int};
 
 /// Stack space per level of a nested reply, with a small reserve.
 pub(super) const ROOM: c_int = 6;
@@ -205,7 +203,7 @@ pub(super) unsafe fn string_at<'a>(state: *mut ffi::lua_State, at: c_int) -> &'a
 pub(super) unsafe fn push_string(state: *mut ffi::lua_State, bytes: &[u8]) {
     // SAFETY: guaranteed by the caller; Lua copies the bytes.
     unsafe {
-        ffi::lua_pushlstring(state, bytes.as_ptr().cast::<c_char>(), bytes.len());
+        ffi::lua_pushlstring_(state, bytes.as_ptr().cast::<c_char>(), bytes.len());
     }
 }
 
@@ -333,7 +331,8 @@ unsafe fn push_named(state: *mut ffi::lua_State, name: &[u8], push_value: impl F
 }
 
 fn take_line<'a>(bytes: &mut &'a [u8]) -> (u8, &'a [u8]) {
-    let end = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |at| at + 1);
+    // Most lines have a few bytes.
+    let end = bytes.iter().position(|byte| *byte == b'\n').map_or(bytes.len(), |at| at + 1);
     let (line, rest) = bytes.split_at(end);
     *bytes = rest;
     match line {
@@ -346,169 +345,4 @@ fn take_bytes<'a>(bytes: &mut &'a [u8], len: usize) -> &'a [u8] {
     let (text, rest) = bytes.split_at(len.min(bytes.len()));
     *bytes = rest.get(2..).unwrap_or(&[]);
     text
-}
-
-/// The result of a call.
-pub enum Ended {
-    /// The returned value has been written as a reply.
-    Written,
-    /// The function returned this table, which represents an error.
-    Failed(Value),
-    /// The function raised this error, as converted by the error handler.
-    Raised(Value),
-    /// The function was stopped.
-    Stopped(Stop),
-}
-
-/// How a function receives its keys and arguments.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Style {
-    /// In the global variables KEYS and ARGV.
-    Script,
-    /// As function arguments.
-    Function,
-}
-
-/// The context of a call.
-pub struct Frame<'a> {
-    /// Converts errors to tables.
-    pub handler: &'a Function,
-    /// The table for the global variables KEYS and ARGV.
-    pub globals: &'a Table,
-    /// How to pass the keys and arguments.
-    pub style: Style,
-}
-
-/// Calls a function and writes its result to `out` unless it is an error.
-pub fn call(
-    lua: &Lua,
-    frame: &Frame,
-    function: &Function,
-    keys: Args<'_>,
-    args: Args<'_>,
-    out: &mut Output,
-) -> Result<Ended> {
-    // SAFETY: the globals and the function are at 2 and 3. The closures own nothing.
-    unsafe {
-        let push_call = |state| {
-            ffi::lua_pushvalue(state, 3);
-            if frame.style == Style::Function {
-                push_strings(state, keys);
-                push_strings(state, args);
-                return 2;
-            }
-            for (name, values) in [(&b"KEYS"[..], keys), (b"ARGV", args)] {
-                push_string(state, name);
-                push_strings(state, values);
-                ffi::lua_rawset(state, 2);
-            }
-            0
-        };
-        let write = |state| {
-            let is_reply = !is_error(state);
-            if is_reply {
-                let proto = host::with(|host| host.proto()).unwrap_or_default();
-                convert::write_reply(state, proto, out, 0);
-            }
-            is_reply
-        };
-        run(lua, frame, function, push_call, write)
-    }
-}
-
-/// Calls the body of a library, and ignores its result.
-pub fn load(lua: &Lua, frame: &Frame, body: &Function) -> Result<Ended> {
-    // SAFETY: the function is at 3. The closures own nothing.
-    unsafe {
-        let push_call = |state| {
-            ffi::lua_pushvalue(state, 3);
-            0
-        };
-        run(lua, frame, body, push_call, |_| true)
-    }
-}
-
-/// Makes one run, with the handler, the globals and the function at 1, 2 and 3 of the stack. `push_call` pushes the
-/// function and its arguments and returns their number. `write` finds the result on top, and returns false if that
-/// is an error.
-///
-/// # Safety
-/// The closures must own nothing.
-unsafe fn run(
-    lua: &Lua,
-    frame: &Frame,
-    function: &Function,
-    push_call: impl FnOnce(*mut ffi::lua_State) -> c_int,
-    write: impl FnOnce(*mut ffi::lua_State) -> bool,
-) -> Result<Ended> {
-    let (mut status, mut written, mut stop, mut panic) = (0, false, None, None);
-    // SAFETY: everything above the first value is removed again. The closure owns nothing.
-    let value: Value = unsafe {
-        lua.exec_raw((frame.handler, frame.globals, function), |state| {
-            let (meter, count) = (Meter::of(state), push_call(state));
-            status = meter.begin(|| ffi::lua_pcall(state, count, 1, 1));
-            written = status == ffi::LUA_OK && write(state);
-            if written {
-                ffi::lua_pushnil(state);
-            }
-            ffi::lua_replace(state, 1);
-            ffi::lua_settop(state, 1);
-            (stop, panic) = (meter.end(state), meter.panic.take());
-        })?
-    };
-    if let Some(panic) = panic {
-        resume_unwind(panic);
-    }
-    Ok(match (stop, status, written) {
-        (Some(stop), ..) => Ended::Stopped(stop),
-        (None, ffi::LUA_OK, true) => Ended::Written,
-        (None, ffi::LUA_OK, false) => Ended::Failed(value),
-        _ => Ended::Raised(value),
-    })
-}
-
-/// Compiles `source` under the limit of memory; an error is the compiler's message.
-pub fn compile(lua: &Lua, source: &[u8], name: &CStr) -> Result<std::result::Result<Function, String>> {
-    let mut stop = None;
-    // SAFETY: the compiler catches its errors, and pushes the one result. The closure owns nothing.
-    let compiled: Value = unsafe {
-        lua.exec_raw((), |state| {
-            let meter = Meter::of(state);
-            meter.begin(|| ffi::luaL_loadbuffer(state, source.as_ptr().cast(), source.len(), name.as_ptr()));
-            stop = meter.end(state);
-        })?
-    };
-    Ok(match (stop, compiled) {
-        (Some(stop), _) => Err(stop.text),
-        (None, Value::Function(function)) => Ok(function),
-        (None, message) => Err(String::from_utf8_lossy(&convert::text(&message).unwrap_or_default()).into()),
-    })
-}
-
-/// Whether the value on top of the stack is a table that represents an error.
-///
-/// # Safety
-/// `state` must be valid and have a value on its stack and space for another.
-unsafe fn is_error(state: *mut ffi::lua_State) -> bool {
-    // SAFETY: guaranteed by the caller.
-    unsafe {
-        ffi::lua_type(state, -1) == ffi::LUA_TTABLE && {
-            let kind = convert::push_field(state, b"err");
-            ffi::lua_pop(state, 1);
-            kind == ffi::LUA_TSTRING
-        }
-    }
-}
-
-/// # Safety
-/// `state` must be valid and have stack space for two values.
-unsafe fn push_strings(state: *mut ffi::lua_State, values: Args) {
-    // SAFETY: guaranteed by the caller.
-    unsafe {
-        ffi::lua_createtable(state, values.len() as c_int, 0);
-        for (at, value) in values.iter().enumerate() {
-            push_string(state, value);
-            ffi::lua_rawseti(state, -2, at as ffi::lua_Integer + 1);
-        }
-    }
 }

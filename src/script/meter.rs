@@ -12,6 +12,7 @@
 
 use super::call::Scratch;
 use super::host::{self, Verdict};
+use super::recycled::Recycled;
 use crate::memory::{self, Aside, Growth};
 use crate::process::uptime_ns;
 use mlua::{Lua, Result, ffi};
@@ -49,6 +50,7 @@ pub struct Meter {
     main: *mut ffi::lua_State,
     /// The machine's memory, in bytes.
     used: Cell<usize>,
+    recycled: Recycled,
     /// How far `used` may grow; `usize::MAX` between runs.
     limit: Cell<usize>,
     /// `used` when the run began.
@@ -131,6 +133,7 @@ impl Meter {
         Meter {
             main,
             used: Cell::new(0),
+            recycled: Recycled::new(),
             limit: Cell::new(usize::MAX),
             used_before: Cell::new(0),
             collect_at: Cell::new(usize::MAX),
@@ -388,10 +391,31 @@ unsafe extern "C-unwind" fn hook(state: *mut ffi::lua_State, _: *mut ffi::lua_De
 
 /// Lua's allocator: resizes `block` from `old` bytes to `new` ones. Null makes Lua raise an error.
 unsafe extern "C" fn allocate(data: *mut c_void, block: *mut c_void, old: usize, new: usize) -> *mut c_void {
-    let Ok(layout) = Layout::from_size_align(new, ffi::SYS_MIN_ALIGN) else { return null_mut() };
-    // SAFETY: the data is the meter; `block` is null, or was allocated with `old` bytes and this alignment.
+    // SAFETY: the data is the meter; `block` is null, or was allocated with `old` bytes and Lua's alignment.
     unsafe {
         let meter = &*data.cast::<Meter>();
+        match (block.is_null(), new) {
+            (true, 0) => null_mut(),
+            (true, _) if let Some(recycled) = meter.recycled.take(new) => recycled.cast(),
+            (false, 0) if meter.recycled.keep(block.cast(), old) => null_mut(),
+            _ => resize(meter, block, old, new),
+        }
+    }
+}
+
+/// [`allocate`] by the global allocator.
+///
+/// # Safety
+/// `block` must be null, or allocated with `old` bytes and Lua's alignment. If it is null, `new` must not be 0.
+#[inline(never)]
+unsafe fn resize(meter: &Meter, block: *mut c_void, old: usize, new: usize) -> *mut c_void {
+    if block.is_null() && meter.recycled.is_full() {
+        // Other sizes are needed by now.
+        meter.used.set(meter.used.get().saturating_sub(meter.recycled.free()));
+    }
+    let Ok(layout) = Layout::from_size_align(new, ffi::SYS_MIN_ALIGN) else { return null_mut() };
+    // SAFETY: guaranteed by the caller.
+    unsafe {
         let (before, after) = (memory::taken(old), memory::taken(new));
         // Blocks from before the meter was installed are not part of `used`.
         let used = (meter.used.get() + after).saturating_sub(before);
@@ -409,7 +433,6 @@ unsafe extern "C" fn allocate(data: *mut c_void, block: *mut c_void, old: usize,
         }
         let had = Layout::from_size_align_unchecked(old, ffi::SYS_MIN_ALIGN);
         let resized = match (block.is_null(), new) {
-            (true, 0) => return null_mut(),
             (true, _) => std::alloc::alloc(layout),
             (false, 0) => {
                 std::alloc::dealloc(block.cast(), had);

@@ -1,6 +1,6 @@
 //! Lua: the virtual machines that run scripts and functions, and the libraries available there.
 //!
-//! A virtual machine is set up once, its globals are made read-only, and it runs all scripts, one at a time.
+//! A virtual machine is set up once, its globals are made read-only, and it runs one script at a time.
 //! A run accesses the node through a [`Host`]. This module knows only text and the wire protocol, not keys or
 //! connections.
 //!
@@ -21,6 +21,8 @@ pub mod library;
 mod meter;
 mod number;
 mod pattern;
+mod recycled;
+mod run;
 pub mod shebang;
 mod shim;
 mod stack;
@@ -28,12 +30,12 @@ mod strings;
 mod structs;
 
 pub use api::{REDIS_VERSION, VALKEY_VERSION};
-pub use call::Style;
 pub use host::{Host, Verdict};
+pub use run::Style;
 
-use call::{Ended, Frame};
 use meter::Stop;
 use mlua::{Function, Lua, LuaOptions, MultiValue, RegistryKey, Result, StdLib, Table, Value};
+use run::{Ended, Runner};
 use shoal_protocol::resp::{Args, Output};
 use std::ffi::CString;
 use std::sync::Arc;
@@ -53,10 +55,7 @@ pub struct Failure {
 /// A virtual machine.
 pub struct Vm {
     lua: Lua,
-    /// The global table behind the read-only one that scripts see.
-    globals: Table,
-    /// Converts errors to tables.
-    handler: Function,
+    runner: Runner,
     /// Restricts the visible functions to those that a library may use while it is loaded, or removes the
     /// restriction.
     load_only: Function,
@@ -93,7 +92,8 @@ impl Vm {
         let prelude = lua.load(include_str!("prelude.lua")).set_name(PRELUDE);
         let (front, globals, load_only): (Table, Table, Function) = prelude.call(())?;
         lua.set_globals(front)?;
-        Ok(Vm { lua, globals, handler, load_only, json, random, _meter: meter })
+        let runner = Runner::new(&lua, &handler, &globals)?;
+        Ok(Vm { lua, runner, load_only, json, random, _meter: meter })
     }
 
     /// Compiles `source`; an error is the compiler's message.
@@ -102,7 +102,7 @@ impl Vm {
             return Err(format!("{}:1: unexpected symbol near 'char(27)'", name.trim_start_matches('@')));
         }
         let name = CString::new(name).map_err(|error| error.to_string())?;
-        call::compile(&self.lua, source, &name).map_err(|error| error.to_string())?
+        run::compile(&self.lua, source, &name).map_err(|error| error.to_string())?
     }
 
     /// Stores a function in the virtual machine for later use. A [`Function`] would occupy one of only 8,000
@@ -127,18 +127,14 @@ impl Vm {
         self.json.reset();
         self.random.reset();
         let start = out.mark();
-        host::enter(host, || {
-            let frame = Frame { handler: &self.handler, globals: &self.globals, style };
-            let function = self.lua.registry_value(function)?;
-            match call::call(&self.lua, &frame, &function, keys, args, out)? {
-                Ended::Written => Ok(Ok(())),
-                Ended::Failed(value) => Ok(Err(returned_error(&value)?)),
-                Ended::Raised(error) => Ok(Err(raised_error(name, &error)?)),
-                Ended::Stopped(Stop { text, place }) => {
-                    out.truncate(start);
-                    let place = place.map(|(source, line)| (source.into(), line.to_string().into()));
-                    Ok(Err(Failure { text: located(text.into(), name, place), counted: false }))
-                }
+        host::enter(host, || match self.runner.call(&self.lua, function, style, (keys, args), out)? {
+            Ended::Written => Ok(Ok(())),
+            Ended::Failed(value) => Ok(Err(returned_error(&value)?)),
+            Ended::Raised(error) => Ok(Err(raised_error(name, &error)?)),
+            Ended::Stopped(Stop { text, place }) => {
+                out.truncate(start);
+                let place = place.map(|(source, line)| (source.into(), line.to_string().into()));
+                Ok(Err(Failure { text: located(text.into(), name, place), counted: false }))
             }
         })
         .unwrap_or_else(|error: mlua::Error| {
@@ -148,9 +144,8 @@ impl Vm {
 
     /// Runs the body of a library, which finds only what registers functions; an error is its message.
     fn load(&self, host: &mut dyn Host, body: &Function) -> std::result::Result<(), String> {
-        let frame = Frame { handler: &self.handler, globals: &self.globals, style: Style::Function };
         let ended = self.load_only.call::<()>(true).and_then(|()| {
-            let ended = host::enter(host, || call::load(&self.lua, &frame, body));
+            let ended = host::enter(host, || self.runner.load(&self.lua, body));
             self.load_only.call::<()>(false)?;
             ended
         });

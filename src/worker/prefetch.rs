@@ -77,6 +77,8 @@ pub struct Ahead<'a> {
     found: SmallVec<[Found; AHEAD]>,
     /// How many of them have been passed.
     passed: usize,
+    /// Whether scripts can run in this turn. Otherwise one ends it, and what follows is looked at in the next.
+    runs_scripts: bool,
 }
 
 /// A request that was found ahead.
@@ -93,7 +95,20 @@ impl<'a> Ahead<'a> {
     /// Begins with the first of `inputs`, which are ascending parts of `bytes`.
     #[inline]
     pub fn new(bytes: &'a [u8], inputs: &'a [Input]) -> Ahead<'a> {
-        Ahead { bytes, inputs, spans: [Span::default(); SPANS], found: SmallVec::new(), passed: 0 }
+        Ahead {
+            bytes,
+            inputs,
+            spans: [Span::default(); SPANS],
+            found: SmallVec::new(),
+            passed: 0,
+            runs_scripts: false,
+        }
+    }
+
+    /// Says whether the requests run on a stack of their own.
+    #[inline]
+    pub(crate) fn set_on_stack(&mut self, is_on_stack: bool) {
+        self.runs_scripts = is_on_stack;
     }
 
     /// The present input.
@@ -168,6 +183,10 @@ impl<'a> Ahead<'a> {
             };
             (at, first) = (found.end, first.max(found.spans.1.into()));
             self.found.push(found);
+            if !self.runs_scripts && found.foreseen.row.is_some_and(|row| row.command.flags.has(flag::SCRIPT))
+            {
+                break;
+            }
         }
         Some(())
     }
@@ -218,7 +237,7 @@ pub fn peek_resp(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// The row of a request's command, and which of the arguments is its first key.
-#[inline]
+#[inline(always)]
 fn row_and_key(args: Args) -> (Option<&'static table::Row>, Option<usize>) {
     let row = table::find(args).ok();
     (row, row.and_then(|row| row.first_key(args)).filter(|key| *key < args.len()))

@@ -15,6 +15,8 @@ pub struct Dbs {
     changed: u64,
     /// The set of other databases that may have changed since [`Dbs::weigh`].
     unweighed: u64,
+    /// Whether [`Dbs::get_mut`] has ever lent another database.
+    are_others_used: bool,
 }
 
 impl Dbs {
@@ -25,6 +27,7 @@ impl Dbs {
             others: (1..count).map(|_| Db::default()).collect(),
             changed: 0,
             unweighed: u64::MAX,
+            are_others_used: false,
         }
     }
 
@@ -45,6 +48,7 @@ impl Dbs {
         if number == 0 {
             return Some(&mut self.first);
         }
+        self.are_others_used = true;
         self.changed |= bit(number);
         self.unweighed |= caches::bit(number);
         self.others.get_mut(number - 1)
@@ -59,6 +63,12 @@ impl Dbs {
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Db> {
         self.touch_all();
         std::iter::once(&mut self.first).chain(&mut self.others)
+    }
+
+    /// At least those that [count removals](Db::count_removals), in which no entry may be changed this way.
+    pub(super) fn counting_removals(&mut self) -> impl Iterator<Item = &mut Db> {
+        let others = if self.are_others_used { &mut *self.others } else { &mut [] };
+        std::iter::once(&mut self.first).chain(others)
     }
 
     /// Exchanges the contents of two databases.

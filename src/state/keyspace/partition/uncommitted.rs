@@ -17,7 +17,7 @@ use crate::store::entry::{Entry, Payload};
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 use crate::store::undo::Part;
-use hashbrown::{HashMap, HashSet};
+use hashbrown::{HashSet, HashTable};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -39,15 +39,15 @@ enum Undo {
 
 /// The uncommitted changes of a partition.
 pub(crate) struct Uncommitted {
-    /// The transaction; `None` for the script that holds the partition's lock.
+    /// The transaction; `None` for a script that holds the partition's lock.
     pub(crate) owner: Option<TransactionId>,
     /// Whether the owner holds the lock, and runs a command.
     pub(crate) is_running: bool,
     /// The partition's number.
     number: u8,
     log: Vec<Undo>,
-    /// The keys that the log restores as a whole, by database.
-    saved: HashMap<usize, HashSet<Box<[u8]>>>,
+    /// The records of the log that restore a key as a whole, by the key's hash.
+    saved: HashTable<usize>,
     /// Keys of which something expired. That is not undone, so replicas need their state after a rollback.
     expired: Vec<DbKey>,
     /// The keys whose watchers and caching clients are yet to be told.
@@ -63,14 +63,17 @@ pub(crate) struct Uncommitted {
 impl Uncommitted {
     /// Whether the log restores `key` whatever happens to it.
     pub(crate) fn has_saved(&self, db: usize, key: &[u8]) -> bool {
-        self.saved.get(&db).is_some_and(|keys| keys.contains(key))
+        !self.saved.is_empty()
+            && self.saved.find(spread(key), |at| self.log[*at].key() == Some((db, key))).is_some()
     }
 
     /// Saves what `key` was before its first change: `entry`, or nothing. Gives the entry back if that is known.
     pub(crate) fn save(&mut self, db: usize, key: &[u8], entry: Option<Entry>) -> Option<Entry> {
-        if !self.saved.entry(db).or_default().insert(key.into()) {
+        if self.has_saved(db, key) {
             return entry;
         }
+        let rehash = |at: &usize| self.log[*at].key().map_or(0, |(_, key)| spread(key));
+        self.saved.insert_unique(spread(key), self.log.len(), rehash);
         self.log.push(entry.map_or_else(|| Undo::Absent((db, key.into())), |entry| Undo::Entry(db, entry)));
         None
     }
@@ -153,6 +156,11 @@ impl Uncommitted {
     }
 }
 
+/// The hash of `key` in all 64 bits.
+fn spread(key: &[u8]) -> u64 {
+    u64::from(hash(key)) * 0x1_0000_0001
+}
+
 impl Undo {
     /// The database and key, unless this is about whole databases.
     fn key(&self) -> Option<(usize, &[u8])> {
@@ -193,13 +201,13 @@ impl Partition {
             // A prepared change must outlive a rollback, so it is needed even without replicas.
             own.is_recording = owner.is_some();
         }
-        self.dbs.iter_mut().for_each(Db::defer_removals);
+        self.dbs.counting_removals().for_each(Db::defer_removals);
         self.uncommitted = Some(Box::new(Uncommitted {
             owner,
             is_running: owner.is_none(),
             number,
             log: Vec::new(),
-            saved: HashMap::new(),
+            saved: HashTable::new(),
             expired: Vec::new(),
             changed: Vec::new(),
             watchers: Vec::new(),
@@ -236,7 +244,7 @@ impl Partition {
             "only a primary has uncommitted changes"
         );
         let Uncommitted { log, changed, watchers, events, effects, .. } = *uncommitted;
-        self.dbs.iter_mut().for_each(|db| db.count_deferred_removals(|_| true));
+        self.dbs.counting_removals().for_each(|db| db.count_deferred_removals(|_| true));
         watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
         changed.iter().for_each(|((db, key), by)| state.announce_change(self, *db, key, *by));
         events.iter().for_each(|event| state.notify(event.class, &event.name, event.db, &event.key));
@@ -267,7 +275,7 @@ impl Partition {
             undone.remove(&hash(key));
         }
         uncommitted.log.into_iter().rev().for_each(|undo| undo.apply(&mut self.dbs, now_ms));
-        self.dbs.iter_mut().for_each(|db| db.count_deferred_removals(|h| !undone.contains(&h)));
+        self.dbs.counting_removals().for_each(|db| db.count_deferred_removals(|h| !undone.contains(&h)));
         if let Some(id) = uncommitted.owner {
             self.with_ledger(|ledger| ledger.release(id));
         }
