@@ -9,10 +9,11 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::script_run::{self, Script};
 use crate::engine::spec;
 use crate::script::Style;
-use crate::script::eval::{self, Scripts};
+use crate::script::eval::{self, Digest, Source};
 use crate::state::State;
 use crate::state::scripts::{Machines, Unkillable};
 use shoal_protocol::resp::{Args, OwnedArgs};
+use std::sync::Arc;
 
 /// The flags of commands that run a script or a function.
 pub(super) const RUN: Flags = flags([
@@ -139,50 +140,46 @@ fn evalsha_ro(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 fn run_source(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> {
     script_run::show(cx, args);
-    let (keys, rest) = script_run::split(args, &error::NOT_AN_INTEGER)?;
-    let (state, remote) = (cx.state, cx.keys.remote());
-    let mut scripts = script_run::machines(state, &remote).eval.lock();
-    let scripts = scripts.get_or_insert_default();
-    let known = scripts.len();
-    let digest = scripts.add(&args[1], false).map_err(CmdError::with)?;
-    if remote.is_none() && (scripts.len() != known || scripts.evicted > 0) {
-        cx.stats.evicted_scripts.add(std::mem::take(&mut scripts.evicted));
+    let (state, stats) = (cx.state, cx.stats);
+    run(cx, args, eval::digest(&args[1]), read_only, || {
+        let mut scripts = state.scripts.eval();
+        let scripts = scripts.get_or_insert_default();
+        let digest = scripts.add(&args[1], false).map_err(CmdError::with)?;
+        stats.evicted_scripts.add(std::mem::take(&mut scripts.evicted));
         state.scripts.note_scripts(Some(scripts));
-    }
-    run(cx, scripts, &digest, args, keys, rest, read_only)
+        Ok(scripts.find(&digest).ok_or(NO_SCRIPT)?.1.original())
+    })
 }
 
 fn run_digest(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> {
     script_run::show(cx, args);
-    if args[1].len() != 40 {
-        return Err(NO_SCRIPT);
-    }
-    let (keys, rest) = script_run::split(args, &error::NOT_AN_INTEGER)?;
-    let remote = cx.keys.remote();
-    let scripts = script_run::machines(cx.state, &remote).eval.lock();
-    let scripts = scripts.as_ref().ok_or(NO_SCRIPT)?;
-    run(cx, scripts, &args[1], args, keys, rest, read_only)
+    let (state, digest) = (cx.state, eval::parse_digest(&args[1]).ok_or(NO_SCRIPT)?);
+    run(cx, args, digest, read_only, || {
+        let scripts = state.scripts.eval();
+        Ok(scripts.as_ref().and_then(|scripts| scripts.find(&digest)).ok_or(NO_SCRIPT)?.1.original())
+    })
 }
 
+/// Runs this machine's copy of the script with `digest`, which is made from the `original` if there is none.
 fn run(
     cx: &mut Cx,
-    scripts: &Scripts,
-    digest: &[u8],
     request: Args,
-    keys: Args,
-    args: Args,
+    digest: Digest,
     read_only: bool,
+    original: impl FnOnce() -> Result<Arc<Source>, CmdError>,
 ) -> Result<(), CmdError> {
-    let (digest, script) = scripts.find(digest).ok_or(NO_SCRIPT)?;
-    let script = Script {
-        vm: scripts.vm(),
-        function: script.function(),
-        name: std::str::from_utf8(&digest).expect("digits are text"),
-        flags: script.flags,
-        style: Style::Script,
-        read_only,
-    };
-    script_run::run(cx, &script, request, keys, args)
+    let (keys, args) = script_run::split(request, &error::NOT_AN_INTEGER)?;
+    let remote = cx.keys.remote();
+    let mut scripts = script_run::machines(cx.state, cx.stats, &remote).eval.lock();
+    let (vm, script) = scripts.get_or_insert_default().copy(digest, original, CmdError::with)?;
+    let (function, name, flags) = (script.function(), script.name(), script.flags);
+    script_run::run(
+        cx,
+        &Script { vm, function, name, flags, style: Style::Script, read_only },
+        request,
+        keys,
+        args,
+    )
 }
 
 /// The digest in a request that runs a script by digest; `None` for other requests.
@@ -203,49 +200,31 @@ pub fn with_source(request: Args, source: &[u8]) -> OwnedArgs {
 }
 
 /// The source of the script with this digest, if it is known on this node. Returns [`Busy`] while another
-/// script is running; the caller must then retry.
+/// thread uses the scripts; the caller must then retry.
 pub fn source(state: &State, digest: &[u8]) -> Result<Option<Vec<u8>>, Busy> {
-    let _claim = state.scripts.try_claim().ok_or(Busy)?;
-    let scripts = state.scripts.eval();
+    let scripts = state.scripts.main().eval.try_lock().ok_or(Busy)?;
     Ok(scripts.as_ref().and_then(|scripts| Some(scripts.find(digest)?.1.source().to_vec())))
 }
 
 /// Whether this node knows the script with this digest.
-pub(crate) fn is_known(state: &State, digest: &[u8]) -> Result<bool, Busy> {
-    let _claim = state.scripts.try_claim().ok_or(Busy)?;
-    Ok(state.scripts.eval().as_ref().is_some_and(|scripts| scripts.find(digest).is_some()))
+pub(crate) fn is_known(state: &State, digest: &[u8]) -> bool {
+    state.scripts.eval().as_ref().is_some_and(|scripts| scripts.find(digest).is_some())
 }
 
 /// Adds a script to those that this node knows, as EVAL does, unless it is invalid.
-pub(crate) fn learn(state: &State, source: &[u8]) -> Result<(), Busy> {
-    let _claim = state.scripts.try_claim().ok_or(Busy)?;
+pub(crate) fn learn(state: &State, source: &[u8]) {
     let mut scripts = state.scripts.eval();
     let scripts = scripts.get_or_insert_default();
     let _invalid = scripts.add(source, false);
     state.scripts.note_scripts(Some(scripts));
-    Ok(())
 }
 
-/// Gives `spare` machines what they need to run a request, as far as this node has it.
-pub(crate) fn prepare(state: &State, spare: &Machines, command: &Command, args: Args) -> Result<(), Busy> {
-    if command.name.starts_with("fcall") {
-        return function::prepare(state, spare);
-    }
-    let mut scripts = spare.eval.lock();
-    let scripts = scripts.get_or_insert_default();
-    if !command.name.starts_with("evalsha") {
-        let is_known = scripts.find(&eval::digest(&args[1])).is_some();
-        return if is_known { Ok(()) } else { learn(state, &args[1]) };
-    }
-    if scripts.find(&args[1]).is_none()
-        && let Some(source) = source(state, &args[1])?
-    {
-        let _valid = scripts.add(&source, false);
-    }
-    Ok(())
+/// Gives `spare` machines the libraries that `command` may need.
+pub(crate) fn prepare(state: &State, spare: &Machines, command: &Command) -> Result<(), Busy> {
+    if command.name.starts_with("fcall") { function::prepare(state, spare) } else { Ok(()) }
 }
 
-/// A script is running.
+/// Another thread uses the scripts or functions.
 #[derive(Debug)]
 pub struct Busy;
 

@@ -5,12 +5,12 @@
 //! nothing and returns [`Flow::Contended`], and the connection calls again.
 
 mod exec;
+mod scripted;
 pub(crate) mod sliced;
 
 use super::client::{Client, Ending, Multi, ReplyMode, Waiting};
 use super::clock::Clock;
 use super::command::{Command, Cx, Databases, Spread, flag};
-use super::distributed::{Distributed, runs_script};
 use super::error::{self, CmdError};
 use super::keys::{Keys, Located, Longs, Purpose, Routed};
 use super::min_replicas::lacks_copies;
@@ -23,9 +23,8 @@ use crate::state::State;
 use crate::state::clients::client_flag;
 use crate::state::clients::pause::Paused;
 use crate::state::keyspace::evict::{self, Room};
-use crate::state::keyspace::partition::{DbKey, PARTITIONS};
+use crate::state::keyspace::partition::{DbKey, PartitionSet};
 use crate::state::keyspace::{Held, Keyspace};
-use crate::state::scripts::Claim;
 use crate::state::stats::WorkerStats;
 use exec::exec;
 use shoal_protocol::resp::{Args, Mark, Output, OwnedArgs, Proto};
@@ -201,8 +200,10 @@ fn call_by_name(context: &mut RequestContext, args: Args, foreseen: &Prefetched)
     }
     let flow = if is_exec(row.command) {
         exec(context, row, args)
+    } else if row.command.flags.has(flag::SCRIPT) {
+        scripted::call(context, row, args, foreseen.key)
     } else {
-        single(context, row, args, foreseen.key)
+        single(context, row, args, foreseen.key, None)
     };
     if flow == Flow::Next {
         suppress(context, Some(row), mark, asked);
@@ -426,17 +427,15 @@ fn take_back(context: &mut RequestContext, row: Option<&Row>, mark: Mark, asked:
     };
 }
 
+/// Locks the partitions of a command and runs it, as `script` says if it concerns scripts.
 #[inline(always)]
-fn single(context: &mut RequestContext, row: &'static Row, args: Args, known: Option<Located>) -> Flow {
-    let scripted = row.command.flags.has(flag::SCRIPT);
-    if scripted && context.pause.is_none() {
-        return Flow::OnStack;
-    }
-    let Some(_claim) = claim(context.state, scripted) else { return Flow::Contended };
-    if scripted {
-        // The previous script may have set keys to expire after the batch's clock reading.
-        context.clock.look();
-    }
+fn single(
+    context: &mut RequestContext,
+    row: &'static Row,
+    args: Args,
+    known: Option<Located>,
+    script: Option<scripted::Way>,
+) -> Flow {
     // In a cluster, the value is copied under the lock, as it must also be written for the replicas in order.
     let keeps_strings = row.command.flags.has(flag::KEEPS_STRINGS) && !context.state.cluster.is_on();
     let longs = match args.get(1) {
@@ -455,12 +454,7 @@ fn single(context: &mut RequestContext, row: &'static Row, args: Args, known: Op
         }
         _ if sliced::is_sliced(row.command) => return sliced::call(context, row, args),
         _ => {
-            // A command that visits partitions one by one would wait for the partition a script holds, and
-            // block the worker.
-            if table::is_whole(row.command)
-                && context.state.scripts.is_running()
-                && !context.state.keyspace.is_free()
-            {
+            if would_wait_for_script(context.state, row.command) {
                 return Flow::Contended;
             }
             let mut needs = needs(sharding, context.client.db, row.command, args, known);
@@ -483,12 +477,13 @@ fn single(context: &mut RequestContext, row: &'static Row, args: Args, known: Op
     keys.looks_only = std::mem::take(&mut context.client.reads_copy);
     keys.bring(longs);
     keys.prefetch();
-    if scripted && context.state.cluster.is_on() && runs_script(row.command) {
-        if !run_undoable(context, &mut keys, |context, keys| run(context, row, args, keys)) {
-            route::strayed(context, Distributed::single(row, args));
+    match script {
+        None => run(context, row, args, &mut keys),
+        Some(way) if scripted::run(context, row, args, &mut keys, way) => {}
+        Some(_) => {
+            unlock(context, &mut keys);
+            return Flow::Contended;
         }
-    } else {
-        run(context, row, args, &mut keys);
     }
     context.client.refused |= keys.is_uncovered();
     if row.only_key == 0 && context.client.cover.is_some() {
@@ -499,43 +494,25 @@ fn single(context: &mut RequestContext, row: &'static Row, args: Args, known: Op
     Flow::Next
 }
 
-/// Calls `run`, which runs scripts in a cluster; false if they have strayed from the held partitions, and everything
-/// is undone.
-#[inline(never)]
-fn run_undoable<'s>(
-    context: &mut RequestContext<'s, '_>,
-    keys: &mut Keys<'s>,
-    run: impl FnOnce(&mut RequestContext<'s, '_>, &mut Keys<'s>),
-) -> bool {
-    let mark = context.out.mark();
-    keys.begin_undoable(context.client.known);
-    run(context, keys);
-    let is_kept = keys.end_undoable();
-    if !is_kept {
-        context.out.truncate(mark);
-    }
-    is_kept
+/// Whether a command that visits partitions one by one would wait for one that a script holds, and block the worker.
+#[inline]
+pub(crate) fn would_wait_for_script(state: &State, command: &Command) -> bool {
+    table::is_whole(command) && state.scripts.is_running() && !state.keyspace.is_free()
 }
 
-/// Runs a command of a script or a transaction, whose changes may have to be undone.
+/// Runs a command of a script or a transaction, whose changes may have to be undone. No other keys may be routed.
 pub(super) fn run_inner<'s>(
     context: &mut RequestContext<'s, '_>,
     row: &'static Row,
     args: Args,
     keys: &mut Keys<'s>,
 ) {
-    keys.forget_routed();
     if keys.is_tentative() && !row.command.flags.has(flag::SCRIPT) {
         keys.undoably(row.command, args, |keys| run(context, row, args, keys));
     } else {
         run(context, row, args, keys);
     }
-}
-
-/// Claims the right to run scripts if `wanted`; `None` if another task holds it.
-#[inline(always)]
-fn claim(state: &State, wanted: bool) -> Option<Option<Claim<'_>>> {
-    if wanted { state.scripts.try_claim().map(Some) } else { Some(None) }
+    keys.forget_routed();
 }
 
 /// Runs a command whose partitions are locked, and counts it.
@@ -593,8 +570,7 @@ pub(crate) fn unlock(context: &mut RequestContext, keys: &mut Keys) {
     if context.client.attempt.request != 0 {
         keys.record(context.client.attempt.request, context.out);
     }
-    let ready = keys.leave(&mut context.client.conditions.waits);
-    if !ready.is_empty() {
+    if let Some(ready) = keys.unlock(&mut context.client.conditions.waits) {
         super::blocking::serve(context, ready);
     }
     context.state.settle_tracking();
@@ -652,16 +628,9 @@ pub(crate) fn enter<'a>(state: &'a State, needs: &mut Needs) -> Option<Held<'a>>
 }
 
 fn enter_several<'a>(keyspace: &'a Keyspace, routed: &mut [Located]) -> Option<Held<'a>> {
-    // Sorts the partitions without a sort; then finds where each stands among those held.
-    let mut wanted = [false; PARTITIONS];
-    routed.iter().for_each(|key| wanted[key.partition as usize] = true);
-    let wanted = (0..=u8::MAX).filter(|&partition| wanted[partition as usize]);
-    let held = keyspace.try_enter_all(wanted)?;
-    let mut place = [0; PARTITIONS];
-    for (at, (partition, _)) in held.iter().enumerate() {
-        place[*partition as usize] = at as u8;
-    }
-    routed.iter_mut().for_each(|key| key.held_at = place[key.partition as usize]);
+    let wanted: PartitionSet = routed.iter().map(|key| key.partition).collect();
+    let held = keyspace.try_enter_all(wanted.iter())?;
+    routed.iter_mut().for_each(|key| key.held_at = wanted.rank(key.partition));
     Some(held)
 }
 

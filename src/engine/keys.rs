@@ -25,6 +25,7 @@ pub(crate) use cached::Purpose;
 pub use copied::{Fetched, Needed, matches};
 pub use long::Longs;
 pub use text::{Text, edit, text};
+pub(crate) use undo::Stray;
 
 use super::error::{CmdError, WRONG_TYPE};
 use crate::config::id;

@@ -1,15 +1,16 @@
 //! A run of a script: what the script may do to the node, and how its commands run.
 //!
-//! A script's commands run one after another. On a single node the script locks the partitions that they need. In a
-//! cluster it is confined to those of its declared keys, and given up if it *strays* from them; it then runs as a
-//! distributed transaction, to which it passes its commands ([`Remote`]). The restrictions of a run (read-only, out of
-//! memory) are checked for each command, in Redis's order and with Redis's errors.
+//! A script's commands run one after another. With the claim, on a single node, the script locks the partitions that
+//! they need. Otherwise it is confined to those of its declared keys, and given up if it *strays* from them
+//! (`call/scripted.rs`). In a distributed transaction it passes its commands on ([`Remote`]). The restrictions of a run
+//! (read-only, out of memory) are checked for each command, in Redis's order and with Redis's errors.
 
 use super::call::{self, RequestContext};
 use super::client::Waiting;
 use super::command::Command;
 use super::command::{Cx, flag};
 use super::error::{self, CmdError};
+use super::keys::Stray;
 use super::min_replicas::lacks_copies;
 use super::needs::{is_keyless, reach};
 use super::saving::refusal_of_writes;
@@ -22,7 +23,8 @@ use crate::script::{Host, Style, Verdict, Vm};
 use crate::state::State;
 use crate::state::keyspace::evict;
 use crate::state::keyspace::partition::slot;
-use crate::state::scripts::{Machines, Running, Slow};
+use crate::state::scripts::{Claim, Machines, Running, Slow};
+use crate::state::stats::WorkerStats;
 use crate::state::transaction::Expect;
 use crate::text::number::parse_i64;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
@@ -32,7 +34,7 @@ use std::rc::Rc;
 /// How much time may pass before the script's duration is checked again, in ns.
 const LOOK_NS: u64 = 5_000_000;
 /// What a script is told whose run is given up. No client sees this.
-const GIVEN_UP: &str = "The script starts again.";
+pub(crate) const GIVEN_UP: &str = "The script starts again.";
 
 /// The distributed transaction that runs a script's commands on keys. `suspend` lets others run until the script's task
 /// is woken.
@@ -58,12 +60,29 @@ pub(crate) struct RemoteCall<'a> {
     pub(crate) needs_memory: bool,
 }
 
-/// The attempt at a distributed transaction is over, and its script has to end.
+/// The attempt to run a script is over, and the script has to end.
 pub(crate) struct Ended;
 
-/// The machines for a script, which may be part of a distributed transaction.
-pub(crate) fn machines<'a>(state: &'a State, remote: &'a Option<Rc<dyn Remote>>) -> &'a Machines {
-    remote.as_ref().map_or_else(|| state.scripts.main(), |remote| remote.machines())
+/// The machines for a script, which may be part of a distributed transaction, on the worker with these `stats`.
+#[inline]
+pub(crate) fn machines<'a>(
+    state: &'a State,
+    stats: &WorkerStats,
+    remote: &'a Option<Rc<dyn Remote>>,
+) -> &'a Machines {
+    remote.as_ref().map_or_else(|| state.scripts.of_worker(stats.worker), |remote| remote.machines())
+}
+
+/// Takes the claim for a run that needs it and lacks it. If another request has it, the run is given up.
+pub(crate) fn claim<'s>(cx: &mut Cx<'s, '_>) -> Result<Option<Claim<'s>>, Ended> {
+    if !cx.keys.lacks_claim() {
+        return Ok(None);
+    }
+    let claim = cx.state.scripts.try_claim();
+    if claim.is_none() {
+        cx.keys.stray(Stray::Claim);
+    }
+    claim.map(Some).ok_or(Ended)
 }
 
 /// A script to run.
@@ -128,12 +147,13 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
         cx.keys.grow_as_needed(cx.client.known);
     }
     let (state, remote) = (cx.state, cx.keys.remote());
-    let running = if remote.is_some() { state.scripts.begin_distributed() } else { state.scripts.begin() };
+    let running = state.scripts.begin();
     let (db, waiting, began_ms) = (cx.client.db, cx.client.waiting, cx.clock.unix_ms);
     let looked_ns = cx.clock.now_ns();
     cx.client.waiting = Waiting::Denied;
     cx.client.in_script = true;
     let mut reply = std::mem::take(cx.out);
+    let one_slot = !flags.compatible && !flags.allow_cross_slot && state.config.flag(id::CLUSTER_ENABLED);
     let mut run = Run {
         cx,
         running,
@@ -141,8 +161,8 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
         proto: Proto::Resp2,
         read_only: script.read_only || flags.no_writes,
         allow_oom: !flags.compatible && flags.allow_oom,
-        one_slot: !flags.compatible && !flags.allow_cross_slot && state.config.flag(id::CLUSTER_ENABLED),
-        slot: keys.get(0).map(slot),
+        one_slot,
+        slot: keys.get(0).filter(|_| one_slot).map(slot),
         began_ms,
         looked_ns,
         script,
@@ -169,7 +189,7 @@ struct Run<'x, 's, 'c> {
     allow_oom: bool,
     /// Whether all keys must hash to the same slot.
     one_slot: bool,
-    /// The slot of the first key.
+    /// The slot of the first key, if so.
     slot: Option<u16>,
     began_ms: i64,
     /// The clock reading at the last check of the duration.
@@ -253,33 +273,56 @@ impl Run<'_, '_, '_> {
                 record::rejected(self.cx.stats, self.cx.client, row);
             }
         })?;
-        let needs_memory = self.needs_memory(row);
-        if row.command.flags.has(flag::WRITE) {
+        let (command, needs_memory) = (row.command, self.needs_memory(row));
+        let is_remote = self.remote.is_some() && self.cx.pause.is_some() && !is_keyless(command);
+        if !is_remote && !self.hold_partitions(row, args) {
+            self.cx.keys.stray(Stray::Partition);
+            return Err(GIVEN_UP.into());
+        }
+        // INFO and the like wait for each partition in turn.
+        let waits = table::is_whole(command) && is_keyless(command);
+        let _claim = if waits { claim(self.cx).map_err(|Ended| GIVEN_UP)? } else { None };
+        if command.flags.has(flag::WRITE) {
             self.running.note_write();
         }
         let cx = &mut *self.cx;
         let (state, stats, db, pause) = (cx.state, cx.stats, cx.client.db, cx.pause);
         let mut context =
             RequestContext { state, stats, client: &mut *cx.client, out, clock: &mut *cx.clock, pause: None };
-        let has_run = match self.remote.as_ref().zip(pause).filter(|_| !is_keyless(row.command)) {
-            Some((remote, suspend)) => {
-                let call = RemoteCall { row, args, db, proto: context.out.proto, expect, needs_memory };
-                remote.call(call, suspend).map(|reply| note_remote(&mut context, row, args, reply)).is_ok()
-            }
-            None => {
-                let needed =
-                    || reach(state.keyspace.sharding(), db, state.keyspace.databases(), row.command, args);
-                let stays = !cx.keys.is_tentative() || cx.keys.held_set().includes(&needed());
-                if stays {
-                    call::run_inner(&mut context, row, args, &mut *cx.keys);
-                }
-                stays
-            }
+        let Some((remote, suspend)) = self.remote.as_ref().zip(pause).filter(|_| is_remote) else {
+            call::run_inner(&mut context, row, args, &mut *cx.keys);
+            return Ok(());
         };
-        if !has_run {
-            cx.keys.stray();
+        let call = RemoteCall { row, args, db, proto: context.out.proto, expect, needs_memory };
+        let reply = remote.call(call, suspend).inspect_err(|Ended| cx.keys.stray(Stray::Partition));
+        note_remote(&mut context, row, args, reply.map_err(|Ended| GIVEN_UP)?);
+        Ok(())
+    }
+
+    /// Has the partitions that a command needs locked; false if the script may not have them, or is killed meanwhile.
+    #[inline]
+    fn hold_partitions(&mut self, row: &Row, args: Args) -> bool {
+        let (keys, keyspace) = (&mut *self.cx.keys, &self.cx.state.keyspace);
+        match args.get(row.only_key) {
+            Some(key) if row.only_key > 0 && keys.route_only(key) => return true,
+            _ => keys.forget_routed(),
         }
-        if has_run { Ok(()) } else { Err(GIVEN_UP.into()) }
+        let needed = reach(keyspace.sharding(), self.cx.client.db, keyspace.databases(), row.command, args);
+        needed.iter().all(|partition| {
+            self.cx.keys.holds(partition) || !self.cx.keys.is_tentative() && self.await_partition(partition)
+        })
+    }
+
+    /// Locks another partition. A long script may have it: the wait counts as running time, so this one pauses, too.
+    fn await_partition(&mut self, partition: u8) -> bool {
+        let mut goes_on = true;
+        while goes_on && !self.cx.keys.try_hold(partition) {
+            self.running.note_waiting(true);
+            self.cx.clock.lap();
+            goes_on = self.interrupt() == Verdict::Continue;
+        }
+        self.running.note_waiting(false);
+        goes_on
     }
 
     /// Records that the script has exceeded its time limit, if it has; returns whether that is new.
@@ -347,7 +390,9 @@ impl Host for Run<'_, '_, '_> {
     }
 
     fn is_due(&self) -> bool {
-        self.cx.clock.now_ns() - self.looked_ns > LOOK_NS || self.cx.keys.has_strayed()
+        self.cx.clock.now_ns() - self.looked_ns > LOOK_NS
+            || self.cx.keys.has_strayed()
+            || self.running.is_killed()
     }
 
     fn interrupt(&mut self) -> Verdict {
@@ -365,7 +410,7 @@ impl Host for Run<'_, '_, '_> {
                 _ => true,
             };
         if !goes_on {
-            cx.keys.stray();
+            cx.keys.stray(Stray::Partition);
             return Verdict::Kill(GIVEN_UP);
         }
         if !self.running.is_killed() {
@@ -419,8 +464,7 @@ pub(crate) fn promises_no_writes(state: &State, command: &Command, args: Args) -
     flags.is_some_and(|flags| flags.no_writes)
 }
 
-/// Whether a request is to run a script by a digest that is unknown on this node. The caller must hold the
-/// script claim.
+/// Whether a request is to run a script by a digest that is unknown on this node.
 pub(crate) fn is_unknown(state: &State, command: &Command, args: Args) -> bool {
     matches!(command.name, "evalsha" | "evalsha_ro")
         && args[1].len() == 40

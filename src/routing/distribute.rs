@@ -63,10 +63,10 @@ impl PendingRequest<'_> {
     /// Fetches the script that a request calls by its digest, if only other nodes know it.
     async fn learn_script(&mut self, args: Args<'_>) {
         let (state, Some(digest)) = (&self.worker.state, script::digest(args)) else { return };
-        if !when_free(self.worker, || script::is_known(state, digest)).await
+        if !script::is_known(state, digest)
             && let Some(source) = self.find_script(digest).await
         {
-            when_free(self.worker, || script::learn(state, &source)).await;
+            script::learn(state, &source);
         }
     }
 
@@ -199,7 +199,7 @@ fn reply_of(worker: &Worker, outcome: Outcome) -> Vec<u8> {
     }
 }
 
-/// The result of `work` on this node's scripts, once none runs.
+/// The result of `work` on this node's scripts, once no other thread uses them.
 pub(crate) async fn when_free<R>(worker: &Worker, work: impl Fn() -> Result<R, script::Busy>) -> R {
     loop {
         match work() {

@@ -1,14 +1,17 @@
 //! The cache of compiled scripts, by digest.
 //!
 //! Scripts loaded by EVAL are kept up to a number of [`KEPT`], then the least recently used one makes room;
-//! those loaded by SCRIPT LOAD are kept for good.
+//! those loaded by SCRIPT LOAD are kept for good. Other machines compile copies, whose uses count for the original and
+//! which end with it.
 
 use super::Vm;
 use super::shebang::{ScriptFlags, script_flags};
 use crate::text::number::hex_digits;
 use hashbrown::HashMap;
+use hashbrown::hash_map::Entry;
 use mlua::RegistryKey;
-use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// Maximum number of scripts kept that were loaded only by EVAL.
 const KEPT: usize = 500;
@@ -20,25 +23,49 @@ pub struct Script {
     /// The flags declared by the script.
     pub flags: ScriptFlags,
     function: RegistryKey,
-    source: Box<[u8]>,
-    loaded: bool,
-    /// The time of its last use, by [`Scripts::uses`].
-    used: Cell<u64>,
+    source: Arc<Source>,
+    is_copy: bool,
 }
 
-/// All scripts and the virtual machine that runs them.
+/// What a script shares with its copies.
+pub(crate) struct Source {
+    /// Its digest.
+    name: String,
+    text: Box<[u8]>,
+    is_loaded: AtomicBool,
+    is_dropped: AtomicBool,
+    /// The time of its last use, by `uses`.
+    used: AtomicU64,
+    /// How often another script than the last has been used.
+    uses: Arc<AtomicU64>,
+}
+
+impl Source {
+    /// Notes a use; false if the script is gone. Most uses write nothing, as all workers would wait for that.
+    #[inline]
+    fn note_use(&self) -> bool {
+        if !self.is_loaded.load(Relaxed) && self.used.load(Relaxed) != self.uses.load(Relaxed) {
+            self.used.store(self.uses.fetch_add(1, Relaxed) + 1, Relaxed);
+        }
+        !self.is_dropped.load(Relaxed)
+    }
+}
+
+/// Scripts and the virtual machine that runs them.
 pub struct Scripts {
     vm: Vm,
     scripts: HashMap<Digest, Script>,
-    /// How often any script has been used.
-    uses: Cell<u64>,
+    uses: Arc<AtomicU64>,
+    /// The number of copies at which those of dropped scripts are removed.
+    sweep_at: usize,
     /// Number of scripts dropped to make room that the statistics do not include yet.
     pub evicted: u64,
 }
 
 impl Default for Scripts {
     fn default() -> Self {
-        Scripts { vm: Vm::new(|_, _| Ok(())), scripts: HashMap::new(), uses: Cell::new(0), evicted: 0 }
+        let vm = Vm::new(|_, _| Ok(()));
+        Scripts { vm, scripts: HashMap::new(), uses: Arc::default(), sweep_at: 0, evicted: 0 }
     }
 }
 
@@ -47,36 +74,55 @@ impl Scripts {
     /// error is a compilation error.
     pub fn add(&mut self, source: &[u8], load: bool) -> Result<Digest, String> {
         let digest = digest(source);
-        if let Some(script) = self.scripts.get_mut(&digest) {
-            script.loaded |= load;
+        if let Some(script) = self.scripts.get(&digest) {
+            script.source.is_loaded.fetch_or(load, Relaxed);
             return Ok(digest);
         }
-        let (flags, start) = script_flags(source)?;
-        let function = self
-            .vm
-            .compile(&source[start..], "@user_script")
-            .and_then(|function| self.vm.keep(function))
-            .map_err(|error| format!("ERR Error compiling script (new function): {error}"))?;
+        let source = Source {
+            name: String::from_utf8_lossy(&digest).into_owned(),
+            text: source.into(),
+            is_loaded: load.into(),
+            is_dropped: false.into(),
+            used: AtomicU64::new(self.uses.fetch_add(1, Relaxed) + 1),
+            uses: Arc::clone(&self.uses),
+        };
+        let script = Script::compile(&self.vm, Arc::new(source), false)?;
         // To compile a script takes longer than to look at all of them.
-        let passing = || self.scripts.iter().filter(|(_, script)| !script.loaded);
+        let passing = || self.scripts.iter().filter(|(_, script)| !script.source.is_loaded.load(Relaxed));
         if !load && passing().count() >= KEPT {
-            let oldest = passing().min_by_key(|(_, script)| script.used.get()).map(|(digest, _)| *digest);
+            let oldest = passing()
+                .min_by_key(|(_, script)| script.source.used.load(Relaxed))
+                .map(|(digest, _)| *digest);
             oldest.and_then(|digest| self.scripts.remove(&digest));
             self.evicted += 1;
         }
-        let used = Cell::new(self.uses.get());
-        self.scripts.insert(digest, Script { flags, function, source: source.into(), loaded: load, used });
+        self.scripts.insert(digest, script);
         Ok(digest)
     }
 
     /// Finds a script by its digest, ignoring case, and notes that it is used.
     pub fn find(&self, digest: &[u8]) -> Option<(Digest, &Script)> {
-        let mut key: Digest = digest.try_into().ok()?;
-        key.make_ascii_lowercase();
-        let script = self.scripts.get(&key)?;
-        self.uses.set(self.uses.get() + 1);
-        script.used.set(self.uses.get());
-        Some((key, script))
+        let key = parse_digest(digest)?;
+        Some((key, self.scripts.get(&key).filter(|script| script.source.note_use())?))
+    }
+
+    /// The copy of the script with `digest`, and its machine. If there is none, it is compiled from the `original`.
+    #[inline]
+    pub(crate) fn copy<E>(
+        &mut self,
+        digest: Digest,
+        original: impl FnOnce() -> Result<Arc<Source>, E>,
+        invalid: impl FnOnce(String) -> E,
+    ) -> Result<(&Vm, &Script), E> {
+        if self.scripts.len() > self.sweep_at {
+            self.scripts.retain(|_, script| !script.source.is_dropped.load(Relaxed));
+            self.sweep_at = self.scripts.len() * 3 / 2;
+        }
+        let script = match self.scripts.entry(digest) {
+            Entry::Occupied(known) if known.get().source.note_use() => known.into_mut(),
+            place => place.insert(Script::compile(&self.vm, original()?, true).map_err(invalid)?).into_mut(),
+        };
+        Ok((&self.vm, script))
     }
 
     /// The virtual machine.
@@ -96,11 +142,20 @@ impl Scripts {
 
     /// Total size of the sources in bytes.
     pub fn memory(&self) -> usize {
-        self.scripts.values().map(|script| script.source.len() + size_of::<Script>()).sum()
+        self.scripts.values().map(|script| script.source().len() + size_of::<Script>()).sum()
     }
 }
 
 impl Script {
+    fn compile(vm: &Vm, source: Arc<Source>, is_copy: bool) -> Result<Script, String> {
+        let (flags, start) = script_flags(&source.text)?;
+        let function = vm
+            .compile(&source.text[start..], "@user_script")
+            .and_then(|function| vm.keep(function))
+            .map_err(|error| format!("ERR Error compiling script (new function): {error}"))?;
+        Ok(Script { flags, function, source, is_copy })
+    }
+
     /// The compiled function.
     pub fn function(&self) -> &RegistryKey {
         &self.function
@@ -108,8 +163,34 @@ impl Script {
 
     /// The source code.
     pub fn source(&self) -> &[u8] {
-        &self.source
+        &self.source.text
     }
+
+    /// Its digest.
+    pub(crate) fn name(&self) -> &str {
+        &self.source.name
+    }
+
+    /// What a copy is made from.
+    pub(crate) fn original(&self) -> Arc<Source> {
+        Arc::clone(&self.source)
+    }
+}
+
+impl Drop for Script {
+    fn drop(&mut self) {
+        if !self.is_copy {
+            self.source.is_dropped.store(true, Relaxed);
+        }
+    }
+}
+
+/// A digest as a client gives it, in any case.
+#[inline]
+pub(crate) fn parse_digest(text: &[u8]) -> Option<Digest> {
+    let mut digest: Digest = text.try_into().ok()?;
+    digest.make_ascii_lowercase();
+    Some(digest)
 }
 
 /// The SHA1 digest of `source`.

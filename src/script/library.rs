@@ -3,9 +3,11 @@
 use super::host::Host;
 use super::shebang::{ScriptFlags, is_name, library_name};
 use super::shim::{Raise, define};
-use super::{Vm, api, convert, keep};
+use super::{Vm, api, convert, keep, stateless};
+use hashbrown::HashMap;
 use mlua::{Lua, MultiValue, RegistryKey, Table, Value};
-use std::collections::{BTreeMap, HashMap};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 /// The error for an invalid name of a function.
 const BAD_NAME: &str = "Function names can only contain letters, numbers, or underscores(_) and must be at least one character long";
@@ -34,6 +36,8 @@ pub struct Library {
     pub code: Box<[u8]>,
     /// The functions by name in lower case, because calls ignore case.
     pub functions: BTreeMap<String, Function>,
+    /// Whether a call of its functions may leave something for later ones.
+    has_state: bool,
 }
 
 /// The functions registered by a library that is being loaded, by name in lower case.
@@ -83,7 +87,9 @@ impl Libraries {
         }
         self.remove(&name);
         self.owners.extend(functions.keys().map(|function| (function.clone(), name.clone())));
-        self.all.insert(name.clone(), Library { code: source.into(), functions });
+        let has_state =
+            !stateless::holds(&self.vm.lua, &function, functions.values().map(Function::function));
+        self.all.insert(name.clone(), Library { code: source.into(), functions, has_state });
         Ok(name)
     }
 
@@ -101,8 +107,14 @@ impl Libraries {
 
     /// Finds a function by name in all libraries, ignoring case.
     pub fn find(&self, name: &str) -> Option<&Function> {
-        let name = name.to_ascii_lowercase();
-        self.all.get(self.owners.get(&name)?)?.functions.get(&name)
+        let name = lower_case(name);
+        self.all.get(self.owners.get(&*name)?)?.functions.get(&*name)
+    }
+
+    /// The code of the library with the function `name`, if a copy of it would behave the same.
+    pub(crate) fn code_to_copy(&self, name: &str) -> Option<Box<[u8]>> {
+        let library = self.all.get(self.owners.get(&*lower_case(name))?)?;
+        (!library.has_state).then(|| library.code.clone())
     }
 
     /// The virtual machine.
@@ -118,6 +130,14 @@ impl Libraries {
     /// Total size of sources and descriptions in bytes.
     pub fn memory(&self) -> usize {
         self.all.values().map(|library| library.code.len() + size_of::<Library>()).sum()
+    }
+}
+
+fn lower_case(name: &str) -> Cow<'_, str> {
+    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        name.to_ascii_lowercase().into()
+    } else {
+        name.into()
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! A command enters the partitions it needs, does its work, and leaves. One rule avoids deadlock: a thread
 //! that needs several partitions tries them all and, if one is taken, releases all (or does without, if it
-//! merely looks ahead); a thread that holds one never waits for another. The exception is the script that runs
-//! in place, of which there is only one at a time: it may wait for any partition. A snapshot waits, too, but soon gives up.
+//! merely looks ahead); a thread that holds one never waits for another. The exception is the one script
+//! that has the claim (`state/scripts.rs`): it may wait for any partition. A snapshot waits, too, but soon gives up.
 
 pub mod access;
 pub(crate) mod events;
@@ -27,6 +27,8 @@ const SLEEPS: usize = 50;
 const SLEEP_INTERVAL: std::time::Duration = std::time::Duration::from_micros(50);
 /// How many times to retry a taken lock before telling the caller: about a microsecond.
 const SPINS: usize = 64;
+/// How many times a script yields the processor before it sleeps for a partition.
+const YIELDS: usize = 100;
 
 /// A partition that has been entered.
 pub type Guard<'a> = LockGuard<'a, Partition>;
@@ -158,6 +160,19 @@ impl Keyspace {
         entered.filter(|partition| !partition.is_paused)
     }
 
+    /// Enters a partition for the script that has the claim, unless another script uses it for some milliseconds more.
+    pub(crate) fn enter_for_script(&self, partition: u8) -> Option<Guard<'_>> {
+        (0..YIELDS + SLEEPS).find_map(|attempt| {
+            let entered = self.try_enter(partition).filter(|partition| !partition.is_paused);
+            match entered {
+                Some(_) => {}
+                None if attempt < YIELDS => std::thread::yield_now(),
+                None => std::thread::sleep(SLEEP_INTERVAL),
+            }
+            entered
+        })
+    }
+
     #[cold]
     fn spin(lock: &Lock<Partition>) -> Option<Guard<'_>> {
         for _ in 0..SPINS {
@@ -220,8 +235,8 @@ impl Keyspace {
         }
     }
 
-    /// Enters a partition, waiting for it. Only for callers that hold no partition, and for the running
-    /// script.
+    /// Enters a partition, waiting for it. Only for callers that hold no partition, and for the script
+    /// that has the claim.
     pub fn enter(&self, partition: u8) -> Guard<'_> {
         self.partitions[partition as usize].lock()
     }

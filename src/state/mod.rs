@@ -177,7 +177,7 @@ impl State {
             latency: stats::latency::Latency::default(),
             monitors: clients::monitors::Monitors::default(),
             hot_keys: stats::hot_keys::HotKeys::new(workers),
-            scripts: scripts::Scripts::default(),
+            scripts: scripts::Scripts::new(workers),
             migration_sockets: AtomicUsize::new(0),
             pause: clients::pause::Pause::default(),
             run_id: (0..40).map(|_| char::from_digit(fastrand::u32(0..16), 16).unwrap_or('0')).collect(),

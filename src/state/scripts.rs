@@ -1,14 +1,17 @@
 //! Scripts: which ones are running, and the virtual machines they run in.
 //!
-//! Only one script runs in place at a time. A thread that wants to run a script, or to change scripts, takes the claim
-//! without waiting, before it enters partitions; a thread that holds the claim never waits for the machines'
-//! own locks. A script in a distributed transaction waits for other nodes in the middle of its run, so it borrows spare
-//! machines instead.
+//! The main machines know all scripts and functions. Each worker runs copies of them in machines of its own, so scripts
+//! run on all workers at once. A script in a distributed transaction waits for other nodes in the middle of its run, so
+//! it borrows spare machines.
+//!
+//! One request at a time has the *claim*, which nobody waits for: it may wait for partitions while it holds others,
+//! change scripts and functions, and run a function in the main machine.
 
 use super::unix_ms;
 use crate::script::eval;
 use crate::script::library::Libraries;
 use crate::store::hasher::hash;
+use crossbeam::utils::CachePadded;
 use hashbrown::HashMap;
 use parking_lot::{Mutex, MutexGuard};
 use shoal_protocol::resp::OwnedArgs;
@@ -57,8 +60,8 @@ pub struct Figures {
 pub(crate) struct Machines {
     pub(crate) eval: Mutex<Option<eval::Scripts>>,
     pub(crate) functions: Mutex<Option<Libraries>>,
-    /// For spare ones: the [`Scripts::generation`] in which they were made.
-    generation: u64,
+    /// For copies: the [`Scripts::generation`] of their libraries.
+    generation: AtomicU64,
 }
 
 /// What others may do to a script that has exceeded its time limit.
@@ -66,31 +69,34 @@ pub(crate) struct Machines {
 struct Control {
     killed: AtomicBool,
     wrote: AtomicBool,
+    /// Whether it only waits for the partition of another script.
+    waits: AtomicBool,
 }
 
 /// The node's scripts.
 #[derive(Default)]
 pub struct Scripts {
-    claimed: AtomicBool,
-    running: AtomicBool,
+    claimed: CachePadded<AtomicBool>,
     busy: AtomicBool,
     unrestricted: AtomicBool,
     /// The scripts that have exceeded their time limit, the first one first.
     slow: Mutex<Vec<(Slow, Arc<Control>)>>,
     /// The machines that have all scripts and functions.
     main: Machines,
+    /// The machines of each worker, and those of all other threads.
+    own: Box<[CachePadded<Machines>]>,
     spares: Mutex<Vec<Machines>>,
     /// Increases when the scripts are flushed or libraries change.
     generation: AtomicU64,
     /// The libraries that clients of other nodes have changed, and clients of this node have not named since.
     pub adopted: Mutex<BTreeSet<String>>,
-    /// Whether scripts that ran in a cluster access undeclared keys, by [`Scripts::fingerprint`].
-    wander: Mutex<HashMap<u64, bool>>,
+    /// Whether scripts access undeclared keys, by [`Scripts::fingerprint`].
+    wander: CachePadded<Mutex<HashMap<u64, bool>>>,
     /// Figures for INFO.
     pub figures: Figures,
 }
 
-/// The right to run and change scripts; released when dropped.
+/// The right to wait for partitions and to change scripts; released when dropped.
 pub struct Claim<'a>(&'a Scripts);
 
 impl Drop for Claim<'_> {
@@ -102,8 +108,8 @@ impl Drop for Claim<'_> {
 /// A running script; the run ends when this is dropped.
 pub struct Running<'a> {
     scripts: &'a Scripts,
-    is_in_place: bool,
     wrote: bool,
+    waits: bool,
     /// Set once it has exceeded its time limit.
     control: Option<Arc<Control>>,
 }
@@ -111,8 +117,11 @@ pub struct Running<'a> {
 impl Running<'_> {
     /// Records that the script has exceeded its time limit.
     pub(crate) fn overrun(&mut self, slow: Slow) {
-        let control =
-            self.control.insert(Arc::new(Control { wrote: self.wrote.into(), ..Control::default() }));
+        let control = self.control.insert(Arc::new(Control {
+            wrote: self.wrote.into(),
+            waits: self.waits.into(),
+            ..Control::default()
+        }));
         let mut all = self.scripts.slow.lock();
         all.push((slow, Arc::clone(control)));
         self.scripts.busy.store(true, Ordering::Release);
@@ -129,6 +138,12 @@ impl Running<'_> {
         self.control.iter().for_each(|control| control.wrote.store(true, Ordering::Relaxed));
     }
 
+    /// Records whether the script waits for a partition. It is not killed meanwhile, as another one is to blame.
+    pub(crate) fn note_waiting(&mut self, waits: bool) {
+        self.waits = waits;
+        self.control.iter().for_each(|control| control.waits.store(waits, Ordering::Relaxed));
+    }
+
     /// Whether the script has changed data.
     pub(crate) fn has_written(&self) -> bool {
         self.wrote
@@ -142,9 +157,6 @@ impl Running<'_> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        if self.is_in_place {
-            self.scripts.running.store(false, Ordering::Relaxed);
-        }
         if let Some(control) = &self.control {
             let mut all = self.scripts.slow.lock();
             all.retain(|(_, other)| !Arc::ptr_eq(other, control));
@@ -165,9 +177,16 @@ pub enum Unkillable {
 }
 
 impl Scripts {
-    /// Claims the right to run scripts, if it is free.
+    /// No scripts, on a node with this many workers.
+    pub(crate) fn new(workers: usize) -> Scripts {
+        Scripts { own: (0..=workers).map(|_| CachePadded::default()).collect(), ..Scripts::default() }
+    }
+
+    /// Takes the claim, if it is free.
+    #[inline]
     pub fn try_claim(&self) -> Option<Claim<'_>> {
-        (!self.claimed.swap(true, Ordering::Acquire)).then(|| Claim(self))
+        let is_taken = self.claimed.load(Ordering::Relaxed) || self.claimed.swap(true, Ordering::Acquire);
+        (!is_taken).then(|| Claim(self))
     }
 
     /// Identifies a script on this node, given the source, digest or name that it is called by.
@@ -175,7 +194,7 @@ impl Scripts {
         u64::from(hash(called)) << 32 | called.len() as u64
     }
 
-    /// Whether a script accessed undeclared keys when it ran in a cluster; `None` if that is not known.
+    /// Whether a script accessed undeclared keys when it ran; `None` if that is not known.
     pub fn wanders(&self, fingerprint: u64) -> Option<bool> {
         self.wander.lock().get(&fingerprint).copied()
     }
@@ -189,14 +208,31 @@ impl Scripts {
         *known.entry(fingerprint).or_default() |= wanders;
     }
 
-    /// The machines that have all scripts and functions. Only for the holder of the claim.
+    /// The machines that have all scripts and functions.
     pub(crate) fn main(&self) -> &Machines {
         &self.main
     }
 
-    /// The scripts of EVAL. Only for the holder of the claim.
+    /// The machines of the worker with this number.
+    #[inline]
+    pub(crate) fn of_worker(&self, index: usize) -> &Machines {
+        &self.own[index]
+    }
+
+    /// The scripts of EVAL. They are locked only briefly, as only copies of them run.
     pub fn eval(&self) -> MutexGuard<'_, Option<eval::Scripts>> {
         self.main.eval.lock()
+    }
+
+    /// The libraries that `machines` have copied, unless any library has changed since.
+    pub(crate) fn copied_functions<'m>(&self, machines: &'m Machines) -> MutexGuard<'m, Option<Libraries>> {
+        let (mut libraries, generation) =
+            (machines.functions.lock(), self.generation.load(Ordering::Acquire));
+        if machines.generation.load(Ordering::Relaxed) != generation {
+            machines.generation.store(generation, Ordering::Relaxed);
+            *libraries = None;
+        }
+        libraries
     }
 
     /// The libraries of functions. Only for the holder of the claim.
@@ -204,11 +240,9 @@ impl Scripts {
         self.main.functions.lock()
     }
 
-    /// Spare machines, which may lack any script or library, but have none that was removed.
+    /// Spare machines, which may lack any script or library.
     pub(crate) fn borrow_spare(&self) -> Machines {
-        let generation = self.generation.load(Ordering::Acquire);
-        let spare = self.spares.lock().pop().filter(|spare| spare.generation == generation);
-        spare.unwrap_or_else(|| Machines { generation, ..Machines::default() })
+        self.spares.lock().pop().unwrap_or_default()
     }
 
     /// Keeps spare machines for the next script.
@@ -219,10 +253,14 @@ impl Scripts {
         }
     }
 
-    /// Drops the spare machines, also those that are in use, once they are returned.
-    fn drop_spares(&self) {
+    /// Frees the copies of scripts and libraries. Those in use are replaced when they are next needed.
+    fn drop_copies(&self) {
         self.generation.fetch_add(1, Ordering::AcqRel);
         self.spares.lock().clear();
+        for machines in &self.own {
+            drop(machines.eval.try_lock().and_then(|mut scripts| scripts.take()));
+            drop(machines.functions.try_lock().and_then(|mut libraries| libraries.take()));
+        }
     }
 
     /// Allows scripts to run commands that are normally denied to them (DEBUG SET-DISABLE-DENY-SCRIPTS).
@@ -235,15 +273,10 @@ impl Scripts {
         self.unrestricted.load(Ordering::Relaxed)
     }
 
-    /// Begins the run of a script in place.
+    /// Begins the run of a script.
+    #[inline]
     pub fn begin(&self) -> Running<'_> {
-        self.running.store(true, Ordering::Relaxed);
-        Running { scripts: self, is_in_place: true, wrote: false, control: None }
-    }
-
-    /// Begins the run of a script in a distributed transaction.
-    pub(crate) fn begin_distributed(&self) -> Running<'_> {
-        Running { scripts: self, is_in_place: false, wrote: false, control: None }
+        Running { scripts: self, wrote: false, waits: false, control: None }
     }
 
     /// Whether a script has exceeded its time limit.
@@ -254,7 +287,9 @@ impl Scripts {
 
     /// Whether a script is running in place.
     pub fn is_running(&self) -> bool {
-        self.running.load(Ordering::Relaxed)
+        let is_in_use =
+            |machines: &CachePadded<Machines>| machines.eval.is_locked() || machines.functions.is_locked();
+        self.main.functions.is_locked() || self.own.iter().any(is_in_use)
     }
 
     /// Kills the scripts that have exceeded their time limit; an error says why none could be.
@@ -269,7 +304,9 @@ impl Scripts {
             control.killed.store(true, Ordering::Release);
             Ok(())
         };
-        self.slow.lock().iter().map(kill).reduce(Result::or).unwrap_or(Err(Unkillable::NotBusy))
+        let slow = self.slow.lock();
+        let running = slow.iter().filter(|(_, control)| !control.waits.load(Ordering::Relaxed));
+        running.map(kill).reduce(Result::or).unwrap_or(Err(Unkillable::NotBusy))
     }
 
     /// Calls `tell` with the script that has exceeded its time limit, if there is one, and its running time
@@ -282,7 +319,7 @@ impl Scripts {
     /// Updates the figures about scripts for INFO.
     pub fn note_scripts(&self, scripts: Option<&eval::Scripts>) {
         if scripts.is_none() {
-            self.drop_spares();
+            self.drop_copies();
         }
         let figures = &self.figures;
         figures.scripts.store(scripts.map_or(0, eval::Scripts::len), Ordering::Relaxed);
@@ -294,7 +331,7 @@ impl Scripts {
     /// access, as a name may now stand for another function.
     pub fn note_functions(&self, libraries: Option<&Libraries>) {
         self.wander.lock().clear();
-        self.drop_spares();
+        self.drop_copies();
         let figures = &self.figures;
         figures.libraries.store(libraries.map_or(0, |libraries| libraries.all().len()), Ordering::Relaxed);
         figures.functions.store(libraries.map_or(0, Libraries::functions), Ordering::Relaxed);

@@ -105,6 +105,8 @@ impl CacheStats {
 /// The counters of one worker.
 #[derive(Default)]
 pub struct WorkerStats {
+    /// The number of the worker; for any other thread, the number of workers.
+    pub(crate) worker: usize,
     /// Counters by command number.
     pub commands: Box<[CommandStats]>,
     /// Connections accepted.
@@ -227,12 +229,13 @@ impl Stats {
     /// Creates counters of `commands` commands, for `workers` workers and, in the last set, for all other
     /// threads.
     pub fn new(workers: usize, commands: usize) -> Stats {
-        let workers = (0..=workers).map(|_| Stats::set(commands)).collect();
+        let workers = (0..=workers).map(|worker| Stats::set(worker, commands)).collect();
         Stats { workers, embedded: [const { OnceLock::new() }; EMBEDDED_SETS] }
     }
 
-    fn set(commands: usize) -> CachePadded<WorkerStats> {
+    fn set(worker: usize, commands: usize) -> CachePadded<WorkerStats> {
         CachePadded::new(WorkerStats {
+            worker,
             commands: (0..commands).map(|_| CommandStats::default()).collect(),
             ..WorkerStats::default()
         })
@@ -241,7 +244,8 @@ impl Stats {
     /// One of the [`EMBEDDED_SETS`] sets of counters. Only one thread at a time may count in it.
     #[inline]
     pub(crate) fn embedded(&self, index: usize) -> &WorkerStats {
-        self.embedded[index].get_or_init(|| Box::new(Stats::set(self.workers[0].commands.len())))
+        self.embedded[index]
+            .get_or_init(|| Box::new(Stats::set(self.workers.len() - 1, self.workers[0].commands.len())))
     }
 
     /// The counters of each worker.

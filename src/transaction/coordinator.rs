@@ -275,17 +275,16 @@ impl<'a> Coordinator<'a> {
             return Ok(reply.clone());
         }
         let worker = Rc::clone(self.origin.net.worker());
-        let (scripts, is_whole) = (&worker.state.scripts, table::is_whole(row.command));
+        let (scripts, needs_claim) = (&worker.state.scripts, row.command.flags.has(flag::SCRIPT));
         let _claim = loop {
-            // A command that visits partitions would block this worker while a script holds one.
-            if !is_whole && !row.command.flags.has(flag::SCRIPT) {
-                break None;
+            let claim = if needs_claim { scripts.try_claim() } else { None };
+            if claim.is_some() == needs_claim && !call::would_wait_for_script(&worker.state, row.command) {
+                break claim;
             }
-            match scripts.try_claim() {
-                Some(claim) => break Some(claim),
-                None if scripts.is_busy() => return Err(Abort::Slow),
-                None => self.origin.net.give_way().await,
+            if scripts.is_busy() {
+                return Err(Abort::Slow);
             }
+            self.origin.net.give_way().await;
         };
         let (mut out, was) =
             (Output::new(self.proto), std::mem::replace(&mut self.client.waiting, Waiting::Denied));

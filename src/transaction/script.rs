@@ -55,8 +55,8 @@ pub(super) async fn run(
     let net: Net = Rc::clone(attempt.net());
     let worker = Rc::clone(net.worker());
     let machines = worker.state.scripts.borrow_spare();
-    while script::prepare(&worker.state, &machines, row.command, args.as_args()).is_err() {
-        // Another worker runs a script in place, which mostly takes microseconds.
+    while script::prepare(&worker.state, &machines, row.command).is_err() {
+        // Another worker has the claim, which mostly takes microseconds.
         if worker.state.scripts.is_busy() {
             return Err(Abort::Slow);
         }

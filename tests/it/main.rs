@@ -34,6 +34,7 @@ mod memory;
 mod migrate;
 mod outage;
 mod packages;
+mod parallel_scripts;
 mod paused;
 mod reach;
 mod restart;

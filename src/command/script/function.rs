@@ -106,10 +106,36 @@ fn fcall_ro(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 fn run(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> {
+    let (state, remote) = (cx.state, cx.keys.remote());
+    let machines = script_run::machines(state, cx.stats, &remote);
+    if remote.is_some() {
+        return run_in(cx, machines.functions.lock().as_ref(), args, read_only);
+    }
+    let mut copies = state.scripts.copied_functions(machines);
+    if std::str::from_utf8(&args[1]).is_ok_and(|name| copy_library(state, &mut copies, name)) {
+        return run_in(cx, copies.as_ref(), args, read_only);
+    }
+    let _claim = script_run::claim(cx).map_err(|_| CmdError::new(script_run::GIVEN_UP))?;
+    cx.keys.note_claim();
+    run_in(cx, state.scripts.functions().as_ref(), args, read_only)
+}
+
+/// Whether `copies` have the function `name`, after copying its library if need be. A library whose functions may leave
+/// something for later calls runs only in the main machine.
+fn copy_library(state: &State, copies: &mut Option<Libraries>, name: &str) -> bool {
+    let has_it =
+        |copies: &Option<Libraries>| copies.as_ref().is_some_and(|copies| copies.find(name).is_some());
+    if has_it(copies) {
+        return true;
+    }
+    let code = state.scripts.main().functions.try_lock().and_then(|main| main.as_ref()?.code_to_copy(name));
+    code.is_some_and(|code| load(&mut Clock::new(), copies.get_or_insert_default(), &code, true).is_ok())
+        && has_it(copies)
+}
+
+fn run_in(cx: &mut Cx, libraries: Option<&Libraries>, args: Args, read_only: bool) -> Result<(), CmdError> {
     script_run::show(cx, args);
-    let remote = cx.keys.remote();
-    let libraries = script_run::machines(cx.state, &remote).functions.lock();
-    let libraries = libraries.as_ref().ok_or(NOT_FOUND)?;
+    let libraries = libraries.ok_or(NOT_FOUND)?;
     let name = std::str::from_utf8(&args[1]).map_err(|_| NOT_FOUND)?;
     let function = libraries.find(name).ok_or(NOT_FOUND)?;
     let (keys, rest) = script_run::split(args, &BAD_NUMBER)?;
@@ -187,7 +213,7 @@ pub(crate) fn load_saved(state: &State, source: &[u8], replaces: bool) -> Result
     loaded.map(drop).map_err(|error| format!("a function library: {}", String::from_utf8_lossy(error.text())))
 }
 
-/// The libraries of this node as settings for its cluster; `None` if a script is running.
+/// The libraries of this node as settings for its cluster; `None` if the claim is taken.
 pub fn libraries(state: &State) -> Option<Settings> {
     let _claim = state.scripts.try_claim()?;
     let settings = codes(&state.scripts.functions());
@@ -199,8 +225,8 @@ fn codes(libraries: &Option<Libraries>) -> BTreeMap<String, Vec<u8>> {
     all.map(|(name, library)| (name.to_string(), library.code.to_vec())).collect()
 }
 
-/// Replaces the libraries of this node with those agreed by the cluster; returns false if a script is
-/// running.
+/// Replaces the libraries of this node with those agreed by the cluster; returns false if the claim is
+/// taken.
 pub fn adopt(state: &State, clock: &mut Clock, wanted: BTreeMap<&str, &[u8]>) -> bool {
     let Some(_claim) = state.scripts.try_claim() else { return false };
     let mut libraries = state.scripts.functions();
@@ -237,7 +263,7 @@ fn load_all<'a>(clock: &mut Clock, codes: impl IntoIterator<Item = (&'a str, &'a
 
 /// Gives `spare` machines the libraries of this node, unless they have them.
 pub(super) fn prepare(state: &State, spare: &Machines) -> Result<(), Busy> {
-    let mut libraries = spare.functions.lock();
+    let mut libraries = state.scripts.copied_functions(spare);
     if libraries.is_none() {
         let all = state.scripts.try_claim().map(|_claim| codes(&state.scripts.functions())).ok_or(Busy)?;
         *libraries = Some(load_all(&mut Clock::new(), all.iter().map(|(name, code)| (&**name, &**code))));

@@ -1,8 +1,7 @@
 //! EXEC: locks the partitions of all queued commands, and runs these.
 
-use super::{
-    Flow, Needs, RequestContext, claim, end_caching, run, run_inner, run_undoable, selected, unlock,
-};
+use super::scripted::{Way, undoably};
+use super::{Flow, Needs, RequestContext, end_caching, run, run_inner, selected, unlock};
 use crate::engine::client::Waiting;
 use crate::engine::command::flag;
 use crate::engine::distributed::Distributed;
@@ -33,7 +32,11 @@ pub(super) fn exec(context: &mut RequestContext, row: &'static Row, args: Args) 
     if scripted && context.pause.is_none() {
         return Flow::OnStack;
     }
-    let Some(_claim) = claim(context.state, scripted) else { return Flow::Contended };
+    // Not all that a transaction does can be undone to wait for the claim.
+    let claim = if scripted { context.state.scripts.try_claim() } else { None };
+    if scripted && claim.is_none() {
+        return Flow::Contended;
+    }
     let (began_ns, mark) = (context.clock.now_ns(), context.out.mark());
     let mut partitions: SmallVec<[u8; 8]> = SmallVec::new();
     let (sharding, mut db, mut all) = (context.state.keyspace.sharding(), context.client.db, false);
@@ -59,7 +62,9 @@ pub(super) fn exec(context: &mut RequestContext, row: &'static Row, args: Args) 
     } else {
         context.state.keyspace.try_enter_all(partitions.iter().copied())
     };
-    let Some(held) = held.filter(|_| context.state.keyspace.sharding() == sharding) else {
+    let is_free = |held: &Held| !scripted || held.iter().all(|(_, partition)| !partition.is_paused);
+    let Some(held) = held.filter(|held| context.state.keyspace.sharding() == sharding && is_free(held))
+    else {
         return Flow::Contended;
     };
     if let Some(multi) = context.client.multi.take() {
@@ -86,7 +91,9 @@ pub(super) fn exec(context: &mut RequestContext, row: &'static Row, args: Args) 
         context.out.null_array();
     } else if !scripted || !context.state.cluster.is_on() {
         run_queue(context, &queue, &mut keys);
-    } else if !run_undoable(context, &mut keys, |context, keys| run_queue(context, &queue, keys)) {
+    } else if undoably(context, &mut keys, Way::Claimed, |context, keys| run_queue(context, &queue, keys))
+        .is_err()
+    {
         route::strayed(context, Distributed::transaction(&queue, watching));
         unlock(context, &mut keys);
         return Flow::Next;

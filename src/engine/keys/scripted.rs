@@ -1,20 +1,46 @@
-//! The partitions of the script that runs in place, of which there is one at a time: outside a cluster it may lock
-//! more while it runs, and it unlocks all of them during a pause.
+//! The partitions of a script that runs in place: with the claim and outside a cluster it may lock more while it runs,
+//! and it unlocks all of them during a pause.
 
-use super::Keys;
+use super::{Keys, Located};
 use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::Partition;
 use crate::store::hasher::hash;
 
 impl<'a> Keys<'a> {
-    /// Allows accesses to lock further partitions, waiting for them. Only for the running script; `known` is
+    /// Allows accesses to lock further partitions, waiting for them. Only for the script with the claim; `known` is
     /// the version of the map under which it was sent.
     pub fn grow_as_needed(&mut self, known: u64) {
         (self.grows, self.known) = (true, known);
     }
 
+    /// Makes `key` the only routed one, if its partition is held and all databases are sharded; returns whether it did.
+    #[inline]
+    pub(crate) fn route_only(&mut self, key: &[u8]) -> bool {
+        self.forget_routed();
+        let mut key = Located::new(key);
+        let Some(at) = self.index_of(key.partition).filter(|_| self.state.keyspace.sharding().is_default())
+        else {
+            return false;
+        };
+        (key.held_at, self.at) = (at as u8, 0);
+        self.routed.push(key);
+        true
+    }
+
+    /// Whether `partition` is held.
+    pub(crate) fn holds(&self, partition: u8) -> bool {
+        self.index_of(partition).is_some()
+    }
+
+    /// Locks `partition`, too, unless it stays in use for some milliseconds. Only for the script with the claim.
+    pub(crate) fn try_hold(&mut self, partition: u8) -> bool {
+        debug_assert!(self.grows && !self.holds(partition));
+        let entered = self.state.keyspace.enter_for_script(partition);
+        entered.map(|guard| self.hold_more(partition, guard)).is_some()
+    }
+
     /// Unlocks the partitions while `pause` runs and locks them again; returns whether this node still serves
-    /// them. Only for the running script, while other requests are refused and housekeeping rests.
+    /// them. Only for a running script, while other requests are refused and housekeeping rests.
     pub fn pause(&mut self, pause: &dyn Fn()) -> bool {
         let left: Vec<Left> = self.held.drain(..).map(|(number, guard)| Left::new(number, guard)).collect();
         pause();

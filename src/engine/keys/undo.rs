@@ -1,4 +1,4 @@
-//! Commands whose changes can be undone: those of distributed transactions, and of scripts in a cluster.
+//! Commands whose changes can be undone: those of distributed transactions, and of scripts without the claim.
 //!
 //! What a command creates, replaces or removes is saved where that happens. What it changes in place is saved before it
 //! runs: a small value as a whole, of a large one the part that the request names (`undo/part.rs`).
@@ -19,13 +19,24 @@ use part::Before;
 use shoal_protocol::resp::Args;
 use std::rc::Rc;
 
+/// What a script has needed and could not have.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stray {
+    /// A partition that it does not hold.
+    Partition,
+    /// The claim, which another request had.
+    Claim,
+}
+
 /// The state of a run that may yet be given up.
 #[derive(Default)]
 pub(super) struct Tentative {
     /// The messages to publish if it is not.
     messages: Vec<Message>,
-    /// Whether a script has needed a partition that it does not hold.
-    has_strayed: bool,
+    /// Why it is given up, if it is.
+    stray: Option<Stray>,
+    /// Whether its request has the claim (`state/scripts.rs`).
+    has_claim: bool,
     /// The distributed transaction that runs the commands on keys, if there is one.
     remote: Option<Rc<dyn Remote>>,
 }
@@ -39,18 +50,20 @@ impl Keys<'_> {
         self.rare().tentative = Some(Tentative::default());
     }
 
-    /// Keeps the changes of an undoable run and tells of them, unless it has strayed; returns whether it kept them.
-    pub(crate) fn end_undoable(&mut self) -> bool {
-        let Some(tentative) = self.rare.as_mut().and_then(|rare| rare.tentative.take()) else { return true };
-        if tentative.has_strayed {
+    /// Keeps the changes of an undoable run and tells of them, unless it has strayed.
+    pub(crate) fn end_undoable(&mut self) -> Result<(), Stray> {
+        let Some(tentative) = self.rare.as_mut().and_then(|rare| rare.tentative.take()) else {
+            return Ok(());
+        };
+        if let Some(stray) = tentative.stray {
             self.held.iter_mut().for_each(|(_, partition)| partition.roll_back());
             self.dirty = 0;
-            return false;
+            return Err(stray);
         }
         let state = self.state;
         self.held.iter_mut().for_each(|(_, partition)| drop(partition.keep_changes(state)));
         tentative.messages.iter().for_each(|message| message.publish(state));
-        true
+        Ok(())
     }
 
     /// Makes these the keys of a command or script that the coordinator of a distributed transaction runs itself. They
@@ -93,15 +106,25 @@ impl Keys<'_> {
         }
     }
 
-    /// Gives up the run of a script: it must run again as a distributed transaction.
-    pub(crate) fn stray(&mut self) {
-        self.tentative_mut().into_iter().for_each(|tentative| tentative.has_strayed = true);
+    /// Whether the run holds partitions, and has to take the claim before it waits for others.
+    pub(crate) fn lacks_claim(&self) -> bool {
+        self.tentative().is_some_and(|tentative| !tentative.has_claim && tentative.remote.is_none())
+    }
+
+    /// Records that the request has the claim for the rest of its run.
+    pub(crate) fn note_claim(&mut self) {
+        self.tentative_mut().into_iter().for_each(|tentative| tentative.has_claim = true);
+    }
+
+    /// Gives up the run of a script: it must run again, in a way that gives it what it lacks.
+    pub(crate) fn stray(&mut self, stray: Stray) {
+        self.tentative_mut().into_iter().for_each(|tentative| _ = tentative.stray.get_or_insert(stray));
     }
 
     /// Whether the run was given up.
     #[inline]
     pub(crate) fn has_strayed(&self) -> bool {
-        self.tentative().is_some_and(|tentative| tentative.has_strayed)
+        self.tentative().is_some_and(|tentative| tentative.stray.is_some())
     }
 
     /// The numbers of the held partitions.

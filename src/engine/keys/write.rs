@@ -163,6 +163,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::engine::keys::Routed;
+    use crate::engine::keys::Stray;
     use crate::state::keyspace::partition::partition_of;
     use crate::state::{State, unix_ms};
     use crate::store::db::Tombstone;
@@ -179,8 +180,8 @@ mod tests {
         let mut keys = Keys::new(&state, state.stats.worker(0), held, Routed::new(), 0, now_ms);
         keys.begin_undoable(u64::MAX);
         keys.insert(1, Entry::new(b"key", Payload::Int(1), Extras::default()));
-        keys.stray();
-        assert!(!keys.end_undoable());
+        keys.stray(Stray::Partition);
+        assert!(keys.end_undoable().is_err());
         assert_eq!(keys.held[0].1.dbs[1].tombstone(hash(b"key"), b"key", now_ms), Some(tombstone));
     }
 }

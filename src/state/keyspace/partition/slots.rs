@@ -106,6 +106,14 @@ impl PartitionSet {
         self.0[usize::from(partition / 64)] & 1 << (partition % 64) != 0
     }
 
+    /// How many partitions of the set come before `partition`.
+    #[inline]
+    pub(crate) fn rank(&self, partition: u8) -> u8 {
+        let word = usize::from(partition / 64);
+        let before: u32 = self.0[..word].iter().map(|bits| bits.count_ones()).sum();
+        (before + (self.0[word] & ((1 << (partition % 64)) - 1)).count_ones()) as u8
+    }
+
     /// Adds all partitions of `other`.
     pub fn extend(&mut self, other: &PartitionSet) {
         self.0.iter_mut().zip(other.0).for_each(|(own, other)| *own |= other);
