@@ -24,6 +24,7 @@ use crate::engine::call::{self, Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
 pub use crate::engine::memcache::words;
 use crate::engine::min_replicas::{have_few_copies, wants_copies};
+use crate::engine::needs::located;
 use crate::engine::route::is_late;
 use crate::engine::saving::{Obstacle, obstacle};
 use crate::state::clients::pause::Paused;
@@ -338,7 +339,7 @@ fn on_key<'s>(
     key: &[u8],
     work: impl FnOnce(&mut Keys<'s>, &mut Output),
 ) -> Flow {
-    let (mut located, sharding) = (Located::new(key), context.state.keyspace.sharding());
+    let (mut located, sharding) = (located(key, context.client.located), context.state.keyspace.sharding());
     located.partition = sharding.home(context.client.db).unwrap_or(located.partition);
     let guard = context.state.keyspace.try_enter(located.partition);
     let Some(guard) = guard.filter(|_| context.state.keyspace.sharding() == sharding) else {

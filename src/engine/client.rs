@@ -331,6 +331,8 @@ pub struct Client {
     pub author: Author,
     /// Set if the next request reads this node's copies.
     pub reads_copy: bool,
+    /// What is known of the first key of the memcached request that is running.
+    pub(crate) located: Option<super::keys::Located>,
     /// The partitions it may have written to, for WAIT.
     pub written: PartitionSet,
     /// Work that must be started for its blocked request.
@@ -412,6 +414,7 @@ impl Client {
             report: Report::default(),
             author: Author { node: 0, client: shared.id },
             reads_copy: false,
+            located: None,
             written: PartitionSet::default(),
             errand: None,
             commands: 0,

@@ -44,6 +44,7 @@ use crate::store::table::Place;
 use crate::store::value::Stored;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::ptr::NonNull;
 
 /// A key with what routing has computed for it.
@@ -57,7 +58,8 @@ pub struct Located {
     pub held_at: u8,
     /// Where its entry seemed to be at the last lookup.
     pub seen: Place,
-    at: NonNull<u8>,
+    /// The address of its bytes.
+    at: NonZeroUsize,
     len: usize,
 }
 
@@ -71,21 +73,21 @@ impl Located {
             hash: hash(key),
             held_at: 0,
             seen: Place::NOWHERE,
-            at: NonNull::from(key).cast(),
+            at: NonNull::from(key).addr(),
             len: key.len(),
         }
     }
 
     /// No key, but a reason to lock `partition`.
     pub(crate) fn of_partition(partition: u8) -> Located {
-        let (seen, at) = (Place::NOWHERE, NonNull::dangling());
+        let (seen, at) = (Place::NOWHERE, NonZeroUsize::MAX);
         Located { partition, hash: 0, held_at: 0, seen, at, len: usize::MAX }
     }
 
     /// Whether this was made from these very bytes, not from equal bytes elsewhere.
     #[inline]
     pub fn is(&self, key: &[u8]) -> bool {
-        self.at == NonNull::from(key).cast() && self.len == key.len()
+        self.at == NonNull::from(key).addr() && self.len == key.len()
     }
 }
 

@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 
 /// Uses `known` if it belongs to `key`, else computes the key's location in a sharded database.
 #[inline(always)]
-pub(super) fn located(key: &[u8], known: Option<Located>) -> Located {
+pub(crate) fn located(key: &[u8], known: Option<Located>) -> Located {
     match known {
         Some(known) if known.is(key) => known,
         _ => Located::new(key),

@@ -75,7 +75,7 @@ enum Event<'a> {
     Failed,
     /// A command of a script or transaction got an error that begins like this.
     Error { start: &'a [u8], is_made_up: bool },
-    /// The counter with this index in [`counters`] grew.
+    /// The [`counter`] with this index grew.
     Counted(usize, u64),
 }
 
@@ -126,7 +126,8 @@ impl Report {
     }
 
     fn add(&mut self, event: &Event) {
-        self.events = postcard::to_extend(event, std::mem::take(&mut self.events)).unwrap_or_default();
+        postcard::to_io(event, &mut self.events)
+            .expect("a vector takes all bytes, and the lengths are known");
     }
 
     /// Notes that the request has run for `nanos` ns.
@@ -186,10 +187,13 @@ pub(super) fn error(client: &mut Client, text: &[u8], is_made_up: bool) {
     }
 }
 
-/// The counters that commands raise themselves, and that belong to the client's node.
-fn counters(stats: &WorkerStats, is_memcached: bool) -> impl Iterator<Item = &Counter> {
-    let memcached = if is_memcached { stats.memcache.all() } else { &[] };
-    [&stats.hits, &stats.misses].into_iter().chain(memcached)
+/// One of the counters that commands raise themselves, and that belong to the client's node.
+fn counter(stats: &WorkerStats, index: usize) -> Option<&Counter> {
+    match index {
+        0 => Some(&stats.hits),
+        1 => Some(&stats.misses),
+        _ => stats.memcache.all().get(index - 2),
+    }
 }
 
 /// Has `work` run a forwarded request, and moves what that has counted into the report, if there is to be one.
@@ -201,12 +205,23 @@ pub(crate) fn capture<R>(
     if !context.client.report.is_on() {
         return work(context);
     }
-    let before: SmallVec<[u64; 32]> = counters(context.stats, is_memcached).map(Counter::get).collect();
+    let stats = context.stats;
+    let memcached = if is_memcached { stats.memcache.all() } else { &[] };
+    let before = (stats.hits.get(), stats.misses.get());
+    let memcached_before: Option<SmallVec<[u64; 32]>> =
+        is_memcached.then(|| memcached.iter().map(Counter::get).collect());
     let result = work(context);
-    for (index, (counter, before)) in counters(context.stats, is_memcached).zip(before).enumerate() {
+    let mut note = |index: usize, counter: &Counter, before: u64| {
         if let grown @ 1.. = counter.lower_to(before) {
             context.client.report.add(&Event::Counted(index, grown));
         }
+    };
+    note(0, &stats.hits, before.0);
+    note(1, &stats.misses, before.1);
+    for (index, (counter, before)) in
+        memcached.iter().zip(memcached_before.as_deref().unwrap_or_default()).enumerate()
+    {
+        note(2 + index, counter, *before);
     }
     result
 }
@@ -296,9 +311,7 @@ impl Tally<'_> {
             }
             Event::Failed => self.has_failed = true,
             Event::Error { start, is_made_up } => record::error(state, stats, self.client, start, is_made_up),
-            Event::Counted(index, grown) => {
-                counters(stats, true).skip(index).take(1).for_each(|counter| counter.add(grown))
-            }
+            Event::Counted(index, grown) => counter(stats, index).into_iter().for_each(|own| own.add(grown)),
         }
     }
 

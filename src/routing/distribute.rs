@@ -47,11 +47,11 @@ impl PendingRequest<'_> {
             self.learn_script(args.as_args()).await;
         }
         let reply = match (distributed.kind, distributed.requests.first()) {
-            (RequestKind::Watch, _) => self.watch(&mut distributed).await,
+            (RequestKind::Watch, _) => Box::pin(self.watch(&mut distributed)).await,
             (RequestKind::Single, Some((row, args)))
                 if route::redefines_databases(row.command, args.as_args()) =>
             {
-                self.redefine_databases(row, args.as_args()).await
+                Box::pin(self.redefine_databases(row, args.as_args())).await
             }
             _ => self.run_distributed(&mut distributed).await,
         };
@@ -64,7 +64,7 @@ impl PendingRequest<'_> {
     async fn learn_script(&mut self, args: Args<'_>) {
         let (state, Some(digest)) = (&self.worker.state, script::digest(args)) else { return };
         if !script::is_known(state, digest)
-            && let Some(source) = self.find_script(digest).await
+            && let Some(source) = Box::pin(self.find_script(digest)).await
         {
             script::learn(state, &source);
         }
@@ -91,7 +91,7 @@ impl PendingRequest<'_> {
             (*args, has_waited) = (again, true);
             let ends = timeout.and_then(|timeout| began.checked_add(timeout));
             let wait = keys::Wait { id, reserved, db: request.db, ends };
-            let unblocked = wait.for_keys(&net, &self.client.shared, row, args.as_args()).await;
+            let unblocked = Box::pin(wait.for_keys(&net, &self.client.shared, row, args.as_args())).await;
             // A node serves the keys; the deadline limits only the time during which none does.
             self.until = Instant::now() + REQUEST_TIMEOUT;
             if let Some(how) =
@@ -119,7 +119,7 @@ impl PendingRequest<'_> {
         let mut part = Part::new(Target::Partition(partition), row.command, alone.as_args());
         // In a transaction it does not block.
         (part.form, part.is_recorded, part.requests) = (Form::Transaction, true, smallvec![alone]);
-        let answer = self.resolve(&part, None).await;
+        let answer = Box::pin(self.resolve(&part, None)).await;
         let reply = answer.strip_prefix(b"*1\r\n").unwrap_or(&answer);
         let is_nothing = [&b"*-1\r\n"[..], b"_\r\n"].contains(&reply);
         // The command itself has to word its errors, and ignores keys of another type once it has waited.

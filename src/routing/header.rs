@@ -77,23 +77,30 @@ impl<'h> RequestHeader<'h> {
 
     /// Appends the header to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.db.to_le_bytes());
-        out.extend_from_slice(&self.known.to_le_bytes());
-        out.push(u8::from(self.proto == Proto::Resp3));
-        out.push(match (self.kind, self.cover) {
+        let kind = match (self.kind, self.cover) {
             (Kind::Single, None) => 0,
             (Kind::Transaction, _) => 1,
             (Kind::Memcached, None) => 2,
             (Kind::Single, Some(_)) => 3,
             (Kind::Memcached, Some(_)) => 4,
-        });
-        out.push(self.flags);
-        out.extend_from_slice(&self.client.to_le_bytes());
-        out.extend_from_slice(&self.attempt.request.to_le_bytes());
-        out.extend_from_slice(&[self.attempt.before, self.again.partition]);
-        out.extend_from_slice(&self.again.age_ms.to_le_bytes());
-        out.extend_from_slice(&(self.user.len() as u16).to_le_bytes());
-        out.extend_from_slice(self.user);
+        };
+        let (mut fixed, mut len) = ([0; RequestHeader::LEN], 0);
+        let mut put = |bytes: &[u8]| {
+            fixed[len..][..bytes.len()].copy_from_slice(bytes);
+            len += bytes.len();
+        };
+        put(&self.db.to_le_bytes());
+        put(&self.known.to_le_bytes());
+        put(&[u8::from(self.proto == Proto::Resp3), kind, self.flags]);
+        put(&self.client.to_le_bytes());
+        put(&self.attempt.request.to_le_bytes());
+        put(&[self.attempt.before, self.again.partition]);
+        put(&self.again.age_ms.to_le_bytes());
+        put(&(self.user.len() as u16).to_le_bytes());
+        out.extend_from_slice(&fixed);
+        if !self.user.is_empty() {
+            out.extend_from_slice(self.user);
+        }
         if let Some(partitions) = self.cover {
             out.extend_from_slice(&partitions.to_bytes());
         }

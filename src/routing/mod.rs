@@ -220,25 +220,28 @@ pub(crate) async fn answer(
 fn ask_all(worker: &Worker, requests: &[Forwarded], routed_under: u64) -> Vec<Option<Asked>> {
     let (map, began, mut asked) =
         (worker.state.cluster.map(), Instant::now(), Vec::with_capacity(requests.len()));
-    // The nodes that were sent something, and whether they were sent everything so far. Later requests
+    let links = worker.links.borrow();
+    // The nodes that were to be sent something, with their links as long as they were sent everything. Later requests
     // must not overtake one that could not be sent.
-    let mut nodes: SmallVec<[(NodeId, bool); 4]> = SmallVec::new();
-    let parts = requests.iter().flat_map(|request| request.parts.iter().map(move |part| (request, part)));
-    for (request, part) in parts {
-        let Some(node) = node_of(&map, part).filter(|_| map.version == routed_under) else {
-            asked.push(None);
-            continue;
-        };
-        let known = nodes.iter().position(|(other, _)| *other == node);
-        let at = known.unwrap_or_else(|| {
-            nodes.push((node, true));
-            nodes.len() - 1
-        });
-        let run = Run::of(part, began);
-        let sent =
-            if nodes[at].1 { ask_now(worker, node, request, part, run, known.is_some()) } else { None };
-        nodes[at].1 = sent.is_some();
-        asked.push(sent);
+    let mut nodes: SmallVec<[(NodeId, Option<&Sender>); 4]> = SmallVec::new();
+    for request in requests {
+        for part in &request.parts {
+            let Some(node) = node_of(&map, part).filter(|_| map.version == routed_under) else {
+                asked.push(None);
+                continue;
+            };
+            let known = nodes.iter().position(|(other, _)| *other == node);
+            let at = known.unwrap_or_else(|| {
+                nodes.push((node, links.get(&node)));
+                nodes.len() - 1
+            });
+            let (link, run) = (&mut nodes[at].1, Run::of(part, began));
+            let sender = link.filter(|_| !large::is_large(part));
+            let sent =
+                sender.and_then(|sender| send(worker, sender, request, part, run, known.is_some()).ok());
+            *link = sender.filter(|_| sent.is_some());
+            asked.push(sent);
+        }
     }
     asked
 }
@@ -371,22 +374,6 @@ fn node_of(map: &Metadata, part: &Part) -> Option<NodeId> {
     }
 }
 
-/// Sends a part if there is a link that accepts it at once.
-fn ask_now(
-    worker: &Worker,
-    node: NodeId,
-    request: &Forwarded,
-    part: &Part,
-    run: Run,
-    follows: bool,
-) -> Option<Asked> {
-    if large::is_large(part) {
-        return None;
-    }
-    let links = worker.links.borrow();
-    send(worker, links.get(&node)?, request, part, run, follows).ok()
-}
-
 fn send(
     worker: &Worker,
     sender: &Sender,
@@ -401,7 +388,7 @@ fn send(
     let token = part.form.token();
     let kind = if token.is_some() { kind::BLOCKING } else { kind::FORWARD };
     let reply = sender.try_request_with(kind, 8 + RequestHeader::LEN + size, |out| {
-        out.extend(token.into_iter().flat_map(u64::to_le_bytes));
+        token.inspect(|token| out.extend_from_slice(&token.to_le_bytes()));
         header.write(out);
         match &*part.requests {
             [raw] if part.form == Form::Memcached => out.extend_from_slice(&raw.as_args()[0]),

@@ -5,6 +5,7 @@
 //! A node that does not serve the requested keys refuses and does nothing: the sender has a newer map by
 //! then, or soon will.
 
+mod held;
 mod large;
 mod waiting;
 
@@ -14,6 +15,7 @@ use crate::cluster::metadata::NodeId;
 use crate::engine::call::sliced::Progress;
 use crate::engine::call::{self, Flow, Prefetched, RequestContext};
 use crate::engine::client::Client;
+use crate::engine::keys::Located;
 use crate::engine::report::{self, Report};
 use crate::engine::tracking::Tracked;
 use crate::replication::eviction;
@@ -35,14 +37,13 @@ use crate::transport::data::{FORGOTTEN, NOT_UNDERSTOOD, STRAYS, kind};
 use crate::transport::{Purpose, accept, admit, log_refused_link};
 use crate::worker::Worker;
 use crate::worker::prefetch::{Expected, peek_resp};
-use crate::worker::proxy;
 use crate::worker::run_memcache;
+use held::Held;
 use shoal_protocol::memcache;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
 use std::cell::RefCell;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -84,8 +85,13 @@ struct Receiver {
 
 impl Handler for Receiver {
     fn begin<'f>(&mut self, frames: impl Iterator<Item = (u8, &'f [u8])>) {
-        for (_, payload) in frames.filter(|(kind, _)| *kind == kind::FORWARD) {
-            self.expected.add(&self.worker.state, first_key(payload));
+        self.expected.clear();
+        // The frames after a large one may be moved elsewhere.
+        for (kind, payload) in frames.take_while(|(_, payload)| payload.len() < LARGE_BYTES) {
+            if kind == kind::FORWARD && !RequestHeader::is_alone(payload) {
+                let (db, found) = look_at(payload).unwrap_or_default();
+                self.expected.add_request(&self.worker.state, payload, db, found);
+            }
         }
     }
 
@@ -118,10 +124,10 @@ impl Handler for Receiver {
                 tokio::task::spawn_local(large::take(Rc::clone(&self.peer), sender.clone(), frame));
             }
             kind::FORWARD => {
-                self.expected.begin_next(&self.worker.state);
-                Peer::take(&self.peer, sender, frame);
+                let found = self.expected.begin_request(&self.worker.state, &frame.payload);
+                Peer::take(&self.peer, sender, frame, &found);
             }
-            _ => Peer::take(&self.peer, sender, frame),
+            _ => Peer::take(&self.peer, sender, frame, &Prefetched::default()),
         }
     }
 
@@ -130,11 +136,15 @@ impl Handler for Receiver {
     }
 }
 
-/// The database and the first key of a forwarded request, if it is an ordinary one.
-fn first_key(payload: &[u8]) -> Option<(usize, &[u8])> {
+/// The database of a forwarded request, and what can be found out about it if it is an ordinary one.
+fn look_at(payload: &[u8]) -> Option<(usize, Prefetched)> {
     let (header, bytes) = RequestHeader::read(payload)?;
-    let key = if header.kind == Kind::Memcached { memcache::peek(bytes)?.0 } else { peek_resp(bytes)? };
-    Some((header.db as usize, key))
+    let (row, key) = if header.kind == Kind::Memcached {
+        (None, Some(memcache::peek(bytes)?.0))
+    } else {
+        peek_resp(bytes)?
+    };
+    Some((header.db as usize, Prefetched { row, key: key.map(Located::new) }))
 }
 
 /// A request forwarded by another node.
@@ -202,6 +212,7 @@ struct Peer {
     client: Client,
     out: Output,
     parser: RequestParser,
+    held: Held,
     /// Requests that could not run yet, with the peer's connection; and their number per connection.
     backlog: VecDeque<(u64, Sender, Frame)>,
     waiting: HashMap<u64, usize>,
@@ -232,6 +243,7 @@ impl Peer {
             client,
             out: Output::default(),
             parser: RequestParser::new(),
+            held: Held::default(),
             backlog: VecDeque::new(),
             waiting: HashMap::new(),
             progress: HashMap::new(),
@@ -245,7 +257,7 @@ impl Peer {
     }
 
     /// Runs a frame now, or queues it behind earlier ones of the same connection.
-    fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, frame: Frame) {
+    fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, frame: Frame, found: &Prefetched) {
         let mut peer = this.borrow_mut();
         if frame.kind == kind::CANCEL
             && let Some(at) = peer.backlog.iter().position(|(_, _, other)| is_about(&frame, other))
@@ -256,7 +268,7 @@ impl Peer {
         }
         let client = peer.client_of(&frame);
         let waits = peer.running.contains(&client) || peer.waiting.contains_key(&client);
-        if waits || !Peer::handle(this, &mut peer, sender, &frame) {
+        if waits || !Peer::handle(this, &mut peer, sender, &frame, found) {
             peer.backlog.push_back((client, sender.clone(), frame));
             *peer.waiting.entry(client).or_default() += 1;
             if peer.backlog.len() == 1 {
@@ -283,7 +295,7 @@ impl Peer {
                     tried.push_back((client, sender, frame));
                 } else if tries == TRIES {
                     peer.backlog.push_back((client, sender, frame));
-                } else if Peer::handle(&this, &mut peer, &sender, &frame) {
+                } else if Peer::handle(&this, &mut peer, &sender, &frame, &Prefetched::default()) {
                     peer.waits_less(client);
                     peer.end_batch(&sender);
                     // Requests behind a paused script wait, too.
@@ -326,13 +338,19 @@ impl Peer {
     }
 
     /// Handles a frame; false if it must be tried again.
-    fn handle(this: &Rc<RefCell<Peer>>, peer: &mut Peer, sender: &Sender, frame: &Frame) -> bool {
+    fn handle(
+        this: &Rc<RefCell<Peer>>,
+        peer: &mut Peer,
+        sender: &Sender,
+        frame: &Frame,
+        found: &Prefetched,
+    ) -> bool {
         match frame.kind {
             kind::FORWARD => {
                 if !peer.progress.is_empty() {
                     peer.client.progress = peer.progress.remove(&frame.id);
                 }
-                let is_done = peer.run(this, sender, frame);
+                let is_done = peer.run(this, sender, frame, found);
                 if let Some(progress) = peer.client.progress.take().filter(|_| !is_done) {
                     peer.progress.insert(frame.id, progress);
                 }
@@ -399,7 +417,7 @@ impl Peer {
         }
     }
 
-    fn run(&mut self, this: &Rc<RefCell<Peer>>, sender: &Sender, frame: &Frame) -> bool {
+    fn run(&mut self, this: &Rc<RefCell<Peer>>, sender: &Sender, frame: &Frame, found: &Prefetched) -> bool {
         let Some(asked) = self.read(&frame.payload) else {
             self.refuse_unread(sender, frame.id);
             return true;
@@ -428,7 +446,7 @@ impl Peer {
         let run = |context: &mut RequestContext| match asked.header.kind {
             Kind::Memcached => run_memcache::run_one(context, asked.bytes),
             Kind::Transaction => routing::here::run_all(context, true, &asked.requests),
-            Kind::Single => call::call(context, parser.args(asked.bytes), &Prefetched::default()),
+            Kind::Single => call::call(context, parser.args(asked.bytes), found),
         };
         let run = |context: &mut RequestContext| {
             report::capture(context, asked.header.kind == Kind::Memcached, run)
@@ -459,7 +477,7 @@ impl Peer {
         if self.client.refused {
             self.note_refused(asker);
         }
-        conclude(&self.worker, sender, id, &mut self.client, &mut self.out, flow)
+        conclude(&self.worker, sender, id, &mut self.client, &mut self.out, flow, &mut self.held)
     }
 
     /// Refuses a request that cannot be parsed, and resets the parser, which may have stopped midway.
@@ -532,11 +550,13 @@ impl Peer {
                     peer.note_refused(asker);
                 }
             }
+            let mut held = Held::default();
             if !worker.state.cluster.has_lease_since(lease_epoch)
-                || !conclude(&worker, &sender, id, &mut client, &mut out, flow)
+                || !conclude(&worker, &sender, id, &mut client, &mut out, flow, &mut held)
             {
                 sender.lose(id);
             }
+            held.end(&sender);
         });
         true
     }
@@ -547,6 +567,7 @@ impl Peer {
         if !self.lease.end(&self.worker.state.cluster) {
             sender.close();
         }
+        self.held.end(sender);
     }
 
     /// Decodes a forwarded request.
@@ -591,11 +612,12 @@ fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHead
     client.report.begin(asked.detail());
     client.db = (asked.db as usize).min(state.keyspace.databases() - 1);
     client.author = Author { node, client: asked.client };
-    client.user = match asked.user {
-        b"" => Arc::clone(state.acl.peer()),
+    match asked.user {
+        b"" if Arc::ptr_eq(&client.user, state.acl.peer()) => {}
+        b"" => client.user = Arc::clone(state.acl.peer()),
         // What the request runs is checked against the rights of this user.
-        name => state.acl.user(name).ok_or(Refused::User)?,
-    };
+        name => client.user = state.acl.user(name).ok_or(Refused::User)?,
+    }
     (client.cover, client.known, client.attempt) = (asked.cover, asked.known, asked.attempt);
     client.tracking = None;
     client.no_touch = asked.flags & NO_TOUCH != 0;
@@ -616,7 +638,7 @@ fn reply(sender: &Sender, id: u64, pieces: &[&[u8]], report: &Report) {
     });
 }
 
-/// Sends the answer to a request that ran for `client`; false if the request must be tried again.
+/// Sends the answer to a request that ran for `client`, or has it `held`; false if the request must be tried again.
 fn conclude(
     worker: &Rc<Worker>,
     sender: &Sender,
@@ -624,6 +646,7 @@ fn conclude(
     client: &mut Client,
     out: &mut Output,
     flow: Flow,
+    held: &mut Held,
 ) -> bool {
     if std::mem::take(&mut client.refused) {
         out.clear();
@@ -638,11 +661,14 @@ fn conclude(
     worker.stats().reported.add(1);
     let mut waits = std::mem::take(&mut client.conditions.waits);
     let asked = std::mem::take(&mut client.conditions.asked);
-    if waits.is_empty()
-        && asked.is_empty()
+    if asked.is_empty()
         && let Some(answer) = out.contiguous().filter(|answer| answer.len() < LARGE_BYTES)
     {
-        reply(sender, id, &[answer], &client.report);
+        if waits.is_empty() {
+            reply(sender, id, &[answer], &client.report);
+        } else {
+            held.add(id, waits, answer, &client.report);
+        }
         out.clear();
         return true;
     }
@@ -654,9 +680,8 @@ fn conclude(
     }
     let (sender, worker) = (sender.clone(), Rc::clone(worker));
     tokio::task::spawn_local(async move {
-        let agreed = asked.is_empty() || settings::agreed(&worker, asked).await;
-        let arriving = tokio::time::timeout(proxy::REQUEST_TIMEOUT, poll_fn(|task| waits.poll(task)));
-        let arrived = agreed && arriving.await.unwrap_or(false);
+        let agreed = asked.is_empty() || Box::pin(settings::agreed(&worker, asked)).await;
+        let arrived = agreed && held::are_confirmed(&mut waits).await;
         if arrived { sender.reply_from(id, reply) } else { sender.lose(id) }
     });
     true

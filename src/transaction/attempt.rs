@@ -334,7 +334,7 @@ impl Attempt {
 impl Member {
     async fn send(&mut self, net: &Net, node: NodeId, step: Step) -> Answer {
         match &mut self.mirror {
-            Some(mirror) => mirror.step(net, node, step).await,
+            Some(mirror) => Box::pin(mirror.step(net, node, step)).await,
             None => ask(net, node, Ask::Step(step)).await,
         }
     }

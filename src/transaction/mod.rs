@@ -57,11 +57,11 @@ pub type Net = Rc<dyn Network>;
 
 /// Asks a node, which may be this one.
 async fn ask(net: &Net, node: NodeId, what: Ask) -> Answer {
-    if node == net.worker().state.cluster.me() {
-        participant::answer(net, what).await
-    } else {
-        net.send(node, what).await
-    }
+    // A participant's state is large, and every future around this one would hold and copy it.
+    let is_here = node == net.worker().state.cluster.me();
+    let answer: Task<Answer> =
+        if is_here { Box::pin(participant::answer(net, what)) } else { net.send(node, what) };
+    answer.await
 }
 
 /// Asks the primary of `partition` something that may be asked again; the answer is [`Answer::Unknown`] if there is

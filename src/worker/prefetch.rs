@@ -209,6 +209,30 @@ impl Expected {
         self.requests.push(Found::of_key(db.unwrap_or_default(), key));
     }
 
+    /// Adds a forwarded request with this `payload` for database `db`, and what was `found` in it. The payload must stay
+    /// where it is until the next [`Expected::clear`].
+    #[inline]
+    pub(crate) fn add_request(&mut self, state: &State, payload: &[u8], db: usize, found: Prefetched) {
+        let (db, foreseen) = if db < state.keyspace.databases() { (db, found) } else { Default::default() };
+        self.requests.push(Found { at: payload.as_ptr().addr(), foreseen, ..Found::of_key(db, None) });
+    }
+
+    /// [`Expected::begin_next`] for the request with this `payload`, if that is the next. Returns what is known of it.
+    #[inline]
+    pub(crate) fn begin_request(&mut self, state: &State, payload: &[u8]) -> Prefetched {
+        if self.requests.get(self.begun).is_none_or(|next| next.at != payload.as_ptr().addr()) {
+            return Prefetched::default();
+        }
+        self.begin_next(state);
+        self.requests[self.begun - 1].foreseen
+    }
+
+    /// Forgets all requests.
+    pub(crate) fn clear(&mut self) {
+        self.requests.clear();
+        (self.begun, self.fetched) = (0, 0);
+    }
+
     /// Call this before each request runs. It prefetches only for the next few: the processor would forget the
     /// addresses of more pages before they are used.
     #[inline]
@@ -226,14 +250,14 @@ impl Expected {
     }
 }
 
-/// The first key of the RESP request at the start of `bytes`; `None` unless it is [`plain`] and
-/// has few arguments. Nothing is validated: this is for lookahead.
+/// The row and the first key of the RESP request at the start of `bytes`; `None` unless it is [`plain`] and
+/// has few arguments.
 #[inline]
-pub fn peek_resp(bytes: &[u8]) -> Option<&[u8]> {
+pub(crate) fn peek_resp(bytes: &[u8]) -> Option<(Option<&'static table::Row>, Option<&[u8]>)> {
     let mut spans = [Span::default(); 8];
     let (count, _) = plain(bytes, 0, &mut spans)?;
-    let key = spans[row_and_key(Args::new(bytes, &spans[..count])).1?];
-    Some(&bytes[key.start..][..key.len])
+    let (row, key) = row_and_key(Args::new(bytes, &spans[..count]));
+    Some((row, key.map(|key| &bytes[spans[key].start..][..spans[key].len])))
 }
 
 /// The row of a request's command, and which of the arguments is its first key.
@@ -389,7 +413,7 @@ mod tests {
             ("UNKNOWN a", None),
         ] {
             let wire = shoal_testkit::resp::encode(&line.split(' ').collect::<Vec<_>>());
-            assert_eq!(peek_resp(&wire), key.map(str::as_bytes), "{line}");
+            assert_eq!(peek_resp(&wire).and_then(|(_, key)| key), key.map(str::as_bytes), "{line}");
         }
     }
 

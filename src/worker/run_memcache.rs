@@ -97,12 +97,15 @@ fn run_text(
         match parser.parse(&bytes[consumed..], &memcache::limits(context)) {
             Ok(None) => break,
             Ok(Some((request, len))) => {
-                ahead.next(context.state, context.client.db, consumed);
+                let found = ahead.next(context.state, context.client.db, consumed);
+                context.client.located = found.and_then(|found| found.foreseen.key);
                 let raw = &bytes[consumed..consumed + len];
                 let (began_ns, mark) = (context.clock.now_ns(), context.out.mark());
                 // Requests that authenticate contain secrets.
                 let (is_known, forwarded) = (context.client.authenticated, context.client.forwarded.len());
-                match memcache::call(context, &request, raw, progress) {
+                let flow = memcache::call(context, &request, raw, progress);
+                context.client.located = None;
+                match flow {
                     Flow::Next => {
                         *progress = Progress::Fresh;
                         if context.client.forwarded.len() > forwarded {

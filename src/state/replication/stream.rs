@@ -142,6 +142,8 @@ pub struct ReplicationStream {
 struct Queue {
     /// Records that are in no frame yet.
     bytes: Vec<u8>,
+    /// How many bytes were last put into frames at once. The next records are likely to take as many.
+    last_cut: usize,
     appended: u64,
     /// Unacknowledged records, ready to be sent.
     frames: VecDeque<StreamFrame>,
@@ -165,6 +167,9 @@ pub struct StreamFrame {
 /// Approximate bytes of records per frame.
 const FRAME_BYTES: usize = 1 << 20;
 
+/// The most room that is made for records before they are there, in bytes.
+const MAX_SPARE_BYTES: usize = 32 << 10;
+
 /// The size above which a record may take noticeable time to send and apply.
 const LARGE_RECORD_BYTES: usize = 1 << 20;
 
@@ -179,6 +184,10 @@ impl Queue {
 
     /// Puts all records into frames.
     fn cut_frames(&mut self) {
+        if self.bytes.is_empty() {
+            return;
+        }
+        self.last_cut = self.bytes.len();
         let mut records = Bytes::from(std::mem::take(&mut self.bytes));
         while !records.is_empty() {
             let mut rest = &records[..];
@@ -236,6 +245,10 @@ impl ReplicationStream {
     pub fn append(&self, record: &Record, effects: &[u8]) -> u64 {
         let mut queue = self.queue.lock();
         let was_empty = queue.bytes.is_empty();
+        if was_empty {
+            let room = queue.last_cut.min(MAX_SPARE_BYTES);
+            queue.bytes.reserve(room);
+        }
         record.write(effects, &mut queue.bytes);
         queue.appended += 1;
         let position = queue.appended;
@@ -490,6 +503,13 @@ impl Waits {
             let (_, awaited) = self.2.get_or_insert_with(|| (Arc::clone(log), goal));
             *awaited = awaited.and(goal);
         }
+    }
+
+    /// Whether `other` waits for the same replicas, and for the log if this does.
+    pub(crate) fn has_same_parties(&self, other: &Waits) -> bool {
+        self.2.is_some() == other.2.is_some()
+            && self.0.len() == other.0.len()
+            && self.0.iter().zip(&other.0).all(|((own, _), (other, _))| Arc::ptr_eq(own, other))
     }
 
     /// Adds everything that `other` waits for.

@@ -55,7 +55,7 @@ impl Attempt {
         let (change, all) = (change.unwrap_or_default(), prepared.iter().flat_map(|(_, own)| own.iter()));
         let decide = Ask::Decide { id, decider, change, prepared: all.collect(), within_ns: u64::MAX };
         let answer = match ask(&net, node, decide).await {
-            Answer::Unknown => recall(&net, id, decider, prepared.is_empty(), began_ns).await,
+            Answer::Unknown => Box::pin(recall(&net, id, decider, prepared.is_empty(), began_ns)).await,
             answer => answer,
         };
         match answer {
@@ -215,7 +215,9 @@ async fn finish(net: &Net, id: TransactionId, all: Vec<(NodeId, PartitionSet)>, 
     let tell = |(node, partitions): (NodeId, PartitionSet)| async move {
         let finish = Ask::Finish { id, partitions: partitions.iter().collect(), commit };
         within(net, ANSWER_TIMEOUT, ask(net, node, finish)).await.is_some_and(|answer| answer.is_done())
-            || within(net, OUTCOME_TIMEOUT, finish_later(net, id, partitions, commit)).await.is_some()
+            || within(net, OUTCOME_TIMEOUT, Box::pin(finish_later(net, id, partitions, commit)))
+                .await
+                .is_some()
     };
     join_all(all.into_iter().map(tell)).await.into_iter().all(|knows| knows)
 }

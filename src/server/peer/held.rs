@@ -1,0 +1,67 @@
+//! Answers that wait for replicas or for the log.
+//!
+//! The answers to one batch of requests that wait for the same replicas share one task and one timer. Their entries
+//! travel in the same frame, so none waits longer for that. No answer waits for a replica that its request did not need.
+
+use crate::cluster::link::Sender;
+use crate::engine::report::Report;
+use crate::state::replication::Waits;
+use crate::worker::proxy::REQUEST_TIMEOUT;
+use std::future::poll_fn;
+
+/// The short answers of the present batch that cannot leave yet.
+#[derive(Default)]
+pub(super) struct Held(Vec<Group>);
+
+/// Answers that leave together.
+#[derive(Default)]
+struct Group {
+    waits: Waits,
+    /// The answers with their reports, one after the other.
+    bytes: Vec<u8>,
+    /// The id of each one's request, and where it ends.
+    ends: Vec<(u64, usize)>,
+}
+
+impl Held {
+    /// Adds the `answer` to request `id`, which `waits`.
+    pub(super) fn add(&mut self, id: u64, waits: Waits, answer: &[u8], report: &Report) {
+        let at = self.0.iter().position(|group| group.waits.has_same_parties(&waits)).unwrap_or_else(|| {
+            self.0.push(Group {
+                bytes: Vec::with_capacity(512),
+                ends: Vec::with_capacity(32),
+                ..Group::default()
+            });
+            self.0.len() - 1
+        });
+        let group = &mut self.0[at];
+        group.waits.append(waits);
+        crate::memory::aside(|| {
+            group.bytes.extend_from_slice(answer);
+            report.write(|bytes| group.bytes.extend_from_slice(bytes));
+        });
+        group.ends.push((id, group.bytes.len()));
+    }
+
+    /// Has all answers sent once they may leave.
+    pub(super) fn end(&mut self, sender: &Sender) {
+        for group in self.0.drain(..) {
+            tokio::task::spawn_local(group.send(sender.clone()));
+        }
+    }
+}
+
+impl Group {
+    async fn send(mut self, sender: Sender) {
+        let (is_confirmed, mut start) = (are_confirmed(&mut self.waits).await, 0);
+        for (id, end) in self.ends {
+            let answer = &self.bytes[std::mem::replace(&mut start, end)..end];
+            if is_confirmed { sender.reply(id, answer) } else { sender.lose(id) }
+        }
+    }
+}
+
+/// Whether all that an answer `waits` for arrives in time.
+pub(super) async fn are_confirmed(waits: &mut Waits) -> bool {
+    tokio::time::timeout(REQUEST_TIMEOUT, poll_fn(|task| waits.poll(task))).await.unwrap_or(false)
+}
