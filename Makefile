@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster deb check test test-upgrade previous has-previous sim lint lint-scripts bench-compare bench-compare-quick bench-targets fuzz fuzz-files miri
+.PHONY: run cluster deb check test test-upgrade previous has-previous sim lint lint-scripts bench-compare bench-compare-quick bench-targets instructions record-instructions fuzz fuzz-files miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
@@ -64,8 +64,8 @@ lint:
 # The shell, Python and JavaScript of the tests, and the dashboard. Needs shellcheck, and installs ruff and eslint.
 lint-scripts: target/tools/ruff/bin/ruff
 	shellcheck -x .ci/run tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* tests/it/packages/machine.sh
-	$< check --no-cache tests/clients/recipes
-	$< format --no-cache --check --line-length 110 tests/clients/recipes
+	$< check --no-cache tests/clients/recipes benches/instructions.py
+	$< format --no-cache --check --line-length 110 tests/clients/recipes benches/instructions.py
 	tests/clients/run --install
 	tests/clients/node/node_modules/.bin/eslint -c tests/clients/node/eslint.config.mjs tests/clients src/admin/page
 
@@ -91,6 +91,12 @@ bench-compare-quick:
 bench-targets:
 	cargo build --profile dist
 	$(COMPARE) targets --charts $(CHARTS)
+
+# The instructions that a node takes per request, against benches/instructions.txt; needs valgrind. This counts in the tests'
+# build, so it shows work that was added, but not what the optimiser makes of it.
+instructions record-instructions:
+	cargo test $(ALL) --no-run --test it
+	benches/instructions.py target/debug/shoal $(if $(filter record-%,$@),--write)
 
 # A minute for each codec; needs a nightly compiler and cargo-fuzz. `make -j fuzz` runs them side by side. It begins with the inputs
 # in protocol/fuzz/corpus and keeps what it finds in target/fuzz.
