@@ -148,7 +148,7 @@ impl Reader {
 
     /// Runs a GET, and counts it in the set of counters with this `index`.
     fn get(&mut self, state: &State, index: usize, db: usize, key: &[u8]) -> Attempt {
-        if key.len() > MAX_IDLE_BYTES {
+        if key.len() > MAX_IDLE_BYTES || state.upstreams.is_proxied(db) {
             return Attempt::Busy;
         }
         let cluster = &state.cluster;
@@ -171,7 +171,8 @@ impl Reader {
         let mut flows = (0..ATTEMPTS).map(|_| call::call(&mut context, args, &prefetched));
         let flow = flows.find(|flow| *flow != Flow::Contended);
         let client = &mut self.client;
-        if flow == Some(Flow::Next) && client.forwarded.is_empty() && client.conditions.lease.end(cluster) {
+        let is_answered = client.forwarded.is_empty() && client.proxied.is_none();
+        if flow == Some(Flow::Next) && is_answered && client.conditions.lease.end(cluster) {
             return Attempt::Ran;
         }
         // This forgets what was to be forwarded or awaited.

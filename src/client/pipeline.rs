@@ -25,7 +25,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, Sleep};
 
-/// After a connection that has given no reply, requests fail at once for a time that doubles between these bounds.
+/// After a timeout, or a connection that has given no reply, requests fail at once for a time that doubles between these bounds.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// With so many unsent bytes or unanswered requests, further requests fail at once.
@@ -161,6 +161,8 @@ struct Shared {
     locate: Locate,
     dialect: Dialect,
     db: usize,
+    /// Whether requests may rely on earlier ones, so that they must not go to a new connection unnoticed.
+    is_private: bool,
     stats: Arc<ServerStats>,
     queue: RefCell<Queue>,
 }
@@ -190,7 +192,28 @@ impl Pipeline {
         db: usize,
         stats: Arc<ServerStats>,
     ) -> Pipeline {
-        Pipeline(Rc::new(Shared { name, locate, dialect, db, stats, queue: RefCell::default() }))
+        Pipeline(Rc::new(Shared {
+            name,
+            locate,
+            dialect,
+            db,
+            is_private: false,
+            stats,
+            queue: RefCell::default(),
+        }))
+    }
+
+    /// Another connection to the same server, for requests that block it or change its state.
+    pub(crate) fn private(&self) -> Pipeline {
+        let Shared { ref name, ref locate, dialect, db, ref stats, .. } = *self.0;
+        let (name, locate, stats, queue) =
+            (name.clone(), Rc::clone(locate), Arc::clone(stats), RefCell::default());
+        Pipeline(Rc::new(Shared { name, locate, dialect, db, is_private: true, stats, queue }))
+    }
+
+    /// Identifies a private connection for as long as it is open.
+    pub(crate) fn connection(&self) -> Option<tokio::task::Id> {
+        self.0.queue.borrow().task.as_ref().map(AbortHandle::id)
     }
 
     /// Queues the request that `write` appends. It leaves once the tasks that are ready now have run.
@@ -249,16 +272,21 @@ impl Shared {
                 Err(error) => error,
             };
             let queue = self.queue.borrow();
-            // Servers close idle connections, perhaps just as they are needed again.
-            let is_unsent = queue.waiting.front().is_some_and(|(position, _)| *position >= queue.sent);
+            // Servers close idle connections, perhaps just as they are needed again. The rest of a request that has been
+            // answered early must not go to a new one.
+            let is_unsent = queue.waiting.front().is_some_and(|(position, _)| *position == queue.sent);
             let is_late =
                 matches!(&error, ClientError::Read(error) if error.kind() == io::ErrorKind::TimedOut);
-            if reader.has_reply && is_unsent && !is_late {
+            if reader.has_reply && is_unsent && !is_late && !self.is_private {
                 continue;
             }
-            let backoff = (queue.backoff * 2).clamp(FIRST_BACKOFF, MAX_BACKOFF);
+            let backoff = match (reader.has_reply, is_late) {
+                (true, false) => Duration::ZERO,
+                (true, true) => FIRST_BACKOFF,
+                (false, _) => (queue.backoff * 2).clamp(FIRST_BACKOFF, MAX_BACKOFF),
+            };
             drop(queue);
-            return self.fail(&error.to_string(), if reader.has_reply { Duration::ZERO } else { backoff });
+            return self.fail(&error.to_string(), backoff);
         }
     }
 
@@ -307,9 +335,9 @@ impl Shared {
             delivered?;
         }
         queue.write(client, task).map_err(ClientError::Write)?;
-        // The timer is moved only when it has fired, so most requests do not pay for it.
+        // The timer is moved only when it has fired or is set too late, so most requests do not pay for it.
         while let Some((_, oldest)) = queue.waiting.front()
-            && timer.as_mut().poll(task).is_ready()
+            && (timer.as_mut().poll(task).is_ready() || timer.deadline() > oldest.asked + client.timeout)
         {
             if oldest.asked + client.timeout <= Instant::now() {
                 return Err(ClientError::Read(super::timed_out(client.timeout)));

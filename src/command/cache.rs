@@ -175,7 +175,7 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let lines = [
         "SET <name> [<setting>=<value> ...]",
         "    Create a cache, or change some of its settings: db, maxmemory, policy, ttl, sliding, ack,",
-        "    sharded, replicated, tombstone, stale, port, memcached-port.",
+        "    sharded, replicated, tombstone, stale, port, memcached-port, upstream and upstream-*.",
         "LIST",
         "    Return the names of all caches.",
         "INFO <name>",

@@ -19,6 +19,7 @@ mod meta;
 mod permission;
 mod stats;
 mod unconfirmed;
+mod upstream;
 
 use crate::engine::call::{self, Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
@@ -130,6 +131,11 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
     if !context.client.forwarded.is_empty() && matches!(request, Request::Stats(_)) {
         return Flow::Contended;
     }
+    if context.state.upstreams.has_proxied()
+        && let Some(flow) = upstream::text(context, request, raw, progress)
+    {
+        return flow;
+    }
     if forward::text(context, request, raw, progress) {
         return Flow::Next;
     }
@@ -197,6 +203,11 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
     }
     if !context.client.forwarded.is_empty() && matches!(frame.request, BinaryRequest::Stats { .. }) {
         return Flow::Contended;
+    }
+    if context.state.upstreams.has_proxied()
+        && let Some(flow) = upstream::binary(context, frame, raw)
+    {
+        return flow;
     }
     if forward::binary(context, frame, raw) {
         return Flow::Next;

@@ -1,5 +1,5 @@
 //! Waits for other nodes before a connection's replies are sent: for their answers to forwarded requests, for
-//! replicas, and for what all nodes must know. Also waits for the append-only log.
+//! replicas, and for what all nodes must know. Also waits for the append-only log, and for upstream servers.
 
 use super::socket::Stream;
 use super::{Connection, READ_ON_BYTES, note_too_much};
@@ -9,24 +9,31 @@ use crate::engine::client::{Conditions, Ending};
 use crate::engine::command::Merge;
 use crate::engine::route::Forwarded;
 use crate::engine::unconfirmed::{Answered, Revised};
+use crate::engine::upstream::Proxied;
 use crate::routing;
 use crate::state::clients::limits;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::{State, unix_ms};
+use crate::upstream;
 use crate::worker::codec::Turn;
 use crate::worker::proxy;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
 /// The end of the reply to a change that ran just before the log failed.
 const UNLOGGED: &str = "; the command may have run, but is not on disk\r\n";
+/// How often a client that is blocked at an upstream server counts as active; less than any `timeout`.
+const ACTIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Connection {
     /// Waits for other nodes, sends the output and continues according to how the turn ended.
     pub(super) async fn await_nodes(&mut self) -> Turn {
+        if let Some(proxied) = self.client.proxied.take() {
+            Box::pin(self.await_upstream(&proxied)).await;
+        }
         let mut until = Instant::now() + proxy::REQUEST_TIMEOUT;
         // Reads that this node cannot confirm are forwarded in a further round.
         loop {
@@ -48,6 +55,34 @@ impl Connection {
             Turn::Full if self.output.is_empty() => Turn::Again,
             _ if self.client.is_closing() => Turn::Close,
             after => after,
+        }
+    }
+
+    /// Has upstream servers answer the `proxied` requests. One that blocks ends when its client disconnects.
+    async fn await_upstream(&mut self, proxied: &Proxied) {
+        let (worker, session) = (&self.worker, self.session.get_or_insert_default());
+        if !proxied.may_block() {
+            return upstream::proxy::answer(worker, &mut self.client, session, proxied, &mut self.output)
+                .await;
+        }
+        let shared = Arc::clone(&self.client.shared);
+        // A blocked client is not idle.
+        let stays_active = async {
+            while !shared.is_closed() {
+                shared.active_ms.store(unix_ms(), Ordering::Relaxed);
+                tokio::time::sleep(ACTIVE_INTERVAL).await;
+            }
+        };
+        let limit = worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
+        let is_there = tokio::select! {
+            () = upstream::proxy::answer(worker, &mut self.client, session, proxied, &mut self.output) => true,
+            () = until_closed(&mut self.stream, &mut self.input, |input| input.len() <= limit) => false,
+            () = stays_active => false,
+        };
+        if !is_there {
+            self.kill();
+        } else if !self.input.is_empty() && self.after == Turn::Done {
+            self.after = Turn::Again;
         }
     }
 

@@ -26,6 +26,7 @@ use crate::state::clients::limits;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::memcache::watchers::Topic;
 use crate::state::unix_ms;
+use crate::upstream::proxy::Session;
 use crate::worker::Worker;
 use crate::worker::codec::{Codec, Protocol, Turn};
 use crate::worker::mail;
@@ -60,6 +61,8 @@ pub struct Connection {
     stream: Stream,
     client: Client,
     codec: Codec,
+    /// What it has at upstream servers, once it has asked one.
+    session: Option<Box<Session>>,
     /// Input that has not run yet: half a request, or what follows a waiting request.
     input: Vec<u8>,
     /// Replies that the socket has not taken yet.
@@ -117,6 +120,7 @@ impl Connection {
             stream,
             client,
             codec: Codec::new(protocol),
+            session: None,
             input: Vec::new(),
             output: Output::default(),
             confirmed: Mark::default(),

@@ -248,8 +248,9 @@ impl Connection {
     /// Whether the output may be sent: it depends on no other node and not on the log, or all of them have answered.
     #[inline]
     fn is_settled(&self) -> bool {
-        !self.worker.state.writes_effects()
-            || self.client.forwarded.is_empty() && self.client.conditions.is_empty()
+        self.client.proxied.is_none()
+            && (!self.worker.state.writes_effects()
+                || self.client.forwarded.is_empty() && self.client.conditions.is_empty())
     }
 
     /// Sends what the socket takes.

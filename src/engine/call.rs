@@ -187,6 +187,11 @@ fn call_by_name(context: &mut RequestContext, args: Args, foreseen: &Prefetched)
             }
         }
     }
+    if context.state.upstreams.has_proxied()
+        && let Some(flow) = super::upstream::intercept(context, row, args)
+    {
+        return flow;
+    }
     let (mark, asked) = (context.out.mark(), context.client.forwarded.len());
     if context.client.multi.is_some() && !row.command.flags.has(flag::RUNS_IN_MULTI) {
         if let Some(error) = route::moved(context, row.command, args) {
@@ -254,6 +259,7 @@ fn guard(context: &mut RequestContext, row: &Row, args: Args, is_full: bool) -> 
             && row.command.databases != Databases::None
             && overfills(context, row.command, args))
         && (context.client.multi.is_some() || !route::runs_elsewhere(context, row.command, args))
+        && !context.state.upstreams.is_proxied(context.client.db)
     {
         return Err(error::OOM);
     }
@@ -404,7 +410,7 @@ fn queue(state: &State, multi: &mut Multi, row: &'static Row, args: Args) {
 /// Drops a reply that the client does not want (CLIENT REPLY), including those of nodes asked since. The
 /// answers to subscribing are messages, not replies, and stay.
 #[inline]
-fn suppress(context: &mut RequestContext, row: Option<&Row>, mark: Mark, asked: usize) {
+pub(super) fn suppress(context: &mut RequestContext, row: Option<&Row>, mark: Mark, asked: usize) {
     if context.client.replies != ReplyMode::On {
         take_back(context, row, mark, asked);
     }

@@ -49,6 +49,8 @@ pub struct Watching {
     pub keys: HashSet<DbKey>,
     /// Keys that other nodes serve, with their versions at the time of WATCH.
     pub elsewhere: Vec<WatchedKey>,
+    /// Whether it has asked an upstream server to watch keys.
+    pub(crate) is_upstream: bool,
 }
 
 /// Which replies a connection wants (CLIENT REPLY).
@@ -296,6 +298,8 @@ pub struct Client {
     /// The version of the map before the first of them was routed. Requests that are routed by different maps may take
     /// different ways to one key.
     pub(crate) routed_under: u64,
+    /// Requests for upstream servers, whose replies follow those.
+    pub(crate) proxied: Option<Box<super::upstream::Proxied>>,
     /// The mean size of the answers to the last ones, in bytes.
     pub answer_bytes: usize,
     /// Whether one of them has a part for this node. Further requests must wait until that has run.
@@ -396,6 +400,7 @@ impl Client {
             would_wait: None,
             again: None,
             forwarded: Vec::new(),
+            proxied: None,
             routed_under: 0,
             is_owed: false,
             is_barred: false,

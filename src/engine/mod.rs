@@ -42,6 +42,7 @@ pub mod table;
 pub(crate) mod tagged;
 pub mod tracking;
 pub(crate) mod unconfirmed;
+pub(crate) mod upstream;
 pub(crate) mod waves;
 
 #[doc(hidden)]

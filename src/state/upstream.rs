@@ -56,7 +56,6 @@ impl Upstream {
 #[derive(Default)]
 pub(crate) struct Upstreams {
     is_on: AtomicBool,
-    /// Whether any database has ever been in proxy mode.
     has_proxied: AtomicBool,
     /// Sets of databases, by mode.
     warm: AtomicU64,
@@ -84,15 +83,21 @@ impl Upstreams {
                 })
             }));
         }
-        // Connections may still have requests for the servers, which later requests must not overtake.
         self.has_proxied.fetch_or(proxied != 0, Relaxed);
         self.warm.store(warm, Relaxed);
         self.proxied.store(proxied, Relaxed);
-        self.is_on.store(warm != 0 || self.has_proxied.load(Relaxed), Relaxed);
+        self.is_on.store(warm | proxied != 0, Relaxed);
         self.version.increase();
     }
 
-    /// Whether any request may concern other servers. All other requests pay only for this.
+    /// Whether any database is or has been in proxy mode. After that has ended, connections may still have requests for
+    /// the servers, which later ones must not overtake.
+    #[inline(always)]
+    pub(crate) fn has_proxied(&self) -> bool {
+        self.has_proxied.load(Relaxed)
+    }
+
+    /// Whether any database has servers.
     #[inline(always)]
     pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Relaxed)

@@ -8,9 +8,9 @@
 use super::pool::{Pool, Target};
 use super::slots::{REFRESH_INTERVAL, Slots};
 use crate::client::deployment::redirection;
-use crate::client::pipeline::{Dialect, Expect, Failure, Replies, Ticket};
+use crate::client::pipeline::{Dialect, Expect, Failure, Pipeline, Replies, Ticket};
 use shoal_protocol::resp::frame_len;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::ops::Range;
@@ -57,11 +57,22 @@ enum Next {
     Retry,
 }
 
+/// Connections to the servers of a pool that only one client uses.
+pub(super) struct Private {
+    pool: Rc<Pool>,
+    dialect: Dialect,
+    /// By the places of their servers.
+    pipelines: RefCell<HashMap<usize, Pipeline>>,
+}
+
 /// Some requests, numbered from 0, and their replies.
 pub(crate) struct Exchange {
     pool: Rc<Pool>,
     dialect: Dialect,
+    /// The connections to use in place of the pool's, and how long a request may block on them.
+    private: Option<(Rc<Private>, Duration)>,
     len: usize,
+    last_server: Cell<usize>,
     /// When the first request that is not finished was sent.
     began: Option<Instant>,
     /// The replies are in `arriving` while `began` is set, and else in `arrived`.
@@ -77,13 +88,48 @@ impl Exchange {
         Exchange {
             pool,
             dialect,
+            private: None,
             len: 0,
+            last_server: Cell::new(0),
             began: None,
             arriving,
             arrived,
             routed: Vec::new(),
             requests: Vec::new(),
         }
+    }
+
+    /// An empty exchange over the same connections.
+    pub(super) fn another(&self) -> Exchange {
+        Exchange { private: self.private.clone(), ..Exchange::new(Rc::clone(&self.pool), self.dialect) }
+    }
+
+    /// An empty exchange over a client's `own` connections, which are replaced unless they fit. Its requests may take
+    /// some `extra_time`.
+    pub(super) fn private(&self, own: &mut Option<Rc<Private>>, extra_time: Duration) -> Exchange {
+        let (pool, dialect) = (Rc::clone(&self.pool), self.dialect);
+        own.take_if(|own| !Rc::ptr_eq(&own.pool, &pool) || own.dialect != dialect);
+        let own =
+            own.get_or_insert_with(|| Rc::new(Private { pool, dialect, pipelines: RefCell::default() }));
+        Exchange { private: Some((Rc::clone(own), extra_time)), ..self.another() }
+    }
+
+    /// Identifies the private connection to a `server`, if one is open.
+    pub(super) fn connection(&self, server: usize) -> Option<tokio::task::Id> {
+        self.private.as_ref()?.0.pipelines.borrow().get(&server)?.connection()
+    }
+
+    /// The server to which a request was last sent.
+    pub(super) fn last_server(&self) -> usize {
+        self.last_server.get()
+    }
+
+    pub(super) fn pool(&self) -> &Rc<Pool> {
+        &self.pool
+    }
+
+    pub(super) fn dialect(&self) -> Dialect {
+        self.dialect
     }
 
     /// The number that the next request gets.
@@ -160,7 +206,7 @@ impl Exchange {
 
     /// Forgets all requests and replies.
     pub(crate) fn clear(&mut self) {
-        *self = Exchange::new(Rc::clone(&self.pool), self.dialect);
+        *self = self.another();
     }
 
     fn slots(&self) -> &Slots {
@@ -178,7 +224,12 @@ impl Exchange {
     ) {
         self.arriving.borrow_mut().expect(number);
         let ticket = Ticket { replies: Rc::clone(&self.arriving), number, expect, asked };
-        self.pool.server(server).pipelines[self.dialect as usize].send(ticket, write);
+        self.last_server.set(server);
+        let shared = &self.pool.server(server).pipelines[self.dialect as usize];
+        let Some((private, extra_time)) = &self.private else { return shared.send(ticket, write) };
+        let mut pipelines = private.pipelines.borrow_mut();
+        let own = pipelines.entry(server).or_insert_with(|| shared.private());
+        own.send(Ticket { asked: asked + *extra_time, ..ticket }, write);
     }
 
     async fn arrival(&self) {
@@ -188,6 +239,9 @@ impl Exchange {
     /// Sends the requests for slots again as often as they need it, `until` the time is up.
     async fn follow(&mut self, until: Instant) {
         for round in 0.. {
+            if self.private.as_ref().is_some_and(|(_, extra_time)| !extra_time.is_zero()) {
+                self.arrival().await;
+            }
             while timeout_at(until.min(Instant::now() + PATIENCE), self.arrival()).await.is_err() {
                 self.slots().refresh(&self.pool);
                 if Instant::now() >= until {
@@ -273,8 +327,7 @@ impl Exchange {
                 }
                 Next::Redirect(node, true) => {
                     request.node = node;
-                    let mut asking = Exchange::new(Rc::clone(&self.pool), self.dialect);
-                    asking.command(&Target::Server(node), Effect::Reads, &[b"ASKING"]);
+                    self.another().command(&Target::Server(node), Effect::Reads, &[b"ASKING"]);
                 }
             }
             let write = |out: &mut Vec<u8>| out.extend_from_slice(&self.requests[request.bytes.clone()]);
@@ -292,6 +345,11 @@ impl Exchange {
             arriving.set(request.number, Err(failure));
         }
     }
+}
+
+/// Whether a node of a cluster says with this `reply` that the request is for another node, or for later.
+pub(super) fn is_deflection(reply: &[u8]) -> bool {
+    PASSING_ERRORS.iter().chain(&[&b"-MOVED "[..], b"-ASK "]).any(|error| reply.starts_with(error))
 }
 
 /// Appends a request of RESP.

@@ -59,7 +59,7 @@ fn fnv1a((basis, prime): (u32, u32), key: &[u8]) -> u32 {
 }
 
 /// Bob Jenkins' one-at-a-time hash.
-pub(super) fn one_at_a_time(key: &[u8]) -> u32 {
+fn one_at_a_time(key: &[u8]) -> u32 {
     let hash = key.iter().fold(0u32, |hash, byte| {
         let hash = hash.wrapping_add(signed(byte)).wrapping_mul(1 + (1 << 10));
         hash ^ hash >> 6

@@ -7,6 +7,7 @@ mod exchange;
 mod hash;
 mod placement;
 mod pool;
+pub(crate) mod proxy;
 mod slots;
 
 pub(crate) use crate::client::pipeline::{Dialect, Expect, Failure};

@@ -44,7 +44,7 @@ impl Placement {
             "libmemcached-modula" => remainders(&order, |_| 1),
             // libmemcached turns to the ring with weights as soon as a server has one.
             "libmemcached-consistent" if servers.iter().all(|server| server.weight == 1) => {
-                ring(&names, |_| PLAIN_POINTS, |label| [hash::one_at_a_time(label)])
+                ring(&names, |_| PLAIN_POINTS, |label| [hash(label)])
             }
             "ketama" | "libmemcached-consistent" => {
                 let total: u32 = servers.iter().map(|server| server.weight).sum();

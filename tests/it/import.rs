@@ -1,6 +1,6 @@
 //! REPLICAOF and `shoal compare`, against real servers under write load.
 
-mod cluster;
+pub mod cluster;
 mod faults;
 
 use std::sync::Arc;

@@ -36,6 +36,7 @@ mod outage;
 mod packages;
 mod parallel_scripts;
 mod paused;
+mod proxy;
 mod reach;
 mod restart;
 mod room;

@@ -111,15 +111,19 @@ fn one(context: &mut RequestContext, key: &[u8], raw: &[u8], writes: bool) -> bo
 /// because its data was skipped. Uses the binary protocol, in which a key may contain any bytes, including
 /// line ends.
 fn remove(context: &mut RequestContext, key: &[u8]) -> bool {
-    /// Magic byte and opcode of `delete`.
-    const DELETE: [u8; 2] = [binary::MAGIC, 0x04];
-    let Ok(len) = u16::try_from(key.len()) else { return false };
-    let head = [&DELETE[..], &len.to_be_bytes(), &[0; 4], &u32::from(len).to_be_bytes(), &[0; 12]].concat();
-    let elsewhere = one(context, key, &[&head, key].concat(), true);
+    let elsewhere = one(context, key, &binary_delete(key), true);
     if elsewhere && let Some(request) = context.client.forwarded.last_mut() {
         (request.is_silent, request.is_counted) = (true, false);
     }
     elsewhere
+}
+
+/// The request of the binary protocol that deletes `key`, which has at most 250 bytes.
+pub(super) fn binary_delete(key: &[u8]) -> Vec<u8> {
+    /// Magic byte and opcode of `delete`.
+    const DELETE: [u8; 2] = [binary::MAGIC, 0x04];
+    let len = key.len() as u16;
+    [&DELETE[..], &len.to_be_bytes(), &[0; 4], &u32::from(len).to_be_bytes(), &[0; 12], key].concat()
 }
 
 /// Forwards a `get` of the keys after the first `answered` ones.

@@ -50,7 +50,7 @@ struct Section {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shown {
     Default,
-    /// By default, at a node that has or had upstream servers.
+    /// By default, at a node that has upstream servers.
     WithUpstream,
     All,
     Everything,

@@ -7,7 +7,7 @@ use super::{ask, assert_same, await_info, await_that, cut_over, follow, info, re
 use crate::harness;
 
 /// Starts two primaries, of which the first has the slots up to 8191, and a replica of the first.
-fn redis_cluster(program: &str, args: &[&str]) -> Option<Vec<Server>> {
+pub fn redis_cluster(program: &str, args: &[&str]) -> Option<Vec<Server>> {
     let mut nodes: Vec<Server> = Vec::new();
     for slots in ["0 8191", "8192 16383", ""] {
         let bus = free_port().expect("a free port").to_string();

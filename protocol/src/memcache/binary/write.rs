@@ -11,6 +11,9 @@ const MAGIC: u8 = 0x81;
 /// The opcode of `stat`.
 const STAT: u8 = 0x10;
 
+/// The status of a request that may succeed later.
+const TEMPORARY_FAILURE: u16 = 0x86;
+
 /// The fields of a header besides the tag. Lengths are in bytes.
 #[derive(Default)]
 struct Head {
@@ -47,6 +50,12 @@ pub fn error(out: &mut Output, tag: Tag, status: Status) {
     let text = status.text().as_bytes();
     head(out, tag, Head { status: status.code(), value: text.len(), ..Head::default() });
     out.raw(text);
+}
+
+/// Writes the error reply for a temporary failure, with this explanation.
+pub fn failure(out: &mut Output, tag: Tag, text: &str) {
+    head(out, tag, Head { status: TEMPORARY_FAILURE, value: text.len(), ..Head::default() });
+    out.raw(text.as_bytes());
 }
 
 /// Writes the reply for a missing item, with its key.

@@ -1,0 +1,247 @@
+//! Commands of RESP for servers that speak it. Replies pass unchanged, unless several servers answer together.
+
+use super::{Fault, Step, ask_all, by_target, parts, reply};
+use crate::engine::command::{Command, Group, Merge, Spread};
+use crate::engine::error::BAD_CURSOR;
+use crate::engine::table::Row;
+use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target, write_request};
+use shoal_protocol::resp::{Args, Output, OwnedArgs, frame_len, parse_i64, parse_u64};
+use std::rc::Rc;
+
+/// A cursor of SCAN is a server's cursor times this, plus the server's number.
+const CURSOR_FACTOR: u64 = 1024;
+
+/// The commands of a transaction.
+pub(super) type Queue = [(&'static Row, OwnedArgs)];
+
+/// Sends a command that does not block.
+#[inline]
+pub(super) fn command<'a>(
+    exchange: &mut Exchange,
+    row: &'static Row,
+    args: Args<'a>,
+) -> Result<Step<'a>, Fault> {
+    let (command, pool) = (row.command, exchange.pool());
+    let target = match command.spread {
+        _ if row.only_key > 0 && row.only_key < args.len() => pool.place(&args[row.only_key]),
+        Spread::Keys(stride, merge) if args.len() > 1 + stride && (args.len() - 1).is_multiple_of(stride) => {
+            return Ok(split(exchange, command, args, stride, merge));
+        }
+        // There is one key, or the server refuses the number of arguments.
+        Spread::Keys(..) => pool.place(&args[1]),
+        Spread::Cursor => return Ok(Step::alone(scan(exchange.another(), args))),
+        _ if command.keys.is_empty() => {
+            return Ok(Step::alone(everywhere(Rc::clone(pool), exchange.dialect(), command, args)));
+        }
+        _ => common_target(pool, [(command, args)], None)?,
+    };
+    let effect = effect(command);
+    Ok(Step::Relay(exchange.send(&target, Expect::Resp(1), effect, |out| args.write_request(out)), effect))
+}
+
+pub(super) fn effect(command: &Command) -> Effect {
+    match command.group {
+        Group::Scripting => Effect::Script,
+        _ if command.may_change() => Effect::Writes,
+        _ => Effect::Reads,
+    }
+}
+
+/// The target of all keys of some `requests`, which has to be the `known` one if there is one.
+pub(super) fn common_target<'r>(
+    pool: &Pool,
+    requests: impl IntoIterator<Item = (&'r Command, Args<'r>)>,
+    mut known: Option<Target>,
+) -> Result<Target, Fault> {
+    let is_cluster = pool.slots.is_some();
+    for (command, args) in requests {
+        let mut is_apart = false;
+        for spec in command.keys {
+            is_apart |= (is_cluster || pool.settings().servers.len() > 1) && spec.is_open(args);
+            spec.visit(args, &mut |at| {
+                let target = pool.place(&args[at]);
+                is_apart |= *known.get_or_insert(target) != target;
+            });
+        }
+        if is_apart {
+            let place =
+                if is_cluster { "in one slot of the upstream cluster" } else { "on one upstream server" };
+            let text = format!("in proxy mode, '{}' needs all keys {place}: use a hash tag", command.name);
+            return Err(Fault { code: "CROSSSLOT", text });
+        }
+    }
+    Ok(known.unwrap_or_else(|| pool.place(b"")))
+}
+
+/// The target of a transaction.
+pub(super) fn queue_target(pool: &Pool, queue: &Queue, known: Option<Target>) -> Result<Target, Fault> {
+    common_target(pool, queue.iter().map(|(row, args)| (row.command, args.as_args())), known)
+}
+
+/// Sends a transaction that watches no keys.
+pub(super) fn transaction<'a>(exchange: &mut Exchange, queue: &'a Queue) -> Result<Step<'a>, Fault> {
+    let target = queue_target(exchange.pool(), queue, None)?;
+    let number = send_transaction(exchange, target, queue);
+    Ok(Step::then(move |exchange, out| {
+        reply(exchange, number, Effect::Writes).map(|all| out.raw(outcome(all)))
+    }))
+}
+
+pub(super) fn send_transaction(exchange: &mut Exchange, target: Target, queue: &Queue) -> usize {
+    exchange.send(&target, Expect::Resp(queue.len() + 2), Effect::Writes, |out| {
+        write_request(out, &[b"MULTI"]);
+        queue.iter().for_each(|(_, args)| args.as_args().write_request(out));
+        write_request(out, &[b"EXEC"]);
+    })
+}
+
+/// The reply to EXEC, given `all` replies of a transaction: the first error, or else the last reply.
+pub(super) fn outcome(all: &[u8]) -> &[u8] {
+    frames(all).find(|frame| frame[0] == b'-').or_else(|| frames(all).last()).unwrap_or_default()
+}
+
+/// The replies in some complete ones.
+fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || bytes.split_off(..frame_len(bytes).ok()??))
+}
+
+/// The elements of a `reply` that is an array.
+pub(super) fn elements(reply: &[u8]) -> Result<impl Iterator<Item = &[u8]>, Fault> {
+    let header = memchr::memchr(b'\n', reply).filter(|_| reply[0] == b'*');
+    Ok(frames(&reply[header.ok_or_else(|| Fault::unexpected(reply))? + 1..]))
+}
+
+/// The number in a `reply`.
+pub(super) fn int(reply: &[u8]) -> Result<i64, Fault> {
+    let digits = reply.strip_prefix(b":").map(<[u8]>::trim_ascii_end);
+    digits.and_then(parse_i64).ok_or_else(|| Fault::unexpected(reply))
+}
+
+/// The string in a `reply`; `None` if it is null.
+pub(super) fn string(reply: &[u8]) -> Result<Option<&[u8]>, Fault> {
+    match (reply, memchr::memchr(b'\n', reply)) {
+        (b"$-1\r\n" | b"_\r\n", _) => Ok(None),
+        ([b'$', ..], Some(header)) => Ok(Some(&reply[header + 1..reply.len() - 2])),
+        _ => Err(Fault::unexpected(reply)),
+    }
+}
+
+/// Sends each server a request for its own keys, each of which has `stride` arguments.
+fn split<'a>(
+    exchange: &mut Exchange,
+    command: &Command,
+    args: Args<'a>,
+    stride: usize,
+    merge: Merge,
+) -> Step<'a> {
+    let placed = by_target(exchange.pool(), args.from(1).iter().step_by(stride));
+    let (first, effect, mut words) = (exchange.len(), effect(command), Vec::new());
+    for group in placed.chunk_by(|a, b| a.0 == b.0) {
+        words.clear();
+        words.push(&args[0]);
+        words.extend(group.iter().flat_map(|(_, at)| args.from(1 + at * stride).first(stride)));
+        exchange.command(&group[0].0, effect, &words);
+    }
+    let numbers = first..exchange.len();
+    if numbers.len() == 1 {
+        return Step::Relay(first, effect);
+    }
+    Step::then(move |exchange, out| {
+        let replies = parts(exchange, numbers, effect)?;
+        if merge != Merge::Places || replies.iter().any(|reply| reply[0] == b'-') {
+            return combine(merge, &replies, out);
+        }
+        let mut ordered = vec![&[][..]; placed.len()];
+        for (group, reply) in placed.chunk_by(|a, b| a.0 == b.0).zip(replies) {
+            let mut elements = elements(reply)?;
+            for (_, at) in group {
+                ordered[*at] = elements.next().ok_or_else(|| Fault::unexpected(reply))?;
+            }
+        }
+        write_array(out, &ordered);
+        Ok(())
+    })
+}
+
+fn write_array(out: &mut Output, elements: &[&[u8]]) {
+    out.array(elements.len());
+    elements.iter().for_each(|element| out.raw(element));
+}
+
+/// Writes the one reply that the `replies` of several servers make.
+fn combine(merge: Merge, replies: &[&[u8]], out: &mut Output) -> Result<(), Fault> {
+    if let Some(error) = replies.iter().find(|reply| reply[0] == b'-') {
+        out.raw(error);
+        return Ok(());
+    }
+    let arrays =
+        || replies.iter().map(|reply| Ok(elements(reply)?.collect())).collect::<Result<Vec<Vec<_>>, Fault>>();
+    match merge {
+        Merge::Sum => {
+            out.int(replies.iter().try_fold(0i64, |sum, reply| int(reply).map(|n| sum.saturating_add(n)))?)
+        }
+        Merge::Concat => write_array(out, &arrays()?.concat()),
+        Merge::Random => {
+            let keys: Vec<_> = replies.iter().filter(|reply| matches!(string(reply), Ok(Some(_)))).collect();
+            out.raw(fastrand::choice(keys).unwrap_or(&replies[0]));
+        }
+        // A script exists if every server has it.
+        Merge::Greatest => {
+            let arrays = arrays()?;
+            let least = |at: usize| arrays.iter().filter_map(|array| array.get(at).copied()).min();
+            write_array(out, &(0..arrays[0].len()).filter_map(least).collect::<Vec<_>>());
+        }
+        _ => out.raw(replies[0]),
+    }
+    Ok(())
+}
+
+/// Runs a command without keys on all servers.
+async fn everywhere(
+    pool: Rc<Pool>,
+    dialect: Dialect,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<Vec<u8>, Fault> {
+    let (mut words, mut request): (Vec<&[u8]>, _) = (args.iter().collect(), Vec::new());
+    // The other databases of a cache's servers are not the cache's.
+    if command.name == "flushall" && pool.settings().db.is_some() {
+        words[0] = b"FLUSHDB";
+    }
+    write_request(&mut request, &words);
+    let effect = if command.may_change() { Effect::Writes } else { Effect::Reads };
+    let replies = ask_all(pool, dialect, effect, &request).await?;
+    let merge = if let Spread::Partitions(merge) | Spread::Nodes(merge) = command.spread {
+        merge
+    } else {
+        Merge::Same
+    };
+    let mut out = Output::default();
+    combine(merge, &replies.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut out)?;
+    Ok(out.take_bytes())
+}
+
+/// SCAN, which walks one server after the other.
+async fn scan(mut exchange: Exchange, args: Args<'_>) -> Result<Vec<u8>, Fault> {
+    let servers = exchange.pool().servers().await.map_err(Fault::new)?;
+    let cursor = parse_u64(&args[1]).ok_or(BAD_CURSOR)?;
+    let (number, own) = (cursor % CURSOR_FACTOR, (cursor / CURSOR_FACTOR).to_string());
+    let words: Vec<&[u8]> = [&args[0], own.as_bytes()].into_iter().chain(args.from(2)).collect();
+    exchange.command(servers.get(number as usize).ok_or(BAD_CURSOR)?, Effect::Reads, &words);
+    exchange.finish().await;
+    let reply = reply(&exchange, 0, Effect::Reads)?;
+    if reply[0] == b'-' {
+        return Ok(reply.to_vec());
+    }
+    let [next, keys] = elements(reply)?.collect::<Vec<_>>()[..] else { return Err(Fault::unexpected(reply)) };
+    let next = match string(next)?.and_then(parse_u64).and_then(|next| next.checked_mul(CURSOR_FACTOR)) {
+        Some(0) => (number + 1) % servers.len() as u64,
+        Some(next) => next + number,
+        None => return Err(Fault::new("the upstream server's cursor is too large for proxy mode")),
+    };
+    let mut out = Output::default();
+    out.array(2);
+    out.bulk(next.to_string().as_bytes());
+    out.raw(keys);
+    Ok(out.take_bytes())
+}

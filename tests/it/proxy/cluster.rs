@@ -1,0 +1,61 @@
+//! A node in front of a real Redis Cluster, while slots move and a primary dies.
+
+use shoal_testkit::Server;
+use shoal_testkit::server::free_port;
+
+use super::{COMMANDS, ask, assert_has, assert_same_replies, pipeline, proxy, servers, upstream};
+use crate::harness::{eventually, text};
+use crate::import::cluster::redis_cluster;
+
+fn tell(node: &Server, line: &str) -> String {
+    let reply = node.connect().line(line).expect("a reply");
+    assert!(!reply.is_error(), "{line}: {reply}");
+    text(&reply)
+}
+
+#[test]
+fn clients_see_no_redirection_and_no_failover() {
+    let (Some(mut nodes), Some(reference)) =
+        (redis_cluster("redis-server", &[]), servers("redis-server", 1, &[]))
+    else {
+        return;
+    };
+    // The first address is of no node.
+    let seeds = upstream(&format!("redis-cluster 127.0.0.1:{}", free_port().unwrap()), &nodes[..1]);
+    let node = proxy(&seeds, &[]);
+    assert_same_replies(&node, &reference[0], COMMANDS);
+    let mut client = node.connect();
+    assert_has(&ask(&mut client, "RENAME a b"), "needs all keys in one slot");
+
+    // The slot of {b} moves from the first primary to the second, one key before the other.
+    let (giver, taker) = (tell(&nodes[0], "CLUSTER MYID"), tell(&nodes[1], "CLUSTER MYID"));
+    let (port, mut count) = (nodes[1].resp_addr().port(), 0);
+    for (at, line) in [
+        (1, "PING".into()),
+        (1, format!("CLUSTER SETSLOT 3300 IMPORTING {giver}")),
+        (0, format!("CLUSTER SETSLOT 3300 MIGRATING {taker}")),
+        (0, format!("MIGRATE 127.0.0.1 {port} {{b}}1 0 60000")),
+        (0, format!("MIGRATE 127.0.0.1 {port} {{b}}2 0 60000")),
+        (1, format!("CLUSTER SETSLOT 3300 NODE {taker}")),
+        (0, format!("CLUSTER SETSLOT 3300 NODE {taker}")),
+    ] {
+        tell(&nodes[at], &line);
+        let script = "EVAL \"return redis.call('INCR', KEYS[1])\" 1 {b}1";
+        let replies =
+            pipeline(&mut client, &format!("INCR {{b}}1;INCR {{b}}2;{script};MULTI;INCR {{b}}2;EXEC"));
+        let all: Vec<String> = replies.iter().map(ToString::to_string).collect();
+        let (odd, even) = (count + 1, count + 2);
+        assert_eq!(all.join(" "), format!(":{odd} :{odd} :{even} +OK +QUEUED [:{even}]"), "after {line}");
+        count = even;
+    }
+
+    // The slot of {f} is the first primary's.
+    ask(&mut client, "SET {f} 1");
+    let has_copy = || text(&pipeline(&mut nodes[2].connect(), "READONLY;GET {f}")[1]) == "1";
+    eventually("the replica has the key", has_copy);
+    drop(nodes.remove(0));
+    client.send(&["GET", "{f}"]).unwrap();
+    tell(&nodes[1], "CLUSTER FAILOVER TAKEOVER");
+    let reply = client.recv_within(std::time::Duration::from_secs(70)).unwrap();
+    assert_eq!((reply.as_ref().map(text), ask(&mut client, "INCR {f}")), (Some("1".into()), ":2".into()));
+}
