@@ -20,6 +20,7 @@ mod moving;
 mod nodes;
 mod one_node;
 mod patterns;
+mod proxy;
 mod resident;
 mod scale;
 mod snapshots;
