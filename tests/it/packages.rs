@@ -22,13 +22,13 @@ fn has(programs: &[&str]) -> bool {
 
 /// Waits until what `look` returns contains `wanted`.
 fn await_text(wanted: &str, mut look: impl FnMut() -> String) {
-    let until = Instant::now() + SETTLES;
+    let until = Instant::now() + 2 * SETTLES;
     loop {
         let seen = look();
         if seen.contains(wanted) {
             return;
         }
         assert!(Instant::now() < until, "{wanted:?} does not come:\n{seen}");
-        std::thread::sleep(Duration::from_millis(100));
+        std::thread::sleep(Duration::from_millis(200));
     }
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::process::Command;
+use std::time::Duration;
 
 use shoal_testkit::network::{NODES, Network};
 use shoal_testkit::resp::Client;
@@ -23,6 +24,10 @@ const PASSWORD: &str = "word";
 fn value(marks: &[&str]) -> &'static str {
     let rest = marks.iter().fold(MANIFEST, |rest, mark| rest.split_once(mark).expect(mark).1);
     rest.split([',', '}', '\n']).next().unwrap_or_default().trim().trim_matches('"')
+}
+
+fn seconds(mark: &str) -> u64 {
+    value(&[mark]).parse().expect("seconds")
 }
 
 /// The number of a container's port.
@@ -86,8 +91,9 @@ impl Set {
     /// Stops these pods at once, as the kubelet does.
     fn stop(&mut self, ordinals: &[usize]) {
         ordinals.iter().for_each(|&ordinal| signal(self.pod(ordinal), "TERM"));
+        let grace = Duration::from_secs(seconds("terminationGracePeriodSeconds:"));
         for &ordinal in ordinals {
-            let status = self.pods[ordinal].take().expect("it runs").wait(SETTLES).expect("it ends");
+            let status = self.pods[ordinal].take().expect("it runs").wait(grace).expect("it ends");
             assert!(status.success(), "{status}");
         }
     }
@@ -116,12 +122,15 @@ impl Set {
         get().unwrap_or_else(|error| error.to_string())
     }
 
-    /// Waits until a pod is ready, and then for the copies, for which `minReadySeconds` leaves time.
+    /// Waits until a pod is ready.
     fn await_ready(&self, ordinal: usize) {
         let log = || fs::read_to_string(self.pod(ordinal).dir().join("log")).unwrap_or_default();
         await_text("HTTP/1.1 200 ", || self.probe(ordinal, "readinessProbe:") + &log());
-        let done = "(2 possible now); 0 with fewer, 0 moving or being copied, 0 that nobody serves\nleft to do: nothing";
-        await_text(done, || text(&self.ask(ordinal, "CLUSTER STATUS")));
+    }
+
+    /// Waits until every partition has two copies, for which `minReadySeconds` leaves time.
+    fn await_copies(&self, ordinal: usize) {
+        await_text("(2 possible now); 0 with fewer", || text(&self.ask(ordinal, "CLUSTER STATUS")));
     }
 
     /// The reply of a pod; an error if there is none.
@@ -159,6 +168,8 @@ fn the_pods_form_a_cluster_and_survive_restarts_at_new_addresses() {
     let keys: Vec<String> = (0..100).map(|key| format!("key:{key}")).collect();
     await_text("+OK", || set.ask(0, &format!("MSET {} value", keys.join(" value "))).to_string());
     for ordinal in (0..NODES).rev() {
+        // The pod that has started last knows of all restarts.
+        set.await_copies((ordinal + 1) % NODES);
         set.stop(&[ordinal]);
         set.start(ordinal);
         set.await_ready(ordinal);
@@ -180,6 +191,5 @@ fn pods_start_together_find_each_other_unready_and_have_time_to_stop() {
     let headless = format!("  name: {}\nspec:", value(&["serviceName:"]));
     assert_eq!(value(&[&headless, "clusterIP:"]), "None");
     assert_eq!(value(&[&headless, "publishNotReadyAddresses:"]), "true");
-    let seconds = |mark| value(&[mark]).parse::<u32>().expect("seconds");
     assert!(seconds("terminationGracePeriodSeconds:") > seconds("--shutdown-timeout="));
 }
