@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 /// Counts an answered command of `client` that no script has run, if keys are tracked.
 #[inline]
-pub(super) fn count(state: &State, client: &ClientShared, command: &Command, args: Args, cost: Cost) {
+pub(crate) fn count(state: &State, client: &ClientShared, command: &Command, args: Args, cost: Cost) {
     if state.monitors.tracks_keys() && !client.has_flag(client_flag::INTERNAL) {
         count_keys(state, command, args, cost);
     }

@@ -17,7 +17,7 @@ pub mod distributed;
 pub mod encoding;
 pub mod error;
 pub(crate) mod footprint;
-mod hot_keys;
+pub(crate) mod hot_keys;
 pub(crate) mod inspect;
 pub mod keys;
 pub(crate) mod memcache;

@@ -17,6 +17,7 @@ use crate::config::id;
 use crate::config::upstream::{Kind, Mode};
 use crate::engine::client::{Client, Ending};
 use crate::engine::error::CmdError;
+use crate::engine::hot_keys;
 use crate::engine::record::{self, Cost};
 use crate::engine::upstream::{Form, Proxied, Request};
 use crate::worker::Worker;
@@ -271,7 +272,9 @@ impl Writer<'_> {
             }
             stats.note_calls(row.id, 1, nanos);
             self.client.commands += 1;
-            record::served(state, stats, &self.client.shared, row, args, Cost { nanos, reply: reply.len() });
+            let cost = Cost { nanos, reply: reply.len() };
+            record::served(state, stats, &self.client.shared, row, args, cost);
+            hot_keys::count(state, &self.client.shared, row.command, args, cost);
         }
         (self.written, self.bytes) = (self.written + 1, self.bytes + reply.len());
         if let Some(inserts) = self.inserts.as_mut().filter(|_| !request.is_silent) {
