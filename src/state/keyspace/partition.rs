@@ -324,7 +324,7 @@ impl Partition {
         self.break_reservation();
         self.effect(|out| effect::write_clear(out, db));
         self.touch_all(db, None);
-        std::mem::take(&mut self.dbs[db])
+        self.dbs.take(db)
     }
 
     /// Swaps two databases, and notifies the watchers of all keys in either.

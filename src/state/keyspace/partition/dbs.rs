@@ -4,42 +4,43 @@ use crate::config::cache::MAX_CACHES;
 use crate::state::caches;
 use crate::store::db::Db;
 use std::ops::{Index, IndexMut};
+use std::sync::LazyLock;
+
+/// Stands in for databases that have never been changed.
+static UNUSED: LazyLock<Db> = LazyLock::new(Db::default);
 
 /// The databases, by number.
 pub struct Dbs {
     /// Most clients use no other. It lies beside the partition's lock, which saves each request a wait for memory.
     first: Db,
-    others: Box<[Db]>,
+    /// The following ones, up to the last that has been changed: sixteen in each partition would take a megabyte of `maxmemory`.
+    others: Vec<Db>,
+    count: usize,
     /// Bit `n % 64` is set if another database `n` may have changed since [`Dbs::awaiting_expiry`]. Looking into all
     /// databases of all partitions ten times a second would empty the processor's caches.
     changed: u64,
     /// The set of other databases that may have changed since [`Dbs::weigh`].
     unweighed: u64,
-    /// Whether [`Dbs::get_mut`] has ever lent another database.
-    are_others_used: bool,
 }
 
 impl Dbs {
     /// Creates `count` empty databases, at least one.
     pub fn new(count: usize) -> Dbs {
-        Dbs {
-            first: Db::default(),
-            others: (1..count).map(|_| Db::default()).collect(),
-            changed: 0,
-            unweighed: u64::MAX,
-            are_others_used: false,
-        }
+        Dbs { first: Db::default(), others: Vec::new(), count: count.max(1), changed: 0, unweighed: u64::MAX }
     }
 
     /// How many there are.
     pub fn count(&self) -> usize {
-        1 + self.others.len()
+        self.count
     }
 
     /// Database `number`, if there is one.
     #[inline]
     pub fn get(&self, number: usize) -> Option<&Db> {
-        if number == 0 { Some(&self.first) } else { self.others.get(number - 1) }
+        if number == 0 {
+            return Some(&self.first);
+        }
+        self.others.get(number - 1).or_else(|| (number < self.count).then(|| &*UNUSED))
     }
 
     /// Database `number`, to change it, if there is one.
@@ -48,18 +49,31 @@ impl Dbs {
         if number == 0 {
             return Some(&mut self.first);
         }
-        self.are_others_used = true;
         self.changed |= bit(number);
         self.unweighed |= caches::bit(number);
+        if number > self.others.len() && number < self.count {
+            self.create_up_to(number);
+        }
         self.others.get_mut(number - 1)
+    }
+
+    #[cold]
+    fn create_up_to(&mut self, number: usize) {
+        self.others.reserve_exact(number - self.others.len());
+        self.others.resize_with(number, Db::default);
+    }
+
+    /// Leaves database `number` empty, and returns what it was.
+    pub(crate) fn take(&mut self, number: usize) -> Db {
+        if number > self.others.len() { Db::default() } else { std::mem::take(&mut self[number]) }
     }
 
     /// All of them, in order.
     pub fn iter(&self) -> impl Iterator<Item = &Db> {
-        std::iter::once(&self.first).chain(&self.others)
+        std::iter::once(&self.first).chain(&self.others).chain(std::iter::repeat(&*UNUSED)).take(self.count)
     }
 
-    /// All of them in order, to change them.
+    /// All of them in order, to change them, but for those at the end that have never been changed.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Db> {
         self.touch_all();
         std::iter::once(&mut self.first).chain(&mut self.others)
@@ -67,8 +81,7 @@ impl Dbs {
 
     /// At least those that [count removals](Db::count_removals), in which no entry may be changed this way.
     pub(super) fn counting_removals(&mut self) -> impl Iterator<Item = &mut Db> {
-        let others = if self.are_others_used { &mut *self.others } else { &mut [] };
-        std::iter::once(&mut self.first).chain(others)
+        std::iter::once(&mut self.first).chain(&mut self.others)
     }
 
     /// Exchanges the contents of two databases.
@@ -85,8 +98,8 @@ impl Dbs {
         let (wanted, count) = (counted & (std::mem::take(&mut self.unweighed) | new | 1), self.count());
         for first in caches::members(wanted).take_while(|first| *first < count) {
             for number in first..if first == MAX_CACHES { count } else { first + 1 } {
-                let db = if number == 0 { &mut self.first } else { &mut self.others[number - 1] };
-                weighed(number, db.bytes());
+                let db = if number == 0 { Some(&mut self.first) } else { self.others.get_mut(number - 1) };
+                weighed(number, db.map_or(0, Db::bytes));
             }
         }
     }
@@ -146,7 +159,22 @@ mod tests {
         assert_eq!(dbs.awaiting_expiry(), [0, 5, 73]);
         let taken = std::mem::take(&mut dbs[73]);
         assert_eq!(dbs.awaiting_expiry(), [0, 5]);
-        *dbs.iter_mut().last().unwrap() = taken;
-        assert_eq!(dbs.awaiting_expiry(), [0, 5, 99]);
+        *dbs.iter_mut().nth(70).unwrap() = taken;
+        assert_eq!(dbs.awaiting_expiry(), [0, 5, 70]);
+    }
+
+    #[test]
+    fn databases_take_memory_once_they_are_changed() {
+        let mut dbs = Dbs::new(16);
+        assert!(
+            dbs[15].is_empty()
+                && dbs.take(15).is_empty()
+                && dbs.get(16).is_none()
+                && dbs.get_mut(16).is_none()
+        );
+        assert_eq!((dbs.iter().count(), dbs.others.capacity()), (16, 0));
+        dbs[3].put(hash(b"key"), b"key", Payload::text(b"value"), Extras::default(), |_| 0, 0);
+        assert_eq!((dbs.iter().count(), dbs.others.capacity()), (16, 3));
+        assert_eq!((dbs.take(3).len(), dbs[3].len()), (1, 0));
     }
 }
