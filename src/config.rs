@@ -31,7 +31,7 @@ mod rewrite;
 mod substitute;
 pub mod table;
 pub(crate) mod upstream;
-mod value;
+pub(crate) mod value;
 
 pub use command_line::{Startup, parse_command_line};
 pub(crate) use encoding::{plain, to_bytes};

@@ -97,7 +97,7 @@ pub(super) fn print(kind: Kind, value: &Value) -> String {
 }
 
 /// Formats a number of bytes in the largest unit that divides it, for configuration files.
-pub(super) fn print_memory(bytes: u64) -> String {
+pub(crate) fn print_memory(bytes: u64) -> String {
     match bytes {
         0 => "0".into(),
         _ if bytes.is_multiple_of(1 << 30) => format!("{}gb", bytes >> 30),

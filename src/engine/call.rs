@@ -261,7 +261,8 @@ fn guard(context: &mut RequestContext, row: &Row, args: Args, is_full: bool) -> 
         && (context.client.multi.is_some() || !route::runs_elsewhere(context, row.command, args))
         && !context.state.upstreams.is_proxied(context.client.db)
     {
-        return Err(error::OOM);
+        let other = other_database(row.command, args).filter(|_| !is_full).map(|(db, _)| db);
+        return Err(error::out_of_memory(context.state, other.unwrap_or(context.client.present_db())));
     }
     if flags.has(flag::WRITE) && lacks_copies(context.state, context.client.present_db(), row.command, args)
         || flags.has(flag::EXEC) && queue_lacks_copies(context)

@@ -2,6 +2,9 @@
 //!
 //! The first word is the code that clients check; tests compare the whole text with redis-server's.
 
+use crate::config::value::print_memory;
+use crate::state::State;
+use crate::state::keyspace::evict::Scope;
 use std::borrow::Cow;
 use std::fmt;
 
@@ -124,6 +127,22 @@ pub const SAME_OBJECT: CmdError = CmdError::new("ERR source and destination obje
 pub const BAD_DB: CmdError = CmdError::new("ERR DB index is out of range");
 /// The memory limit is reached and nothing can be evicted.
 pub const OOM: CmdError = CmdError::new("OOM command not allowed when used memory > 'maxmemory'.");
+
+/// [`OOM`] for a request in database `db`. If that is a cache with a quota, a second sentence names it.
+#[cold]
+pub(crate) fn out_of_memory(state: &State, db: usize) -> CmdError {
+    let Some(cache) = state.caches.all().into_iter().find(|cache| cache.db == db && cache.max_bytes > 0)
+    else {
+        return OOM;
+    };
+    let cause = if Scope::Cache(db).is_over(state) {
+        format!(" Cache '{}' has used up its quota of {}.", cache.name, print_memory(cache.max_bytes as u64))
+    } else {
+        // The node is full, or another one has refused the request.
+        format!(" Cache '{}' has no room.", cache.name)
+    };
+    CmdError::quoting(&[OOM.text(), cause.as_bytes()])
+}
 /// A reply does not fit into the memory that a request may take.
 pub(crate) const REPLY_TOO_LARGE: CmdError =
     CmdError::new("OOM the command has run, but its reply needs more memory than a request may take");

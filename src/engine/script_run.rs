@@ -128,7 +128,7 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
             return Err(CmdError::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
         if !flags.allow_oom && !flags.no_writes && !script.read_only && cx.client.script_oom {
-            return Err(error::OOM);
+            return Err(error::out_of_memory(cx.state, cx.client.db));
         }
         if !flags.no_writes && !script.read_only && cx.state.import.refuses(cx.client.author.client) {
             return Err(CmdError::new("READONLY Can not run script with write flag on readonly replica"));
@@ -222,7 +222,8 @@ impl Run<'_, '_, '_> {
             // The script may have selected another database since it began.
             let is_full = self.cx.client.script_oom || evict::is_used_up(self.cx.state, self.cx.client.db);
             if is_full && self.needs_memory(row) {
-                return Err("OOM command not allowed when used memory > 'maxmemory'.".into());
+                let error = error::out_of_memory(self.cx.state, self.cx.client.db);
+                return Err(String::from_utf8_lossy(error.text()).into_owned().into());
             }
             if !self.running.has_written() && lacks_copies(self.cx.state, self.cx.client.db, command, args) {
                 return Err(String::from_utf8_lossy(error::FEW_COPIES.text()).into_owned().into());

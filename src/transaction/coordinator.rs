@@ -139,7 +139,9 @@ impl<'a> Coordinator<'a> {
                 Abort::NoMemory if self.foresight.queues() && has_scripts(request) => {
                     self.foresight.retreat()
                 }
-                Abort::NoMemory => return self.refuse(request, &error::OOM),
+                Abort::NoMemory => {
+                    return self.refuse(request, &error::out_of_memory(&net.worker().state, db));
+                }
                 Abort::Unsaved => return self.refuse(request, &UNSAVED),
                 Abort::TooMuch => return self.refuse(request, &TOO_MUCH),
                 Abort::Slow => return self.refuse(request, &script_run::busy_elsewhere()),

@@ -147,7 +147,10 @@ impl Remote for Scripted {
             match run.await {
                 // It is this command that was refused only if no other was queued.
                 Err(Abort::NoMemory) if queues => Err(Abort::Unforeseen),
-                Err(Abort::NoMemory) => Ok(Some(([b"-", error::OOM.text(), b"\r\n"].concat(), 0))),
+                Err(Abort::NoMemory) => {
+                    let error = error::out_of_memory(&attempt.origin.net.worker().state, db);
+                    Ok(Some(([b"-", error.text(), b"\r\n"].concat(), 0)))
+                }
                 other => other.map(|reply| reply.map(|reply| (reply.bytes, reply.nanos))),
             }
         };
