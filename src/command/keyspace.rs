@@ -189,7 +189,7 @@ fn copy(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let free = cx.keys.read(from).is_some() && (in_db(cx, db, |cx| !cx.keys.exists(to)) || replace);
     if free && let Some(entry) = cx.keys.peek(from) {
         let mut copy = entry.copy_as(to).with_lock(None);
-        copy.set_clock(cx.keys.clock().fresh(cx.keys.now_ms));
+        copy.set_clock(cx.keys.recorder().fresh(cx.keys.now_ms));
         cx.keys.insert(db, copy);
         in_db(cx, db, |cx| cx.keys.modified(notify::GENERIC, "copy_to", to));
     }

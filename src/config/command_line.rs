@@ -31,7 +31,7 @@ Usage: shoal [FILE]... [-] [--DIRECTIVE VALUE... | -OPTION [VALUE]]...
 Examples:
   shoal                                     a node on 127.0.0.1, ports 6379 and 11211
   shoal /etc/shoal.conf --port 7000
-  shoal --bind '* -::*' --maxmemory 4gb --maxmemory-policy allkeys-lru
+  shoal --bind '* -::*' --maxmemory 4gb --maxmemory-policy allkeys-adaptive
   shoal --port 7001 --memcached-port 0 --join 10.0.0.1:6379
   shoal -m 1024 -p 11211 -l 127.0.0.1
 ";

@@ -247,7 +247,7 @@ pub(super) fn finish(config: &mut Config) -> Result<(), Error> {
     let Some(pending) = config.memcached.take() else { return Ok(()) };
     listen(config, &pending).map_err(|reason| Error::Conflict(format!("-l: {reason}")))?;
     config.preset(id::MAXMEMORY, "64mb");
-    config.preset(id::MAXMEMORY_POLICY, "allkeys-lru");
+    config.preset(id::MAXMEMORY_POLICY, "allkeys-adaptive");
     config.preset(id::PORT, "0");
     let is_memcached_only = config.int(id::PORT) == 0 && config.int(id::TLS_PORT) == 0;
     if is_memcached_only {

@@ -17,8 +17,6 @@ pub(super) fn nearest(id: Id, given: &str) -> Option<String> {
     let lower = given.to_ascii_lowercase();
     let nearest = match (id.name(), lower.as_str()) {
         (_, "yes") if matches!(id.row().kind, Kind::OnlyNo(_)) => "no",
-        ("maxmemory-policy", "allkeys-lrm") => "allkeys-lru",
-        ("maxmemory-policy", "volatile-lrm") => "volatile-lru",
         ("repl-diskless-load", "flushdb") => "flush-before-load",
         ("cluster-slot-stats-enabled", kinds)
             if kinds.split(' ').all(|kind| ["cpu", "net", "mem"].contains(&kind)) =>

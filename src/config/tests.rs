@@ -44,7 +44,8 @@ const SET_REPLIES: &[(&str, &str, &str)] = &[
         "maxmemory-policy",
         "allkeys-lru noeviction",
         "argument(s) must be one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, \
-         allkeys-lru, allkeys-lfu, allkeys-random, noeviction",
+         volatile-lrm, volatile-adaptive, allkeys-lru, allkeys-lfu, allkeys-random, allkeys-lrm, allkeys-adaptive, \
+         noeviction",
     ),
     (
         "shutdown-on-sigint",
@@ -373,7 +374,7 @@ fn a_wrong_line_says_where_what_and_why() {
         ("loadmodule /x.so", "modules are not supported: remove this line"),
         ("sentinel monitor a b c", "acts as a sentinel"),
         ("maxmemory-policy", "wrong number of arguments; expected one of volatile-lru, volatile-lfu"),
-        ("maxmemory-policy lru", "allkeys-random, noeviction\n>>> maxmemory-policy lru"),
+        ("maxmemory-policy lru", "allkeys-adaptive, noeviction\n>>> maxmemory-policy lru"),
         ("dir /there/is/no/such", "an existing directory"),
         ("notify-keyspace-events KEq", "Invalid event class"),
         ("maxmemory=1gb", "maxmemory: a plain space must separate the name from its value"),

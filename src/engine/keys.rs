@@ -30,7 +30,7 @@ pub(crate) use undo::Stray;
 use super::error::{CmdError, WRONG_TYPE};
 use crate::config::id;
 use crate::state::State;
-use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::access::{AccessClock, Recorder};
 use crate::state::keyspace::expiry::Expiry;
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet, partition_of};
@@ -375,7 +375,12 @@ impl<'a> Keys<'a> {
         if self.is_cache() {
             self.note_hit(key, at, place, touch);
         }
-        self.entry_at(at, place, touch)
+        let (recorder, now_ms) = (self.recorder(), self.now_ms);
+        let entry = self.held[at].1.dbs[self.db].at_mut(place)?;
+        if touch {
+            recorder.read(entry, now_ms);
+        }
+        Some(entry)
     }
 
     #[cold]
@@ -513,14 +518,15 @@ impl<'a> Keys<'a> {
         self.bury(expiry.dead);
     }
 
-    /// The clock that records accesses.
-    #[inline]
+    /// The clock that records accesses, unless the policy is adaptive.
     pub fn clock(&self) -> AccessClock {
-        // A replica keeps the same clock as its primary.
-        match self.state.caches.named() {
-            0 => AccessClock::of(&self.state.config),
-            _ => AccessClock::of_db(self.state, self.db),
-        }
+        AccessClock::of_db(self.state, self.db)
+    }
+
+    /// What records the uses of keys in the present database.
+    #[inline(always)]
+    pub(crate) fn recorder(&self) -> Recorder<'a> {
+        Recorder::of(self.state, self.db).in_replica(self.is_confined)
     }
 
     // Helpers.
@@ -601,13 +607,13 @@ impl<'a> Keys<'a> {
         Some((at, place))
     }
 
-    /// The entry at `place` of a held partition. Updates its access clock if `touch`.
+    /// The entry at `place` of a held partition. Records a write if `touch`.
     #[inline(always)]
     fn entry_at(&mut self, at: usize, place: Place, touch: bool) -> Option<&mut Entry> {
-        let (clock, now_ms) = (self.clock(), self.now_ms);
+        let (recorder, now_ms) = (self.recorder(), self.now_ms);
         let entry = self.held[at].1.dbs[self.db].at_mut(place)?;
         if touch {
-            clock.touch(entry, now_ms);
+            recorder.write(entry, now_ms);
         }
         Some(entry)
     }

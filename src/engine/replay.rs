@@ -9,6 +9,7 @@ use super::keys::{Keys, Routed};
 use super::needs;
 use super::table;
 use crate::state::State;
+use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::events::silently;
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::keyspace::partition::{DbKey, Partition, Sharding};
@@ -155,7 +156,7 @@ impl Replayer {
                     held = self.run(state, stats, held, &mut clock, db, args.as_args())?;
                 }
                 PUT_TEXT | PUT_RAW | PUT_OBJECT => {
-                    let (db, entry) = read_put(state, &mut reader, kind)?;
+                    let (db, entry) = read_put(state, &mut reader, kind, clock.unix_ms)?;
                     state.versions.observe(held[0].0, entry.cas());
                     remove(state, &mut held[0].1, db, entry.key());
                     held[0].1.dbs[db].insert(entry, clock.unix_ms);
@@ -184,7 +185,7 @@ impl Replayer {
                 }
                 REMAINS => {
                     let kind = reader.byte()?;
-                    let (db, remains) = read_put(state, &mut reader, kind)?;
+                    let (db, remains) = read_put(state, &mut reader, kind, clock.unix_ms)?;
                     held[0].1.put_remains(db, remains, clock.unix_ms);
                 }
                 MOVE => held[0].1.follow_move(reader.byte()? == 1, &state.lazyfree),
@@ -304,7 +305,7 @@ fn attach(
     Some(())
 }
 
-fn read_put(state: &State, reader: &mut Reader<'_>, kind: u8) -> Option<(usize, Entry)> {
+fn read_put(state: &State, reader: &mut Reader<'_>, kind: u8, now_ms: i64) -> Option<(usize, Entry)> {
     let (db, key) = (reader.db(state)?, reader.bytes()?);
     let expires_at = match reader.number()? {
         0 => None,
@@ -325,6 +326,7 @@ fn read_put(state: &State, reader: &mut Reader<'_>, kind: u8) -> Option<(usize, 
     };
     let mut entry = Entry::new(key, payload, Extras { expires_at, client_flags, cas });
     entry.set_clock(clock);
+    Recorder::of(state, db).adopt(&mut entry, now_ms);
     entry.set_marks(marks);
     if kind == PUT_RAW && value.len() <= INLINE_MAX {
         entry.set_raw();

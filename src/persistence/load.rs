@@ -5,7 +5,7 @@ use super::{settings, tombstones};
 use crate::command::script::function;
 use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::id;
-use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::access::Recorder;
 use crate::state::snapshots::Load;
 use crate::state::{State, unix_ms};
 use crate::store::rdb::Leniency;
@@ -174,12 +174,8 @@ impl Loader<'_> {
             } else if limit > 0 && !self.has_room(&key, limit).map_err(at_offset)? {
                 counts.evicted += 1;
             } else {
-                let clock = AccessClock::of_db(self.state, key.db);
-                key.entry.set_clock(match key.access {
-                    Some(Access::IdleS(seconds)) => clock.restored(Some(seconds), None, now_ms),
-                    Some(Access::Frequency(count)) => clock.restored(None, Some(count), now_ms),
-                    None => clock.fresh(now_ms),
-                });
+                let Access { idle_s, frequency } = key.access;
+                key.entry.set_clock(Recorder::of(self.state, key.db).restored(idle_s, frequency, now_ms));
                 self.insert(key, now_ms).map_err(at_offset)?;
                 counts.keys += 1;
             }

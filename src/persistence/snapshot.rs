@@ -6,10 +6,10 @@
 
 use super::settings;
 use crate::command::script::function;
-use crate::config::cache::{MAX_CACHES, POLICIES};
+use crate::config::cache::MAX_CACHES;
 use crate::config::id;
 use crate::state::keyspace::Held;
-use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::{PARTITIONS, Partition, PartitionSet};
 use crate::state::replication::{Role, restored};
 use crate::state::snapshots::{Condition, Turn};
@@ -299,16 +299,11 @@ fn enter_all(state: &State) -> Option<Held<'_>> {
     (0..=u8::MAX).map(enter).collect()
 }
 
-/// What is saved of an entry's access bits: as in Redis, only what the eviction policy uses.
-fn access_of(state: &State) -> impl Fn(usize, u32) -> Option<Access> + Send + Sync + use<> {
-    let of_db = |db| {
-        (AccessClock::of_db(state, db), POLICIES[state.caches.policy(&state.config, db)].ends_with("lru"))
-    };
-    let (by_db, now_ms): (Vec<_>, _) = ((0..=MAX_CACHES).map(of_db).collect(), unix_ms());
-    move |db, bits| match by_db[db.min(MAX_CACHES)] {
-        (clock, _) if clock.is_counter() => Some(Access::Frequency(clock.frequency(bits, now_ms) as u8)),
-        (clock, ages) => ages.then(|| Access::IdleS(clock.idle_s(bits, now_ms))),
-    }
+/// What is saved of the access bits of an entry of a database.
+fn access_of(state: &State) -> impl Fn(usize, u32) -> Access + Send + Sync + use<> {
+    let now_ms = unix_ms();
+    let by_db: Vec<_> = (0..=MAX_CACHES).map(|db| Recorder::of(state, db).saved(now_ms)).collect();
+    move |db, bits| by_db[db.min(MAX_CACHES)](bits)
 }
 
 /// The field by which the copies of a member of a cluster are compared with those of others, at a cut.

@@ -4,7 +4,7 @@
 use super::snapshot::Aux;
 use crate::state::State;
 use crate::state::caches::members;
-use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::Partition;
 use crate::state::unix_ms;
 use crate::store::db::{Tombstone, is_stale};
@@ -43,7 +43,7 @@ pub(super) fn load(state: &State, field: &[u8]) -> Result<(), String> {
     for (db, key, until_ms) in saved {
         if db < keyspace.databases() && until_ms > now_ms {
             let mut remains = Tombstone { until_ms, run: 0 }.entry(key);
-            remains.set_clock(AccessClock::of_db(state, db).fresh(now_ms));
+            remains.set_clock(Recorder::of(state, db).fresh(now_ms));
             keyspace.enter(keyspace.partition_of(db, key)).dbs[db].put_remains(remains, now_ms);
         }
     }

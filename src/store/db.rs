@@ -11,7 +11,9 @@
 
 mod attached;
 mod defrag;
+mod ghosts;
 mod index;
+mod sample;
 mod saving;
 
 pub(crate) use defrag::Visit;
@@ -29,7 +31,6 @@ use super::table::{Keyed, Place, Table};
 use super::value::Object;
 use super::wheel::Wheel;
 use index::Index;
-use smallvec::SmallVec;
 
 pub(crate) use saving::Outbox;
 
@@ -96,6 +97,8 @@ pub struct Db {
     remains: Option<Box<Db>>,
     /// Present while any entry has tags or a lock.
     index: Option<Box<Index>>,
+    /// Present once an adaptive policy has evicted keys.
+    ghosts: Option<Box<ghosts::Ghosts>>,
 }
 
 /// The number of counters of removed entries: the removal of one key in so many looks like that of another.
@@ -465,64 +468,6 @@ impl Db {
         self.table.random(rng)
     }
 
-    /// About `count` random entries as candidates for eviction; with `volatile`, only entries with an expiry.
-    /// Locked entries are none.
-    pub fn sample(
-        &mut self,
-        rng: &mut fastrand::Rng,
-        volatile: bool,
-        count: usize,
-    ) -> SmallVec<[&Entry; 16]> {
-        if volatile && self.volatile * 2 < self.len() {
-            let draws = 0..count.min(self.volatile);
-            let drawn: SmallVec<[u32; 16]> = draws.filter_map(|_| self.draw_volatile(rng)).collect();
-            return drawn
-                .into_iter()
-                .filter_map(|h| self.volatile_of(h))
-                .filter(|entry| !entry.has_lock())
-                .collect();
-        }
-        let run = self.table.random_run(rng, count);
-        // Without the prefetch, sequential cache misses would take most of the time of an eviction.
-        run.iter().for_each(Entry::prefetch_head);
-        run.iter().filter(|entry| (!volatile || entry.expires_at().is_some()) && !entry.has_lock()).collect()
-    }
-
-    /// A random entry with an expiry. Entries with several records are more likely to be drawn.
-    pub fn random_volatile(&mut self, rng: &mut fastrand::Rng) -> Option<&Entry> {
-        let h = self.draw_volatile(rng)?;
-        self.volatile_of(h)
-    }
-
-    /// The hash of the key for [`Db::random_volatile`]. Drops the stale records it finds, so each causes a
-    /// retry only once.
-    fn draw_volatile(&mut self, rng: &mut fastrand::Rng) -> Option<u32> {
-        if self.volatile == 0 {
-            return None;
-        }
-        // Hashes with expiring fields have records too, and may be far more numerous.
-        let mut fielded = 0;
-        while self.expiry_records() > 0 && fielded < 64 {
-            let at = rng.usize(..self.expiry_records());
-            let (wheel, at) = match (at.checked_sub(self.wheel.records()), &mut self.pruning) {
-                (Some(at), Some(pruning)) => (&mut pruning.old, at),
-                _ => (&mut self.wheel, at),
-            };
-            let h = wheel.get(at)?;
-            let found = self.table.with_hash(h).filter(|entry| entry.next_expiry().is_some());
-            match found.map(|entry| entry.expires_at().is_some()).max() {
-                Some(true) => return Some(h),
-                Some(false) => fielded += 1,
-                None => wheel.remove(at),
-            }
-        }
-        self.table.iter().find(|entry| entry.expires_at().is_some()).map(|entry| hash(entry.key()))
-    }
-
-    fn volatile_of(&self, h: u32) -> Option<&Entry> {
-        self.table.with_hash(h).find(|entry| entry.expires_at().is_some())
-    }
-
     /// Visits entries starting at `cursor`; see [`Table::scan`].
     pub fn scan(&self, cursor: u64, count: usize, visit: impl FnMut(&Entry)) -> u64 {
         self.table.scan(cursor, count, visit)
@@ -540,7 +485,7 @@ impl Db {
 
     /// Bytes allocated for the table and the indexes, without the entries.
     pub fn table_bytes(&self) -> usize {
-        self.table.allocated_bytes() + self.expiry_records() * 4 + self.index_bytes()
+        self.table.allocated_bytes() + self.expiry_records() * 4 + self.index_bytes() + self.ghost_bytes()
     }
 
     /// Number of entries the table has capacity for.
@@ -594,6 +539,7 @@ impl Db {
     fn forget(&mut self, entry: &Entry) {
         self.weigh_out(entry);
         self.unindex(entry);
+        self.trim_ghosts();
         if let Some(removals) = &mut self.removals {
             removals.count(hash(entry.key()));
         }

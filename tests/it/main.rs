@@ -13,6 +13,7 @@ mod connections;
 mod cuts;
 mod distributed;
 mod embedded;
+mod eviction;
 mod failover;
 mod full_disk;
 mod harness;

@@ -331,6 +331,30 @@ fn previous() -> Option<PathBuf> {
     Some(std::fs::canonicalize(path).expect("SHOAL_PREVIOUS names a file"))
 }
 
+#[test]
+fn an_older_node_evicts_by_lru_while_the_cluster_has_a_policy_that_it_lacks() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 3].map(|()| Seat::new());
+    let binaries = [Path::new(BINARY), Path::new(BINARY), &previous];
+    let nodes = seats.iter().zip(binaries).map(|(seat, binary)| seat.start(binary, &seats[0])).collect();
+    let cluster = Cluster { nodes };
+    cluster.settle(3);
+    for (at, new, old) in [
+        (0, "allkeys-adaptive", "allkeys-lru"),
+        (1, "volatile-lrm", "volatile-lru"),
+        (2, "allkeys-lfu", "allkeys-lfu"),
+        (2, "volatile-lru", "volatile-lru"),
+    ] {
+        let reply = cluster.nodes[at].connect().call(&["CONFIG", "SET", "maxmemory-policy", new]);
+        assert_eq!(reply.expect("a reply").to_string(), "+OK");
+        for (node, policy) in cluster.nodes.iter().zip([new, new, old]) {
+            let own =
+                || text(&node.connect().line("CONFIG GET maxmemory-policy").expect("a reply").items()[1]);
+            cluster.await_that(policy, || own() == policy);
+        }
+    }
+}
+
 /// Every further command of a script had the partitions of the older node swapped or flushed once more.
 #[test]
 fn a_script_swaps_and_flushes_the_keys_of_an_older_node_once() {

@@ -215,7 +215,7 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         Value::Object(object) => Payload::Object(object),
     };
     let mut entry = Entry::new(key, payload, Extras { expires_at, ..Extras::default() });
-    entry.set_clock(cx.keys.clock().restored(options.idle_seconds, options.frequency, now_ms));
+    entry.set_clock(cx.keys.recorder().restored(options.idle_seconds, options.frequency, now_ms));
     cx.keys.insert(cx.keys.db, entry);
     cx.keys.modified(notify::GENERIC, "restore", key);
     Ok(())

@@ -5,7 +5,6 @@ use crate::engine::command::reply_help;
 use crate::engine::command::{Command, Cx, Group, category, command, flag, flags};
 use crate::engine::error::CmdError;
 use crate::engine::spec;
-use crate::state::keyspace::access::AccessClock;
 use shoal_protocol::resp::Args;
 
 /// The commands of this family.
@@ -62,26 +61,26 @@ fn refcount(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// OBJECT IDLETIME key
 fn idletime(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let now_ms = cx.keys.now_ms;
+    let (recorder, now_ms) = (cx.keys.recorder(), cx.keys.now_ms);
     match cx.keys.peek_and_expire(&args[2]).map(|entry| entry.clock()) {
         None => cx.out.null(),
-        Some(_) if counts_accesses(cx) => {
+        Some(_) if !recorder.has_idle_time() => {
             return Err(CmdError::new(
                 "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching \
                  between policies at runtime LRU and LFU data will take some time to adjust.",
             ));
         }
-        Some(clock) => cx.out.int(AccessClock::idle_seconds(clock, now_ms).into()),
+        Some(clock) => cx.out.int(recorder.idle_s(clock, now_ms) as i64),
     }
     Ok(())
 }
 
 /// OBJECT FREQ key
 fn freq(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let now_ms = cx.keys.now_ms;
+    let (recorder, now_ms) = (cx.keys.recorder(), cx.keys.now_ms);
     match cx.keys.peek_and_expire(&args[2]).map(|entry| entry.clock()) {
         None => cx.out.null(),
-        Some(clock) if counts_accesses(cx) => cx.out.int(cx.keys.clock().frequency(clock, now_ms).into()),
+        Some(clock) if recorder.has_frequency() => cx.out.int(recorder.frequency(clock, now_ms).into()),
         Some(_) => {
             return Err(CmdError::new(
                 "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
@@ -90,10 +89,6 @@ fn freq(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
     }
     Ok(())
-}
-
-fn counts_accesses(cx: &Cx) -> bool {
-    cx.keys.clock().is_counter()
 }
 
 /// OBJECT HELP

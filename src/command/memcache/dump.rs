@@ -8,7 +8,7 @@ use super::stats::Form;
 use super::{Progress, is_full, meta};
 use crate::engine::call::{Flow, RequestContext};
 use crate::engine::keys::text;
-use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::PARTITIONS;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::table::Keyed;
@@ -102,9 +102,11 @@ pub(super) fn keys(
         }
         context.out.raw(write::OK);
     }
-    let (clock, now_ms) = (AccessClock::of_db(context.state, context.client.db), context.clock.unix_ms);
+    let (recorder, now_ms) = (Recorder::of(context.state, context.client.db), context.clock.unix_ms);
     let write = |context: &mut RequestContext, entry: &Entry| match format {
-        DumpFormat::Metadump => write::metadump(context.out, entry.key(), &meta::info(entry, clock, now_ms)),
+        DumpFormat::Metadump => {
+            write::metadump(context.out, entry.key(), &meta::info(entry, recorder, now_ms))
+        }
         DumpFormat::Mgdump => write::mgdump(context.out, entry.key()),
     };
     let flow = if has_items { walk(progress).go_on(context, write) } else { Flow::Next };

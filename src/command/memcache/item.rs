@@ -127,7 +127,7 @@ pub(super) fn read(
     let expired = keys.stats().expired.get();
     let cas = if with_cas { shown_version(keys, key) } else { 0 };
     note_prefix(keys, key, |counts| counts.get += 1);
-    let (clock, now_ms, counts) = (keys.clock(), keys.now_ms, &keys.stats().memcache);
+    let (recorder, now_ms, counts) = (keys.recorder(), keys.now_ms, &keys.stats().memcache);
     counts.add(if touches { Count::CmdTouch } else { Count::CmdGet });
     keys.purpose = if touches { Purpose::Other } else { Purpose::Read };
     let Some(entry) = keys.read_untouched(key) else {
@@ -143,7 +143,7 @@ pub(super) fn read(
         ValueRef::Int(n) => send(found(Value::Bytes(itoa::Buffer::new().format(n).as_bytes()))),
         ValueRef::Object(_) => return Err(Fault::WrongType),
     }
-    clock.touch(entry, now_ms);
+    recorder.read(entry, now_ms);
     entry.mark(Mark::Fetched, true);
     counts.add(if touches { Count::TouchHits } else { Count::GetHits });
     note_prefix(keys, key, |counts| counts.hit += 1);
@@ -262,7 +262,7 @@ fn store_here(keys: &mut Keys, key: &[u8], storing: &Storing) -> Result<Stored, 
     let is_cas = storing.compare.is_some() && matches!(storing.verb, Verb::Set | Verb::Replace);
     let counts = &keys.stats().memcache;
     let expires_at = expiry_ms(storing.exptime, keys.now_ms);
-    let (clock, now_ms) = (keys.clock(), keys.now_ms);
+    let (recorder, now_ms) = (keys.recorder(), keys.now_ms);
     let Some(old) = keys.entry_mut(key) else {
         return match storing.verb {
             _ if is_cas => {
@@ -277,7 +277,7 @@ fn store_here(keys: &mut Keys, key: &[u8], storing: &Storing) -> Result<Stored, 
     let same_version = storing.compare.is_some_and(|given| given != 0 && given == old.cas());
     match storing.verb {
         Verb::Add => {
-            clock.touch(old, now_ms);
+            recorder.read(old, now_ms);
             not(Outcome::NotStored)
         }
         Verb::Set | Verb::Replace if !is_cas || same_version => {
@@ -437,14 +437,14 @@ fn number(entry: &Entry) -> Option<u64> {
 
 /// Sets the expiration time of an item; returns false if it does not exist.
 pub(super) fn touch(keys: &mut Keys, key: &[u8], exptime: i64) -> bool {
-    let (clock, now_ms, counts) = (keys.clock(), keys.now_ms, &keys.stats().memcache);
+    let (recorder, now_ms, counts) = (keys.recorder(), keys.now_ms, &keys.stats().memcache);
     counts.add(Count::CmdTouch);
     let Some(entry) = keys.entry_mut(key) else {
         counts.add(Count::TouchMisses);
         return false;
     };
     counts.add(Count::TouchHits);
-    clock.touch(entry, now_ms);
+    recorder.read(entry, now_ms);
     entry.mark(Mark::Fetched, true);
     expire(keys, key, expiry_ms(exptime, now_ms));
     true

@@ -12,7 +12,7 @@ use super::on_key;
 use crate::config::notify;
 use crate::engine::call::{Flow, RequestContext, make_room};
 use crate::engine::keys::{Keys, Purpose, text};
-use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::access::Recorder;
 use crate::state::memcache::Count;
 use crate::store::entry::{Entry, Extras, Mark, Payload, ValueRef};
 use shoal_protocol::memcache::write::{self, Code, ItemInfo, MetaLine};
@@ -64,7 +64,7 @@ fn has_room(context: &mut RequestContext, meta: &Meta) -> bool {
 }
 
 fn get_here(keys: &mut Keys, out: &mut Output, key: &[u8], meta: &Meta, has_room: bool) -> Result<(), Fault> {
-    let (now_ms, clock, counts) = (keys.now_ms, keys.clock(), &keys.stats().memcache);
+    let (now_ms, recorder, counts) = (keys.now_ms, keys.recorder(), &keys.stats().memcache);
     let expired = keys.stats().expired.get();
     let touches = meta.has(b'T');
     if meta.has(b'c') {
@@ -74,11 +74,11 @@ fn get_here(keys: &mut Keys, out: &mut Output, key: &[u8], meta: &Meta, has_room
         keys.purpose = Purpose::Read;
     }
     let (fetched, created) = match keys.read_untouched(key) {
-        Some(entry) => (answer_hit(out, meta, entry, false, now_ms, clock)?, false),
+        Some(entry) => (answer_hit(out, meta, entry, false, now_ms, recorder)?, false),
         None if meta.has(b'N') && has_room => {
             item::create(keys, key, Payload::text(b""), version_wanted(meta));
             let Some(entry) = keys.entry_mut(key) else { return Err(Fault::OutOfMemory) };
-            (answer_hit(out, meta, entry, true, now_ms, clock)?, true)
+            (answer_hit(out, meta, entry, true, now_ms, recorder)?, true)
         }
         None => {
             [Count::CmdGet, Count::GetMisses].into_iter().for_each(|count| counts.add(count));
@@ -106,7 +106,7 @@ fn answer_hit(
     entry: &mut Entry,
     created: bool,
     now_ms: i64,
-    clock: AccessClock,
+    recorder: Recorder,
 ) -> Result<Option<i64>, Fault> {
     let mut value = text(entry).map_err(|_| Fault::WrongType)?;
     let len = value.len();
@@ -129,7 +129,7 @@ fn answer_hit(
             b't' => line.ttl(ttl_s(expires_at, now_ms)),
             b'c' => line.number(b'c', entry.cas()),
             b'f' => line.number(b'f', u64::from(entry.client_flags())),
-            b'l' => line.number(b'l', clock.idle_s(entry.clock(), now_ms)),
+            b'l' => line.number(b'l', recorder.idle_s(entry.clock(), now_ms)),
             b'h' => line.number(b'h', u64::from(entry.is_marked(Mark::Fetched))),
             _ => line.echo(meta, letter),
         }
@@ -152,7 +152,7 @@ fn answer_hit(
         entry.mark(Mark::Won, true);
     }
     if !meta.has(b'u') {
-        clock.touch(entry, now_ms);
+        recorder.read(entry, now_ms);
         entry.mark(Mark::Fetched, true);
     }
     Ok(expires_at)
@@ -346,19 +346,19 @@ pub(super) fn debug(context: &mut RequestContext, wire: &WireKey) -> Flow {
         item::shown_version(keys, key);
         // memcached counts only this one of the meta commands.
         keys.stats().memcache.add(Count::CmdMeta);
-        let (clock, now_ms) = (keys.clock(), keys.now_ms);
+        let (recorder, now_ms) = (keys.recorder(), keys.now_ms);
         match keys.entry_mut(key) {
-            Some(entry) => write::debug(out, wire, &info(entry, clock, now_ms), now_ms.div_euclid(1000)),
+            Some(entry) => write::debug(out, wire, &info(entry, recorder, now_ms), now_ms.div_euclid(1000)),
             None => out.raw(write::EN),
         }
     })
 }
 
 /// The metadata of an entry for `me` and `metadump`.
-pub(super) fn info(entry: &Entry, clock: AccessClock, now_ms: i64) -> ItemInfo {
+pub(super) fn info(entry: &Entry, recorder: Recorder, now_ms: i64) -> ItemInfo {
     ItemInfo {
         expires_at: entry.expires_at().map(|at_ms| at_ms.div_euclid(1000)),
-        last_access: now_ms.div_euclid(1000) - clock.idle_s(entry.clock(), now_ms) as i64,
+        last_access: now_ms.div_euclid(1000) - recorder.idle_s(entry.clock(), now_ms) as i64,
         cas: entry.cas(),
         fetched: entry.is_marked(Mark::Fetched),
         size: entry.memory_bytes() as u64,

@@ -13,7 +13,7 @@ use crate::engine::inspect::{self, Inspect};
 use crate::engine::parse;
 use crate::memory;
 use crate::state::State;
-use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::access::Recorder;
 use crate::state::snapshots::{Job, Reload};
 use crate::store::digest::Digest;
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
@@ -228,7 +228,7 @@ fn object(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let fast = args.get(3).is_some_and(|word| parse::is(word, "fast"));
     let listpack_max = cx.state.config.int(id::LIST_MAX_LISTPACK_SIZE);
     let (depth, now_ms) = (cx.state.config.int(id::LIST_COMPRESS_DEPTH), cx.keys.now_ms);
-    let access = cx.keys.clock();
+    let access = cx.keys.recorder();
     let text = with_entry(cx, &args[2], |entry| {
         let (value, clock) = (entry.value(), entry.clock());
         let mut text = format!("Value at:{entry:p} refcount:1 encoding:{}", entry.encoding());
@@ -240,7 +240,7 @@ fn object(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         // The clock is written in both ways, of which the eviction policy makes one meaningful.
         text.push_str(&format!(
             " lru:{clock} lru_seconds_idle:{} lfu_freq:{} lfu_access_time_minutes:{}",
-            AccessClock::idle_seconds(clock, now_ms),
+            access.idle_s(clock, now_ms),
             access.frequency(clock, now_ms),
             clock >> 8,
         ));
@@ -366,7 +366,7 @@ fn populate(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(error::NO_ROOM);
     }
     let (db, now_ms) = (cx.keys.db, cx.keys.now_ms);
-    let clock = AccessClock::of_db(cx.state, cx.keys.db).fresh(now_ms);
+    let clock = Recorder::of(cx.state, cx.keys.db).fresh(now_ms);
     for number in 0..count {
         let key = [prefix, b":", number.to_string().as_bytes()].concat();
         let mut value = format!("value:{number}").into_bytes();

@@ -22,6 +22,9 @@ use std::collections::BTreeMap;
 /// The directives that belong to the data, and are stored with it. Keys cannot be filed without them.
 pub(crate) const DATA_DIRECTIVES: [&str; 2] = ["sharded", "cache"];
 
+/// The setting that holds the eviction policy while the directive holds a [stand-in](policy_stand_in).
+const EXACT_POLICY: &str = "exact maxmemory-policy";
+
 /// Shares `settings` with all nodes of the cluster. A node that is alone logs those that belong to the data.
 pub fn agree(cx: &mut Cx, mut settings: Settings) {
     let log = &cx.state.log;
@@ -63,7 +66,35 @@ pub fn are_shared(pairs: &[(&[u8], &[u8])]) -> bool {
 fn directives(state: &State, ids: impl Iterator<Item = Id>) -> Settings {
     let shared = ids.filter(|id| id.row().shared);
     let values = shared.flat_map(|id| state.config.get(&[id.name().as_bytes()]));
-    values.map(|(name, value)| (Setting::Directive(name), Some(value.into_bytes()))).collect()
+    let mut settings = Settings::new();
+    for (name, mut value) in values {
+        if let Some(stand_in) = policy_stand_in(&name, value.as_bytes()) {
+            let exact = std::mem::replace(&mut value, stand_in.into());
+            settings.push((Setting::Directive(EXACT_POLICY.into()), Some(exact.into_bytes())));
+        }
+        settings.push((Setting::Directive(name), Some(value.into_bytes())));
+    }
+    settings
+}
+
+/// What is shared in place of `value`, if directive `name` is the eviction policy and nodes of link protocol 5 lack that
+/// one. They would keep their own, which may be not to evict. They ignore case, and share policies in lower case: so upper case
+/// means that [`EXACT_POLICY`] is current.
+fn policy_stand_in(name: &str, value: &[u8]) -> Option<&'static str> {
+    match value {
+        _ if name != config::id::MAXMEMORY_POLICY.name() => None,
+        b"allkeys-adaptive" | b"allkeys-lrm" => Some("ALLKEYS-LRU"),
+        b"volatile-adaptive" | b"volatile-lrm" => Some("VOLATILE-LRU"),
+        _ => None,
+    }
+}
+
+/// What the shared `value` of directive `name` stands for among these `settings`.
+fn exact<'a>(settings: &'a BTreeMap<Setting, Option<Vec<u8>>>, name: &str, value: &'a [u8]) -> &'a [u8] {
+    let exact = settings.get(&Setting::Directive(EXACT_POLICY.into())).and_then(Option::as_deref);
+    exact
+        .filter(|exact| policy_stand_in(name, exact).is_some_and(|own| own.as_bytes() == value))
+        .unwrap_or(value)
 }
 
 /// All settings that this node would share; `None` while a script runs.
@@ -142,7 +173,9 @@ pub fn adopt(
     for (setting, value) in settings {
         match (setting, value) {
             (Setting::User(name), rules) => acl::adopt(state, name, rules.as_deref()),
-            (Setting::Directive(name), Some(value)) => adopt_directives(state, &[(name, value)]),
+            (Setting::Directive(name), Some(value)) => {
+                adopt_directives(state, &[(name, exact(settings, name, value))])
+            }
             (Setting::Directive(_) | Setting::Library(_), _) => {}
         }
     }

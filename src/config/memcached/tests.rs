@@ -25,7 +25,7 @@ fn assert_has(config: &Config, expected: &str, case: &str) {
 #[test]
 fn options_set_the_directives_that_mean_the_same() {
     for (line, expected) in [
-        ("-p 11212", "memcached-port=11212, port=0, maxmemory=67108864, maxmemory-policy=allkeys-lru"),
+        ("-p 11212", "memcached-port=11212, port=0, maxmemory=67108864, maxmemory-policy=allkeys-adaptive"),
         ("-m 128", "maxmemory=134217728, memcached-port=11211, bind=* -::*, protected-mode=no"),
         ("-c 50 -t 3 -I 2m -b 9", "maxclients=50, workers=3, memcached-max-item-size=2097152, tcp-backlog=9"),
         ("-dMm1024 -I512k", "daemonize=yes, maxmemory-policy=noeviction, maxmemory=1073741824"),
@@ -43,7 +43,7 @@ fn options_set_the_directives_that_mean_the_same() {
             "--memory-limit=8 --port=7000 --user=m",
             "maxmemory=8388608, memcached-port=7000, port=0, run-as-user=m",
         ),
-        ("memcached --port 7000", "memcached-port=7000, port=0, maxmemory-policy=allkeys-lru"),
+        ("memcached --port 7000", "memcached-port=7000, port=0, maxmemory-policy=allkeys-adaptive"),
         // Directives hold, wherever they stand, and a port for Redis clients keeps its protection.
         ("--maxmemory-policy allkeys-lfu --maxmemory 0 -t 1", "maxmemory-policy=allkeys-lfu, maxmemory=0"),
         ("--maxmemory-policy noeviction -m 8", "maxmemory-policy=noeviction"),
@@ -90,7 +90,7 @@ fn a_file_of_options_is_read_and_rewritten() {
     fs::write(&path, text).expect("written");
     let config = Config::load(&path).expect("correct");
     let expected = "daemonize=yes, logfile=/var/log/m.log, maxmemory=33554432, bind=127.0.0.1 ::1, \
-                    memcached-port=7000, port=0, maxmemory-policy=allkeys-lru";
+                    memcached-port=7000, port=0, maxmemory-policy=allkeys-adaptive";
     assert_has(&config, expected, text);
     let _ = config.change(&[(b"maxmemory", b"1gb")], Default::default()).expect("correct");
     config.rewrite(None).expect("written");
@@ -99,5 +99,9 @@ fn a_file_of_options_is_read_and_rewritten() {
 
     // The command line overrides a file that names every default.
     let line = concat!(env!("CARGO_MANIFEST_DIR"), "/conf/shoal.conf -m 8");
-    assert_has(&start(line).expect(line), "maxmemory=8388608, maxmemory-policy=allkeys-lru, port=6379", line);
+    assert_has(
+        &start(line).expect(line),
+        "maxmemory=8388608, maxmemory-policy=allkeys-adaptive, port=6379",
+        line,
+    );
 }

@@ -14,14 +14,19 @@ pub(super) const MEMORY: Group = Group {
                 "volatile-lfu",
                 "volatile-random",
                 "volatile-ttl",
+                "volatile-lrm",
+                "volatile-adaptive",
                 "allkeys-lru",
                 "allkeys-lfu",
                 "allkeys-random",
+                "allkeys-lrm",
+                "allkeys-adaptive",
                 "noeviction",
             ]),
             "noeviction",
             "What to evict when maxmemory is reached: among all keys or only those with a time to live, and by \
-             which order; noeviction refuses writes instead.",
+             which order; noeviction refuses writes instead. For a cache, allkeys-adaptive misses least: it learns from \
+             the requests how much recency, frequency and size matter.",
         ).shared(),
         row("maxmemory-samples", Kind::Int { min: 1, max: 64 }, "5", "Keys looked at to find one to evict."),
         row(

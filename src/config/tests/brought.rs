@@ -71,13 +71,13 @@ fn directives_and_values_of_redis_8_are_accepted() {
     .expect("correct");
     assert_eq!(
         [one(&config, "maxmemory-policy"), one(&config, "notify-keyspace-events")],
-        ["allkeys-lru", "gKE"]
+        ["allkeys-lrm", "gKE"]
     );
     let vain = config.set_in_vain().expect("some have no effect");
-    for part in ["lookahead", "allkeys-lrm (taken as \"allkeys-lru\")", "KEgoc (taken as \"KEg\")", "mptcp"] {
+    for part in ["lookahead", "KEgoc (taken as \"KEg\")", "mptcp"] {
         assert!(vain.contains(part), "{vain}");
     }
-    change(&config, &[("maxmemory-policy", "allkeys-lrm")]).expect_err("only a start goes on without it");
+    change(&config, &[("notify-keyspace-events", "KEgoc")]).expect_err("only a start goes on without it");
 }
 
 #[test]

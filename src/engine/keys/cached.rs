@@ -104,12 +104,12 @@ impl Keys<'_> {
             Some((at, place)) if !counted => self.entry_at(at, place, touch),
             None if !counted => None,
             None if self.purpose == Purpose::Read && self.gets_stale(key) => {
-                let (counts, db, now_ms, clock) =
-                    (self.stats.cache(self.db), self.db, self.now_ms, self.clock());
+                let (counts, db, now_ms, recorder) =
+                    (self.stats.cache(self.db), self.db, self.now_ms, self.recorder());
                 [&self.stats.hits, &counts.hits, &counts.stale_hits].iter().for_each(|count| count.add(1));
                 let (partition, h) = self.enter(key);
                 let stale = partition.dbs[db].stale(h, key, now_ms)?;
-                clock.touch(stale, now_ms);
+                recorder.read(stale, now_ms);
                 Some(stale)
             }
             found => self.count(key, found, touch),
@@ -257,7 +257,7 @@ impl Keys<'_> {
             }
         };
         let mut remains = tombstone.entry(key);
-        remains.set_clock(self.clock().fresh(now_ms));
+        remains.set_clock(self.recorder().fresh(now_ms));
         self.held[at].1.put_remains(db, remains, now_ms);
     }
 }

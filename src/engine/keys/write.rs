@@ -1,6 +1,7 @@
 //! Stores and removes entries, and sets their expiry and version.
 
 use super::Keys;
+use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::store::attachment::{Lock, Tags};
 use crate::store::db::Previous;
@@ -29,7 +30,7 @@ impl Keys<'_> {
         extras: Extras,
         tags: Option<Tags>,
     ) {
-        let (clock, now_ms, db) = (self.clock(), self.now_ms, self.db);
+        let (recorder, now_ms, db) = (self.recorder(), self.now_ms, self.db);
         let (at, h) = self.enter_at(key);
         if self.is_cache() {
             self.note_put(at, h, key);
@@ -37,11 +38,16 @@ impl Keys<'_> {
         let stand_in =
             if self.held[at].1.uncommitted.is_some() { self.save_before_put(at, h, key) } else { None };
         let clock = |old| match old {
-            Some(old) => clock.next(old, now_ms),
-            None => clock.fresh(now_ms),
+            Some(old) => recorder.next(old, extras.expires_at.is_some(), now_ms),
+            None => recorder.fresh(now_ms),
         };
         match (self.held[at].1.dbs[db].put_tagged(h, key, payload, (extras, tags), clock, now_ms), stand_in) {
-            (Previous::Nothing, _) => self.event(crate::config::notify::NEW_KEY, "new", key),
+            (Previous::Nothing, _) => {
+                if recorder.is_adaptive() {
+                    recorder.created(&mut self.held[at].1.dbs[db], h, key, now_ms);
+                }
+                self.event(crate::config::notify::NEW_KEY, "new", key);
+            }
             (Previous::String, _) => {}
             (Previous::Object(old), Some(mut entry)) => {
                 entry.assign(Payload::Object(old), entry.extras());
@@ -68,6 +74,9 @@ impl Keys<'_> {
         let own = std::mem::replace(&mut self.db, db);
         self.forget_routed();
         let (at, h) = self.enter_at(entry.key());
+        if db != own {
+            self.recorder().take_from(Recorder::of(self.state, own), &mut entry, self.now_ms);
+        }
         self.db = own;
         let partition = &mut *self.held[at].1;
         partition.save_copy_of_remains(db, h, entry.key());

@@ -1,6 +1,15 @@
 //! Access times and counters of entries, for the eviction policy.
+//!
+//! Commands use a [`Recorder`], which knows the policy of their database. It keeps the bits as Redis does ([`AccessClock`]),
+//! or as the adaptive policies need them (`access/adaptive.rs`).
 
-use crate::config::table::Kind;
+pub(crate) mod adaptive;
+mod recorder;
+mod timeline;
+
+pub(crate) use recorder::Recorder;
+
+use crate::config::cache::POLICIES;
 use crate::config::{Config, id};
 use crate::state::State;
 use crate::store::entry::Entry;
@@ -14,21 +23,26 @@ pub struct AccessClock {
     decay_minutes: i64,
 }
 
-/// The policies that count accesses, as bits by their position among the directive's values: every access
-/// checks this.
-const LFU_POLICIES: u64 = {
-    let Kind::Enum(words) = id::MAXMEMORY_POLICY.row().kind else {
-        panic!("the policy is one of several words")
-    };
-    let (mut policies, mut at) = (0, 0);
-    while at < words.len() {
-        if let [.., b'l', b'f', b'u'] = words[at].as_bytes() {
-            policies |= 1 << at;
+/// Sets of policies, as bits by their place in [`POLICIES`]: every access checks these.
+const LRU_POLICIES: u64 = policies_with(b"-lru");
+const LRM_POLICIES: u64 = policies_with(b"-lrm");
+const LFU_POLICIES: u64 = policies_with(b"-lfu");
+const ADAPTIVE_POLICIES: u64 = policies_with(b"-adaptive");
+const VOLATILE_POLICIES: u64 = policies_with(b"volatile-");
+
+/// The policies whose names contain `part`.
+const fn policies_with(part: &[u8]) -> u64 {
+    let (mut policies, mut policy) = (0, 0);
+    while policy < POLICIES.len() {
+        let (name, mut start, mut same) = (POLICIES[policy].as_bytes(), 0, 0);
+        while same < part.len() && start + same < name.len() {
+            (start, same) = if name[start + same] == part[same] { (start, same + 1) } else { (start + 1, 0) };
         }
-        at += 1;
+        policies |= ((same == part.len()) as u64) << policy;
+        policy += 1;
     }
     policies
-};
+}
 
 /// The initial counter of a new key, so that it is not evicted at once.
 const LFU_START: u32 = 5;

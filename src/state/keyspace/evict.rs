@@ -1,6 +1,7 @@
 //! Eviction: which entries are removed when memory is full.
 //!
-//! `evict/scope.rs` says which databases have too much, and `evict/sample.rs` finds their least useful entries.
+//! `evict/scope.rs` says which databases have too much, and `evict/sample.rs` finds their least useful entries. For the
+//! adaptive policies, `evict/model.rs` learns which those are.
 //!
 //! No request waits for long: a command that needs memory evicts for at most the time that
 //! `maxmemory-eviction-tenacity` allows, and then others continue.
@@ -11,12 +12,14 @@
 //!
 //! The caller must not hold a partition.
 
+mod model;
 mod sample;
 mod scope;
 
 pub(crate) use scope::Scope;
 
-use super::access::AccessClock;
+use super::access::adaptive::{self, Adaptive};
+use super::access::{AccessClock, Recorder};
 use crate::cluster::metadata::NodeId;
 use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::{id, notify};
@@ -28,9 +31,11 @@ use crate::state::stats::WorkerStats;
 use crate::store::db::is_stale;
 use crate::store::entry::Entry;
 use crate::store::table::Keyed;
+use crossbeam::utils::CachePadded;
+use model::Model;
 use parking_lot::Mutex;
 use sample::{Candidate, evictable, fill, score};
-use scope::{Policy, node_bytes};
+use scope::{Order, Policy, node_bytes};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicUsize};
@@ -56,6 +61,8 @@ const ON_ITS_WAY: usize = 3;
 pub struct Eviction {
     /// For the caches by database, then for [`Scope::Shared`].
     scopes: Box<[Progress]>,
+    /// In the same order. Every access reads this, so it lies apart from what evictions write.
+    adaptive: Box<[CachePadded<Adaptive>; MAX_CACHES + 1]>,
     /// The share of all entries that may be evicted, in thousandths.
     evictable: AtomicUsize,
 }
@@ -64,6 +71,8 @@ pub struct Eviction {
 #[derive(Default)]
 struct Progress {
     pool: Mutex<Vec<Candidate>>,
+    /// Present once an adaptive policy has evicted. Whoever holds it must not wait for a partition.
+    model: Mutex<Option<Box<Model>>>,
     /// By how many bytes memory may exceed its limit, because enough has been evicted.
     excess: AtomicUsize,
     /// Until when this excess is tolerated, as Unix time in ms.
@@ -79,7 +88,8 @@ struct Progress {
 impl Default for Eviction {
     fn default() -> Eviction {
         let scopes = (0..=MAX_CACHES).map(|_| Progress::default()).collect();
-        Eviction { scopes, evictable: AtomicUsize::new(0) }
+        let adaptive = Box::new(std::array::from_fn(|_| CachePadded::default()));
+        Eviction { scopes, adaptive, evictable: AtomicUsize::new(0) }
     }
 }
 
@@ -94,8 +104,14 @@ impl Eviction {
         self.of(scope).stuck_under.store(0, Relaxed);
     }
 
+    /// What the adaptive policies record in `scope`.
+    #[inline]
+    pub(super) fn adaptive(&self, scope: Scope) -> &Adaptive {
+        &self.adaptive[scope.place()]
+    }
+
     fn of(&self, scope: Scope) -> &Progress {
-        &self.scopes[if let Scope::Cache(db) = scope { db.min(MAX_CACHES) } else { MAX_CACHES }]
+        &self.scopes[scope.place()]
     }
 }
 
@@ -302,7 +318,8 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
     let still_fits = |entry: &Entry| {
         !entry.has_lock()
             && (!volatile || entry.expires_at().is_some())
-            && score(entry, order, clock, now_ms) >= best.score
+            && score(entry, order, clock, now_ms)
+                .map_or(entry.clock() == best.bits, |score| score >= best.score)
     };
     let db = &mut partition.dbs[best.db];
     if best.is_remains {
@@ -321,6 +338,9 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
     // If there is little memory for all partitions, the space their tables reserve for new entries may be
     // most of it.
     db.release_unused();
+    if order == Order::Adaptive {
+        db.add_ghost(best.hash, adaptive::count(entry.clock()));
+    }
     let mut notifications = growth(|| {
         state.key_changed(&mut partition, best.db, entry.key(), NOBODY);
         partition.tell_copies(best.partition);
@@ -328,12 +348,18 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
     state.count_memory(&mut partition);
     drop(partition);
     stats.evicted.add(1);
+    if order == Order::Adaptive {
+        state.eviction.adaptive(scope).turn_over(entry.weight(), scope.limit(state), now_ms);
+        if let Some(model) = &mut *state.eviction.of(scope).model.lock() {
+            model.count_eviction(state, scope, now_ms);
+        }
+    }
     if state.caches.named() & bit(best.db) != 0 {
         stats.cache(best.db).evictions.add(1);
     }
     notifications += growth(|| {
         if state.memcache.watchers.want(Topic::Evictions) {
-            let idle_s = AccessClock::idle_seconds(entry.clock(), now_ms);
+            let idle_s = Recorder::of(state, best.db).idle_s(entry.clock(), now_ms) as u32;
             state.memcache.watchers.evicted(&entry, idle_s, now_ms);
         }
         state.notify(notify::EVICTED, "evicted", best.db, entry.key());

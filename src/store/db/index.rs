@@ -103,6 +103,11 @@ impl Index {
         self.locks.keys().copied()
     }
 
+    /// The number of records of locks: at most that of the locked keys.
+    pub(super) fn lock_records(&self) -> usize {
+        self.locks.len()
+    }
+
     /// Its estimated size in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.tags.len() * TAG_RECORD_BYTES + self.locks.len() * LOCK_RECORD_BYTES

@@ -41,7 +41,10 @@ impl Db {
     }
 
     fn bytes_beside_entries(&self) -> usize {
-        self.len() * BYTES_PER_ITEM + self.volatile * BYTES_PER_EXPIRY + self.index_bytes()
+        self.len() * BYTES_PER_ITEM
+            + self.volatile * BYTES_PER_EXPIRY
+            + self.index_bytes()
+            + self.ghost_bytes()
     }
 
     /// Notes that the entry at `place` may change.

@@ -31,7 +31,7 @@ const LONG_BYTES: usize = 32 << 10;
 pub(crate) struct Outbox {
     style: Style,
     /// Interprets the access bits of an entry of a database.
-    access: Box<dyn Fn(usize, u32) -> Option<Access> + Send + Sync>,
+    access: Box<dyn Fn(usize, u32) -> Access + Send + Sync>,
     pieces: Mutex<VecDeque<Piece>>,
     /// The bytes of the encoded pieces.
     backlog: Arc<AtomicUsize>,
@@ -91,7 +91,7 @@ impl Outbox {
     /// An empty one, which keeps the number of bytes that wait in it in `backlog`.
     pub(crate) fn new(
         style: Style,
-        access: impl Fn(usize, u32) -> Option<Access> + Send + Sync + 'static,
+        access: impl Fn(usize, u32) -> Access + Send + Sync + 'static,
         backlog: Arc<AtomicUsize>,
     ) -> Arc<Outbox> {
         let (tables, left, is_closed) = Default::default();
@@ -385,7 +385,7 @@ mod tests {
             (0..keys * 2).for_each(|_| change(&mut db, keys, &mut random));
             let mut expected: Vec<String> = db.iter().map(line).collect();
             let style = Style { version: Version::COMMON, compress: false };
-            let outbox = Outbox::new(style, |_, _| None, Arc::default());
+            let outbox = Outbox::new(style, |_, _| Access::default(), Arc::default());
             db.begin_saving(3, &outbox);
             let mut writer = FileWriter::begin(Vec::new(), style.version, false).unwrap();
             let mut visit = Visit::default();

@@ -91,12 +91,12 @@ impl Version {
 }
 
 /// How a key has been used, for the eviction policy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Access {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Access {
     /// The seconds since its last use.
-    IdleS(u64),
+    pub(crate) idle_s: Option<u64>,
     /// Redis's logarithmic counter.
-    Frequency(u8),
+    pub(crate) frequency: Option<u8>,
 }
 
 /// Why a file cannot be read, and where.

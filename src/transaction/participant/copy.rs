@@ -3,7 +3,7 @@
 use crate::command::stream::read::part_read;
 use crate::engine::keys::matches;
 use crate::state::State;
-use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::effect;
 use crate::state::transaction::{CopiedKeys, Values, Wanted};
@@ -81,12 +81,12 @@ pub(super) fn copy_keys(
 /// Records an access to the `wanted` keys. Which of its copies a transaction reads is not known here, but keys
 /// that only such transactions read must not be evicted first.
 pub(super) fn touch_keys(state: &State, partition: &mut Partition, wanted: &Wanted, now_ms: i64) {
-    let (db, clock) = (wanted.reads.db, AccessClock::of_db(state, wanted.reads.db));
+    let (db, recorder) = (wanted.reads.db, Recorder::of(state, wanted.reads.db));
     for key in &wanted.keys {
         let Some(entry) = partition.dbs.get_mut(db).and_then(|table| table.find_mut(hash(key), key)) else {
             continue;
         };
-        clock.touch(entry, now_ms);
+        recorder.read(entry, now_ms);
         // Only a transaction of this version takes effects along from a partition that it reads.
         let renewal = state.caches.rules(db).renewal(entry.expires_at(), now_ms);
         if let Some(until_ms) = renewal.filter(|_| partition.uncommitted.is_some()) {

@@ -7,6 +7,7 @@
 //!
 //! Invariant: all candidates of a pool have the same policy, as the scores of different ones cannot be compared.
 
+use super::model::Model;
 use super::scope::{Order, Policy, Scope};
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
@@ -16,6 +17,7 @@ use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
+use smallvec::SmallVec;
 
 /// The number of candidates kept.
 const POOL: usize = 16;
@@ -34,6 +36,28 @@ pub(super) struct Candidate {
     /// Whether it is a tombstone or a stale value.
     pub is_remains: bool,
     pub hash: u32,
+    /// Its access bits.
+    pub bits: u32,
+}
+
+/// The keys of a database in a partition, or their remains.
+struct Table {
+    db: usize,
+    is_remains: bool,
+    policy: Policy,
+    /// The number of entries that the policy may evict, unless they are locked.
+    count: usize,
+}
+
+type Tables = SmallVec<[Table; 4]>;
+
+impl Table {
+    /// The tables of database `db`, which holds `keys`, in which `policy` may evict something.
+    fn of(keys: &Db, db: usize, policy: Policy) -> impl Iterator<Item = Table> + use<> {
+        let counts = [(true, remains(keys)), (false, evictable(keys, policy) - remains(keys))];
+        let tables = counts.map(|(is_remains, count)| Table { db, is_remains, policy, count });
+        tables.into_iter().filter(|table| table.count > 0)
+    }
 }
 
 /// The number of entries of a database that may be evicted, with the remains of keys.
@@ -70,38 +94,38 @@ pub(super) fn fill(
         if copied_to.is_some_and(|node| !is_copied(node)) || !partition.is_led() {
             continue;
         }
-        let mut counts =
-            scope.range(state).filter(|db| !partition.dbs[*db].holds_nothing()).filter_map(|db| {
-                let policy =
-                    scope.policy(state, db).filter(|policy| decided.is_none_or(|own| own == *policy))?;
-                Some((db, policy, evictable(&partition.dbs[db], policy)))
-            });
-        let total: usize = counts.clone().map(|(.., count)| count).sum();
-        if total == 0 {
+        let mut tables = Tables::new();
+        for db in scope.range(state).filter(|db| !partition.dbs[*db].holds_nothing()) {
+            let policy = scope.policy(state, db).filter(|policy| decided.is_none_or(|own| own == *policy));
+            tables.extend(policy.into_iter().flat_map(|policy| Table::of(&partition.dbs[db], db, policy)));
+        }
+        if tables.is_empty() {
             continue;
         }
         if partition.is_reserved() {
             has_seen_all = false;
             continue;
         }
-        // Databases, and in them keys or remains, are chosen in proportion to their number of entries.
-        let mut at = rng.usize(..total);
-        let is_inside =
-            |(.., count): &(usize, Policy, usize)| at.checked_sub(*count).map(|rest| at = rest).is_none();
-        let Some((db, policy, _)) = counts.find(is_inside) else { continue };
-        if policy.order == Order::Random {
-            wanted = 1;
-        }
-        if policy.order == Order::Random || pool.first().is_some_and(|other| other.policy != policy) {
-            pool.clear();
-        }
-        let (clock, is_remains) = (AccessClock::of_db(state, db), at < remains(&partition.dbs[db]));
-        let keys = &mut partition.dbs[db];
-        let Some(table) = (if is_remains { keys.remains_mut() } else { Some(keys) }) else { continue };
-        for entry in table.sample(rng, policy.volatile, wanted) {
-            let score = score(entry, policy.order, clock, now_ms);
-            offer(pool, Candidate { score, policy, partition: number, db, is_remains, hash: 0 }, entry);
-            (wanted, decided) = (wanted.saturating_sub(1), Some(policy));
+        // A table is chosen in proportion to its number of entries. If all of them are locked, the next one is tried.
+        let mut at = rng.usize(..tables.iter().map(|table| table.count).sum::<usize>());
+        let is_inside = |table: &Table| at.checked_sub(table.count).map(|rest| at = rest).is_none();
+        let chosen = tables.iter().position(is_inside).unwrap_or(0);
+        for &Table { db, is_remains, policy, .. } in tables[chosen..].iter().chain(&tables[..chosen]) {
+            let keys = &mut partition.dbs[db];
+            let Some(table) = (if is_remains { keys.remains_mut() } else { Some(keys) }) else { continue };
+            let is_random = policy.order == Order::Random;
+            let entries = table.sample(rng, policy.volatile, if is_random { 1 } else { wanted });
+            if entries.is_empty() {
+                continue;
+            }
+            if is_random || pool.first().is_some_and(|other| other.policy != policy) {
+                pool.clear();
+            }
+            let place = Candidate { score: 0, policy, partition: number, db, is_remains, hash: 0, bits: 0 };
+            offer_all(state, pool, scope, place, &entries, now_ms);
+            (wanted, decided) =
+                (if is_random { 0 } else { wanted.saturating_sub(entries.len()) }, Some(policy));
+            break;
         }
         if wanted == 0 {
             break;
@@ -110,14 +134,35 @@ pub(super) fn fill(
     has_seen_all
 }
 
-/// How good a candidate `entry` is.
-pub(super) fn score(entry: &Entry, order: Order, clock: AccessClock, now_ms: i64) -> u64 {
-    match order {
+/// Scores `entries`, which lie where `place` says, and offers them to the pool.
+fn offer_all(
+    state: &State,
+    pool: &mut Vec<Candidate>,
+    scope: Scope,
+    place: Candidate,
+    entries: &[&Entry],
+    now_ms: i64,
+) {
+    let (clock, tick) = (AccessClock::of_db(state, place.db), state.eviction.adaptive(scope).tick(now_ms));
+    let mut model = None;
+    for entry in entries {
+        let score = score(entry, place.policy.order, clock, now_ms).unwrap_or_else(|| {
+            let model = model.get_or_insert_with(|| state.eviction.of(scope).model.lock());
+            model.get_or_insert_with(|| Model::new(state, scope, now_ms)).sample(entry, tick)
+        });
+        offer(pool, Candidate { score, ..place }, entry);
+    }
+}
+
+/// How good a candidate `entry` is; `None` if only a [`Model`] can tell.
+pub(super) fn score(entry: &Entry, order: Order, clock: AccessClock, now_ms: i64) -> Option<u64> {
+    Some(match order {
+        Order::Adaptive => return None,
         Order::Lru => u64::from(AccessClock::idle_seconds(entry.clock(), now_ms)),
         Order::Lfu => u64::from(255 - clock.frequency(entry.clock(), now_ms)),
         Order::Ttl => entry.expires_at().map_or(0, |at_ms| u64::MAX - at_ms.max(0) as u64),
         Order::Random => 0,
-    }
+    })
 }
 
 /// Puts `new`, with the hash of its `entry`, into the pool if it is better than the worst one there, or the pool has space.
@@ -130,7 +175,7 @@ fn offer(pool: &mut Vec<Candidate>, new: Candidate, entry: &Entry) {
     if pool.iter().any(|other| (other.partition, other.db, other.hash) == (new.partition, new.db, hash)) {
         return;
     }
-    pool.insert(at, Candidate { hash, ..new });
+    pool.insert(at, Candidate { hash, bits: entry.clock(), ..new });
     if pool.len() > POOL {
         pool.remove(0);
     }

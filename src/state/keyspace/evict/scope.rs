@@ -3,7 +3,7 @@
 //! A cache with a quota is a scope of its own. All other databases share what `maxmemory` leaves beside the quotas, whether or
 //! not these are used. So a cache that fills up costs nobody else a key, and finds its memory free.
 
-use crate::config::cache::POLICIES;
+use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::id;
 use crate::state::State;
 use crate::state::caches::members;
@@ -26,6 +26,7 @@ pub(crate) enum Scope {
 pub(super) enum Order {
     Lru,
     Lfu,
+    Adaptive,
     Ttl,
     Random,
 }
@@ -43,7 +44,9 @@ impl Policy {
     pub(super) fn of(state: &State, db: usize) -> Option<Policy> {
         let name = POLICIES[state.caches.policy(&state.config, db)].as_bytes();
         let order = match name {
-            [.., b'l', b'r', b'u'] => Order::Lru,
+            // LRM differs in what it records as a use.
+            [.., b'l', b'r', b'u' | b'm'] => Order::Lru,
+            [.., b'i', b'v', b'e'] => Order::Adaptive,
             [.., b'l', b'f', b'u'] => Order::Lfu,
             [.., b't', b't', b'l'] => Order::Ttl,
             [.., b'd', b'o', b'm'] => Order::Random,
@@ -54,6 +57,18 @@ impl Policy {
 }
 
 impl Scope {
+    /// The scope of database `db`.
+    #[inline]
+    pub(crate) fn of(state: &State, db: usize) -> Scope {
+        if state.caches.quota(db) == 0 { Scope::Shared } else { Scope::Cache(db) }
+    }
+
+    /// Its place in a list of the caches by database, followed by [`Scope::Shared`].
+    #[inline]
+    pub(super) fn place(self) -> usize {
+        if let Scope::Cache(db) = self { db.min(MAX_CACHES) } else { MAX_CACHES }
+    }
+
     /// All scopes that have a limit.
     pub(crate) fn all(state: &State) -> impl Iterator<Item = Scope> + use<> {
         let shared = (state.config.size(id::MAXMEMORY) != 0).then_some(Scope::Shared);
@@ -70,8 +85,7 @@ impl Scope {
 
     /// The policy of database `db`, if that belongs to the scope and evicts.
     pub(super) fn policy(self, state: &State, db: usize) -> Option<Policy> {
-        let own = if state.caches.quota(db) == 0 { Scope::Shared } else { Scope::Cache(db) };
-        if own == self { Policy::of(state, db) } else { None }
+        if Scope::of(state, db) == self { Policy::of(state, db) } else { None }
     }
 
     /// Whether any of its databases evicts.
@@ -82,7 +96,7 @@ impl Scope {
 
     /// Its limit in bytes.
     #[inline(always)]
-    pub(super) fn limit(self, state: &State) -> usize {
+    pub(crate) fn limit(self, state: &State) -> usize {
         match self {
             Scope::Shared => state.config.size(id::MAXMEMORY),
             Scope::Cache(db) => state.caches.quota(db),

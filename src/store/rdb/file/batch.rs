@@ -25,7 +25,7 @@ pub(super) struct Frame {
     pub(super) at: usize,
     pub(super) db: usize,
     pub(super) expires_at: Option<i64>,
-    pub(super) access: Option<Access>,
+    pub(super) access: Access,
     /// Shoal's own field; empty if there is none.
     pub(super) field: Box<[u8]>,
 }
@@ -34,7 +34,7 @@ pub(super) struct Frame {
 pub(crate) struct Key {
     pub(crate) db: usize,
     pub(crate) entry: Entry,
-    pub(crate) access: Option<Access>,
+    pub(crate) access: Access,
     /// Where it lies in the file.
     pub(crate) offset: u64,
 }

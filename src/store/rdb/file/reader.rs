@@ -2,7 +2,7 @@
 
 use super::batch::{Batch, Frame};
 use super::input::Input;
-use super::{Access, Cause, FileError, KEY_FIELD, Version, opcode, quoted};
+use super::{Cause, FileError, KEY_FIELD, Version, opcode, quoted};
 use crate::store::rdb::{Leniency, Reader, kind};
 use std::io::BufRead;
 
@@ -96,8 +96,8 @@ impl<R: BufRead> FileReader<R> {
                 let at_ms = i64::from_le_bytes(input.array()?);
                 self.next.expires_at = (at_ms != -1).then_some(at_ms.max(0));
             }
-            opcode::IDLE => self.next.access = Some(Access::IdleS(input.length()?)),
-            opcode::FREQUENCY => self.next.access = Some(Access::Frequency(input.byte()?)),
+            opcode::IDLE => self.next.access.idle_s = Some(input.length()?),
+            opcode::FREQUENCY => self.next.access.frequency = Some(input.byte()?),
             opcode::TABLE_SIZES => input.lengths(2)?,
             opcode::SLOT_SIZES => input.lengths(3)?,
             opcode::AUX => match (input.text()?, input.text()?) {

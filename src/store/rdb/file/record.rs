@@ -26,23 +26,20 @@ pub(crate) struct Record {
 
 impl Record {
     /// Writes all that comes before the value of `entry`.
-    pub(crate) fn begin(entry: &Entry, access: Option<Access>, style: Style, out: &mut Vec<u8>) -> Record {
+    pub(crate) fn begin(entry: &Entry, access: Access, style: Style, out: &mut Vec<u8>) -> Record {
         let writer = &mut Writer::new(out, style.compress);
         write_own(entry, writer);
         if let Some(at_ms) = entry.expires_at() {
             writer.byte(opcode::EXPIRY_MS);
             writer.time_ms(at_ms.max(0));
         }
-        match access {
-            Some(Access::IdleS(seconds)) => {
-                writer.byte(opcode::IDLE);
-                writer.length(seconds as usize);
-            }
-            Some(Access::Frequency(count)) => {
-                writer.byte(opcode::FREQUENCY);
-                writer.byte(count);
-            }
-            None => {}
+        if let Some(seconds) = access.idle_s {
+            writer.byte(opcode::IDLE);
+            writer.length(seconds as usize);
+        }
+        if let Some(count) = access.frequency {
+            writer.byte(opcode::FREQUENCY);
+            writer.byte(count);
         }
         writer.byte(kind_of(entry.value(), style.version));
         writer.string(entry.key());
