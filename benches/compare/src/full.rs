@@ -28,8 +28,8 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
     println!(
         "\nA full cache of {MEMORY_MB} MB, read through: {KEYS} keys of 64 bytes, drawn by Zipf's law\n"
     );
-    println!("| server     | policy      | found | us per request |");
-    println!("|------------|-------------|------:|---------------:|");
+    println!("| server     | policy           | found | us per request |");
+    println!("|------------|------------------|------:|---------------:|");
     let popularity = Popularity::new(KEYS, EXPONENT);
     let (mut best_rival, mut least_ours) = (0.0f64, 1.0f64);
     for (kind, policy) in [
@@ -40,6 +40,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
         (Kind::Memcached(1), "segmented"),
         (Kind::Shoal(1), "allkeys-lru"),
         (Kind::Shoal(1), "allkeys-lfu"),
+        (Kind::Shoal(1), "allkeys-adaptive"),
     ] {
         if !options.names(&kind.name()) || matches!(kind, Kind::Shoal(_)) && !options.shoal.exists() {
             continue;
@@ -58,7 +59,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
         let before = contender.cpu_ns()?;
         let found = reader.run(requests / 2, &popularity, &mut rng)? as f64 / (requests / 2) as f64;
         let us = (contender.cpu_ns()? - before) as f64 / (requests / 2) as f64 / 1000.0;
-        println!("| {:<10} | {policy:<11} | {:>4.1}% | {us:>14.2} |", kind.name(), found * 100.0);
+        println!("| {:<10} | {policy:<16} | {:>4.1}% | {us:>14.2} |", kind.name(), found * 100.0);
         match kind {
             Kind::Shoal(_) => least_ours = least_ours.min(found),
             _ => best_rival = best_rival.max(found),

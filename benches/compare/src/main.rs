@@ -16,6 +16,7 @@ mod full;
 mod growth;
 mod load;
 mod memory;
+mod misses;
 mod moving;
 mod nodes;
 mod one_node;
@@ -40,6 +41,7 @@ const USAGE: &str = "usage: shoal-compare [targets|cost|memory|full|growth|scale
   --rounds N      measured rounds per workload and server
   --keys N        to how many keys the servers grow: 10 million, at most 50
   --charts DIR    draw the results as SVG files in this directory
+  --trace FILE    also count the misses on this trace of big-endian 32-bit keys; may be repeated
   --check         fail if a bound is exceeded";
 
 /// The selected measurements and their duration.
@@ -50,6 +52,7 @@ pub struct Options {
     rounds: usize,
     keys: Option<u64>,
     charts: Option<PathBuf>,
+    traces: Vec<PathBuf>,
     check: bool,
 }
 
@@ -142,6 +145,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
         rounds: 0,
         keys: None,
         charts: None,
+        traces: Vec::new(),
         check: false,
     };
     let mut args = args.iter();
@@ -152,6 +156,7 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--check" => options.check = true,
             "--shoal" => options.shoal = PathBuf::from(value()?),
             "--charts" => options.charts = Some(PathBuf::from(value()?)),
+            "--trace" => options.traces.push(PathBuf::from(value()?)),
             "--only" => options.only = value()?.clone(),
             "--keys" => options.keys = Some(value()?.parse()?),
             "--rounds" => options.rounds = value()?.parse()?,
