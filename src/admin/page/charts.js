@@ -4,7 +4,7 @@ import { $, clock } from "./dom.js";
 
 const HEIGHT = 140;
 /** The time that a chart covers grows from the first to the second of these. */
-const SPAN_S = [60, 300];
+const SPAN_S = [30, 300];
 /** A longer time between two samples, as while the page was hidden, is drawn as a gap. */
 const GAP_S = 10;
 
@@ -59,7 +59,7 @@ export class Chart {
     });
     return {
       ...this.#size(),
-      padding: [8, 4, 0, 0],
+      padding: [8, 24, 0, 0],
       cursor: { y: false, drag: { x: false } },
       legend: { markers: { width: 0, fill: (plot, at) => plot.series[at].stroke() } },
       scales: {
@@ -67,7 +67,7 @@ export class Chart {
         y: { range: (_, __, most) => [0, Math.min(this.limit, Math.max(this.top, 1.1 * (most ?? 0)))] },
       },
       axes: [
-        { ...axis, size: 24, space: 90, grid: { show: false }, values: (_, all) => all.map((s) => clock(s * 1000)) },
+        { ...axis, size: 24, space: 70, grid: { show: false }, values: (_, all) => all.map((s) => clock(s * 1000)) },
         {
           ...axis,
           size: 52,

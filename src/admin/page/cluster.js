@@ -101,7 +101,7 @@ function* changes(before, now) {
   if (hasFailedOver) yield ["warn", "Failover: replicas have taken over the partitions of a node"];
   if (now.unserved > 0 && before.unserved === 0) yield ["bad", `Nobody serves ${plural(now.unserved, "partition")}`];
   if (now.unserved === 0 && before.unserved > 0) yield ["good", "All partitions are served again"];
-  if (now.degraded > 0 && before.degraded === 0) yield ["warn", `Copies are missing of ${plural(now.degraded, "partition")}`];
+  if (now.degraded > 0 && before.degraded === 0) yield ["warn", "Some partitions lack a copy"];
   if (now.degraded === 0 && (before.degraded > 0 || hasFailedOver)) {
     yield ["good", `Copies rebuilt: every partition has ${plural(now.copies, "copy", "copies")}`];
   }

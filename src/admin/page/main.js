@@ -12,6 +12,7 @@ const SLOW_MS = 5000;
 const OFFLINE_MS = 5000;
 /** With at most this many keys, big ones are searched without being asked for. */
 const FEW_KEYS = 100_000;
+const DENIED = "Your user may not see this.";
 
 /** The latest answers. */
 let may, cluster, stats;
@@ -19,15 +20,16 @@ let may, cluster, stats;
 /** Polls `route` while the user may use it. Its failure is shown in `sections`. */
 function follow(route, sections, use, pauseMs) {
   repeat(async () => {
-    const began = performance.now();
+    let answer;
     try {
-      if (!may[route]) throw new Error("Your user may not see this.");
-      use(await ask(route));
+      if (!may[route]) throw new Error(DENIED);
+      answer = await ask(route);
+      use(answer);
     } catch (error) {
       // While the node does not answer at all, the last figures stay.
       if (error.name === "Error") sections.forEach((section) => showFailure(section, error.message));
     }
-    return pauseMs(performance.now() - began);
+    return pauseMs(answer);
   });
 }
 
@@ -67,7 +69,7 @@ function useCluster(answer) {
 function useNodes(answer) {
   const isFirst = !stats;
   stats = digest(answer);
-  showVerdict("fast", isFast(stats));
+  showVerdict("fast", isFast(stats, cluster));
   showVerdict("full", isFull(stats));
   showNodes(cluster, stats, may.drain);
   showCaches(stats.caches, may.flush);
@@ -132,10 +134,11 @@ $("#hotkeys button").onclick = async () => {
 
 for (await refreshSession(); !may; await refreshSession()) await sleep(FAST_MS);
 repeat(refreshSession);
-show("bigkeys", note(may.bigkeys ? "No search has been made." : "Your user may not see this."));
+show("bigkeys", note(may.bigkeys ? "No search has been made." : DENIED));
+if (!may.cluster && !may.nodes) show("nodes", note(DENIED));
 follow("cluster", ["safe", "partitions", "events"], useCluster, () => FAST_MS);
 follow("nodes", ["fast", "full", "caches"], useNodes, () => FAST_MS);
 follow("hotkeys", ["hotkeys"], showHotKeys, () => SLOW_MS);
 follow("slowlog", ["slowlog"], showSlowCommands, () => SLOW_MS);
-// Listing very many locks takes long, so it is done less often then.
-follow("locks", ["locks"], showLocks, (tookMs) => Math.max(SLOW_MS, Math.min(100 * tookMs, 12 * SLOW_MS)));
+// Listing very many locks takes long, so each adds a millisecond to the pause.
+follow("locks", ["locks"], showLocks, (answer) => SLOW_MS + Math.min(answer?.count ?? 0, 12 * SLOW_MS));

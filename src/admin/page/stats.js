@@ -52,7 +52,7 @@ function digestNode({ address, info, latency_us: times }, last) {
     databases: databases.map((field) => Number(field.slice(2))),
     requests: rate((info) => info.total_commands_processed),
     traffic: rate((info) => info.total_net_input_bytes + info.total_net_output_bytes),
-    load: rate((info) => info.used_active_time_main_thread) / info.workers,
+    load: rate((info) => info.used_cpu_user + info.used_cpu_sys) / info.workers,
     times: isSameRun && times && last.latency_us ? Object.entries(times).map(since) : [],
     keys: info.shoal_keys_served ?? sum(databases, (field) => info[field].keys),
     limit: info.maxmemory || info.total_system_memory,
@@ -90,7 +90,7 @@ export function chart(stats, numberOf) {
   const ofNode = (address) => {
     const value = stats.nodes.find((node) => node.address === address)?.requests;
     const isOneHost = stats.addresses.every((other) => other.startsWith(address.replace(/\d+$/, "")));
-    return { name: isOneHost ? address.match(/:\d+$/)[0] : address, number: numberOf(address), value };
+    return { name: isOneHost ? address.match(/\d+$/)[0] : address, number: numberOf(address), value };
   };
   const isFew = stats.addresses.length > 1 && stats.addresses.length <= MAX_LINES;
   charts.requests.add(isFew ? stats.addresses.map(ofNode) : [{ name: "all", number: 0, value: stats.requests }]);

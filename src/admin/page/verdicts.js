@@ -41,7 +41,10 @@ export function isSafe(cluster, stats) {
   return [gone.length > 0 ? "warn" : "good", "Yes", `${loss}${copies}${moves}. ${disk}`];
 }
 
-export function isFast(stats) {
+export function isFast(stats, cluster) {
+  if (cluster?.unserved > 0) return ["bad", "Requests wait", "Those for keys that nobody serves fail after ten seconds."];
+  const silent = cluster?.nodes.find((node) => isGone(node) && node.serves > 0);
+  if (silent) return ["warn", "Requests wait", `Those for the keys of ${silent.address} wait for its replicas to take over.`];
   if (!(stats.requests >= 0)) return ["", "…", "Measuring."];
   const load = `${count(stats.requests)} requests per second`;
   const times = stats.p99 > 0 ? `; 99 % run within ${micros(stats.p99)}.` : ".";
@@ -65,5 +68,5 @@ export function isFull(stats) {
   }
   if (share(fullest) > NEARLY_FULL) return ["warn", stats.evictions > 0 ? "Yes, and evicting" : "Nearly", `${usage} ${evictions}`];
   if (cache) return ["warn", "One cache is", `${cache.name} uses ${percent(cache.memory / cache.quota)} of its quota. ${usage}`];
-  return ["good", "No", `${usage} ${count(stats.keys)} keys in all.`];
+  return ["good", "No", `${usage} There are ${count(stats.keys)} keys.`];
 }
