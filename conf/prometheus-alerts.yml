@@ -34,7 +34,7 @@ groups:
         annotations:
           summary: "The loss of one more voter would stop the cluster."
       - alert: ShoalZoneCritical
-        expr: min by (job) (shoal_cluster_zones_critical) > 0
+        expr: min by (job) (shoal_zones_critical) > 0
         for: 30m
         labels: { severity: warning }
         annotations:
@@ -91,7 +91,7 @@ groups:
         annotations:
           summary: "More than 1 % of the commands at {{ $labels.instance }} run for over 10 ms."
       - alert: ShoalWorkersSaturated
-        expr: rate(shoal_workers_busy_seconds_total[5m]) / shoal_workers > 0.9
+        expr: (rate(redis_cpu_user_seconds_total[5m]) + rate(redis_cpu_sys_seconds_total[5m])) / shoal_workers > 0.9
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -102,6 +102,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is close to maxclients."
+      - alert: ShoalUpstreamFailing
+        expr: shoal_upstream_server_up == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.server }} does not answer {{ $labels.instance }}."
       - alert: ShoalImportInterrupted
         expr: shoal_import_link_up == 0 or shoal_import_lag_seconds > 60
         for: 15m

@@ -15,8 +15,13 @@ pub(super) fn fields(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// The parts of a value such as `keys=2,expires=0`.
-pub(super) fn figures(value: &str) -> impl Iterator<Item = (&str, &str)> {
+fn figures(value: &str) -> impl Iterator<Item = (&str, &str)> {
     value.split(',').filter_map(|figure| figure.split_once('='))
+}
+
+/// The part of such a value that has this `name`.
+pub(super) fn figure<'a>(value: &'a str, name: &str) -> Option<&'a str> {
+    figures(value).find(|(own, _)| *own == name).map(|(_, figure)| figure)
 }
 
 /// Whether `field` describes a database.

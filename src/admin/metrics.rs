@@ -3,7 +3,8 @@
 //! Most come from INFO, by the tables in `metrics/names.rs`. Those of the commands and the cluster are read from the
 //! node's state, so they are there even while no worker answers.
 //!
-//! Invariant: no label holds a key or a client's name. Commands, error codes, databases, caches and members are bounded.
+//! Invariant: no label holds a key or a client's name. Commands, error codes, databases, caches, members and upstream
+//! servers are bounded.
 
 mod names;
 
@@ -21,7 +22,9 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use names::Metric;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, MetricEncoder, NoLabelSet, prometheus_text,
+};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use std::collections::{BTreeMap, HashMap};
@@ -107,7 +110,7 @@ impl Scrape {
         for (field, metric) in table {
             let value = match find(field) {
                 Some("ok" | "up") => 1.0,
-                Some("err" | "down") => 0.0,
+                Some("err" | "down" | "failing") => 0.0,
                 other => match other.and_then(|value| value.parse::<f64>().ok()) {
                     Some(value) => value,
                     None => continue,
@@ -119,10 +122,8 @@ impl Scrape {
     }
 
     /// [`Scrape::add_fields`] for a value such as `keys=2,expires=0`.
-    fn add_figures(&mut self, table: &[(&str, Metric)], label: (&'static str, &str), figures: &str) {
-        let find =
-            |wanted: &str| info::figures(figures).find(|(name, _)| *name == wanted).map(|(_, value)| value);
-        self.add_fields(table, &[label], find);
+    fn add_figures(&mut self, table: &[(&str, Metric)], labels: &[(&'static str, &str)], figures: &str) {
+        self.add_fields(table, labels, |name| info::figure(figures, name));
     }
 
     fn add_info(&mut self, text: &str, databases: usize) {
@@ -132,15 +133,24 @@ impl Scrape {
         self.add(names::INSTANCE, &labels, 1.0);
         for (name, figures) in info::fields(text) {
             if let Some(cache) = name.strip_prefix("cache_") {
-                self.add_figures(names::OF_CACHE, ("cache", cache), figures);
+                self.add_figures(names::OF_CACHE, &[("cache", cache)], figures);
             } else if info::is_database(name) {
-                self.add_figures(names::OF_DATABASE, ("db", name), figures);
+                self.add_figures(names::OF_DATABASE, &[("db", name)], figures);
+            } else if name.starts_with("upstream_server")
+                && let (Some(server), Some(db)) =
+                    (info::figure(figures, "address"), info::figure(figures, "db"))
+            {
+                self.add_figures(
+                    names::OF_UPSTREAM,
+                    &[("server", server), ("db", &format!("db{db}"))],
+                    figures,
+                );
             }
         }
         // A series that ends shows its last value for minutes; one that drops to 0 does not.
         let usual = (0..databases.min(16)).map(|db| format!("db{db}"));
         for db in usual.filter(|db| !fields.contains_key(db.as_str())) {
-            self.add_figures(names::OF_DATABASE, ("db", &db), "keys=0,expires=0");
+            self.add_figures(names::OF_DATABASE, &[("db", &db)], "keys=0,expires=0");
         }
     }
 
@@ -243,13 +253,23 @@ impl Collector for Scrape {
                         let buckets: Vec<_> = bounds.zip(latencies.between(&BOUNDS_NS)).collect();
                         sample.encode_histogram::<NoLabelSet>(*value, latencies.total(), &buckets, None)?;
                     }
-                    None if matches!(kind, MetricType::Counter) => {
-                        sample.encode_counter::<NoLabelSet, _, u64>(value, None)?;
-                    }
-                    None => sample.encode_gauge(value)?,
+                    // Whole numbers are written without a fraction.
+                    None if *value == *value as u64 as f64 => encode(&mut sample, kind, &(*value as u64))?,
+                    None => encode(&mut sample, kind, value)?,
                 }
             }
         }
         Ok(())
+    }
+}
+
+fn encode(
+    sample: &mut MetricEncoder,
+    kind: MetricType,
+    value: &(impl EncodeCounterValue + EncodeGaugeValue),
+) -> fmt::Result {
+    match kind {
+        MetricType::Counter => sample.encode_counter::<NoLabelSet, _, u64>(value, None),
+        _ => sample.encode_gauge(value),
     }
 }

@@ -75,6 +75,15 @@ impl Session {
         Ok(permission::admit_waiting(self.state(), &self.detached(), self.row(&args)?, args.as_args())?)
     }
 
+    /// Has a worker run `look`, which may enter partitions.
+    pub(super) async fn on_worker<T: Send + 'static>(&self, look: fn(&State) -> T) -> Result<T, Failure> {
+        let state = Arc::clone(&self.host.state);
+        self.host
+            .run(async move { look(&state) })
+            .await
+            .map_err(|error| Failure::unavailable(error.to_string()))
+    }
+
     /// Runs one command in database 0.
     pub(super) async fn run(&self, command: &[&str]) -> Result<Reply, Failure> {
         self.connect(0)?.run(command).await

@@ -22,7 +22,7 @@ impl Host {
     }
 
     /// Has a worker run `task`, and returns its result.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {

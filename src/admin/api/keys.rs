@@ -76,7 +76,7 @@ pub(super) async fn hottest(Extension(session): Extension<Session>) -> Answer {
 /// GET /api/locks: the number of locks, and the oldest ones.
 pub(super) async fn locks(Extension(session): Extension<Session>) -> Answer {
     const COMMAND: [&str; 1] = ["ITEM.LOCKS"];
-    let mut databases = databases_in_use(session.state());
+    let mut databases = session.on_worker(databases_in_use).await?;
     databases.retain(|db| session.may(*db, &COMMAND));
     let (mut oldest, mut count) = (Vec::new(), 0);
     // If the user may look into none, database 0 gives the reason.

@@ -107,7 +107,6 @@ pub(super) const OF_NODE: &[(&str, Metric)] = &[
     ("used_cpu_sys", ("redis_cpu_sys_seconds_total", "CPU time in the kernel.")),
     ("used_cpu_user", ("redis_cpu_user_seconds_total", "CPU time outside the kernel.")),
     ("workers", ("shoal_workers", "Threads that serve clients.")),
-    ("used_active_time_main_thread", ("shoal_workers_busy_seconds_total", "Time in which workers had work.")),
     ("loading", ("redis_loading_dump_file", "Whether data is being loaded.")),
     ("rdb_changes_since_last_save", ("redis_rdb_changes_since_last_save", "Changes that no snapshot has.")),
     ("rdb_bgsave_in_progress", ("redis_rdb_bgsave_in_progress", "Whether a snapshot is being saved.")),
@@ -128,7 +127,7 @@ pub(super) const OF_NODE: &[(&str, Metric)] = &[
     ("shoal_keys_served", ("shoal_keys_served", "Keys in the partitions that this node serves.")),
     ("shoal_requests_served_for_others", ("shoal_forwarded_requests_total", "Requests that other nodes forwarded here.")),
     ("shoal_without_lease_ms", ("shoal_without_lease_seconds", "Time since this node's lease ended.")),
-    ("shoal_zones_critical", ("shoal_cluster_zones_critical", "Zones that the cluster cannot lose.")),
+    ("shoal_zones_critical", ("shoal_zones_critical", "Zones that the cluster cannot lose.")),
     ("master_link_status", ("shoal_import_link_up", "Whether an import follows its source.")),
     ("shoal_import_lag_bytes", ("shoal_import_lag_bytes", "What it has received and not applied.")),
     ("shoal_import_lag_ms", ("shoal_import_lag_seconds", "How far it is behind its source.")),
@@ -163,4 +162,12 @@ pub(super) const OF_DATABASE: &[(&str, Metric)] = &[
     ("keys", ("redis_db_keys", "Keys of a database, as DBSIZE counts them.")),
     ("expires", ("redis_db_keys_expiring", "Those with a lifetime.")),
     ("avg_ttl", ("redis_db_avg_ttl_seconds", "Their mean remaining lifetime.")),
+];
+
+/// The figures of an upstream server in INFO.
+#[rustfmt::skip]
+pub(super) const OF_UPSTREAM: &[(&str, Metric)] = &[
+    ("state", ("shoal_upstream_server_up", "Whether an upstream server answers.")),
+    ("answered", ("shoal_upstream_server_answers_total", "Requests that it answered.")),
+    ("failed", ("shoal_upstream_server_failures_total", "Requests that it did not.")),
 ];
