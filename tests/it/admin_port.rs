@@ -2,6 +2,7 @@
 //! `tests/clients/node/dashboard.mjs`.
 
 mod access;
+mod api;
 mod health;
 mod metrics;
 

@@ -61,6 +61,33 @@ fn a_password_is_needed_whenever_clients_need_one() {
 }
 
 #[test]
+fn the_rights_of_the_user_decide() {
+    let (node, http) = node(&["--cache", "pages", "db=1", "--rename-command", "BGSAVE", ""]);
+    run(&node, &["ACL SETUSER ada on >a +get ~*", "MSET mine 1 theirs 2", "SELECT 1", "SET page 1"]);
+    let ada = http.login("ada:a");
+    ada.post("/api/save", "{}").assert_is(403, "rename-command");
+    http.post("/api/save", "{}").assert_is(403, "rename-command");
+    VIEWS.iter().for_each(|path| ada.get(path).assert_is(403, "NOPERM"));
+    ACTIONS.iter().for_each(|(path, body)| assert_eq!(ada.post(path, body).status, 403, "{path}"));
+    let may = &ada.get("/api/session").json()["may"];
+    assert!(
+        may.as_object().expect("rights").values().all(|may| *may == false || *may == serde_json::json!([]))
+    );
+    let log = node.connect().line("ACL LOG 100").expect("a reply").to_string();
+    assert!(log.contains("cluster|status") && log.contains("cache|flush"), "{log}");
+
+    run(&node, &["ACL SETUSER ada +info +bigkeys resetkeys ~mine"]);
+    ada.get("/metrics").assert_is(200, "redis_db_keys{db=\"db1\"} 1");
+    let found = ada.get("/api/bigkeys").body;
+    assert!(found.contains("mine") && !found.contains("theirs"), "{found}");
+    ada.get("/api/bigkeys?db=1").assert_is(403, "NOPERM");
+    run(&node, &["ACL SETUSER ada +cache|flush db=0"]);
+    ada.post("/api/flush", r#"{"cache":"pages"}"#).assert_is(403, "NOPERM");
+    run(&node, &["ACL DELUSER ada"]);
+    ada.get("/metrics").assert_is(401, "wrong user");
+}
+
+#[test]
 fn pages_of_other_origins_can_neither_read_nor_act() {
     let (node, http) = node(&["--cache", "pages", "db=1"]);
     for name in
