@@ -171,6 +171,7 @@ impl Reader {
         let mut flows = (0..ATTEMPTS).map(|_| call::call(&mut context, args, &prefetched));
         let flow = flows.find(|flow| *flow != Flow::Contended);
         let client = &mut self.client;
+        client.fetches.clear();
         let is_answered = client.forwarded.is_empty() && client.proxied.is_none();
         if flow == Some(Flow::Next) && is_answered && client.conditions.lease.end(cluster) {
             return Attempt::Ran;

@@ -36,13 +36,13 @@ pub(crate) const COMMANDS: &[Command] = &[command("cache", -2, Group::Server, co
             .databases(Databases::All)
             .complexity("O(N)")
             .doc(SINCE, "name", "Removes a named cache with its keys."),
-        sub("cache|flush", 3, flush)
+        sub("cache|flush", -3, flush)
             .spread(Spread::Partitions(Merge::Same))
             .flags(flags([flag::WRITE, flag::WHOLE, flag::ATOMIC]))
             .categories(category::KEYSPACE.or(category::DANGEROUS))
             .databases(Databases::All)
             .complexity("O(N)")
-            .doc(SINCE, "name", "Removes all keys of a named cache."),
+            .doc(SINCE, "name [LOCAL]", "Removes all keys of a named cache."),
         sub("cache|help", 2, help).flags(ANY_TIME).doc(
             SINCE,
             "",
@@ -85,10 +85,15 @@ fn drop_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     store(cx, &after_drop(cx.state, args))
 }
 
-/// CACHE FLUSH name
+/// CACHE FLUSH name [LOCAL]
 fn flush(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let db = find(cx.state, &args[2])?.db;
-    super::keyspace::database::flush(cx, args.first(1), db..db + 1)?;
+    match args.len() {
+        3 => super::keyspace::database::flush(cx, args.first(1), db..db + 1)?,
+        // The upstream servers keep their keys.
+        4 if crate::engine::parse::is(&args[3], "local") => cx.keys.flush(db..db + 1, true),
+        _ => return Err(crate::engine::error::SYNTAX),
+    }
     cx.out.ok();
     Ok(())
 }

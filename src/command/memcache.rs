@@ -32,6 +32,7 @@ use crate::state::clients::pause::Paused;
 use crate::state::keyspace::Held;
 use crate::state::memcache::Count;
 use crate::state::memcache::watchers::Topic;
+use crate::state::warm::Access;
 pub use admin::flush_due;
 pub use item::limits;
 use item::{Outcome, Storing, Value, Version};
@@ -306,7 +307,7 @@ fn run(context: &mut RequestContext, request: &Request, progress: &mut Progress)
             })
         }
         Request::Arith { key, delta, decr, noreply } => {
-            on_key(context, key, |keys, out| match item::count(keys, key, delta, decr, 0) {
+            on_key(context, key, Access::Update, |keys, out| match item::count(keys, key, delta, decr, 0) {
                 Err(fault) => say(out, noreply, fault.line()),
                 Ok(Err(why)) => {
                     item::note_uncounted(keys.stats(), why, decr);
@@ -316,11 +317,11 @@ fn run(context: &mut RequestContext, request: &Request, progress: &mut Progress)
                 Ok(Ok(sum)) => write::number(out, sum),
             })
         }
-        Request::Touch { key, exptime, noreply } => on_key(context, key, |keys, out| {
+        Request::Touch { key, exptime, noreply } => on_key(context, key, Access::Update, |keys, out| {
             let touched = item::touch(keys, key, exptime);
             say(out, noreply, if touched { write::TOUCHED } else { write::NOT_FOUND });
         }),
-        Request::Delete { key, noreply } => on_key(context, key, |keys, out| {
+        Request::Delete { key, noreply } => on_key(context, key, Access::Update, |keys, out| {
             let deleted = item::delete(keys, key, "delete");
             say(out, noreply, if deleted { write::DELETED } else { write::NOT_FOUND });
         }),
@@ -340,7 +341,7 @@ fn run(context: &mut RequestContext, request: &Request, progress: &mut Progress)
 }
 
 /// Enters the partition of `key`, calls `work`, leaves the partition and serves the clients that waited for
-/// the changes. Does nothing if the partition is locked.
+/// the changes. Does nothing if the partition is locked, or the item is being fetched from upstream.
 ///
 /// Whatever changes the item also writes the reply in `work`, as the two are recorded together: see
 /// `state/replication/completions.rs`.
@@ -348,6 +349,7 @@ fn run(context: &mut RequestContext, request: &Request, progress: &mut Progress)
 fn on_key<'s>(
     context: &mut RequestContext<'s, '_>,
     key: &[u8],
+    access: Access,
     work: impl FnOnce(&mut Keys<'s>, &mut Output),
 ) -> Flow {
     let (mut located, sharding) = (located(key, context.client.located), context.state.keyspace.sharding());
@@ -367,12 +369,22 @@ fn on_key<'s>(
     }
     let held = Held::from_buf([(located.partition, guard)]);
     let mut keys = context.keys(held, Routed::from_buf([located]));
+    let has_upstream = context.state.upstreams.is_on();
+    if has_upstream {
+        if access != Access::Replace && keys.needs_fetch(keys.db, key, &mut context.client.fetches) {
+            return Flow::Reserved;
+        }
+        keys.load(keys.db, key, access, &mut context.client.fetches);
+    }
     let watchers = &context.state.memcache.watchers;
     if watchers.want(Topic::Fetchers) {
         watchers.fetched(&context.client.shared, key, keys.peek(key));
     }
     work(&mut keys, context.out);
     keys.note_states();
+    if has_upstream {
+        keys.remove_upstream(keys.db, key, access, keys.dirty > 0, &context.client.fetches);
+    }
     call::unlock(context, &mut keys);
     Flow::Next
 }
@@ -388,6 +400,10 @@ fn get(
 ) -> Flow {
     let done = progress.answered();
     let several = { keys }.nth(1).is_some();
+    if several && context.state.upstreams.is_on() && need_fetches(context, keys.skip(done)) {
+        return Flow::Reserved;
+    }
+    let access = if exptime.is_some() { Access::Update } else { Access::Read };
     let mut ahead = keys.skip(done);
     for (at, key) in keys.enumerate().skip(done) {
         if several && (at - done).is_multiple_of(AHEAD) {
@@ -397,7 +413,7 @@ fn get(
             *progress = Progress::Keys(at);
             return Flow::Full;
         }
-        let flow = on_key(context, key, |keys, out| {
+        let flow = on_key(context, key, access, |keys, out| {
             let sent = item::read(keys, key, with_cas, exptime.is_some(), |found| {
                 let (flags, cas) = (found.client_flags, with_cas.then_some(found.cas));
                 match found.value {
@@ -424,6 +440,13 @@ fn get(
     Flow::Next
 }
 
+/// Whether a `get` has to wait for some of `keys` from upstream, all of which are fetched at once.
+#[cold]
+fn need_fetches<'k>(context: &mut RequestContext, keys: impl Iterator<Item = &'k [u8]>) -> bool {
+    let (state, client) = (context.state, &mut *context.client);
+    keys.filter(|key| state.needs_fetch(client.db, key, &mut client.fetches) == Some(true)).count() > 0
+}
+
 /// Prefetches the item at `key`; see [`Keys::prefetch`].
 fn prefetch(context: &RequestContext, key: &[u8]) {
     let key = Located::new(key);
@@ -446,7 +469,7 @@ fn too_large(context: &mut RequestContext, key: &WireKey, evict: bool, noreply: 
 /// locked.
 fn refuse_large(context: &mut RequestContext, key: &[u8], evict: bool) -> bool {
     let discard = |keys: &mut Keys, _: &mut Output| _ = item::discard(keys, key);
-    if evict && on_key(context, key, discard) != Flow::Next {
+    if evict && on_key(context, key, Access::Replace, discard) != Flow::Next {
         return false;
     }
     context.stats.memcache.add(Count::StoreTooLarge);

@@ -15,6 +15,7 @@ use crate::state::clients::limits;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::{State, unix_ms};
 use crate::upstream;
+use crate::upstream::warm::fetch_ahead;
 use crate::worker::codec::Turn;
 use crate::worker::proxy;
 use std::future::poll_fn;
@@ -84,6 +85,16 @@ impl Connection {
         } else if !self.input.is_empty() && self.after == Turn::Done {
             self.after = Turn::Again;
         }
+    }
+
+    /// Waits for keys from upstream, also for those of the requests that follow.
+    pub(super) async fn await_fetches(&mut self) {
+        let (protocol, client) = (self.codec.protocol(), &mut self.client);
+        // The others may not have the rights for what they have sent.
+        if client.is_free() {
+            fetch_ahead(&self.worker.state, client.db, protocol, &self.input, &mut client.fetches);
+        }
+        client.fetches.ended().await;
     }
 
     /// Waits for the answers to forwarded requests and for all that the replies depend on, and completes the output.

@@ -237,6 +237,7 @@ impl Connection {
         loop {
             match turn {
                 Turn::Again => self.worker.give_way().await,
+                Turn::Reserved if self.client.fetches.are_awaited() => Box::pin(self.await_fetches()).await,
                 Turn::Reserved => Box::pin(network::released(&self.worker.state)).await,
                 Turn::AwaitNodes => {
                     turn = Box::pin(self.await_nodes()).await;

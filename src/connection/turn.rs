@@ -179,6 +179,9 @@ impl Connection {
         ahead.set_on_stack(pause.is_some());
         let ran = self.codec.run(&mut context, ahead);
         self.client.conditions.lease.try_pass(&state.cluster);
+        if !self.client.fetches.is_empty() && ran.1 == Turn::Done {
+            self.client.fetches.clear();
+        }
         ran
     }
 
@@ -249,7 +252,7 @@ impl Connection {
     #[inline]
     fn is_settled(&self) -> bool {
         self.client.proxied.is_none()
-            && (!self.worker.state.writes_effects()
+            && (!self.worker.state.writes_effects() && !self.client.conditions.waits.has_removals()
                 || self.client.forwarded.is_empty() && self.client.conditions.is_empty())
     }
 

@@ -311,6 +311,9 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
     let is_admitted = admitted.is_ok();
     let result = admitted.and_then(|()| super::reply::run_bounded(&mut cx, args));
     keys.note_effects(row.command, args);
+    if keys.dirty > 0 && state.upstreams.is_on() {
+        keys.remove_all_upstream(row.command, args, true, &client.fetches);
+    }
     let mut waits = Waits::default();
     let waits_on = || result == Err(error::WRONG_TYPE) && !row.command.flags.has(flag::NEEDS_KEY);
     let again = matches!(client.waiting, Waiting::Served { again: true }) || waits_on();

@@ -39,8 +39,8 @@ pub enum Flow {
     Contended,
     /// Nothing was done, as a script may run for long: call again on a separate stack, where it can pause.
     OnStack,
-    /// Nothing was done, as a distributed transaction has reserved its keys: call again once a partition is
-    /// released.
+    /// Nothing was done, as a distributed transaction has reserved its keys, or these are being fetched from
+    /// upstream: call again once the client's fetches have ended or, without any, once a partition is released.
     Reserved,
     /// Nothing was done, as CLIENT PAUSE holds such requests: call again after the pause.
     Paused,
@@ -475,6 +475,11 @@ fn single(
     if let Some(flow) = route::forward(context, row, args, keys.held()) {
         return flow;
     }
+    if context.state.upstreams.is_on()
+        && keys.need_fetches(keys.db, row.command, args, &mut context.client.fetches)
+    {
+        return Flow::Reserved;
+    }
     if let Some(cover) = context.client.cover {
         keys.cover(cover, context.client.known);
     }
@@ -554,10 +559,17 @@ pub(crate) fn execute<'s>(
     if keys.is_cache() {
         keys.purpose = Purpose::of(command, args);
     }
+    let dirty_before = state.upstreams.is_on().then(|| {
+        keys.load_all(command, args, &mut context.client.fetches);
+        keys.dirty
+    });
     let (client, out, clock) = (&mut *context.client, &mut *context.out, &mut *context.clock);
     let mut cx = Cx { state, stats, client, keys: &mut *keys, out, clock, pause, command };
     let result = super::reply::run_bounded(&mut cx, args);
     keys.note_effects(command, args);
+    if let Some(before) = dirty_before.filter(|before| result.is_ok() || keys.dirty > *before) {
+        keys.remove_all_upstream(command, args, keys.dirty > before, &context.client.fetches);
+    }
     if let Some(tracked) = &context.client.tracking {
         super::tracking::remember(keys, tracked, command, args);
     }

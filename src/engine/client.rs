@@ -323,6 +323,8 @@ pub struct Client {
     pub(crate) strayed: Option<Box<super::distributed::Distributed>>,
     /// How far its request has come, if that runs in slices and is to be called again.
     pub(crate) progress: Option<Box<super::call::sliced::Progress>>,
+    /// What is fetched from upstream for its requests.
+    pub(crate) fetches: crate::state::warm::Fetches,
     /// In which order the forwarded requests are sent.
     pub(crate) waves: super::waves::Waves,
     /// What must hold before the replies written so far may be sent.
@@ -413,6 +415,7 @@ impl Client {
             refused: false,
             strayed: None,
             progress: None,
+            fetches: Default::default(),
             waves: super::waves::Waves::default(),
             conditions: Conditions::default(),
             unconfirmed: Unconfirmed::default(),

@@ -18,6 +18,7 @@ mod long;
 mod scripted;
 mod text;
 mod undo;
+mod warm;
 mod whole;
 mod write;
 

@@ -43,6 +43,7 @@ pub(crate) mod tagged;
 pub mod tracking;
 pub(crate) mod unconfirmed;
 pub(crate) mod upstream;
+pub(crate) mod warm;
 pub(crate) mod waves;
 
 #[doc(hidden)]

@@ -18,11 +18,13 @@ use crate::state::pubsub::tracking::{Author, NOBODY};
 use crate::state::replication::effect::Reader;
 use crate::state::replication::effect::kind::{
     ATTACH, CLEAR, COMMAND, COMPLETE, DECIDE, DROP_REMAINS, EXPIRE_FIELDS, FINISH, FORGET, KEEP_STALE,
-    LIFETIME, MOVE, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT, REMAINS, REMOVE, SWAP,
+    LIFETIME, MOVE, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT, REMAINS, REMOVE, SWAP, UPSTREAM_OWED,
+    UPSTREAM_PAID,
 };
 use crate::state::replication::{Replication, Role};
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::PartitionChange;
+use crate::state::warm::notes::Debt;
 use crate::store::attachment::Attachment;
 use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
 use crate::store::hasher::hash;
@@ -187,6 +189,9 @@ impl Replayer {
                     let kind = reader.byte()?;
                     let (db, remains) = read_put(state, &mut reader, kind, clock.unix_ms)?;
                     held[0].1.put_remains(db, remains, clock.unix_ms);
+                }
+                UPSTREAM_OWED | UPSTREAM_PAID => {
+                    held[0].1.follow_debt(kind, reader.db(state)?, Debt::read(&mut reader)?);
                 }
                 MOVE => held[0].1.follow_move(reader.byte()? == 1, &state.lazyfree),
                 CLEAR => {

@@ -480,8 +480,9 @@ fn may_read_copies(context: &RequestContext, command: &Command, held: &Held<'_>)
         || context.client.tracking.is_some()
         || command.may_change()
         || command.flags.has(flag::BLOCKING)
-        // Only the primary gives versions.
+        // Only the primary gives versions, and fetches from upstream.
         || command.name == "item.get"
+        || context.state.is_warming(context.client.db)
         || !context.state.cluster.has_lease()
     {
         return false;

@@ -306,8 +306,10 @@ fn access_of(state: &State) -> impl Fn(usize, u32) -> Access + Send + Sync + use
     move |db, bits| by_db[db.min(MAX_CACHES)](bits)
 }
 
-/// The field by which the copies of a member of a cluster are compared with those of others, at a cut.
+/// The field by which the copies of a member of a cluster are compared with those of others, at a cut. It also has
+/// the debts of warm mode, for which any node needs it.
 pub(super) fn copies_of_member(state: &State, held: &mut Held<'_>) -> Vec<Aux> {
-    let field = state.cluster.is_on().then(|| (restored::FIELD.to_vec(), restored::describe(state, held)));
+    let is_needed = state.cluster.is_on() || held.iter().any(|(_, partition)| partition.has_debts());
+    let field = is_needed.then(|| (restored::FIELD.to_vec(), restored::describe(state, held)));
     field.into_iter().collect()
 }

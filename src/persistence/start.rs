@@ -3,9 +3,11 @@
 use super::load::{self, Source};
 use super::log::{self, replay::Replay};
 use crate::config::{Config, id};
+use crate::engine::replay::Replayer;
 use crate::state::State;
 use crate::state::replication::restored::{self, Description};
 use crate::state::snapshots::{Condition, has_rules};
+use crate::state::stats::WorkerStats;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -93,6 +95,9 @@ fn load_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
         }
     }
     let Some(cluster) = cluster else {
+        if let Some(own) = description.as_ref().filter(|description| description.cluster == 0) {
+            restore_debts(state, own)?;
+        }
         if description.is_some_and(|description| description.copies.contains(&None)) {
             tracing::warn!(
                 "{} is that of one node of a cluster, and holds only its partitions",
@@ -106,6 +111,17 @@ fn load_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
     let mut replay = Replay::new(state);
     replay.describe(&description.unwrap_or_else(|| Description::of_all(state.keyspace.sharding())))?;
     replay.finish(Some(restored::Source::Snapshot)).map(|_| true)
+}
+
+/// Gives the partitions of a node outside any cluster the debts of warm mode, which are all that it has `described`.
+fn restore_debts(state: &State, described: &Description) -> Result<(), &'static str> {
+    let (mut replayer, stats) = (Replayer::new(state), WorkerStats::default());
+    for (number, copy) in (0..=u8::MAX).zip(&described.copies) {
+        let Some((_, effects)) = copy else { continue };
+        let applied = replayer.apply(state, &stats, number, state.keyspace.enter(number), effects);
+        applied.map_err(|_| "its field shoal-copies is damaged")?;
+    }
+    Ok(())
 }
 
 /// Gives the snapshot a second name: a node that joins a cluster drops its keys, and its next snapshot replaces the file.

@@ -141,7 +141,7 @@ impl PendingRequest<'_> {
         let (worker, proto) = (self.worker, self.request.proto);
         let (net, mut out) = (network::of(worker), Output::new(proto));
         if row.command.name == "cache|drop" {
-            let flush = OwnedArgs::from_iter([&args[0], b"FLUSH", &args[2]]);
+            let flush = OwnedArgs::from_iter([&args[0], b"FLUSH", &args[2], b"LOCAL"]);
             let row = table::find(flush.as_args()).expect("a command");
             let reply = self.run_distributed(&mut Distributed::single(row, flush.as_args())).await;
             if reply.starts_with(b"-") {

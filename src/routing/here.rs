@@ -33,7 +33,7 @@ pub(super) async fn run_here(
     let mut out = Output::new(proto(request));
     let db = std::mem::replace(&mut client.db, request.db);
     let was_proxy = std::mem::replace(&mut client.is_proxy, true);
-    let multi = client.multi.take();
+    let (multi, fetches) = (client.multi.take(), std::mem::take(&mut client.fetches));
     let cover = match part.target {
         Target::Partitions(partitions) => Some(partitions),
         Target::Partition(_) | Target::Node(_) => None,
@@ -78,12 +78,13 @@ pub(super) async fn run_here(
         blocking::wait_less(client, Duration::from_millis(again.age_ms.into()));
         match flow {
             Flow::Next => break,
+            Flow::Reserved if client.fetches.are_awaited() => client.fetches.ended().await,
             Flow::Reserved => network::released(&worker.state).await,
             _ => worker.give_way().await,
         }
     }
     (client.db, client.is_proxy, client.multi, client.cover) = (db, was_proxy, multi, None);
-    client.attempt = Attempt::default();
+    (client.attempt, client.fetches) = (Attempt::default(), fetches);
     if let (Some(tracked), Some(caching)) = (&mut client.tracking, caching) {
         tracked.caching = caching;
     }
@@ -125,6 +126,7 @@ async fn run_as_proxy(
         tracked.remember_if(true);
         tracked
     });
+    proxy.fetches = std::mem::take(&mut client.fetches);
     let reply = std::mem::take(out);
     let flow;
     (proxy, *out, flow) =
@@ -133,7 +135,7 @@ async fn run_as_proxy(
     client.conditions.append(proxy.conditions);
     client.report.append(&proxy.report);
     client.refused |= proxy.refused;
-    client.strayed = proxy.strayed;
+    (client.strayed, client.fetches) = (proxy.strayed, proxy.fetches);
     flow
 }
 

@@ -5,6 +5,7 @@
 //! A node that does not serve the requested keys refuses and does nothing: the sender has a newer map by
 //! then, or soon will.
 
+mod fetching;
 mod held;
 mod large;
 mod waiting;
@@ -32,6 +33,7 @@ use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Waits;
 use crate::state::scripts::Scripts;
 use crate::state::transaction::Ask;
+use crate::state::warm::Fetches;
 use crate::transaction::{STEPS_SINCE_VERSION, participant};
 use crate::transport::data::{FORGOTTEN, NOT_UNDERSTOOD, STRAYS, kind};
 use crate::transport::{Purpose, accept, admit, log_refused_link};
@@ -218,6 +220,8 @@ struct Peer {
     waiting: HashMap<u64, usize>,
     /// How far those of them have come that run in slices, by the number of their frame.
     progress: HashMap<u64, Box<Progress>>,
+    /// What is fetched from upstream for them, by connection.
+    fetches: HashMap<u64, Fetches>,
     /// The peer's connections whose script is running and has paused to let others run.
     running: HashSet<u64>,
     /// Whether the last request could not run because a distributed transaction has reserved its keys, or because
@@ -247,6 +251,7 @@ impl Peer {
             backlog: VecDeque::new(),
             waiting: HashMap::new(),
             progress: HashMap::new(),
+            fetches: HashMap::new(),
             running: HashSet::new(),
             is_held_up: false,
             is_begun: false,
@@ -268,7 +273,10 @@ impl Peer {
         }
         let client = peer.client_of(&frame);
         let waits = peer.running.contains(&client) || peer.waiting.contains_key(&client);
-        if waits || !Peer::handle(this, &mut peer, sender, &frame, found) {
+        if waits {
+            peer.fetch_ahead(client, &frame);
+        }
+        if waits || !Peer::try_handle(this, &mut peer, client, sender, &frame, found) {
             peer.backlog.push_back((client, sender.clone(), frame));
             *peer.waiting.entry(client).or_default() += 1;
             if peer.backlog.len() == 1 {
@@ -295,7 +303,8 @@ impl Peer {
                     tried.push_back((client, sender, frame));
                 } else if tries == TRIES {
                     peer.backlog.push_back((client, sender, frame));
-                } else if Peer::handle(&this, &mut peer, &sender, &frame, &Prefetched::default()) {
+                } else if Peer::try_handle(&this, &mut peer, client, &sender, &frame, &Prefetched::default())
+                {
                     peer.waits_less(client);
                     peer.end_batch(&sender);
                     // Requests behind a paused script wait, too.
@@ -319,6 +328,7 @@ impl Peer {
             *waiting.get_mut() -= 1;
             if *waiting.get() == 0 {
                 waiting.remove();
+                self.fetches.remove(&client);
             }
         }
     }
@@ -593,6 +603,7 @@ impl Peer {
     /// Cleans up after the link has ended: cancels everything that waits.
     fn leave(&mut self) {
         self.backlog.clear();
+        self.fetches.clear();
         if let Some(subscriber) = self.subscriber.take() {
             subscriptions::close(&self.worker, &subscriber);
         }

@@ -20,6 +20,7 @@ pub mod stats;
 pub mod sync;
 pub mod transaction;
 pub(crate) mod upstream;
+pub(crate) mod warm;
 
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id};
@@ -77,6 +78,8 @@ pub struct State {
     pub(crate) log: Arc<log::Log>,
     /// The import from a Redis (REPLICAOF).
     pub(crate) import: import::Import,
+    /// The fetches and removals of warm mode.
+    pub(crate) warm: warm::Warm,
     /// Versions of values.
     pub versions: keyspace::version::Versions,
     /// State that only the memcached protocol needs.
@@ -165,6 +168,7 @@ impl State {
             hints: replication::hints::Hints::default(),
             log,
             import: import::Import::new(&config),
+            warm: warm::Warm::default(),
             versions: keyspace::version::Versions::new(unix_ms()),
             memcache: memcache::Memcache::default(),
             snapshots: snapshots::Snapshots::default(),

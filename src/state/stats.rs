@@ -147,6 +147,8 @@ pub struct WorkerStats {
     pub writes: Counter,
     /// Counters of memcached requests.
     pub memcache: Counts,
+    /// Counters of warm mode.
+    pub(crate) warm: super::warm::WarmStats,
     /// Commands that ran.
     pub ran: Counter,
     /// Forwarded requests, or parts of them, that ran here and are counted at their clients' nodes.
@@ -304,6 +306,7 @@ impl Stats {
             ];
             all.into_iter().for_each(Counter::reset);
             worker.memcache.reset();
+            worker.warm.reset();
         }
         (0..MAX_CACHES).for_each(|db| self.reset_cache(db));
     }

@@ -9,6 +9,7 @@ mod copy;
 mod overdue;
 mod step;
 mod version5;
+mod warm;
 
 pub use overdue::keep;
 
@@ -63,6 +64,9 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Release { id, .. } | Ask::Finish { id, commit: false, .. } => {
             cluster.reserving.cancel(id, cluster.now_ns());
         }
+        Ask::Look { partition, db, ref keys } if worker.state.is_warming(db) => {
+            Box::pin(warm::load_watched(net, partition, db, keys)).await;
+        }
         Ask::Reserve(ref wish) => {
             let new = wish.wanted.iter().filter(|wanted| !wanted.is_held).map(|wanted| wanted.partition);
             until_ns = cluster.now_ns().saturating_add(wish.timeout_ns);
@@ -112,6 +116,9 @@ async fn take_step(net: &Net, step: Step) -> Answer {
             return Answer::Unsaved;
         }
         step::help_snapshot(net, &step).await;
+    }
+    if state.upstreams.is_on() {
+        client.fetches = Box::pin(warm::fetch_for(net, &step)).await;
     }
     let began_ns = cluster.now_ns();
     if let Err(answer) = step::reserve(net, &step).await {

@@ -9,6 +9,7 @@ mod placement;
 mod pool;
 pub(crate) mod proxy;
 mod slots;
+pub(crate) mod warm;
 
 pub(crate) use crate::client::pipeline::{Dialect, Expect, Failure};
 pub(crate) use exchange::{Effect, Exchange, write_request};

@@ -81,6 +81,7 @@ pub(crate) fn run_one(context: &mut RequestContext, bytes: &[u8]) -> Flow {
     }
     match turn {
         Turn::Done | Turn::Close => Flow::Next,
+        Turn::Reserved => Flow::Reserved,
         _ => Flow::Contended,
     }
 }

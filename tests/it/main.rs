@@ -57,3 +57,4 @@ mod undo;
 mod unsharded;
 mod upgrade;
 mod views;
+mod warm;

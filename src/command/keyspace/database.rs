@@ -124,6 +124,7 @@ pub(crate) fn flush(cx: &mut Cx, args: Args, dbs: Range<usize>) -> Result<(), Cm
         2 if is(&args[1], "sync") => false,
         _ => return Err(error::SYNTAX),
     };
+    cx.keys.flush_upstream(dbs.clone());
     cx.keys.flush(dbs, in_thread);
     // As in Redis 8, a client that has the reply has also been told to empty its own cache.
     let is_awaited = !args.get(1).is_some_and(|word| is(word, "async"));
@@ -148,6 +149,11 @@ fn swapdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if is_replicated(first) != is_replicated(second) {
         return Err(CmdError::new(
             "ERR a cache with replicated=no can be swapped only with another such cache",
+        ));
+    }
+    if first != second && [first, second].into_iter().any(|db| cx.state.is_warming(db)) {
+        return Err(CmdError::new(
+            "ERR a database in warm mode cannot be swapped: some of its keys are upstream",
         ));
     }
     let sharding = cx.state.keyspace.sharding();

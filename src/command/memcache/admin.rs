@@ -201,6 +201,7 @@ fn flush(keys: &mut Keys) {
             tombstones.add(db, entry.key(), Count::GetFlushed, now_ms);
         }
     });
+    keys.flush_upstream(db..db + 1);
     keys.flush(db..db + 1, true);
 }
 

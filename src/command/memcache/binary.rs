@@ -11,6 +11,7 @@ use super::{MEMCACHED_VERSION, Progress, on_key, refuse_large};
 use crate::engine::call::{Flow, RequestContext, make_room};
 use crate::engine::keys::Keys;
 use crate::state::memcache::Count;
+use crate::state::warm::Access;
 use crate::store::entry::Payload;
 use shoal_protocol::memcache::binary::{Frame, Request, Status, write};
 use shoal_protocol::memcache::{Fault, Verb};
@@ -66,7 +67,7 @@ pub(super) fn run(context: &mut RequestContext, frame: &Frame, progress: &mut Pr
         }
         Request::Store { .. } => return store(context, frame),
         Request::Delete { key, compare } => {
-            return on_key(context, key, |keys, out| {
+            return on_key(context, key, Access::Update, |keys, out| {
                 let deleted = item::delete_version(keys, key, compare);
                 finish(out, frame, deleted.map(|()| 0).map_err(uncounted));
             });
@@ -145,7 +146,8 @@ fn read(
     with_key: bool,
 ) -> Flow {
     let (tag, wire_key) = (frame.tag, with_key.then_some(key));
-    on_key(context, key, |keys, out| {
+    let access = if exptime.is_some() { Access::Update } else { Access::Read };
+    on_key(context, key, access, |keys, out| {
         let found = item::read(keys, key, true, exptime.is_some(), |found| {
             let (flags, cas) = (found.client_flags, found.cas);
             match found.value {
@@ -226,7 +228,7 @@ fn count(context: &mut RequestContext, frame: &Frame) -> Flow {
         };
         Ok((number, item::give_version(keys, key, Version::Now)))
     };
-    on_key(context, key, |keys, out| match count_here(keys) {
+    on_key(context, key, Access::Update, |keys, out| match count_here(keys) {
         Ok(_) if frame.quiet => {}
         Ok((number, cas)) => write::number(out, frame.tag, number, cas),
         Err(status) => write::error(out, frame.tag, status),

@@ -10,6 +10,7 @@ use crate::engine::memcache::configured_limits;
 use crate::state::memcache::watchers::Topic;
 use crate::state::memcache::{Count, PrefixCounts};
 use crate::state::stats::WorkerStats;
+use crate::state::warm::Access;
 use crate::store::entry::{Entry, Extras, Mark, Marks, Payload, ValueRef};
 use shoal_protocol::memcache::{Fault, Limits, Verb, expires_at};
 use shoal_protocol::resp::Output;
@@ -190,7 +191,9 @@ pub(super) fn store(
         return Flow::Contended;
     };
     let (mut status, mut len) = ("error", storing.data.len());
-    let flow = on_key(context, key, |keys, out| {
+    let is_plain_set = storing.verb == Verb::Set && storing.compare.is_none();
+    let access = if is_plain_set { Access::Replace } else { Access::Update };
+    let flow = on_key(context, key, access, |keys, out| {
         keys.bring(longs);
         keys.stats().memcache.add(Count::CmdSet);
         note_prefix(keys, key, |counts| counts.set += 1);
@@ -219,7 +222,7 @@ fn store_nothing(
     answer: impl FnOnce(&mut Output),
 ) -> Flow {
     if storing.verb == Verb::Set && storing.compare.is_none() {
-        let flow = on_key(context, key, |keys, out| {
+        let flow = on_key(context, key, Access::Replace, |keys, out| {
             discard(keys, key);
             answer(out);
         });

@@ -14,6 +14,7 @@ use crate::engine::call::{Flow, RequestContext, make_room};
 use crate::engine::keys::{Keys, Purpose, text};
 use crate::state::keyspace::access::Recorder;
 use crate::state::memcache::Count;
+use crate::state::warm::Access;
 use crate::store::entry::{Entry, Extras, Mark, Payload, ValueRef};
 use shoal_protocol::memcache::write::{self, Code, ItemInfo, MetaLine};
 use shoal_protocol::memcache::{Fault, KeyScratch, Meta, Verb, WireKey};
@@ -50,7 +51,8 @@ pub(super) fn get(context: &mut RequestContext, meta: &Meta) -> Flow {
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
     let has_room = has_room(context, meta);
-    on_key(context, key, |keys, out| match get_here(keys, out, key, meta, has_room) {
+    let access = if meta.has(b'N') || meta.has(b'T') { Access::Update } else { Access::Read };
+    on_key(context, key, access, |keys, out| match get_here(keys, out, key, meta, has_room) {
         // As in a `get` of several keys, a value of the wrong type is reported as a miss.
         Err(Fault::WrongType) if meta.quiet() => {}
         result => end(out, result),
@@ -209,7 +211,7 @@ pub(super) fn delete(context: &mut RequestContext, meta: &Meta) -> Flow {
     let mut scratch = KeyScratch::default();
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
-    on_key(context, key, |keys, out| {
+    on_key(context, key, Access::Update, |keys, out| {
         let code = delete_here(keys, key, meta);
         if !(code == Code::Hd && meta.quiet()) {
             let mut line = MetaLine::new(out, code);
@@ -268,7 +270,7 @@ pub(super) fn arith(context: &mut RequestContext, meta: &Meta, decr: bool) -> Fl
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
     let has_room = has_room(context, meta);
-    on_key(context, key, |keys, out| {
+    on_key(context, key, Access::Update, |keys, out| {
         let result = arith_here(keys, out, key, meta, decr, has_room);
         end(out, result);
     })
@@ -342,7 +344,7 @@ fn arith_here(
 pub(super) fn debug(context: &mut RequestContext, wire: &WireKey) -> Flow {
     let mut scratch = KeyScratch::default();
     let key = wire.decode(&mut scratch);
-    on_key(context, key, |keys, out| {
+    on_key(context, key, Access::Read, |keys, out| {
         item::shown_version(keys, key);
         // memcached counts only this one of the meta commands.
         keys.stats().memcache.add(Count::CmdMeta);

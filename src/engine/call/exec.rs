@@ -83,6 +83,9 @@ pub(super) fn exec(context: &mut RequestContext, row: &'static Row, args: Args) 
         }
     }
     let mut keys = context.keys(held, Routed::new());
+    if context.state.upstreams.is_on() && needs_fetches(context, &mut keys) {
+        return Flow::Reserved;
+    }
     let valid = crate::engine::multi::watches_hold(&context.client.watching, &keys);
     // Take the watches first: an UNWATCH in the queue must find nothing to end while partitions are held.
     let watching = std::mem::take(&mut context.client.watching);
@@ -107,6 +110,17 @@ pub(super) fn exec(context: &mut RequestContext, row: &'static Row, args: Args) 
     end_caching(context, row);
     crate::engine::multi::end_watches(context.state, watching);
     Flow::Next
+}
+
+/// Whether the transaction has to wait for keys from upstream.
+#[cold]
+fn needs_fetches(context: &mut RequestContext, keys: &mut Keys) -> bool {
+    let (client, mut db, mut waits) = (&mut *context.client, keys.db, false);
+    for (row, args) in client.multi.iter().flat_map(|multi| &multi.queue) {
+        waits |= keys.need_fetches(db, row.command, args.as_args(), &mut client.fetches);
+        db = selected(context.state, row.command, args.as_args()).unwrap_or(db);
+    }
+    waits
 }
 
 /// Runs the queued commands of a transaction, under the locks of all its keys.

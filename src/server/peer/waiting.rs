@@ -44,6 +44,7 @@ impl Peer {
             return true;
         }
         client.shared.set_flag(client_flag::REPORTS, client.report.is_on());
+        client.fetches = std::mem::take(&mut self.client.fetches);
         let mut out = Output::new(asked.header.proto);
         let parser = &self.parser;
         let again = asked.header.again;
@@ -60,6 +61,7 @@ impl Peer {
                 return true;
             }
         };
+        self.client.fetches = std::mem::take(&mut client.fetches);
         blocking::wait_less(&mut client, Duration::from_millis(again.age_ms.into()));
         if flow != Flow::Next {
             self.is_held_up = matches!(flow, Flow::Reserved | Flow::Paused);

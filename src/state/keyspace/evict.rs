@@ -142,7 +142,16 @@ pub(crate) fn is_over_for(state: &State, db: usize) -> bool {
 /// Whether database `db` is a cache whose quota is used up, and that has nothing to evict.
 #[inline]
 pub(crate) fn is_used_up(state: &State, db: usize) -> bool {
-    let scope = Scope::Cache(db);
+    is_stuck(state, Scope::Cache(db))
+}
+
+/// Whether the node or the cache with database `db` is full, and has nothing to evict.
+pub(crate) fn has_no_room(state: &State, db: usize) -> bool {
+    is_stuck(state, if state.caches.quota(db) == 0 { Scope::Shared } else { Scope::Cache(db) })
+}
+
+#[inline]
+fn is_stuck(state: &State, scope: Scope) -> bool {
     scope.is_over(state)
         && (!scope.evicts(state)
             || state.eviction.of(scope).stuck_under.load(Relaxed) == settings_number(state))

@@ -9,9 +9,10 @@ use crate::state::pubsub::tracking::Reader;
 use crate::state::replication::effect;
 use crate::state::replication::{Head, Record, Replication, ReplicationStream, Role};
 use crate::state::transaction::Ledger;
+use crate::state::warm::notes::Notes;
 use crate::store::db::Db;
 use hashbrown::{HashMap, HashSet};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -22,6 +23,7 @@ mod locks;
 mod sharding;
 mod slots;
 mod uncommitted;
+mod warm;
 
 pub use crate::cluster::metadata::PARTITIONS;
 pub use dbs::Dbs;
@@ -50,6 +52,8 @@ pub struct Partition {
     pub(crate) uncommitted: Option<Box<Uncommitted>>,
     /// The copy that was here before the one that is being received.
     fallback: Option<Box<fallback::Fallback>>,
+    /// What warm mode remembers, by database.
+    warm: BTreeMap<usize, Notes>,
     /// Whether a paused script is still using it.
     pub is_paused: bool,
     /// What it has added to the node's memory; `None` for a scratch copy.
@@ -67,6 +71,7 @@ impl Partition {
             ledger: None,
             uncommitted: None,
             fallback: None,
+            warm: BTreeMap::new(),
             is_paused: false,
             added: None,
         }
@@ -223,6 +228,7 @@ impl Partition {
     pub fn empty(&mut self, lazyfree: &Lazyfree) {
         self.roll_back();
         self.ledger = None;
+        self.warm.clear();
         let tables: Vec<Db> =
             self.dbs.iter_mut().filter(|db| !db.holds_nothing()).map(std::mem::take).collect();
         if !tables.is_empty() {
@@ -242,7 +248,7 @@ impl Partition {
         }
     }
 
-    /// The effects that give another copy this one's prepared change and decisions.
+    /// The effects that give another copy this one's prepared change and decisions, and its debts to upstream.
     pub(crate) fn ledger_effects(&self) -> Vec<u8> {
         let mut effects = Vec::new();
         if let Some(ledger) = &self.ledger {
@@ -253,6 +259,7 @@ impl Partition {
                 effect::write_decide(&mut effects, id, &decision.prepared);
             }
         }
+        self.write_debts(&mut effects);
         effects
     }
 

@@ -52,6 +52,10 @@ pub mod kind {
     pub(crate) const DROP_REMAINS: u8 = 23;
     /// Begin or end to keep the keys of caches without replicas: see `unreplicated.rs`.
     pub(crate) const MOVE: u8 = 24;
+    /// Record that upstream has yet to forget something: see `state/warm/notes.rs`.
+    pub(crate) const UPSTREAM_OWED: u8 = 25;
+    /// Drop such a record.
+    pub(crate) const UPSTREAM_PAID: u8 = 26;
     /// Set the version, the tags and the lock of a key, if it is there.
     pub(crate) const ATTACH: u8 = 13;
 }
@@ -210,7 +214,7 @@ pub(crate) fn number(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-pub(super) fn bytes(out: &mut Vec<u8>, value: &[u8]) {
+pub(crate) fn bytes(out: &mut Vec<u8>, value: &[u8]) {
     number(out, value.len() as u64);
     out.extend_from_slice(value);
 }

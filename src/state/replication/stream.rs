@@ -4,6 +4,7 @@ use super::recent::{EntryId, LogEntry};
 use super::staging;
 use crate::cluster::metadata::NodeId;
 use crate::state::log::{Goal, Log};
+use crate::state::warm::{Removal, Removals};
 use atomic_waker::AtomicWaker;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -464,15 +465,21 @@ impl ReplicationStream {
     }
 }
 
-/// The positions that must be acknowledged, by replicas and by the log, before a client gets its reply.
+/// The positions that must be acknowledged, by replicas and by the log, before a client gets its reply; in warm mode also
+/// the removals upstream that must have ended.
 #[derive(Default)]
-pub struct Waits(SmallVec<[(Arc<ReplicationStream>, u64); 2]>, u32, Option<(Arc<Log>, Goal)>);
+pub struct Waits(
+    SmallVec<[(Arc<ReplicationStream>, u64); 2]>,
+    u32,
+    Option<(Arc<Log>, Goal)>,
+    Option<Box<Removals>>,
+);
 
 impl Waits {
     /// Whether there is nothing to wait for.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty() && self.2.is_none()
+        self.0.is_empty() && self.2.is_none() && self.3.is_none()
     }
 
     /// A number that changes whenever a position is added, even one that is already awaited.
@@ -505,15 +512,28 @@ impl Waits {
         }
     }
 
-    /// Whether `other` waits for the same replicas, and for the log if this does.
+    /// Whether `other` waits for the same replicas, and for the log if this does. Upstream servers may all be different.
     pub(crate) fn has_same_parties(&self, other: &Waits) -> bool {
         self.2.is_some() == other.2.is_some()
+            && !(self.has_removals() || other.has_removals())
             && self.0.len() == other.0.len()
             && self.0.iter().zip(&other.0).all(|((own, _), (other, _))| Arc::ptr_eq(own, other))
     }
 
+    /// Whether it waits for removals upstream, as even a node without replicas and without a log may.
+    #[inline]
+    pub(crate) fn has_removals(&self) -> bool {
+        self.3.is_some()
+    }
+
+    /// Adds a removal upstream. Its failure changes no reply.
+    pub(crate) fn add_removal(&mut self, removal: Arc<Removal>) {
+        self.3.get_or_insert_default().0.push(removal);
+    }
+
     /// Adds everything that `other` waits for.
     pub fn append(&mut self, other: Waits) {
+        other.3.into_iter().flat_map(|removals| removals.0).for_each(|removal| self.add_removal(removal));
         other.2.iter().for_each(|(log, goal)| self.add_logged(log, *goal));
         other.0.iter().for_each(|(stream, position)| self.add(stream, *position));
     }
@@ -532,6 +552,10 @@ impl Waits {
                 Poll::Ready(true) => drop(self.0.pop()),
                 other => return other,
             }
+        }
+        if let Some(removals) = &mut self.3 {
+            std::task::ready!(removals.poll(task));
+            self.3 = None;
         }
         Poll::Ready(true)
     }

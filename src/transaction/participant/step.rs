@@ -303,6 +303,14 @@ impl<'w> Running<'_, 'w, '_> {
         let (state, mut held) =
             (self.context.state, self.enter(PartitionSet::from_iter([wanted.partition]))?);
         let (partition, is_wanted) = (&mut *held[0].1, |db: usize| dbs.contains(&db));
+        for db in dbs.iter().copied().filter(|db| state.is_warming(*db)) {
+            for key in
+                wanted.keys.iter().filter(|key| state.keyspace.partition_of(db, key) == wanted.partition)
+            {
+                let fetches = &mut self.context.client.fetches;
+                partition.load((state, self.context.stats), (db, key), self.stepped.now_ms, fetches);
+            }
+        }
         let keys = wanted_of(partition, wanted, is_wanted);
         if !wanted.reads.no_touch {
             touch_keys(state, partition, wanted, self.stepped.now_ms);
@@ -328,6 +336,9 @@ impl<'w> Running<'_, 'w, '_> {
             partition.note_states_of(&change.keys);
         } else {
             *partition.replication.as_mut()?.effects() = change.effects;
+        }
+        for (db, key) in change.keys.iter().filter(|(db, _)| state.is_warming(*db)) {
+            partition.remove_upstream(state, *db, key);
         }
         let mut held = Held::from_iter([(number, partition)]);
         self.defer(&mut held, ready);

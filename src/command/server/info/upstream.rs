@@ -4,6 +4,7 @@ use super::line;
 use crate::config::cache::MAX_CACHES;
 use crate::config::upstream::Mode;
 use crate::engine::command::Cx;
+use crate::state::State;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -36,4 +37,20 @@ pub(super) fn upstream(cx: &mut Cx, text: &mut Vec<u8>) {
             format!("address={address},db={db},state={state},{figures}"),
         );
     }
+    if cx.state.upstreams.warm() != 0 {
+        warm(cx.state, text);
+    }
+}
+
+fn warm(state: &State, text: &mut Vec<u8>) {
+    let figures = state.warm.figures(&state.stats);
+    line(text, "upstream_reads", figures.reads);
+    line(text, "upstream_hits", figures.hits);
+    line(text, "upstream_misses", figures.misses);
+    line(text, "upstream_fetch_errors", figures.fetch_errors);
+    line(text, "upstream_read_share", format_args!("{:.4}", figures.read_share));
+    line(text, "upstream_read_share_recent", format_args!("{:.4}", figures.recent_read_share));
+    line(text, "upstream_removals", figures.removals);
+    line(text, "upstream_removals_pending", figures.removals_pending);
+    line(text, "upstream_servers_abandoned", figures.servers_abandoned);
 }

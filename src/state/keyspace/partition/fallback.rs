@@ -9,11 +9,14 @@ use super::{Dbs, Partition};
 use crate::state::keyspace::lazyfree::{Garbage, Lazyfree};
 use crate::state::replication::recent::EntryId;
 use crate::state::transaction::Ledger;
+use crate::state::warm::notes::Notes;
+use std::collections::BTreeMap;
 
 /// A complete copy of a partition, and its last entry.
 pub(super) struct Fallback {
     dbs: Dbs,
     ledger: Option<Box<Ledger>>,
+    warm: BTreeMap<usize, Notes>,
     last: EntryId,
 }
 
@@ -27,7 +30,8 @@ impl Partition {
         let last = own.last_entry();
         let empty = Dbs::new(self.dbs.count());
         let dbs = std::mem::replace(&mut self.dbs, empty);
-        self.fallback = Some(Box::new(Fallback { dbs, ledger: self.ledger.take(), last }));
+        let (ledger, warm) = (self.ledger.take(), std::mem::take(&mut self.warm));
+        self.fallback = Some(Box::new(Fallback { dbs, ledger, warm, last }));
     }
 
     /// Whether it keeps a copy to fall back on.
@@ -47,7 +51,7 @@ impl Partition {
     pub fn fall_back(&mut self, lazyfree: &Lazyfree, now_ns: u64) {
         let Some(fallback) = self.fallback.take() else { return };
         self.empty(lazyfree);
-        (self.dbs, self.ledger) = (fallback.dbs, fallback.ledger);
+        (self.dbs, self.ledger, self.warm) = (fallback.dbs, fallback.ledger, fallback.warm);
         self.dbs.touch_all();
         if let Some(own) = &mut self.replication {
             (own.made_in, own.sequence) = (fallback.last.epoch, fallback.last.sequence);

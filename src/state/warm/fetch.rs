@@ -1,0 +1,157 @@
+//! The fetch of a key from upstream, which all requests for that key share, and the fetches of one client.
+
+use crate::state::keyspace::partition::DbKey;
+use crate::state::sync::event_count::EventCount;
+use crate::store::entry::Entry;
+use hashbrown::HashMap;
+use parking_lot::{Condvar, Mutex};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How many fetches a client waits for at once, so that none times out in a queue. A request with more keys takes several
+/// rounds, each of which looks at all keys; so they grow from the first number to the second.
+const MAX_AWAITED: (usize, usize) = (1024, 16_384);
+
+/// How far a fetch has come.
+pub(crate) enum Outcome {
+    Pending,
+    Found(Entry),
+    /// A request has stored what was found.
+    Taken,
+    Missing,
+    Failed,
+}
+
+/// The fetch of one key.
+pub(crate) struct Fetch {
+    pub db: usize,
+    pub key: Box<[u8]>,
+    /// The partition's epoch when it began. Another primary may have written the key by a later one.
+    pub epoch: u64,
+    /// The servers that must not be asked.
+    pub abandoned: Vec<String>,
+    outcome: Mutex<Outcome>,
+    /// 1 once it has ended.
+    ended: EventCount,
+    blocked: Condvar,
+}
+
+impl Fetch {
+    pub(crate) fn new(db: usize, key: &[u8], epoch: u64, abandoned: Vec<String>) -> Fetch {
+        let (outcome, ended, blocked) = (Mutex::new(Outcome::Pending), EventCount::default(), Condvar::new());
+        Fetch { db, key: key.into(), epoch, abandoned, outcome, ended, blocked }
+    }
+
+    /// Ends it, unless it has ended.
+    pub(crate) fn end(&self, outcome: Outcome) {
+        let mut own = self.outcome.lock();
+        if matches!(*own, Outcome::Pending) {
+            *own = outcome;
+            drop(own);
+            self.ended.set(1);
+            self.blocked.notify_all();
+        }
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(*self.outcome.lock(), Outcome::Pending)
+    }
+
+    pub(crate) fn has_found(&self) -> bool {
+        matches!(*self.outcome.lock(), Outcome::Found(_))
+    }
+
+    /// Whether it has failed, if it has ended without a value.
+    fn miss(&self) -> Option<bool> {
+        match *self.outcome.lock() {
+            Outcome::Missing => Some(false),
+            Outcome::Failed => Some(true),
+            Outcome::Pending | Outcome::Found(_) | Outcome::Taken => None,
+        }
+    }
+
+    /// Blocks the thread until it has ended; it fails after `timeout`.
+    pub(crate) fn block(&self, timeout: Duration) {
+        let is_pending = |outcome: &mut Outcome| matches!(outcome, Outcome::Pending);
+        self.blocked.wait_while_for(&mut self.outcome.lock(), is_pending, timeout);
+        self.end(Outcome::Failed);
+    }
+
+    /// Takes what it has found, unless that has expired by `now_ms`.
+    pub(crate) fn take(&self, now_ms: i64) -> Option<Entry> {
+        let mut outcome = self.outcome.lock();
+        match std::mem::replace(&mut *outcome, Outcome::Taken) {
+            Outcome::Found(entry) if !entry.is_expired(now_ms) => return Some(entry),
+            Outcome::Found(_) => *outcome = Outcome::Missing,
+            other => *outcome = other,
+        }
+        None
+    }
+}
+
+/// The fetches for the requests that a client has sent so far. A miss holds for these requests; later ones ask again.
+#[derive(Default)]
+pub(crate) struct Fetches(Option<Box<Joined>>);
+
+#[derive(Default)]
+struct Joined {
+    all: HashMap<DbKey, Arc<Fetch>>,
+    awaited: Vec<Arc<Fetch>>,
+}
+
+impl Fetches {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Forgets them, as their requests have run.
+    #[inline]
+    pub(crate) fn clear(&mut self) {
+        if self.0.is_some() {
+            self.0 = None;
+        }
+    }
+
+    /// Keeps the outcome of `fetch` for this client, which has to wait for it if it `is_awaited`.
+    pub(crate) fn join(&mut self, fetch: &Arc<Fetch>, is_awaited: bool) {
+        let joined = self.0.get_or_insert_default();
+        let earlier = joined.all.insert((fetch.db, fetch.key.clone()), Arc::clone(fetch));
+        if is_awaited && !earlier.is_some_and(|earlier| Arc::ptr_eq(&earlier, fetch)) {
+            joined.awaited.push(Arc::clone(fetch));
+        }
+    }
+
+    /// Whether the fetch of `key` has failed, if it has ended without a value.
+    pub(crate) fn miss(&self, db: usize, key: &[u8]) -> Option<bool> {
+        self.0.as_ref()?.all.get(&(db, key.into()))?.miss()
+    }
+
+    /// Whether the client has to wait before it starts another fetch.
+    pub(crate) fn is_full(&self) -> bool {
+        self.0.as_ref().is_some_and(|joined| {
+            joined.awaited.len() >= (joined.all.len() / 4).clamp(MAX_AWAITED.0, MAX_AWAITED.1)
+        })
+    }
+
+    /// Whether [`Fetches::ended`] has not been awaited since a request needed it.
+    pub(crate) fn are_awaited(&self) -> bool {
+        self.0.as_ref().is_some_and(|joined| !joined.awaited.is_empty())
+    }
+
+    /// Whether all have ended.
+    pub(crate) fn have_ended(&mut self) -> bool {
+        let Some(joined) = &mut self.0 else { return true };
+        while joined.awaited.pop_if(|fetch| !fetch.is_pending()).is_some() {}
+        joined.awaited.is_empty()
+    }
+
+    /// Ready once all have ended.
+    pub(crate) async fn ended(&mut self) {
+        while !self.have_ended() {
+            if let Some(fetch) = self.0.as_ref().and_then(|joined| joined.awaited.last()) {
+                fetch.ended.wait_for(|ended| ended == 1).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Fetches and removes the keys of Redis servers.
+//!
+//! A value comes as a DUMP. If the server refuses that command, or Shoal the payload, the value is read with the commands of
+//! its type, and built by the corresponding writes on a scratch partition.
+
+use super::{Failed, Found, Lifetime};
+use crate::engine::encoding;
+use crate::engine::replay::Replayer;
+use crate::state::State;
+use crate::state::keyspace::ScratchPartitions;
+use crate::state::replication::effect;
+use crate::state::stats::WorkerStats;
+use crate::store::entry::{Entry, Extras, Payload};
+use crate::store::hasher::hash;
+use crate::store::rdb::{self, Leniency, Value};
+use crate::upstream::{Dialect, Effect, Exchange, Pool, Target};
+use shoal_protocol::resp::Reply;
+use std::rc::Rc;
+
+/// Fetches a value of any type.
+pub(super) async fn fetch(state: &State, pool: Rc<Pool>, target: &Target, key: &[u8]) -> Found {
+    let mut exchange = Exchange::new(pool, Dialect::Resp2);
+    let [dump, left] = ask(&mut exchange, target, [&[b"DUMP", key], &[b"PTTL", key]]).await?;
+    let lifetime = match left {
+        Reply::Int(-1) => Lifetime::Unlimited,
+        Reply::Int(..0) => return Ok(None),
+        Reply::Int(left_ms) => Lifetime::Ms(left_ms),
+        Reply::Error(_) => Lifetime::Unknown,
+        _ => return Err(Failed),
+    };
+    let value = match dump {
+        Reply::Null => return Ok(None),
+        Reply::Bulk(payload) => rdb::restore(&payload, &encoding::limits(state), Leniency::default()).ok(),
+        Reply::Error(_) => None,
+        _ => return Err(Failed),
+    };
+    let entry = match value {
+        Some(Value::String(text)) => Some(Entry::new(key, Payload::string(&text), Extras::default())),
+        Some(Value::Object(object)) => Some(Entry::new(key, Payload::Object(object), Extras::default())),
+        None => by_type(state, &mut exchange, target, key).await?,
+    };
+    Ok(entry.map(|entry| (entry, lifetime)))
+}
+
+/// Removes `key`, or all keys of the database; returns for each of the `targets` whether it has confirmed that.
+pub(super) async fn remove(pool: Rc<Pool>, targets: &[Target], key: Option<&[u8]>) -> Vec<bool> {
+    let request: Vec<&[u8]> = key.map_or_else(|| vec![&b"FLUSHDB"[..]], |key| vec![b"DEL", key]);
+    let mut exchange = Exchange::new(pool, Dialect::Resp2);
+    let asked: Vec<_> =
+        targets.iter().map(|target| exchange.command(target, Effect::Writes, &request)).collect();
+    exchange.finish().await;
+    let confirms =
+        |reply: &[u8]| matches!((key, reply), (None, b"+OK\r\n") | (Some(_), b":0\r\n" | b":1\r\n"));
+    asked.into_iter().map(|asked| exchange.reply(asked).is_ok_and(confirms)).collect()
+}
+
+/// Sends `requests` together, and decodes their replies.
+async fn ask<const N: usize>(
+    exchange: &mut Exchange,
+    target: &Target,
+    requests: [&[&[u8]]; N],
+) -> Result<[Reply; N], Failed> {
+    exchange.clear();
+    let asked = requests.map(|request| exchange.command(target, Effect::Reads, request));
+    exchange.finish().await;
+    let decode = |asked| Some(Reply::decode(exchange.reply(asked).ok()?).ok()??.0);
+    asked.into_iter().filter_map(decode).collect::<Vec<_>>().try_into().map_err(|_| Failed)
+}
+
+/// Reads a value without DUMP.
+async fn by_type(
+    state: &State,
+    exchange: &mut Exchange,
+    target: &Target,
+    key: &[u8],
+) -> Result<Option<Entry>, Failed> {
+    let [Reply::Simple(kind)] = ask(exchange, target, [&[b"TYPE", key]]).await? else { return Err(Failed) };
+    let (read, write): (&[&[u8]], &[u8]) = match &*kind {
+        b"none" => return Ok(None),
+        b"string" => (&[b"GET", key], b"SET"),
+        b"list" => (&[b"LRANGE", key, b"0", b"-1"], b"RPUSH"),
+        b"set" => (&[b"SMEMBERS", key], b"SADD"),
+        b"hash" => (&[b"HGETALL", key], b"HSET"),
+        b"zset" => (&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"], b"ZADD"),
+        b"stream" => (&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"], b"XADD"),
+        _ => return Err(Failed),
+    };
+    let [reply] = ask(exchange, target, [read]).await?;
+    let mut writes = Writes { effects: Vec::new(), now_ms: crate::state::unix_ms() };
+    match &reply {
+        Reply::Null => return Ok(None),
+        Reply::Array(items) if items.is_empty() => return Ok(None),
+        Reply::Bulk(text) if kind == b"string" => writes.add(&[write, key, text]),
+        Reply::Array(_) if kind == b"stream" => writes.add_stream(key, &reply).ok_or(Failed)?,
+        _ => {
+            let mut words = texts(&reply).ok_or(Failed)?;
+            if kind == b"zset" {
+                // The scores come first.
+                words.reverse();
+            }
+            writes.add(&[&[write, key], &*words].concat());
+        }
+    }
+    writes.run(state, key).map(Some).ok_or(Failed)
+}
+
+/// The commands that build a value.
+struct Writes {
+    effects: Vec<u8>,
+    now_ms: i64,
+}
+
+impl Writes {
+    fn add(&mut self, args: &[&[u8]]) {
+        effect::write_command(&mut self.effects, 0, self.now_ms, args.iter().copied());
+    }
+
+    /// Adds those for the stream that `info`, a reply to XINFO STREAM FULL, describes.
+    fn add_stream(&mut self, key: &[u8], info: &Reply) -> Option<()> {
+        // A stream may be empty.
+        self.add(&[b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"]);
+        self.add(&[b"XGROUP", b"DESTROY", key, b""]);
+        for entry in items(field(info, b"entries")?)? {
+            let [id, pairs] = items(entry)? else { return None };
+            self.add(&[&[b"XADD", key, text(id)?], &*texts(pairs)?].concat());
+        }
+        self.add(&[b"XSETID", key, text(field(info, b"last-generated-id")?)?]);
+        for group in items(field(info, b"groups")?)? {
+            let name = text(field(group, b"name")?)?;
+            self.add(&[b"XGROUP", b"CREATE", key, name, text(field(group, b"last-delivered-id")?)?]);
+            for pending in items(field(group, b"pending")?)? {
+                let [id, consumer, Reply::Int(at_ms), Reply::Int(count)] = items(pending)? else {
+                    return None;
+                };
+                let (id, consumer, at_ms, count) =
+                    (text(id)?, text(consumer)?, at_ms.to_string(), count.to_string());
+                let options: [&[u8]; 5] =
+                    [b"TIME", at_ms.as_bytes(), b"RETRYCOUNT", count.as_bytes(), b"FORCE"];
+                self.add(&[&[b"XCLAIM", key, name, consumer, b"0", id], &options[..]].concat());
+            }
+        }
+        Some(())
+    }
+
+    /// Runs them, and returns the entry of `key`.
+    fn run(self, state: &State, key: &[u8]) -> Option<Entry> {
+        let (scratch, stats) = (ScratchPartitions::new([0].into_iter(), 1), WorkerStats::default());
+        Replayer::new(state).apply(state, &stats, 0, scratch.enter_one(0)?, &self.effects).ok()?;
+        scratch.enter_one(0)?.dbs[0].remove(hash(key), key)
+    }
+}
+
+fn items(reply: &Reply) -> Option<&[Reply]> {
+    if let Reply::Array(items) = reply { Some(items) } else { None }
+}
+
+fn text(reply: &Reply) -> Option<&[u8]> {
+    if let Reply::Bulk(text) = reply { Some(text) } else { None }
+}
+
+fn texts(reply: &Reply) -> Option<Vec<&[u8]>> {
+    items(reply)?.iter().map(text).collect()
+}
+
+/// The value after `name` in an array of names and values.
+fn field<'r>(reply: &'r Reply, name: &[u8]) -> Option<&'r Reply> {
+    items(reply)?.chunks_exact(2).find(|pair| text(&pair[0]) == Some(name)).map(|pair| &pair[1])
+}
