@@ -5,7 +5,7 @@
 
 use super::Partition;
 use crate::state::State;
-use crate::state::keyspace::access::AccessClock;
+use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::evict;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::replication::effect::kind::{UPSTREAM_OWED, UPSTREAM_PAID};
@@ -71,7 +71,8 @@ impl Partition {
             return false;
         };
         stats.warm.hits.add(1);
-        entry.set_clock(AccessClock::of_db(state, db).fresh(now_ms));
+        let recorder = Recorder::of(state, db);
+        entry.set_clock(recorder.fresh(now_ms));
         if let Some(lock) = self.dbs[db].remove(hash(key), key).and_then(|old| old.lock(now_ms)) {
             entry = entry.with_lock(Some(Lock { is_placeholder: false, ..lock }));
         }
@@ -81,6 +82,9 @@ impl Partition {
             uncommitted.save_copy(db, &entry);
         }
         self.dbs[db].insert(entry, now_ms);
+        if recorder.is_adaptive() {
+            recorder.created(&mut self.dbs[db], hash(key), key, now_ms);
+        }
         state.key_changed(self, db, key, NOBODY);
         self.note_states();
         true
