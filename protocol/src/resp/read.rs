@@ -127,6 +127,9 @@ impl FrameScanner {
             if end > buf.len() {
                 return Ok(None);
             }
+            if matches!(head.shape, Shape::Bytes(_)) && buf[end - 2..end] != *b"\r\n" {
+                return Err(ReplyError::MissingLineEnd);
+            }
             // Attributes precede a reply and do not count as one.
             if head.kind != b'|' {
                 self.pending -= 1;
@@ -331,10 +334,7 @@ fn line(head: &Head) -> Result<Reply, ReplyError> {
 
 fn bytes(frame: &[u8], pos: &mut usize, kind: u8, len: usize) -> Result<Reply, ReplyError> {
     let rest = frame.get(*pos..).unwrap_or_default();
-    let (value, rest) = rest.split_at_checked(len).ok_or(ReplyError::InvalidValue)?;
-    if !rest.starts_with(b"\r\n") {
-        return Err(ReplyError::MissingLineEnd);
-    }
+    let value = rest.get(..len).ok_or(ReplyError::InvalidValue)?;
     *pos += len + 2;
     match (kind, value) {
         (b'$', value) => Ok(Reply::Bulk(value.to_vec())),
