@@ -318,6 +318,15 @@ pub(crate) fn shown(text: &str) -> String {
     format!("'{start}'")
 }
 
+/// Whether `word` is `setting=value` with a setting that caches have. Any other may be a mistyped password.
+pub(crate) fn is_setting(word: &[u8]) -> bool {
+    let own = Cache::new("").settings().map(|(name, _)| name);
+    let of_upstream = super::upstream::DIRECTIVES.map(Id::name);
+    let mut names = own.into_iter().chain(of_upstream).chain([super::upstream::DB_SETTING]);
+    let Some(end) = memchr::memchr(b'=', word) else { return false };
+    names.any(|name| word[..end].eq_ignore_ascii_case(name.as_bytes()))
+}
+
 /// The error for a `word` that is no setting. If one of the `words` has a password, it may be a part of that.
 fn no_setting(word: &str, words: &[&str]) -> String {
     let is_secret = words.iter().any(|word| has_password(word.as_bytes()));

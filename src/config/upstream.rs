@@ -22,7 +22,7 @@ pub(crate) const DIRECTIVES: [Id; 8] = [
     id::UPSTREAM_TLS,
 ];
 /// The setting of a cache that names its database in a Redis.
-const DB_SETTING: &str = "upstream-db";
+pub(super) const DB_SETTING: &str = "upstream-db";
 const HIDDEN: &str = "<hidden>";
 const MAX_SERVERS: usize = 1024;
 
@@ -261,9 +261,11 @@ impl std::fmt::Debug for Overrides {
     }
 }
 
-/// Whether some words have the password of a cache's servers, or a mistyped form of it.
+/// Whether some words have the password of a cache's servers, or a URL, which may have one.
 pub(crate) fn has_password(words: &[u8]) -> bool {
     words.windows(5).any(|part| part.eq_ignore_ascii_case(b"auth="))
+        || words.contains(&b'@')
+        || words.windows(3).any(|part| part == b"://")
 }
 
 /// The value of a directive for a log: without secrets.
@@ -272,7 +274,7 @@ pub(crate) fn without_secrets(id: Id, text: &str) -> String {
         return HIDDEN.into();
     }
     let hide = |word: &str| match word.split_once('=') {
-        Some((name, _)) if has_password(word.as_bytes()) => format!("{name}={HIDDEN}"),
+        Some((name, _)) if has_password(format!("{name}=").as_bytes()) => format!("{name}={HIDDEN}"),
         _ => word.into(),
     };
     text.split(' ').map(hide).collect::<Vec<_>>().join(" ")

@@ -12,6 +12,7 @@ use super::error::CmdError;
 use super::hot_keys;
 use super::report;
 use super::table::Row;
+use crate::config::cache::is_setting;
 use crate::config::upstream::has_password;
 use crate::config::{Config, id};
 use crate::state::State;
@@ -410,9 +411,17 @@ fn is_secret(command: &Command, args: Args, index: usize) -> bool {
         "acl|setuser" | "acl|deluser" | "acl|getuser" => index > 1,
         "config|set" => {
             index > 2 && index % 2 == 1 && Config::is_sensitive(&args[index - 1])
+                // A password after a user, without the quotes around both.
+                || index > 3 && index + 1 == args.len() && index % 2 == 0 && Config::is_sensitive(&args[index - 2])
                 || has_password(&args[index])
+                || follows(args, index, b"cache", 1)
+                    && args[index].split(|byte| *byte == b' ').any(|word| word.contains(&b'=') && !is_setting(word))
         }
-        "cache|set" => has_password(&args[index]) || index > 0 && has_password(&args[index - 1]),
+        "cache|set" => {
+            index > 2 && !is_setting(&args[index])
+                || has_password(&args[index])
+                || index > 0 && has_password(&args[index - 1])
+        }
         "cluster|each" if index > 2 => match super::table::find(args.from(2)) {
             Ok(row) if row.command.name != command.name => is_secret(row.command, args.from(2), index - 2),
             _ => true,
