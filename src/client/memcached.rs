@@ -10,6 +10,9 @@ const MAX_LINE_BYTES: usize = 8192;
 pub(crate) const HEADER_BYTES: usize = 24;
 const REPLY_MAGIC: u8 = 0x81;
 const SASL_AUTH: u8 = 0x21;
+/// Statuses of the binary protocol.
+pub(super) const AUTH_ERROR: u16 = 0x20;
+const UNKNOWN_COMMAND: u16 = 0x81;
 
 /// Whether `key` can be written into a line of the text protocol.
 pub(crate) fn is_plain_key(key: &[u8]) -> bool {
@@ -159,8 +162,9 @@ impl Client {
             header[8..12].copy_from_slice(&(body.len() as u32).to_be_bytes());
             self.output = [&header[..], &body].concat();
         } else {
-            // A server that wants no password takes this for an item, which has expired.
-            let line = format!("set auth 0 -1 {}\r\n", user.len() + 1 + password.len());
+            // A server that wants no password takes this for an item, which has expired. It must replace no other.
+            let len = user.len() + 1 + password.len();
+            let line = format!("set shoal-login-{:032x} 0 -1 {len}\r\n", fastrand::u128(..));
             self.output = [line.as_bytes(), user, b" ", password, b"\r\n"].concat();
         }
         self.send().await?;
@@ -168,7 +172,11 @@ impl Client {
             let len =
                 if is_binary { binary_len(&self.input)? } else { line(&self.input)?.map(|(_, len)| len) };
             match len {
-                Some(len) if is_binary && status(&self.input) == 0 || self.input.starts_with(b"STORED") => {
+                // A server that wants no password does not know SASL.
+                Some(len)
+                    if is_binary && matches!(status(&self.input), 0 | UNKNOWN_COMMAND)
+                        || self.input.starts_with(b"STORED") =>
+                {
                     self.consume(len);
                     return Ok(());
                 }

@@ -33,6 +33,8 @@ const MAX_UNSENT_BYTES: usize = 256 << 20;
 const MAX_WAITING: usize = 1 << 20;
 /// The failures of a server are logged at most once in this time.
 const LOG_INTERVAL_MS: i64 = 10_000;
+/// How the refusal of a server begins that wants a login.
+const NO_LOGIN: &[u8] = b"NOAUTH ";
 
 /// What a connection speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -241,6 +243,11 @@ impl Pipeline {
         }
     }
 
+    /// Counts a request as failed whose reply is of no use, for this reason.
+    pub(crate) fn count_failure(&self, why: &str) {
+        self.0.count_failures(1, why);
+    }
+
     /// Closes the connection. The requests that wait fail for this reason.
     pub(crate) fn close(&self, why: &str) {
         let task = self.0.queue.borrow_mut().task.take();
@@ -271,6 +278,11 @@ impl Shared {
                 }
                 Err(error) => error,
             };
+            if matches!(&error, ClientError::Refused(text) if text.starts_with(NO_LOGIN)) {
+                // The server has run none of the requests.
+                self.queue.borrow_mut().sent = 0;
+                return self.fail("the server wants a login: set upstream-auth", FIRST_BACKOFF);
+            }
             let queue = self.queue.borrow();
             // Servers close idle connections, perhaps just as they are needed again. The rest of a request that has been
             // answered early must not go to a new one.
@@ -348,6 +360,16 @@ impl Shared {
         Ok(())
     }
 
+    fn count_failures(&self, requests: usize, why: &str) {
+        let (stats, now_ms) = (&self.stats, unix_ms());
+        stats.failed.fetch_add(requests as u64, Relaxed);
+        stats.is_failing.store(true, Relaxed);
+        if now_ms - stats.logged_ms.load(Relaxed) >= LOG_INTERVAL_MS {
+            stats.logged_ms.store(now_ms, Relaxed);
+            tracing::warn!("{why}");
+        }
+    }
+
     /// Fails the requests that wait, and those that come during the `backoff`.
     fn fail(&self, why: &str, backoff: Duration) {
         let Queue { waiting, sent, .. } = self.queue.take();
@@ -355,13 +377,7 @@ impl Shared {
         if waiting.is_empty() {
             return;
         }
-        let (stats, now_ms) = (&self.stats, unix_ms());
-        stats.failed.fetch_add(waiting.len() as u64, Relaxed);
-        stats.is_failing.store(true, Relaxed);
-        if now_ms - stats.logged_ms.load(Relaxed) >= LOG_INTERVAL_MS {
-            stats.logged_ms.store(now_ms, Relaxed);
-            tracing::warn!("{why}");
-        }
+        self.count_failures(waiting.len(), &why);
         for (position, ticket) in waiting {
             let failure = Failure::new(position < sent, Rc::clone(&why));
             ticket.replies.borrow_mut().set(ticket.number, Err(failure));
@@ -393,10 +409,26 @@ impl Queue {
     }
 }
 
+/// Whether a server says with this `reply` that it runs nothing without a login.
+fn wants_login(reply: &[u8], expect: Expect) -> bool {
+    const REFUSALS: [&[u8]; 4] = [
+        b"-NOAUTH Authentication required",
+        b"-ERR Protocol error: unauthenticated",
+        b"CLIENT_ERROR unauthenticated",
+        b"CLIENT_ERROR authentication failure",
+    ];
+    if expect == Expect::Binary {
+        return memcached::status(reply) == memcached::AUTH_ERROR;
+    }
+    REFUSALS.iter().any(|refusal| reply.starts_with(refusal))
+}
+
 /// Finds the ends of the replies on one connection.
 #[derive(Default)]
 struct Reader {
     has_reply: bool,
+    /// Whether a reply has been no error, so that the server wants no login.
+    is_admitted: bool,
     scanner: FrameScanner,
     /// The bytes of the next reply that are whole frames or items, and the number of those frames.
     scanned: usize,
@@ -414,6 +446,12 @@ impl Reader {
             let Some(len) = self.reply_len(input, ticket.expect)? else { break };
             let reply;
             (reply, input) = input.split_at(len);
+            if !self.is_admitted {
+                if wants_login(reply, ticket.expect) {
+                    return Err(ClientError::Refused(NO_LOGIN.to_vec()));
+                }
+                self.is_admitted = reply[0] != b'-' && !memcached::is_error(reply);
+            }
             // After these errors, the server takes the data for further requests.
             if ticket.expect == Expect::Stored
                 && (reply.starts_with(b"ERROR") || reply.starts_with(b"CLIENT_ERROR bad"))

@@ -79,6 +79,8 @@ pub(crate) struct Exchange {
     arriving: Rc<RefCell<Replies>>,
     arrived: Replies,
     routed: Vec<Routed>,
+    /// Whether the `routed` requests are unsent, for want of a map of the slots.
+    is_held: bool,
     requests: Vec<u8>,
 }
 
@@ -95,6 +97,7 @@ impl Exchange {
             arriving,
             arrived,
             routed: Vec::new(),
+            is_held: false,
             requests: Vec::new(),
         }
     }
@@ -157,7 +160,16 @@ impl Exchange {
             Target::Slot(slot) => {
                 let (start, node) = (self.requests.len(), self.slots().owner(slot));
                 write(&mut self.requests);
-                self.queue(node, number, expect, asked, |out| out.extend_from_slice(&self.requests[start..]));
+                self.is_held |= !self.slots().is_known();
+                if self.is_held {
+                    let mut arriving = self.arriving.borrow_mut();
+                    arriving.expect(number);
+                    arriving.set(number, Err(Failure::new(false, "the slots are not known")));
+                } else {
+                    self.queue(node, number, expect, asked, |out| {
+                        out.extend_from_slice(&self.requests[start..])
+                    });
+                }
                 self.routed.push(Routed {
                     number,
                     slot,
@@ -238,6 +250,17 @@ impl Exchange {
 
     /// Sends the requests for slots again as often as they need it, `until` the time is up.
     async fn follow(&mut self, until: Instant) {
+        if std::mem::take(&mut self.is_held) {
+            if let Err(failure) = self.slots().first_map(&self.pool, until).await {
+                let mut arriving = self.arriving.borrow_mut();
+                for request in &self.routed {
+                    arriving.expect(request.number);
+                    arriving.set(request.number, Err(failure.clone()));
+                }
+                return;
+            }
+            self.send_again(vec![Next::Retry; self.routed.len()]);
+        }
         for round in 0.. {
             if self.private.as_ref().is_some_and(|(_, extra_time)| !extra_time.is_zero()) {
                 self.arrival().await;

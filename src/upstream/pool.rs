@@ -75,7 +75,8 @@ pub(super) struct Server {
 pub(crate) struct Pool {
     state: Arc<State>,
     upstream: Arc<Upstream>,
-    /// The database at the servers.
+    /// The database here, and the one at the servers.
+    own_db: usize,
     db: usize,
     placement: Placement,
     /// Invariant: a server keeps its place.
@@ -89,6 +90,7 @@ impl Pool {
         let settings = &upstream.settings;
         let pool = Pool {
             state: Arc::clone(state),
+            own_db: db,
             db: settings.db.unwrap_or(db),
             placement: Placement::new(settings),
             servers: RefCell::default(),
@@ -103,6 +105,28 @@ impl Pool {
 
     pub(crate) fn settings(&self) -> &Settings {
         &self.upstream.settings
+    }
+
+    pub(super) fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Ready once the database has other servers, or uses them otherwise. A timeout or a login makes no difference.
+    pub(super) async fn abandoned(&self) {
+        let (upstreams, own) = (&self.state.upstreams, self.settings());
+        let is_alike = |present: Arc<Upstream>| {
+            *own == Settings { timeout: own.timeout, login: own.login.clone(), ..present.settings.clone() }
+        };
+        loop {
+            let version = upstreams.version();
+            if !upstreams
+                .of(self.own_db)
+                .is_some_and(|present| Arc::ptr_eq(&present, &self.upstream) || is_alike(present))
+            {
+                return;
+            }
+            upstreams.changed(version).await;
+        }
     }
 
     /// Where requests for `key` go.

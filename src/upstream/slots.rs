@@ -1,7 +1,7 @@
 //! Which node of a Redis Cluster serves each slot, as far as a worker knows.
 //!
 //! A wrong entry costs a redirection. That, or a node that does not answer, has the worker ask the nodes in turn for
-//! the whole map.
+//! the whole map. No request for a slot is sent before there is a map, as the servers may not be a cluster.
 
 use super::exchange::{Effect, Exchange};
 use super::pool::{Pool, Target};
@@ -11,12 +11,15 @@ use crate::client::topology::{self, Shard};
 use crate::state::keyspace::partition::SLOTS;
 use shoal_protocol::resp::Reply;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// The map is asked for at most once in this time.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
+const SILENCE: &str = "no node of the upstream cluster answers";
 
 /// The map of a Redis Cluster. Nodes are given by their places in the pool.
 pub(super) struct Slots {
@@ -29,12 +32,45 @@ pub(super) struct Slots {
     asked: Cell<(usize, Option<Instant>)>,
     /// Which of those times the present map is from; 0 before the first.
     learned: Cell<usize>,
+    /// Why a node has last given no map, and the nodes that have refused to give one.
+    failure: RefCell<Failure>,
+    refusers: RefCell<BTreeSet<usize>>,
+    /// Tells that a node has answered or failed.
+    heard: Notify,
 }
 
 impl Slots {
     pub(super) fn new(seeds: usize) -> Slots {
         let owners = RefCell::new(vec![0; SLOTS.into()]);
-        Slots { owners, nodes: RefCell::default(), seeds, asked: Cell::default(), learned: Cell::new(0) }
+        Slots {
+            owners,
+            nodes: RefCell::default(),
+            seeds,
+            asked: Cell::default(),
+            learned: Cell::new(0),
+            failure: RefCell::new(Failure::new(false, SILENCE)),
+            refusers: RefCell::default(),
+            heard: Notify::new(),
+        }
+    }
+
+    /// Whether there is a map.
+    #[inline]
+    pub(super) fn is_known(&self) -> bool {
+        self.learned.get() > 0
+    }
+
+    /// Waits for the first map, `until` the time is up or all nodes have refused.
+    pub(super) async fn first_map(&self, pool: &Rc<Pool>, until: Instant) -> Result<(), Failure> {
+        while !self.is_known() {
+            self.refresh(pool);
+            if self.refusers.borrow().len() == self.seeds || Instant::now() >= until {
+                return Err(self.failure.borrow().clone());
+            }
+            let next = until.min(Instant::now() + REFRESH_INTERVAL);
+            let _ = tokio::time::timeout_at(next, self.heard.notified()).await;
+        }
+        Ok(())
     }
 
     #[inline]
@@ -57,7 +93,7 @@ impl Slots {
     /// The nodes that have slots, by the first map that arrives.
     pub(super) async fn primaries(&self, pool: &Rc<Pool>) -> Result<Vec<Target>, Failure> {
         let (until, before) = (Instant::now() + pool.settings().timeout, self.asked.get().0);
-        let mut failure = Failure::new(false, "no node of the upstream cluster answers");
+        let mut failure = Failure::new(false, SILENCE);
         while self.learned.get() <= before {
             if Instant::now() >= until {
                 return Err(failure);
@@ -89,19 +125,34 @@ impl Slots {
             let mut exchange = Exchange::new(Rc::clone(&pool), Dialect::Resp2);
             exchange.command(&Target::Server(node), Effect::Reads, &[b"CLUSTER", b"NODES"]);
             exchange.finish_as_sent().await;
-            let address = pool.server(node).address.clone();
-            let reply = Reply::decode(exchange.reply(0).map_err(Failure::clone)?);
-            let reply = reply.ok().flatten().map_or(Reply::Null, |(reply, _)| reply);
-            let shards = match &reply {
-                Reply::Bulk(text) => topology::parse(&String::from_utf8_lossy(text), &address),
-                _ => None,
+            let slots = pool.slots.as_ref().expect("only a cluster has slots");
+            slots.heard.notify_waiters();
+            let shards = match exchange.reply(0) {
+                Ok(reply) => slots.shards(&pool, node, reply),
+                Err(failure) => Err(Failure::new(false, failure.to_string())),
             };
-            let unexpected =
-                || format!("upstream {address}: {}", ClientError::unexpected("CLUSTER NODES", reply));
-            let shards = shards.ok_or_else(|| Failure::new(false, unexpected()))?;
-            pool.slots.iter().for_each(|slots| slots.learn(&pool, &shards, times + 1));
+            let shards = shards.inspect_err(|failure| *slots.failure.borrow_mut() = failure.clone())?;
+            slots.learn(&pool, &shards, times + 1);
             Ok(())
         }
+    }
+
+    /// The shards in the `reply` of a `node` to CLUSTER NODES. A node that tells none counts as failing.
+    fn shards(&self, pool: &Pool, node: usize, reply: &[u8]) -> Result<Vec<Shard>, Failure> {
+        let server = pool.server(node);
+        let decoded = Reply::decode(reply).ok().flatten().map_or(Reply::Null, |(reply, _)| reply);
+        if let Reply::Bulk(text) = &decoded
+            && let Some(shards) = topology::parse(&String::from_utf8_lossy(text), &server.address)
+        {
+            return Ok(shards);
+        }
+        if !reply.starts_with(b"-LOADING") {
+            self.refusers.borrow_mut().insert(node);
+        }
+        let error = ClientError::unexpected("CLUSTER NODES", decoded);
+        let why = format!("upstream {}: redis-cluster needs CLUSTER NODES, but {error}", server.address);
+        server.pipelines[Dialect::Resp2 as usize].count_failure(&why);
+        Err(Failure::new(false, why))
     }
 
     /// Takes over the `shards` that were asked for this `time`, unless a later answer has come.

@@ -180,6 +180,12 @@ async fn update_in_turn(exchange: Exchange, work: Work<'_>, keys: Vec<Vec<u8>>) 
     reply
 }
 
+/// Whether the `work` is INCR, DECR or one of their variants.
+fn is_arithmetic(work: Work<'_>) -> bool {
+    let Work::Command(args, _) = work else { return false };
+    args[0].get(..4).is_some_and(|start| is(start, "incr") || is(start, "decr"))
+}
+
 /// Fetches the items, runs the `work` and writes its changes back. If another change comes between, begins again `until`
 /// the time is up.
 async fn update(
@@ -192,7 +198,15 @@ async fn update(
         keys.iter().for_each(|key| items::ask(&mut exchange, key, Depth::Whole));
         exchange.finish().await;
         let before = items::fetched(&exchange, 0, keys, Depth::Whole)?;
-        let (reply, after) = scratch::run(work, keys, &before);
+        let (reply, after) = if is_arithmetic(work) {
+            let numbers: Vec<_> = before.iter().map(|item| item.clone().map(Item::unpadded)).collect();
+            scratch::run(work, keys, &numbers)
+        } else {
+            scratch::run(work, keys, &before)
+        };
+        if reply.starts_with(b"-") {
+            return Ok(reply);
+        }
         exchange.clear();
         let mut is_conditional = false;
         for ((key, before), after) in keys.iter().zip(before).zip(after) {

@@ -17,6 +17,7 @@ use std::rc::Rc;
 const MAX_LINE_BYTES: usize = 2000;
 /// So many keys of a `gat` fit into a line.
 const MAX_GAT_KEYS: usize = 7;
+pub(super) const OTHER_KEY: &str = "the upstream server answers with another key";
 /// The requests have passed the node's limits.
 const NO_LIMITS: Limits = Limits { max_item: u32::MAX as usize, max_line: u32::MAX as usize };
 
@@ -104,7 +105,7 @@ fn get<'a>(exchange: &mut Exchange, verb: &str, keys: Tokens<'a>, most: usize) -
         return Ok(Step::then(move |exchange, out| {
             let reply = reply(exchange, number, Effect::Reads)?;
             if values(reply).any(|value| value.key != key) {
-                return Err(Fault::new("the upstream server answers with another key"));
+                return Err(Fault::new(OTHER_KEY));
             }
             out.raw(reply);
             Ok(())
@@ -139,6 +140,9 @@ fn get<'a>(exchange: &mut Exchange, verb: &str, keys: Tokens<'a>, most: usize) -
             if end != write::END {
                 return Err(Fault::unexpected(end));
             }
+        }
+        if items.iter_mut().any(|rest| rest.peek().is_some()) {
+            return Err(Fault::new(OTHER_KEY));
         }
         out.raw(write::END);
         Ok(())

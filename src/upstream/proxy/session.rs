@@ -5,10 +5,11 @@ use super::{Fault, Step, reply};
 use crate::engine::table::Row;
 use crate::engine::upstream::blocking_time;
 use crate::upstream::exchange::{Private, is_deflection};
-use crate::upstream::{Dialect, Effect, Exchange, Expect, Target};
+use crate::upstream::{Dialect, Effect, Exchange, Expect, Failure, Target};
 use shoal_protocol::resp::Args;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::task::Id;
 
@@ -31,6 +32,22 @@ struct Watched {
     connection: Id,
 }
 
+/// Counts a client among the blocked ones until it is dropped.
+struct Blocked<'a>(&'a AtomicUsize);
+
+impl Blocked<'_> {
+    fn begin(count: &AtomicUsize) -> Blocked<'_> {
+        count.fetch_add(1, Relaxed);
+        Blocked(count)
+    }
+}
+
+impl Drop for Blocked<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
 impl Session {
     /// An exchange like the `shared` one, over the client's own connections.
     fn exchange(&self, shared: &Exchange, extra_time: Duration) -> Exchange {
@@ -42,8 +59,13 @@ impl Session {
         self.watched.take().filter(|watched| exchange.connection(watched.server) == Some(watched.connection))
     }
 
-    /// Runs a command that may block.
-    pub(super) fn block<'a>(&self, shared: &Exchange, row: &Row, args: Args<'a>) -> Result<Step<'a>, Fault> {
+    /// Runs a command that may block. It fails once the database has other servers.
+    pub(super) fn block<'a>(
+        &'a self,
+        shared: &Exchange,
+        row: &Row,
+        args: Args<'a>,
+    ) -> Result<Step<'a>, Fault> {
         let target = common_target(shared.pool(), [(row.command, args)], None)?;
         let effect = effect(row.command);
         let seconds = blocking_time(row.command, args)
@@ -54,7 +76,16 @@ impl Session {
         let mut exchange = self.exchange(shared, time.unwrap_or(FOR_EVER).min(FOR_EVER));
         Ok(Step::alone(async move {
             exchange.send(&target, Expect::Resp(1), effect, |out| args.write_request(out));
-            exchange.finish().await;
+            let pool = Rc::clone(exchange.pool());
+            let _blocked = Blocked::begin(&pool.state().clients.blocked);
+            tokio::select! {
+                biased;
+                () = exchange.finish() => {}
+                () = pool.abandoned() => {
+                    self.private.take();
+                    return Err(Fault::of(&Failure::new(true, "the upstream has been changed"), effect));
+                }
+            }
             reply(&exchange, 0, effect).map(Vec::from)
         }))
     }

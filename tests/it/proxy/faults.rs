@@ -78,14 +78,22 @@ fn assert_replies(
 
 #[test]
 fn garbage_from_a_redis_reaches_no_client_and_no_write_is_sent_twice() {
-    let (address, requests) =
-        scripted(&["", "HTTP/1.1 400\r\n", "$-7\r\n", ">1\r\n:1\r\n", ":1\r\n:666\r\n", ":2\r\n"]);
+    let (address, requests) = scripted(&[
+        "",
+        "HTTP/1.1 400\r\n",
+        "$-7\r\n",
+        "$1\r\nabc\r\n",
+        ">1\r\n:1\r\n",
+        ":1\r\n:666\r\n",
+        ":2\r\n",
+    ]);
     let node = proxy(&format!("redis {address}"), &["--workers", "1"]);
     let mut client = node.connect();
     let replies = [
         "closed the connection; the command may have run",
         "type 'H'",
         "invalid number",
+        "missing line end",
         "a message",
         ":1",
         ":2",
@@ -107,4 +115,70 @@ fn garbage_from_a_memcached_reaches_no_client() {
     let replies =
         ["SERVER_ERROR upstream", "another length", "no reply to the request", "another key", "END"];
     assert_replies(&requests, &replies, |number| client.line(&format!("get k{number}")).unwrap());
+}
+
+#[test]
+fn an_item_of_another_key_is_an_error_for_a_resp_client() {
+    let (address, _requests) = scripted(&["VALUE other 0 1\r\nx\r\nEND\r\n"]);
+    let node = proxy(&format!("memcached {address}"), &[]);
+    assert_has(&ask(&mut node.connect(), "GET k"), "another key");
+}
+
+#[test]
+fn servers_that_are_no_cluster_get_no_request() {
+    let Some(all) = servers("redis-server", 2, &[]) else { return };
+    let node = proxy(&upstream("redis-cluster", &all), &[]);
+    let mut client = node.connect();
+    for reply in pipeline(&mut client, "SET k v;GET k;MSET a 1 b 2;BLPOP q 0;WATCH k") {
+        assert_has(&reply.to_string(), "-ERR upstream 127.0.0.1:");
+        assert_has(&reply.to_string(), "cluster support disabled");
+    }
+    all.iter().for_each(|server| assert_eq!(ask(&mut server.connect(), "DBSIZE"), ":0"));
+    eventually("both fail", || ask(&mut client, "INFO upstream").matches("state=failing").count() == 2);
+}
+
+#[test]
+fn a_missing_login_is_named() {
+    let Some(all) = servers("redis-server", 1, &["--requirepass", "pw"]) else { return };
+    let node = proxy(&upstream("redis", &all), &[]);
+    let error = format!("-ERR upstream {}: the server wants a login: set upstream-auth", all[0].resp_addr());
+    let mut client = node.connect();
+    for lines in ["SET k v", "GET k", "MULTI;INCR k;EXEC", "SELECT 1;GET k", "SELECT 2;HELLO 3;GET k"] {
+        assert_eq!(pipeline(&mut client, lines).pop().unwrap().to_string(), error, "{lines}");
+    }
+    assert_has(&ask(&mut node.connect(), "INFO upstream"), "state=failing");
+}
+
+#[test]
+fn a_blocked_client_is_counted_and_ends_with_its_upstream() {
+    let Some(all) = servers("redis-server", 2, &[]) else { return };
+    let node = proxy(&upstream("redis", &all[..1]), &[]);
+    let await_blocked = |server: &shoal_testkit::Server, count: usize| {
+        let field = format!("\nblocked_clients:{count}");
+        eventually("so many wait", || text(&server.connect().line("INFO clients").unwrap()).contains(&field));
+    };
+    let (mut waits, mut other) = (node.connect(), node.connect());
+    waits.send(&["BLPOP", "q", "0"]).unwrap();
+    await_blocked(&all[0], 1);
+    await_blocked(&node, 1);
+    pipeline(&mut other, "CONFIG SET upstream-timeout 50000;RPUSH q a");
+    assert_eq!(waits.recv().unwrap().to_string(), r#"["q" "a"]"#);
+
+    waits.send(&["BLPOP", "q", "0"]).unwrap();
+    await_blocked(&all[0], 1);
+    ask(&mut other, &format!("CONFIG SET upstream '{}'", upstream("redis", &all[1..])));
+    assert_has(&waits.recv().unwrap().to_string(), "the upstream has been changed");
+    await_blocked(&all[0], 0);
+    await_blocked(&node, 0);
+}
+
+#[test]
+fn a_misplaced_password_is_not_in_the_slow_log() {
+    let node = crate::harness::node(&["--slowlog-log-slower-than", "0"]);
+    let lines = "CONFIG SET upstream 'redis redis://:Hunter2@h:1';CACHE SET c db=4 upstream-auht=Hunter2;\
+        CACHE SET c db=4 upstream=redis,:Hunter2@h:1;CONFIG SET cache 'c db=4 upstream-pass=Hunter2';\
+        CONFIG SET upstream-auth app Hunter2;SLOWLOG GET -1";
+    let replies = pipeline(&mut node.connect(), lines);
+    let log = replies[5].to_string();
+    assert!(log.contains("db=4") && !log.contains("Hunter2"), "{log}");
 }

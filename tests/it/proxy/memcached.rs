@@ -141,3 +141,25 @@ fn both_of_memcacheds_logins_work() {
     ask(&mut node.connect(), "CONFIG SET upstream-auth wrong");
     assert_has(&node.connect_memcached().line("get k").unwrap(), "password is not accepted");
 }
+
+#[test]
+fn a_login_does_no_harm_to_a_memcached_that_wants_none() {
+    let Some(all) = servers("memcached", 1, &[]) else { return };
+    all[0].connect_memcached().line("set auth 0 0 1\r\nv").unwrap();
+    let node = proxy(&upstream("memcached", &all), &["--upstream-auth", "pw"]);
+    assert_eq!(ask(&mut node.connect(), "GET auth"), "\"v\"");
+    let get = Packet::request(0, b"", b"auth", b"").bytes();
+    assert_eq!(Client::connect(node.memcached_addr()).unwrap().exchange(&get).unwrap()[0].value, b"v");
+}
+
+#[test]
+fn arithmetic_accepts_a_number_that_memcached_has_padded() {
+    let Some(all) = servers("memcached", 1, &[]) else { return };
+    let node = proxy(&upstream("memcached", &all), &[]);
+    for (line, result) in [("INCR n", "100"), ("decrby n 9", "90"), ("INCRBYFLOAT n 0.5", "99.5")] {
+        ask(&mut node.connect(), "SET n 1000");
+        assert_eq!(node.connect_memcached().line("decr n 901").unwrap(), "99\r\n");
+        let replies = pipeline(&mut node.connect(), &format!("{line};GET n"));
+        assert_eq!(text(&replies[1]), result, "{replies:?}");
+    }
+}

@@ -3,7 +3,7 @@
 //! A Redis has no place for flags and versions. So a value whose flags are not 0 is stored behind [`MARK`] and the flags,
 //! and the version of a value is its hash.
 
-use super::super::memcached::{write_line, write_store};
+use super::super::memcached::{OTHER_KEY, write_line, write_store};
 use super::super::redis::{elements, int, outcome, string};
 use super::super::{Fault, parts};
 use crate::client::memcached::{is_error, meta, values};
@@ -44,6 +44,15 @@ impl Item {
         } else {
             [MARK, &self.flags.to_be_bytes(), &self.data].concat().into()
         }
+    }
+
+    /// The item without the blanks that memcached leaves after a number that has become shorter.
+    pub(super) fn unpadded(mut self) -> Item {
+        let digits = self.data.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        if digits > 0 && self.data[digits..].iter().all(|byte| *byte == b' ') {
+            self.data.truncate(digits);
+        }
+        self
     }
 
     /// Its version at a Redis: odd, and within the range of signed numbers.
@@ -100,7 +109,10 @@ pub(super) fn fetched(
 
 fn of_memcached(reply: &[u8], key: &[u8], depth: Depth) -> Result<Option<Item>, Fault> {
     if depth == Depth::Value && !is_error(reply) {
-        let value = values(reply).find(|value| value.key == key);
+        if values(reply).any(|value| value.key != key) {
+            return Err(Fault::new(OTHER_KEY));
+        }
+        let value = values(reply).next();
         return Ok(value.map(|value| Item {
             data: value.data.into(),
             flags: value.flags,
