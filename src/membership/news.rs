@@ -43,9 +43,9 @@ fn is_lost(old: &Metadata, new: &Metadata, partition: u8) -> bool {
     let is_gone = |node: &NodeId| !has.contains(node) || process(old, node) != process(new, node);
     let is_on_disk = |node: &NodeId| has.contains(node) && disk_timeout_s(new, *node).is_some();
     !had.is_empty()
+        && had.iter().all(is_gone)
         && !had.iter().any(is_on_disk)
         && !new.is_unserved(partition)
-        && had.iter().all(is_gone)
         && {
             // The partition's new primary may have received a copy in between, from a node that has gone since.
             old.is_unserved(partition) || new.primary(partition) == had.first().copied()

@@ -52,16 +52,17 @@ fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
+/// The name of the file that the file with this `name` is to replace, if it is a temporary one.
+pub(crate) fn replaced_by(name: &[u8]) -> Option<&[u8]> {
+    let (digits, rest) = name.strip_prefix(PREFIX.as_bytes())?.split_at_checked(DIGITS)?;
+    rest.strip_prefix(b"-").filter(|_| digits.iter().all(u8::is_ascii_hexdigit))
+}
+
 /// Removes the temporary files for `path` of processes that were killed.
 fn remove_leftovers(path: &Path) {
     let name = path.file_name().unwrap_or_default().as_bytes();
     for entry in fs::read_dir(directory_of(path)).into_iter().flatten().flatten() {
-        let other = entry.file_name();
-        let rest =
-            other.as_bytes().strip_prefix(PREFIX.as_bytes()).and_then(|rest| rest.split_at_checked(DIGITS));
-        let is_temporary = rest.is_some_and(|(digits, rest)| {
-            digits.iter().all(u8::is_ascii_hexdigit) && rest.strip_prefix(b"-") == Some(name)
-        });
+        let is_temporary = replaced_by(entry.file_name().as_bytes()) == Some(name);
         if is_temporary && File::open(entry.path()).is_ok_and(|file| file.try_lock().is_ok()) {
             let _ = fs::remove_file(entry.path());
         }

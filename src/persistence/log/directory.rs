@@ -94,8 +94,8 @@ impl Directory {
     pub(super) fn files(&self) -> Vec<(u64, PathBuf)> {
         let number = |name: &str| {
             let (rest, number) = name.strip_suffix(BASE).or(name.strip_suffix(RECORDS))?.rsplit_once('.')?;
-            let own = rest.strip_prefix("temp-").and_then(|rest| Some(rest.split_once('-')?.1));
-            number.parse().ok().filter(|_| rest == self.name || own == Some(&self.name))
+            let is_temporary = file::replaced_by(rest.as_bytes()) == Some(self.name.as_bytes());
+            number.parse().ok().filter(|_| rest == self.name || is_temporary)
         };
         self.entries()
             .filter_map(|entry| Some((number(entry.file_name().to_str()?)?, entry.path())))
