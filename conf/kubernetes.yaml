@@ -93,7 +93,7 @@ spec:
             - --admin-port=9121
             - --workers=2
             - --maxmemory=3gb
-            - --maxmemory-policy=allkeys-lru
+            - --maxmemory-policy=allkeys-adaptive
             - --shutdown-timeout=120
             - --log-format=json
             - --log-timestamp-format=iso8601
