@@ -96,6 +96,7 @@ const REACH: &[(&str, &[&str])] = &[
             "worker/",
             "OUTER",
             "state/mod.rs",
+            "state/keyspace.rs",
             "state/keyspace/evict.rs",
             "engine/blocking.rs",
             "transaction/participant.rs",

@@ -286,6 +286,13 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
         waiter.wait_on();
         return Vec::new();
     }
+    // A script that pauses may yet undo all changes of its partitions. When it ends, the waiter is served.
+    let paused = held.iter_mut().filter(|(_, partition)| partition.is_paused);
+    if let Some(uncommitted) = paused.filter_map(|(_, partition)| partition.uncommitted.as_mut()).next() {
+        uncommitted.deferred.extend(waiter.keys.iter().map(|key| (waiter.db, key[..].into())));
+        waiter.wait_on();
+        return Vec::new();
+    }
     let began_ns = context.clock.now_ns();
     let mut out = Output::new(waiter.proto);
     let mut client = Client::new(Arc::clone(&waiter.client), Arc::clone(&waiter.user));

@@ -642,7 +642,7 @@ pub(crate) fn enter<'a>(state: &'a State, needs: &mut Needs) -> Option<Held<'a>>
             }
             several => enter_several(keyspace, several),
         },
-        Needs::All => keyspace.try_enter_all(0..=u8::MAX),
+        Needs::All => keyspace.try_enter_every(),
     }
 }
 

@@ -31,8 +31,6 @@ const BACKLOG_SHARE: usize = 16;
 /// The delay before another look at locked partitions, and before one at a turn or a script that may take long.
 const SHORT_DELAY: Duration = Duration::from_micros(50);
 pub(super) const LONG_DELAY: Duration = Duration::from_millis(2);
-/// How long the cut holds some partitions while it waits for others.
-const LOCKING_TIMEOUT: Duration = Duration::from_micros(500);
 /// A transaction that has held a partition for longer is not rolled back, unless the cut has waited for `PATIENCE`.
 const YOUNG_NS: u64 = 100_000_000;
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -263,7 +261,7 @@ fn is_whole(partition: &Partition) -> bool {
 fn enter_at_rest<'a>(state: &'a State, gives_up: &dyn Fn() -> bool) -> Option<(Held<'a>, Head)> {
     let began = Instant::now();
     loop {
-        let held = enter_all(state);
+        let held = state.keyspace.try_enter_every();
         let is_long = |partition: &Partition| {
             let holder =
                 partition.ledger().and_then(|ledger| ledger.holder()).filter(|_| partition.is_dirty());
@@ -284,19 +282,6 @@ fn enter_at_rest<'a>(state: &'a State, gives_up: &dyn Fn() -> bool) -> Option<(H
         }
         sleep(if began.elapsed() < LONG_DELAY { SHORT_DELAY } else { LONG_DELAY });
     }
-}
-
-/// Locks all partitions, or none if one stays locked. With many workers, some partition is always in use, so it waits a
-/// little for each; not for long, as the script that holds one may be waiting for another.
-fn enter_all(state: &State) -> Option<Held<'_>> {
-    let began = Instant::now();
-    let enter = |number| loop {
-        match state.keyspace.try_enter(number) {
-            None if began.elapsed() < LOCKING_TIMEOUT => std::thread::yield_now(),
-            entered => return Some((number, entered?)),
-        }
-    };
-    (0..=u8::MAX).map(enter).collect()
 }
 
 /// What is saved of the access bits of an entry of a database.

@@ -29,6 +29,8 @@ const SLEEP_INTERVAL: std::time::Duration = std::time::Duration::from_micros(50)
 const SPINS: usize = 64;
 /// How many times a script yields the processor before it sleeps for a partition.
 const YIELDS: usize = 100;
+/// How long an attempt to enter every partition waits for those in use.
+const LOCKING_TIMEOUT: std::time::Duration = std::time::Duration::from_micros(500);
 
 /// A partition that has been entered.
 pub type Guard<'a> = LockGuard<'a, Partition>;
@@ -150,14 +152,17 @@ impl Keyspace {
     /// Enters a partition, waiting as long as a command may hold it (some milliseconds), but not for a
     /// script, whether it is running or paused.
     pub fn enter_unless_scripted(&self, partition: u8) -> Option<Guard<'_>> {
-        let entered = (0..SLEEPS).find_map(|_| {
+        self.enter_soon(partition).filter(|partition| !partition.is_paused)
+    }
+
+    fn enter_soon(&self, partition: u8) -> Option<Guard<'_>> {
+        (0..SLEEPS).find_map(|_| {
             let entered = self.try_enter(partition);
             if entered.is_none() {
                 std::thread::sleep(SLEEP_INTERVAL);
             }
             entered
-        });
-        entered.filter(|partition| !partition.is_paused)
+        })
     }
 
     /// Enters a partition for the script that has the claim, unless another script uses it for some milliseconds more.
@@ -196,9 +201,9 @@ impl Keyspace {
         self.partitions[partition as usize].try_lock()
     }
 
-    /// Whether all partitions are free.
+    /// Whether each partition is free, or becomes free within some milliseconds.
     pub fn is_free(&self) -> bool {
-        (0..=u8::MAX).all(|partition| self.try_enter(partition).is_some())
+        (0..=u8::MAX).all(|partition| self.enter_soon(partition).is_some())
     }
 
     /// Prefetches the entry that probably has hash `h`, if its partition is free.
@@ -216,6 +221,19 @@ impl Keyspace {
             held.push((partition, self.try_enter(partition)?));
         }
         Some(held)
+    }
+
+    /// Enters every partition, or none if one stays locked. With many workers, some partition is always in use, so it
+    /// waits a little for each; not for long, as the script that holds one may be waiting for another.
+    pub(crate) fn try_enter_every(&self) -> Option<Held<'_>> {
+        let began = std::time::Instant::now();
+        let enter = |number| loop {
+            match self.try_enter(number) {
+                None if began.elapsed() < LOCKING_TIMEOUT => std::thread::yield_now(),
+                entered => return Some((number, entered?)),
+            }
+        };
+        (0..=u8::MAX).map(enter).collect()
     }
 
     /// Runs `work` in a partition at once or, if a script or another thread holds it, in

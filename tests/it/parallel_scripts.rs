@@ -224,3 +224,43 @@ fn two_calls_of_a_function_run_at_once() {
     ask(&mut control, &["SUBSCRIBE", "first", "second"]);
     assert_eq!([reply(&mut first), reply(&mut second)], [":1", ":1"]);
 }
+
+#[test]
+fn a_script_beside_another_publishes_its_events_and_messages_in_order() {
+    let node = node(&[&PATIENT[..], &["--notify-keyspace-events", "E$"]].concat());
+    let [[mut first, ..], [mut beside, ..], [mut control, mut listener, ..]] = clients(&node);
+    let channel = "__keyevent@0__:set";
+    ask(&mut listener, &["SUBSCRIBE", channel]);
+    begin(&node, &mut first, WAIT, "a", "first");
+    let script = "for _, key in ipairs(KEYS) do redis.call('publish', ARGV[1], 'before') redis.call('set', key, 1) end";
+    let keys = ["b", "c", "d", "e"];
+    ask(&mut beside, &[&["EVAL", script, "4"], &keys[..], &[channel]].concat());
+    for said in keys.into_iter().flat_map(|key| ["before", key]) {
+        assert_eq!(reply(&mut listener), format!(r#"["message" "{channel}" "{said}"]"#));
+    }
+    ask(&mut control, &["SUBSCRIBE", "first"]);
+}
+
+#[test]
+fn an_element_that_is_moved_while_a_script_pauses_outlasts_its_undoing() {
+    let node = node(&PATIENT);
+    let [[mut first, mut pusher, mut mover, _], [mut long, ..], [mut control, mut admin, ..]] =
+        clients(&node);
+    mover.send(&["BLMOVE", "source", "b", "LEFT", "RIGHT", "0"]).expect("sent");
+    eventually("it waits", || ask(&mut admin, &["INFO", "clients"]).contains("blocked_clients:1\r"));
+    begin(&node, &mut first, WAIT, "a", "first");
+    let script = format!(
+        "redis.call('rpush', KEYS[1], 'own') {WAIT} \
+         local began = os.clock() repeat until os.clock() - began > 0.1 redis.call('get', 'undeclared')"
+    );
+    begin(&node, &mut long, &script, "b", "long");
+    ask(&mut control, &["SUBSCRIBE", "first"]);
+    reply(&mut first);
+    let push = "redis.call('rpush', KEYS[1], 'moved') redis.log(redis.LOG_WARNING, 'has begun: ' .. ARGV[1])";
+    begin(&node, &mut pusher, push, "source", "push");
+    admin
+        .send_raw(b"MULTI\r\nCONFIG SET busy-reply-threshold 1\r\nSUBSCRIBE long\r\nEXEC\r\n")
+        .expect("sent");
+    assert_eq!([reply(&mut mover), reply(&mut long)], ["moved", "nil"]);
+    eventually("both are there", || ask(&mut first, &["LLEN", "b"]) == ":2");
+}

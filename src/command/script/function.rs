@@ -7,6 +7,7 @@ use crate::command::server::shared_settings;
 use crate::engine::clock::Clock;
 use crate::engine::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
 use crate::engine::error::CmdError;
+use crate::engine::keys::Stray;
 use crate::engine::script_run::{self, Script, log};
 use crate::engine::spec;
 use crate::script::library::Libraries;
@@ -114,6 +115,11 @@ fn run(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> {
     let mut copies = state.scripts.copied_functions(machines);
     if std::str::from_utf8(&args[1]).is_ok_and(|name| copy_library(state, &mut copies, name)) {
         return run_in(cx, copies.as_ref(), args, read_only);
+    }
+    // A run that began without the claim may yet be undone, but not what it leaves in the machine.
+    if !state.cluster.is_on() && cx.keys.lacks_claim() {
+        cx.keys.stray(Stray::Claim);
+        return Err(CmdError::new(script_run::GIVEN_UP));
     }
     let _claim = script_run::claim(cx).map_err(|_| CmdError::new(script_run::GIVEN_UP))?;
     cx.keys.note_claim();

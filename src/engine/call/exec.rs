@@ -58,7 +58,7 @@ pub(super) fn exec(context: &mut RequestContext, row: &'static Row, args: Args) 
     partitions.sort_unstable();
     partitions.dedup();
     let held = if all {
-        context.state.keyspace.try_enter_all(0..=u8::MAX)
+        context.state.keyspace.try_enter_every()
     } else {
         context.state.keyspace.try_enter_all(partitions.iter().copied())
     };

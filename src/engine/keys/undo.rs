@@ -12,6 +12,7 @@ use crate::engine::script_run::Remote;
 use crate::engine::spec::Usage;
 use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::PartitionSet;
+use crate::state::transaction::Event;
 use crate::store::entry::Entry;
 use crate::store::table::Keyed;
 use crate::store::undo::Part;
@@ -33,6 +34,8 @@ pub(crate) enum Stray {
 pub(super) struct Tentative {
     /// The messages to publish if it is not.
     messages: Vec<Message>,
+    /// The events to publish then, each with the number of messages that come before it.
+    events: Vec<(usize, Event)>,
     /// Why it is given up, if it is.
     stray: Option<Stray>,
     /// Whether its request has the claim (`state/scripts.rs`).
@@ -55,6 +58,11 @@ impl Keys<'_> {
         let Some(tentative) = self.rare.as_mut().and_then(|rare| rare.tentative.take()) else {
             return Ok(());
         };
+        for at in 0..self.held.len() {
+            let uncommitted = self.held[at].1.uncommitted.as_mut();
+            let deferred = uncommitted.map(|own| std::mem::take(&mut own.deferred)).unwrap_or_default();
+            self.rare().ready.extend(deferred);
+        }
         if let Some(stray) = tentative.stray {
             self.held.iter_mut().for_each(|(_, partition)| partition.roll_back());
             self.dirty = 0;
@@ -62,7 +70,13 @@ impl Keys<'_> {
         }
         let state = self.state;
         self.held.iter_mut().for_each(|(_, partition)| drop(partition.keep_changes(state)));
-        tentative.messages.iter().for_each(|message| message.publish(state));
+        let mut published = 0;
+        for (before, event) in &tentative.events {
+            tentative.messages[published..*before].iter().for_each(|message| message.publish(state));
+            state.notify(event.class, &event.name, event.db, &event.key);
+            published = *before;
+        }
+        tentative.messages[published..].iter().for_each(|message| message.publish(state));
         Ok(())
     }
 
@@ -144,9 +158,13 @@ impl Keys<'_> {
         let sharding = self.state.keyspace.sharding();
         for event in events {
             let at = self.index_of(sharding.partition_of(event.db, &event.key));
-            match at.and_then(|at| self.held[at].1.uncommitted.as_mut()) {
-                Some(uncommitted) => uncommitted.events.push(event),
-                None => self.state.notify(event.class, &event.name, event.db, &event.key),
+            let tentative = self.rare.as_mut().and_then(|rare| rare.tentative.as_mut());
+            match (at.and_then(|at| self.held[at].1.uncommitted.as_mut()), tentative) {
+                (Some(uncommitted), Some(run)) if uncommitted.owner.is_none() => {
+                    run.events.push((run.messages.len(), event));
+                }
+                (Some(uncommitted), _) => uncommitted.events.push(event),
+                (None, _) => self.state.notify(event.class, &event.name, event.db, &event.key),
             }
         }
         result

@@ -56,6 +56,8 @@ pub(crate) struct Uncommitted {
     pub(super) watchers: Vec<Arc<AtomicBool>>,
     /// The events to publish.
     pub(crate) events: Vec<Event>,
+    /// The keys of blocked clients that were not served while the script paused.
+    pub(crate) deferred: Vec<DbKey>,
     /// The effects of a distributed transaction for the replicas.
     pub(crate) effects: Vec<u8>,
 }
@@ -212,6 +214,7 @@ impl Partition {
             changed: Vec::new(),
             watchers: Vec::new(),
             events: Vec::new(),
+            deferred: Vec::new(),
             effects: Vec::new(),
         }));
     }
