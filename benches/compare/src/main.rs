@@ -24,6 +24,7 @@ mod patterns;
 mod proxy;
 mod resident;
 mod scale;
+mod scraping;
 mod snapshots;
 mod tags;
 mod targets;

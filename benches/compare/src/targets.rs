@@ -1,7 +1,7 @@
 //! The headline figures: where Shoal stands against Redis 8 and Valkey, beside its targets. They take six minutes.
 
 use crate::forwarded::judged;
-use crate::{Failure, Options, chart, misses, one_node, proxy, resident, three_nodes};
+use crate::{Failure, Options, chart, misses, one_node, proxy, resident, scraping, three_nodes};
 
 /// A ratio; lower is better.
 pub struct Row {
@@ -25,7 +25,8 @@ impl Row {
 /// Measures those of some rows that the options select.
 type Group = fn(&Options) -> Result<Vec<Row>, Failure>;
 
-const GROUPS: &[Group] = &[resident::rows, one_node::rows, three_nodes::rows, misses::rows, proxy::rows];
+const GROUPS: &[Group] =
+    &[resident::rows, one_node::rows, three_nodes::rows, misses::rows, proxy::rows, scraping::rows];
 
 /// Measures and prints the results; returns whether all bounds were met.
 pub fn report(options: &Options) -> Result<bool, Failure> {
