@@ -1,17 +1,27 @@
 //! The metrics, as Prometheus and its tools see them, and the files that name them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, Write};
+use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
 use shoal_testkit::{Server, TempDir};
 
-use super::{Http, node, run};
-use crate::harness::cluster::Cluster;
+use super::{Http, cluster, node, run};
+use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::eventually;
 
 fn path(file: &str) -> String {
     format!("{}/{file}", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// The words of `text` that look like names of metrics.
+fn names(text: &str) -> BTreeSet<String> {
+    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    let is_name =
+        |word: &&str| (word.starts_with("redis_") || word.starts_with("shoal_")) && !word.ends_with('_');
+    words.filter(is_name).filter(|word| *word != "redis_exporter").map(String::from).collect()
 }
 
 /// Runs promtool, which must find no fault.
@@ -64,6 +74,32 @@ fn the_metrics_count_what_clients_do() {
         assert_eq!(http.metric(series), Some(f64::from(value)), "{series} in\n{}", http.get("/metrics").body);
     }
     promtool(&["check", "metrics"], &http.get("/metrics").body);
+}
+
+#[test]
+fn the_metrics_that_alerts_dashboard_and_manual_name_exist() {
+    let directives = ["--cluster-lease-time", "5000", "--cache", "pages", "db=1", "--appendonly", "yes"];
+    let (cluster, [http, ..]) = cluster(&directives);
+    run(&cluster.nodes[1], &[&format!("SET {} 1 EX 1000", key_at(&cluster.nodes[0], "key"))]);
+    cluster.nodes[0].connect().line("GET").expect("an error");
+    cluster
+        .await_that("a request was forwarded", || http.metric("shoal_forwarded_requests_total") >= Some(1.0));
+
+    // The metrics of an import and of upstream servers exist only while they are in use.
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let source = silent.local_addr().expect("an address");
+    let (importer, of_import) = node(&[]);
+    run(&importer, &[&format!("REPLICAOF 127.0.0.1 {}", source.port())]);
+    let (_warming, of_warming) =
+        node(&["--upstream", "memcached", &source.to_string(), "--upstream-mode", "warm"]);
+
+    let files = ["conf/prometheus-alerts.yml", "conf/grafana-dashboard.json", "docs/monitor.md"];
+    let named = names(&files.map(|file| fs::read_to_string(path(file)).expect(file)).join("\n"));
+    assert!(named.len() > 50);
+    let scrape = || [&http, &of_import, &of_warming].map(|http| http.get("/metrics").body);
+    let missing = || named.difference(&names(&scrape().concat())).cloned().collect::<Vec<_>>();
+    cluster.await_that(&format!("these exist: {:?}", missing()), || missing().is_empty());
+    scrape().iter().for_each(|metrics| promtool(&["check", "metrics"], metrics));
 }
 
 #[test]
