@@ -7,7 +7,6 @@ use crate::harness::eventually;
 use crate::scripts::pipeline;
 use shoal_testkit::resp::Client;
 use std::fs;
-use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
@@ -249,29 +248,15 @@ fn a_disk_that_hangs_holds_up_writers_and_nobody_else() {
 #[test]
 fn the_sample_of_each_format_is_loaded() {
     let Some(mut host) = Host::new(ALWAYS) else { return };
-    let (sample, own) = (
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/samples/log-1"),
-        host.dir.join("appendonlydir"),
-    );
-    let copy = |from: &Path, to: &Path| {
-        fs::create_dir_all(to).expect("a directory");
-        for entry in fs::read_dir(from)
-            .expect("a directory")
-            .flatten()
-            .filter(|entry| entry.path().extension().is_some_and(|it| it != "lock"))
-        {
-            fs::copy(entry.path(), to.join(entry.file_name())).expect("copied");
-        }
-    };
     if std::env::var_os("SHOAL_WRITE_SAMPLE").is_some() {
         let mut client = host.start();
         pipeline(&mut client, ["SELECT 9", "SET based 1", "BGREWRITEAOF", "SELECT 0"]);
         await_rewrite(&mut client);
         pipeline(&mut client, &WRITES[2..]);
         host.stop();
-        copy(&own, &sample);
+        host.keep_log("log-1");
     }
-    copy(&sample, &own);
+    host.restore_log("log-1");
     let reads =
         ["DBSIZE", "GET a", "LRANGE sorted 0 -1", "SCARD set", "FCALL answer 0", "SELECT 9", "GET based"];
     let replies = pipeline(&mut host.start(), reads);

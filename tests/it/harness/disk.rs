@@ -11,6 +11,9 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+const LOG_DIR: &str = "appendonlydir";
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/samples");
+
 /// A library for `LD_PRELOAD`. For the files of the log, it notes each sync in the file `synced`, fails to write while the
 /// file `full` exists, fails to sync while `broken` does, and hangs while `stuck` does.
 const SOURCE: &str = r#"
@@ -159,9 +162,19 @@ impl Host {
         (if holds { fs::write(path, "") } else { fs::remove_file(path) }).expect("its directory is there");
     }
 
+    /// Makes the node's log the sample of this name.
+    pub fn keep_log(&self, sample: &str) {
+        copy_log(&self.dir.join(LOG_DIR), &Path::new(SAMPLES).join(sample));
+    }
+
+    /// Makes the sample of this name the node's log.
+    pub fn restore_log(&self, sample: &str) {
+        copy_log(&Path::new(SAMPLES).join(sample), &self.dir.join(LOG_DIR));
+    }
+
     /// The files of the log's records.
     pub fn records(&self) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.dir.join("appendonlydir")).into_iter().flatten().flatten();
+        let entries = fs::read_dir(self.dir.join(LOG_DIR)).into_iter().flatten().flatten();
         entries
             .map(|entry| entry.path())
             .filter(|path| path.to_string_lossy().ends_with(".shoal.log"))
@@ -171,6 +184,14 @@ impl Host {
     /// What its processes have logged.
     pub fn log(&self) -> String {
         fs::read_to_string(self.dir.join("node.log")).unwrap_or_default()
+    }
+}
+
+fn copy_log(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("a directory");
+    let entries = fs::read_dir(from).expect("a directory").flatten();
+    for entry in entries.filter(|entry| entry.path().extension().is_some_and(|it| it != "lock")) {
+        fs::copy(entry.path(), to.join(entry.file_name())).expect("copied");
     }
 }
 

@@ -127,6 +127,23 @@ fn a_removal_that_fails_outlasts_a_restart() {
     }
 }
 
+/// The removal of both keys has failed, and that of `paid` was made up.
+#[test]
+fn the_sample_of_a_log_with_debts_is_loaded() {
+    let (old, relay) = old_with(&["owed", "paid"]);
+    relay.set(Mode::KeepsKeys);
+    let Some(mut host) =
+        Host::new(&["--appendonly", "yes", "--upstream", "memcached", &relay.addr.to_string()])
+    else {
+        return;
+    };
+    host.restore_log("log-1-warm");
+    let mut client = host.start();
+    revive(&relay, &old, Mode::KeepsKeys, std::slice::from_ref(host.server()));
+    assert_eq!(says(&mut client, "GET owed"), "nil");
+    eventually("the other key is fetched", || says(&mut client, "GET paid") == "\"old\"");
+}
+
 #[test]
 fn a_removal_that_fails_outlasts_moves_and_a_failover() {
     let keys: Vec<String> = (0..60).map(|n| format!("k{n}")).collect();
