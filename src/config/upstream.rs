@@ -299,6 +299,27 @@ impl Config {
         for settings in &mut all[1..] {
             settings.take_if(|settings| settings.kind != Kind::Redis && settings.db.is_none());
         }
-        Ok(all)
+        match all
+            .iter()
+            .flatten()
+            .flat_map(|settings| &settings.servers)
+            .find(|server| self.listens_at(server))
+        {
+            Some(own) => Err(format!("the upstream server {} is this node itself", own.address())),
+            None => Ok(all),
+        }
+    }
+
+    /// Whether this node has the address of `server`, as far as `bind` tells.
+    fn listens_at(&self, server: &Server) -> bool {
+        let ports = [id::PORT, id::TLS_PORT, id::MEMCACHED_PORT, id::MEMCACHED_TLS_PORT];
+        let host = if server.host == "localhost" { "127.0.0.1" } else { &server.host };
+        let is_bound = |bound: &str| match bound.trim_start_matches('-') {
+            "*" | "0.0.0.0" => host.parse::<std::net::Ipv4Addr>().is_ok_and(|host| host.is_loopback()),
+            "::*" | "::" => host == "::1",
+            bound => bound == host || bound == server.host,
+        };
+        ports.into_iter().any(|port| self.int(port) == i64::from(server.port))
+            && self.text(id::BIND).split(' ').any(is_bound)
     }
 }

@@ -17,6 +17,7 @@ use crate::state::warm::{ALL_SERVERS, Fetch, Job, Outcome, Removal};
 use crate::store::entry::{Entry, Extras};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::runtime::{Builder, LocalOptions};
@@ -168,7 +169,7 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
         while let Some(found) = asked.join_next().await {
             match found {
                 Ok(Ok(Some((entry, lifetime)))) => {
-                    return Outcome::Found(expiring(state, fetch.db, entry, lifetime, asked_ms));
+                    return Outcome::Found(expiring(state, fetch, entry, lifetime, asked_ms));
                 }
                 Ok(Ok(None)) => {}
                 Ok(Err(Failed)) | Err(_) => outcome = Outcome::Failed,
@@ -182,12 +183,12 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
     outcome
 }
 
-/// Gives an `entry` of database `db` the `lifetime` that it had at the Unix time `asked_ms`.
-fn expiring(state: &State, db: usize, mut entry: Entry, lifetime: Lifetime, asked_ms: i64) -> Entry {
-    let of_cache = Some(state.caches.rules(db).ttl_ms).filter(|ttl_ms| *ttl_ms > 0);
+/// Gives the `entry` that `fetch` has found the `lifetime` that it had at the Unix time `asked_ms`.
+fn expiring(state: &State, fetch: &Fetch, mut entry: Entry, lifetime: Lifetime, asked_ms: i64) -> Entry {
+    let of_cache = Some(state.caches.rules(fetch.db).ttl_ms).filter(|ttl_ms| *ttl_ms > 0);
     let left_ms = match lifetime {
         Lifetime::Ms(left_ms) => Some(left_ms),
-        Lifetime::Unlimited => of_cache,
+        Lifetime::Unlimited => of_cache.inspect(|_| fetch.is_cut_short.store(true, Ordering::Relaxed)),
         Lifetime::Unknown => of_cache.or(Some(UNKNOWN_LIFETIME_MS)),
     };
     let expires_at = left_ms.map(|left_ms| asked_ms.saturating_add(left_ms));

@@ -289,4 +289,17 @@ async fn a_named_cache_of_an_embedded_node_has_its_own_servers() {
     let mut client = Client::over(node.connect().expect("the node runs"));
     check(&mut client, &[("GET a", "nil"), ("SELECT 1", "+OK")]);
     assert!(matches!(client.line("TTL a").expect("a reply").int(), Some(1..=100)));
+    harness::eventually("it cannot outlive that upstream", || ask(&old, "get a") == "END");
+}
+
+#[test]
+fn a_node_is_not_its_own_upstream() {
+    let node = harness::node(&[]);
+    for own in [
+        format!("redis {}", node.resp_addr()),
+        format!("memcached localhost:{}", node.memcached_addr().port()),
+    ] {
+        let refused = says(&mut node.connect(), &format!("CONFIG SET upstream \"{own}\""));
+        assert!(refused.contains("is this node itself"), "{refused}");
+    }
 }

@@ -6,6 +6,7 @@ use crate::store::entry::Entry;
 use hashbrown::HashMap;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 /// How many fetches a client waits for at once, so that none times out in a queue. A request with more keys takes several
@@ -30,6 +31,8 @@ pub(crate) struct Fetch {
     pub epoch: u64,
     /// The servers that must not be asked.
     pub abandoned: Vec<String>,
+    /// Whether its cache has given a lifetime to a value that has none upstream.
+    pub is_cut_short: AtomicBool,
     outcome: Mutex<Outcome>,
     /// 1 once it has ended.
     ended: EventCount,
@@ -39,7 +42,7 @@ pub(crate) struct Fetch {
 impl Fetch {
     pub(crate) fn new(db: usize, key: &[u8], epoch: u64, abandoned: Vec<String>) -> Fetch {
         let (outcome, ended, blocked) = (Mutex::new(Outcome::Pending), EventCount::default(), Condvar::new());
-        Fetch { db, key: key.into(), epoch, abandoned, outcome, ended, blocked }
+        Fetch { db, key: key.into(), epoch, abandoned, is_cut_short: false.into(), outcome, ended, blocked }
     }
 
     /// Ends it, unless it has ended.

@@ -15,6 +15,7 @@ use crate::state::warm::{Fetch, Fetches, Job, Removal};
 use crate::store::attachment::Lock;
 use crate::store::hasher::hash;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 impl State {
     /// [`Partition::needs_fetch`] for a caller that holds no partition; `None` if that of `key` is locked.
@@ -87,6 +88,10 @@ impl Partition {
         }
         state.key_changed(self, db, key, NOBODY);
         self.note_states();
+        // It would come back whenever it has expired here.
+        if fetch.is_cut_short.load(Ordering::Relaxed) {
+            self.remove_upstream(state, db, key);
+        }
         true
     }
 
