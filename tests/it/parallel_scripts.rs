@@ -15,6 +15,10 @@ const PATIENT: [&str; 6] = ["--workers", "3", "--busy-reply-threshold", "0", "--
 /// Connections to each of the three workers of `node`, which has no other clients.
 fn clients(node: &Server) -> [[Client; CLIENTS_PER_TURN]; 3] {
     let mut first = node.connect();
+    // The harness's probe may still wait at another worker's socket.
+    eventually("the probe is accepted", || {
+        !ask(&mut first, &["INFO", "stats"]).contains("total_connections_received:1\r")
+    });
     // Its worker is that of the earlier clients.
     eventually("earlier clients go", || {
         ask(&mut first, &["INFO", "clients"]).contains("connected_clients:1\r")

@@ -76,7 +76,14 @@ impl Relay {
 
     fn pass_requests(&self, mut near: &TcpStream, mut far: &TcpStream) {
         for line in BufReader::new(near).split(b'\n').map_while(Result::ok) {
-            let mode = self.seen().mode;
+            // It is recorded first, as its reply may reach the test at once.
+            let mode = {
+                let mut seen = self.seen();
+                if seen.mode != Mode::Dead {
+                    seen.lines.push(line.clone());
+                }
+                seen.mode
+            };
             let _ = match mode {
                 Mode::Dead => break,
                 Mode::Garbles => near.write_all(b"VA nonsense\r\n"),
@@ -84,7 +91,6 @@ impl Relay {
                 Mode::KeepsKeys if line.starts_with(b"delete ") => far.write_all(b"unknown\r\n"),
                 _ => far.write_all(&[&line[..], b"\n"].concat()),
             };
-            self.seen().lines.push(line);
         }
         let _ = (near.shutdown(Shutdown::Both), far.shutdown(Shutdown::Both));
     }
