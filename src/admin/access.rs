@@ -78,7 +78,8 @@ fn check_host(state: &State, headers: &HeaderMap) -> Result<(), Failure> {
 
 fn is_listed(state: &State, name: &str) -> bool {
     let patterns = state.config.text(id::ADMIN_HOSTS);
-    patterns.split_ascii_whitespace().any(|pattern| glob_match(pattern.as_bytes(), name.as_bytes(), true))
+    let mut hosts = patterns.split_ascii_whitespace().filter_map(|pattern| pattern.split(':').next());
+    hosts.any(|pattern| glob_match(pattern.as_bytes(), name.as_bytes(), true))
 }
 
 /// Refuses what a page of another origin makes a browser send, except for following a link to the dashboard.

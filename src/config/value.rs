@@ -292,9 +292,17 @@ pub(super) fn addresses(words: &[&str]) -> Result<String, &'static str> {
     }
 }
 
-/// Glob patterns; a single empty word means none.
-pub(super) fn patterns(words: &[&str]) -> Result<String, &'static str> {
+/// Glob patterns of host names, each perhaps with a port; a single empty word means none.
+pub(super) fn hosts(words: &[&str]) -> Result<String, &'static str> {
+    if words.iter().any(|word| word.contains('/')) {
+        return Err("a host name has no scheme and no path");
+    }
     Ok(words.join(" "))
+}
+
+/// A text that INFO and tables can show as it is.
+pub(super) fn one_line(text: &str) -> Result<(), &'static str> {
+    if text.chars().any(char::is_control) { Err("it must not contain control characters") } else { Ok(()) }
 }
 
 /// Names, at least one.

@@ -3,6 +3,7 @@
 use super::Answer;
 use crate::admin::session::{Failure, Session, bytes, text};
 use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde::Deserialize;
 use serde_json::json;
@@ -44,6 +45,9 @@ pub(super) struct Empty {}
 /// POST /api/drain
 pub(super) async fn drain(Extension(session): Extension<Session>, body: Body<Drain>) -> Answer {
     let Json(Drain { node, cancel, dry_run }) = body?;
+    if cancel && dry_run {
+        return Err(Failure::new(StatusCode::BAD_REQUEST, "cancel and dry_run exclude each other"));
+    }
     let mut command = vec!["CLUSTER", "DRAIN", &node];
     command.extend(cancel.then_some("CANCEL"));
     command.extend(dry_run.then_some("DRYRUN"));

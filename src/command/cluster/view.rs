@@ -215,10 +215,15 @@ fn own_address(cx: &Cx) -> (String, i64) {
     let is_tls = cx.client.shared.has_flag(client_flag::TLS);
     let announced = if is_tls { id::CLUSTER_ANNOUNCE_TLS_PORT } else { id::CLUSTER_ANNOUNCE_PORT };
     let port = match config.int(announced) {
-        0 if cx.client.shared.has_flag(client_flag::SENTINEL) => match config.int(id::PORT) {
-            0 => config.int(id::TLS_PORT),
-            port => port,
-        },
+        0 if [client_flag::SENTINEL, client_flag::EMBEDDED]
+            .into_iter()
+            .any(|flag| cx.client.shared.has_flag(flag)) =>
+        {
+            match config.int(id::PORT) {
+                0 => config.int(id::TLS_PORT),
+                port => port,
+            }
+        }
         0 => port.parse().ok().filter(|port| *port > 0).unwrap_or(config.int(id::PORT)),
         port => port,
     };

@@ -52,7 +52,7 @@ pub(super) const NETWORK: Group = Group {
         ),
         row(
             "admin-hosts",
-            Kind::Words(value::patterns),
+            Kind::Words(value::hosts),
             "",
             "Host names by which admin-port may be reached, besides IP addresses, localhost and the name \
              that the node announces; '*' matches any text. Health checks may use any name.",
@@ -306,7 +306,7 @@ pub(super) const PROCESS: Group = Group {
         )
         .inert(),
         row("ignore-warnings", TEXT, "", "Warnings to leave out at start.").inert(),
-        row("availability-zone", TEXT, "", "The rack, room or zone of this node. Copies and voters are spread over zones."),
+        row("availability-zone", Kind::Text(value::one_line), "", "The rack, room or zone of this node. Copies and voters are spread over zones."),
         row(
             "extended-redis-compatibility",
             BOOL,

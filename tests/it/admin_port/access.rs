@@ -116,7 +116,11 @@ fn pages_of_other_origins_can_neither_read_nor_act() {
     let flush = |http: &Http| http.post("/api/flush", r#"{"cache":"pages"}"#).status;
     assert_eq!(flush(&http.with("Origin", &format!("http://{}", http.addr))), 200);
     let mut client = node.connect();
-    client.call(&["CONFIG", "SET", "admin-hosts", "*.svc cache.example"]).expect("a reply");
+    client
+        .call(&["CONFIG", "SET", "admin-hosts", "*.svc cache.example ported.example:8443"])
+        .expect("a reply");
+    assert_eq!(flush(&http.with("Host", "ported.example:8443")), 200);
+    assert!(client.line("CONFIG SET admin-hosts http://cache.example/").expect("a reply").is_error());
     for name in ["localhost:9121", "[::1]:9121", "10.1.2.3", "shoal.ns.SVC:9121", "cache.example."] {
         assert_eq!(flush(&http.with("Host", name)), 200, "{name}");
     }

@@ -93,3 +93,14 @@ fn one_node_shows_and_steers_all() {
     cluster.await_that("it is back", || state() == "up");
     http.post("/api/rebalance", "{}").assert_is(200, "OK");
 }
+
+#[test]
+fn a_lone_node_is_named_by_its_port_for_clients() {
+    let (node, http) = super::node(&[]);
+    http.get("/api/nodes").assert_is(200, &node.resp_addr().to_string());
+    http.post("/api/drain", r#"{"node":"n","cancel":true,"dry_run":true}"#)
+        .assert_is(400, "exclude each other");
+    assert!(
+        node.connect().call(&["CONFIG", "SET", "availability-zone", "a\r\nb:1"]).expect("a reply").is_error()
+    );
+}
