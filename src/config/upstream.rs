@@ -242,9 +242,9 @@ impl Overrides {
 
     /// The settings with their values as they are written, the password among them.
     pub(super) fn written(&self) -> impl Iterator<Item = (&'static str, String)> {
-        self.0.iter().map(|(name, text)| match text.is_empty() && *name == id::UPSTREAM.name() {
-            true => (*name, "none".into()),
-            false => (*name, text.replace(' ', ",")),
+        self.0.iter().map(|(name, text)| {
+            let is_none = text.is_empty() && *name == id::UPSTREAM.name();
+            (*name, if is_none { "none".into() } else { text.replace(' ', ",") })
         })
     }
 

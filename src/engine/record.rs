@@ -412,7 +412,7 @@ fn is_secret(command: &Command, args: Args, index: usize) -> bool {
         "config|set" => {
             index > 2 && index % 2 == 1 && Config::is_sensitive(&args[index - 1])
                 // A password after a user, without the quotes around both.
-                || index > 3 && index + 1 == args.len() && index % 2 == 0 && Config::is_sensitive(&args[index - 2])
+                || index > 3 && index + 1 == args.len() && index.is_multiple_of(2) && Config::is_sensitive(&args[index - 2])
                 || has_password(&args[index])
                 || follows(args, index, b"cache", 1)
                     && args[index].split(|byte| *byte == b' ').any(|word| word.contains(&b'=') && !is_setting(word))
