@@ -55,9 +55,12 @@ FIRST ?= 1
 sim:
 	SHOAL_SIM_SEEDS=$(SEEDS) SHOAL_SIM_FIRST=$(FIRST) cargo test $(ALL) --test sim -- --nocapture
 
+# The check with optimisation finds what only stops a release build, such as the cycle between an async closure and the
+# table of directives.
 lint:
 	cargo fmt --all --check
 	cargo clippy $(ALL) --all-targets -- -D warnings
+	cargo check $(ALL) --lib --config profile.dev.package.shoal.opt-level=3 --config profile.dev.package.shoal.incremental=false
 	python3 .ci/licences
 	if command -v cargo-deny >/dev/null; then .ci/deny; else echo "cargo-deny is not installed: advisories were not looked up"; fi
 

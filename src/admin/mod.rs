@@ -63,11 +63,11 @@ fn router(host: &Arc<Host>) -> Router {
         .route("/metrics", get(metrics::scrape))
         .merge(api::routes())
         .merge(page::routes())
-        .fallback(async || session::Failure::new(StatusCode::NOT_FOUND, "there is no such page"))
+        .fallback(|| async { session::Failure::new(StatusCode::NOT_FOUND, "there is no such page") })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(from_fn_with_state(Arc::clone(host), access::admit));
     Router::new()
-        .route("/health/live", get(async || "live\n"))
+        .route("/health/live", get(|| async { "live\n" }))
         .route("/health/ready", get(ready))
         .with_state(Arc::clone(host))
         .merge(guarded)
