@@ -92,14 +92,16 @@ fn a_cut_over_that_misses_data_is_an_error() {
     let node = harness::node(&[]);
     follow(&node, &source);
     await_info(&node, "master_link_status", "up");
-    // The next change cannot be applied, which the import finds out only after the pause.
-    ask(&node, "CLIENT PAUSE 60000 WRITE");
+    // The next change cannot be applied, and the source makes it only once the cut-over has begun.
     ask(&node, "CONFIG SET maxmemory 1");
-    ask(&source, "SET other text");
+    let mut writer = source.connect();
+    writer.line("PING").expect("a reply");
+    harness::cluster::signal(&source, "STOP");
+    writer.send(&["SET", "other", "text"]).expect("sent");
     std::thread::scope(|scope| {
         let cut_over = scope.spawn(|| ask(&node, "REPLICAOF NO ONE"));
         await_info(&node, "shoal_import_state", "ending");
-        ask(&node, "CLIENT UNPAUSE");
+        harness::cluster::signal(&source, "CONT");
         let reply = cut_over.join().unwrap();
         assert!(reply.contains("the import has stopped before it had all data"), "{reply}");
     });
