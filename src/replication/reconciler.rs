@@ -138,8 +138,8 @@ pub struct Reconciler {
     is_overtaken: bool,
     /// Whether the node is being stopped. What it has not copied in time is lost, so delaying clients is the lesser evil.
     is_leaving: bool,
-    /// When it first had keys without replicas to hand over since then, in ns.
-    leaving_since_ns: Option<u64>,
+    /// The bytes that full syncs and moves have sent, by which a node that stops sees its progress.
+    pub(crate) copied_bytes: u64,
     /// The databases without replicas, by the latest map.
     unreplicated: u64,
     room: room::Room,
@@ -199,7 +199,7 @@ impl Reconciler {
             wishes: VecDeque::new(),
             is_overtaken: false,
             is_leaving: false,
-            leaving_since_ns: None,
+            copied_bytes: 0,
             unreplicated: 0,
             room: room::Room::default(),
             actions: Vec::new(),

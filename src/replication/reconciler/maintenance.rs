@@ -7,8 +7,6 @@ use crate::state::State;
 use crate::state::replication::{ReplicationStream, Role};
 use std::collections::BTreeSet;
 
-/// For how long a node that is stopping sends the keys of caches without replicas, in ns.
-const LEAVING_MOVE_NS: u64 = 3_000_000_000;
 /// For how long at most a finished copy waits to be reported along with the next ones, in ns. Each change of the map
 /// makes every node write to its disk and look at all partitions; with one for each copy, these delayed clients more than
 /// the copying did.
@@ -221,11 +219,11 @@ impl Reconciler {
                 return;
             };
             progress.pace.sent(end, bytes, now_ns);
+            self.copied_bytes += bytes as u64;
         }
     }
 
-    /// Sends further keys of caches without replicas for a hand-over; `None` until all are sent. A node that is stopping
-    /// leaves behind what takes too long.
+    /// Sends further keys of caches without replicas for a hand-over; `None` until all are sent.
     fn move_unreplicated(
         &mut self,
         state: &State,
@@ -233,9 +231,7 @@ impl Reconciler {
         assignment: &Assignment,
         now_ns: u64,
     ) -> Option<()> {
-        if self.unreplicated == 0
-            || self.is_leaving && now_ns - *self.leaving_since_ns.get_or_insert(now_ns) > LEAVING_MOVE_NS
-        {
+        if self.unreplicated == 0 {
             return Some(());
         }
         let to = assignment.hand_over?;
@@ -253,6 +249,7 @@ impl Reconciler {
             }
             let (end, bytes) = partition.continue_move(number, to, pace.part())?;
             pace.sent(end, bytes, now_ns);
+            self.copied_bytes += bytes as u64;
         }
     }
 
