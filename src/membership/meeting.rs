@@ -7,6 +7,7 @@
 use super::{Failure, Membership, POLL_INTERVAL, decode, encode, kind};
 use crate::cluster::link::{Identity, LinkError, Sender};
 use crate::config::id;
+use crate::persistence::{aside, start};
 use crate::state::cluster::Meeting;
 use crate::state::keyspace::Held;
 use crate::transport::control::ANSWER_TIMEOUT;
@@ -16,7 +17,7 @@ use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::net::lookup_host;
-use tokio::task::spawn_local;
+use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{sleep, timeout};
 
 /// The first version of the protocol between nodes in which a running node can be asked to join.
@@ -194,6 +195,13 @@ impl Membership {
         reached.await.map_err(|why| format!("cannot connect to {seed}: {why}"))?;
         {
             let _alone = self.founding.lock().await;
+            if !cluster.is_on() {
+                drop(self.hold_if_free().await?);
+                // The node has no keys, but its snapshot may. A log that it has not loaded is kept when it is replaced.
+                let path = start::path(&self.state.config);
+                let kept = spawn_blocking(move || aside::snapshot_before_joining(&path)).await;
+                kept.map_err(|panic| panic.to_string())??;
+            }
             let _held = self.hold_if_free().await?;
             let mut seeds = self.met.borrow_mut();
             if !seeds.iter().any(|known| known == seed) {

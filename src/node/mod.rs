@@ -12,7 +12,7 @@ use crate::config::{Config, id};
 use crate::engine::rename;
 use crate::error::Error;
 use crate::membership;
-use crate::persistence::{self, stop};
+use crate::persistence::{self, claim, stop};
 use crate::replication::eviction;
 use crate::routing::network;
 use crate::server::jobs::{self, Job, Jobs};
@@ -105,6 +105,8 @@ impl Node {
         }
         let workers = config.workers();
         let (tls, upstream_tls) = (tls::load(&config)?, tls::for_upstreams(&config)?);
+        // Before any port is open, so that nobody takes a node that is refused for one that runs.
+        let claim = claim::at_start(&config).map_err(Error::Conflict)?;
         // The ports come first: if another node has them, the Unix sockets are its own, too.
         let listeners = Arc::new(Listeners::new(workers));
         *listeners.tls.write() = tls.clients;
@@ -112,6 +114,7 @@ impl Node {
         let (sockets, unix_paths) = open_unix_sockets(&config, workers)?;
         seed_hash(&config);
         let state = Arc::new(State::new(config, workers, crate::command::server::acl::catalogue()));
+        claim::adopt(&state, claim);
         if !crate::memory::is_dedicated() {
             state.usage.embed();
         }
@@ -302,10 +305,12 @@ impl Node {
         stop::exit(&self.state);
         self.state.log.close();
         if self.log_writer.take().is_some_and(|writer| writer.join().is_err()) {
-            tracing::error!("the writer of the append-only log ended by a panic");
+            self.state.fail("the writer of the append-only log ended by a panic".into());
         }
+        // Handles may keep the state alive.
+        *self.state.files.snapshot.lock() = None;
         for path in self.unix_paths.drain(..) {
-            let _ = std::fs::remove_file(path);
+            persistence::file::discard(path.as_ref());
         }
     }
 }

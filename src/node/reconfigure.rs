@@ -3,6 +3,7 @@
 use super::log;
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id};
+use crate::persistence::claim;
 use crate::server::listeners::{Listeners, Unavailable};
 use crate::server::tls;
 use crate::state::{State, unix_ms};
@@ -32,6 +33,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         );
         return Err((id::MAXCLIENTS, text));
     }
+    let of_snapshot = [id::DIR, id::DBFILENAME, id::SAVE].into_iter().find(|id| change.touches(*id));
+    let claimed = of_snapshot.map(|directive| claim::after_change(state).map_err(|why| (directive, why)));
+    let claimed = claimed.transpose()?;
     if change.touches(id::APPENDONLY) && config.flag(id::APPENDONLY) {
         crate::persistence::log::prepare_directory(config).map_err(|error| {
             tracing::warn!("cannot create the directory of the append-only log: {error}");
@@ -94,6 +98,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         *listeners.tls.write() = clients;
         state.cluster.encrypt(links);
         state.memcache.certificates_ms.store(unix_ms(), Ordering::Relaxed);
+    }
+    if let Some(claimed) = claimed {
+        claim::adopt(state, claimed);
     }
     if let Some(connector) = for_upstreams {
         *state.upstreams.tls.write() = connector;

@@ -126,7 +126,7 @@ impl PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
+        crate::persistence::file::discard(&self.0);
     }
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn replace(path: &Path, write: impl FnOnce(&mut File) -> io::Result<(
     remove_leftovers(path);
     let (mut file, temporary) = create_beside(path)?;
     let written = write(&mut file).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&temporary, path));
-    written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    written.inspect_err(|_| discard(&temporary))?;
     sync_directory(directory_of(path))
 }
 
@@ -26,9 +26,19 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Gives a file that never changes in place a second name, by a copy where the file system has no hard links.
-pub(super) fn link_or_copy(path: &Path, second: &Path) -> io::Result<()> {
-    fs::hard_link(path, second).or_else(|_| fs::copy(path, second).map(drop))
+/// Removes a file, unless there is none.
+pub(super) fn remove_if_there(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Removes a file that is no longer needed. If that fails, only its room is lost, and the log says so.
+pub(crate) fn discard(path: &Path) {
+    if let Err(error) = remove_if_there(path) {
+        tracing::warn!("cannot remove {}: {error}", path.display());
+    }
 }
 
 /// Creates a temporary file in the directory of `path`.
@@ -48,7 +58,7 @@ pub(super) fn probe(path: &Path) -> io::Result<()> {
     fs::remove_file(temporary)
 }
 
-fn directory_of(path: &Path) -> &Path {
+pub(super) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -64,7 +74,7 @@ fn remove_leftovers(path: &Path) {
     for entry in fs::read_dir(directory_of(path)).into_iter().flatten().flatten() {
         let is_temporary = replaced_by(entry.file_name().as_bytes()) == Some(name);
         if is_temporary && File::open(entry.path()).is_ok_and(|file| file.try_lock().is_ok()) {
-            let _ = fs::remove_file(entry.path());
+            discard(&entry.path());
         }
     }
 }

@@ -6,10 +6,14 @@
 
 mod directory;
 pub mod format;
+mod known;
+pub(super) mod newest;
 pub mod redis;
 pub mod replay;
+mod syncer;
 pub(crate) mod writer;
 
+use super::aside::Way;
 use super::load::{self, Source};
 use crate::config::{Config, id};
 use crate::state::State;
@@ -34,30 +38,34 @@ pub(super) fn size(config: &Config) -> u64 {
     Directory::of(config).size() + redis::plain_path(config).metadata().map_or(0, |found| found.len())
 }
 
-/// Loads the node's own log, and goes on with it; false if there is none. `is_member` tells whether the node has been let
-/// into a cluster.
-pub(super) fn resume(state: &State, is_member: bool) -> Result<bool, String> {
+/// Loads the node's own log, and goes on with it. `is_member` tells whether the node has been let into a cluster.
+pub(super) fn resume(state: &State, is_member: bool) -> Result<(), String> {
     let directory = Directory::of(&state.config);
     let unusable = |error| format!("cannot use {directory}: {error}");
-    let implied = match directory.manifest_path().try_exists() {
-        Ok(true) => None,
-        Ok(false) if let Some(implied) = directory.implied_manifest() => Some(implied),
-        Ok(false) => return Ok(false),
-        Err(error) => return Err(unusable(error)),
-    };
     let _alone = directory.lock().map_err(unusable)?;
-    if let Some(implied) = implied {
+    if !directory.manifest_path().try_exists().map_err(unusable)? {
         tracing::warn!(
             "{} is missing, and is written for the files there",
             directory.manifest_path().display()
         );
-        directory.write_manifest(implied).map_err(unusable)?;
+        directory.write_manifest(directory.manifest()?).map_err(unusable)?;
     }
-    if state.cluster.is_on() && !is_member {
-        directory.keep_aside();
-    }
-    read(state, is_member)?;
-    Ok(true)
+    *state.files.log.lock() = Some(directory.path.clone());
+    read(state, is_member)
+}
+
+/// Keeps the node's own log as it is in another directory: a node that joins a cluster gives up its data.
+pub(super) fn keep_before_joining(config: &Config) -> Result<(), String> {
+    let directory = Directory::of(config);
+    // The node goes on appending to the records.
+    let kept = directory.lock().and_then(|_alone| directory.keep_aside("before-joining", Way::Copy));
+    let kept =
+        kept.map_err(|error| format!("cannot copy the log in {directory} to before-joining: {error}"))?;
+    tracing::warn!(
+        "if this node joins a cluster, it gives up the data of its log; that stays in {}",
+        kept.display()
+    );
+    Ok(())
 }
 
 /// Loads the node's own log into empty partitions, which append to it from then on.

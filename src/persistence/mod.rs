@@ -5,6 +5,8 @@
 //! has all nodes cut at the same instant ([`coordinator`]). [`load`] reads a file on all cores, which a node does when it
 //! [starts](start); it may save one when it [stops](stop).
 
+pub(crate) mod aside;
+pub(crate) mod claim;
 mod coordinator;
 pub(crate) mod export;
 pub(crate) mod file;

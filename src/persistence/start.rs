@@ -1,6 +1,8 @@
-//! The data with which a node starts: with `appendonly`, that of its log or of one of Redis; else that of its snapshot.
+//! The data with which a node starts: that of its log, of one of Redis, or of its snapshot, whichever is [newest].
 
+use super::aside;
 use super::load::{self, Source};
+use super::log::newest::{self, Newest};
 use super::log::{self, replay::Replay};
 use crate::config::{Config, id};
 use crate::engine::replay::Replayer;
@@ -9,23 +11,23 @@ use crate::state::replication::restored::{self, Description};
 use crate::state::snapshots::{Condition, has_rules};
 use crate::state::stats::WorkerStats;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// How long after the start clients wait for a small file, instead of being told that it is being loaded.
 const SMALL_FILE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The node's snapshot.
-pub(super) fn path(config: &Config) -> PathBuf {
+pub(crate) fn path(config: &Config) -> PathBuf {
     config.path(id::DBFILENAME).expect("dbfilename cannot be empty")
 }
 
 /// Has clients refused until [`restore`] is done, if that has anything to do. This precedes the first client.
 pub(crate) fn prepare(state: &State) {
-    let logged = state.config.flag(id::APPENDONLY).then(|| log::size(&state.config));
+    let logged = newest::may_be_log(&state.config).then(|| log::size(&state.config));
     let path = path(&state.config);
     if logged.is_none() && log::size(&state.config) > 0 {
-        tracing::warn!("dir holds an append-only log, which is not loaded, as appendonly is no");
+        newest::warn_of_unloaded_log();
     }
     if has_rules(&state.config)
         && let Err(error) = super::file::probe(&path)
@@ -58,13 +60,7 @@ pub(crate) fn restore(state: &State, cluster: Option<u64>) {
             "This node starts empty, as it has no snapshot and no log. What no other node has is lost"
         );
     }
-    let advice = if state.config.flag(id::APPENDONLY) {
-        "The file is unchanged; move it away, with all files of its log, to start without its data"
-    } else {
-        "The file is unchanged; move it away to start without its data"
-    };
-    let loaded = loaded.map(drop).map_err(|why| format!("{why}. {advice}"));
-    match loaded.and_then(|()| log::open(state)) {
+    match loaded.and_then(|_| log::open(state)) {
         Ok(()) => _ = state.snapshots.set(Condition::Loading, false),
         Err(_) if state.is_stopping() => {}
         Err(why) => state.fail(why),
@@ -73,13 +69,30 @@ pub(crate) fn restore(state: &State, cluster: Option<u64>) {
 
 /// Returns whether there was anything to load.
 fn load_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
-    let (is_logged, path) = (state.config.flag(id::APPENDONLY), path(&state.config));
-    if is_logged && log::resume(state, cluster.is_some())? {
-        return Ok(true);
+    let newest = newest::choose(&state.config, cluster.is_some())?;
+    if cluster.is_none() && state.cluster.is_on() {
+        let kept = aside::snapshot_before_joining(&path(&state.config)).and_then(|()| {
+            if newest == Newest::OwnLog { log::keep_before_joining(&state.config) } else { Ok(()) }
+        });
+        kept.map_err(|why| {
+            format!(
+                "{why}. This node does not join a cluster, as that would drop its data. Make room, or move the files away"
+            )
+        })?;
     }
-    let mut description = None;
-    if !(is_logged && log::redis::load(state)?) {
-        if is_logged && path.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+    load_from(state, newest, cluster).map_err(|why| {
+        let others = if newest == Newest::Snapshot { "" } else { ", with all files of its log," };
+        format!("{why}. The file is unchanged; move it away{others} to start without its data")
+    })
+}
+
+fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool, String> {
+    if newest == Newest::OwnLog {
+        return log::resume(state, cluster.is_some()).map(|()| true);
+    }
+    let (path, mut description) = (path(&state.config), None);
+    if !(newest == Newest::RedisLog && log::redis::load(state)?) {
+        if path.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             return Ok(false);
         }
         // The primary of a partition decides when its keys expire.
@@ -90,9 +103,6 @@ fn load_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
             }
             Ok(())
         })?;
-        if cluster.is_none() && state.cluster.is_on() {
-            keep_aside(&path)?;
-        }
     }
     let Some(cluster) = cluster else {
         if let Some(own) = description.as_ref().filter(|description| description.cluster == 0) {
@@ -120,20 +130,6 @@ fn restore_debts(state: &State, described: &Description) -> Result<(), &'static 
         let Some((_, effects)) = copy else { continue };
         let applied = replayer.apply(state, &stats, number, state.keyspace.enter(number), effects);
         applied.map_err(|_| "its field shoal-copies is damaged")?;
-    }
-    Ok(())
-}
-
-/// Gives the snapshot a second name: a node that joins a cluster drops its keys, and its next snapshot replaces the file.
-fn keep_aside(path: &Path) -> Result<(), String> {
-    let kept = path.with_added_extension("before-joining");
-    if !kept.exists() {
-        super::file::link_or_copy(path, &kept)
-            .map_err(|error| format!("cannot keep {} as {}: {error}", path.display(), kept.display()))?;
-        tracing::warn!(
-            "if this node joins a cluster, it drops the keys of its snapshot; they stay in {}",
-            kept.display()
-        );
     }
     Ok(())
 }

@@ -30,8 +30,6 @@ pub(crate) struct Log {
     /// Whether the files restore all that was written: not before the first base is there, nor after records were lost.
     is_complete: AtomicBool,
     is_failing: AtomicBool,
-    /// Whether the writer waits for the disk.
-    is_syncing: AtomicBool,
     /// `appendfsync always`, and `appendfsync no`.
     syncs_always: AtomicBool,
     syncs_never: AtomicBool,
@@ -273,12 +271,6 @@ impl Log {
     /// Records that everything up to `position` outlives a power cut.
     pub(crate) fn note_synced(&self, position: u64) {
         self.synced.store(position, Ordering::Release);
-        self.wake();
-    }
-
-    /// Records whether the writer waits for the disk.
-    pub(crate) fn note_syncing(&self, is_syncing: bool) {
-        self.is_syncing.store(is_syncing, Ordering::Release);
         self.wake();
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod caches;
 pub mod clients;
 pub mod cluster;
 pub(crate) mod defrag;
+pub(crate) mod files;
 pub(crate) mod import;
 pub mod keyspace;
 pub(crate) mod log;
@@ -84,6 +85,8 @@ pub struct State {
     pub versions: keyspace::version::Versions,
     /// State that only the memcached protocol needs.
     pub memcache: memcache::Memcache,
+    /// Its hold on the files in `dir`.
+    pub(crate) files: files::Files,
     /// Its snapshots.
     pub(crate) snapshots: snapshots::Snapshots,
     /// Counters.
@@ -171,6 +174,7 @@ impl State {
             warm: warm::Warm::default(),
             versions: keyspace::version::Versions::new(unix_ms()),
             memcache: memcache::Memcache::default(),
+            files: files::Files::default(),
             snapshots: snapshots::Snapshots::default(),
             stats: stats::Stats::new(workers, commands),
             rates: stats::rates::Rates::default(),

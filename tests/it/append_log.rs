@@ -1,7 +1,9 @@
 //! The append-only log of a lone node: what it restores, and what kills and bad disks do to it.
 
+mod beside;
 mod of_redis;
 
+use crate::harness::cluster::signal;
 use crate::harness::disk::{Host, await_rewrite, count_until_failure, counted, figure, says};
 use crate::harness::eventually;
 use crate::scripts::pipeline;
@@ -223,8 +225,9 @@ fn a_node_stops_although_the_disk_has_filled_up_during_its_first_base() {
     host.set("full", true);
     assert_eq!(pipeline(&mut client, ["DEBUG POPULATE 20", "CONFIG SET appendonly yes"]), ["+OK"; 2]);
     eventually("writes are refused", || says(&mut client, "SET key 1").starts_with("-MISCONF"));
-    host.stop();
-    assert!(host.log().contains("lacks the latest changes"), "{}", host.log());
+    signal(host.server(), "TERM");
+    eventually("it stops", || host.log().contains("ready to exit"));
+    assert!(host.log().contains("lacks the latest changes: No space left on device"), "{}", host.log());
 }
 
 #[test]
@@ -242,6 +245,19 @@ fn a_disk_that_hangs_holds_up_writers_and_nobody_else() {
     assert_eq!(says(&mut reader, "STRLEN large"), format!(":{}", value.len()));
     host.set("stuck", false);
     assert_eq!(writer.recv().expect("a reply").to_string(), "+OK");
+}
+
+/// The writer appended nothing while it waited for a sync, but replies went on, so a killed process lost them all.
+#[test]
+fn a_process_that_is_killed_during_a_sync_loses_no_acknowledged_write() {
+    let Some(mut host) = Host::new(&["--appendonly", "yes"]) else { return };
+    let mut client = host.start();
+    host.set("stuck", true);
+    assert_eq!(pipeline(&mut client, ["SET n 0", "WAITAOF 1 0 100"])[1], "[:0 :0]");
+    (1..=50).for_each(|nth| assert_eq!(says(&mut client, "INCR n"), format!(":{nth}")));
+    host.kill();
+    host.set("stuck", false);
+    assert_eq!(says(&mut host.start(), "GET n"), r#""50""#);
 }
 
 /// `SHOAL_WRITE_SAMPLE=1` writes the sample. That is only for a new version of the format, in a new directory.

@@ -174,7 +174,7 @@ impl Disk {
     pub(super) async fn open(directory: &Path, me: Owner) -> Result<(Disk, Contents), StoreError> {
         std::fs::create_dir_all(directory).map_err(|error| StoreError::at(directory, &error))?;
         let path = file_in(directory);
-        let fresh = !path.exists();
+        let fresh = !path.try_exists().map_err(|error| StoreError::at(&path, &error))?;
         let opened = path.clone();
         let open: Open = Box::new(move || open_file(&opened));
         let result = Disk::with(open, path.clone(), me).await;
@@ -273,8 +273,13 @@ pub fn file_in(directory: &Path) -> PathBuf {
 /// The member that owns the file in `directory`, if there is one that has been used.
 pub(super) fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
     let path = file_in(directory);
-    if !path.exists() {
-        return Ok(None);
+    match path.try_exists() {
+        Ok(true) => {}
+        // A cache needs no directory, and may have been started in another user's.
+        Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {
+            return Err(StoreError::at(&path, &error));
+        }
+        _ => return Ok(None),
     }
     let read = || -> io::Result<Option<Owner>> {
         let database = open_file(&path)?;

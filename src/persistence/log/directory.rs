@@ -5,6 +5,7 @@
 
 use super::format::{self, HEAD};
 use crate::config::{Config, id};
+use crate::persistence::aside::{self, Way};
 use crate::persistence::file;
 use crate::state::log::item::Item;
 use std::fmt;
@@ -12,6 +13,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// The first line of a manifest, with the version of its format.
 const MANIFEST_HEAD: &str = "shoal-log 1";
@@ -33,9 +35,16 @@ pub(super) struct Manifest {
     pub(super) last: u64,
 }
 
+/// How far a log has come: the number of its base, and the bytes of records after that. It grows with every change.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Reach {
+    pub(super) base: u64,
+    pub(super) bytes: u64,
+}
+
 /// The file that records are appended to.
 pub(super) struct Segment {
-    file: File,
+    file: Arc<File>,
     len: u64,
     /// Whether records were appended since the last sync.
     pub(super) is_dirty: bool,
@@ -86,63 +95,106 @@ impl Directory {
         }
     }
 
-    fn entries(&self) -> impl Iterator<Item = fs::DirEntry> + use<> {
-        fs::read_dir(&self.path).into_iter().flatten().flatten()
+    /// All that is in the directory; nothing if there is no such directory.
+    fn entries(&self) -> io::Result<Vec<fs::DirEntry>> {
+        match fs::read_dir(&self.path) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                Ok(Vec::new())
+            }
+            entries => entries?.collect(),
+        }
     }
 
     /// All bases and files of records, whether they count or not, with their numbers. Temporary files are among them.
-    pub(super) fn files(&self) -> Vec<(u64, PathBuf)> {
+    pub(super) fn files(&self) -> io::Result<Vec<(u64, PathBuf)>> {
         let number = |name: &str| {
             let (rest, number) = name.strip_suffix(BASE).or(name.strip_suffix(RECORDS))?.rsplit_once('.')?;
             let is_temporary = file::replaced_by(rest.as_bytes()) == Some(self.name.as_bytes());
             number.parse().ok().filter(|_| rest == self.name || is_temporary)
         };
-        self.entries()
-            .filter_map(|entry| Some((number(entry.file_name().to_str()?)?, entry.path())))
-            .collect()
+        let numbered = |entry: fs::DirEntry| Some((number(entry.file_name().to_str()?)?, entry.path()));
+        Ok(self.entries()?.into_iter().filter_map(numbered).collect())
     }
 
-    /// The size of all that is in the directory, in bytes.
+    /// The bases and increments of a log of Redis 7 or later.
+    pub(super) fn files_of_redis(&self) -> io::Result<Vec<PathBuf>> {
+        let is_of_redis = |name: &str| {
+            name.starts_with(&self.name)
+                && [".base.rdb", ".base.aof", ".incr.aof"].iter().any(|end| name.ends_with(end))
+        };
+        let entries = self.entries()?.into_iter();
+        Ok(entries
+            .filter(|it| it.file_name().to_str().is_some_and(is_of_redis))
+            .map(|it| it.path())
+            .collect())
+    }
+
+    /// About the size of all files in the directory, in bytes.
     pub(super) fn size(&self) -> u64 {
-        self.entries().filter_map(|entry| entry.metadata().ok()).map(|found| found.len()).sum()
+        let found = self.entries().into_iter().flatten().filter_map(|entry| entry.metadata().ok());
+        found.filter(fs::Metadata::is_file).map(|found| found.len()).sum()
+    }
+
+    /// The base of `manifest`, and its files of records.
+    pub(super) fn paths(&self, manifest: Manifest) -> impl Iterator<Item = PathBuf> {
+        let records = (manifest.base..=manifest.last).map(|number| self.records_path(number));
+        [self.base_path(manifest.base)].into_iter().chain(records)
     }
 
     /// The size of the files of `manifest`, in bytes.
     pub(super) fn size_of(&self, manifest: Manifest) -> u64 {
-        let records = (manifest.base..=manifest.last).map(|number| self.records_path(number));
-        records
-            .chain([self.base_path(manifest.base)])
-            .filter_map(|path| path.metadata().ok())
-            .map(|found| found.len())
-            .sum()
+        self.paths(manifest).filter_map(|path| path.metadata().ok()).map(|found| found.len()).sum()
+    }
+
+    /// How far the files of `manifest` have come.
+    pub(super) fn reach(&self, manifest: Manifest) -> Reach {
+        let records = self.paths(manifest).skip(1).filter_map(|path| path.metadata().ok());
+        Reach {
+            base: manifest.base,
+            bytes: records.map(|it| it.len().saturating_sub(HEAD.len() as u64)).sum(),
+        }
     }
 
     /// The manifest that a directory without one should have, if it has a base. A base is whole once it has its name, and
     /// a node may be killed between that and its first manifest.
-    pub(super) fn implied_manifest(&self) -> Option<Manifest> {
-        let numbers = || self.files().into_iter().map(|(number, _)| number);
-        let is_base = |number: &u64| self.base_path(*number).exists() && self.records_path(*number).exists();
-        Some(Manifest { base: numbers().filter(is_base).max()?, last: numbers().max()? })
+    pub(super) fn implied_manifest(&self) -> io::Result<Option<Manifest>> {
+        let files = self.files()?;
+        let numbers = || files.iter().map(|(number, _)| *number);
+        let has = |path: PathBuf| files.iter().any(|(_, found)| *found == path);
+        let is_base = |number: &u64| has(self.base_path(*number)) && has(self.records_path(*number));
+        Ok(numbers().filter(is_base).max().zip(numbers().max()).map(|(base, last)| Manifest { base, last }))
     }
 
-    /// Keeps the files as they are in another directory, unless that is there: a node that joins a cluster gives up its own data.
-    pub(super) fn keep_aside(&self) {
-        let aside = self.path.join("before-joining");
-        if fs::create_dir(&aside).is_ok() {
-            for path in self.files().into_iter().map(|(_, path)| path).chain([self.manifest_path()]) {
-                let kept = aside.join(path.file_name().unwrap_or_default());
-                // Only records are ever appended to.
-                if path.to_string_lossy().ends_with(RECORDS) {
-                    let _ = fs::copy(&path, kept);
-                } else {
-                    let _ = file::link_or_copy(&path, &kept);
-                }
-            }
-            tracing::warn!(
-                "if this node joins a cluster, it gives up the data of its log; that stays in {}",
-                aside.display()
-            );
+    /// Whether the directory holds a log of Shoal.
+    pub(super) fn has_log(&self) -> io::Result<bool> {
+        Ok(self.implied_manifest()?.is_some() || self.path.is_dir() && self.manifest_path().try_exists()?)
+    }
+
+    /// The manifest of a directory that has a log: the one on disk, else the implied one.
+    pub(super) fn manifest(&self) -> Result<Manifest, String> {
+        if self.manifest_path().try_exists().is_ok_and(|exists| !exists)
+            && let Ok(Some(implied)) = self.implied_manifest()
+        {
+            return Ok(implied);
         }
+        self.read_manifest()
+    }
+
+    /// Keeps the log as it is in the subdirectory `name`, and returns its path. The records get there in the given `way`.
+    pub(super) fn keep_aside(&self, name: &str, way: Way) -> io::Result<PathBuf> {
+        let mut files = Vec::new();
+        for (number, path) in self.files()? {
+            if path == self.records_path(number) {
+                files.push((path, way));
+            } else if path == self.base_path(number) {
+                files.push((path, Way::Link));
+            }
+        }
+        if self.manifest_path().try_exists()? {
+            files.push((self.manifest_path(), Way::Link));
+        }
+        let kept = self.path.join(name);
+        aside::files(&files, &kept).map(|()| kept)
     }
 
     pub(super) fn read_manifest(&self) -> Result<Manifest, String> {
@@ -178,15 +230,15 @@ impl Directory {
             file.write_all(HEAD)?;
             file.sync_all()?;
             file::sync_directory(&self.path)?;
-            Ok(Segment { file, len: HEAD.len() as u64, is_dirty: false })
+            Ok(Segment { file: Arc::new(file), len: HEAD.len() as u64, is_dirty: false })
         };
-        create().inspect_err(|_| drop(fs::remove_file(&path)))
+        create().inspect_err(|_| file::discard(&path))
     }
 
     /// Opens the file of records with this `number`, which has been loaded.
     pub(super) fn open_segment(&self, number: u64) -> io::Result<Segment> {
         let file = File::options().write(true).open(self.records_path(number))?;
-        Ok(Segment { len: file.metadata()?.len(), file, is_dirty: false })
+        Ok(Segment { len: file.metadata()?.len(), file: Arc::new(file), is_dirty: false })
     }
 }
 
@@ -213,9 +265,15 @@ impl Segment {
         Ok(())
     }
 
-    /// Notes in the file that it has just been synced, so that damage before this point is known to be no torn end.
-    pub(super) fn mark_synced(&mut self) {
+    /// Returns the file, for a sync by another thread, and the length that it covers.
+    pub(super) fn begin_sync(&mut self) -> (Arc<File>, u64) {
+        self.is_dirty = false;
+        (Arc::clone(&self.file), self.len)
+    }
+
+    /// Notes in the file that `len` bytes have been synced, so that damage among them is known to be no torn end.
+    pub(super) fn mark_synced(&mut self, len: u64) {
         // Nothing is lost without the mark.
-        let _ = self.write(&mut format::record_of(Item::Synced(self.len)));
+        let _ = self.write(&mut format::record_of(Item::Synced(len)));
     }
 }

@@ -5,10 +5,15 @@
 //! first base, nor after records were lost: then the log is *incomplete*, and the manifest stays as it is until a rewrite
 //! ends.
 //!
+//! Unless every reply waits for a sync, the [`Syncer`] does that, and records are appended meanwhile. A reply never precedes
+//! its record's write, so a killed process loses nothing that it has acknowledged, however slow the disk is.
+//!
 //! While the disk is full, the same records are tried again and again, and changes are refused.
 
 use super::directory::{Directory, Manifest, Segment};
+use super::syncer::Syncer;
 use crate::config::id;
+use crate::persistence::aside::Way;
 use crate::persistence::file::{self, Writeback};
 use crate::persistence::snapshot::{Scope, Snapshot};
 use crate::state::State;
@@ -16,9 +21,9 @@ use crate::state::keyspace::partition::Partition;
 use crate::state::log::Log;
 use crate::state::replication::{Role, restored};
 use crate::state::snapshots::Condition;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, ScopedJoinHandle};
@@ -38,6 +43,8 @@ const DOUBLINGS_IF_INCOMPLETE: u64 = 2;
 const LAST_CUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many bytes are kept for a disk that fails. Replicas go on applying, and keys go on expiring.
 const MAX_UNWRITTEN_BYTES: u64 = 128 << 20;
+/// How many bytes are appended during one sync. Then changes wait for the disk, whatever `appendfsync` says.
+const MAX_BYTES_DURING_SYNC: u64 = 32 << 20;
 /// A larger buffer is freed when the writer is idle.
 const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
 
@@ -55,12 +62,25 @@ struct Writer<'scope, 'env> {
     records: Vec<u8>,
     end: u64,
     is_at_cut: bool,
+    /// When the last sync began, and that sync while it runs.
     synced_at: Instant,
+    syncing: Option<Syncing>,
+    /// It is started for the first sync.
+    syncer: Option<Syncer>,
     rewrite: Option<Rewrite<'scope>>,
     is_rewrite_asked: bool,
     has_tried_last_base: bool,
     /// The earliest time for a rewrite that nobody has asked for.
     retry_at: Instant,
+}
+
+/// What a sync covers.
+struct Syncing {
+    /// The position in the log, and the length of the file.
+    end: u64,
+    len: u64,
+    /// Whether the file has been given up meanwhile.
+    is_void: bool,
 }
 
 struct Rewrite<'scope> {
@@ -94,6 +114,8 @@ pub(crate) fn run(state: &State) {
             end: 0,
             is_at_cut: false,
             synced_at: Instant::now(),
+            syncing: None,
+            syncer: None,
             rewrite: None,
             is_rewrite_asked: false,
             has_tried_last_base: false,
@@ -128,6 +150,7 @@ impl Writer<'_, '_> {
         let is_wanted = self.state.config.flag(id::APPENDONLY);
         // Before the records are taken, so that its cut is among them.
         let has_rewritten = self.rewrite.as_ref().is_some_and(|rewrite| rewrite.thread.is_finished());
+        self.end_sync(self.syncing.as_ref().is_some_and(|it| self.end - it.end >= MAX_BYTES_DURING_SYNC));
         let takes = self.records.is_empty() && !self.is_at_cut;
         let taken = self.log.take(takes.then_some(&mut self.records));
         if takes {
@@ -139,7 +162,7 @@ impl Writer<'_, '_> {
             self.lose_records();
         }
         let ends = orders.is_closed || !is_wanted && self.log.is_on();
-        let is_written = self.write(ends || !self.log.has_synced(orders.sync_to) || self.is_sync_due());
+        let is_written = self.write(ends, !self.log.has_synced(orders.sync_to) || self.is_sync_due());
         if has_rewritten && takes && is_written {
             self.end_rewrite();
         }
@@ -154,8 +177,8 @@ impl Writer<'_, '_> {
         }
         if orders.is_closed {
             self.cancel_rewrite();
-            if self.log.is_on() && !(is_written && self.manifest.is_some()) {
-                tracing::warn!("the append-only log lacks the latest changes");
+            if (self.log.is_on() || is_wanted) && !(is_written && self.manifest.is_some()) {
+                self.report_loss();
             }
             return false;
         }
@@ -176,6 +199,18 @@ impl Writer<'_, '_> {
         }
         self.rest(had_records, is_written, is_wanted);
         true
+    }
+
+    /// Makes a node fail that stops with a log that lacks changes, unless its snapshot has them.
+    fn report_loss(&self) {
+        let is_saved = self.state.snapshots.status().saves > 0 && self.state.changes_since_save() == 0;
+        let cause = self.log.status.lock().failure.as_ref().map_or(String::new(), |why| format!(": {why}"));
+        let loss = format!("the append-only log in {} lacks the latest changes{cause}", self.directory);
+        if is_saved {
+            tracing::warn!("{loss}. The snapshot has them");
+        } else if !self.state.snapshots.is_loading() {
+            self.state.fail(loss);
+        }
     }
 
     /// Whether a node that stops is writing a base, without which its files would lack its data. It tries that once.
@@ -210,7 +245,8 @@ impl Writer<'_, '_> {
     }
 
     /// Writes the records that were taken, and moves on to the next file at a cut; false if that has to be tried again.
-    fn write(&mut self, syncs: bool) -> bool {
+    /// It begins a sync if it `syncs`, and completes one if the log `ends`.
+    fn write(&mut self, ends: bool, syncs: bool) -> bool {
         if !self.records.is_empty() {
             if let Some(Err(error)) = self.segment.as_mut().map(|segment| segment.append(&mut self.records)) {
                 self.fail(&error);
@@ -224,11 +260,12 @@ impl Writer<'_, '_> {
         }
         self.log.note_written(self.end);
         let is_at_cut = std::mem::take(&mut self.is_at_cut);
+        let waits = is_at_cut || ends || self.log.is_failing() || self.log.confirms();
+        self.end_sync(waits);
+        let is_dirty = self.segment.as_ref().is_some_and(|it| it.is_dirty);
         // A file that another one follows must not be torn, not even in its last mark.
-        if is_at_cut
-            || (syncs || self.log.is_failing()) && self.segment.as_ref().is_some_and(|it| it.is_dirty)
-        {
-            self.sync(!is_at_cut);
+        if is_at_cut || is_dirty && (syncs || ends || self.log.is_failing()) && self.syncing.is_none() {
+            self.sync(waits, !is_at_cut);
         }
         if is_at_cut && let Some(next) = self.rewrite.as_mut().and_then(|rewrite| rewrite.next.take()) {
             self.segment = Some(next);
@@ -236,27 +273,51 @@ impl Writer<'_, '_> {
         true
     }
 
-    fn sync(&mut self, marks: bool) {
+    /// Syncs the file: on this thread if the caller `waits`. Only such a sync, which covers all, ends a failure.
+    fn sync(&mut self, waits: bool, marks: bool) {
         let Some(segment) = &mut self.segment else { return };
+        let (file, len) = segment.begin_sync();
+        let syncing = Syncing { end: self.end, len, is_void: false };
         self.synced_at = Instant::now();
-        self.log.note_syncing(true);
-        let synced = segment.sync();
-        self.log.note_syncing(false);
-        if let Err(error) = synced {
+        if !waits && self.syncer.is_none() {
+            // Without the thread, changes wait for the sync.
+            self.syncer = Syncer::start(self.scope, self.log).ok();
+        }
+        if let Some(syncer) = self.syncer.as_ref().filter(|_| !waits) {
+            syncer.begin(file);
+            self.syncing = Some(syncing);
+            return;
+        }
+        self.note_synced(&syncing, file.sync_data(), marks);
+        if self.manifest.is_some() {
+            self.recover();
+        }
+    }
+
+    /// Takes the outcome of the syncer's sync, if that has ended or the caller `waits` for it.
+    fn end_sync(&mut self, waits: bool) {
+        let outcome = self.syncing.as_ref().and(self.syncer.as_ref()).and_then(|it| it.outcome(waits));
+        if let Some(outcome) = outcome
+            && let Some(syncing) = self.syncing.take().filter(|it| !it.is_void)
+        {
+            self.note_synced(&syncing, outcome, true);
+        }
+    }
+
+    fn note_synced(&mut self, syncing: &Syncing, outcome: io::Result<()>, marks: bool) {
+        // After an error the kernel may have dropped what it could not store, so no retry proves anything.
+        if let Err(error) = outcome {
             self.fail(&error);
             self.retry_at = Instant::now() + SYNC_INTERVAL;
             return self.lose_records();
         }
         if self.manifest.is_some() {
-            self.log.note_synced(self.end);
+            self.log.note_synced(syncing.end);
         }
-        if marks {
-            segment.mark_synced();
+        if let Some(segment) = self.segment.as_mut().filter(|_| marks) {
+            segment.mark_synced(syncing.len);
         }
         self.log.status.lock().delayed_syncs += u64::from(self.synced_at.elapsed() > SLOW_SYNC);
-        if self.manifest.is_some() {
-            self.recover();
-        }
     }
 
     fn fail(&self, error: &io::Error) {
@@ -284,6 +345,7 @@ impl Writer<'_, '_> {
     /// Makes the log incomplete. Its files stay as they are until there is a new base.
     fn lose_records(&mut self) {
         (self.segment, self.manifest) = (None, None);
+        self.syncing.iter_mut().for_each(|syncing| syncing.is_void = true);
         self.records.clear();
         self.log.note_complete(false);
         self.cancel_rewrite();
@@ -340,8 +402,9 @@ impl Writer<'_, '_> {
             (self.directory, self.lock) = (Directory::of(&self.state.config), None);
             self.directory.create()?;
             self.lock = Some(self.directory.lock()?);
+            self.take_over()?;
         }
-        let number = self.directory.files().iter().map(|(number, _)| number + 1).max().unwrap_or(1);
+        let number = self.directory.files()?.iter().map(|(number, _)| number + 1).max().unwrap_or(1);
         let number = self.manifest.map_or(number, |manifest| manifest.last + 1);
         let next = self.directory.create_segment(number)?;
         if let Some(manifest) = &mut self.manifest {
@@ -358,18 +421,34 @@ impl Writer<'_, '_> {
         Ok(())
     }
 
+    /// Makes the directory this process's own. A log that it has not loaded is kept, as the first base replaces that.
+    fn take_over(&self) -> io::Result<()> {
+        let is_own = self.state.files.log.lock().as_ref() == Some(&self.directory.path);
+        if !is_own && self.directory.has_log()? {
+            let kept = self.directory.keep_aside("replaced", Way::Link)?;
+            tracing::warn!(
+                "a new append-only log replaces one that was not loaded. That stays in {}; remove it when you like",
+                kept.display()
+            );
+        }
+        *self.state.files.log.lock() = Some(self.directory.path.clone());
+        Ok(())
+    }
+
     /// Waits for the rewrite, and makes its base the log's.
     fn end_rewrite(&mut self) {
+        // A first base counts only if the records after it are synced.
+        self.end_sync(self.manifest.is_none());
         let Some(Rewrite { number, is_cancelled, thread, .. }) = self.rewrite.take() else { return };
         let written = thread.join().unwrap_or_else(|_| Err(io::Error::other("its thread has panicked")));
         let is_cancelled =
             is_cancelled.load(Ordering::Relaxed) || written.is_err() && self.state.is_stopping();
         if is_cancelled || written.is_err() {
-            let _ = fs::remove_file(self.directory.base_path(number));
+            file::discard(&self.directory.base_path(number));
             let is_listed = self.directory.read_manifest().is_ok_and(|manifest| manifest.last >= number);
             if !is_listed && self.manifest.is_none() {
                 self.segment = None;
-                let _ = fs::remove_file(self.directory.records_path(number));
+                file::discard(&self.directory.records_path(number));
             }
         }
         if is_cancelled {
@@ -393,7 +472,10 @@ impl Writer<'_, '_> {
 
     /// Goes on with the files of `manifest`, and removes the others.
     fn adopt(&mut self, manifest: Manifest) {
-        let mut others = self.directory.files();
+        let mut others = self.directory.files().unwrap_or_else(|error| {
+            tracing::warn!("cannot look for old files in {}: {error}", self.directory);
+            Vec::new()
+        });
         others.retain(|(number, path)| {
             let is_listed = (manifest.base..=manifest.last).contains(number)
                 && *path == self.directory.records_path(*number);
@@ -401,8 +483,7 @@ impl Writer<'_, '_> {
         });
         let (older, newer): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|(number, _)| *number < manifest.base);
-        let remove =
-            |files: Vec<(u64, _)>| files.into_iter().for_each(|(_, path)| drop(fs::remove_file(path)));
+        let remove = |files: Vec<(u64, PathBuf)>| files.iter().for_each(|(_, path)| file::discard(path));
         remove(newer);
         // That takes long for large files.
         let _ = thread::Builder::new().name("remove".into()).spawn_scoped(self.scope, move || remove(older));

@@ -4,27 +4,18 @@ use super::Log;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
-/// How many bytes may be unwritten before changes wait for the disk, whatever `appendfsync` says.
-const MAX_BACKLOG_BYTES: u64 = 32 << 20;
-
 /// Positions that the log has to reach.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Goal {
     /// This one is not waited for while the log cannot be written: nothing was promised of it.
     pub(crate) written: u64,
     pub(crate) synced: u64,
-    /// This one is to be written as well, but is not waited for during a sync either. Redis does the same.
-    pub(crate) promptly: u64,
 }
 
 impl Goal {
     /// Both goals.
     pub(crate) fn and(self, other: Goal) -> Goal {
-        Goal {
-            written: self.written.max(other.written),
-            synced: self.synced.max(other.synced),
-            promptly: self.promptly.max(other.promptly),
-        }
+        Goal { written: self.written.max(other.written), synced: self.synced.max(other.synced) }
     }
 }
 
@@ -35,7 +26,7 @@ impl Log {
         if self.confirms() && self.can_promise() {
             Goal { synced: position, ..Goal::default() }
         } else {
-            Goal { written: position.saturating_sub(MAX_BACKLOG_BYTES), synced: 0, promptly: position }
+            Goal { written: position, ..Goal::default() }
         }
     }
 
@@ -59,8 +50,7 @@ impl Log {
     #[inline]
     pub(crate) fn has_reached(&self, goal: Goal) -> bool {
         let written = self.written.load(Ordering::Acquire);
-        let is_prompt = written >= goal.promptly || self.is_syncing.load(Ordering::Acquire);
-        self.has_synced(goal.synced) && (written >= goal.written && is_prompt || self.is_failing())
+        self.has_synced(goal.synced) && (written >= goal.written || self.is_failing())
     }
 
     /// Whether everything up to `position` is synced.
@@ -135,14 +125,11 @@ mod tests {
     }
 
     #[test]
-    fn without_always_a_write_is_waited_for_and_during_a_sync_only_a_long_backlog() {
+    fn without_always_a_write_is_waited_for_and_no_sync() {
         let log = log("everysec");
-        assert_eq!(poll(&log, log.usual_goal(1)), Poll::Pending);
-        log.note_syncing(true);
-        assert!(log.has_reached(log.usual_goal(MAX_BACKLOG_BYTES)));
-        assert_eq!(poll(&log, log.usual_goal(MAX_BACKLOG_BYTES + 5)), Poll::Pending);
+        assert_eq!(poll(&log, log.usual_goal(5)), Poll::Pending);
         log.note_written(5);
-        assert!(log.has_reached(log.usual_goal(MAX_BACKLOG_BYTES + 5)));
+        assert!(log.has_reached(log.usual_goal(5)));
         assert!(!log.has_reached(log.strict_goal(5)));
     }
 
