@@ -71,10 +71,10 @@ fn unfinished(kept: &Path) -> PathBuf {
 }
 
 fn duplicate(path: &Path, second: &Path, way: Way) -> io::Result<()> {
-    if !(matches!(way, Way::Link) && fs::hard_link(path, second).is_ok()) {
-        fs::copy(path, second)?;
+    match way {
+        Way::Link => file::link_or_copy(path, second),
+        Way::Copy => fs::copy(path, second).and_then(|_| File::open(second)?.sync_all()),
     }
-    File::open(second)?.sync_all()
 }
 
 fn put_in_place(unfinished: &Path, kept: &Path) -> io::Result<()> {

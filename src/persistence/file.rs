@@ -26,6 +26,13 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
+/// Gives a file that never changes in place a second name, by a copy where the file system has no hard links. The caller
+/// syncs the directory.
+pub(super) fn link_or_copy(path: &Path, second: &Path) -> io::Result<()> {
+    fs::hard_link(path, second).or_else(|_| fs::copy(path, second).map(drop))?;
+    File::open(second)?.sync_all()
+}
+
 /// Removes a file, unless there is none.
 pub(super) fn remove_if_there(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
