@@ -7,7 +7,7 @@
 //!
 //! Guarantees to callers:
 //! - A change for which [`Consensus::propose`] returned an outcome is committed, and never lost while a
-//!   quorum of the voters' files survives.
+//!   quorum of the voters' files survives. Without one, the rest can go on by [`forcing`].
 //! - [`ProposeError::NotLeader`] means that the change will never happen; [`ProposeError::Unknown`] that it
 //!   may have happened or may still happen, so it must be harmless to propose a change twice.
 //! - When [`Consensus::confirm_quorum`] returns `Ok`, this node was the leader at some moment after the call.
@@ -23,6 +23,7 @@
 mod disk;
 mod election;
 mod error;
+mod forcing;
 mod log;
 mod machine;
 mod network;
@@ -34,6 +35,7 @@ mod wire;
 
 pub use disk::{FILE_NAME, Owner, file_in};
 pub use error::{ConfirmError, ProposeError, StoreError};
+pub(crate) use forcing::Progress;
 pub use network::Transport;
 pub(crate) use timeouts::transfer_time;
 pub(crate) use voters::Voters;

@@ -14,6 +14,7 @@ pub mod lease;
 pub mod link;
 pub mod metadata;
 pub mod plan;
+pub(crate) mod recovery;
 pub mod returning;
 pub(crate) mod zones;
 

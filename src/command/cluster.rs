@@ -177,6 +177,11 @@ pub const COMMANDS: &[Command] = &[
                 "[DRYRUN]",
                 "Spreads evenly what was placed by hand.",
             ),
+            sub("cluster|recover", -2, admin::recover).flags(STEERING).complexity("O(N)").doc(
+                "7.2.0",
+                "FORCE",
+                "Makes the survivors of a lost majority the cluster.",
+            ),
             unused("cluster|replicate", 3, "3.0.0", "node-id"),
             sub("cluster|replicas", 3, replicas).flags(STALE.or(flag::ADMIN)).tips(NONDETERMINISTIC).doc(
                 "5.0.0",
@@ -574,6 +579,8 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             "    <id> <ip:port@bus-port[,hostname]> <flags> <primary> <pings> <pongs> <epoch> <link> <slot> ...",
             "REBALANCE [DRYRUN]",
             "    Spread evenly what was placed by MOVE and FAILOVER, or tell what that would move.",
+            "RECOVER FORCE",
+            "    Go on with the nodes that can be reached, when most voters are gone for good. What only the others had is lost.",
             "REPLICAS <node-id>",
             "    Return <node-id> replicas.",
             "SAVECONFIG",

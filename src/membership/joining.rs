@@ -5,6 +5,7 @@ use crate::cluster::consensus::{self, Consensus, FILE_NAME, Owner, ProposeError,
 use crate::cluster::joining::{BootstrapState, Prepared, named, told};
 use crate::cluster::link::LinkError;
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId, Outcome, Standing};
+use crate::cluster::recovery;
 use crate::config::id;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, control};
@@ -320,7 +321,8 @@ impl Membership {
                 said_ns = self.now_ns();
                 tracing::info!(
                     "waiting for cluster {cluster:016x}, of which this node is a member by the file {FILE_NAME} in {}: no \
-                     leader lets it in ({why}). If that cluster is gone, or has forgotten this node, remove the file and start again",
+                     leader lets it in ({why}). If most of its nodes are gone for good, CLUSTER RECOVER FORCE goes on without \
+                     them. If that cluster is gone, or has forgotten this node, remove the file and start again",
                     self.dir.display()
                 );
             }
@@ -355,7 +357,8 @@ impl Membership {
             }
         }
         // A leader is asked by others, too, as only they can tell whether they reach it. But there may be none.
-        if let Some(known) = known.filter(|me| leader == Some(me.id) && self.links.peers().is_empty()) {
+        let is_alone = self.links.peers().iter().all(|peer| recovery::is_expelled(&map, peer.node));
+        if let Some(known) = known.filter(|me| leader == Some(me.id) && is_alone) {
             let me = self.as_reached_by(&known.cluster_address())?;
             self.admit(me, known.incarnation).await?;
             return Ok(());

@@ -14,6 +14,7 @@ mod meeting;
 mod news;
 mod peers;
 mod proposals;
+mod recovering;
 mod replicas;
 mod returning;
 mod setup;
@@ -45,7 +46,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::spawn_local;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The kinds of frames on control links, besides those of the Raft group and the parts of large requests.
 mod kind {
@@ -65,6 +66,11 @@ mod kind {
     pub const INTRODUCE: u8 = 0x1a;
     /// Asks a node to join the sender.
     pub const INVITE: u8 = 0x1b;
+    /// Asks a survivor of a lost majority to take part in a recovery.
+    pub const RECOVER: u8 = 0x1f;
+
+    /// The refusal of any other kind, in all versions.
+    pub const UNKNOWN: &str = "unknown kind of request";
 }
 
 /// How often a primary checks its replicas while something is in flight.
@@ -135,6 +141,8 @@ struct Membership {
     bootstrap: RefCell<Option<BootstrapState>>,
     /// The nodes by which CLUSTER MEET has asked it to join.
     met: RefCell<Vec<String>>,
+    /// The only recovery in which it takes part, and until when.
+    promise: Cell<Option<(u64, Instant)>>,
 }
 
 impl Membership {
@@ -180,6 +188,7 @@ impl Membership {
             proposing: tokio::sync::RwLock::default(),
             bootstrap: RefCell::default(),
             met: RefCell::default(),
+            promise: Cell::new(None),
             state,
         }
     }
@@ -216,6 +225,7 @@ impl Membership {
             return self.state.fail(format!("cannot go on as a member of the cluster: {error}"));
         }
         spawn_local(Rc::clone(&self).meet_for_admins());
+        spawn_local(Rc::clone(&self).recover_for_admins());
         spawn_local(Rc::clone(&self).watch_zones());
         if !setup.join.is_empty() {
             self.join(&setup.join).await;

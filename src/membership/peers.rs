@@ -6,6 +6,7 @@ use crate::cluster::joining::address_of;
 use crate::cluster::lease::{self, LEASE_MS};
 use crate::cluster::link::{Frame, LinkError, Peer, Sender};
 use crate::cluster::metadata::{Change, Member, NodeId};
+use crate::cluster::recovery::{self, EXPELLED};
 use crate::server::jobs::Job;
 use crate::transport::{self, Begin, HANDSHAKE_TIMEOUT, Purpose, log_refused_link};
 use std::net::SocketAddr;
@@ -72,6 +73,7 @@ impl Membership {
     pub(super) async fn answer(self: Rc<Self>, sender: Sender, frame: Frame) {
         let (id, payload) = (frame.id, frame.payload);
         let answer: Result<Vec<u8>, Failure> = match frame.kind {
+            _ if recovery::is_expelled(&self.map(), sender.peer().node) => Err(EXPELLED.into()),
             kind if consensus::is_candidacy(kind) && !self.respects_leases(sender.peer()) => {
                 Err("its version would not wait for leases as long as cluster-lease-time".into())
             }
@@ -95,7 +97,8 @@ impl Membership {
             kind::INTRODUCE => encode(&self.profile().await),
             kind::INVITE => self.invited(&payload).await,
             kind::POSITIONS => self.positions(&payload).await,
-            _ => Err("unknown kind of request".into()),
+            kind::RECOVER => self.answer_recovery(&payload).await,
+            _ => Err(kind::UNKNOWN.into()),
         };
         match answer {
             Ok(bytes) => sender.reply(id, &bytes),

@@ -13,6 +13,7 @@ mod waiting;
 use crate::broadcast::{load, monitor, settings, subscriptions, survey};
 use crate::cluster::link::{Frame, Handler, LARGE_BYTES, Sender};
 use crate::cluster::metadata::NodeId;
+use crate::cluster::recovery;
 use crate::engine::call::sliced::Progress;
 use crate::engine::call::{self, Flow, Prefetched, RequestContext};
 use crate::engine::client::Client;
@@ -63,6 +64,8 @@ pub(crate) async fn serve(worker: Rc<Worker>, stream: std::net::TcpStream, is_re
     let Ok(stream) = TcpStream::from_std(stream) else { return };
     let Ok(from) = stream.peer_addr() else { return };
     let link = match admit(&worker.state, stream, is_relayed).await {
+        // It is told why on its control link.
+        Ok(connection) if recovery::is_expelled(&worker.state.cluster.map(), connection.peer.node) => return,
         Ok(connection) => accept(&worker.state, connection, Purpose::Data),
         Err(error) => return log_refused_link(&worker.state, from, &error),
     };

@@ -72,6 +72,8 @@ pub struct Cluster {
     pub admin_proposals: Mailbox<AdminProposal>,
     /// The nodes that administrators want this one to meet, on their way to the member's thread.
     pub(crate) meetings: Mailbox<Meeting>,
+    /// The requests of CLUSTER RECOVER, on their way to the same thread.
+    pub(crate) recoveries: Mailbox<Recovery>,
     /// How full and how busy the other nodes are.
     pub(crate) loads: load::Loads,
     /// The distributed transactions that this node coordinates.
@@ -132,6 +134,9 @@ pub(crate) struct Meeting {
     /// Called once both are in one cluster, or with the reason why they are not.
     pub done: Box<dyn FnOnce(Result<(), String>) + Send>,
 }
+
+/// A request of CLUSTER RECOVER. It is called with what was done, or with the reason why nothing was.
+pub(crate) type Recovery = Box<dyn FnOnce(Result<String, String>) + Send>;
 
 /// Where to run a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

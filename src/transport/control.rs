@@ -8,12 +8,15 @@ use super::{HANDSHAKE_TIMEOUT, Purpose, connect};
 use crate::cluster::consensus;
 use crate::cluster::link::{Frame, Link, LinkError, Peer, Sender, Tls, Wire};
 use crate::cluster::metadata::{Member, NodeId};
+use crate::cluster::recovery::EXPELLED;
+use crate::config::id;
 use crate::state::State;
 use crate::transport;
 use paced::{Assembly, PART, Parts};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -151,7 +154,9 @@ impl ControlLinks {
         // The receiver may have to pass as much on before it answers.
         let limit = ANSWER_TIMEOUT + consensus::transfer_time(payload.len());
         if !paced::is_needed(&sender, payload) {
-            return request(&sender, kind, payload, limit).await;
+            return request(&sender, kind, payload, limit)
+                .await
+                .inspect_err(|error| self.stop_if_expelled(error));
         }
         let mut parts = Parts::of(kind, payload);
         loop {
@@ -161,6 +166,18 @@ impl ControlLinks {
             }
             request(&sender, PART, &part, ANSWER_TIMEOUT).await?;
             parts.note(began.elapsed());
+        }
+    }
+
+    /// Stops this node if a member's refusal says that the cluster has expelled it. It might otherwise serve old data, together
+    /// with others that were expelled.
+    fn stop_if_expelled(&self, refusal: &io::Error) {
+        if refusal.to_string().contains(EXPELLED) && !self.state.is_stopping() {
+            let file = consensus::file_in(Path::new(&*self.state.config.text(id::DIR)));
+            self.state.fail(format!(
+                "{EXPELLED}. To add it as a new node, remove {} and start it with `join`; its old data is set aside then",
+                file.display()
+            ));
         }
     }
 

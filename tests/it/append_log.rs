@@ -227,7 +227,9 @@ fn a_node_stops_although_the_disk_has_filled_up_during_its_first_base() {
     eventually("writes are refused", || says(&mut client, "SET key 1").starts_with("-MISCONF"));
     signal(host.server(), "TERM");
     eventually("it stops", || host.log().contains("ready to exit"));
-    assert!(host.log().contains("lacks the latest changes: No space left on device"), "{}", host.log());
+    let is_failure =
+        |line: &str| line.contains("ERROR") && line.contains("lacks the latest changes: No space left");
+    assert!(host.log().lines().any(is_failure), "{}", host.log());
 }
 
 #[test]

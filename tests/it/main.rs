@@ -39,6 +39,7 @@ mod parallel_scripts;
 mod paused;
 mod proxy;
 mod reach;
+mod recovery;
 mod restart;
 mod room;
 mod sandbox;

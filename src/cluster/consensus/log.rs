@@ -7,8 +7,8 @@
 
 use super::disk::{Contents, Disk, Stored, Write};
 use super::machine::last_of;
-use super::wire::Types;
-use crate::cluster::metadata::NodeId;
+use super::wire::{Types, decode_metadata};
+use crate::cluster::metadata::{Metadata, NodeId};
 use openraft::error::Fatal;
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{Entry, EntryPayload, LogId, OptionalSend, RaftLogReader, StorageError, StorageIOError, Vote};
@@ -59,6 +59,23 @@ impl Log {
     pub(super) fn last(&self) -> Option<LogId<NodeId>> {
         let state = self.state.lock();
         state.entries.last_key_value().map(|(_, entry)| entry.log_id).or(state.purged)
+    }
+
+    /// The metadata after all entries, whether they are committed or not.
+    pub(super) fn replay(&self) -> io::Result<Metadata> {
+        let (state, snapshot) = (self.state.lock(), self.snapshot.borrow());
+        let last = last_of(&snapshot);
+        if state.purged > last {
+            return Err(io::Error::other("this node is being sent the cluster's metadata: ask again"));
+        }
+        let mut map =
+            snapshot.as_ref().map_or_else(|| Ok(Metadata::default()), |it| decode_metadata(&it.data))?;
+        for (_, entry) in state.entries.range(last.map_or(0, |last| last.index + 1)..) {
+            if let EntryPayload::Normal(proposal) = &entry.payload {
+                map.apply(proposal.change.clone());
+            }
+        }
+        Ok(map)
     }
 
     /// This member's latest vote. It is visible here before any other node learns of it.

@@ -1,4 +1,4 @@
-//! Cluster administration: CLUSTER DRAIN, MOVE, REBALANCE, FAILOVER, FORGET, COPIES.
+//! Cluster administration: CLUSTER DRAIN, MOVE, REBALANCE, FAILOVER, FORGET, RECOVER, COPIES.
 //!
 //! Each command requests a [`Change`] of the cluster metadata. It can be sent to any node, and the leader
 //! applies it. The resulting moves take time; CLUSTER STATUS shows their progress. Only the client's
@@ -120,6 +120,29 @@ pub fn forget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     propose(cx, args, if changes.len() == 1 { Change::Leave(node) } else { Change::Several(changes) })
 }
 
+/// CLUSTER RECOVER FORCE. It needs no leader: see `membership/recovering.rs`.
+pub(super) fn recover(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    if args.len() > 3 || args.get(2).is_some_and(|word| !parse::is(word, "force")) {
+        return Err(error::SYNTAX);
+    }
+    if !cx.state.cluster.is_on() {
+        return Err(IS_ALONE);
+    }
+    if args.len() == 2 {
+        return Err(CmdError::new(
+            "ERR this gives up all nodes that cannot be reached, and what only they have. Make sure that they are gone \
+             for good, then send CLUSTER RECOVER FORCE",
+        ));
+    }
+    let answer = defer(cx, args)?;
+    cx.state.cluster.recoveries.send(Box::new(move |recovered| {
+        let refuse = |why: String| CmdError::quoting(&[b"ERR cannot recover: ", why.as_bytes()]);
+        answer(recovered.map(|summary| format!("OK, {summary}")).map_err(refuse));
+    }));
+    Ok(())
+}
+
+const IS_ALONE: CmdError = CmdError::new("ERR this node is alone: nodes join it by --join");
 const IS_UP: &str = "ERR that node is up: empty it by CLUSTER DRAIN and stop it first";
 
 /// CLUSTER RESET [HARD | SOFT]
@@ -151,7 +174,7 @@ pub fn copies(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 fn map(cx: &Cx) -> Result<Arc<Metadata>, CmdError> {
     if !cx.state.cluster.is_on() {
-        return Err(CmdError::new("ERR this node is alone: nodes join it by --join"));
+        return Err(IS_ALONE);
     }
     let map = cx.state.cluster.map();
     if map.is_founded() {
