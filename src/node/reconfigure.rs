@@ -42,6 +42,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
             (id::APPENDONLY, "Unable to turn on AOF. Check server logs.".to_string())
         })?;
     }
+    let moves_log = change.touches(id::DIR)
+        && crate::persistence::log::prepare_move(state)
+            .map_err(|error| (id::DIR, format!("the append-only log cannot move there: {error}")))?;
     let encrypted = match tls::touched(change) {
         Some(directive) => Some(tls::load(config).map_err(|error| {
             tracing::warn!("TLS stays as it was: {error}");
@@ -98,6 +101,10 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         *listeners.tls.write() = clients;
         state.cluster.encrypt(links);
         state.memcache.certificates_ms.store(unix_ms(), Ordering::Relaxed);
+    }
+    if moves_log {
+        // The next start looks for it in the new directory.
+        state.log.start_over();
     }
     if let Some(claimed) = claimed {
         claim::adopt(state, claimed);

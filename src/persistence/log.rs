@@ -191,6 +191,15 @@ pub(crate) fn prepare_directory(config: &Config) -> std::io::Result<()> {
     Directory::of(config).create()
 }
 
+/// Whether a log that is on has to follow a change of `dir`. It is an error if it cannot.
+pub(crate) fn prepare_move(state: &State) -> std::io::Result<bool> {
+    let directory = Directory::of(&state.config);
+    if !state.log.is_on() || state.files.log.lock().as_ref() == Some(&directory.path) {
+        return Ok(false);
+    }
+    directory.create().and_then(|()| directory.lock()).map(|_| true)
+}
+
 /// Tells INFO and the log how far a file has been loaded.
 struct Progress<'a> {
     state: &'a State,

@@ -53,6 +53,21 @@ fn a_log_that_was_not_loaded_is_kept_when_it_is_replaced() {
     assert_eq!(run(&mut host, &[LOGS, &["--appenddirname", "kept"]].concat(), &["EXISTS k"]), [":1"]);
 }
 
+/// The log stayed behind at CONFIG SET dir, so that a start with the new directory had no data.
+#[test]
+fn the_log_follows_a_change_of_dir() {
+    let (Some(mut host), Some(mut other)) = (Host::new(LOGS), Host::new(LOGS)) else { return };
+    host.args.extend(["--enable-protected-configs".into(), "yes".into()]);
+    let (mut client, change) = (host.start(), format!("CONFIG SET dir {}", other.dir.display()));
+    other.start();
+    assert!(says(&mut client, &change).contains("another node writes its log there"));
+    other.kill();
+    assert_eq!(pipeline(&mut client, ["SET before 1", &change, "SET after 1"]), ["+OK"; 3]);
+    await_rewrite(&mut client);
+    host.kill();
+    assert_eq!(says(&mut other.start(), "EXISTS before after"), ":2");
+}
+
 /// Two nodes with `save` in one directory replaced each other's snapshot.
 #[test]
 fn two_nodes_do_not_save_one_snapshot() {
