@@ -50,6 +50,8 @@ fn run() -> Result<(), Error> {
     introduce(&config);
     service::switch_user(&config)?;
     let mut signals = Signals::catch()?;
+    // Init scripts look for the process while it loads its data, too.
+    let _early_pid_file = PidFile::write_if_free(&config);
     let Some(node) = Node::start_unless(config, &mut signals)? else {
         tracing::info!("told to stop while loading; Shoal is now ready to exit, bye bye...");
         return Ok(());

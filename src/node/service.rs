@@ -111,6 +111,12 @@ impl Background {
 pub struct PidFile(PathBuf);
 
 impl PidFile {
+    /// [`PidFile::write`] for a node that may yet fail to start. The file of a process that is running stays as it is.
+    pub fn write_if_free(config: &Config) -> Option<PidFile> {
+        let is_taken = names_running_process(&config.path(id::PIDFILE)?).unwrap_or(false);
+        if is_taken { None } else { PidFile::write(config) }
+    }
+
     /// Writes the pid file, if `config` names one. As in Redis, a failure does not stop the node.
     pub fn write(config: &Config) -> Option<PidFile> {
         let path = config.path(id::PIDFILE)?;
@@ -126,8 +132,31 @@ impl PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        crate::persistence::file::discard(&self.0);
+        // Another node may have written the file since.
+        if pid_in(&self.0) == Some(std::process::id()) {
+            crate::persistence::file::discard(&self.0);
+        }
     }
+}
+
+fn pid_in(path: &std::path::Path) -> Option<u32> {
+    fs::read_to_string(path).ok()?.trim().parse().ok()
+}
+
+/// Whether the pid file at `path` is that of another process that is running; `None` if there is no such file or process.
+fn names_running_process(path: &std::path::Path) -> Option<bool> {
+    /// The unit of times in /proc, and by how much they may differ from those of files.
+    const TICKS_PER_SECOND: f64 = 100.0;
+    const SLACK_S: f64 = 2.0;
+    let pid = pid_in(path).filter(|pid| *pid != std::process::id())?;
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_ascii_whitespace().collect();
+    let (is_zombie, started_s) =
+        (*fields.first()? == "Z", fields.get(19)?.parse::<f64>().ok()? / TICKS_PER_SECOND);
+    let uptime_s: f64 = fs::read_to_string("/proc/uptime").ok()?.split(' ').next()?.parse().ok()?;
+    let file_age_s = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default().as_secs_f64();
+    // A process that is younger than the file has only inherited the number, as after a reboot.
+    Some(!is_zombie && uptime_s - started_s + SLACK_S >= file_age_s)
 }
 
 /// Reports `READY=1` once the node serves.
