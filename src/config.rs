@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use parking_lot::RwLock;
 
 pub mod acl_file;
+pub(crate) mod allowance;
 pub(crate) mod cache;
 mod command_line;
 mod complaint;

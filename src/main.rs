@@ -13,6 +13,7 @@ static ALLOCATOR: memory::Counting<memory::Mimalloc> = memory::Counting(memory::
 fn main() -> ExitCode {
     match std::env::args_os().nth(1).as_ref().and_then(|word| word.to_str()) {
         Some("compare") => return shoal::import::compare::run(std::env::args_os().skip(2)),
+        Some("restore") => return shoal::import::restore::run(std::env::args_os().skip(2)),
         Some("health") => return shoal::node::health::check(std::env::args_os().skip(2)),
         _ => {}
     }

@@ -1,4 +1,4 @@
-//! Reads the keys of a server, or of a whole Redis Cluster, where it follows MOVED and ASK.
+//! Reads and writes the keys of a server, or of a whole Redis Cluster, where it follows MOVED and ASK.
 
 use super::topology::{self, Shard};
 use super::{Address, Client, ClientError, Endpoint, mentions};
@@ -50,6 +50,8 @@ pub(crate) struct Deployment {
     /// Whether PEXPIRETIME can be used, which Redis 6 lacks.
     tells_deadlines: bool,
     batch_keys: usize,
+    /// How many connections have been given up, as they had failed or were closed.
+    pub(crate) reconnections: usize,
 }
 
 impl Deployment {
@@ -75,6 +77,7 @@ impl Deployment {
             servers: BTreeMap::new(),
             tells_deadlines,
             batch_keys: FIRST_BATCH_KEYS,
+            reconnections: 0,
             endpoint,
         };
         deployment.refresh().await?;
@@ -130,7 +133,11 @@ impl Deployment {
     }
 
     /// Sends a request that concerns no database to one server.
-    pub(crate) async fn call(&mut self, address: &Address, request: &[&str]) -> Result<Reply, ClientError> {
+    pub(crate) async fn call(
+        &mut self,
+        address: &Address,
+        request: &[impl AsRef<[u8]>],
+    ) -> Result<Reply, ClientError> {
         self.server(address).await?.client.call(request).await
     }
 
@@ -230,33 +237,52 @@ impl Deployment {
         keys: &[Vec<u8>],
         commands: [&str; N],
     ) -> Result<Vec<[Reply; N]>, ClientError> {
+        let queue =
+            |client: &mut Client, at: usize, nth: usize| client.queue([commands[nth].as_bytes(), &keys[at]]);
+        let all: Vec<[Reply; N]> = self.run(db, keys, queue).await?;
+        match all.iter().flatten().find(|reply| matches!(reply, Reply::Error(_))) {
+            Some(Reply::Error(text)) => Err(ClientError::Refused(text.clone())),
+            _ => Ok(all),
+        }
+    }
+
+    /// For each key, the replies to `N` requests at the server that has it. `queue` is given the place of the key and the
+    /// number of the request. They are null if there is no such database.
+    pub(crate) async fn run<const N: usize>(
+        &mut self,
+        db: usize,
+        keys: &[impl AsRef<[u8]>],
+        queue: impl Fn(&mut Client, usize, usize),
+    ) -> Result<Vec<[Reply; N]>, ClientError> {
         let mut all: Vec<[Reply; N]> = keys.iter().map(|_| std::array::from_fn(|_| Reply::Null)).collect();
         // For each server, the places of its keys, and whether they need ASKING.
         let mut left: BTreeMap<Address, Vec<(usize, bool)>> = BTreeMap::new();
+        let mut by_shard = vec![Vec::new(); self.shards.len()];
         for (at, key) in keys.iter().enumerate() {
-            let shard = &self.shards[self.owners[usize::from(slot(key))]];
-            left.entry(shard.address.clone()).or_default().push((at, false));
+            by_shard[self.owners[usize::from(slot(key.as_ref()))]].push((at, false));
+        }
+        for (shard, places) in self.shards.iter().zip(by_shard).filter(|(_, places)| !places.is_empty()) {
+            left.entry(shard.address.clone()).or_default().extend(places);
         }
         let mut has_moved = false;
         for _ in 0..MAX_REDIRECTIONS {
             for (address, places) in std::mem::take(&mut left) {
                 let Some(client) = self.select(&address, db).await? else { continue };
-                for (&(at, is_asking), command) in
-                    places.iter().flat_map(|place| commands.map(|name| (place, name)))
+                for (&(at, is_asking), nth) in
+                    places.iter().flat_map(|place| (0..N).map(move |nth| (place, nth)))
                 {
                     if is_asking {
                         client.queue(["ASKING"]);
                     }
-                    client.queue([command.as_bytes(), &keys[at]]);
+                    queue(client, at, nth);
                 }
                 let mut replies = client.replies().await?.into_iter();
                 for (at, is_asking) in places {
                     all[at] = std::array::from_fn(|_| replies.nth(is_asking.into()).unwrap_or(Reply::Null));
                     if let Some(Reply::Error(text)) =
                         all[at].iter().find(|reply| matches!(reply, Reply::Error(_)))
+                        && let Some((to, is_ask)) = redirection(text)
                     {
-                        let (to, is_ask) =
-                            redirection(text).ok_or_else(|| ClientError::Refused(text.clone()))?;
                         left.entry(to.told_by(&address)).or_default().push((at, is_ask));
                         has_moved |= !is_ask;
                     }
@@ -293,7 +319,7 @@ impl Deployment {
     async fn server(&mut self, address: &Address) -> Result<&mut Server, ClientError> {
         let is_usable = |server: &mut Server| server.client.is_answered() && server.client.is_quiet();
         if !self.servers.get_mut(address).is_some_and(is_usable) {
-            self.servers.remove(address);
+            self.reconnections += usize::from(self.servers.remove(address).is_some());
             let mut client =
                 Client::connect(&Endpoint { address: address.clone(), ..self.endpoint.clone() }).await?;
             client.max_reply_bytes = u32::MAX as usize;

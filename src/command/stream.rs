@@ -3,6 +3,7 @@
 
 pub mod claim;
 pub mod group;
+pub(crate) mod idempotent;
 pub mod info;
 pub mod read;
 

@@ -15,6 +15,7 @@ mod copied;
 mod effects;
 mod fields;
 mod long;
+mod restored;
 mod scripted;
 mod text;
 mod undo;

@@ -6,7 +6,7 @@ use super::snapshot;
 use super::writer::Writer;
 use crate::client::shown;
 use crate::engine::parse::is;
-use crate::state::keyspace::partition::SLOTS;
+use crate::persistence::foreign;
 use shoal_protocol::resp::replication::{StreamParser, Unit};
 use shoal_protocol::resp::{Args, OwnedArgs, parse_u64};
 use std::io::Read;
@@ -115,10 +115,6 @@ fn meaning(args: Args, in_cluster: bool) -> Result<Meaning, End> {
     let malformed = || End::Stop(format!("the source sends a malformed {}", shown(&args[0])));
     let is_named = |name| is(&args[0], name);
     let has_subcommand = |name| is_named("cluster") && args.get(1).is_some_and(|word| is(word, name));
-    // The slots among the arguments; options are no numbers.
-    let slots = |from| args.from(from).iter().filter_map(parse_u64).map(|slot| slot.min(SLOTS.into()) as u16);
-    let ranges =
-        |from| slots(from).step_by(2).zip(slots(from).skip(1).step_by(2)).map(|(first, last)| first..=last);
     // GETACK advances the offset, which the link acknowledges.
     Ok(if is_named("ping") || is_named("replconf") || has_subcommand("syncslots") {
         Meaning::Nothing
@@ -128,13 +124,7 @@ fn meaning(args: Args, in_cluster: bool) -> Result<Meaning, End> {
         Meaning::Run
     } else if is_named("flushall") || is_named("flushdb") {
         Meaning::FlushShard { all: is_named("flushall") }
-    } else if is_named("trimslots") && args.len() > 3 {
-        Meaning::DropSlots(ranges(3).collect())
-    } else if is_named("sflush") {
-        Meaning::DropSlots(ranges(1).collect())
-    } else if has_subcommand("flushslot") {
-        Meaning::DropSlots(slots(2).map(|slot| slot..=slot).collect())
     } else {
-        Meaning::Run
+        foreign::dropped_slots(args).map_or(Meaning::Run, Meaning::DropSlots)
     })
 }

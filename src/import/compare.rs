@@ -6,9 +6,10 @@
 mod options;
 mod values;
 
+use super::tool;
 use crate::client::deployment::{Cursor, Deployment, Dump};
 use crate::client::{ClientError, shown};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use options::{Options, USAGE};
 use std::ffi::OsString;
 use std::io::Write;
@@ -31,18 +32,7 @@ const CHANGING: u8 = 3;
 
 /// Runs the command with the arguments after `compare`.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let outcome = Options::parse(args).and_then(|options| {
-        let Some(options) = options else {
-            return write!(std::io::stdout(), "{USAGE}").map(|()| 0).map_err(|error| error.to_string());
-        };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(|error| error.to_string())?.block_on(compare(options))
-    });
-    ExitCode::from(outcome.unwrap_or_else(|why| {
-        // There is no other place to say it.
-        let _ = writeln!(std::io::stderr(), "shoal compare: {why}");
-        FAILED
-    }))
+    tool::run("compare", USAGE, FAILED, Options::parse(args), compare)
 }
 
 async fn compare(options: Options) -> Result<u8, String> {
@@ -59,10 +49,7 @@ async fn compare(options: Options) -> Result<u8, String> {
     let pairs = options.dbs.map_or(pairs, |pair| vec![pair]);
     let total =
         pairs.iter().flat_map(|pair| [sizes[0].get(&pair[0]), sizes[1].get(&pair[1])]).flatten().sum();
-    // It draws nothing unless the standard error is a terminal.
-    let style = ProgressStyle::with_template("{wide_bar} {percent}% {eta} left")
-        .map_err(|error| error.to_string())?;
-    let bar = ProgressBar::new(total).with_style(style).with_finish(indicatif::ProgressFinish::AndClear);
+    let bar = tool::progress_bar(total);
     let mut comparison = Comparison {
         sides: [source, target],
         options: &options,

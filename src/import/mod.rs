@@ -1,4 +1,5 @@
-//! Moves the data of a running Redis or Valkey in (REPLICAOF), and compares two servers (`shoal compare`).
+//! Moves the data of a running Redis or Valkey in (REPLICAOF), compares two servers (`shoal compare`), and fills a
+//! running cluster from files (`shoal restore`).
 //!
 //! One node imports, for the whole cluster. It is a replica to the source and a client to Shoal, so routing, copies and
 //! the log treat its writes like any others. This file decides which node imports, and carries out REPLICAOF. The work
@@ -11,11 +12,13 @@ mod apply;
 mod cluster;
 pub mod compare;
 mod link;
+pub mod restore;
 mod scan;
 mod session;
 mod shard;
 mod snapshot;
 mod spool;
+mod tool;
 mod writer;
 
 use crate::broadcast::{import::SINCE_VERSION, settings};

@@ -6,14 +6,16 @@ use super::session::{End, Session};
 use super::shard::Shard;
 use super::spool::Spool;
 use crate::client::shown;
+use crate::config::id;
 use crate::engine::encoding;
+use crate::state::State;
 use crate::store::entry::ValueRef;
 use crate::store::rdb;
 use crate::store::rdb::file::{FileError, FileReader, Item, Key};
 use crate::store::table::Keyed;
-use crate::store::types::Limits;
 use shoal_protocol::resp::{OwnedArgs, parse_u64};
 use std::io::BufReader;
+use std::sync::Arc;
 use tokio::sync::mpsc::{Sender, channel};
 
 /// The size of the reads from the spool.
@@ -26,8 +28,8 @@ type Commands = Vec<(usize, OwnedArgs)>;
 /// which the stream begins.
 pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> Result<usize, End> {
     let (address, number, bytes) = (shard.feed().address.clone(), shard.feed().snapshots, snapshot.len());
-    let (limits, (sender, mut batches)) = (encoding::limits(&session.state), channel(2));
-    let reader = tokio::task::spawn_blocking(move || read(snapshot, &limits, &sender));
+    let (state, (sender, mut batches)) = (Arc::clone(&session.state), channel(2));
+    let reader = tokio::task::spawn_blocking(move || read(&state, snapshot, &sender));
     let mut is_first = true;
     while let Some(commands) = batches.recv().await {
         if shard.feed().snapshots != number {
@@ -55,11 +57,13 @@ pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> R
 }
 
 /// Sends the commands for a `snapshot`, as long as they are wanted; first none, once it has been checked.
-fn read(snapshot: Spool, limits: &Limits, batches: &Sender<Commands>) -> Result<usize, FileError> {
-    let mut check = FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot.peek()))?;
+fn read(state: &State, snapshot: Spool, batches: &Sender<Commands>) -> Result<usize, FileError> {
+    let (limits, skips) = (&encoding::limits(state), state.config.flag(id::SKIP_UNKNOWN_TYPES));
+    let mut check =
+        FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot.peek()))?.skipping_unknown(skips);
     while !batches.is_closed() && check.next()?.is_some() {}
     drop(check);
-    let mut file = FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot))?;
+    let mut file = FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot))?.skipping_unknown(skips);
     let (mut commands, mut stream_db) = (Commands::new(), 0);
     while batches.blocking_send(std::mem::take(&mut commands)).is_ok() {
         let mut add = |request: [&[u8]; 3]| commands.push((0, OwnedArgs::from_iter(request)));
@@ -75,6 +79,7 @@ fn read(snapshot: Spool, limits: &Limits, batches: &Sender<Commands>) -> Result<
             Some(Item::ModuleData(name)) => {
                 tracing::warn!("the import skips the settings of the module {}", shown(name.as_bytes()));
             }
+            Some(Item::Skipped(unknown)) => state.note_skipped(&unknown),
             Some(Item::Keys(batch)) => {
                 commands = batch
                     .decode(limits)
@@ -83,6 +88,7 @@ fn read(snapshot: Spool, limits: &Limits, batches: &Sender<Commands>) -> Result<
             }
         }
     }
+    state.report_skipped();
     Ok(stream_db)
 }
 

@@ -114,7 +114,7 @@ impl Read for Peek<'_> {
 }
 
 /// A file in `dir` that disappears when it is closed.
-fn unnamed(dir: &Path) -> io::Result<File> {
+pub(super) fn unnamed(dir: &Path) -> io::Result<File> {
     let path = dir.join(format!("shoal-import-{:016x}.tmp", fastrand::u64(..)));
     let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
     fs::remove_file(path)?;

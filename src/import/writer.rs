@@ -10,11 +10,14 @@ use super::session::{self, Break, End, RETRY_DELAY, Session};
 use super::snapshot::restore;
 use crate::client::deployment::{self, Deployment};
 use crate::client::{Client, ClientError, mentions, shown};
+use crate::config::id;
 use crate::engine::command::{Command, flag};
 use crate::engine::parse::is;
 use crate::engine::table;
+use crate::persistence::foreign;
 use crate::state::State;
 use crate::state::keyspace::partition::{SLOTS, slot};
+use crate::store::rdb::file::{SKIP_ADVICE, Unknown};
 use shoal_protocol::resp::{Args, OwnedArgs, Reply};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
@@ -36,6 +39,13 @@ const PATIENCE: Duration = Duration::from_secs(10);
 struct Sent {
     name: &'static str,
     key: SmallVec<[u8; LABEL_BYTES]>,
+}
+
+/// What becomes of a command of the source.
+pub(super) enum Verdict {
+    Run(&'static Command),
+    /// It is left out with its key.
+    Skip(Unknown),
 }
 
 pub(super) struct Writer {
@@ -74,8 +84,18 @@ impl Writer {
         }
     }
 
-    /// The row of a command of the source, if it can be run in database `db`.
-    pub(super) fn check(&self, db: usize, args: Args) -> Result<&'static Command, End> {
+    /// What to do with a command of the source in database `db`, unless the import cannot go on.
+    pub(super) fn check(&self, db: usize, args: Args) -> Result<Verdict, End> {
+        if let Some(unknown) = foreign::unknown_value(db, args) {
+            return match self.state.config.flag(id::SKIP_UNKNOWN_TYPES) {
+                true => Ok(Verdict::Skip(unknown)),
+                false if foreign::is_restore(args) => Err(End::Stop(format!("{unknown}; {SKIP_ADVICE}"))),
+                false => Err(End::Stop(format!(
+                    "{}. If it is a module's or an array's, {SKIP_ADVICE}",
+                    cannot_follow(args)
+                ))),
+            };
+        }
         let databases = self.state.keyspace.databases();
         if db >= databases {
             return Err(End::Stop(format!(
@@ -86,12 +106,8 @@ impl Writer {
             command.flags.has(flag::WRITE) && !command.flags.has(flag::BLOCKING) && command.name != "migrate"
                 || OTHERS.contains(&command.name)
         };
-        table::find(args).ok().map(|row| row.command).filter(is_change).ok_or_else(|| {
-            let (name, count) = (shown(&args[0]), args.len() - 1);
-            End::Stop(format!(
-                "the source sends the command {name} with {count} arguments, which Shoal cannot follow"
-            ))
-        })
+        let command = table::find(args).ok().map(|row| row.command).filter(is_change);
+        command.map(Verdict::Run).ok_or_else(|| End::Stop(cannot_follow(args)))
     }
 
     /// Begins a command or transaction of the source. A transaction in a cluster takes several round trips, so one
@@ -104,7 +120,16 @@ impl Writer {
 
     /// Adds a command that the source, or that `shard` of it, has run in database `db`.
     pub(super) fn add(&mut self, shard: Option<usize>, db: usize, args: Args) -> Result<(), End> {
-        let command = self.check(db, args)?;
+        let verdict = self.check(db, args)?;
+        if let Verdict::Skip(unknown) = &verdict {
+            self.state.note_skipped(unknown);
+        }
+        if let Some((db, key)) = foreign::replaced_key(db, args).filter(|_| self.has_skipped()) {
+            // Readers must not miss a key that is replaced by an ordinary value.
+            self.begin_unit(matches!(verdict, Verdict::Run(_)));
+            self.add(shard, db, OwnedArgs::from_iter([&b"UNLINK"[..], key]).as_args())?;
+        }
+        let Verdict::Run(command) = verdict else { return Ok(()) };
         let mut keys = SmallVec::<[&[u8]; 4]>::new();
         for spec in command.keys {
             spec.visit(args, &mut |at| keys.push(&args[at]));
@@ -126,8 +151,8 @@ impl Writer {
                 "function|restore" if !has("flush") => {
                     self.queue(command.name, b"", args.first(3).iter().chain([&b"REPLACE"[..]]));
                 }
-                "xadd" | "xtrim" if let Some(at) = limit_at(args) => {
-                    self.queue(command.name, &args[1], args.first(at).iter().chain(args.from(at + 2)));
+                name if let Some(exact) = foreign::without_limit(args) => {
+                    self.queue(name, &args[1], exact.as_args());
                 }
                 name => self.queue(name, keys.first().copied().unwrap_or_default(), args),
             }
@@ -138,6 +163,11 @@ impl Writer {
             }
         }
         Ok(())
+    }
+
+    /// Whether keys of the source may be missing here, as their types are unknown.
+    fn has_skipped(&self) -> bool {
+        self.state.skipped.lock().keys() > 0
     }
 
     fn queue<A: AsRef<[u8]>>(
@@ -160,6 +190,10 @@ impl Writer {
     /// Waits until the nodes have all that was added, and copies the stale keys.
     pub(super) async fn commit(&mut self, session: &Session) -> Result<(), End> {
         self.run().await?;
+        if session.progress.borrow().warning.is_none() && self.has_skipped() {
+            session
+                .warn("skip-unknown-types leaves keys out: the log of the importing node names them".into());
+        }
         let mut last_copy = Instant::now();
         while !self.stale.is_empty() {
             match self.copy(session).await {
@@ -247,11 +281,12 @@ impl Writer {
         } else if sent.name.starts_with("eval") && !text.starts_with(b"NOSCRIPT")
             || sent.name == "function|delete"
             || lacks_key && !self.state.forbids_eviction()
+            || lacks_key && sent.name.starts_with("rename") && self.has_skipped()
         {
             // A script is sent even if it failed after a write, and each shard deletes a library.
             Ok(())
         } else if sent.name.starts_with("restore") {
-            Err(End::Stop(format!("{what} (is it a module's value, or of a newer version?)")))
+            Err(End::Stop(format!("{what} (is its value of a newer version?)")))
         } else {
             Err(End::Stop(what))
         }
@@ -330,20 +365,9 @@ impl Writer {
     }
 }
 
-/// Where XADD or XTRIM has the option LIMIT. A primary makes trimming exact and leaves the option, which only its
-/// replicas accept then.
-fn limit_at(args: Args) -> Option<usize> {
-    let mut at = 2;
-    loop {
-        at += match &*args.get(at)?.to_ascii_lowercase() {
-            b"limit" => return Some(at).filter(|at| at + 1 < args.len()),
-            b"maxlen" | b"minid" => 2 + usize::from(matches!(args.get(at + 1)?, b"=" | b"~")),
-            b"nomkstream" | b"keepref" | b"delref" | b"acked" => 1,
-            b"idmpauto" => 2,
-            b"idmp" => 3,
-            _ => return None,
-        };
-    }
+fn cannot_follow(args: Args) -> String {
+    let (name, count) = (shown(&args[0]), args.len() - 1);
+    format!("the source sends the command {name} with {count} arguments, which Shoal cannot follow")
 }
 
 fn lost(error: ClientError) -> End {

@@ -4,6 +4,7 @@
 //! than the client reads them.
 
 use super::coordinator::Sessions;
+use super::settings;
 use super::snapshot::{Head, LONG_DELAY, is_for_valkey};
 use crate::state::snapshots::{Ask, Export, Purpose};
 use crate::store::rdb::file::{FileWriter, Version};
@@ -81,6 +82,7 @@ impl Live {
                 None => tokio::time::sleep(LONG_DELAY).await,
             }
         };
+        head.fields.push(settings::origin_of_backup(state));
         head.libraries.retain(|_| !options.omits_libraries);
         let has_fields = sessions.as_ref().is_some_and(|sessions| sessions.has_fields);
         let version = if has_fields { Version::with_fields(for_valkey) } else { Version::COMMON };

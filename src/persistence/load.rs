@@ -1,22 +1,26 @@
 //! Loads an RDB file into the partitions: the calling thread reads it, and one thread for each worker decodes the keys
 //! and files them. Nobody is told of them: no client, no subscriber and no replica.
 
-use super::{settings, tombstones};
+use super::settings;
 use crate::command::script::function;
-use crate::config::cache::{MAX_CACHES, POLICIES};
+use crate::config::allowance::{self, Allowance};
+use crate::config::cache::{Caches, MAX_CACHES, POLICIES};
 use crate::config::id;
+use crate::state::caches::bit;
 use crate::state::keyspace::access::Recorder;
+use crate::state::keyspace::evict::Scope;
 use crate::state::snapshots::Load;
 use crate::state::{State, unix_ms};
+use crate::store::db::Tombstone;
 use crate::store::rdb::Leniency;
-use crate::store::rdb::file::{Access, Batch, FileReader, Item, Key, quoted};
+use crate::store::rdb::file::{Access, Batch, FileReader, Item, Key, quoted, tombstones};
 use crate::store::table::Keyed;
 use crossbeam::channel::{Sender, bounded};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// How often the log tells the progress.
@@ -69,6 +73,8 @@ pub(crate) fn read(
         error: OnceLock::new(),
         bytes: Default::default(),
         of_caches: [const { AtomicUsize::new(0) }; MAX_CACHES],
+        have_fitted: AtomicU64::new(0),
+        is_of_cluster: AtomicBool::new(false),
     };
     let threads = state.config.workers();
     let (batches, queue) = bounded::<Batch>(2 * threads);
@@ -80,6 +86,9 @@ pub(crate) fn read(
         }
         loader.note(loader.read(input, batches, on_aux));
     });
+    if loader.error.get().is_none() {
+        loader.note(loader.make_room());
+    }
     if let Some(why) = loader.error.get() {
         return Err(format!("cannot load {name}: {why}"));
     }
@@ -87,6 +96,7 @@ pub(crate) fn read(
     if evicted > 0 {
         tracing::warn!("{evicted} keys of {name} are left out, as they exceed maxmemory and may be evicted");
     }
+    state.report_skipped();
     let seconds = began.elapsed().as_secs_f64();
     tracing::info!(
         "DB loaded from disk: {seconds:.3} seconds, {keys} keys of {name}; {expired} more had expired"
@@ -103,6 +113,10 @@ struct Loader<'a> {
     bytes: [AtomicUsize; 2],
     /// The same for each cache with a quota, by database.
     of_caches: [AtomicUsize; MAX_CACHES],
+    /// The databases of the caches whose keys have fitted their present quota, but perhaps on several nodes.
+    have_fitted: AtomicU64,
+    /// Whether the file is the backup of a cluster.
+    is_of_cluster: AtomicBool,
 }
 
 impl Loader<'_> {
@@ -124,17 +138,18 @@ impl Loader<'_> {
         let (state, Source { name, bytes, .. }) = (self.state, self.source);
         let any_version = state.config.choice(id::RDB_VERSION_CHECK) == "relaxed";
         let leniency = Leniency { any_version, any_checksum: !state.config.flag(id::RDBCHECKSUM) };
-        let mut reader = FileReader::open_leniently(input, leniency).map_err(|error| error.to_string())?;
+        let reader = FileReader::open_leniently(input, leniency).map_err(|error| error.to_string())?;
+        let mut reader = reader.skipping_unknown(state.config.flag(id::SKIP_UNKNOWN_TYPES));
         let mut told = Instant::now();
         while let Some(item) = reader.next().map_err(|error| error.to_string())? {
             self.check_going_on()?;
             let done = match item {
                 Item::Keys(batch) => batches.send(batch).map_err(|_| "no thread is left to decode it".into()),
-                Item::Aux { name, value } if name == settings::DIRECTIVE_FIELD => {
-                    settings::apply(state, &value)
+                Item::Aux { name, value } => self.field(&name, &value, on_aux),
+                Item::Skipped(unknown) => {
+                    state.note_skipped(&unknown);
+                    Ok(())
                 }
-                Item::Aux { name, value } if name == tombstones::FIELD => tombstones::load(state, &value),
-                Item::Aux { name, value } => on_aux(&name, &value),
                 Item::Library(source) => function::load_saved(state, &source, self.source.replaces),
                 Item::ModuleData(module) => {
                     tracing::warn!(
@@ -156,6 +171,94 @@ impl Loader<'_> {
             }
         }
         Ok(())
+    }
+
+    fn field(&self, name: &[u8], value: &[u8], on_aux: OnAux<'_>) -> Result<(), String> {
+        let state = self.state;
+        match name {
+            settings::DIRECTIVE_FIELD => {
+                let (directive, value) = settings::read(value)?;
+                settings::apply(state, directive, &value)?;
+                if directive == id::CACHE {
+                    let saved = Caches::parse(&value).unwrap_or_default();
+                    let fitted = saved.overriding(0, |cache| {
+                        Some(cache.max_bytes > 0 && cache.max_bytes <= state.caches.quota(cache.db))
+                    });
+                    self.have_fitted.store(fitted, Ordering::Relaxed);
+                }
+            }
+            settings::ALLOWANCE_FIELD => {
+                self.have_fitted.store(0, Ordering::Relaxed);
+                settings::apply(state, id::CACHE_ALLOWANCE, &String::from_utf8_lossy(value))?;
+            }
+            settings::NODES_FIELD => self.is_of_cluster.store(true, Ordering::Relaxed),
+            tombstones::FIELD => tombstones::read(value)?.into_iter().for_each(|saved| self.bury(saved)),
+            _ => on_aux(name, value)?,
+        }
+        Ok(())
+    }
+
+    /// Gives a key its tombstone, unless that has ended.
+    fn bury(&self, (db, key, until_ms): tombstones::Saved) {
+        let (keyspace, now_ms) = (&self.state.keyspace, unix_ms());
+        if db < keyspace.databases() && until_ms > now_ms {
+            let mut remains = Tombstone { until_ms, run: 0 }.entry(key);
+            remains.set_clock(Recorder::of(self.state, db).fresh(now_ms));
+            keyspace.enter(keyspace.partition_of(db, key)).dbs[db].put_remains(remains, now_ms);
+        }
+    }
+
+    /// Sees to it that the keys which have been loaded are not evicted at once, or that the log says so.
+    fn make_room(&self) -> Result<(), String> {
+        let (state, mut allowances) = (self.state, Vec::new());
+        state.keyspace.each(|_, partition| state.count_memory(partition));
+        for cache in state.caches.all().iter().filter(|cache| Scope::Cache(cache.db).is_over(state)) {
+            let (name, bytes, quota) = (&cache.name, state.usage.of(cache.db), cache.max_bytes);
+            let needed = Allowance::needed(cache, bytes, 1, state.config.size(id::COPIES));
+            match needed.filter(|_| self.has_fitted(cache.db)) {
+                // A cache that was full may take a little more once it is loaded.
+                Some(Allowance { nodes: 1, .. }) => {}
+                Some(allowance) => {
+                    tracing::warn!(
+                        "cache '{name}' takes {bytes} bytes, and its quota is {quota} for each node. It keeps its keys: the \
+                         quota applies again once there are {} nodes (cache-allowance)",
+                        allowance.nodes
+                    );
+                    allowances.push(allowance);
+                }
+                None => tracing::warn!(
+                    "cache '{name}' takes {bytes} bytes, more than its quota of {quota}: it evicts keys or refuses writes"
+                ),
+            }
+        }
+        if !allowances.is_empty() {
+            settings::apply(state, id::CACHE_ALLOWANCE, &allowance::print(&allowances))?;
+        }
+        crate::memory::report();
+        if Scope::Shared.is_over(state) && Scope::Shared.evicts(state) {
+            self.may_evict()?;
+            tracing::warn!(
+                "the keys of {} take more than maxmemory, so some may be evicted",
+                self.source.name
+            );
+        }
+        Ok(())
+    }
+
+    fn has_fitted(&self, db: usize) -> bool {
+        self.have_fitted.load(Ordering::Relaxed) & bit(db) != 0
+    }
+
+    /// Fails for the backup of a cluster: its keys had room, and whoever restores it expects all of them.
+    fn may_evict(&self) -> Result<(), String> {
+        if !self.is_of_cluster.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        Err(format!(
+            "it is the backup of a cluster, and one node with a maxmemory of {} bytes would evict some of its keys. Raise \
+             maxmemory, or start the whole cluster without the file and fill it with `shoal restore`",
+            self.state.config.size(id::MAXMEMORY)
+        ))
     }
 
     fn decode(&self, batch: &Batch) -> Result<(), String> {
@@ -208,7 +311,12 @@ impl Loader<'_> {
             ));
         }
         let is_over = match (exceeds(all, limit), caches.quota(key.db)) {
-            (is_over, 0) => is_over,
+            (is_over, quota) if quota == 0 || self.has_fitted(key.db) => {
+                if is_over && is_evictable {
+                    self.may_evict()?;
+                }
+                is_over
+            }
             (_, quota) => exceeds(&self.of_caches[key.db], quota),
         };
         let is_left_out = is_over && is_evictable && !self.source.keeps_expired;

@@ -10,16 +10,16 @@ pub(crate) mod claim;
 mod coordinator;
 pub(crate) mod export;
 pub(crate) mod file;
+pub(crate) mod foreign;
 pub(crate) mod jobs;
 pub(crate) mod load;
 pub mod log;
 mod reload;
 pub(crate) mod session;
-mod settings;
+pub(crate) mod settings;
 pub(crate) mod snapshot;
 pub(crate) mod start;
 pub(crate) mod stop;
-mod tombstones;
 
 /// Runs `work`, which may block, on another thread.
 async fn unblocked<R: Send + 'static>(

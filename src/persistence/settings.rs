@@ -10,7 +10,11 @@ use crate::script::REDIS_VERSION;
 use crate::state::{State, unix_ms};
 
 /// The name of the fields that hold a directive: the version, its name and its value, separated by spaces.
-pub(super) const DIRECTIVE_FIELD: &[u8] = b"shoal-directive";
+pub(crate) const DIRECTIVE_FIELD: &[u8] = b"shoal-directive";
+/// The field that marks the backup of a cluster. It holds the number of nodes.
+pub(super) const NODES_FIELD: &[u8] = b"shoal-nodes";
+/// The field of a file that one node has held by itself. It holds the value of `cache-allowance`.
+pub(super) const ALLOWANCE_FIELD: &[u8] = b"shoal-allowance";
 const VERSION: &str = "1";
 
 /// The fields with which every file begins.
@@ -27,14 +31,31 @@ pub(super) fn fields(state: &State) -> Vec<Aux> {
     fields
 }
 
-/// Applies the directive in a field, unless the node's own configuration decides it.
-pub(super) fn apply(state: &State, field: &[u8]) -> Result<(), String> {
+/// The [`ALLOWANCE_FIELD`].
+pub(super) fn allowance_field(state: &State) -> Aux {
+    (ALLOWANCE_FIELD.to_vec(), state.config.print(id::CACHE_ALLOWANCE).into_bytes())
+}
+
+/// The field that says whether the keys of a backup come from one node or from several.
+pub(super) fn origin_of_backup(state: &State) -> Aux {
+    match state.cluster.map().serving_nodes().count() {
+        0 | 1 => allowance_field(state),
+        nodes => (NODES_FIELD.to_vec(), nodes.to_string().into_bytes()),
+    }
+}
+
+/// The directive in a [`DIRECTIVE_FIELD`], and its value.
+pub(crate) fn read(field: &[u8]) -> Result<(Id, String), String> {
     let field = String::from_utf8_lossy(field);
     let parts = field.strip_prefix(VERSION).and_then(|rest| rest.strip_prefix(' ')?.split_once(' '));
     let known = parts
         .filter(|(name, _)| DIRECTIVES.contains(name))
-        .and_then(|(name, value)| Some((Id::find(name)?, value)));
-    let (id, value) = known.ok_or_else(|| format!("the directive {field:?} is too new"))?;
+        .and_then(|(name, value)| Some((Id::find(name)?, value.to_string())));
+    known.ok_or_else(|| format!("the directive {field:?} is too new"))
+}
+
+/// Applies the `value` that a file has for a directive, unless the node's own configuration decides it.
+pub(super) fn apply(state: &State, id: Id, value: &str) -> Result<(), String> {
     set(state, id, value, state.config.is_named(id) || state.config.print(id) != Config::default().print(id))
 }
 

@@ -128,13 +128,12 @@ impl<'a> Snapshot<'a> {
         at_cut: impl FnOnce(&mut Held<'_>) -> Option<Vec<Aux>>,
     ) -> Option<Snapshot<'a>> {
         let (mut held, mut head) = enter_at_rest(state, gives_up)?;
+        head.fields.push(settings::allowance_field(state));
         head.fields.extend(at_cut(&mut held)?);
         let (for_valkey, is_saved): (_, fn(&Partition) -> bool) = match scope {
             Scope::Copies => (is_for_valkey(state), is_whole),
             Scope::Served { for_valkey } => (for_valkey, Partition::is_led),
         };
-        let saved = held.iter().map(|(_, partition)| &**partition).filter(|partition| is_saved(partition));
-        head.fields.extend(super::tombstones::field(state, saved));
         let with_fields = Version::with_fields(for_valkey);
         let style = Style { version: with_fields, compress: state.config.flag(id::RDBCOMPRESSION) };
         let outbox = Outbox::new(style, access_of(state), Arc::clone(&state.snapshots.backlog));
@@ -228,7 +227,7 @@ impl<'a> Snapshot<'a> {
     fn step(&mut self, out: &mut Vec<u8>) -> bool {
         let Some(number) = self.pending.pop_front() else { return false };
         if let Some(mut partition) = self.state.keyspace.try_enter(number) {
-            let Some(db) = partition.dbs.iter().position(|db| db.is_saving()) else { return true };
+            let Some(db) = partition.dbs.iter().position(|db| db.has_more_to_save()) else { return true };
             partition.dbs[db].save_some(out);
         }
         self.pending.push_back(number);

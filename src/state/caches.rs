@@ -2,7 +2,10 @@
 //!
 //! The directive `cache` is the source of all this (`config/cache.rs`).
 
-use crate::config::cache::{Cache, Caches as Configured, MAX_CACHES, POLICIES};
+use super::State;
+use crate::cluster::metadata::Setting;
+use crate::config::allowance;
+use crate::config::cache::{Cache, MAX_CACHES, POLICIES};
 use crate::config::{Config, id};
 use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
@@ -82,15 +85,17 @@ impl Default for Caches {
 }
 
 impl Caches {
-    /// Takes over the `configured` caches.
-    pub(crate) fn configure(&self, configured: &Configured) {
+    /// Takes over the caches of `config`.
+    pub(crate) fn configure(&self, config: &Config) {
+        let (configured, allowances) = (config.named_caches(), config.allowances());
         let (mut all, none) = (self.all.write(), Cache::default());
         *all = configured.iter().cloned().map(Arc::new).collect();
         for (db, settings) in self.settings.iter().enumerate() {
             let cache = configured.iter().find(|cache| cache.db == db).unwrap_or(&none);
             let policy = POLICIES.iter().position(|policy| Some(*policy) == cache.policy);
             settings.policy.store(policy.map_or(0, |place| place + 1), Relaxed);
-            settings.max_bytes.store(cache.max_bytes, Relaxed);
+            let allowed = allowances.iter().filter(|allowance| allowance.is_for(cache));
+            settings.max_bytes.store(allowed.fold(cache.max_bytes, |most, one| most.max(one.bytes)), Relaxed);
             settings.ttl_ms.store(cache.ttl_ms, Relaxed);
             settings.sliding.store(cache.sliding, Relaxed);
             settings.tombstone_ms.store(cache.tombstone_ms, Relaxed);
@@ -136,7 +141,7 @@ impl Caches {
         self.unreplicated.load(Relaxed)
     }
 
-    /// The quota of database `db` in bytes; 0 if it has none.
+    /// The quota of database `db` in bytes, or its allowance while it has one; 0 if it has none.
     #[inline]
     pub(crate) fn quota(&self, db: usize) -> usize {
         self.of(db).max_bytes.load(Relaxed)
@@ -163,5 +168,30 @@ impl Caches {
     #[inline]
     fn of(&self, db: usize) -> &Settings {
         &self.settings[db.min(MAX_CACHES)]
+    }
+}
+
+impl State {
+    /// Ends the allowances of the caches that fit their quotas, if this node is the one to do that. Call it only when the
+    /// map has not changed for a while: more partitions may be about to move.
+    pub(crate) fn end_allowances(&self) {
+        let (map, all) = (self.cluster.map(), self.config.allowances());
+        if all.is_empty() || self.cluster.leader() != Some(self.cluster.me()) || map.moving() > 0 {
+            return;
+        }
+        let nodes =
+            map.serving_nodes().filter(|node| map.numbered().any(|(_, one)| one.involves(*node))).count();
+        let (ended, left): (Vec<_>, Vec<_>) = all.into_iter().partition(|allowance| allowance.nodes <= nodes);
+        for allowance in &ended {
+            tracing::info!(
+                "cache '{}' has spread over {nodes} nodes: its quota applies again",
+                allowance.name
+            );
+        }
+        if !ended.is_empty() {
+            let name = Setting::Directive(id::CACHE_ALLOWANCE.name().into());
+            // If the members do not agree, the next call asks again.
+            drop(self.cluster.propose_settings(vec![(name, Some(allowance::print(&left).into_bytes()))]));
+        }
     }
 }

@@ -16,6 +16,7 @@ pub mod pubsub;
 pub(crate) mod readiness;
 pub mod replication;
 pub mod scripts;
+pub(crate) mod skipped;
 pub mod snapshots;
 pub mod stats;
 pub mod sync;
@@ -87,6 +88,8 @@ pub struct State {
     pub memcache: memcache::Memcache,
     /// Its hold on the files in `dir`.
     pub(crate) files: files::Files,
+    /// The keys that `skip-unknown-types` has left out.
+    pub(crate) skipped: parking_lot::Mutex<skipped::Skipped>,
     /// Its snapshots.
     pub(crate) snapshots: snapshots::Snapshots,
     /// Counters.
@@ -144,7 +147,7 @@ impl State {
         log.configure(&config);
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
         let caches = caches::Caches::default();
-        caches.configure(&config.named_caches());
+        caches.configure(&config);
         let upstreams = upstream::Upstreams::default();
         upstreams.configure(config.upstreams().unwrap_or_default());
         State {
@@ -175,6 +178,7 @@ impl State {
             versions: keyspace::version::Versions::new(unix_ms()),
             memcache: memcache::Memcache::default(),
             files: files::Files::default(),
+            skipped: Default::default(),
             snapshots: snapshots::Snapshots::default(),
             stats: stats::Stats::new(workers, commands),
             rates: stats::rates::Rates::default(),
@@ -311,9 +315,9 @@ impl State {
         }
         let carried_out = self.reconfigure.get().map_or(Ok(()), |carry_out| carry_out(self, change));
         carried_out.inspect_err(|_| drop(self.keyspace.set_sharding(sharding)))?;
-        if change.touches(id::CACHE) {
+        if change.touches(id::CACHE) || change.touches(id::CACHE_ALLOWANCE) {
             let before = self.caches.named();
-            self.caches.configure(&self.config.named_caches());
+            self.caches.configure(&self.config);
             caches::members(before & !self.caches.named()).for_each(|db| self.stats.reset_cache(db));
         }
         if let Some(upstreams) = upstreams {

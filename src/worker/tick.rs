@@ -27,10 +27,14 @@ const TURN_TIMEOUT: Duration = Duration::from_micros(500);
 
 const TICKS_PER_SECOND: u64 = 10;
 
+/// A cluster whose map has not changed for so many ticks has finished moving partitions.
+const CALM_TICKS: u64 = 3 * TICKS_PER_SECOND;
+
 /// Runs the housekeeping of `worker`, one of `workers`, for ever.
 pub async fn run(worker: Rc<Worker>, workers: usize) {
     let mut interval = tokio::time::interval(Duration::from_millis(1000 / TICKS_PER_SECOND));
     let (mut ticks, mut memory) = (0u64, Collector::default());
+    let mut map_version = 0;
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
@@ -44,6 +48,12 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
             ticks += 1;
             if ticks.is_multiple_of(TICKS_PER_SECOND) {
                 crate::memory::refresh_allowed();
+            }
+            if ticks.is_multiple_of(CALM_TICKS) && state.cluster.is_on() {
+                let version = state.cluster.version();
+                if std::mem::replace(&mut map_version, version) == version {
+                    state.end_allowances();
+                }
             }
             if !resting && ticks.is_multiple_of(TICKS_PER_SECOND) {
                 limits::sweep(state, worker.stats(), unix_ms());

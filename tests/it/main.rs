@@ -41,6 +41,7 @@ mod proxy;
 mod reach;
 mod recovery;
 mod restart;
+mod restore;
 mod room;
 mod sandbox;
 mod scripts;

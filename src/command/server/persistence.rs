@@ -177,6 +177,13 @@ pub(super) fn info(state: &State, text: &mut Vec<u8>) {
     let load = status.load;
     line(text, "rdb_last_load_keys_expired", load.expired);
     line(text, "rdb_last_load_keys_loaded", load.keys);
+    line(text, "shoal_last_load_keys_evicted", load.evicted);
+    let skipped = state.skipped.lock();
+    line(text, "shoal_skipped_keys", skipped.keys());
+    if skipped.keys() > 0 {
+        line(text, "shoal_skipped_types", skipped.kinds());
+    }
+    drop(skipped);
     if snapshots.is_loading() {
         let (passed_s, left) =
             ((now_ms - load.since_ms).max(0) as u64 / 1000, load.total_bytes.saturating_sub(load.bytes));

@@ -64,6 +64,14 @@ pub(super) const CACHES: Group = Group {
         )
         .shared(),
         row(
+            "cache-allowance",
+            Kind::Words(crate::config::allowance::normalize),
+            "",
+            "Set by a restore into too few nodes: name:quota:bytes:nodes lets a cache with that quota take so many bytes \
+             on each node until there are so many nodes; see docs/backup.md.",
+        )
+        .shared(),
+        row(
             "cache-port-offset",
             super::PORT,
             "0",
@@ -392,6 +400,14 @@ pub(super) const SNAPSHOTS: Group = Group {
             "strict",
             "Refuse snapshots and dumps of later versions.",
         ),
+        row(
+            "skip-unknown-types",
+            BOOL,
+            "no",
+            "Leave out the values of modules and arrays when a file is loaded or restored and during an import, instead \
+             of stopping. The log names the keys.",
+        )
+        .shared(),
         row("rdb-del-sync-files", BOOL, "no", "Remove snapshots made to bring a copy up to date.").inert(),
         row("rdb-save-incremental-fsync", BOOL, "yes", "Flush a snapshot to disk as it is written."),
         row(

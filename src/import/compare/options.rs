@@ -1,12 +1,8 @@
 //! The command line of `shoal compare`.
 
-use crate::client::{Endpoint, Url};
-use crate::config::Config;
-use crate::error::chain;
-use crate::server::tls;
+use crate::client::Endpoint;
+use crate::import::tool::{Connecting, name_and_value, number};
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
-use std::time::Duration;
 
 pub(super) const USAGE: &str = "\
 Usage: shoal compare [OPTION]... SOURCE TARGET
@@ -41,8 +37,8 @@ impl Options {
     /// Parses the arguments after `compare`; `None` if they ask for help. Errors quote no value, which may be a password.
     pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Option<Options>, String> {
         let mut args = args.into_iter().map(|arg| arg.to_string_lossy().into_owned());
-        let (mut tolerance_ms, mut max_lines, mut timeout_s) = (1000, 100, 30);
-        let (mut places, mut files) = (Vec::new(), Config::default());
+        let (mut tolerance_ms, mut max_lines) = (1000, 100);
+        let (mut places, mut connecting) = (Vec::new(), Connecting::default());
         while let Some(arg) = args.next() {
             if arg == "-h" || arg == "--help" {
                 return Ok(None);
@@ -51,41 +47,17 @@ impl Options {
                 places.push(arg);
                 continue;
             }
-            let (name, value) =
-                arg.split_once('=').map_or((&*arg, None), |(name, value)| (name, Some(value.to_string())));
-            let value = value.or_else(|| args.next()).unwrap_or_default();
-            let number = || value.parse::<u64>().map_err(|_| format!("{name} takes a number"));
-            let mut set = |directive| files.set(directive, &value).map(drop).map_err(|error| chain(&error));
-            match name {
-                "--expiry-tolerance" => tolerance_ms = number()?,
-                "--max-lines" => max_lines = number()?,
-                "--timeout" => timeout_s = number()?.max(1),
-                "--cacert" => set("tls-ca-cert-file")?,
-                "--cert" => set("tls-cert-file")?,
-                "--key" => set("tls-key-file")?,
-                _ => return Err(format!("unknown option {name:?}: see 'shoal compare --help'")),
+            match name_and_value(&arg, || args.next()) {
+                (name @ "--expiry-tolerance", value) => tolerance_ms = number(name, &value)?,
+                (name @ "--max-lines", value) => max_lines = number(name, &value)?,
+                (name, value) => connecting.set("compare", name, &value)?,
             }
         }
         let [source, target] = &places[..] else {
             return Err("expected SOURCE and TARGET: see 'shoal compare --help'".into());
         };
-        let side = |name: &str, text: &str| {
-            let url = Url::parse(text).map_err(|why| format!("{name}: {why}"))?;
-            let password = url
-                .password
-                .or_else(|| std::env::var_os(format!("SHOAL_{name}_PASSWORD")).map(OsString::into_vec));
-            let mut login = password
-                .filter(|word| !word.is_empty())
-                .map_or_else(Vec::new, |password| vec![url.user, password]);
-            login.retain(|word| !word.is_empty());
-            let tls =
-                url.is_tls.then(|| tls::connector(&files)).transpose().map_err(|error| chain(&error))?;
-            Ok::<_, String>((
-                Endpoint { address: url.address, login, tls, timeout: Duration::from_secs(timeout_s) },
-                url.db,
-            ))
-        };
-        let ((source, source_db), (target, target_db)) = (side("SOURCE", source)?, side("TARGET", target)?);
+        let (source, source_db) = connecting.endpoint("SOURCE", source)?;
+        let (target, target_db) = connecting.endpoint("TARGET", target)?;
         let dbs = source_db.or(target_db).map(|db| [db, target_db.unwrap_or(db)]);
         Ok(Some(Options { endpoints: [source, target], dbs, tolerance_ms, max_lines }))
     }

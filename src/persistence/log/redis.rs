@@ -14,14 +14,19 @@ use crate::engine::clock::Clock;
 use crate::engine::keys::Routed;
 use crate::engine::needs::needs;
 use crate::engine::{parse, table};
+use crate::persistence::foreign;
 use crate::persistence::load::{self, Source};
 use crate::state::State;
 use crate::state::keyspace::events::silently;
+use crate::state::keyspace::partition::{SLOTS_PER_PARTITION, slot};
 use crate::state::stats::Stats;
-use crate::store::rdb::file::quoted;
+use crate::store::hasher::hash;
+use crate::store::rdb::file::{SKIP_ADVICE, quoted};
+use crate::store::table::Keyed;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 /// The longest line that announces a length or is an annotation.
@@ -51,7 +56,11 @@ pub(in crate::persistence) fn load(state: &State) -> Result<bool, String> {
         runner.load(path, at + 1 == paths.len())?;
         must_fit(state).map_err(|why| format!("cannot load {}: {why}", path.display()))?;
     }
+    if runner.failures > MAX_WARNINGS {
+        tracing::warn!("{} commands of the log of Redis have failed, and are passed over", runner.failures);
+    }
     if !paths.is_empty() {
+        state.report_skipped();
         tracing::info!(
             "DB loaded from append only file of Redis. It stays as it is; new changes go to a log of Shoal"
         );
@@ -197,13 +206,45 @@ impl<'s> Runner<'s> {
             }
             if multi.is_none() {
                 for (offset, command) in queued.drain(..) {
-                    self.run(command.as_args(), path, offset)
+                    self.follow(command.as_args(), path, offset)
                         .map_err(|why| format!("at offset {offset}: {why}"))?;
                 }
             }
             progress.note(offset)?;
         };
         may_cut(&self.state.config, path, &damage, multi.unwrap_or(offset)..len, is_last)
+    }
+
+    /// Follows a command of the log.
+    fn follow(&mut self, args: Args, path: &Path, offset: u64) -> Result<(), String> {
+        let (state, db) = (self.state, self.client.db);
+        if let Some(slots) = foreign::dropped_slots(args) {
+            drop_slots(state, &slots);
+            return Ok(());
+        }
+        let unknown = foreign::unknown_value(db, args);
+        match &unknown {
+            None => {}
+            Some(unknown) if state.config.flag(id::SKIP_UNKNOWN_TYPES) => state.note_skipped(unknown),
+            Some(unknown) if foreign::is_restore(args) => return Err(format!("{unknown}; {SKIP_ADVICE}")),
+            Some(_) => {
+                let name = quoted(&args[0]);
+                return Err(format!(
+                    "{name} is an unknown command. If it is a module's or an array's, {SKIP_ADVICE}"
+                ));
+            }
+        }
+        if let Some((db, key)) = foreign::replaced_key(db, args)
+            && db < state.keyspace.databases()
+            && state.skipped.lock().keys() > 0
+        {
+            state.keyspace.enter(state.keyspace.partition_of(db, key)).dbs[db].remove(hash(key), key);
+        }
+        match foreign::without_limit(args) {
+            _ if unknown.is_some() => Ok(()),
+            Some(exact) => self.run(exact.as_args(), path, offset),
+            None => self.run(args, path, offset),
+        }
     }
 
     /// Runs a command. As in Redis, one that fails is passed over, and one that is unknown is not.
@@ -248,6 +289,25 @@ impl<'s> Runner<'s> {
         }
         Ok(())
     }
+}
+
+/// Removes the keys of these `slots` from all databases.
+fn drop_slots(state: &State, slots: &[RangeInclusive<u16>]) {
+    let sharding = state.keyspace.sharding();
+    state.keyspace.each(|number, partition| {
+        let holds = |range: &RangeInclusive<u16>| {
+            (range.start() / SLOTS_PER_PARTITION..=range.end() / SLOTS_PER_PARTITION).contains(&number.into())
+        };
+        let has_any = slots.iter().any(holds);
+        for db in (0..state.keyspace.databases()).filter(|db| has_any || sharding.home(*db).is_some()) {
+            let keys = partition.dbs[db].iter().map(Keyed::key);
+            let dropped: Vec<Box<[u8]>> = keys
+                .filter(|key| slots.iter().any(|range| range.contains(&slot(key))))
+                .map(Box::from)
+                .collect();
+            dropped.iter().for_each(|key| drop(partition.dbs[db].remove(hash(key), key)));
+        }
+    });
 }
 
 /// For the fuzzer: any bytes are read to an end, as a manifest and as commands, which are read again as they are written.

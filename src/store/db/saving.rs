@@ -2,11 +2,12 @@
 //!
 //! A walk encodes the entries, segment by segment. Whatever is about to change an entry that the walk has not passed
 //! encodes it first, and notes its hash so that the walk skips it ([`Db::preserve`]). A large collection is encoded in
-//! steps; a change of it has to wait for the rest. A table that is dropped leaves its entries to the walk.
+//! steps; a change of it has to wait for the rest. A table that is dropped leaves its entries to the walk. The table
+//! of the remains is saved in the same way, but only its tombstones are written.
 //!
 //! Invariant: every entry that was there at the cut is encoded once, as it was then, and no other is.
 
-use super::Db;
+use super::{Db, is_stale};
 use crate::memory::aside;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::hasher::hash;
@@ -55,6 +56,8 @@ pub(super) struct Saving {
     outbox: Arc<Outbox>,
     /// The number of its database at the cut.
     db: usize,
+    /// Whether its entries are remains, which do not count as keys.
+    has_remains: bool,
     /// Its segments at the cut, and how many of them the walk has passed.
     segments: Segments,
     passed: usize,
@@ -163,18 +166,41 @@ impl Outbox {
 impl Db {
     /// Makes this instant the cut of a snapshot in which this is database `db`.
     pub(crate) fn begin_saving(&mut self, db: usize, outbox: &Arc<Outbox>) {
+        self.begin_saving_table(db, false, outbox);
+        if let Some(remains) = &mut self.remains {
+            remains.begin_saving_table(db, true, outbox);
+        }
+    }
+
+    fn begin_saving_table(&mut self, db: usize, has_remains: bool, outbox: &Arc<Outbox>) {
         let (segments, left) = (self.table.segments(), self.table.len());
         self.saving = (left > 0).then(|| {
             outbox.tables.fetch_add(1, AcqRel);
-            outbox.left.fetch_add(left, Relaxed);
+            outbox.left.fetch_add(if has_remains { 0 } else { left }, Relaxed);
             let (outbox, begun, large, out) = (Arc::clone(outbox), HashSet::new(), Vec::new(), Vec::new());
-            Box::new(Saving { outbox, db, segments, passed: 0, begun, left, told: left, large, out })
+            Box::new(Saving {
+                outbox,
+                db,
+                has_remains,
+                segments,
+                passed: 0,
+                begun,
+                left,
+                told: left,
+                large,
+                out,
+            })
         });
     }
 
     /// Whether a snapshot may still need something of it.
     pub(crate) fn is_saving(&self) -> bool {
         self.saving.is_some()
+    }
+
+    /// Whether [`Db::save_some`] has more to do, with the keys or with their remains.
+    pub(crate) fn has_more_to_save(&self) -> bool {
+        self.is_saving() || self.remains().is_some_and(Db::is_saving)
     }
 
     /// Must be called before an entry with hash `h` is added, changed or removed.
@@ -225,6 +251,9 @@ impl Db {
             std::mem::swap(&mut saving.out, out);
             saving.tell_progress();
         });
+        if let Some(remains) = self.remains.as_mut().filter(|_| self.saving.is_none()) {
+            remains.save_some(out);
+        }
     }
 
     /// Calls `work` unless the snapshot is over, and ends the saving if it is complete then.
@@ -285,6 +314,12 @@ impl Saving {
     /// Encodes `entry`, or only its beginning if it is large.
     fn begin(&mut self, entry: &Entry, will_change: bool) {
         self.left -= 1;
+        if self.has_remains {
+            if let Some(until_ms) = entry.expires_at().filter(|_| !is_stale(entry)) {
+                file::tombstones::write((self.db, entry.key(), until_ms), &mut self.out);
+            }
+            return;
+        }
         let (db, outbox) = (self.db, &*self.outbox);
         let begin = |out: &mut Vec<u8>| {
             if out.is_empty() {
@@ -331,7 +366,9 @@ impl Saving {
     }
 
     fn tell_progress(&mut self) {
-        self.outbox.left.fetch_sub(std::mem::replace(&mut self.told, self.left) - self.left, Relaxed);
+        if !self.has_remains {
+            self.outbox.left.fetch_sub(std::mem::replace(&mut self.told, self.left) - self.left, Relaxed);
+        }
     }
 }
 

@@ -17,16 +17,22 @@
 mod batch;
 mod check;
 mod input;
+mod parcel;
 mod reader;
 mod record;
+pub(crate) mod tombstones;
+mod unknown;
 mod writer;
 
 pub(crate) use batch::{Batch, Key};
 pub use check::check;
+pub(crate) use parcel::{Contents, Parcel};
 pub(crate) use reader::{FileReader, Item};
 pub(crate) use record::{Record, Style, select};
+pub(crate) use unknown::{SKIP_ADVICE, Unknown, unknown_type};
 pub(crate) use writer::FileWriter;
 
+use serde::{Deserialize, Serialize};
 use std::{fmt, io};
 
 /// The codes that begin items other than keys.
@@ -65,7 +71,7 @@ mod section {
 }
 
 /// The version of a file. Valkey's begin at 80.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Version(u16);
 
 impl Version {
@@ -91,7 +97,7 @@ impl Version {
 }
 
 /// How a key has been used, for the eviction policy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Access {
     /// The seconds since its last use.
     pub(crate) idle_s: Option<u64>,
@@ -119,19 +125,21 @@ pub(crate) enum Cause {
     Checksum,
     /// What is wrong.
     Corrupt(String),
-    /// A key, and the module's name for its type.
-    Module {
-        key: String,
-        name: String,
-    },
+    /// A key that could have been skipped.
+    Unknown(Unknown),
     /// What it holds.
     Unsupported(String),
 }
 
 impl fmt::Display for FileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at offset {}: ", self.offset)?;
-        match &self.cause {
+        write!(f, "at offset {}: {}", self.offset, self.cause)
+    }
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
             Cause::Io(error) => write!(f, "{error}"),
             Cause::Cut => write!(f, "unexpected end of file: it is truncated, or a length in it is corrupt"),
             Cause::NotRdb => {
@@ -145,9 +153,7 @@ impl fmt::Display for FileError {
             ),
             Cause::Checksum => write!(f, "wrong checksum: the file is corrupt"),
             Cause::Corrupt(what) => write!(f, "the file is corrupt: {what}"),
-            Cause::Module { key, name } => {
-                write!(f, "key {key} has a value of the module type {name}, and Shoal has no modules")
-            }
+            Cause::Unknown(unknown) => write!(f, "{unknown}; {SKIP_ADVICE}"),
             Cause::Unsupported(what) => write!(f, "unsupported data: {what}"),
         }
     }

@@ -89,7 +89,7 @@ impl Scope {
     }
 
     /// Whether any of its databases evicts.
-    pub(super) fn evicts(self, state: &State) -> bool {
+    pub(crate) fn evicts(self, state: &State) -> bool {
         // A database beyond all caches has the node's policy.
         members(state.caches.named()).chain([usize::MAX]).any(|db| self.policy(state, db).is_some())
     }

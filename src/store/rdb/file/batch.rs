@@ -7,6 +7,7 @@ use crate::store::rdb::{self, NODE_PACK, Reader, Value, kind, legacy, streams};
 use crate::store::types::Limits;
 use crate::store::types::listpack::Listpack;
 use crate::store::value::Object;
+use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -19,15 +20,29 @@ pub(crate) struct Batch {
     pub(super) frames: Vec<Frame>,
 }
 
-/// Where a key's type lies in its batch, and what the items before it have said.
+/// Where a key's type, name and value lie in its batch, and what the items before it have said.
 #[derive(Default)]
 pub(super) struct Frame {
     pub(super) at: usize,
+    pub(super) end: usize,
     pub(super) db: usize,
     pub(super) expires_at: Option<i64>,
     pub(super) access: Access,
     /// Shoal's own field; empty if there is none.
     pub(super) field: Box<[u8]>,
+}
+
+/// A key that is yet to be decoded.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Encoded<'a> {
+    version: Version,
+    pub(crate) expires_at: Option<i64>,
+    pub(super) access: Access,
+    /// Shoal's own field; empty if there is none.
+    field: &'a [u8],
+    /// Its type, name and value. A [`Parcel`](super::Parcel) has them after the rest.
+    #[serde(skip)]
+    pub(super) bytes: &'a [u8],
 }
 
 /// A key of a file. It may have expired.
@@ -54,18 +69,49 @@ impl Batch {
     pub(crate) fn decode(&self, limits: &Limits) -> impl Iterator<Item = Result<Key, FileError>> {
         self.frames.iter().filter_map(move |frame| {
             let offset = self.start + frame.at as u64;
-            self.key(frame, offset, limits).map_err(|cause| FileError { offset, cause }).transpose()
+            let decoded = self.encoded(frame).decode(limits).map_err(|cause| FileError { offset, cause });
+            let key = |entry| Key { db: frame.db, entry, access: frame.access, offset };
+            decoded.map(|entry| entry.map(key)).transpose()
         })
     }
 
-    fn key(&self, frame: &Frame, offset: u64, limits: &Limits) -> Result<Option<Key>, Cause> {
-        let (kind, mut reader) = (self.bytes[frame.at], Reader::new(&self.bytes[frame.at + 1..]));
+    /// The keys as they are encoded, each with its database.
+    pub(crate) fn undecoded(&self) -> impl Iterator<Item = (usize, Encoded<'_>)> {
+        self.frames.iter().map(|frame| (frame.db, self.encoded(frame)))
+    }
+
+    fn encoded<'a>(&'a self, frame: &'a Frame) -> Encoded<'a> {
+        let Frame { at, end, expires_at, access, ref field, .. } = *frame;
+        Encoded { version: self.version, expires_at, access, field, bytes: &self.bytes[at..end] }
+    }
+}
+
+impl<'a> Encoded<'a> {
+    /// Its name; `None` if that is invalid.
+    pub(crate) fn key(&self) -> Option<Cow<'a, [u8]>> {
+        Reader::new(self.bytes.get(1..)?).string()
+    }
+
+    /// Its length in bytes.
+    pub(crate) fn len(&self) -> usize {
+        self.field.len() + self.bytes.len()
+    }
+
+    /// Whether it is a hash with fields that expire.
+    pub(crate) fn has_expiring_fields(&self) -> bool {
+        matches!(self.bytes.first(), Some(kind::HASH_EXPIRING..=kind::HASH_EXPIRING_PACK_REDIS))
+    }
+
+    /// Its entry; `None` for an empty collection.
+    pub(super) fn decode(&self, limits: &Limits) -> Result<Option<Entry>, Cause> {
+        let mut reader = Reader::new(self.bytes);
+        let kind = reader.byte().ok_or(Cause::Cut)?;
         let key = reader.string().filter(|key| u32::try_from(key.len()).is_ok());
         let key = key.ok_or_else(|| Cause::Corrupt("the name of a key is invalid".into()))?;
-        let own = read_own(&frame.field).ok_or_else(|| {
+        let own = read_own(self.field).ok_or_else(|| {
             Cause::Unsupported(format!("the shoal-key field of key {} is corrupt or too new", quoted(&key)))
         })?;
-        let (extras, value) = (Extras { expires_at: frame.expires_at, ..own.extras }, reader.clone());
+        let (extras, value) = (Extras { expires_at: self.expires_at, ..own.extras }, reader.clone());
         let of_object = |object| Entry::new(&key, Payload::Object(object), extras);
         let entry = match (kind, &own.stream) {
             (kind::STRING, _) => reader.string().map(|text| match text.len() {
@@ -95,7 +141,7 @@ impl Batch {
                 Attachment::decode(encoded).filter(|new| entry.may_have(new)).ok_or_else(invalid)?,
             );
         }
-        Ok(Some(Key { db: frame.db, entry, access: frame.access, offset }))
+        Ok(Some(entry))
     }
 }
 

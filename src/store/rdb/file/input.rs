@@ -201,10 +201,23 @@ impl<R: BufRead> Input<R> {
 
     /// Takes the id of a module's type, and returns the name in it.
     pub(super) fn module_name(&mut self) -> Result<String> {
-        const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        // Nine letters of six bits, and a version of ten.
-        let id = self.length()?;
-        Ok((0..9).map(|nth| char::from(LETTERS[(id >> (58 - 6 * nth) & 63) as usize])).collect())
+        self.length().map(super::unknown::module_name)
+    }
+
+    /// Takes an array of Redis: the place of the next insert if there is one, then each element's index, type and value.
+    pub(super) fn sparse_array(&mut self) -> Result<()> {
+        let count = self.length()?;
+        if self.length()? != 0 {
+            self.length()?;
+        }
+        (0..count).try_for_each(|_| {
+            self.length()?;
+            match self.length()? {
+                0 | 3 => self.string(),
+                1 | 2 => self.bytes(8),
+                _ => Err(self.corrupt("an element of an array has an unknown type")),
+            }
+        })
     }
 
     /// Takes what a module has written: numbers and strings, each after a code for its type.

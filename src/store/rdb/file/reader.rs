@@ -2,7 +2,7 @@
 
 use super::batch::{Batch, Frame};
 use super::input::Input;
-use super::{Cause, FileError, KEY_FIELD, Version, opcode, quoted};
+use super::{Cause, FileError, KEY_FIELD, Unknown, Version, opcode, quoted, unknown};
 use crate::store::rdb::{Leniency, Reader, kind};
 use std::io::BufRead;
 
@@ -20,6 +20,8 @@ pub(crate) enum Item {
     Library(Vec<u8>),
     /// The name of a module whose own data, which belongs to no key, has been skipped.
     ModuleData(String),
+    /// A key that has been skipped, by a reader that is [told to](FileReader::skipping_unknown).
+    Skipped(Unknown),
     Keys(Batch),
 }
 
@@ -28,6 +30,7 @@ pub(crate) struct FileReader<R> {
     input: Input<R>,
     version: Version,
     leniency: Leniency,
+    skips_unknown: bool,
     /// The keys among the bytes that have been taken, and what is known of the next one.
     frames: Vec<Frame>,
     next: Frame,
@@ -51,11 +54,17 @@ impl<R: BufRead> FileReader<R> {
             input,
             version,
             leniency,
+            skips_unknown: false,
             frames: Vec::new(),
             next: Frame::default(),
             waiting: None,
             is_done: false,
         })
+    }
+
+    /// Says whether it `skips` the values that Shoal cannot hold. They are errors otherwise.
+    pub(crate) fn skipping_unknown(self, skips: bool) -> FileReader<R> {
+        FileReader { skips_unknown: skips, ..self }
     }
 
     /// The number of bytes read so far.
@@ -126,29 +135,39 @@ impl<R: BufRead> FileReader<R> {
             opcode::VENDOR => {
                 return Err(input.error(Cause::Unsupported("a module has attached data to a key".into())));
             }
-            kind => self.key(kind)?,
+            kind => return self.key(kind),
         }
         Ok(None)
     }
 
-    fn key(&mut self, kind: u8) -> Result<(), FileError> {
-        let input = &mut self.input;
-        let at = input.taken.len() - 1;
+    fn key(&mut self, kind: u8) -> Result<Option<Item>, FileError> {
+        let (input, db) = (&mut self.input, self.next.db);
+        let (at, frame) =
+            (input.taken.len() - 1, std::mem::replace(&mut self.next, Frame { db, ..Frame::default() }));
         input.string()?;
         if input.value(kind, self.version)? {
-            let next = Frame { db: self.next.db, ..Frame::default() };
-            self.frames.push(Frame { at, ..std::mem::replace(&mut self.next, next) });
-            return Ok(());
+            self.frames.push(Frame { at, end: input.taken.len(), ..frame });
+            return Ok(None);
         }
-        let key = quoted(&Reader::new(&input.taken[at + 1..]).string().unwrap_or_default());
-        let cause = match kind {
-            kind::MODULE_EARLY | kind::MODULE => Cause::Module { key, name: input.module_name()? },
-            kind::ARRAY if self.version == Version::REDIS_NEWEST => {
-                Cause::Unsupported(format!("key {key} is an array, a type that Shoal lacks"))
+        let key = Reader::new(&input.taken[at + 1..]).string().unwrap_or_default().into_owned();
+        let offset = input.start + at as u64;
+        let failed = |cause| Err(FileError { offset, cause });
+        let name = match kind {
+            kind::MODULE => input.module_name()?,
+            kind::ARRAY if self.version == Version::REDIS_NEWEST => unknown::ARRAY.into(),
+            // Only the module knows where such a value ends.
+            kind::MODULE_EARLY => {
+                let early = Unknown { db, key, kind: input.module_name()? };
+                return failed(Cause::Unsupported(early.to_string()));
             }
-            _ => Cause::Corrupt(format!("key {key} has the unknown type {kind}")),
+            _ => return failed(Cause::Corrupt(format!("key {} has the unknown type {kind}", quoted(&key)))),
         };
-        Err(FileError { offset: input.start + at as u64, cause })
+        let unknown = Unknown { db, key, kind: name };
+        if !self.skips_unknown {
+            return failed(Cause::Unknown(unknown));
+        }
+        if kind == kind::MODULE { input.module_data() } else { input.sparse_array() }?;
+        Ok(Some(Item::Skipped(unknown)))
     }
 
     fn end(&mut self) -> Result<(), FileError> {

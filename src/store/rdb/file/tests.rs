@@ -148,6 +148,7 @@ fn items_come_in_the_order_of_the_file() {
             }
             Item::Library(source) => seen.push(source.escape_ascii().to_string()),
             Item::ModuleData(name) => seen.push(name),
+            Item::Skipped(unknown) => panic!("{unknown}"),
             Item::Keys(batch) => {
                 seen.extend(batch.decode(&Limits::default()).map(Result::unwrap).map(|key| {
                     format!("{} {} {:?}", key.db, key.entry.key().escape_ascii(), key.entry.next_expiry())

@@ -49,7 +49,8 @@ impl Producers {
             self.messages.retain(|_, messages| messages.back().is_some_and(|(_, last)| last.ms >= oldest_ms));
         }
         let messages = self.messages.entry(producer.into()).or_default();
-        messages.push_back((name.into(), id));
+        // XIDMPRECORD may name an earlier entry.
+        messages.insert(messages.partition_point(|(_, earlier)| *earlier <= id), (name.into(), id));
         while messages.len() as u64 > self.most || messages.front().is_some_and(|(_, id)| id.ms < oldest_ms) {
             messages.pop_front();
         }

@@ -1,0 +1,54 @@
+//! ITEM.RESTORE: stores a key exactly as a snapshot has it. `shoal restore` sends it.
+
+use crate::command::tag::SINCE;
+use crate::engine::command::{Command, Cx, Group, category, command, flag, flags};
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse::is;
+use crate::engine::{encoding, spec};
+use crate::store::rdb::file::{Contents, Parcel};
+use crate::store::table::Keyed;
+use shoal_protocol::resp::Args;
+use std::borrow::Cow;
+
+/// The commands of this family.
+pub(crate) const COMMANDS: &[Command] = &[command("item.restore", -4, Group::Generic, item_restore)
+    .flags(flags([flag::WRITE, flag::DENYOOM, flag::BY_RESULT, flag::NOSCRIPT, flag::NO_MULTI]))
+    .keys(spec::OVERWRITE)
+    .categories(category::KEYSPACE.or(category::DANGEROUS))
+    .doc(
+        SINCE,
+        "key <REPLACE | KEEP> part [part ...]",
+        "An internal command that stores a key or a tombstone of a snapshot.",
+    )];
+
+/// ITEM.RESTORE key <REPLACE | KEEP> part [part ...]
+///
+/// The parts together are a [`Parcel`], which may be longer than an argument. The reply is 1 if it was stored, 0 if what
+/// the key has was kept, and -1 if it has expired or is empty.
+fn item_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let (key, replaces, now_ms) = (&args[1], is(&args[2], "replace"), cx.keys.now_ms);
+    if !replaces && !is(&args[2], "keep") {
+        return Err(error::SYNTAX);
+    }
+    let parcel = match args.len() {
+        4 => Cow::Borrowed(&args[3]),
+        _ => Cow::Owned(args.from(3).iter().collect::<Vec<_>>().concat()),
+    };
+    let contents = Parcel::open(&parcel, &encoding::limits(cx.state));
+    let is_stored = match contents.map_err(|why| CmdError::with(format!("ERR {why}")))? {
+        Contents::Key(entry, _) if entry.key() != key => {
+            return Err(CmdError::new("ERR the parcel is that of another key"));
+        }
+        Contents::Key(mut entry, access) if !entry.is_expired(now_ms) || entry.is_locked(now_ms) => {
+            if entry.is_attached() {
+                cx.keys.admit_attachments()?;
+            }
+            entry.set_clock(cx.keys.recorder().restored(access.idle_s, access.frequency, now_ms));
+            Some(cx.keys.restore(key, entry, replaces))
+        }
+        Contents::Tombstone(until_ms) if until_ms > now_ms => Some(cx.keys.restore_tombstone(key, until_ms)),
+        _ => None,
+    };
+    cx.out.int(is_stored.map_or(-1, i64::from));
+    Ok(())
+}

@@ -1,0 +1,198 @@
+//! `shoal restore FILE... TARGET`: fills a running node or cluster from snapshots.
+//!
+//! Each file is read twice. The first time checks it ([`snapshot`]), and tells which of its keys are wanted ([`selection`]).
+//! Then the target is prepared ([`settings`]), and gets the keys as from any client ([`transfer`]), so that routing, copies
+//! and the log treat them like other writes.
+//!
+//! Invariant: the exit code is 0 only if the target has acknowledged every key, and shows no sign of having lost one since.
+
+mod options;
+mod selection;
+mod settings;
+mod snapshot;
+mod target;
+mod transfer;
+
+use super::tool;
+use crate::state::keyspace::partition::PARTITIONS;
+use crate::state::skipped::Skipped;
+use crate::state::unix_ms;
+use options::{Options, USAGE};
+use parking_lot::Mutex;
+use selection::Share;
+use settings::Loans;
+use snapshot::Snapshot;
+use std::ffi::OsString;
+use std::io::Write;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Instant;
+use target::Target;
+use transfer::Tally;
+
+const FAILED: u8 = 1;
+/// How many connections write. They keep several workers of the target busy, and fill each other's pauses.
+const CONNECTIONS: usize = 4;
+/// How often all keys are sent at most, if connections keep being lost.
+const MAX_PASSES: usize = 3;
+/// How many missing partitions are named.
+const MAX_NAMED: usize = 8;
+
+/// Runs the command with the arguments after `restore`.
+pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    tool::run("restore", USAGE, FAILED, Options::parse(args), restore)
+}
+
+/// A restore whose files have been checked.
+struct Restore {
+    options: Options,
+    skips_unknown: bool,
+    /// The files from which keys are taken.
+    shares: Vec<Arc<Share>>,
+    skipped: Arc<Mutex<Skipped>>,
+}
+
+async fn restore(options: Options) -> Result<u8, String> {
+    let (began, untouched) = (Instant::now(), |why| format!("{why}. No key has been written"));
+    let mut target = Target::open(&options.target).await?;
+    let skips_unknown = match options.skips_unknown {
+        Some(skips) => skips,
+        None => target.directive("skip-unknown-types").await?.is_some_and(|value| value == "yes"),
+    };
+    let (shares, gap) = check(&options, skips_unknown).map_err(untouched)?;
+    settings::check(&mut target, &shares).await.map_err(untouched)?;
+    settings::apply(&mut target, &shares, options.keeps_existing).await.map_err(untouched)?;
+    let (mut loans, mut tally) = (Loans::default(), Tally::default());
+    let evicted_before = target.evictions().await?;
+    let lent = loans.take(&mut target, &shares).await.map_err(untouched);
+    let shares = shares.into_iter().filter(|share| !share.is_empty()).map(Arc::new).collect();
+    let restore = Restore { options, skips_unknown, shares, skipped: Arc::default() };
+    let written = if lent.is_ok() { restore.write(&mut tally).await } else { lent };
+    let settled = loans.settle(&mut target).await;
+    restore.report(&tally, began);
+    if let (Err(_), Err(why)) = (&written, &settled) {
+        say(&format!("settings that were changed for the restore are not put back: {why}"));
+    }
+    written.and(settled)?;
+    // A node that has started since has evicted all that it counts.
+    let evictions = target.evictions().await?.into_iter();
+    let evicted: u64 = evictions
+        .map(|(node, keys)| keys.saturating_sub(evicted_before.get(&node).copied().unwrap_or(0)))
+        .sum();
+    if evicted > 0 {
+        return Err(format!(
+            "the target has evicted {evicted} keys meanwhile. Raise maxmemory or the caches' quotas, or add nodes"
+        ));
+    }
+    restore.count(&mut target, &tally).await?;
+    gap.map_or(Ok(0), Err)
+}
+
+/// Checks the files. Returns what is taken from them, and what they lack if that is allowed.
+fn check(options: &Options, skips_unknown: bool) -> Result<(Vec<Share>, Option<String>), String> {
+    let mut files = options.files.iter().map(|path| Snapshot::open(path)).collect::<Result<Vec<_>, _>>()?;
+    let bar = tool::progress_bar(files.iter().map(|file| file.bytes).sum()).with_message("checking ");
+    files.iter_mut().try_for_each(|file| file.check(skips_unknown, &bar))?;
+    drop(bar);
+    for file in &mut files {
+        file.modules.dedup();
+        for module in &file.modules {
+            say(&format!(
+                "{} has settings or indexes of the module type {module}, which are left out",
+                file.name
+            ));
+        }
+    }
+    let (shares, missing) = selection::select(files, options.keeps_existing)?;
+    if shares.iter().any(|share| share.file.member.is_some()) {
+        for Share { file, .. } in
+            shares.iter().filter(|share| share.file.member.is_none() && !share.is_empty())
+        {
+            say(&format!(
+                "{} is not a member's file, and stands in for the partitions that theirs lack",
+                file.name
+            ));
+        }
+    }
+    if missing.is_empty() {
+        return Ok((shares, None));
+    }
+    let named: Vec<String> = missing.iter().take(MAX_NAMED).map(u8::to_string).collect();
+    let (count, more) = (missing.len(), if missing.len() > MAX_NAMED { ", ..." } else { "" });
+    let gap =
+        format!("{count} of {PARTITIONS} partitions are in none of the files ({}{more})", named.join(", "));
+    if options.is_partial {
+        return Ok((shares, Some(gap)));
+    }
+    Err(format!("{gap}: name the files of all members, or restore the rest with --partial"))
+}
+
+impl Restore {
+    /// Writes all keys. After a lost connection it starts over: the node may have restarted without the earlier ones.
+    async fn write(&self, tally: &mut Tally) -> Result<(), String> {
+        let mut targets = Vec::new();
+        for _ in 0..CONNECTIONS {
+            targets.push(Target::open(&self.options.target).await?);
+        }
+        let losses =
+            |targets: &[Target]| targets.iter().map(|one| one.deployment.reconnections).sum::<usize>();
+        let bytes = self.shares.iter().map(|share| share.file.bytes).sum();
+        for pass in 0..MAX_PASSES {
+            if pass > 0 {
+                say("a connection was lost, so all keys are sent again");
+            }
+            let (bar, lost_before) = (tool::progress_bar(bytes).with_message("restoring "), losses(&targets));
+            *tally = Tally::default();
+            for share in &self.shares {
+                transfer::send(self, share, &mut targets, tally, &bar).await?;
+            }
+            if losses(&targets) == lost_before {
+                return Ok(());
+            }
+        }
+        Err("connections to the target keep being lost, so it may lack keys".into())
+    }
+
+    /// Fails if a database has fewer keys than it was given, as after the loss of a node whose keys had no copies.
+    async fn count(&self, target: &mut Target, tally: &Tally) -> Result<(), String> {
+        let sizes = loop {
+            match target.deployment.databases().await {
+                Ok(sizes) => break sizes,
+                Err(error) => target.bear(error).await?,
+            }
+        };
+        let are_members = self.shares.iter().any(|share| share.file.member.is_some());
+        for (db, expected) in tally.expected(unix_ms(), are_members) {
+            let found = sizes.get(&db).copied().unwrap_or(0);
+            if found < expected {
+                return Err(format!(
+                    "database {db} was given {expected} keys, and has only {found}: the target has lost keys meanwhile, or \
+                     clients have deleted them"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints what has become of the keys.
+    fn report(&self, tally: &Tally, began: Instant) {
+        let skipped = self.skipped.lock();
+        let mut line = format!("{} keys restored in {:.1} s", tally.keys, began.elapsed().as_secs_f64());
+        for (count, what) in [
+            (tally.tombstones, "tombstones".to_string()),
+            (tally.kept, "keys kept as the target has them".into()),
+            (tally.expired, "keys had expired".into()),
+            (skipped.keys(), format!("keys of unknown types left out ({})", skipped.kinds())),
+        ] {
+            if count > 0 {
+                line += &format!("; {count} {what}");
+            }
+        }
+        say(&line);
+    }
+}
+
+fn say(line: &str) {
+    // The exit code tells the result to a reader that has gone.
+    let _ = writeln!(std::io::stdout(), "{line}");
+}

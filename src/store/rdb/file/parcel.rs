@@ -1,0 +1,53 @@
+//! One key or tombstone of a file as `shoal restore` sends it to a node.
+//!
+//! Unlike the payload of RESTORE, a parcel has all that the file says of a key, and the sender need not decode the value.
+//!
+//! ```text
+//! a Parcel in postcard's encoding | for a key: its type, name and value as in the file
+//! ```
+//!
+//! Invariant: a parcel is as untrusted as a file.
+
+use super::batch::Encoded;
+use super::{Access, Cause};
+use crate::store::entry::Entry;
+use crate::store::types::Limits;
+use serde::{Deserialize, Serialize};
+
+/// What is sent. Tools and nodes of different versions meet, so kinds are only added, at the end.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Parcel<'a> {
+    Key(#[serde(borrow)] Encoded<'a>),
+    Tombstone { until_ms: i64 },
+}
+
+/// What a parcel holds.
+pub(crate) enum Contents {
+    Key(Entry, Access),
+    /// When the tombstone ends, as Unix time in ms.
+    Tombstone(i64),
+    /// An empty collection, which is no key.
+    Nothing,
+}
+
+impl Parcel<'_> {
+    /// Appends it to `out`.
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        *out = postcard::to_extend(self, std::mem::take(out)).expect("memory takes all bytes");
+        if let Parcel::Key(key) = self {
+            out.extend_from_slice(key.bytes);
+        }
+    }
+
+    /// Decodes what [`Parcel::write`] has written.
+    pub(crate) fn open(bytes: &[u8], limits: &Limits) -> Result<Contents, Cause> {
+        match postcard::take_from_bytes(bytes) {
+            Ok((Parcel::Tombstone { until_ms }, [])) => Ok(Contents::Tombstone(until_ms)),
+            Ok((Parcel::Key(mut key), rest)) => {
+                (key.bytes, key.expires_at) = (rest, key.expires_at.map(|at_ms| at_ms.max(0)));
+                Ok(key.decode(limits)?.map_or(Contents::Nothing, |entry| Contents::Key(entry, key.access)))
+            }
+            _ => Err(Cause::Unsupported("the parcel is damaged, or of a later version of Shoal".into())),
+        }
+    }
+}
