@@ -27,7 +27,7 @@ fn ask(server: &Server, line: &str) -> String {
 
 /// A field of INFO; empty if there is none.
 fn figure(client: &mut Client, name: &str) -> String {
-    let info = text(&client.line("INFO everything").expect("a reply"));
+    let info = text(&client.line("INFO default caches").expect("a reply"));
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().into()
 }
 
