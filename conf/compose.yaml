@@ -11,8 +11,8 @@ x-node: &node
   image: shoal
   pull_policy: never
   restart: unless-stopped
-  # Longer than shutdown-timeout, within which a node hands over its keys.
-  stop_grace_period: 20s
+  # A node hands over its keys for as long as that makes progress. This is only a limit.
+  stop_grace_period: 1h
 
 services:
   first:

@@ -50,16 +50,14 @@ spec:
   replicas: 3
   # No pod is ready without the others, so they cannot start one after another. Updates still replace one at a time.
   podManagementPolicy: Parallel
-  # Time for a new process to get its copies before the next one stops. The next one hands over whatever only it has.
-  minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: shoal}
   template:
     metadata:
       labels: {app.kubernetes.io/name: shoal}
     spec:
-      # More than shutdown-timeout, and the time to save a snapshot.
-      terminationGracePeriodSeconds: 180
+      # A limit for preStop, the hand-over and the last snapshot together. A pod takes only as long as these do.
+      terminationGracePeriodSeconds: 3600
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -119,6 +117,11 @@ spec:
             timeoutSeconds: 2
             periodSeconds: 2
             failureThreshold: 2
+          # A pod stops only once /health/safe says that it may, as when the pod before it has its copies again, or once that
+          # answer has not changed for 30 s. As a probe, it would take all pods out of the service when one dies.
+          lifecycle:
+            preStop:
+              exec: {command: [shoal, health, --safe, --wait, "30"]}
           # A limit on CPU time would pause the node, which the others take for a failure.
           resources:
             requests: {cpu: "2", memory: 4Gi}

@@ -21,6 +21,11 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Nobody serves {{ $value }} of the 256 partitions."
+      - alert: ShoalPartitionsLost
+        expr: sum by (job) (increase(shoal_partitions_begun_empty_total[30m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Partitions have begun again, empty, as all their copies were lost."
       - alert: ShoalPartitionsDegraded
         expr: min by (job) (shoal_partitions_degraded) > 0
         for: 10m

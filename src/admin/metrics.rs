@@ -219,6 +219,7 @@ impl Scrape {
             (names::PARTITIONS_MOVING, map.moving()),
             (names::PARTITIONS_DEGRADED, health.degraded()),
             (names::PARTITIONS_UNSERVED, unserved),
+            (names::PARTITIONS_BEGUN_EMPTY, cluster.begun_empty() as usize),
             (names::FAILOVERS, cluster.failovers() as usize),
         ] {
             self.add(metric, &[], value as f64);

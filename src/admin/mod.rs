@@ -17,6 +17,7 @@ mod session;
 pub(crate) use serve::MAX_CONNECTIONS;
 
 use crate::cache::host::Host;
+use crate::command::cluster::safety;
 use crate::server::listeners::Listeners;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, State};
@@ -24,6 +25,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::middleware::{from_fn_with_state, map_response};
 use axum::response::Response;
 use axum::routing::get;
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
@@ -69,6 +71,7 @@ fn router(host: &Arc<Host>) -> Router {
     Router::new()
         .route("/health/live", get(|| async { "live\n" }))
         .route("/health/ready", get(ready))
+        .route("/health/safe", get(safe))
         .with_state(Arc::clone(host))
         .merge(guarded)
         .layer(map_response(with_headers))
@@ -76,8 +79,17 @@ fn router(host: &Arc<Host>) -> Router {
 
 /// GET /health/ready
 async fn ready(State(host): State<Arc<Host>>) -> (StatusCode, String) {
-    match host.state.readiness() {
-        Ok(()) => (StatusCode::OK, "ready\n".into()),
+    verdict("ready", host.state.readiness())
+}
+
+/// GET /health/safe
+async fn safe(State(host): State<Arc<Host>>) -> (StatusCode, String) {
+    verdict("safe", safety::check(&host.state))
+}
+
+fn verdict(good: &str, outcome: Result<(), impl Display>) -> (StatusCode, String) {
+    match outcome {
+        Ok(()) => (StatusCode::OK, format!("{good}\n")),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     }
 }

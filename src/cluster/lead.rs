@@ -14,6 +14,7 @@ use super::lease::{LEASE_MS, Leases};
 use super::metadata::{Change, Member, Metadata, NodeId, Standing};
 use super::plan::plan;
 use super::returning;
+use super::saved::Survey;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -316,6 +317,7 @@ impl Leader {
         }
         match lost.iter().find(|node| is_replaced(map, **node)) {
             Some(node) => vec![Change::Leave(*node)],
+            None if let changes @ [_, ..] = &rescues(map, &lost)[..] => changes.to_vec(),
             None => {
                 let mut changes = plan(map, &lost);
                 changes.extend(self.next_hint_holder(map));
@@ -337,6 +339,15 @@ impl Leader {
             heard.is_some_and(|heard| heard.version >= self.order.1 && !heard.relies_on_keepers)
         })
     }
+}
+
+/// The changes that let the logs of other members stand in for those of the `lost` nodes that have come back without theirs.
+fn rescues(map: &Metadata, lost: &BTreeSet<NodeId>) -> Vec<Change> {
+    let wiped = lost.iter().filter(|node| returning::disk_timeout_s(map, **node) == Some(0));
+    let heir = || {
+        map.serving_nodes().find(|node| map.takes_partitions(*node)).filter(|_| Survey::of(map).has_logs())
+    };
+    wiped.filter_map(|node| Some(returning::rescue(map, *node, heir()?))).flatten().collect()
 }
 
 /// Whether another member has the address of `node`, which does not hold the last copy of any partition: a

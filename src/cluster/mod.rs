@@ -16,6 +16,7 @@ pub mod metadata;
 pub mod plan;
 pub(crate) mod recovery;
 pub mod returning;
+pub(crate) mod saved;
 pub(crate) mod zones;
 
 // Released paths.

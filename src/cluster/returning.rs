@@ -2,14 +2,15 @@
 //!
 //! A new process is taken out of all in-sync sets, as its memory is empty. That is right for a partition which another
 //! node has in memory: a live copy beats one on disk. For the others, [`admission`] puts the node back in the same
-//! change, as the primary of a new epoch. So the in-sync set stays the record of whose disks count, however often nodes
-//! restart, and a disk that was cut off before brings nothing back. The new primary compares the copies before it serves
+//! change, as the primary of a new epoch. So the in-sync set stays the record of whose logs have the last writes, however
+//! often nodes restart. The new primary compares the copies of all members before it serves
 //! (`replication/reconciler/restoring.rs`).
 //!
 //! How long a member with a disk is waited for is a setting with a name that no directive has, as in `capacity.rs`.
 
 use super::lead::patience_ns;
-use super::metadata::{Change, Member, Metadata, NodeId, Outcome, Setting};
+use super::metadata::{Assignment, Change, Member, Metadata, NodeId, Outcome, Setting};
+use super::saved::Saved;
 use std::collections::BTreeMap;
 
 /// What a process has of a partition.
@@ -53,22 +54,43 @@ pub fn admission(map: &Metadata, member: Member, replaces: u64, has: &[Has], oth
             map.serves(*other) && has == Some(&Has::Live)
         };
         let Some(primary) = after.primary().filter(|primary| *primary != node) else { continue };
-        let was_in_sync = before.in_sync.contains(&node);
-        // A partition may have moved since the last snapshots, so a joining copy is the last resort.
-        let counts = *has == Has::Saved || *has == Has::Logged && was_in_sync;
-        if !counts || after.in_sync.iter().any(is_live) {
+        let is_on_disk = matches!(has, Has::Logged | Has::Saved);
+        if !is_on_disk || !before.in_sync.contains(&node) || after.in_sync.iter().any(is_live) {
             continue;
         }
-        let (epoch, period) = (after.epoch, after.period());
-        changes.push(Change::AddCopy { partition, epoch, node });
-        if was_in_sync {
-            // If the primary is down, this promotes the node, and the hand-over is refused.
-            changes.push(Change::InSync { primary, caught_up: vec![(partition, period, node)] });
-            changes.push(Change::HandOver { partition, epoch, to: Some(node) });
-            changes.push(Change::HandedOver { partition, period, to: node });
-        }
+        // If the primary is down, this promotes the node, and the hand-over is refused.
+        changes.extend(count_in_sync(partition, after, primary, node));
+        changes.push(Change::HandOver { partition, epoch: after.epoch, to: Some(node) });
+        changes.push(Change::HandedOver { partition, period: after.period(), to: node });
     }
     if changes.len() == 1 { changes.remove(0) } else { Change::Several(changes) }
+}
+
+/// The changes that put `node` into the in-sync set of a partition that `primary` does not serve, without a full sync.
+pub(crate) fn count_in_sync(
+    partition: u8,
+    assignment: &Assignment,
+    primary: NodeId,
+    node: NodeId,
+) -> Vec<Change> {
+    vec![
+        Change::AddCopy { partition, epoch: assignment.epoch, node },
+        Change::InSync { primary, caught_up: vec![(partition, assignment.period(), node)] },
+    ]
+}
+
+/// The change that ends the wait for the disk of `node`, at whose address runs a node that has never been a member; `None`
+/// if there is no wait. Another member at that address proves nothing, as addresses may be dealt out anew at a restart.
+pub(crate) fn without_disk(map: &Metadata, node: NodeId) -> Option<Change> {
+    let settings = vec![disk_setting(node, Some(0)), Saved::setting(node, None)];
+    (disk_timeout_s(map, node) != Some(0)).then_some(Change::Set(settings))
+}
+
+/// The changes that give `heir` the partitions whose only in-sync node has come back without its disk. Unlike a
+/// [`Change::Restart`], they leave the logs of other members valid, which may have all but the last writes.
+pub(crate) fn rescue(map: &Metadata, node: NodeId, heir: NodeId) -> Vec<Change> {
+    let own = map.numbered().filter(|(_, assignment)| assignment.in_sync == [node]);
+    own.flat_map(|(partition, assignment)| count_in_sync(partition, assignment, node, heir)).collect()
 }
 
 fn disk_of(node: NodeId) -> Setting {
@@ -159,8 +181,7 @@ mod tests {
     fn a_disk_that_was_not_in_sync_does_not_become_so() {
         let mut map = map();
         admit(&mut map, 3, Has::Logged, &[]);
-        assert!(!map.partitions[7].involves(3));
         admit(&mut map, 3, Has::Saved, &[]);
-        assert_eq!((&map.partitions[7].in_sync[..], &map.partitions[7].joining[..]), (&[1, 2][..], &[3][..]));
+        assert_eq!((&map.partitions[7].in_sync[..], &map.partitions[7].joining[..]), (&[1, 2][..], &[][..]));
     }
 }

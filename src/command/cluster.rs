@@ -13,6 +13,7 @@ mod load;
 mod meet;
 mod memory;
 pub mod replication;
+pub(crate) mod safety;
 pub mod sentinel;
 pub(super) mod slots;
 mod stackexchange;

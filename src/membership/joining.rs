@@ -7,6 +7,7 @@ use crate::cluster::link::LinkError;
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId, Outcome, Standing};
 use crate::cluster::recovery;
 use crate::config::id;
+use crate::persistence::origin;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, control};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -67,6 +68,9 @@ impl Membership {
         let mut key = [0; 16];
         getrandom::fill(&mut key).map_err(|error| error.to_string())?;
         let owner = Owner { cluster: fastrand::u64(1..), node: me.id, key: u128::from_le_bytes(key) };
+        // A snapshot that ended later would be neither the cluster's nor the one that it was founded with.
+        let _turn = self.state.snapshots.try_turn().ok_or("it is saving a snapshot")?;
+        origin::note(&self.state, owner.cluster, true)?;
         // The file has no cluster identifier until the cluster exists: a node that is stopped before that
         // starts over.
         let consensus = self.open_store(Owner { cluster: 0, ..owner }).await?;
@@ -291,6 +295,7 @@ impl Membership {
         };
         let known = self.state.cluster.identity().map_or(0, |identity| identity.cluster);
         if self.consensus().is_none() {
+            origin::note(&self.state, cluster, false)?;
             self.open(Owner { cluster, node: me.id, key }).await?;
         } else if known != 0 && known != cluster {
             // The votes and the log in the file are the other cluster's.

@@ -98,6 +98,7 @@ pub(crate) fn run(state: &Arc<State>, setup: Setup, clients: &Listeners, jobs: A
             }
             () = state.stopped() => {}
         }
+        own.tell_losses().await;
         let consensus = own.consensus.borrow_mut().take();
         if let Some(consensus) = consensus {
             let _ = timeout(Duration::from_secs(1), consensus.shutdown()).await;

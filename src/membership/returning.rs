@@ -25,7 +25,7 @@ impl Membership {
     }
 
     /// What the process at the address of `member` has.
-    async fn inventory(&self, member: &Member) -> Result<Inventory, Failure> {
+    pub(super) async fn inventory(&self, member: &Member) -> Result<Inventory, Failure> {
         if member.id == self.id() {
             return self.own_inventory().await;
         }
@@ -55,6 +55,18 @@ impl Membership {
         .await;
     }
 
+    /// Ends the wait for the disk of `member`, at whose address a new node runs.
+    pub(super) async fn give_up_disk(&self, member: &Member) -> Result<(), Failure> {
+        if let Some(change) = returning::without_disk(&self.map(), member.id) {
+            self.propose_here(change).await?;
+            tracing::warn!(
+                "node {} is not waited for: a node without its dir has its address",
+                member.name()
+            );
+        }
+        Ok(())
+    }
+
     /// Proposes to admit `member`. Fails if it is too early to tell which of the copies on its disk are needed; the member
     /// asks again.
     pub(super) async fn propose_admission(
@@ -67,6 +79,14 @@ impl Membership {
         let leader = consensus.status().borrow().leader;
         if leader != Some(self.id()) {
             return Ok(Err(ProposeError::NotLeader { leader }));
+        }
+        let map = self.map();
+        if !map.members.contains_key(&member.id) {
+            let former =
+                map.members.values().filter(|other| other.cluster_address() == member.cluster_address());
+            for other in former {
+                self.give_up_disk(other).await?;
+            }
         }
         let is_new_process =
             self.map().members.get(&member.id).is_some_and(|known| known.incarnation != member.incarnation);

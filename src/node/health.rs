@@ -2,8 +2,9 @@
 //!
 //! The image names a Unix socket in the environment, which the node and the check both inherit. So the check works
 //! whatever ports, addresses, passwords and certificates the node is given. The socket takes no input and tells only
-//! whether the node serves.
+//! whether the node serves, and in a second line whether it may stop.
 
+use crate::command::cluster::safety;
 use crate::server::unix;
 use crate::state::State;
 use std::ffi::OsString;
@@ -12,54 +13,101 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
 
 /// The variable with the path of the socket.
 const VARIABLE: &str = "SHOAL_HEALTH_SOCKET";
-/// The answer of a node that serves; any other gives a reason.
+/// The good answers, by their lines; any other gives a reason.
 const READY: &str = "ready";
+const SAFE: &str = "safe";
 const MAX_ANSWER_BYTES: u64 = 1024;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failure to accept, as when the process has no descriptor left.
 const ACCEPT_DELAY: Duration = Duration::from_millis(100);
+/// How often `--wait` asks.
+const WAIT_INTERVAL: Duration = Duration::from_millis(200);
 
 const USAGE: &str = "\
-Usage: shoal health [SOCKET]
+Usage: shoal health [--safe] [--wait SECONDS] [SOCKET]
 
 Prints `ready` and exits with 0 if a node serves; otherwise prints why not and exits with 1.
+  --safe          ask instead whether it has its copies, and could die now without loss or outage; prints `safe`
+  --wait SECONDS  ask again until the answer is good, or has not changed for so long
 A node answers at the Unix socket that SHOAL_HEALTH_SOCKET names in its environment. That is also the default of SOCKET.";
 
 /// Runs `shoal health` with the arguments after these words.
 pub fn check(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let (text, is_good) = match (&args.collect::<Vec<_>>()[..], socket()) {
-        ([word], _) if word == "-h" || word == "--help" => (USAGE.into(), true),
-        ([path], _) => verdict(Path::new(path)),
-        ([], Some(path)) => verdict(&path),
-        _ => (USAGE.into(), false),
+    let args: Vec<_> = args.collect();
+    let (text, is_good) = match Question::parse(&args) {
+        _ if args.iter().any(|word| word == "-h" || word == "--help") => (USAGE.into(), true),
+        Ok(question) => question.verdict(),
+        Err(why) => (format!("{why}\n\n{USAGE}"), false),
     };
     let _ = writeln!(io::stdout(), "{text}");
     // Docker reserves the other codes.
     if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// What the node at `path` says, and whether it serves.
-fn verdict(path: &Path) -> (String, bool) {
-    match ask(path) {
-        Ok(answer) => (answer.clone(), answer == READY),
-        Err(error) => (format!("no node answers at {}: {error}", path.display()), false),
+struct Question {
+    path: PathBuf,
+    is_safe: bool,
+    /// For how long a bad answer may stay the same.
+    patience: Duration,
+}
+
+impl Question {
+    fn parse(args: &[OsString]) -> Result<Question, String> {
+        let (mut path, mut is_safe, mut patience, mut args) = (None, false, Duration::ZERO, args.iter());
+        while let Some(word) = args.next() {
+            match word.to_str() {
+                Some("--safe") => is_safe = true,
+                Some("--wait") => {
+                    let seconds = args.next().and_then(|word| word.to_str()?.parse().ok());
+                    patience = Duration::from_secs(seconds.ok_or("--wait needs a number of seconds")?);
+                }
+                _ if path.is_none() && !word.as_encoded_bytes().starts_with(b"--") => {
+                    path = Some(word.into())
+                }
+                _ => return Err(format!("unexpected argument {word:?}")),
+            }
+        }
+        let path = path.or_else(socket).ok_or(format!("neither SOCKET nor {VARIABLE} names a socket"))?;
+        Ok(Question { path, is_safe, patience })
+    }
+
+    /// What the node says in the end, and whether that is good.
+    fn verdict(&self) -> (String, bool) {
+        let (mut last, mut since) = (String::new(), Instant::now());
+        loop {
+            let answer = ask(&self.path, self.is_safe.into())
+                .unwrap_or_else(|error| format!("no node answers at {}: {error}", self.path.display()));
+            if answer != last {
+                (last, since) = (answer, Instant::now());
+            }
+            let is_good = last == if self.is_safe { SAFE } else { READY };
+            if is_good || since.elapsed() >= self.patience {
+                return (last, is_good);
+            }
+            std::thread::sleep(WAIT_INTERVAL);
+        }
     }
 }
 
-fn ask(path: &Path) -> io::Result<String> {
+/// This `line` of the answer of the node at `path`.
+fn ask(path: &Path, line: usize) -> io::Result<String> {
     let stream = UnixStream::connect(path)?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     let answer = io::read_to_string(stream.take(MAX_ANSWER_BYTES)).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
         _ => error,
     })?;
-    answer.lines().next().map(String::from).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    match answer.lines().nth(line) {
+        Some(line) => Ok(line.into()),
+        None if answer.is_empty() => Err(io::ErrorKind::UnexpectedEof.into()),
+        None => Ok("unknown: the node runs a version that does not tell; see CLUSTER STATUS".into()),
+    }
 }
 
 /// Answers health checks, if the environment names a socket. A node that cannot listen there still serves.
@@ -74,8 +122,9 @@ pub(super) async fn serve(state: Arc<State>) {
             tokio::time::sleep(ACCEPT_DELAY).await;
             continue;
         };
-        // One line fits into the buffer of a new socket, so no client can make this wait.
-        let _ = stream.write_all(format!("{}\n", status(&state)).as_bytes()).await;
+        let safety = safety::check(&state).err().unwrap_or(SAFE.into());
+        // Two lines fit into the buffer of a new socket, so no client can make this wait.
+        let _ = stream.write_all(format!("{}\n{safety}\n", status(&state)).as_bytes()).await;
     }
 }
 

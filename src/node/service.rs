@@ -171,14 +171,15 @@ pub(super) async fn report_ready(state: &State) {
 }
 
 /// Keeps the line of `systemctl status` current. Until the node has served, it also asks for more time: loading may take
-/// long, the other members may start much later, and a restart would help with neither.
+/// long, the other members may start much later, and a restart would help with neither. So does a member that is being
+/// stopped: its hand-over ends by itself unless it makes progress.
 pub(super) async fn report_status(state: Arc<State>) {
     let (mut reported, mut has_served) = (String::new(), false);
     while notify_socket(&state.config).is_some() {
         sleep(STATUS_INTERVAL).await;
         let status = super::health::status(&state);
         has_served |= state.readiness().is_ok();
-        if !has_served && !state.is_stopping() {
+        if (!has_served || state.is_leaving()) && !state.is_stopping() {
             let extension_us = START_EXTENSION.as_micros();
             notify(&state.config, &format!("STATUS={status}\nEXTEND_TIMEOUT_USEC={extension_us}"));
         } else if status != reported {

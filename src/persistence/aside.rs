@@ -20,16 +20,13 @@ pub(super) enum Way {
 /// Keeps the node's snapshot at `path`, if there is one: a node that joins a cluster drops its keys, and its next snapshot
 /// replaces the file.
 pub(crate) fn snapshot_before_joining(path: &Path) -> Result<(), String> {
-    let kept = path.with_added_extension("before-joining");
+    let kept = before_joining(path);
     let keep = || {
         if !path.try_exists()? {
             return Ok(false);
         }
         if !is_same(path, &kept)? {
-            let unfinished = unfinished(&kept);
-            file::remove_if_there(&unfinished)?;
-            duplicate(path, &unfinished, Way::Link).inspect_err(|_| file::discard(&unfinished))?;
-            put_in_place(&unfinished, &kept)?;
+            snapshot(path, &kept)?;
         }
         io::Result::Ok(true)
     };
@@ -40,6 +37,19 @@ pub(crate) fn snapshot_before_joining(path: &Path) -> Result<(), String> {
         );
     }
     Ok(())
+}
+
+/// Where the snapshot at `path` is kept before the node joins a cluster.
+pub(super) fn before_joining(path: &Path) -> PathBuf {
+    path.with_added_extension("before-joining")
+}
+
+/// Keeps the snapshot at `path` as `kept`.
+pub(super) fn snapshot(path: &Path, kept: &Path) -> io::Result<()> {
+    let unfinished = unfinished(kept);
+    file::remove_if_there(&unfinished)?;
+    duplicate(path, &unfinished, Way::Link).inspect_err(|_| file::discard(&unfinished))?;
+    put_in_place(&unfinished, kept)
 }
 
 /// Keeps `files` in the directory `kept`.

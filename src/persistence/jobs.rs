@@ -1,24 +1,27 @@
-//! When snapshots are saved: as clients' commands ask, and as the rules of `save` do.
+//! When snapshots are saved: as clients' commands ask, as the rules of `save` do, and after partitions have moved.
 
 use super::coordinator::Sessions;
 use super::session::{BUSY, CANCELLED};
-use super::{reload, stop};
+use super::{kept, reload, stop};
+use crate::command::cluster::health::Health;
 use crate::config::id;
 use crate::state::clients::waiting::Waiter;
 use crate::state::import::Phase;
 use crate::state::snapshots::{Condition, Job, Purpose, has_rules};
-use crate::state::{State, unix_ms};
+use crate::state::{State, saved, unix_ms};
 use crate::worker::{Worker, mail};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::sleep;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
 
 /// How often the rules are checked.
 const RULES_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before another attempt after a failure, in ms, and before another look at a saving in progress.
 const RETRY_DELAY_MS: i64 = 5000;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// For how long no partition has to move before those that have moved are saved.
+const CALM_DELAY: Duration = Duration::from_millis(500);
 
 const IN_PROGRESS: &str = "Background save already in progress";
 
@@ -42,10 +45,7 @@ pub(crate) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, job: Job) {
         Job::Flushed => {
             state.snapshots.cancel(drop);
             // The keys are gone even if that cannot be saved.
-            while save(&worker, Purpose::Rules).await.is_err_and(|why| why == IN_PROGRESS || why == CANCELLED)
-            {
-                sleep(POLL_INTERVAL).await;
-            }
+            let _ = save_next(&worker, Purpose::Rules).await;
             Ok("OK")
         }
         Job::Reload(options) => reload::reload(&worker, options).await.map(|()| "OK"),
@@ -75,6 +75,16 @@ async fn save(worker: &Rc<Worker>, purpose: Purpose) -> Result<(), String> {
     }
 }
 
+/// Saves a snapshot that begins after all that are in progress.
+async fn save_next(worker: &Rc<Worker>, purpose: Purpose) -> Result<(), String> {
+    loop {
+        match save(worker, purpose).await {
+            Err(why) if why == IN_PROGRESS || why == CANCELLED => sleep(POLL_INTERVAL).await,
+            outcome => return outcome,
+        }
+    }
+}
+
 /// Has all nodes cut; the result is ready once they have saved their files. If it `waits`, it does so for other snapshots.
 async fn begin(
     worker: &Rc<Worker>,
@@ -89,10 +99,14 @@ async fn begin(
         }
         (status.is_coordinating, status.is_foreground) = (true, purpose == Purpose::Foreground);
     }
+    let placement = saved::placement(&state.cluster.map());
     let sessions =
         Sessions::begin(worker, purpose, waits).await.inspect_err(|why| conclude(&state, Some(why)))?;
     Ok(async move {
         let outcome = sessions.finish().await;
+        if outcome.is_ok() {
+            state.snapshots.files.lock().placement = Some(placement);
+        }
         conclude(&state, outcome.as_ref().err());
         outcome
     })
@@ -126,11 +140,23 @@ async fn cancel(state: &State) -> Result<&'static str, String> {
         .ok_or_else(|| "Background saving is currently not in progress or scheduled".into())
 }
 
-/// Saves snapshots when they are due, for ever.
+/// Saves snapshots when they are due or asked for, and removes those that are no longer needed, for ever.
 pub(crate) async fn run(worker: Rc<Worker>) {
+    let (state, mut calm) = (&worker.state, Calm::default());
     loop {
-        sleep(RULES_INTERVAL).await;
-        let Some(purpose) = due(&worker.state) else { continue };
+        if let Ok(requests) = timeout(RULES_INTERVAL, state.snapshots.requests.receive()).await {
+            let outcome = save_next(&worker, own_purpose(state)).await;
+            requests.into_iter().for_each(|answer| answer(outcome.clone()));
+        }
+        if kept::can_prune(state) {
+            let state = Arc::clone(state);
+            // Removing a large file takes long. There is no error but a panic, which has been logged.
+            let _ = tokio::task::spawn_blocking(move || kept::prune(&state)).await;
+        }
+        let Some(purpose) = due(state).or_else(|| calm.ends_in_save(state).then(|| own_purpose(state)))
+        else {
+            continue;
+        };
         let scheduled = worker.state.snapshots.status().scheduled.take();
         match begin(&worker, purpose, false).await {
             Ok(saving) => drop(saving.await),
@@ -141,6 +167,39 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             }
             Err(_) => {}
         }
+    }
+}
+
+/// The purpose of a snapshot that nobody has asked for. Nodes without `save` write one only where their files are all there
+/// is: the cluster is saved by hand, or this node is about to go.
+fn own_purpose(state: &State) -> Purpose {
+    let is_drained = state.cluster.map().is_draining(state.cluster.me());
+    if has_rules(&state.config) && !is_drained { Purpose::Rules } else { Purpose::Background }
+}
+
+/// Since when a save has been [due](State::is_save_due) while nothing moved, and under which placement.
+#[derive(Default)]
+struct Calm(Option<(u64, Instant)>);
+
+impl Calm {
+    /// Whether that has lasted long enough. Meanwhile, the plan may go on, and other nodes tell what they have saved.
+    fn ends_in_save(&mut self, state: &State) -> bool {
+        let (map, before) = (state.cluster.map(), self.0.take());
+        let (is_saving, has_failed) = {
+            let status = state.snapshots.status();
+            (status.is_in_progress(), status.has_failed)
+        };
+        let is_calm = state.cluster.is_on() && state.readiness().is_ok() && !is_saving && map.moving() == 0;
+        // A snapshot would keep all partitions reserved while it waits for one.
+        if !is_calm || !state.is_save_due(&map) || Health::of(&state.cluster).unserved() > 0 {
+            return false;
+        }
+        let placement = saved::placement(&map);
+        let since =
+            before.filter(|(then, _)| *then == placement).map_or_else(Instant::now, |(_, since)| since);
+        let delay = if has_failed { Duration::from_millis(RETRY_DELAY_MS as u64) } else { CALM_DELAY };
+        self.0 = (since.elapsed() < delay).then_some((placement, since));
+        self.0.is_none()
     }
 }
 

@@ -6,7 +6,7 @@
 
 mod directory;
 pub mod format;
-mod known;
+pub(super) mod known;
 pub(super) mod newest;
 pub mod redis;
 pub mod replay;

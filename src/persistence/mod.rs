@@ -3,7 +3,7 @@
 //! [`snapshot`] fixes one cut through a node's partitions and encodes what they held then, while clients go on. It is
 //! saved, or sent to a client ([`export`]), by a thread of its own ([`session`]). The node at which that was asked for
 //! has all nodes cut at the same instant ([`coordinator`]). [`load`] reads a file on all cores, which a node does when it
-//! [starts](start); it may save one when it [stops](stop).
+//! [starts](start); it may save one when it [stops](stop). A member of a cluster may have several files ([`kept`]).
 
 pub(crate) mod aside;
 pub(crate) mod claim;
@@ -12,8 +12,10 @@ pub(crate) mod export;
 pub(crate) mod file;
 pub(crate) mod foreign;
 pub(crate) mod jobs;
+pub(crate) mod kept;
 pub(crate) mod load;
 pub mod log;
+pub(crate) mod origin;
 mod reload;
 pub(crate) mod session;
 pub(crate) mod settings;

@@ -8,10 +8,12 @@
 //! A session ends when it is closed, or when its coordinator is silent for too long. A file that has been cut is saved
 //! even then.
 
-use super::file::{self, Writeback};
+use super::file::Writeback;
+use super::kept;
 use super::snapshot::{Scope, Snapshot, copies_of_member};
 use crate::cluster::link::{Frame, Sender};
 use crate::config::{ClientClass, id};
+use crate::state::replication::restored;
 use crate::state::snapshots::{Ask, Condition, Order, Purpose, Turn, has_rules};
 use crate::state::{State, unix_ms};
 use crate::store::rdb::file::Version;
@@ -183,7 +185,8 @@ pub(super) fn save(
     gives_up: &mut dyn FnMut() -> bool,
 ) -> Result<(), String> {
     let (path, began) = (super::start::path(&state.config), Instant::now());
-    let saved = file::replace(&path, |file| {
+    let copies = snapshot.head.fields.iter().find(|(name, _)| name == restored::FIELD).cloned();
+    let saved = kept::replace(state, &path, copies.as_ref().map(|(_, field)| &field[..]), |file| {
         if state.config.flag(id::RDB_SAVE_INCREMENTAL_FSYNC) {
             snapshot.write_unless(Writeback::new(file), gives_up)
         } else {

@@ -59,7 +59,7 @@ pub(super) struct Head {
 pub(crate) struct Snapshot<'a> {
     state: &'a State,
     outbox: Arc<Outbox>,
-    head: Head,
+    pub(super) head: Head,
     pub(super) version: Version,
     /// The partitions that the node served at the cut: in a cluster, only those that a transaction had reserved.
     pub(super) served: PartitionSet,

@@ -1,9 +1,9 @@
 //! The data with which a node starts: that of its log, of one of Redis, or of its snapshot, whichever is [newest].
 
-use super::aside;
 use super::load::{self, Source};
 use super::log::newest::{self, Newest};
 use super::log::{self, replay::Replay};
+use super::{aside, kept, origin};
 use crate::config::{Config, id};
 use crate::engine::replay::Replayer;
 use crate::state::State;
@@ -54,7 +54,8 @@ pub(crate) fn prepare(state: &State) {
 
 /// Loads the data of a node that is a member of `cluster`, or of none, and opens the log. If it cannot, the node fails.
 pub(crate) fn restore(state: &State, cluster: Option<u64>) {
-    let loaded = if state.snapshots.is_loading() { load_newest(state, cluster) } else { Ok(false) };
+    let load = |()| if state.snapshots.is_loading() { load_newest(state, cluster) } else { Ok(false) };
+    let loaded = cluster.map_or(Ok(()), |cluster| origin::check(state, cluster)).and_then(load);
     if cluster.is_some() && loaded == Ok(false) {
         tracing::warn!(
             "This node starts empty, as it has no snapshot and no log. What no other node has is lost"
@@ -90,37 +91,43 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
     if newest == Newest::OwnLog {
         return log::resume(state, cluster.is_some()).map(|()| true);
     }
-    let (path, mut description) = (path(&state.config), None);
-    if !(newest == Newest::RedisLog && log::redis::load(state)?) {
-        if path.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
-            return Ok(false);
-        }
-        // The primary of a partition decides when its keys expire.
-        let source = Source { keeps_expired: state.cluster.is_on(), ..Source::default() };
-        load::file(state, &path, source, &mut |name, value| {
-            if name == restored::FIELD {
-                description = Some(Description::read(value)?);
-            }
-            Ok(())
-        })?;
-    }
-    let Some(cluster) = cluster else {
-        if let Some(own) = description.as_ref().filter(|description| description.cluster == 0) {
-            restore_debts(state, own)?;
-        }
-        if description.is_some_and(|description| description.copies.contains(&None)) {
-            tracing::warn!(
-                "{} is that of one node of a cluster, and holds only its partitions",
-                path.display()
-            );
-        }
-        return Ok(true);
+    let is_of_redis = newest == Newest::RedisLog && log::redis::load(state)?;
+    let description = match cluster {
+        None => return Ok(is_of_redis || load_alone(state)?),
+        Some(_) if is_of_redis => Some(Description::of_all(state.keyspace.sharding())),
+        Some(cluster) => kept::load(state, cluster)?,
     };
-    // The numbers of another cluster's entries mean nothing here.
-    let description = description.filter(|description| description.cluster == cluster);
+    let Some(description) = description else { return Ok(false) };
     let mut replay = Replay::new(state);
-    replay.describe(&description.unwrap_or_else(|| Description::of_all(state.keyspace.sharding())))?;
+    replay.describe(&description)?;
     replay.finish(Some(restored::Source::Snapshot)).map(|_| true)
+}
+
+/// Loads the snapshot of a node that is no member of a cluster, or not yet; false if there is none.
+fn load_alone(state: &State) -> Result<bool, String> {
+    let (path, mut description) = (path(&state.config), None);
+    if path.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        return Ok(false);
+    }
+    // The primary of a partition decides when its keys expire.
+    let source = Source { keeps_expired: state.cluster.is_on(), ..Source::default() };
+    load::file(state, &path, source, &mut |name, value| {
+        if name == restored::FIELD {
+            description = Some(Description::read(value)?);
+        }
+        Ok(())
+    })?;
+    if let Some(own) = description.as_ref().filter(|description| description.cluster == 0) {
+        restore_debts(state, own)?;
+    }
+    if description.is_some_and(|description| description.copies.contains(&None)) {
+        tracing::warn!(
+            "{0} is that of one node of a cluster, and holds only its partitions. `shoal restore` takes the files of \
+             all members together, also those named {0}.kept-N",
+            path.display()
+        );
+    }
+    Ok(true)
 }
 
 /// Gives the partitions of a node outside any cluster the debts of warm mode, which are all that it has `described`.

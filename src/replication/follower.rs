@@ -34,13 +34,15 @@ pub struct Follower {
     replayer: Replayer,
     /// Discarded counters.
     stats: Stats,
+    /// The entries, and the keys of whole copies, that have been applied. They count as changes for `save`.
+    pub(crate) changes: u64,
 }
 
 impl Follower {
     /// Creates a follower of `node`'s stream.
     pub fn new(state: &State, node: NodeId) -> Follower {
         let (replayer, stats) = (Replayer::new(state), Stats::new(0, table::len()));
-        Follower { node, replayer, stats }
+        Follower { node, replayer, stats, changes: 0 }
     }
 
     /// Applies a record with its effects.
@@ -88,6 +90,7 @@ impl Follower {
                 let are_others = map.partitions[usize::from(head.partition)].in_sync.len() > 2;
                 let epoch = if head.origin == 0 { head.epoch } else { head.origin };
                 note_applied(own, EntryId { epoch, sequence: head.sequence }, effects, are_others);
+                self.changes += u64::from(!effects.is_empty());
                 self.replay_entry(state, guard, head.partition, effects)
             }
             Record::Begin(_) => {
@@ -113,6 +116,7 @@ impl Follower {
                 own.restored = None;
                 own.log_applied(head.partition, &[]);
                 guard.drop_fallback(&state.lazyfree);
+                self.changes += guard.dbs.iter().map(|db| db.len() as u64).sum::<u64>();
                 Verdict::Applied
             }
             // These records belong to a copy that was given up and will be synced again: nothing depends on

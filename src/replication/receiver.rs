@@ -138,6 +138,7 @@ impl Applier {
                 }
             }
         }
+        self.worker.stats().changes.add(std::mem::take(&mut self.follower.borrow_mut().changes));
         Some(match &state.log {
             log if !log.is_on() => Goal::default(),
             // Other nodes may give up their copies, and with them all of the partition that is on any disk.

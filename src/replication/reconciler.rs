@@ -10,6 +10,8 @@
 //! a replica as in sync before it asks the control plane to do so, and until the control plane stops doing
 //! so.
 
+mod files;
+mod inventory;
 mod leaving;
 mod maintenance;
 mod pace;
@@ -24,9 +26,10 @@ pub use Reconciler as Copies;
 #[cfg(test)]
 mod tests;
 
+pub use inventory::Inventory;
+pub(crate) use leaving::{Duties, LastCopies, has_heirs};
 pub use pace::Pace;
 pub use promoting::positions;
-pub use restoring::Inventory;
 
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Period};
 use crate::state::State;

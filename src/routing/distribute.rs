@@ -149,9 +149,19 @@ impl PendingRequest<'_> {
             }
         }
         let must_be_empty = || cache::must_be_empty(&worker.state, row.command, args);
+        let mut is_saved = false;
         let frozen = loop {
             let Some(dbs) = must_be_empty() else { break Ok(None) };
             let frozen = Coordinator::new(&net, self.client, proto, None).freeze_empty(&dbs).await;
+            // Keys that a snapshot has in these databases could not be restored afterwards. They may be parked in another.
+            if frozen.is_ok() && !is_saved && !dbs.is_empty() && worker.state.relies_on_snapshots() {
+                drop(frozen);
+                match save(worker).await {
+                    Ok(()) => is_saved = true,
+                    Err(why) => break Err(format!("the cluster has to save first, and cannot: {why}")),
+                }
+                continue;
+            }
             // Another change may have come first.
             if frozen.is_err() || must_be_empty().is_none_or(|now| now == dbs) {
                 break frozen.map(Some);
@@ -171,6 +181,13 @@ impl PendingRequest<'_> {
         let asked = std::mem::take(&mut self.client.conditions.asked);
         if settings::agreed(worker, asked).await { out.take_bytes() } else { UNKNOWN.to_vec() }
     }
+}
+
+/// Has the cluster save a snapshot.
+async fn save(worker: &Worker) -> Result<(), String> {
+    let (answer, outcome) = tokio::sync::oneshot::channel();
+    worker.state.snapshots.requests.send(Box::new(|outcome| drop(answer.send(outcome))));
+    outcome.await.unwrap_or_else(|_| Err("the node stops".into()))
 }
 
 /// Runs the forwarded request of `client` if it has strayed, as its node speaks version 5 of the protocol and would only

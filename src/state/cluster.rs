@@ -92,6 +92,7 @@ pub struct Cluster {
     pub outlook: Mutex<Outlook>,
     port: AtomicU16,
     failovers: AtomicU64,
+    begun_empty: AtomicU64,
 }
 
 /// Settings of the cluster that a client has changed.
@@ -224,6 +225,16 @@ impl Cluster {
     /// How often this node has seen partitions get another primary without a hand-over.
     pub(crate) fn failovers(&self) -> u64 {
         self.failovers.load(Ordering::Relaxed)
+    }
+
+    /// Counts a partition that this node serves from now on although all its copies are lost.
+    pub(crate) fn note_begun_empty(&self) {
+        self.begun_empty.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How many partitions have begun again here, empty.
+    pub(crate) fn begun_empty(&self) -> u64 {
+        self.begun_empty.load(Ordering::Relaxed)
     }
 
     /// How many records of this node each of its replicas has not acknowledged.

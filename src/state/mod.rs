@@ -15,6 +15,7 @@ pub mod memcache;
 pub mod pubsub;
 pub(crate) mod readiness;
 pub mod replication;
+pub(crate) mod saved;
 pub mod scripts;
 pub(crate) mod skipped;
 pub mod snapshots;
@@ -417,6 +418,11 @@ impl State {
             return self.stop();
         }
         self.leaving.set(1);
+    }
+
+    /// Whether the node has been asked to hand over its partitions and stop.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leaving.get() == 1
     }
 
     /// Ready once the node is asked to hand over its partitions and stop.

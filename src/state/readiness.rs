@@ -34,7 +34,7 @@ impl State {
     pub(crate) fn readiness(&self) -> Result<(), NotReady> {
         let (cluster, snapshots) = (&self.cluster, &self.snapshots);
         let saves_to_stop = snapshots.is(Condition::Held) && snapshots.status().saves_at_exit;
-        Err(if self.is_stopping() || self.leaving.get() == 1 || saves_to_stop {
+        Err(if self.is_stopping() || self.is_leaving() || saves_to_stop {
             NotReady::Stopping
         } else if snapshots.is_loading() {
             NotReady::Loading

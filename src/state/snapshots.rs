@@ -1,7 +1,9 @@
 //! What a node knows of its snapshots: whether one is being saved or loaded, how the last one ended, and what that
 //! means for requests. `persistence/` does the work.
 
+use super::saved::SavedFiles;
 use super::sync::event_count::EventCount;
+use super::sync::mailbox::Mailbox;
 use crate::config::{Config, id};
 use bytes::Bytes;
 use crossbeam::channel::Sender;
@@ -105,6 +107,9 @@ pub(crate) enum Ask {
 /// A question to the thread that takes a snapshot, and what to do with its answer.
 pub(crate) type Order = (Ask, Box<dyn FnOnce(Result<Bytes, String>) + Send>);
 
+/// What to do once the cluster has saved, or has failed to.
+pub(crate) type Request = Box<dyn FnOnce(Result<(), String>) + Send>;
+
 /// The figures that INFO reports, and the plans.
 #[derive(Default)]
 pub(crate) struct Status {
@@ -154,6 +159,10 @@ pub(crate) struct Snapshots {
     /// The bytes that writes have encoded for the snapshot and that wait for the disk, and at how many writes wait, too.
     pub(crate) backlog: Arc<AtomicUsize>,
     pub(crate) max_backlog: AtomicUsize,
+    /// The snapshots of a member of a cluster.
+    pub(crate) files: Mutex<SavedFiles>,
+    /// Those who want the cluster to save at once.
+    pub(crate) requests: Mailbox<Request>,
     /// Counts the changes of the conditions.
     changes: EventCount,
 }

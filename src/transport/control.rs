@@ -68,13 +68,22 @@ impl ControlLinks {
     /// Whether the process of `member` has ended, as the last attempt to reach it tells: nothing listens at its
     /// address, or another node does. If the machine does not answer, the process may run.
     pub(crate) fn has_ended(&self, member: &Member) -> bool {
-        let links = self.links.lock();
-        let Some(last) = links.get(&(member.cluster_address(), Some(member.id))) else { return false };
-        match last.borrow().as_ref().and_then(|opened| opened.as_ref().err()).map(|error| &**error) {
+        match self.last_error(member).as_deref() {
             Some(LinkError::Io(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
             Some(LinkError::OtherNode { .. }) => true,
             _ => false,
         }
+    }
+
+    /// The other node that has last answered at the address of `member`, if one has.
+    pub(crate) fn found_instead(&self, member: &Member) -> Option<NodeId> {
+        if let LinkError::OtherNode { found, .. } = *self.last_error(member)? { Some(found) } else { None }
+    }
+
+    fn last_error(&self, member: &Member) -> Option<Arc<LinkError>> {
+        let links = self.links.lock();
+        let last = links.get(&(member.cluster_address(), Some(member.id)))?.borrow();
+        last.as_ref()?.as_ref().err().cloned()
     }
 
     /// A link that a process of `node` has opened, if the cluster does not know that process yet: it may run at

@@ -39,6 +39,7 @@ pub fn container(space: &str, dir: &TempDir, name: &str, args: &[&str], addr: So
     let mut command = Command::new("ip");
     command.args(["netns", "exec", space, "sh", "-c", script]);
     command.arg(dir.join("hosts")).arg(dir.join(name)).arg(BINARY).arg(&conf).args(args);
+    command.env("SHOAL_HEALTH_SOCKET", dir.join(name).join("health"));
     Server::other(command, Some(addr), None).expect("a container starts")
 }
 

@@ -1,5 +1,8 @@
 //! A cluster that restarts from its disks.
 
+mod saved;
+mod stopping;
+
 use crate::harness::disk::{Host, await_rewrite, count_until_failure, counted, says};
 use crate::harness::text;
 use crate::scripts::pipeline;
@@ -11,12 +14,13 @@ use std::time::{Duration, Instant};
 const ALWAYS: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 const KEYS: usize = 600;
 
-struct Three([Host; 3]);
+/// The nodes of a cluster, three at first.
+struct Three(Vec<Host>);
 
 impl Three {
     /// Starts a cluster with [`KEYS`] keys, which the first node has before the others join.
     fn start(args: &[&str]) -> Option<Three> {
-        let mut three = Three([Host::new(args)?, Host::new(args)?, Host::new(args)?]);
+        let mut three = Three(vec![Host::new(args)?, Host::new(args)?, Host::new(args)?]);
         let sets = (0..KEYS).map(|nth| format!("SET key{nth} {nth}"));
         pipeline(&mut three.0[0].start(), sets);
         let seed = three.0[0].place.addr.to_string();

@@ -40,6 +40,10 @@ pub(super) const PARTITIONS_DEGRADED: Metric =
     ("shoal_partitions_degraded", "Partitions with too few copies.");
 pub(super) const PARTITIONS_UNSERVED: Metric =
     ("shoal_partitions_unserved", "Partitions that nobody serves.");
+pub(super) const PARTITIONS_BEGUN_EMPTY: Metric = (
+    "shoal_partitions_begun_empty_total",
+    "Partitions that began again here, empty, as all copies were lost.",
+);
 pub(super) const FAILOVERS: Metric = ("shoal_failovers_total", "Failovers that this node has seen.");
 pub(super) const REPLICATION_LAG: Metric =
     ("shoal_replication_lag_records", "Records that a replica has not acknowledged.");

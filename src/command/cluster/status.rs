@@ -11,6 +11,7 @@ use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Assignment, Member, Metadata, NodeId, Standing};
 use crate::cluster::plan::Movement;
 use crate::cluster::returning::disk_timeout_s;
+use crate::cluster::saved::Survey;
 use crate::cluster::zones;
 use crate::config::id;
 use crate::engine::command::Cx;
@@ -307,6 +308,12 @@ fn drained(health: &Health, text: &mut String) {
         let address = address(map, member.id);
         *text += &if serves + holds == 0 && health.needs_vote_of(member.id) {
             format!("draining: {address} holds nothing any more, but the others still need its vote\n")
+        } else if serves + holds == 0
+            && let saved @ 1.. = Survey::of(map).only_at(member.id)
+        {
+            format!(
+                "draining: {address} has the last saved copy of {saved} partitions, until the others have saved\n"
+            )
         } else if serves + holds == 0 {
             format!("drained: {address} holds nothing any more and may be stopped\n")
         } else {

@@ -271,7 +271,7 @@ pub(super) const PROCESS: Group = Group {
             "shutdown-timeout",
             COUNT31,
             "10",
-            "Seconds a node may take to stop. It uses them to hand over its keys to other nodes.",
+            "Seconds without progress after which a node that stops gives up handing over its keys to other nodes.",
         ),
         row(
             "shutdown-on-sigint",

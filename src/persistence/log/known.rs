@@ -61,7 +61,7 @@ pub(super) fn name_of(path: &Path) -> u64 {
 }
 
 /// [`Known::contents`] of the snapshot at `path`.
-pub(super) fn contents_at(path: &Path) -> io::Result<u64> {
+pub(in crate::persistence) fn contents_at(path: &Path) -> io::Result<u64> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         file => file?,

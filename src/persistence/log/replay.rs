@@ -118,6 +118,8 @@ impl<'s> Replay<'s> {
             let own = own(&mut partition);
             own.staged.clear(&state.lazyfree);
             own.completions.restart(now_ns);
+            // The log has the keys that a move has brought, but not what has become of them since.
+            own.moving = None;
             own.restored = source.map(|source| Restored { source, sharding: self.sharding });
             if source.is_none() {
                 *own = Replication::alone();

@@ -1,24 +1,24 @@
-//! Restoring: a primary whose copy comes from disk finds the best copy before anything is served.
+//! Restoring: a primary without a live copy finds the best one before anything is served.
 //!
-//! It asks the in-sync replicas what they have. A live copy beats all that are on disk; of those, the one with the latest
-//! entry wins. The primary hands over to a better copy as soon as it knows of one. Otherwise it waits until all replicas
-//! have answered or are given up, and then goes through a usual promotion, which makes the copies equal.
+//! It asks all members what they have. A live copy of an in-sync node beats all that are on disk. Of those, the one with
+//! the latest entry wins, whether it is in a log or a snapshot, and wherever the partition has moved since. The primary
+//! hands over to a better copy. Otherwise it waits for the members that may have one, and then goes through a usual
+//! promotion, which makes the copies equal.
 //!
-//! If no in-sync node has a copy and the primary keeps snapshots, the partition has moved since they were taken. Then it
-//! waits for all members, and the copies of joining nodes count (`cluster/returning.rs`).
+//! So a node keeps all copies that it has loaded, also *spare* ones of partitions that the map does not give it, until
+//! their primaries have a live one.
 
 use super::Reconciler;
+use super::inventory::{Copy, Inventory};
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId};
-use crate::cluster::returning::{self, Has};
-use crate::config::id;
+use crate::cluster::returning;
+use crate::cluster::saved::{Saved, Survey};
 use crate::state::State;
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::keyspace::partition::Partition;
 use crate::state::log::item::Item;
-use crate::state::replication::recent::EntryId;
+use crate::state::replication::Replication;
 use crate::state::replication::restored::Source;
-use crate::state::replication::{Replication, Role};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often a node is asked, and how often the log says who is missing, in ns.
@@ -26,73 +26,13 @@ const ASK_INTERVAL_NS: u64 = 20_000_000;
 const ASK_MISSING_INTERVAL_NS: u64 = 500_000_000;
 const LOG_INTERVAL_NS: u64 = 10_000_000_000;
 
-/// What a process has of all partitions.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Inventory {
-    /// The process.
-    pub incarnation: u64,
-    /// For each partition, the epoch that it knows and its copy.
-    copies: Vec<(u64, Copy)>,
-}
-
-/// What a process has of one partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Copy {
-    Nothing,
-    Disk(EntryId, Source),
-    Live,
-}
-
-impl Copy {
-    fn of(own: &Replication) -> Copy {
-        match own.restored {
-            Some(restored) if own.is_whole => Copy::Disk(own.last_entry(), restored.source),
-            // During a full sync it has a copy to fall back on, or is not in sync.
-            None if own.role != Role::None => Copy::Live,
-            _ => Copy::Nothing,
-        }
-    }
-
-    fn last(self) -> Option<EntryId> {
-        if let Copy::Disk(last, _) = self { Some(last) } else { None }
-    }
-}
-
-impl Inventory {
-    /// That of this node, whose process is `incarnation`. The caller must not hold a partition.
-    pub fn of(state: &State, incarnation: u64) -> Inventory {
-        let copy = |number| match state.keyspace.enter_unless_scripted(number) {
-            Some(partition) => {
-                partition.replication.as_deref().map_or((0, Copy::Nothing), |own| (own.epoch, Copy::of(own)))
-            }
-            // Only live copies are used, but the epoch is unknown.
-            None => (0, Copy::Live),
-        };
-        Inventory { incarnation, copies: (0..=u8::MAX).map(copy).collect() }
-    }
-
-    /// That of a process of a version without disks: whatever `map` gives it is live.
-    pub(crate) fn of_released(map: &Metadata, incarnation: u64) -> Inventory {
-        Inventory { incarnation, copies: map.partitions.iter().map(|a| (a.epoch, Copy::Live)).collect() }
-    }
-
-    /// What it has of each partition.
-    pub fn has(&self) -> Vec<Has> {
-        let has = |(_, copy): &(u64, Copy)| match copy {
-            Copy::Nothing => Has::Nothing,
-            Copy::Disk(_, Source::Log) => Has::Logged,
-            Copy::Disk(_, Source::Snapshot) => Has::Saved,
-            Copy::Live => Has::Live,
-        };
-        self.copies.iter().map(has).collect()
-    }
-}
-
 /// The partitions that this node restores, and what it knows of other nodes.
 #[derive(Default)]
 pub(super) struct Restoring {
     /// Each with the time when it began.
     pub(super) partitions: BTreeMap<u8, u64>,
+    /// The partitions of which it has spare copies.
+    pub(super) spares: BTreeSet<u8>,
     told: BTreeMap<NodeId, Inventory>,
     /// When each node was last asked; `None` while the answer is due.
     asked: BTreeMap<NodeId, Option<u64>>,
@@ -127,31 +67,45 @@ impl Restoring {
         returning::patience_for_ns(map, node, self.ended.contains(&node)).saturating_sub(now_ns - since_ns)
     }
 
-    fn step(&self, map: &Metadata, me: NodeId, number: u8, own: &Replication, now_ns: u64) -> Step {
+    fn step(
+        &self,
+        map: &Metadata,
+        files: &Survey,
+        me: NodeId,
+        number: u8,
+        own: &Replication,
+        now_ns: u64,
+    ) -> Step {
         let (assignment, mine) = (&map.partitions[usize::from(number)], Copy::of(own).last());
-        let (epoch, since_ns) = (assignment.epoch, self.partitions[&number]);
+        let (epoch, since_ns, replicas) = (assignment.epoch, self.partitions[&number], assignment.replicas());
         let copy = |node: &NodeId| self.copy(map, *node, number, epoch);
         let best = |nodes: &[NodeId]| {
             let on_disk = nodes.iter().filter_map(|node| Some((copy(node)?.last()?, *node)));
-            on_disk.max().filter(|(last, _)| Some(*last) > mine).map(|(_, node)| node)
+            on_disk.max().filter(|(last, _)| Some(*last) > mine)
         };
-        let replicas = assignment.replicas();
         if let Some(live) = replicas.iter().find(|node| copy(node) == Some(Copy::Live)) {
             let mut changes = hand_over(number, assignment, *live);
             changes.push(Change::DropCopy { partition: number, epoch: epoch + 1, node: me });
             return Step::Propose(changes);
         }
-        if let Some(better) = best(replicas) {
+        if let Some((_, better)) = best(replicas) {
             return Step::Propose(hand_over(number, assignment, better));
         }
-        let is_awaited = |node: &NodeId| {
-            copy(node).is_none() && (map.serves(*node) || self.left_ns(map, *node, since_ns, now_ns) > 0)
+        let others = map.members.values().filter(|other| other.id != me && !other.witness);
+        let others: Vec<NodeId> = others.map(|other| other.id).collect();
+        let elsewhere = best(&others);
+        let found = elsewhere.map(|(last, _)| last).or(mine);
+        let may_have_better = |node: &NodeId| match files.get(*node) {
+            _ if copy(node).is_none() && replicas.contains(node) => true,
+            Some(saved @ Saved::Snapshots(_)) => saved.last(number) > found.map(Into::into),
+            // Its log has been cut off, or it is of a version that does not tell what it has saved.
+            _ => copy(node).is_none() && found.is_none() && returning::disk_timeout_s(map, *node).is_some(),
         };
-        let has_moved = mine.is_none() && own.restored.is_some_and(|own| own.source == Source::Snapshot);
-        let others =
-            map.members.values().filter(|other| other.id != me && !other.witness).map(|other| other.id);
-        let awaited: Vec<NodeId> =
-            others.filter(|node| has_moved || replicas.contains(node)).filter(is_awaited).collect();
+        let is_awaited = |node: &&NodeId| {
+            copy(node).is_none() && map.serves(**node)
+                || may_have_better(node) && self.left_ns(map, **node, since_ns, now_ns) > 0
+        };
+        let awaited: Vec<NodeId> = others.iter().filter(is_awaited).copied().collect();
         if !awaited.is_empty() {
             return Step::Wait(awaited);
         }
@@ -161,11 +115,35 @@ impl Restoring {
         if !drops.is_empty() {
             return Step::Propose(drops);
         }
-        let Some(earlier) = best(&assignment.joining).filter(|_| has_moved) else { return Step::Serve };
-        let mut changes =
-            vec![Change::InSync { primary: me, caught_up: vec![(number, assignment.period(), earlier)] }];
-        changes.extend(hand_over(number, assignment, earlier));
+        let Some((_, node)) = elsewhere else { return Step::Serve };
+        let mut changes = returning::count_in_sync(number, assignment, me, node);
+        changes.extend(hand_over(number, assignment, node));
         Step::Propose(changes)
+    }
+
+    /// Has `node` asked what it has, unless that was done lately.
+    fn ask(&mut self, node: NodeId, is_urgent: bool, now_ns: u64) {
+        let interval_ns = if is_urgent { ASK_INTERVAL_NS } else { ASK_MISSING_INTERVAL_NS };
+        if self.asked.get(&node).is_none_or(|at_ns| at_ns.is_some_and(|at_ns| now_ns - at_ns >= interval_ns))
+        {
+            self.asked.insert(node, None);
+            self.to_ask.push(node);
+        }
+    }
+
+    /// Drops the spare copies of partitions that are served.
+    fn drop_spares(&mut self, state: &State, map: &Metadata, now_ns: u64) {
+        for number in self.spares.clone() {
+            let assignment = &map.partitions[usize::from(number)];
+            let Some(primary) = assignment.primary().filter(|node| map.serves(*node)) else { continue };
+            if self.copy(map, primary, number, assignment.epoch) != Some(Copy::Live) {
+                self.ask(primary, true, now_ns);
+            } else if let Some(mut partition) = state.keyspace.enter_unless_scripted(number) {
+                self.spares.remove(&number);
+                drop_copy(state, &mut partition, number);
+                partition.replication.iter_mut().for_each(|own| own.restored = None);
+            }
+        }
     }
 }
 
@@ -197,16 +175,18 @@ impl Reconciler {
 
     /// Takes the next step for each partition that is being restored; returns the change that this needs.
     pub(super) fn restore(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Option<Change> {
+        self.restoring.drop_spares(state, map, now_ns);
         // Keys are found by the cluster's sharding, which cannot change once they are served.
         if self.restoring.partitions.is_empty() || state.cluster.is_learning() {
             state.cluster.missing_disks.lock().clear();
             return None;
         }
         let (mut changes, mut awaited) = (Vec::new(), BTreeMap::<NodeId, (usize, u64)>::new());
+        let (files, begun_empty) = (Survey::of(map), state.cluster.begun_empty());
         for (number, since_ns) in self.restoring.partitions.clone() {
             let mut partition = state.keyspace.enter(number);
             let Some(own) = &partition.replication else { continue };
-            match self.restoring.step(map, self.me, number, own, now_ns) {
+            match self.restoring.step(map, &files, self.me, number, own, now_ns) {
                 Step::Wait(nodes) => {
                     for node in nodes {
                         let left_ns = self.restoring.left_ns(map, node, since_ns, now_ns);
@@ -218,15 +198,14 @@ impl Reconciler {
                 Step::Serve => self.confirm(state, &mut partition, number, map, now_ns),
             }
         }
-        for node in awaited.keys() {
-            let interval_ns = if map.is_up(*node) { ASK_INTERVAL_NS } else { ASK_MISSING_INTERVAL_NS };
-            let asked = self.restoring.asked.get(node);
-            if asked.is_none_or(|at_ns| at_ns.is_some_and(|at_ns| now_ns - at_ns >= interval_ns)) {
-                self.restoring.asked.insert(*node, None);
-                self.restoring.to_ask.push(*node);
-            }
+        awaited.keys().for_each(|node| self.restoring.ask(*node, map.is_up(*node), now_ns));
+        // A node that is up answers in a moment, unless only its files have the copy.
+        let has_waited = |since_ns: &u64| now_ns - since_ns > LOG_INTERVAL_NS;
+        let is_late = self.restoring.partitions.values().any(has_waited);
+        awaited.retain(|node, _| is_late || !map.is_up(*node));
+        if let count @ 1.. = state.cluster.begun_empty() - begun_empty {
+            tracing::warn!("{count} partitions begin again, empty: no node has them in memory or in a file");
         }
-        awaited.retain(|node, _| !map.is_up(*node));
         self.tell_missing(state, map, &awaited, now_ns);
         (!changes.is_empty()).then_some(Change::Several(changes))
     }
@@ -241,10 +220,14 @@ impl Reconciler {
     ) {
         let line = |(node, (count, left_ns)): (&NodeId, &(usize, u64))| {
             format!(
-                "{count} partitions wait for node {}, which may have a fresher copy, for another {} s. To go on without \
-                 it: CLUSTER FORGET {node:016x} FORCE",
+                "{count} partitions wait for node {}, which may have a fresher copy, for another {} s. {}",
                 map.name(*node),
-                left_ns.div_ceil(1_000_000_000)
+                left_ns.div_ceil(1_000_000_000),
+                if map.is_up(*node) {
+                    "Restart it, so that it loads its files".into()
+                } else {
+                    format!("To go on without it: CLUSTER FORGET {node:016x} FORCE")
+                }
             )
         };
         let lines: Vec<String> = missing.iter().map(line).collect();
@@ -262,7 +245,7 @@ impl Reconciler {
         let Some(mut own) = partition.replication.take() else { return };
         let filed_by = own.restored.take().map_or(state.keyspace.sharding(), |restored| restored.sharding);
         if !own.is_whole {
-            tracing::debug!("partition {number} begins anew: no disk has it");
+            state.cluster.note_begun_empty();
             own.begin_anew(number, now_ns);
         }
         // A database was empty when its sharding changed, so these keys were removed after the file was written.
@@ -272,26 +255,26 @@ impl Reconciler {
         }
         self.begin_rise(&mut own, number, &map.partitions[usize::from(number)], BTreeSet::new(), now_ns);
         partition.replication = Some(own);
-        if self.restoring.partitions.is_empty() {
+        if self.restoring.partitions.is_empty() && state.keeps_data() {
             tracing::info!("the partitions that this node leads are restored from disk");
         }
     }
+}
 
-    /// The change that tells the cluster whether this node keeps its data on disk, if the map says otherwise.
-    pub(super) fn tell_disk(&self, state: &State, map: &Metadata) -> Option<Change> {
-        let timeout_s = state.keeps_data().then(|| state.config.int(id::CLUSTER_DISK_TIMEOUT) as u64);
-        let is_new = map.serves(self.me) && returning::disk_timeout_s(map, self.me) != timeout_s;
-        is_new.then(|| Change::Set(vec![returning::disk_setting(self.me, timeout_s)]))
+/// Gives up a copy from a log that is older than the partition's last empty beginning. That log was cut off, and would bring
+/// back keys whose deletion a log has promised to keep.
+pub(super) fn drop_if_void(state: &State, partition: &mut Partition, number: u8, assignment: &Assignment) {
+    let is_void = |own: &Replication| {
+        own.restored.is_some_and(|restored| restored.source == Source::Log)
+            && own.made_in < assignment.empty_since
+    };
+    if partition.replication.as_deref().is_some_and(is_void) {
+        drop_copy(state, partition, number);
     }
 }
 
-/// Gives up a copy from disk that is older than the partition's last empty beginning.
-pub(super) fn drop_if_void(state: &State, partition: &mut Partition, number: u8, assignment: &Assignment) {
-    if let Some(own) = &mut partition.replication
-        && own.restored.is_some()
-        && own.is_whole
-        && own.made_in < assignment.empty_since
-    {
+fn drop_copy(state: &State, partition: &mut Partition, number: u8) {
+    if let Some(own) = partition.replication.as_mut().filter(|own| own.is_whole) {
         own.is_whole = false;
         own.log(Item::Drop(number));
         partition.empty(&state.lazyfree);

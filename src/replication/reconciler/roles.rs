@@ -6,6 +6,7 @@ use crate::cluster::metadata::{Assignment, Metadata, NodeId};
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
 use crate::state::log::item::Item;
+use crate::state::replication::restored::{Restored, Source};
 use crate::state::replication::{ReplicaLink, Replication, Role, unreplicated};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -107,7 +108,8 @@ impl Reconciler {
         if own.epoch != assignment.epoch || !assignment.involves(self.me) {
             own.staged.clear(&state.lazyfree);
         }
-        own.unreplicated = self.unreplicated;
+        own.follow_unreplicated(number, self.unreplicated);
+        self.restoring.spares.remove(&number);
         if own.epoch != assignment.epoch {
             debug_assert!(own.epoch < assignment.epoch, "maps are adopted in order");
             let is_heir = assignment.primary() == Some(self.me) && assignment.was_handed_over;
@@ -123,7 +125,6 @@ impl Reconciler {
                 partition.touch_all_watched();
             }
             if self.lead(state, &mut own, number, map, now_ns) {
-                tracing::debug!("partition {number} begins anew, empty");
                 partition.empty(&state.lazyfree);
             }
         } else if assignment.involves(self.me) {
@@ -135,6 +136,9 @@ impl Reconciler {
                 own.stream = 0;
             }
             (own.role, own.epoch) = (Role::Replica, assignment.epoch);
+        } else if own.restored.is_some() && own.is_whole {
+            self.restoring.spares.insert(number);
+            (own.role, own.epoch, own.stream) = (Role::None, assignment.epoch, 0);
         } else {
             own.replicas.clear();
             if own.is_whole || own.role != Role::None {
@@ -156,7 +160,7 @@ impl Reconciler {
         }
     }
 
-    /// Makes this node the primary, or keeps it so; returns whether the partition starts over, empty.
+    /// Makes this node the primary, or keeps it so; returns whether what the partition holds is void.
     fn lead(
         &mut self,
         state: &State,
@@ -166,21 +170,28 @@ impl Reconciler {
         now_ns: u64,
     ) -> bool {
         let assignment = &map.partitions[usize::from(number)];
-        if own.restored.is_some() {
-            (own.role, own.epoch) = (Role::Promoting, assignment.epoch);
-            self.restoring.partitions.entry(number).or_insert(now_ns);
-            return false;
+        let is_new = own.epoch != assignment.epoch || own.role == Role::None || own.role == Role::Replica;
+        // The founder brings its keys into the first epoch.
+        let is_founding = own.epoch == 0 && assignment.epoch == 1;
+        let lacks_copy = own.epoch == 0 || !own.is_whole || own.epoch < assignment.empty_since;
+        let is_void = is_new && lacks_copy && !is_founding && own.restored.is_none();
+        if is_void {
+            own.log(Item::Drop(number));
+            own.is_whole = false;
+            own.restored = Some(Restored { source: Source::Snapshot, sharding: state.keyspace.sharding() });
         }
-        let mut begins_anew = false;
-        if own.epoch != assignment.epoch || own.role == Role::None || own.role == Role::Replica {
-            begins_anew = own.epoch != 0 && (!own.is_whole || own.epoch < assignment.empty_since);
+        if own.restored.is_some() {
+            own.replicas.clear();
+            (own.role, own.epoch) = (Role::Promoting, assignment.epoch);
+            self.promoting.remove(&number);
+            self.restoring.partitions.entry(number).or_insert(now_ns);
+            return is_void;
+        }
+        if is_new {
             own.epoch = assignment.epoch;
             own.is_whole = true;
-            if begins_anew {
-                own.begin_anew(number, now_ns);
-            }
             // A primary that has never served, as its copy came from disk, has not passed on what hint holders keep.
-            let has_all = begins_anew || assignment.was_handed_over && own.made_in + 1 == assignment.epoch;
+            let has_all = assignment.was_handed_over && own.made_in + 1 == assignment.epoch;
             let hint_holders = map.keepers.keys().copied().filter(|_| !has_all).collect();
             self.begin_rise(own, number, assignment, hint_holders, now_ns);
         }
@@ -203,7 +214,7 @@ impl Reconciler {
         let counted =
             own.replicas.iter_mut().filter(|replica| assignment.in_sync.contains(&replica.stream.node));
         counted.for_each(ReplicaLink::count_in_sync);
-        begins_anew
+        false
     }
 
     /// Starts a promotion: the partition is served once it is known what its replicas and the hint holders have.

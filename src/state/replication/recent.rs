@@ -19,6 +19,12 @@ pub struct EntryId {
     pub sequence: u64,
 }
 
+impl From<EntryId> for (u64, u64) {
+    fn from(id: EntryId) -> (u64, u64) {
+        (id.epoch, id.sequence)
+    }
+}
+
 /// An applied entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEntry {

@@ -15,6 +15,7 @@ use crate::config::id;
 use crate::state::caches::{bit, members};
 use crate::state::keyspace::lazyfree::{Garbage, Lazyfree};
 use crate::state::keyspace::partition::Partition;
+use crate::state::log::item::Item;
 
 /// The progress of a move, at the primary. A replica only needs to know that there is one.
 #[derive(Clone, Copy, Default)]
@@ -37,6 +38,17 @@ impl Replication {
     #[inline]
     pub(crate) fn copies(&self, db: usize) -> bool {
         self.is_copied() && (self.unreplicated & bit(db) == 0 || self.is_recording || self.moving.is_some())
+    }
+
+    /// Takes the `databases` without replicas from a new map. One that gets replicas again is empty then, but the log may
+    /// have keys of it that were moved here, and has none of their deletions.
+    pub(crate) fn follow_unreplicated(&mut self, partition: u8, databases: u64) {
+        let mut effects = Vec::new();
+        let before = std::mem::replace(&mut self.unreplicated, databases);
+        members(before & !databases).for_each(|db| effect::write_clear(&mut effects, db));
+        if !effects.is_empty() {
+            self.log(Item::Part(partition, &effects));
+        }
     }
 
     /// Whether replicas may lack keys of database `db` that they get changes of.

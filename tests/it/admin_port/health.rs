@@ -111,3 +111,19 @@ fn an_embedded_node_has_the_port_too() {
     eventually("INFO answers", || http.metric("redis_up") == Some(1.0));
     node.leave();
 }
+
+#[test]
+fn a_node_is_safe_while_it_could_die_without_loss_or_outage() {
+    node(&[]).1.get("/health/safe").assert_is(503, "alone");
+    let (mut cluster, [http, ..]) = cluster(&[]);
+    let says = |part: &str| http.get("/health/safe").body.starts_with(part);
+    cluster.await_that("all have their copies", || says("safe"));
+    http.get("/health/safe").assert_is(200, "safe");
+    run(&cluster.nodes[0], &["CLUSTER COPIES 1"]);
+    cluster.await_that("it has the last copies", || says("last copy"));
+    run(&cluster.nodes[0], &["CLUSTER COPIES 2"]);
+    cluster.await_that("they are rebuilt", || says("safe"));
+    cluster.nodes.pop();
+    cluster.await_that("the other cannot go on alone", || says("majority"));
+    http.get("/health/safe").assert_is(503, "majority");
+}

@@ -128,9 +128,14 @@ impl Set {
         await_text("HTTP/1.1 200 ", || self.probe(ordinal, "readinessProbe:") + &log());
     }
 
-    /// Waits until every partition has two copies, for which `minReadySeconds` leaves time.
-    fn await_copies(&self, ordinal: usize) {
-        await_text("(2 possible now); 0 with fewer", || text(&self.ask(ordinal, "CLUSTER STATUS")));
+    /// Runs the `preStop` hook of a pod, which must succeed.
+    fn prepare_stop(&self, ordinal: usize) {
+        let (_, words) = MANIFEST.split_once("exec: {command: [shoal, ").expect("a hook");
+        let words =
+            words.split(']').next().unwrap_or_default().split(", ").map(|word| word.trim_matches('"'));
+        let mut command = crate::harness::command();
+        command.args(words).env("SHOAL_HEALTH_SOCKET", self.dir.join(format!("shoal-{ordinal}/health")));
+        assert_eq!(output(command).trim(), "safe");
     }
 
     /// The reply of a pod; an error if there is none.
@@ -168,8 +173,9 @@ fn the_pods_form_a_cluster_and_survive_restarts_at_new_addresses() {
     let keys: Vec<String> = (0..100).map(|key| format!("key:{key}")).collect();
     await_text("+OK", || set.ask(0, &format!("MSET {} value", keys.join(" value "))).to_string());
     for ordinal in (0..NODES).rev() {
-        // The pod that has started last knows of all restarts.
-        set.await_copies((ordinal + 1) % NODES);
+        set.prepare_stop(ordinal);
+        let status = text(&set.ask(ordinal, "CLUSTER STATUS"));
+        assert!(status.contains("(2 possible now); 0 with fewer"), "{status}");
         set.stop(&[ordinal]);
         set.start(ordinal);
         set.await_ready(ordinal);

@@ -1,0 +1,43 @@
+//! Whether this node could die now without loss or outage: what an operator waits for between two restarts.
+//!
+//! A node that has just started has nothing to lose, so the answer also covers the copies of the others. Once it is yes, the
+//! next node may stop. It takes no partition's lock.
+
+use super::health::Health;
+use crate::state::State;
+
+/// Ok, or the reason why not. Its numbers change while the cluster works on it.
+pub(crate) fn check(state: &State) -> Result<(), String> {
+    let cluster = &state.cluster;
+    state.readiness().map_err(|why| why.to_string())?;
+    if !cluster.is_on() {
+        return Err("alone: no other node has its keys".into());
+    }
+    let (health, me) = (Health::of(cluster), cluster.me());
+    let map = &*health.map;
+    if let count @ 1.. = health.unserved() {
+        return Err(format!("unserved: nobody serves {count} partitions"));
+    }
+    // A node that has just died is up in the map for as long as its lease lasts.
+    let doubted = cluster.doubted();
+    let stays = |node| node != me && health.is_up(node) && !doubted.contains(&node);
+    let is_only_here = |in_sync: &[_]| !in_sync.iter().any(|node| stays(*node));
+    if let count @ 1.. = map.partitions.iter().filter(|a| is_only_here(&a.in_sync)).count() {
+        return Err(format!("last copy: no other running node has {count} partitions"));
+    }
+    if let count @ 1.. = cluster.outlook.lock().left(map, cluster.now_ns()).copies {
+        return Err(format!("copying: {count} copies are yet to be made"));
+    }
+    let wanted = map.copies.min(map.members.keys().filter(|node| map.takes_partitions(**node)).count());
+    if let count @ 1.. = map.partitions.iter().filter(|a| a.in_sync.len() < wanted).count() {
+        return Err(format!("no room: {count} partitions lack copies"));
+    }
+    if health.voters.is_changing || !health.voters.has_majority(stays) {
+        return Err("majority: the other running nodes are not most of the voters".into());
+    }
+    if state.is_save_due(map) {
+        let saved = state.snapshots.status().keys_saved;
+        return Err(format!("saving: partitions have moved since the last snapshot ({saved} keys saved)"));
+    }
+    Ok(())
+}

@@ -1,0 +1,211 @@
+//! The snapshots of a member of a cluster: `dbfilename`, and earlier ones with partitions that have moved away since.
+//!
+//! A new snapshot holds only what the node has now. If the old one has the last saved copy of another partition, it stays
+//! as `dbfilename.kept-N`, until a node that holds the partition has saved it (`cluster/saved.rs`).
+//!
+//! Invariant: files are added and removed only with the turn to take a snapshot, or before the node serves.
+
+use super::load::{self, Source};
+use super::{aside, file, origin, start};
+use crate::cluster::saved::{self, Copies, Saved, Survey};
+use crate::state::State;
+use crate::state::keyspace::partition::{Dbs, PARTITIONS};
+use crate::state::replication::restored::{self, Description};
+use crate::store::rdb::Leniency;
+use crate::store::rdb::file::{FileReader, Item};
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, BufReader, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// The path of a kept file beside the snapshot at `path`, without its number.
+fn kept_prefix(path: &Path) -> OsString {
+    path.with_added_extension("kept-").into_os_string()
+}
+
+/// The kept files beside the snapshot at `path`, with their numbers, the oldest first.
+fn paths(path: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let prefix = kept_prefix(path);
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(file::directory_of(path))? {
+        let found = path.with_file_name(entry?.file_name());
+        let digits = found.as_os_str().as_bytes().strip_prefix(prefix.as_bytes());
+        let number = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
+        paths.extend(number.map(|number| (number, found)));
+    }
+    paths.sort();
+    Ok(paths)
+}
+
+/// What the file at `path` says about its copies, if a member of `cluster` has written it.
+fn description(path: &Path, cluster: u64) -> Result<Option<Description>, String> {
+    let failed = |why: &dyn std::fmt::Display| format!("cannot load {}: {why}", path.display());
+    let input = BufReader::new(File::open(path).map_err(|error| failed(&error))?);
+    let leniency = Leniency { any_version: true, any_checksum: true };
+    let mut reader = FileReader::open_leniently(input, leniency).map_err(|error| failed(&error))?;
+    // The field precedes the libraries and the keys, which loading has the better errors for.
+    while let Ok(Some(Item::Aux { name, value })) = reader.next() {
+        if name == restored::FIELD {
+            let description = Description::read(&value).map_err(|why| failed(&why))?;
+            return Ok(Some(description).filter(|description| description.cluster == cluster));
+        }
+    }
+    Ok(None)
+}
+
+fn copies_of(description: &Description) -> Copies {
+    description.copies.iter().map(|copy| Some(copy.as_ref()?.0.into())).collect()
+}
+
+/// The copies that the file at `path` has for `cluster`; `None` if it is not the cluster's.
+fn copies(state: &State, path: &Path, cluster: u64) -> Result<Option<Copies>, String> {
+    Ok(match description(path, cluster)? {
+        Some(description) => Some(copies_of(&description)),
+        None => origin::is(state, path, cluster)?.then(|| vec![Some(Default::default()); PARTITIONS]),
+    })
+}
+
+/// Finds out which snapshots of `cluster` this node has. Kept ones count only beside a later one: an operator who moves
+/// that away wants the node to start empty.
+pub(crate) fn scan(state: &State, cluster: u64) -> Result<(), String> {
+    let (path, mut all) = (start::path(&state.config), Vec::new());
+    let unreadable = |error| format!("cannot look for {}: {error}", path.display());
+    if path.try_exists().map_err(unreadable)? {
+        for path in paths(&path).map_err(unreadable)?.into_iter().map(|(_, path)| path).chain([path.clone()])
+        {
+            all.extend(copies(state, &path, cluster)?.map(|copies| (path, copies)));
+        }
+    }
+    state.snapshots.files.lock().all = all;
+    Ok(())
+}
+
+/// The cluster of this node, if it is a member.
+fn cluster_of(state: &State) -> Option<u64> {
+    state.cluster.identity().map(|identity| identity.cluster).filter(|cluster| *cluster != 0)
+}
+
+/// Whether `copies` are on no other disk, and not in the `later` files of this node.
+fn are_needed(state: &State, copies: &Copies, later: &Copies) -> bool {
+    let unreplaced = copies.iter().zip(later).map(|(last, later)| last.filter(|_| last > later)).collect();
+    state.saved() != Some(Saved::Log)
+        && !Survey::of(&state.cluster.map()).needed(state.cluster.me(), &unreplaced).is_empty()
+}
+
+/// [`file::replace`] for the snapshot, which keeps the old file if it is still needed. `described` is the new one's field
+/// about its copies.
+pub(super) fn replace(
+    state: &State,
+    path: &Path,
+    described: Option<&[u8]>,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    let (Some(cluster), Some(new)) = (cluster_of(state), described) else {
+        return file::replace(path, write);
+    };
+    let new = copies_of(&Description::read(new).expect("it has just been written"));
+    let old = state.snapshots.files.lock().all.last().filter(|(old, _)| old == path).cloned();
+    let mut kept = None;
+    if let Some((_, old)) = old.filter(|(_, old)| are_needed(state, old, &new)) {
+        let number = paths(path)?.last().map_or(1, |(number, _)| number + 1);
+        let mut name = kept_prefix(path);
+        name.push(number.to_string());
+        match aside::snapshot(path, Path::new(&name)) {
+            // The operator has removed it.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            linked => {
+                linked?;
+                kept = Some((PathBuf::from(name), old));
+            }
+        }
+    }
+    let written = file::replace(path, write);
+    // After an error, either file may have the name, or none.
+    let copies = if written.is_ok() { Some(new) } else { copies(state, path, cluster).unwrap_or(None) };
+    let files = &mut state.snapshots.files.lock().all;
+    // After CONFIG SET dir or dbfilename, a start would not find the former files.
+    files.retain(|(old, _)| {
+        old != path && old.as_os_str().as_bytes().starts_with(kept_prefix(path).as_bytes())
+    });
+    files.extend(kept);
+    files.extend(copies.map(|copies| (path.to_owned(), copies)));
+    written
+}
+
+/// The first kept file that is no longer needed.
+fn needless(state: &State) -> Option<PathBuf> {
+    let all = Some(state.snapshots.files.lock()).filter(|files| files.all.len() > 1)?.all.clone();
+    let later = |at: usize| saved::latest(all[at + 1..].iter().map(|(_, copies)| copies));
+    (0..all.len() - 1).find(|at| !are_needed(state, &all[*at].1, &later(*at))).map(|at| all[at].0.clone())
+}
+
+/// Whether [`prune`] has anything to do.
+pub(crate) fn can_prune(state: &State) -> bool {
+    state.cluster.has_lease() && needless(state).is_some()
+}
+
+/// Removes the kept files that are no longer needed, unless a snapshot is being taken.
+pub(crate) fn prune(state: &State) {
+    let Some(_turn) = state.snapshots.try_turn() else { return };
+    while let Some(path) = needless(state) {
+        tracing::info!("{} is no longer needed, as its partitions are saved elsewhere", path.display());
+        file::discard(&path);
+        state.snapshots.files.lock().all.retain(|(other, _)| *other != path);
+    }
+}
+
+/// Loads each partition from the latest snapshot that [`scan`] has found it in, and describes the result; `None` if there
+/// is no snapshot.
+pub(super) fn load(state: &State, cluster: u64) -> Result<Option<Description>, String> {
+    let all = state.snapshots.files.lock().all.clone();
+    let Some(((latest, _), kept)) = all.split_last() else { return Ok(None) };
+    // One file at a time is in the partitions, so that memory is needed only for the copies that count.
+    let mut earlier = Vec::new();
+    for (at, (path, copies)) in kept.iter().enumerate() {
+        let later = saved::latest(all[at + 1..].iter().map(|(_, copies)| copies));
+        let counts = |number: usize| copies[number].is_some() && later[number].is_none();
+        if !(0..PARTITIONS).any(counts) {
+            continue;
+        }
+        let mut description = load_one(state, path, cluster, true)?;
+        state.keyspace.each(|number, partition| {
+            if let Some(copy) =
+                description.copies[usize::from(number)].take().filter(|_| counts(number.into()))
+            {
+                let empty = Dbs::new(partition.dbs.count());
+                earlier.push((
+                    number,
+                    copy,
+                    description.sharding,
+                    std::mem::replace(&mut partition.dbs, empty),
+                ));
+            }
+            partition.empty(&state.lazyfree);
+        });
+    }
+    let mut description = load_one(state, latest, cluster, !kept.is_empty())?;
+    for (number, copy, sharding, mut dbs) in earlier {
+        // A database was empty when its sharding changed.
+        sharding.differences(description.sharding, dbs.count()).for_each(|db| drop(dbs.take(db)));
+        state.keyspace.enter(number).dbs = dbs;
+        description.copies[usize::from(number)] = Some(copy);
+    }
+    Ok(Some(description))
+}
+
+/// Loads a file into empty partitions. If it `replaces`, another one has defined libraries before.
+fn load_one(state: &State, path: &Path, cluster: u64, replaces: bool) -> Result<Description, String> {
+    // The primary of a partition decides when its keys expire.
+    let (source, mut own) = (Source { keeps_expired: true, replaces, ..Source::default() }, None);
+    load::file(state, path, source, &mut |name, value| {
+        // The numbers of entries that were written outside the cluster mean nothing here.
+        if name == restored::FIELD
+            && let Some(description) = Some(Description::read(value)?).filter(|it| it.cluster == cluster)
+        {
+            state.keyspace.set_sharding(own.insert(description).sharding)?;
+        }
+        Ok(())
+    })?;
+    Ok(own.unwrap_or_else(|| Description::of_all(state.keyspace.sharding())))
+}

@@ -1,0 +1,82 @@
+//! Tells the snapshot with which a node has founded its cluster from a backup that was put into a member's `dir` later.
+//!
+//! Neither names the cluster. The first is the oldest saved copy of every partition. The second would be restored only in
+//! part, wherever no other member has a file, so it is refused. A node notes which one it had when it became a member.
+
+use super::log::known;
+use super::{aside, file, kept, start};
+use crate::config::id;
+use crate::state::State;
+use std::fs;
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+const FILE_NAME: &str = "shoal-snapshot.origin";
+
+fn note_path(state: &State) -> PathBuf {
+    Path::new(&*state.config.text(id::DIR)).join(FILE_NAME)
+}
+
+/// Identifies the file at `path`; 0 if there is none.
+fn fingerprint(path: &Path) -> Result<u64, String> {
+    known::contents_at(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
+/// The fingerprint that is noted for `cluster`, if one is.
+fn noted(state: &State, cluster: u64) -> Result<Option<u64>, String> {
+    let path = note_path(state);
+    match fs::read_to_string(&path) {
+        Ok(text) => {
+            let rest = text.trim_end().strip_prefix(&format!("{cluster:016x} "));
+            Ok(rest.and_then(|rest| u64::from_str_radix(rest, 16).ok()))
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(format!("cannot read {}: {error}", path.display())),
+    }
+}
+
+/// Notes that this node becomes a member of `cluster`: with its snapshot if it `is_founder`, else with none.
+pub(crate) fn note(state: &State, cluster: u64, is_founder: bool) -> Result<(), String> {
+    let path = note_path(state);
+    let origin = if is_founder { fingerprint(&start::path(&state.config))? } else { 0 };
+    file::replace(&path, |file| writeln!(file, "{cluster:016x} {origin:016x}"))
+        .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+    kept::scan(state, cluster)
+}
+
+/// Whether `cluster` was founded with the file at `path`.
+pub(super) fn is(state: &State, path: &Path, cluster: u64) -> Result<bool, String> {
+    Ok(noted(state, cluster)? == Some(fingerprint(path)?))
+}
+
+/// Finds the snapshots of a member that starts. One that is not the cluster's gets another name, or the next snapshot would
+/// replace it.
+pub(super) fn check(state: &State, cluster: u64) -> Result<(), String> {
+    let path = start::path(&state.config);
+    if noted(state, cluster)?.is_none() {
+        // Earlier versions have noted nothing, and have loaded any file.
+        return note(state, cluster, true);
+    }
+    kept::scan(state, cluster)?;
+    let is_own = state.snapshots.files.lock().all.last().is_some_and(|(own, _)| *own == path);
+    let found = fingerprint(&path)?;
+    if is_own || found == 0 {
+        return Ok(());
+    }
+    if found == fingerprint(&aside::before_joining(&path))? {
+        // The node has dropped these keys when it joined, and the file has that second name.
+        file::discard(&path);
+        return Ok(());
+    }
+    let names = (1..).map(|number| path.with_added_extension(format!("not-loaded-{number}")));
+    let unloaded = names.into_iter().find(|name| !name.exists()).expect("numbers do not end");
+    fs::rename(&path, &unloaded)
+        .map_err(|error| format!("cannot rename {} to {}: {error}", path.display(), unloaded.display()))?;
+    tracing::error!(
+        "{} is not loaded, as this node is a member of a cluster that has not written it: only a part of its keys would \
+         come back. It is now {1}. To restore it, run: shoal restore {1} HOST:PORT",
+        path.display(),
+        unloaded.display()
+    );
+    kept::scan(state, cluster)
+}

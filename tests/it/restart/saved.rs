@@ -1,0 +1,231 @@
+//! What was saved stays saved, and what was deleted stays deleted, while partitions move and nodes come and go.
+
+use super::{ALWAYS, KEYS, Three};
+use crate::harness::disk::{Host, figure, says};
+use crate::harness::{eventually, text};
+use crate::scripts::pipeline;
+use std::fs;
+
+const RULES: &[&str] = &["--save", "900 1"];
+/// A node with these never finishes a snapshot.
+const SLOW_DISK: [&str; 2] = ["--rdb-key-save-delay", "100000000"];
+
+impl Three {
+    /// Waits until so many nodes are `up`, and nothing is left to move.
+    pub(super) fn await_settled(&self, up: usize) {
+        self.await_status(self.0.len() - 1, &["left to do: nothing", "; 0 with fewer"], up);
+    }
+
+    fn join(&mut self, args: &[&str]) {
+        let seed = self.0[0].place.addr.to_string();
+        let mut host = Host::new(&[args, &["--join", &seed]].concat()).expect("the others have a compiler");
+        host.spawn();
+        self.0.push(host);
+        let witnesses = usize::from(args.contains(&"--witness"));
+        self.await_settled(self.0.len() - witnesses);
+    }
+
+    fn save(&self) {
+        // The cluster may be saving by itself.
+        eventually("it is saved", || says(&mut self.connect(0), "SAVE") == "+OK");
+    }
+
+    fn restart(&mut self, at: usize) {
+        self.0[at].stop();
+        self.0[at].spawn();
+        self.await_status(at, &["left to do: nothing", "; 0 with fewer"], self.0.len());
+    }
+
+    fn kill_and_start_all(&mut self) {
+        self.0.iter_mut().for_each(Host::kill);
+        self.0.iter_mut().rev().for_each(Host::spawn);
+    }
+
+    fn assert_keys(&self, count: usize) {
+        assert_eq!(self.existing(self.0.len() - 1), count, "{}", self.logs());
+    }
+
+    fn kept_files(&self) -> usize {
+        let entries = self.0.iter().flat_map(|host| fs::read_dir(&*host.dir).expect("its dir").flatten());
+        entries.filter(|entry| entry.file_name().to_string_lossy().contains(".kept-")).count()
+    }
+
+    fn wipe(&mut self, at: usize) {
+        self.0[at].kill();
+        fs::remove_dir_all(&*self.0[at].dir).and_then(|()| fs::create_dir(&*self.0[at].dir)).expect("wiped");
+    }
+}
+
+/// A node that stopped replaced its file by one without the partitions that it had just handed over.
+#[test]
+fn a_save_outlasts_a_rolling_restart_and_a_power_cut() {
+    let Some(mut three) = Three::start(RULES) else { return };
+    three.save();
+    (0..3).for_each(|at| three.restart(at));
+    three.kill_and_start_all();
+    three.assert_keys(KEYS);
+}
+
+#[test]
+fn an_old_snapshot_is_kept_until_the_new_holders_have_saved() {
+    let Some(mut three) = Three::start(RULES) else { return };
+    three.save();
+    (0..2).for_each(|_| three.join(&[RULES, &SLOW_DISK].concat()));
+    // The first three save without what has moved to the others, which never finish.
+    for at in 0..3 {
+        let drain = format!("CLUSTER DRAIN {}", three.0[at].place.addr);
+        assert_eq!(says(&mut three.connect(0), &drain), "+OK");
+    }
+    let status = three.await_status(0, &["left to do: nothing", "has the last saved copy"], 2);
+    assert!(!status.contains("drained:"), "{status}");
+    eventually("the old files are kept", || three.kept_files() >= 3);
+    three.0[3..]
+        .iter_mut()
+        .for_each(|host| drop(host.args.drain(RULES.len()..RULES.len() + SLOW_DISK.len())));
+    three.kill_and_start_all();
+    three.assert_keys(KEYS);
+    three.await_settled(5);
+    eventually("they are removed", || three.kept_files() == 0);
+    three.kill_and_start_all();
+    three.assert_keys(KEYS);
+}
+
+/// Without `save`, the new nodes had no files, and the only saved copies were forgotten with the old ones.
+#[test]
+fn a_save_by_hand_outlasts_the_replacement_of_all_nodes() {
+    let Some(mut three) = Three::start(&[]) else { return };
+    three.save();
+    (0..3).for_each(|_| three.join(&[]));
+    let old: Vec<String> = three.0[..3].iter().map(|host| host.place.addr.to_string()).collect();
+    old.iter()
+        .for_each(|node| assert_eq!(says(&mut three.connect(3), &format!("CLUSTER DRAIN {node}")), "+OK"));
+    for node in old {
+        three.await_status(three.0.len() - 1, &[&format!("drained: {node}")], 3);
+        three.0.remove(0).stop();
+        let mut client = three.connect(three.0.len() - 1);
+        eventually("it is forgotten", || says(&mut client, &format!("CLUSTER FORGET {node}")) == "+OK");
+    }
+    three.kill_and_start_all();
+    three.assert_keys(KEYS);
+}
+
+/// Nodes without a file served their partitions empty, although the first node's file had them.
+#[test]
+fn the_file_that_a_cluster_was_founded_with_has_every_partition() {
+    let Some(mut first) = Host::new(&[]) else { return };
+    let sets = (0..KEYS).map(|nth| format!("SET key{nth} {nth}"));
+    pipeline(&mut first.start(), sets.chain(["SAVE".into()]));
+    let file = fs::read(first.dir.join("dump.rdb")).expect("it is saved");
+    let mut three = Three(vec![first]);
+    (0..2).for_each(|_| three.join(&[]));
+    // Nodes need not start together, and the one with the file is waited for.
+    three.0.iter_mut().for_each(Host::kill);
+    three.0[1..].iter_mut().for_each(Host::spawn);
+    three.await_status(1, &["WAITING FOR A DISK"], 2);
+    three.0[0].spawn();
+    three.assert_keys(KEYS);
+    assert!(fs::read(three.0[0].dir.join("dump.rdb")).expect("it stays") == file, "nobody has asked to save");
+}
+
+/// The in-sync nodes' older snapshots beat the one that a node had saved when it stopped.
+#[test]
+fn the_latest_file_of_any_member_wins_at_every_crash() {
+    let Some(mut three) = Three::start(RULES) else { return };
+    three.save();
+    three.delete(0, 0..300);
+    for host in &mut three.0 {
+        host.args.extend(SLOW_DISK.map(String::from));
+    }
+    for at in 1..3 {
+        assert_eq!(
+            says(&mut three.connect(at), &format!("CONFIG SET rdb-key-save-delay {}", SLOW_DISK[1])),
+            "+OK"
+        );
+    }
+    three.0[0].stop();
+    three.0[0].spawn();
+    three.kill_and_start_all();
+    let left = three.existing(0);
+    assert!(left < KEYS, "{}", three.logs());
+    three.await_settled(3);
+    three.kill_and_start_all();
+    three.assert_keys(left);
+}
+
+#[test]
+fn received_copies_count_as_changes() {
+    let Some(three) = Three::start(RULES) else { return };
+    let changes = |at| figure(&mut three.connect(at), "rdb_changes_since_last_save").parse::<usize>();
+    assert!(changes(1).expect("a number") + changes(2).expect("a number") >= KEYS);
+}
+
+/// The snapshots had the keys under the old sharding, and a restart dropped them.
+#[test]
+fn a_save_outlasts_a_change_of_sharding() {
+    let Some(mut three) = Three::start(&[]) else { return };
+    three.save();
+    let mut client = three.connect(1);
+    for (sharded, swaps) in [("yes 9 no", true), ("yes 0 no 9 no", true), ("yes 0 no", false)] {
+        assert_eq!(client.call(&["CONFIG", "SET", "sharded", sharded]).expect("a reply").to_string(), "+OK");
+        if swaps {
+            assert_eq!(says(&mut client, "SWAPDB 0 9"), "+OK");
+        }
+    }
+    three.kill_and_start_all();
+    three.assert_keys(KEYS);
+}
+
+/// The logs had the keys that hand-overs had brought, and none of their deletions.
+#[test]
+fn deleted_keys_of_a_cache_without_replicas_stay_deleted() {
+    for is_replicated_again in [false, true] {
+        let args = [ALWAYS, &["--cache", "pages", "db=0", "replicated=no"]].concat();
+        let Some(mut three) = Three::start(&args) else { return };
+        three.delete(0, 0..KEYS);
+        if is_replicated_again {
+            assert_eq!(says(&mut three.connect(0), "CACHE SET pages replicated=yes"), "+OK");
+            assert_eq!(says(&mut three.connect(0), "SET other value"), "+OK");
+        }
+        three.kill_and_start_all();
+        three.assert_keys(0);
+    }
+}
+
+/// Its keys came back in the partitions that happened to have no other file.
+#[test]
+fn a_backup_at_one_member_is_refused_with_the_remedy() {
+    let Some(mut three) = Three::start(RULES) else { return };
+    let mut other = Host::new(&[]).expect("the others have a compiler");
+    pipeline(&mut other.start(), (0..KEYS).map(|nth| format!("SET key{nth} other")).chain(["SAVE".into()]));
+    three.0.iter_mut().for_each(Host::kill);
+    fs::copy(other.dir.join("dump.rdb"), three.0[0].dir.join("dump.rdb")).expect("copied");
+    three.0.iter_mut().for_each(Host::spawn);
+    three.assert_keys(0);
+    assert!(three.0[0].log().contains("run: shoal restore"), "{}", three.logs());
+    assert!(three.0[0].dir.join("dump.rdb.not-loaded-1").exists());
+}
+
+/// Its former identity was waited for for ten minutes. The first node has no `join`, so it comes back alone.
+#[test]
+fn a_node_that_is_back_without_its_disk_is_not_waited_for() {
+    for wiped in [2, 0] {
+        let Some(mut three) = Three::start(ALWAYS) else { return };
+        three.0.iter_mut().for_each(Host::kill);
+        three.wipe(wiped);
+        three.0.iter_mut().for_each(Host::spawn);
+        assert_eq!(three.existing(1), KEYS, "{}", three.logs());
+    }
+}
+
+#[test]
+fn other_logs_stand_in_if_the_only_node_in_sync_has_lost_its_disk() {
+    let Some(mut three) = Three::start(ALWAYS) else { return };
+    three.join(&[ALWAYS, &["--witness", "yes"]].concat());
+    assert_eq!(says(&mut three.connect(0), "CLUSTER COPIES 3"), "+OK");
+    three.await_status(0, &["(3 possible now); 0 with fewer"], 3);
+    three.0[..2].iter_mut().for_each(Host::stop);
+    three.wipe(2);
+    let status = text(&three.connect(3).line("CLUSTER STATUS").expect("a reply"));
+    three.0[..3].iter_mut().for_each(Host::spawn);
+    assert_eq!(three.existing(0), KEYS, "{status}{}", three.logs());
+}
