@@ -244,7 +244,7 @@ fn each_partition_comes_from_its_latest_copy_among_the_files_of_members() {
     assert_restore(&[], &[&new[0]], &target, 1, "partitions are in none of the files");
     assert_eq!(ask(&target, "DBSIZE"), ":0");
     assert_restore(&["--partial"], &[&new[0]], &target, 1, "keys restored");
-    let all: Vec<&Path> = new.iter().chain(&old).map(PathBuf::as_path).collect();
+    let all: Vec<&Path> = new.iter().chain(&old).chain(&new).map(PathBuf::as_path).collect();
     assert_restore(&[], &all, &target, 0, "106 keys restored");
     assert_eq!(ask(&target, "DBSIZE"), ":100");
 }

@@ -104,12 +104,14 @@ fn select_copies(files: Vec<Snapshot>) -> (Vec<Share>, Vec<u8>) {
         };
         shares[at].partitions.insert(partition);
         let made_s = shares[at].file.made_s;
-        for share in &mut shares {
-            if last_entry(&share.file, partition) == Some(entry)
-                && made_s.abs_diff(share.file.made_s) <= SAME_SAVE_S
-            {
-                share.unreplicated.1.insert(partition);
-            }
+        let is_primarys = |file: &Snapshot| {
+            let mut memory = file.memory.iter().filter(|(db, _)| unreplicated & bit(**db) != 0);
+            last_entry(file, partition) == Some(entry)
+                && made_s.abs_diff(file.made_s) <= SAME_SAVE_S
+                && memory.any(|(_, bytes)| bytes[usize::from(partition)] > 0)
+        };
+        if let Some(at) = shares.iter().rposition(|share| is_primarys(&share.file)) {
+            shares[at].unreplicated.1.insert(partition);
         }
     }
     (shares, missing)
