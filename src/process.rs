@@ -132,6 +132,17 @@ pub fn cpu_times(of: CpuOf) -> (Duration, Duration) {
     (time(usage.ru_stime), time(usage.ru_utime))
 }
 
+/// The bytes that this user may still write to the file system of `path`.
+pub(crate) fn free_disk_bytes(path: &Path) -> Option<u64> {
+    let path = std::ffi::CString::new(path.as_os_str().as_encoded_bytes()).ok()?;
+    // SAFETY: all zeros is a value of this plain struct of integers.
+    let mut found: libc::statvfs = unsafe { std::mem::zeroed() };
+    // SAFETY: `path` ends with a zero, and `found` is a struct of the type the call fills in.
+    let is_found = unsafe { libc::statvfs(path.as_ptr(), &mut found) } == 0;
+    // Some file systems have no size, and say 0 for all.
+    (is_found && found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize))
+}
+
 /// Raises the process's limit of open descriptors towards `wanted`, as far as the system allows, and returns
 /// the limit.
 pub fn raise_descriptor_limit(wanted: u64) -> u64 {

@@ -1,31 +1,50 @@
-//! Tells the other nodes how full and how busy this one is, so that CLUSTER STATUS has to ask nobody.
+//! Tells the other nodes how full and how busy this one is, and about its disk, so that CLUSTER STATUS has to ask nobody.
 
 use super::Announcer;
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::cluster::load::Load;
+use crate::state::cluster::load::{Load, Storage, free_disk_bytes};
 use crate::transport::data::kind;
 use crate::worker::Worker;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 /// How often the other nodes are told.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Tells the other nodes, as long as this one runs.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let mut announcer = Announcer::default();
+    tokio::task::spawn_local(measure_disk(Arc::clone(&worker.state)));
+    let (mut announcer, state) = (Announcer::default(), &worker.state);
+    let mut seen = 0;
     loop {
-        tokio::time::sleep(INTERVAL).await;
-        if worker.state.cluster.is_on() {
-            announcer.tell(&worker, kind::LOAD, &Load::of(&worker.state));
+        // Whether partitions are served is told at once.
+        let _ = timeout(INTERVAL, state.cluster.loads.waiting_changed(seen)).await;
+        seen = state.cluster.loads.waiting_changes();
+        if state.cluster.is_on() {
+            let storage = Storage::of(state, state.cluster.disk.free_bytes());
+            announcer.tell(&worker, kind::LOAD, &(Load::of(state), storage));
         }
     }
 }
 
-/// Takes in what `node` has sent.
+/// Keeps the free space up to date, on another thread, as a file system may hang.
+async fn measure_disk(state: Arc<State>) {
+    loop {
+        if state.cluster.is_on() {
+            let state = Arc::clone(&state);
+            let measure = move || state.cluster.disk.note_free_bytes(free_disk_bytes(&state.config));
+            let _ = tokio::task::spawn_blocking(measure).await;
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Takes in what `node` has sent. Earlier versions send only the [`Load`], and ignore what follows it.
 pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
-    if let Ok(load) = postcard::from_bytes(payload) {
-        state.cluster.loads.learn(node, load, state.cluster.now_ns());
+    if let Ok((load, rest)) = postcard::take_from_bytes(payload) {
+        state.cluster.loads.learn(node, load, postcard::from_bytes(rest).ok(), state.cluster.now_ns());
     }
 }

@@ -13,7 +13,7 @@ const CAPACITY: &str = "memory of ";
 const SHORTAGE: &str = "no room for ";
 
 /// A setting with its value.
-type Entry = (Setting, Option<Vec<u8>>);
+pub(super) type Entry = (Setting, Option<Vec<u8>>);
 
 /// The memory of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ fn read<T: DeserializeOwned>(map: &Metadata, name: String) -> Option<T> {
 }
 
 /// The settings whose names begin with `prefix`, each with the rest of its name.
-fn all<'m>(map: &'m Metadata, prefix: &'m str) -> impl Iterator<Item = (&'m str, &'m Setting)> {
+pub(super) fn all<'m>(map: &'m Metadata, prefix: &'m str) -> impl Iterator<Item = (&'m str, &'m Setting)> {
     let from = map.settings.range(Setting::Directive(prefix.into())..).filter(|(_, value)| value.is_some());
     from.map_while(move |(setting, _)| match setting {
         Setting::Directive(name) => Some((name.strip_prefix(prefix)?, setting)),

@@ -7,6 +7,7 @@
 
 pub(crate) mod capacity;
 pub mod consensus;
+pub(crate) mod disks;
 pub mod hint_holders;
 pub mod joining;
 pub mod lead;

@@ -7,17 +7,22 @@
 //!
 //! Partitions placed by hand go to their node first, and stay there; all others are spread around them. No
 //! node is given a copy for which it has had no room (see `capacity.rs`).
+//!
+//! A node whose disk is failing (`disks.rs`) hands over its partitions. It gives up a copy only once enough nodes that can
+//! write have one, and is given those that no such node can take. If all disks fail, nothing is moved for balance.
 
 use super::capacity::{self, Capacity, Shortage};
 use super::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Refusal};
-use super::zones;
+use super::{disks, zones};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[cfg(test)]
 mod tests;
 
-/// How many copies may be in progress to one node at a time.
+/// How many copies may be in progress to one node at a time: for balance, and to replace missing ones. The latter must not
+/// run out while finished ones are being reported.
 const JOINING_PER_NODE: usize = 8;
+const REBUILDS_PER_NODE: usize = 32;
 /// How many hand-overs a node may have pending at a time.
 const HAND_OVERS_PER_NODE: usize = 4;
 /// How many partitions, per node, may have extra copies at a time because they are being moved.
@@ -26,10 +31,15 @@ const MOVES: usize = 8;
 /// The changes to propose now. `lost` are members that have been silent for so long that data held only by
 /// them is given up.
 pub fn plan(metadata: &Metadata, lost: &BTreeSet<NodeId>) -> Vec<Change> {
-    let mut planner =
-        Planner { next: metadata.clone(), changes: Vec::new(), shortages: Shortage::all(metadata) };
+    let (writers, failing): (Vec<NodeId>, Vec<NodeId>) = {
+        let (takers, failing) = (metadata.members.keys().copied(), disks::failing(metadata));
+        takers.filter(|node| metadata.takes_partitions(*node)).partition(|node| !failing.contains(node))
+    };
+    let shortages = Shortage::all(metadata);
+    let mut planner = Planner { next: metadata.clone(), changes: Vec::new(), shortages, writers, failing };
     planner.restart_lost(lost);
     planner.add_copies();
+    planner.fall_back_on_failing();
     planner.copy_to_pinned();
     planner.drop_copies();
     planner.separate_zones();
@@ -140,6 +150,9 @@ struct Planner {
     next: Metadata,
     changes: Vec<Change>,
     shortages: BTreeMap<u8, Shortage>,
+    /// The nodes that may be given partitions: those that can write to their disks, and the others.
+    writers: Vec<NodeId>,
+    failing: Vec<NodeId>,
 }
 
 /// How many partitions or copies each node has.
@@ -157,14 +170,19 @@ impl Planner {
         (0..=u8::MAX).take(self.next.partitions.len())
     }
 
-    /// The nodes that may be given partitions.
+    /// The nodes over which partitions are spread.
     fn nodes(&self) -> Vec<NodeId> {
-        self.next.members.keys().copied().filter(|node| self.next.takes_partitions(*node)).collect()
+        self.writers.clone()
+    }
+
+    /// How many copies of each partition are possible, with those on failing disks.
+    fn possible_copies(&self) -> usize {
+        self.next.copies.min(self.writers.len() + self.failing.len())
     }
 
     /// The node that should serve `partition`, if it was placed by hand and the node is available.
     fn pinned(&self, partition: u8) -> Option<NodeId> {
-        self.next.pins.get(&partition).copied().filter(|node| self.next.takes_partitions(*node))
+        self.next.pins.get(&partition).copied().filter(|node| self.writers.contains(node))
     }
 
     fn load(&self, nodes: &[NodeId], counts: impl Fn(&Assignment, NodeId) -> bool) -> Load {
@@ -219,7 +237,7 @@ impl Planner {
 
     /// Restarts partitions whose every copy was on lost members.
     fn restart_lost(&mut self, lost: &BTreeSet<NodeId>) {
-        let nodes = self.nodes();
+        let nodes = if self.writers.is_empty() { self.failing.clone() } else { self.nodes() };
         let (mut load, _) = self.weighed(&nodes, 1, |assignment, node| assignment.primary() == Some(node));
         for partition in self.numbers() {
             let assignment = &self.next.partitions[usize::from(partition)];
@@ -247,7 +265,7 @@ impl Planner {
                 if copies != have || !self.next.is_served(assignment) {
                     continue;
                 }
-                let room = |node: &NodeId| joining.get(node).is_some_and(|n| *n < JOINING_PER_NODE);
+                let room = |node: &NodeId| joining.get(node).is_some_and(|n| *n < REBUILDS_PER_NODE);
                 let Some(node) = self.node_for(partition, &load, share, room) else { continue };
                 // A node with a limit would evict keys for a copy beyond its share, so a better one is waited for.
                 let best = || self.node_for(partition, &load, share, |_| true);
@@ -256,6 +274,30 @@ impl Planner {
                 }
                 self.change(Change::AddCopy { partition, epoch: self.epoch(partition), node });
                 add(&mut load, node);
+                add(&mut joining, node);
+            }
+        }
+    }
+
+    /// Adds the missing copies that no node with a working disk can take: one in memory is better than none.
+    fn fall_back_on_failing(&mut self) {
+        if self.failing.is_empty() {
+            return;
+        }
+        let mut joining = self.under_way(&self.failing);
+        for partition in self.numbers() {
+            let assignment = &self.next.partitions[usize::from(partition)];
+            let copies = self.writers.iter().chain(&self.failing).filter(|node| assignment.involves(**node));
+            let may_take = |node: &&NodeId| !assignment.involves(**node) && self.may_fit(partition, **node);
+            if copies.count() >= self.possible_copies()
+                || !self.next.is_served(assignment)
+                || self.writers.iter().any(|node| may_take(&node))
+            {
+                continue;
+            }
+            let node = self.failing.iter().filter(may_take).min_by_key(|node| joining[node]).copied();
+            if let Some(node) = node.filter(|node| joining[node] < REBUILDS_PER_NODE) {
+                self.change(Change::AddCopy { partition, epoch: self.epoch(partition), node });
                 add(&mut joining, node);
             }
         }
@@ -313,7 +355,11 @@ impl Planner {
             let assignment = assignment.clone();
             let (epoch, primary) = (assignment.epoch, assignment.primary());
             // The primary of a node that is down gives up its copy, or needs it once more.
-            let may_go = |node: &&NodeId| !nodes.contains(node) && self.next.serves(**node);
+            let in_memory = assignment.in_sync.iter().filter(|node| self.failing.contains(node)).count();
+            let may_go = |node: &&NodeId| {
+                let others = if self.failing.contains(node) { staying } else { staying + in_memory };
+                !nodes.contains(node) && self.next.serves(**node) && others >= self.possible_copies()
+            };
             let extra: Vec<NodeId> = assignment.replicas().iter().filter(may_go).copied().collect();
             for node in &extra {
                 self.change(Change::DropCopy { partition, epoch, node: *node });
@@ -349,6 +395,18 @@ impl Planner {
 
     fn lightest(&self, nodes: &[NodeId], load: &Load) -> Option<NodeId> {
         nodes.iter().copied().filter(|node| load.contains_key(node)).min_by_key(|node| load[node])
+    }
+
+    /// Who takes over from a primary that is drained or cannot write, if the best node has no copy.
+    fn any_heir(&self, partition: u8, load: &Load) -> Option<NodeId> {
+        let assignment = &self.next.partitions[usize::from(partition)];
+        let replicas = assignment.replicas();
+        if assignment.primary().is_some_and(|primary| self.failing.contains(&primary)) {
+            return self.lightest(replicas, load);
+        }
+        let is_coming = |node: &NodeId| assignment.involves(*node) || self.may_fit(partition, *node);
+        let failing = replicas.iter().copied().find(|node| self.failing.contains(node));
+        failing.filter(|_| !self.writers.iter().any(is_coming))
     }
 
     /// Starts moving copies that share a zone to a zone that has none: [`Planner::drop_copies`] then gives up one of those
@@ -458,8 +516,10 @@ impl Planner {
             let Some(primary) = assignment.primary().filter(|primary| self.next.serves(*primary)) else {
                 continue;
             };
+            // Writes wait for a node whose disk fails, so it hands over all at once.
+            let is_failing = self.failing.contains(&primary);
             if assignment.hand_over.is_some()
-                || pending.get(&primary).is_some_and(|count| *count >= HAND_OVERS_PER_NODE)
+                || !is_failing && pending.get(&primary).is_some_and(|count| *count >= HAND_OVERS_PER_NODE)
             {
                 continue;
             }
@@ -472,13 +532,15 @@ impl Planner {
                 Some(pinned) => heirs.find(|node| *node == pinned),
                 None => heirs.min_by_key(|node| load[node]),
             };
+            // A node that cannot go on does not wait for the best heir.
+            let heir = heir.or_else(|| self.any_heir(partition, &load).filter(|_| !nodes.contains(&primary)));
             let Some(heir) = heir else { continue };
             let gives = |count: &usize| *count >= load[&heir] + 2 && (*count > share || is_calm);
             let too_many = load.get(&primary).is_none_or(gives);
             if too_many || pinned.is_some() {
                 let epoch = assignment.epoch;
                 self.change(Change::HandOver { partition, epoch, to: Some(heir) });
-                add(&mut load, heir);
+                load.entry(heir).and_modify(|count| *count += 1);
                 if let Some(count) = load.get_mut(&primary) {
                     *count -= 1;
                 }

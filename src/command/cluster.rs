@@ -6,6 +6,7 @@
 //! with one member.
 
 mod admin;
+mod disks;
 pub(crate) mod each;
 pub(crate) mod health;
 pub(crate) mod import;

@@ -27,7 +27,7 @@ pub use crate::engine::memcache::words;
 use crate::engine::min_replicas::{have_few_copies, wants_copies};
 use crate::engine::needs::located;
 use crate::engine::route::is_late;
-use crate::engine::saving::{Obstacle, obstacle};
+use crate::engine::saving::{Obstacle, obstacle, written_item};
 use crate::state::clients::pause::Paused;
 use crate::state::keyspace::Held;
 use crate::state::memcache::Count;
@@ -100,7 +100,11 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
             request,
             Request::Ignored | Request::Quit | Request::Version | Request::Stats(_) | Request::MetaNoop
         )
-        && let Some(obstacle) = obstacle(context.state, true, writes(request))
+        && let Some(obstacle) = obstacle(
+            context.state,
+            true,
+            written_item(context, writes(request), request.key(&mut KeyScratch::default())),
+        )
     {
         let fault = match obstacle {
             Obstacle::Loading => Fault::Loading,
@@ -173,8 +177,11 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
         return Flow::Next;
     }
     if context.state.snapshots.concern_requests()
-        && let Some(obstacle) =
-            obstacle(context.state, !binary::is_free(&frame.request), binary::writes(&frame.request))
+        && let Some(obstacle) = obstacle(
+            context.state,
+            !binary::is_free(&frame.request),
+            written_item(context, binary::writes(&frame.request), frame.request.key()),
+        )
     {
         let status = match obstacle {
             Obstacle::Loading => Status::Loading,

@@ -1,13 +1,18 @@
-//! What it means for a request that the node loads or saves a snapshot, or has failed to save one.
+//! What it means for a request that the node loads or saves a snapshot, or cannot store changes.
+//!
+//! A member that cannot store changes still forwards them. Those for its own partitions wait while it hands these to a node
+//! that can, and are refused only if there is none, or that takes long.
 
 use super::call::{self, Flow, Needs, RequestContext};
 use super::command::{Command, flag};
 use super::error::{self, CmdError};
-use super::needs::needs;
+use super::needs::{needs, reach};
 use super::script_run::promises_no_writes;
 use super::table::Row;
+use crate::cluster::disks;
 use crate::state::State;
 use crate::state::keyspace::Guard;
+use crate::state::keyspace::partition::PartitionSet;
 use crate::state::snapshots::Condition;
 use shoal_protocol::resp::Args;
 
@@ -20,16 +25,39 @@ pub(crate) enum Obstacle {
     Wait,
 }
 
-/// What keeps a request from running, if anything does.
+/// What keeps a request from running, if anything does. If it writes, it does so in the partitions of `written`.
 #[cold]
-pub(crate) fn obstacle(state: &State, needs_data: bool, writes: bool) -> Option<Obstacle> {
+pub(crate) fn obstacle(state: &State, needs_data: bool, written: Option<PartitionSet>) -> Option<Obstacle> {
     let snapshots = &state.snapshots;
     if needs_data && snapshots.is_loading() {
         return Some(Obstacle::Loading);
     }
-    let waits = needs_data && snapshots.is(Condition::Held) || writes && snapshots.are_behind();
-    let refusal = if writes { refusal_of_writes(state) } else { None };
-    refusal.map(Obstacle::Unsaved).or(waits.then_some(Obstacle::Wait))
+    let waits = needs_data && snapshots.is(Condition::Held) || written.is_some() && snapshots.are_behind();
+    written.and_then(|written| obstacle_to_writes(state, written)).or(waits.then_some(Obstacle::Wait))
+}
+
+/// The partitions that a memcached request writes to, if it `writes`. It may name a single `key`.
+#[cold]
+pub(crate) fn written_item(
+    context: &RequestContext,
+    writes: bool,
+    key: Option<&[u8]>,
+) -> Option<PartitionSet> {
+    let only = |key| [context.state.keyspace.partition_of(context.client.db, key)].into_iter().collect();
+    writes.then(|| key.map_or(PartitionSet::ALL, only))
+}
+
+/// What keeps changes from `partitions` if this node cannot store them.
+#[cold]
+pub(crate) fn obstacle_to_writes(state: &State, partitions: PartitionSet) -> Option<Obstacle> {
+    let (error, cluster) = (failure(state)?, &state.cluster);
+    if !cluster.is_on() {
+        return Some(Obstacle::Unsaved(error));
+    }
+    let (map, me) = (cluster.map(), cluster.me());
+    partitions.iter().find(|number| map.primary(*number) == Some(me))?;
+    let has_heir = disks::writers(&map).any(|node| node != me) && !cluster.disk.is_hand_over_late();
+    Some(if has_heir { Obstacle::Wait } else { Obstacle::Unsaved(error) })
 }
 
 /// Refuses or delays a command; `None` if it may run.
@@ -40,12 +68,36 @@ pub(super) fn hold_up(context: &mut RequestContext, row: &Row, args: Args) -> Op
     let all = || queue.iter().map(|(row, args)| (row.command, args.as_args())).chain([(row.command, args)]);
     let needs_data = all().any(|(command, _)| !command.flags.has(flag::LOADING));
     let writes = all().any(|(command, _)| command.flags.has(flag::WRITE));
-    let refusal = match obstacle(state, needs_data, writes) {
+    let written = || {
+        let (keyspace, mut written) = (&state.keyspace, PartitionSet::default());
+        for (command, args) in all() {
+            written.extend(&reach(keyspace.sharding(), client.db, keyspace.databases(), command, args));
+        }
+        let selects = all().any(|(command, _)| command.name == "select");
+        if selects || written.is_empty() { PartitionSet::ALL } else { written }
+    };
+    // The partitions matter only if the disk fails, and a snapshot must not slow requests down.
+    let fails = state.log.is_failing() || state.snapshots.is(Condition::Failed);
+    let written = writes.then(|| if fails { written() } else { PartitionSet::ALL });
+    let may_write = |(command, args): (&Command, Args)| {
+        command.flags.has(flag::SCRIPT) && !promises_no_writes(state, command, args)
+    };
+    let refusal = match obstacle(state, needs_data, written) {
         Some(Obstacle::Loading) => Some(error::LOADING),
         Some(Obstacle::Unsaved(error)) => Some(error),
         Some(Obstacle::Wait) => return Some(Flow::Reserved),
+        // A script is refused at its first write, but cannot wait there.
+        None if fails
+            && all().any(may_write)
+            && matches!(obstacle_to_writes(state, PartitionSet::ALL), Some(Obstacle::Wait)) =>
+        {
+            return Some(Flow::Reserved);
+        }
         // As in Redis, a health check fails while writes do.
-        None if row.command.name == "ping" => refusal_of_writes(state),
+        None if row.command.name == "ping" => match obstacle_to_writes(state, PartitionSet::ALL) {
+            Some(Obstacle::Unsaved(error)) => Some(error),
+            _ => None,
+        },
         None => None,
     };
     if let Some(error) = refusal {
@@ -68,9 +120,15 @@ pub(super) fn hold_up(context: &mut RequestContext, row: &Row, args: Args) -> Op
         .then_some(Flow::Contended)
 }
 
-/// The error for writes if the node cannot store them.
+/// The error for the writes of a script, if the node cannot store them and serves any partition.
 #[inline]
 pub(crate) fn refusal_of_writes(state: &State) -> Option<CmdError> {
+    failure(state).filter(|_| obstacle_to_writes(state, PartitionSet::ALL).is_some())
+}
+
+/// The error that says why the node cannot store changes, if it cannot.
+#[inline]
+fn failure(state: &State) -> Option<CmdError> {
     if state.log.is_failing() {
         return state.log.refusal().map(CmdError::with);
     }

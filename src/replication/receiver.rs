@@ -1,11 +1,14 @@
 //! Applies the records of another node's replication stream to this node's copies.
 //!
-//! They are acknowledged in order, once the append-only log has them as far as `appendfsync` asks.
+//! They are acknowledged in order, once the append-only log has them as far as `appendfsync` asks. If the log cannot be
+//! written, the node first has to tell the cluster: from then on its copies count as copies in memory only. A frame that
+//! ends a full sync is acknowledged once it is synced, and later ones do not wait for that.
 
 use super::follower::{Follower, Verdict};
+use crate::cluster::disks;
 use crate::cluster::link::{Frame, Sender};
 use crate::engine::saving::saves_key;
-use crate::state::keyspace::evict;
+use crate::state::keyspace::evict::copies::CopyRoom;
 use crate::state::log::Goal;
 use crate::state::replication::Record;
 use crate::state::replication::effect;
@@ -15,10 +18,15 @@ use crate::worker::prefetch::Expected;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// How long a node whose log cannot be written waits before it refuses records. It is given copies again at once.
-const REFUSAL_DELAY: Duration = Duration::from_millis(500);
+/// How many bytes are queued for a log that cannot be written. Its writer drops them, unless the disk hangs.
+const MAX_UNWRITTEN_BYTES: u64 = 256 << 20;
+/// How often a node whose log cannot be written checks whether it may go on.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+/// For how long parts of a full sync are applied before clients have a turn: at least, and at most.
+const MIN_SLICE: Duration = Duration::from_micros(200);
+const MAX_SLICE: Duration = Duration::from_millis(1);
 
 /// Applies the stream of one peer.
 pub(crate) struct Applier {
@@ -29,6 +37,8 @@ pub(crate) struct Applier {
     unlogged: RefCell<VecDeque<(Sender, u64, Goal)>>,
     /// Whether a record was refused. Later records would leave a gap.
     has_refused: Cell<bool>,
+    /// When others have their next turn.
+    slice_ends: Cell<Instant>,
     follower: RefCell<Follower>,
 }
 
@@ -36,7 +46,15 @@ impl Applier {
     pub(crate) fn new(worker: Rc<Worker>, node: u64) -> Applier {
         let follower = RefCell::new(Follower::new(&worker.state, node));
         let (queue, unlogged) = Default::default();
-        Applier { worker, node, queue, unlogged, has_refused: Cell::new(false), follower }
+        Applier {
+            worker,
+            node,
+            queue,
+            unlogged,
+            has_refused: Cell::new(false),
+            slice_ends: Cell::new(Instant::now()),
+            follower,
+        }
     }
 
     pub(crate) fn take(this: &Rc<Applier>, sender: &Sender, frame: Frame) {
@@ -48,12 +66,20 @@ impl Applier {
     }
 
     async fn work_off(this: Rc<Applier>) {
+        let log = &this.worker.state.log;
         loop {
             let Some((sender, frame)) = this.queue.borrow().front().cloned() else { return };
+            // The primary cuts this node off meanwhile.
+            while log.is_failing() && log.backlog() > MAX_UNWRITTEN_BYTES {
+                if sender.closed().is_some() {
+                    return this.queue.borrow_mut().clear();
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
             if !this.has_refused.get()
-                && let Some(goal) = this.apply(&frame.payload).await
+                && let Some(ends_sync) = this.apply(&frame.payload).await
             {
-                Applier::acknowledge_at(&this, sender, frame.id, goal);
+                Applier::acknowledge_logged(&this, sender, frame.id, ends_sync);
             } else {
                 this.has_refused.set(true);
                 sender.refuse(frame.id, "a record that does not follow what is here");
@@ -66,10 +92,18 @@ impl Applier {
         }
     }
 
-    /// Acknowledges the frame `id` after all earlier ones, once the log has reached `goal`.
-    fn acknowledge_at(this: &Rc<Applier>, sender: Sender, id: u64, goal: Goal) {
+    /// Acknowledges the frame `id`, which has just been applied, once the log has it.
+    fn acknowledge_logged(this: &Rc<Applier>, sender: Sender, id: u64, ends_sync: bool) {
+        let log = &this.worker.state.log;
+        if log.is_on() && ends_sync {
+            // Other nodes may give up their copies, and with them all of the partition that is on any disk.
+            let (this, goal) = (Rc::clone(this), log.strict_goal(log.end()));
+            tokio::task::spawn_local(async move { this.acknowledge_at(&sender, id, goal).await });
+            return;
+        }
+        let goal = if log.is_on() { log.usual_goal(log.end()) } else { Goal::default() };
         let mut unlogged = this.unlogged.borrow_mut();
-        if unlogged.is_empty() && this.worker.state.log.has_reached(goal) {
+        if unlogged.is_empty() && log.has_reached(goal) {
             return this.acknowledge(&sender, id);
         }
         unlogged.push_back((sender, id, goal));
@@ -79,28 +113,43 @@ impl Applier {
     }
 
     async fn await_log(this: Rc<Applier>) {
-        let log = &this.worker.state.log;
         loop {
             let Some((sender, id, goal)) = this.unlogged.borrow().front().cloned() else { return };
-            if !log.reach(goal).await && log.confirms() {
-                this.has_refused.set(true);
-                tokio::time::sleep(REFUSAL_DELAY).await;
-                let refuse =
-                    |(sender, id, _): (Sender, u64, Goal)| sender.refuse(id, "its log cannot be written");
-                return this.unlogged.take().into_iter().for_each(refuse);
-            }
-            this.acknowledge(&sender, id);
+            this.acknowledge_at(&sender, id, goal).await;
             this.unlogged.borrow_mut().pop_front();
         }
     }
 
-    fn acknowledge(&self, sender: &Sender, id: u64) {
-        let room = evict::room_for_copies(&self.worker.state);
-        sender.reply_with(id, |out| out.extend(room.into_iter().flat_map(u64::to_le_bytes)));
+    /// Acknowledges the frame `id` once the log has reached `goal`, or the cluster knows that it cannot.
+    async fn acknowledge_at(&self, sender: &Sender, id: u64, goal: Goal) {
+        let (log, cluster) = (&self.worker.state.log, &self.worker.state.cluster);
+        while !log.reach(goal).await && !disks::is_failing(&cluster.map(), cluster.me()) {
+            if sender.closed().is_some() {
+                return;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        self.acknowledge(sender, id);
     }
 
-    /// Applies all records, and returns what the log has to reach for them; `None` at the first invalid one.
-    async fn apply(&self, mut records: &[u8]) -> Option<Goal> {
+    fn acknowledge(&self, sender: &Sender, id: u64) {
+        let room = Some(CopyRoom::at_present(&self.worker.state)).filter(|room| *room != [u64::MAX; 2]);
+        sender.reply_with(id, |out| out.extend(room.into_iter().flatten().flat_map(u64::to_le_bytes)));
+    }
+
+    /// Lets others run between the parts of a full sync. The next slice is as long as their turn was, so that a busy worker
+    /// is shared equally.
+    async fn give_way(&self) {
+        let began = Instant::now();
+        if began >= self.slice_ends.get() {
+            tokio::task::yield_now().await;
+            let now = Instant::now();
+            self.slice_ends.set(now + (now - began).clamp(MIN_SLICE, MAX_SLICE));
+        }
+    }
+
+    /// Applies all records, and returns whether they end a full sync; `None` at the first invalid one.
+    async fn apply(&self, mut records: &[u8]) -> Option<bool> {
         let mut ends_sync = false;
         let (state, mut expected, mut rest) = (&self.worker.state, Expected::default(), records);
         while let Some((record, effects)) = Record::read(&mut rest) {
@@ -121,9 +170,8 @@ impl Applier {
                 let seen = state.cluster.version();
                 let verdict = self.follower.borrow_mut().apply(state, record, effects);
                 match verdict {
-                    // Parts of a full sync are large, so let others run in between.
                     Verdict::Applied if matches!(record, Record::Part(_)) => {
-                        tokio::task::yield_now().await;
+                        self.give_way().await;
                         break;
                     }
                     Verdict::Applied => break,
@@ -139,11 +187,6 @@ impl Applier {
             }
         }
         self.worker.stats().changes.add(std::mem::take(&mut self.follower.borrow_mut().changes));
-        Some(match &state.log {
-            log if !log.is_on() => Goal::default(),
-            // Other nodes may give up their copies, and with them all of the partition that is on any disk.
-            log if ends_sync => log.strict_goal(log.end()),
-            log => log.usual_goal(log.end()),
-        })
+        Some(ends_sync)
     }
 }

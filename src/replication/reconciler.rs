@@ -10,6 +10,7 @@
 //! a replica as in sync before it asks the control plane to do so, and until the control plane stops doing
 //! so.
 
+mod disk;
 mod files;
 mod inventory;
 mod leaving;
@@ -146,6 +147,7 @@ pub struct Reconciler {
     /// The databases without replicas, by the latest map.
     unreplicated: u64,
     room: room::Room,
+    disk: disk::Watch,
     actions: Vec<Action>,
 }
 
@@ -205,6 +207,7 @@ impl Reconciler {
             copied_bytes: 0,
             unreplicated: 0,
             room: room::Room::default(),
+            disk: disk::Watch::default(),
             actions: Vec::new(),
         }
     }

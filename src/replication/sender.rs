@@ -4,6 +4,9 @@
 //! Each stream has one task, on some worker. When its link ends or the other node refuses a record, the
 //! stream is broken for good, and the control thread has that node removed from the in-sync replicas. A new
 //! stream starts with a full sync.
+//!
+//! A frame that ends a full sync is answered only once the copy is on disk. Clients must not wait for that, so an empty
+//! frame follows it, whose answer acknowledges its records.
 
 use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender};
 use crate::cluster::metadata::NodeId;
@@ -47,6 +50,7 @@ pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
         to: worker.state.cluster.map().name(stream.node),
         sender: link.sender(),
         under_way: VecDeque::new(),
+        unstored: VecDeque::new(),
         sent: 0,
         in_parts: 0,
         hints: HintSender::new(worker.state.cluster.me(), Arc::clone(&stream)),
@@ -79,6 +83,8 @@ struct Sending {
     sender: Sender,
     /// Unacknowledged frames, each with the position after it.
     under_way: VecDeque<(u64, Reply)>,
+    /// Unanswered frames that may end a full sync, each with the position before it.
+    unstored: VecDeque<(u64, Reply)>,
     /// The position up to which frames were sent.
     sent: u64,
     /// The position after the last frame that was sent in parts. Later frames would overtake it.
@@ -97,8 +103,10 @@ impl Sending {
                 match Pin::new(reply).poll(task) {
                     Poll::Pending => break,
                     Poll::Ready(Ok(room)) => {
-                        self.stream
-                            .note_room(room.first_chunk().map_or(u64::MAX, |room| u64::from_le_bytes(*room)));
+                        // A node without a limit tells nothing, and earlier versions only the first number.
+                        let mut told = room.as_chunks().0.iter().copied().map(u64::from_le_bytes);
+                        let any = told.next().unwrap_or(u64::MAX);
+                        self.stream.note_room(any, told.next().unwrap_or(any));
                         self.stream.ack(*position);
                     }
                     Poll::Ready(Err(error)) => {
@@ -107,6 +115,18 @@ impl Sending {
                     }
                 }
                 self.under_way.pop_front();
+            }
+            while let Some((_, reply)) = self.unstored.front_mut() {
+                match Pin::new(reply).poll(task) {
+                    Poll::Pending => break,
+                    Poll::Ready(Ok(_)) => {}
+                    Poll::Ready(Err(error)) => {
+                        tracing::warn!("node {} does not follow: {error}", self.to);
+                        return Poll::Ready(());
+                    }
+                }
+                self.unstored.pop_front();
+                self.note_stored();
             }
             if self.stream.is_over() {
                 return Poll::Ready(());
@@ -138,9 +158,14 @@ impl Sending {
             self.sender.try_request(kind::REPLICATION, &frame.records)
         };
         match sent {
-            Ok(reply) => {
+            Ok(mut reply) => {
                 if is_large {
                     self.in_parts = frame.end;
+                } else if self.stream.ends_sync_after(self.sent)
+                    && let Ok(empty) = self.sender.try_request(kind::REPLICATION, &[])
+                {
+                    self.unstored.push_back((self.sent, std::mem::replace(&mut reply, empty)));
+                    self.note_stored();
                 }
                 self.under_way.push_back((frame.end, reply));
                 self.sent = frame.end;
@@ -150,6 +175,10 @@ impl Sending {
             Err(CallError::Full) if !self.under_way.is_empty() => Ok(false),
             Err(error) => Err(error),
         }
+    }
+
+    fn note_stored(&self) {
+        self.stream.note_stored(self.unstored.front().map_or(u64::MAX, |(before, _)| *before));
     }
 
     /// Has hint holders keep what the node does not acknowledge.

@@ -3,6 +3,7 @@
 
 use crate::engine::call::Flow;
 use crate::engine::client::Client;
+use crate::engine::saving::{Obstacle, obstacle_to_writes};
 use crate::state::State;
 use crate::state::replication::completions::Found;
 use shoal_protocol::resp::Output;
@@ -39,6 +40,13 @@ pub fn recall(
     let Some(own) = &mut partition.replication else { return Ok(None) };
     let age_ns = u64::from(again.age_ms) * 1_000_000;
     match own.completions.find(client.attempt, age_ns, state.cluster.now_ns()) {
+        // The answer rests on an entry that cannot be synced here. Only a node that takes over can confirm it.
+        Found::Answer(_) if state.log.is_failing() && state.log.confirms() => {
+            match obstacle_to_writes(state, [again.partition].into_iter().collect()) {
+                Some(Obstacle::Unsaved(_)) => Err(Forgotten),
+                _ => Ok(Some(Flow::Reserved)),
+            }
+        }
         Found::Answer(answer) => {
             // It may rest on an entry that not all replicas have yet.
             own.add_waits(&mut client.conditions.waits, false);

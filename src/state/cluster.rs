@@ -5,6 +5,7 @@
 //! serves them. That check decides, not the map; the map only tells which node to ask instead.
 
 pub mod contact;
+pub(crate) mod disk;
 pub(crate) mod key_counts;
 mod lease;
 pub(crate) mod load;
@@ -76,6 +77,8 @@ pub struct Cluster {
     pub(crate) recoveries: Mailbox<Recovery>,
     /// How full and how busy the other nodes are.
     pub(crate) loads: load::Loads,
+    /// How this node's disk is doing.
+    pub(crate) disk: disk::Disk,
     /// The distributed transactions that this node coordinates.
     pub(crate) coordinated: Coordinated,
     /// Whatever sends entries to hint holders holds a clone, and every partition that asks hint holders before it is served.

@@ -114,6 +114,8 @@ pub struct ReplicaLink {
     /// The position in the stream at which the full sync began, and the most room that the node has had since.
     pub(crate) first: u64,
     pub(crate) most_room: u64,
+    /// The position in the stream at which the full sync ended.
+    pub(crate) sync_end: u64,
     /// The arguments of requests that are staged at this replica.
     pub(super) staged: Vec<Weak<Argument>>,
 }
@@ -411,7 +413,7 @@ impl Replication {
 
     /// Whether every replica that is not in a full sync has acknowledged every entry.
     pub fn has_all_arrived(&self) -> bool {
-        self.replicas.iter().all(|replica| replica.full_sync.is_some() || replica.stream.has(replica.last))
+        self.replicas.iter().all(|replica| replica.full_sync.is_some() || replica.has_caught_up())
     }
 }
 
@@ -434,6 +436,7 @@ impl ReplicaLink {
             last: 0,
             first: 0,
             most_room: 0,
+            sync_end: 0,
             staged: Vec::new(),
         }
     }
@@ -446,9 +449,9 @@ impl ReplicaLink {
         }
     }
 
-    /// Whether the replica is fully synced and has acknowledged every record.
+    /// Whether the replica is fully synced, has that on its disk, and has acknowledged every record.
     pub fn has_caught_up(&self) -> bool {
-        self.full_sync.is_none() && self.stream.has(self.last)
+        self.full_sync.is_none() && self.stream.has(self.last) && self.stream.has_stored(self.sync_end)
     }
 
     /// Whether the replica is in a full sync.

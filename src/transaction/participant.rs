@@ -17,12 +17,13 @@ use super::{Net, within};
 use crate::engine::blocking::{Nothing, Timeout};
 use crate::engine::client::{Blocked, Client};
 use crate::engine::replay::Replayer;
-use crate::engine::saving::refusal_of_writes;
+use crate::engine::saving::{Obstacle, obstacle_to_writes};
 use crate::engine::table;
 use crate::engine::tracking::Tracked;
 use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::evict::{self, Room};
 use crate::state::keyspace::expiry::Expiry;
+use crate::state::keyspace::partition::PartitionSet;
 use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::Author;
@@ -112,8 +113,11 @@ async fn take_step(net: &Net, step: Step) -> Answer {
         return Answer::NoMemory;
     }
     if state.snapshots.concern_requests() {
-        if step.writes && refusal_of_writes(state).is_some() {
-            return Answer::Unsaved;
+        match obstacle_to_writes(state, PartitionSet::ALL).filter(|_| step.writes) {
+            // The coordinator tries again, until the partitions are handed over.
+            Some(Obstacle::Wait) => return Answer::Elsewhere,
+            Some(_) => return Answer::Unsaved,
+            None => {}
         }
         step::help_snapshot(net, &step).await;
     }

@@ -14,6 +14,7 @@ mod cuts;
 mod distributed;
 mod embedded;
 mod eviction;
+mod failing_disks;
 mod failover;
 mod full_disk;
 mod harness;

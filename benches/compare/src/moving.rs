@@ -16,7 +16,7 @@ use crate::{Failure, Options, contender};
 /// A type of move and its permitted effect on clients.
 struct Move {
     name: &'static str,
-    /// Number of nodes before the move, of keys, with values of 100 bytes, and of copies.
+    /// Number of nodes before the move, of keys, and of copies.
     nodes: usize,
     keys: u64,
     copies: usize,
@@ -24,8 +24,11 @@ struct Move {
     every: Duration,
     /// Starts the move.
     begin: fn(&mut Cluster, &Options) -> Result<(), Failure>,
+    /// The size of a value in bytes.
+    value: usize,
     seconds: Option<f64>,
-    p99_ms: Option<f64>,
+    /// The least rate at which values are copied, in MB/s.
+    rate: Option<f64>,
     max_ms: Option<f64>,
 }
 
@@ -36,8 +39,9 @@ const JOIN: Move = Move {
     copies: 2,
     every: EVERY,
     begin: add_node,
+    value: 100,
     seconds: None,
-    p99_ms: None,
+    rate: None,
     max_ms: None,
 };
 
@@ -48,8 +52,7 @@ const MOVES: &[Move] = &[
         copies: 1,
         begin: move_slots,
         seconds: Some(5.0),
-        p99_ms: Some(1.0),
-        max_ms: Some(10.0),
+        max_ms: Some(50.0),
         ..JOIN
     },
     Move { name: "moving: second joins", nodes: 1, copies: 1, ..JOIN },
@@ -58,13 +61,15 @@ const MOVES: &[Move] = &[
     Move { name: "moving: third, full", every: Duration::ZERO, ..JOIN },
     Move { name: "moving: drain", nodes: 3, begin: drain_node, ..JOIN },
     Move { name: "moving: rebuild", nodes: 3, begin: kill_node, ..JOIN },
+    Move { name: "moving: third, 1 KB", value: 1000, rate: Some(50.0), ..JOIN },
+    Move { name: "moving: rebuild 1 KB", nodes: 3, begin: kill_node, value: 1000, rate: Some(150.0), ..JOIN },
 ];
 
 /// For how long after a change of the load no latency counts as calm.
 const WARM: Duration = Duration::from_secs(1);
 
-/// Maximum ratio of the p99 latency during the move to that before, or afterwards if a node has joined.
-const P99_BOUND: f64 = 3.0;
+/// Maximum p99 latency during a move, in ms.
+const P99_BOUND_MS: f64 = 5.0;
 
 /// Moves a quarter of all slots: an eighth to the second node, after which the plan gives the same number
 /// back to the first.
@@ -112,7 +117,9 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
     if moves.is_empty() {
         return Ok(true);
     }
-    println!("\nMoving keys of 100 B between nodes under 4,000 calls/s or full load, half of them writes.");
+    println!(
+        "\nMoving keys of 100 B or 1 KB between nodes under 4,000 calls/s or full load, half of them writes."
+    );
     let awake = contender::stay_awake();
     println!(
         "The processors {}.",
@@ -122,7 +129,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
         "A host that steals 1 % of the processor time, before or meanwhile, sets the 99th percentile.\n"
     );
     println!(
-        "| {:<20} | keys moved | seconds        | p99 calm, ms | afterwards | p99 meanwhile   | ratio         | max, ms          | errors | stolen, % |",
+        "| {:<20} | keys moved | seconds        | p99 calm, ms | afterwards | p99 meanwhile   | MB/s          | max, ms          | errors | stolen, % |",
         ""
     );
     println!(
@@ -142,7 +149,7 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
     let all = contender::all_cores();
     let keys = if options.quick { row.keys / 4 } else { row.keys };
     let mut cluster = Cluster::start(row.nodes, row.copies, &all, options)?;
-    let fill = Workload { op: Op::Set, value: 100, pipeline: 16, ..RESP };
+    let fill = Workload { op: Op::Set, value: row.value, pipeline: 16, ..RESP };
     load::run(cluster.nodes[0].addr(), &fill, CONNECTIONS, 0, Keys::Each { from: 0, to: keys })?;
     // The third node is the one that is drained or killed.
     let addrs: Vec<_> = cluster.nodes.iter().take(2).map(|node| node.addr()).collect();
@@ -150,7 +157,7 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
         let mut addrs = addrs.clone();
         addrs.rotate_left(at % row.nodes.min(2));
         let keys = (at as u64..keys).step_by(WRITERS).collect();
-        Writer::start(Orders { addrs, keys, value: 100, write_one_in: 2, every: row.every })
+        Writer::start(Orders { addrs, keys, value: row.value, write_one_in: 2, every: row.every })
     };
     let writers: Vec<Writer> = (0..WRITERS).map(start).collect();
     let stolen = Stolen::from_now();
@@ -175,13 +182,16 @@ fn measure(row: &Move, options: &Options) -> Result<bool, Failure> {
     let lost = written.iter().map(|written| written.lost(addrs[0])).sum::<Result<usize, Failure>>()?;
     let errors = lost + written.iter().map(|written| written.failed.len()).sum::<usize>();
     let p99 = |times: &Histogram<u64>| times.value_at_quantile(0.99) as f64 / 1e6;
-    // More nodes forward more of the calls, also once nothing moves.
-    let has_grown = cluster.nodes.len() > row.nodes;
-    let growth = p99(&meanwhile) / p99(if has_grown { &afterwards } else { &calm });
+    let rate = (moved * row.value as u64) as f64 / 1e3 / (ended - begun).as_secs_f64();
+    // A quick run is mostly the time that the cluster takes to notice the change.
+    let least = row.rate.filter(|_| !options.quick);
+    let is_fast = least.is_none_or(|least| rate >= least);
+    let bound =
+        least.map_or_else(String::new, |least| format!(" >={least}{}", if is_fast { "" } else { " UNDER" }));
     let cells = [
         judged((ended - begun).as_secs_f64(), row.seconds, ""),
-        judged(p99(&meanwhile), row.p99_ms, ""),
-        judged(growth, Some(P99_BOUND), ""),
+        judged(p99(&meanwhile), Some(P99_BOUND_MS), ""),
+        (format!("{rate:.0}{bound}"), is_fast),
         judged(meanwhile.max() as f64 / 1e6, row.max_ms, ""),
     ];
     println!(

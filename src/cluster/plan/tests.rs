@@ -332,3 +332,57 @@ fn copies_go_where_there_is_room() {
     settle(&mut metadata);
     assert_even(&metadata, &[1, 2, 3, 4, 5]);
 }
+
+fn set_failing(metadata: &mut Metadata, node: NodeId, is_failing: bool) {
+    metadata.apply(Change::Set(vec![disks::setting(node, is_failing)]));
+}
+
+#[test]
+fn a_node_whose_disk_fails_hands_over_all_at_once_and_gets_its_share_back() {
+    let mut metadata = cluster(3, 2);
+    settle(&mut metadata);
+    set_failing(&mut metadata, 1, true);
+    plan(&metadata, &BTreeSet::new()).into_iter().for_each(|change| _ = metadata.apply(change));
+    assert!(metadata.partitions.iter().all(|a| a.hand_over.or(a.primary()) != Some(1)));
+    settle(&mut metadata);
+    assert_even(&metadata, &[2, 3]);
+    set_failing(&mut metadata, 1, false);
+    settle(&mut metadata);
+    assert_even(&metadata, &[1, 2, 3]);
+}
+
+#[test]
+fn no_copy_is_given_up_unless_enough_nodes_can_write() {
+    for failing in [&[1, 2][..], &[1, 2, 3]] {
+        let mut metadata = cluster(3, 2);
+        settle(&mut metadata);
+        let before = metadata.clone();
+        failing.iter().for_each(|node| set_failing(&mut metadata, *node, true));
+        settle(&mut metadata);
+        assert_eq!(Movement::between(&before, &metadata).drops, 0);
+        if failing.len() == 3 {
+            assert_eq!(metadata.partitions, before.partitions);
+        } else {
+            assert!(metadata.partitions.iter().all(|a| a.primary() == Some(3)));
+        }
+    }
+}
+
+#[test]
+fn a_node_whose_disk_fails_takes_the_copies_that_no_other_node_can() {
+    for copies in [1, 2] {
+        let mut metadata = cluster(2, copies);
+        settle(&mut metadata);
+        set_failing(&mut metadata, 1, true);
+        settle(&mut metadata);
+        metadata.apply(Change::Drain { node: 2, drain: true });
+        settle(&mut metadata);
+        assert!(metadata.partitions.iter().all(|a| a.primary() == Some(1)));
+    }
+    let mut metadata = cluster(3, 2);
+    set_failing(&mut metadata, 3, true);
+    settle(&mut metadata);
+    metadata.apply(Change::Down(2));
+    settle(&mut metadata);
+    assert!(metadata.partitions.iter().all(|a| a.in_sync == [1, 3]));
+}

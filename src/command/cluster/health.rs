@@ -6,6 +6,7 @@
 use crate::cluster::consensus::Voters;
 use crate::cluster::metadata::{Assignment, Metadata, NodeId};
 use crate::state::cluster::Cluster;
+use crate::state::keyspace::partition::PartitionSet;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -20,6 +21,8 @@ pub(crate) struct Health {
     pub(crate) leader: Option<NodeId>,
     /// Whether this node finds no majority with a leader, so that no key is served through it.
     pub(crate) is_stalled: bool,
+    /// Partitions whose primary is up, but is still restoring them or waits for the copies of other nodes.
+    pub(crate) waiting: PartitionSet,
     /// Members that are up according to the map, but serve nothing through this node.
     silent: BTreeSet<NodeId>,
     /// This node, if it has been without a lease for longer than an election takes.
@@ -39,6 +42,7 @@ impl Health {
             is_stalled: lacks_majority || is_long && leader.is_none(),
             unleased: is_long.then(|| cluster.me()),
             has_older_leader: version.is_some_and(|version| version < DRAINS_VOTES_SINCE_VERSION),
+            waiting: waiting(cluster, &map),
             map,
             voters,
             leader,
@@ -51,9 +55,11 @@ impl Health {
         self.map.is_up(node) && !self.silent.contains(&node)
     }
 
-    /// The node that serves a partition at present.
+    /// The node that serves a partition at present. Its `assignment` must be borrowed from [`Health::map`].
     pub(crate) fn server(&self, assignment: &Assignment) -> Option<NodeId> {
-        let serves = |node: &NodeId| self.is_up(*node) && Some(*node) != self.unleased;
+        let is_meant = |number: u8| std::ptr::eq(&self.map.partitions[usize::from(number)], assignment);
+        let waits = self.waiting.iter().any(is_meant);
+        let serves = |node: &NodeId| !waits && self.is_up(*node) && Some(*node) != self.unleased;
         assignment.primary().filter(|node| !self.is_stalled && self.map.is_served(assignment) && serves(node))
     }
 
@@ -75,4 +81,16 @@ impl Health {
         let is_needed = self.voters.nodes.contains(&node) && !self.voters.has_majority(stays);
         (self.voters.is_changing || is_needed) && !self.has_older_leader
     }
+}
+
+/// The partitions that their primaries have told to be waiting.
+fn waiting(cluster: &Cluster, map: &Metadata) -> PartitionSet {
+    let told = |node: NodeId| {
+        if node == cluster.me() {
+            return cluster.loads.waiting();
+        }
+        cluster.loads.storage_of(node, cluster.now_ns()).map(|storage| storage.waiting).unwrap_or_default()
+    };
+    let led = |node| told(node).iter().filter(move |number| map.primary(*number) == Some(node));
+    map.serving_nodes().flat_map(led).collect()
 }

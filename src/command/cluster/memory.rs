@@ -24,8 +24,8 @@ pub(super) fn describe(map: &Metadata, text: &mut String) {
         let count = shortages.values().filter(|shortage| shortage.nodes.contains_key(&member.id)).count();
         if count > 0 {
             *text += &format!(
-                "no room: copies of {count} partitions do not fit under the maxmemory of {}:{} and are not made there. \
-                 Raise it, remove keys, or add a node\n",
+                "no room: copies of {count} partitions do not fit under the maxmemory of {}:{}, or a quota, or on its disk, \
+                 and are not made there. Raise the limit, remove keys, or add a node\n",
                 member.host, member.port
             );
         }

@@ -24,11 +24,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// CLUSTER STATUS
 pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    let cluster = &cx.state.cluster;
+    let (cluster, now_s) = (&cx.state.cluster, cx.clock.unix_ms / 1000);
     if !cluster.is_on() {
         let mut text = "alone: no other node has joined this one; it serves all 256 partitions\n".to_string();
         slow_script(cx.state, &mut text);
         text += &super::import::status(cx.state);
+        super::disks::describe_alone(cx, now_s, &mut text);
         super::load::describe_alone(cx, &mut text);
         cx.out.verbatim(*b"txt", text.as_bytes());
         return Ok(());
@@ -69,6 +70,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         drained(&health, &mut text);
         gone(map, &mut text);
         text += &super::import::status(cx.state);
+        super::disks::describe(cx.state, &health, now_s, &mut text);
         super::load::describe(cx.state, &health, &mut text);
     }
     cx.out.verbatim(*b"txt", text.as_bytes());
@@ -233,6 +235,9 @@ fn partitions(health: &Health, text: &mut String) {
     };
     list("degraded, with one copy left", &|number, a| {
         map.copies > 1 && a.in_sync.len() == 1 && !map.is_unserved(number)
+    });
+    list("not served yet, as they are being restored or wait for another node's copy", &|number, _| {
+        health.waiting.contains(number)
     });
     let silent = || map.numbered().filter(|(number, _)| map.is_unserved(*number)).map(|(_, a)| &a.in_sync);
     for holders in silent().collect::<BTreeSet<_>>() {

@@ -1,7 +1,10 @@
 //! Maintenance of replicas: replicas that do not keep up are cut off, joining nodes get copies, and
 //! partitions are handed over.
 
+use super::pace::Urgency;
+use super::room::{affordable_bytes, is_last_copy};
 use super::{ACK_TIMEOUT_NS, ACK_TIMEOUT_NS_PER_BYTE, Action, Finished, Reconciler, SERVING_TIMEOUT_NS};
+use crate::cluster::disks;
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome};
 use crate::state::State;
 use crate::state::replication::{ReplicationStream, Role};
@@ -11,6 +14,10 @@ use std::collections::BTreeSet;
 /// makes every node write to its disk and look at all partitions; with one for each copy, these delayed clients more than
 /// the copying did.
 const REPORT_DELAY_NS: u64 = 1_000_000_000;
+/// The same while copies are missing: the plan assigns further ones only when these are reported.
+const URGENT_REPORT_DELAY_NS: u64 = 200_000_000;
+/// A promotion that takes longer than this waits for a node that is missing, in ns.
+const SLOW_PROMOTION_NS: u64 = 1_000_000_000;
 
 /// A sender that has had fewer turns while nothing was acknowledged was held up itself.
 const FEW_TURNS: u64 = 10;
@@ -43,16 +50,12 @@ impl Reconciler {
                 let replica = partition.replication.as_mut().and_then(|own| own.replica(*node));
                 replica.is_some_and(|replica| replica.is_syncing())
             });
-            for (number, assignment) in map.numbered() {
-                // The role of a deferred partition may not match the map yet.
-                if assignment.primary() != Some(self.me)
-                    || self.deferred.contains(&number)
-                    || self.restoring.has(number)
-                {
-                    continue;
-                }
+            self.count_copies(state, &map);
+            let led = self.by_urgency(state, &map);
+            for (_, number) in led.iter().copied() {
+                let assignment = &map.partitions[usize::from(number)];
                 self.promote(state, &map, number, now_ns);
-                self.bring_in(state, number, assignment, map.version, now_ns, &finished);
+                self.bring_in(state, &map, number, now_ns, &finished);
                 // A partition is not served during its hand-over, so this starts only when the change can be
                 // proposed at once.
                 if self.wishes.is_empty() {
@@ -62,8 +65,11 @@ impl Reconciler {
             if !handed_over.is_empty() {
                 wishes.push(Change::Several(handed_over));
             }
+            self.note_waiting(state, now_ns);
+            wishes.extend(self.watch_disk(state, &map, now_ns));
             if self.wishes.is_empty() {
-                wishes.extend(self.report(now_ns));
+                let urgency = led.first().map_or(Urgency::Balancing, |(urgency, _)| *urgency);
+                wishes.extend(self.report(urgency, now_ns));
                 wishes.extend(self.mind_memory(state, &map, now_ns));
                 wishes.extend(self.tell_disk(state, &map));
             }
@@ -78,10 +84,44 @@ impl Reconciler {
         std::mem::take(&mut self.actions)
     }
 
+    /// The partitions to look after, the urgent ones first. Each stream gets the pace of the most urgent one that it moves.
+    fn by_urgency(&mut self, state: &State, map: &Metadata) -> Vec<(Urgency, u8)> {
+        let failing = disks::failing(map);
+        let must_go = self.is_leaving || failing.contains(&self.me);
+        let urgency = |a: &Assignment| {
+            let copies = a.in_sync.iter().filter(|node| !failing.contains(node)).count();
+            let is_urgent = must_go || copies < map.copies || is_last_copy(map, a);
+            if a.is_moving() && is_urgent { Urgency::Missing } else { Urgency::Balancing }
+        };
+        // The role of a deferred partition may not match the map yet.
+        let is_led = |(number, a): &(u8, &Assignment)| {
+            a.primary() == Some(self.me) && !self.deferred.contains(number) && !self.restoring.has(*number)
+        };
+        let mut led: Vec<_> = map.numbered().filter(is_led).map(|(number, a)| (urgency(a), number)).collect();
+        led.sort_unstable();
+        for (node, progress) in &mut self.streams {
+            let all = led.iter().map(|(urgency, number)| (*urgency, &map.partitions[usize::from(*number)]));
+            let mut moving = all.filter(|(_, a)| a.joining.contains(node) || a.hand_over == Some(*node));
+            let urgency = moving.clone().next().map_or(Urgency::Balancing, |(urgency, _)| urgency);
+            let room = progress.stream.room(moving.any(|(_, a)| is_last_copy(map, a)));
+            progress.pace.aim(urgency, affordable_bytes(state, room));
+        }
+        led
+    }
+
+    /// Publishes which partitions this node leads but cannot serve yet.
+    fn note_waiting(&self, state: &State, now_ns: u64) {
+        let slow =
+            self.promoting.iter().filter(|(_, it)| now_ns.saturating_sub(it.since_ns) > SLOW_PROMOTION_NS);
+        let all = self.restoring.partitions.keys().chain(slow.map(|(number, _)| number));
+        state.cluster.loads.note_waiting(all.copied().collect());
+    }
+
     /// The change that makes finished copies count as in sync, unless it can wait for one that is being made.
-    fn report(&mut self, now_ns: u64) -> Option<Change> {
+    fn report(&mut self, urgency: Urgency, now_ns: u64) -> Option<Change> {
         let first_ns = *self.finished.values().min()?;
-        (self.syncing.is_empty() || self.is_leaving || now_ns - first_ns >= REPORT_DELAY_NS).then(|| {
+        let delay_ns = if urgency == Urgency::Missing { URGENT_REPORT_DELAY_NS } else { REPORT_DELAY_NS };
+        (self.syncing.is_empty() || self.is_leaving || now_ns - first_ns >= delay_ns).then(|| {
             Change::InSync {
                 primary: self.me,
                 caught_up: std::mem::take(&mut self.finished).into_keys().collect(),
@@ -148,15 +188,8 @@ impl Reconciler {
 
     /// Syncs the copies of joining nodes, and records which of them have caught up: now, or as `finished` at the last
     /// look and still attached.
-    fn bring_in(
-        &mut self,
-        state: &State,
-        number: u8,
-        assignment: &Assignment,
-        version: u64,
-        now_ns: u64,
-        finished: &Finished,
-    ) {
+    fn bring_in(&mut self, state: &State, map: &Metadata, number: u8, now_ns: u64, finished: &Finished) {
+        let (assignment, version) = (&map.partitions[usize::from(number)], map.version);
         for node in &assignment.joining {
             let copy = (number, assignment.period(), *node);
             if self.streams.get(node).is_some_and(|progress| progress.stream.is_broken()) {
@@ -165,7 +198,8 @@ impl Reconciler {
             let stream = self.stream(state, *node, now_ns);
             // A script may hold the partition for long, and this thread must not wait: it also renews leases.
             let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { continue };
-            if self.is_short(&mut partition, number, *node) {
+            let is_last = is_last_copy(map, assignment);
+            if self.is_short(&mut partition, number, *node, is_last) {
                 continue;
             }
             let is_dirty = partition.is_dirty();
@@ -196,17 +230,17 @@ impl Reconciler {
                 }
             }
             drop(partition);
-            self.continue_full_sync(state, number, *node, now_ns);
+            self.continue_full_sync(state, number, *node, is_last, now_ns);
         }
     }
 
     /// Sends further parts of a partition to a node in a full sync. The partition is served in between.
-    fn continue_full_sync(&mut self, state: &State, number: u8, node: NodeId, now_ns: u64) {
+    fn continue_full_sync(&mut self, state: &State, number: u8, node: NodeId, is_last: bool, now_ns: u64) {
         let Some(progress) = self.streams.get_mut(&node) else { return };
         while progress.pace.has_room(now_ns) {
             let entered = state.keyspace.enter_unless_scripted(number);
             let Some(mut partition) = entered.filter(|partition| !partition.is_dirty()) else { return };
-            if partition.lacks_room(node).is_some() {
+            if partition.lacks_room(node, is_last).is_some() {
                 return;
             }
             let Some((end, bytes)) = partition.continue_full_sync(number, node, progress.pace.part()) else {

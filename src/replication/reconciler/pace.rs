@@ -1,30 +1,49 @@
-//! The pace of a full sync: as fast as possible without making clients wait.
+//! The pace of a full sync: as fast as the link and the other node allow, while clients wait no longer than its
+//! [`Urgency`] justifies.
 //!
-//! This is delay-based congestion control, after LEDBAT. A node applies what it is sent in order, so a change
-//! that a client waits for queues behind the parts in flight. The time until a part is acknowledged, compared
-//! with the quickest recent part, therefore shows how long clients wait, whether for other parts, a busy
-//! network or a busy processor. While this delay is small, the window grows; when it is not, the window is
-//! halved. If even the smallest window causes too much delay, the sync pauses between parts.
+//! A node applies what it is sent in order, so a change that a client waits for queues behind the parts in flight. The
+//! window therefore holds what gets through in one round trip plus the allowed delay. It follows the measured rate of
+//! delivery, as in BBR.
 //!
-//! This applies to nodes that have little else to do. The delay reflects client calls as a whole, not the one
-//! in a hundred that met a part, so while clients are served, only a few parts are sent at a time, followed
-//! by a pause.
+//! Now and then the window is drained, and one part goes ahead as a *probe*. Its round trip is what a change takes without
+//! any sync, on this network and under the present load. So neither distance nor busy workers are mistaken for a queue.
 //!
 //! Times are in ns; sockets and partitions are unknown here.
 
 use crate::state::replication::full_sync::PART_BYTES;
 use std::collections::VecDeque;
 
-/// How much longer than the quickest recent part a part may take before the window shrinks, in ns.
-const TARGET_DELAY_NS: u64 = 200_000;
-/// The pause between parts if even the smallest window makes clients wait, in ns.
-const REST_DELAY_NS: u64 = 2_000_000;
-/// The quickest part is remembered for at least this long, and for at most twice as long, in ns.
-const BASE_DELAY_INTERVAL_NS: u64 = 5_000_000_000;
-/// The smallest and the largest window, in parts.
-const PARTS: (usize, usize) = (2, 128);
-/// Parts sent at a time while clients are served.
-const PARTS_BESIDE: usize = 2;
+/// The smallest window, in parts.
+const MIN_PARTS: usize = 2;
+/// The largest window: enough for 150 MB/s over a round trip of 100 ms.
+const MAX_WINDOW_BYTES: usize = 16 << 20;
+/// Balancing leaves processor time to clients by sending at most 100 MB/s.
+const BALANCING_NS_PER_BYTE: u64 = 10;
+/// At least this much time that has passed unused is made up for, as timers are coarse.
+const MIN_BURST_NS: u64 = 4_000_000;
+/// The round trips between two probes.
+const ROUNDS_PER_PROBE: u32 = 16;
+/// After a pause of this length, the measurements are out of date.
+const IDLE_TIMEOUT_NS: u64 = 1_000_000_000;
+
+/// Why copies are made, the most urgent reason first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Urgency {
+    /// A partition lacks a copy, or is about to.
+    Missing,
+    /// Partitions are being spread, and have all their copies meanwhile.
+    Balancing,
+}
+
+impl Urgency {
+    /// How much longer than the round trip of `base_ns` a change may take.
+    fn allowed_delay_ns(self, base_ns: u64) -> u64 {
+        match self {
+            Urgency::Balancing => (base_ns / 4).max(750_000),
+            Urgency::Missing => (base_ns / 2).max(1_500_000),
+        }
+    }
+}
 
 /// The pace of full syncs to one node.
 #[derive(Clone)]
@@ -34,19 +53,46 @@ pub struct Pace {
     part: usize,
     /// No further part is sent while this many bytes are in flight.
     window: usize,
-    /// The parts in flight.
+    /// The largest window: in any case, and for the memory that both nodes have left.
+    max_window: usize,
+    affordable: usize,
+    /// The parts in flight, and their bytes.
     under_way: VecDeque<Part>,
-    /// The quickest part of the current interval and of the previous one, in ns.
-    quickest_ns: [u64; 2],
-    /// The start of the current interval.
-    spell_ns: u64,
-    /// Parts sent before this time are ignored: the window has already shrunk because of others sent along
-    /// with them.
-    judged_ns: u64,
+    in_flight: usize,
+    phase: Phase,
+    /// The round trips of the last three probes, the latest first.
+    probes_ns: Option<[u64; 3]>,
     /// Nothing is sent before this time.
     rests_until_ns: u64,
+    last_sent_ns: u64,
+    /// When acknowledgements were last taken in, and the time before that in which the sender had no turn.
+    looked_ns: u64,
+    burst_ns: u64,
+    urgency: Urgency,
     /// Whether this node is serving clients.
     serves: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    /// The next part is a probe, and waits until no other is in flight.
+    Draining,
+    /// The first part in flight is a probe.
+    Probing,
+    Filling(Round),
+}
+
+/// One round trip, after which the window is adapted.
+#[derive(Clone, Copy, Default)]
+struct Round {
+    /// How many have ended since the probe.
+    number: u32,
+    /// It ends when a part after this position is acknowledged.
+    after: u64,
+    /// The largest window that a part has shown to be possible.
+    possible: usize,
+    /// Whether a part took too long.
+    is_late: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -54,26 +100,34 @@ struct Part {
     /// The position in the stream at which the part ends.
     end: u64,
     bytes: usize,
+    /// The bytes that were in flight with it when it was sent.
+    in_flight: usize,
     sent_ns: u64,
 }
 
 impl Default for Pace {
     fn default() -> Pace {
-        Pace::new(PART_BYTES)
+        Pace { max_window: MAX_WINDOW_BYTES, ..Pace::new(PART_BYTES) }
     }
 }
 
 impl Pace {
-    /// The pace for parts of about `part` bytes.
+    /// The slowest pace for parts of about `part` bytes: its window never grows.
     pub fn new(part: usize) -> Pace {
         Pace {
             part,
-            window: PARTS.0 * part,
+            window: MIN_PARTS * part,
+            max_window: MIN_PARTS * part,
+            affordable: usize::MAX,
             under_way: VecDeque::new(),
-            quickest_ns: [u64::MAX; 2],
-            spell_ns: 0,
-            judged_ns: 0,
+            in_flight: 0,
+            phase: Phase::Draining,
+            probes_ns: None,
             rests_until_ns: 0,
+            last_sent_ns: 0,
+            looked_ns: 0,
+            burst_ns: MIN_BURST_NS,
+            urgency: Urgency::Balancing,
             serves: false,
         }
     }
@@ -83,145 +137,107 @@ impl Pace {
         self.part
     }
 
+    /// Sets why copies are made, and how many bytes may be in flight for the memory that is left.
+    pub(crate) fn aim(&mut self, urgency: Urgency, affordable: usize) {
+        (self.urgency, self.affordable) = (urgency, affordable);
+    }
+
     /// Whether another part may be sent.
     pub fn has_room(&self, now_ns: u64) -> bool {
         now_ns >= self.rests_until_ns
-            && self.under_way.iter().map(|part| part.bytes).sum::<usize>() < self.window
+            && match self.phase {
+                Phase::Draining => self.under_way.is_empty(),
+                Phase::Probing => self.in_flight < self.min_window(),
+                Phase::Filling(_) => self.in_flight < self.window.min(self.affordable).max(self.min_window()),
+            }
     }
 
     /// Records that a part was sent that ends at position `end` of the stream.
     pub fn sent(&mut self, end: u64, bytes: usize, now_ns: u64) {
-        self.under_way.push_back(Part { end, bytes, sent_ns: now_ns });
-        if self.serves && !self.has_room(now_ns) {
-            self.rests_until_ns = now_ns + REST_DELAY_NS;
+        if matches!(self.phase, Phase::Draining) {
+            self.phase = Phase::Probing;
         }
+        self.in_flight += bytes;
+        self.under_way.push_back(Part { end, bytes, in_flight: self.in_flight, sent_ns: now_ns });
+        self.last_sent_ns = now_ns;
+        self.rests_until_ns =
+            self.rests_until_ns.max(now_ns.saturating_sub(self.burst_ns)) + self.spacing_ns(bytes);
     }
 
-    /// The position in the stream at which the first part in flight ends, if more may be sent once it is acknowledged.
+    /// The position in the stream at which the first part in flight ends. [`Pace::arrived`] should be called as soon as
+    /// that is acknowledged.
     pub fn awaited(&self) -> Option<u64> {
-        self.under_way.front().filter(|_| !self.serves).map(|part| part.end)
+        self.under_way.front().map(|part| part.end)
     }
 
     /// Records that everything up to position `acked` has been acknowledged. `serves` says whether this node
     /// is serving clients.
     pub fn arrived(&mut self, acked: u64, now_ns: u64, serves: bool) {
         self.serves = serves;
-        if serves {
-            self.window = PARTS_BESIDE * self.part;
+        self.burst_ns =
+            now_ns.saturating_sub(std::mem::replace(&mut self.looked_ns, now_ns)).max(MIN_BURST_NS);
+        let mut last = None;
+        while let Some(part) = self.under_way.pop_front_if(|part| part.end <= acked) {
+            self.in_flight -= part.bytes;
+            self.measure(part, now_ns.saturating_sub(part.sent_ns));
+            last = Some(part.end);
         }
-        while let Some(part) = self.under_way.front().copied().filter(|part| part.end <= acked) {
-            self.under_way.pop_front();
-            if !serves {
-                self.judge(part, now_ns);
-            }
+        if let (Phase::Filling(round), Some(last)) = (self.phase, last)
+            && last > round.after
+        {
+            self.end_round(round, self.under_way.back().map_or(last, |part| part.end));
+        }
+        if self.under_way.is_empty() && now_ns.saturating_sub(self.last_sent_ns) > IDLE_TIMEOUT_NS {
+            (self.window, self.phase, self.probes_ns) = (self.min_window(), Phase::Draining, None);
         }
     }
 
-    /// Adapts the window to the delay of a part that has been acknowledged.
-    fn judge(&mut self, part: Part, now_ns: u64) {
-        let took_ns = now_ns.saturating_sub(part.sent_ns);
-        if now_ns.saturating_sub(self.spell_ns) > BASE_DELAY_INTERVAL_NS {
-            (self.quickest_ns, self.spell_ns) = ([u64::MAX, self.quickest_ns[0]], now_ns);
+    fn min_window(&self) -> usize {
+        MIN_PARTS * self.part
+    }
+
+    /// The round trip without a queue. The median ignores a probe that met a pause of either node.
+    fn base_ns(&self) -> u64 {
+        let mut probes_ns = self.probes_ns.unwrap_or_default();
+        probes_ns.sort_unstable();
+        probes_ns[1]
+    }
+
+    /// How long the next part waits after one of so many `bytes`.
+    fn spacing_ns(&self, bytes: usize) -> u64 {
+        // A window that is sent at once would queue for a whole round trip, so it is spread over one.
+        let share = if self.window > self.min_window() { bytes.min(self.window) } else { 0 };
+        let spread_ns = self.base_ns().saturating_mul(share as u64) / self.window.max(1) as u64;
+        let is_capped = self.serves && self.urgency == Urgency::Balancing;
+        spread_ns.max(if is_capped { bytes as u64 * BALANCING_NS_PER_BYTE } else { 0 })
+    }
+
+    /// Takes in that `part` was acknowledged after `took_ns`.
+    fn measure(&mut self, part: Part, took_ns: u64) {
+        if matches!(self.phase, Phase::Probing) {
+            let [latest_ns, earlier_ns, _] = self.probes_ns.unwrap_or([took_ns; 3]);
+            self.probes_ns = Some([took_ns, latest_ns, earlier_ns]);
+            self.phase = Phase::Filling(Round::default());
         }
-        self.quickest_ns[0] = self.quickest_ns[0].min(took_ns);
-        let quickest_ns = self.quickest_ns[0].min(self.quickest_ns[1]);
-        let (least, most) = (PARTS.0 * self.part, PARTS.1 * self.part);
-        if took_ns - quickest_ns <= TARGET_DELAY_NS {
-            // The window grows by one part per acknowledged window.
-            self.window = (self.window + self.part * part.bytes / self.window).min(most);
-        } else if part.sent_ns >= self.judged_ns {
-            if self.window == least {
-                self.rests_until_ns = now_ns + REST_DELAY_NS;
-            }
-            self.window = (self.window / 2).max(least);
-            self.judged_ns = now_ns;
+        let target_ns = self.base_ns() + self.urgency.allowed_delay_ns(self.base_ns());
+        if let Phase::Filling(round) = &mut self.phase {
+            let possible = (part.in_flight as u64).saturating_mul(target_ns) / took_ns.max(1);
+            round.possible = round.possible.max(usize::try_from(possible).unwrap_or(usize::MAX));
+            round.is_late |= took_ns > target_ns;
         }
+    }
+
+    /// Adapts the window, and begins the round that ends after position `after`.
+    fn end_round(&mut self, round: Round, after: u64) {
+        // Without a late part, a low rate only means that there was little to send.
+        let least = if round.is_late { self.window / 2 } else { self.window };
+        self.window = round.possible.clamp(least, 2 * self.window).clamp(self.min_window(), self.max_window);
+        self.phase = match round.number + 1 {
+            ROUNDS_PER_PROBE => Phase::Draining,
+            number => Phase::Filling(Round { number, after, ..Round::default() }),
+        };
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MS: u64 = 1_000_000;
-
-    /// Sends parts of 100 bytes to a node that applies each in `part_ns` and acknowledges it after `way_ns`;
-    /// returns the bytes acknowledged within `ns`.
-    fn full_sync(pace: &mut Pace, now_ns: &mut u64, ns: u64, part_ns: u64, way_ns: u64) -> usize {
-        full_sync_beside(pace, now_ns, ns, part_ns, way_ns, false)
-    }
-
-    /// Runs [`full_sync`], optionally while clients are served.
-    fn full_sync_beside(
-        pace: &mut Pace,
-        now_ns: &mut u64,
-        ns: u64,
-        part_ns: u64,
-        way_ns: u64,
-        serves: bool,
-    ) -> usize {
-        let (until_ns, mut free_ns, mut arrived) = (*now_ns + ns, 0, 0);
-        let mut under_way: VecDeque<(u64, u64)> = VecDeque::new();
-        let mut end = 0;
-        while *now_ns < until_ns || !under_way.is_empty() {
-            while *now_ns < until_ns && pace.has_room(*now_ns) {
-                end += 1;
-                pace.sent(end, 100, *now_ns);
-                free_ns = free_ns.max(*now_ns) + part_ns;
-                under_way.push_back((free_ns + way_ns, end));
-            }
-            // The next event: an acknowledgement or the end of a pause.
-            let next = under_way.front().map_or(u64::MAX, |(at_ns, _)| *at_ns);
-            *now_ns = if pace.rests_until_ns > *now_ns { next.min(pace.rests_until_ns) } else { next };
-            while let Some((_, end)) = under_way.front().copied().filter(|(at_ns, _)| at_ns <= now_ns) {
-                under_way.pop_front();
-                pace.arrived(end, *now_ns, serves);
-                arrived += 100;
-            }
-        }
-        arrived
-    }
-
-    #[test]
-    fn all_that_a_node_can_take_is_sent_to_one_that_has_nothing_else_to_do() {
-        let (mut pace, mut now_ns) = (Pace::new(100), MS);
-        // The node applies 50 parts per ms, and the round trip takes as long as 25 of them.
-        full_sync(&mut pace, &mut now_ns, 100 * MS, MS / 50, MS / 2);
-        let arrived = full_sync(&mut pace, &mut now_ns, 100 * MS, MS / 50, MS / 2);
-        assert!(arrived > 90 * 50 * 100, "{arrived}");
-        // Changes that clients wait for queue behind no more data than allowed.
-        let most = 100 * (TARGET_DELAY_NS + MS / 2 + 3 * MS / 50) as usize / (MS as usize / 50);
-        assert!(pace.window <= most, "{} of {most}", pace.window);
-    }
-
-    #[test]
-    fn little_is_sent_while_others_would_wait_and_much_again_afterwards() {
-        let (mut pace, mut now_ns) = (Pace::new(100), MS);
-        let calm = full_sync(&mut pace, &mut now_ns, 100 * MS, MS / 50, MS / 10);
-        // Other work delays every part.
-        full_sync(&mut pace, &mut now_ns, 100 * MS, MS / 50, MS);
-        let busy = full_sync(&mut pace, &mut now_ns, 100 * MS, MS / 50, MS);
-        assert!(busy > 0 && busy < calm / 10, "{busy} of {calm}");
-        let again = full_sync(&mut pace, &mut now_ns, 100 * MS, MS / 50, MS / 10);
-        assert!(again > calm / 2, "{again} of {calm}");
-    }
-
-    #[test]
-    fn a_few_parts_at_a_time_are_sent_while_clients_are_served() {
-        let (mut pace, mut now_ns) = (Pace::new(100), MS);
-        full_sync(&mut pace, &mut now_ns, 100 * MS, MS / 50, MS / 10);
-        let arrived = full_sync_beside(&mut pace, &mut now_ns, 100 * MS, MS / 50, MS / 10, true);
-        // Each burst is followed by a pause of 2 ms and a little; what was in flight before may be more.
-        let most = 100 * (PARTS_BESIDE * 100 / 2 + PARTS.1);
-        assert!(arrived > 100 * PARTS_BESIDE * 100 / 3 && arrived < most, "{arrived}");
-    }
-
-    #[test]
-    fn pace_adapts_to_a_longer_round_trip() {
-        let (mut pace, mut now_ns) = (Pace::new(100), MS);
-        full_sync(&mut pace, &mut now_ns, 100 * MS, MS / 50, MS / 10);
-        full_sync(&mut pace, &mut now_ns, 3 * BASE_DELAY_INTERVAL_NS, MS / 50, MS);
-        let arrived = full_sync(&mut pace, &mut now_ns, 100 * MS, MS / 50, MS);
-        assert!(arrived > 40 * 50 * 100, "{arrived}");
-    }
-}
+mod tests;

@@ -24,7 +24,7 @@ pub(super) struct Promotion {
     epoch: u64,
     /// Where this node's copy ended.
     last: EntryId,
-    since_ns: u64,
+    pub(super) since_ns: u64,
     /// The hint holders when the partition lost its primary.
     hint_holders: BTreeSet<NodeId>,
     /// The nodes asked so far, and their answers.

@@ -4,16 +4,21 @@
 //! room it has left, and a primary gives up a new copy once there is none. It records a [`Shortage`], for which the plan
 //! avoids that node. The node withdraws it when it has clearly more room than before, and the primary when the partition
 //! has clearly shrunk, or after a long time.
+//!
+//! A node remembers how many copies it held when the cluster was last complete. Those beyond are *extra*: they leave
+//! headroom, and the node gives them up again when clients need the memory (`state/keyspace/evict/copies.rs`).
 
 use super::Reconciler;
-use crate::cluster::capacity::{Capacity, Shortage};
-use crate::cluster::metadata::{Change, Metadata, NodeId, Settings};
+use crate::cluster::capacity::{self, Capacity, Shortage};
+use crate::cluster::disks;
+use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Settings};
 use crate::config::id;
 use crate::state::State;
-use crate::state::keyspace::evict;
+use crate::state::keyspace::evict::copies::{CopyRoom, copies_to_shed};
 use crate::state::keyspace::partition::Partition;
 use crate::store::db::Db;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// How often shortages are reviewed, in ns.
 const REVIEW_INTERVAL_NS: u64 = 1_000_000_000;
@@ -21,6 +26,14 @@ const REVIEW_INTERVAL_NS: u64 = 1_000_000_000;
 const RETRY_NS: u64 = 600_000_000_000;
 /// Room for a further attempt is one part in this many of `maxmemory`, at least.
 const LEAST_ROOM_DIVISOR: u64 = 32;
+/// The plan may give a node this many copies more than its share.
+const UNEVEN_COPIES: isize = 2;
+/// How long the memory of copies that were given up may take to be freed, in ns.
+const SHED_INTERVAL_NS: u64 = 200_000_000;
+/// Parts in flight take at most one part in this many of the replica's room, and of this node's `maxmemory`. Keys take
+/// more memory than their records, and other nodes may be sending too.
+const ROOM_IN_FLIGHT_DIVISOR: u64 = 16;
+const MAXMEMORY_IN_FLIGHT_DIVISOR: usize = 64;
 
 /// What a node keeps track of about memory.
 #[derive(Default)]
@@ -31,13 +44,35 @@ pub(super) struct Room {
     reviewed_ns: u64,
     /// Since when the partitions that are served here have had a shortage.
     short_since_ns: BTreeMap<u8, u64>,
+    /// The partitions whose shortages have been withdrawn since their last copy is about to go.
+    retried_as_last: BTreeSet<u8>,
+    /// The copies that this node held when the cluster was last complete, and the version of the map that was last counted.
+    usual: Option<usize>,
+    counted: u64,
+    /// By how many its copies, also unfinished ones, exceed the usual number; negative if they are fewer.
+    surplus: isize,
+    /// The partitions of which it may give up its copy, and how many of them are extra.
+    spare: (Vec<u8>, usize),
+    shed_ns: u64,
+}
+
+/// Whether all copies of a partition are on nodes that stop or are being drained.
+pub(super) fn is_last_copy(map: &Metadata, assignment: &Assignment) -> bool {
+    !assignment.in_sync.iter().any(|node| map.takes_partitions(*node))
+}
+
+/// How many bytes may be on their way to a node that has so much `room`.
+pub(super) fn affordable_bytes(state: &State, room: u64) -> usize {
+    let own = Some(state.config.size(id::MAXMEMORY) / MAXMEMORY_IN_FLIGHT_DIVISOR).filter(|own| *own != 0);
+    usize::try_from(room / ROOM_IN_FLIGHT_DIVISOR).unwrap_or(usize::MAX).min(own.unwrap_or(usize::MAX))
 }
 
 impl Partition {
     /// If the new copy at `node` does not fit by what that node has last told, a number of free bytes that is too small.
-    pub(super) fn lacks_room(&mut self, node: NodeId) -> Option<u64> {
+    /// It may be about to become the last copy.
+    pub(super) fn lacks_room(&mut self, node: NodeId, is_last: bool) -> Option<u64> {
         let replica = self.replication.as_mut()?.replica(node).filter(|replica| !replica.in_sync)?;
-        let room = Some(replica.stream.room()).filter(|room| *room != u64::MAX)?;
+        let room = Some(replica.stream.room(is_last)).filter(|room| *room != u64::MAX)?;
         if replica.stream.has(replica.first) {
             replica.most_room = replica.most_room.max(room);
         }
@@ -52,8 +87,14 @@ impl Partition {
 
 impl Reconciler {
     /// Whether the new copy of `partition` at `node` must not go on. It is given up, once the node has answered about it.
-    pub(super) fn is_short(&mut self, partition: &mut Partition, number: u8, node: NodeId) -> bool {
-        let Some(too_little) = partition.lacks_room(node) else { return false };
+    pub(super) fn is_short(
+        &mut self,
+        partition: &mut Partition,
+        number: u8,
+        node: NodeId,
+        is_last: bool,
+    ) -> bool {
+        let Some(too_little) = partition.lacks_room(node, is_last) else { return false };
         let replica = partition.replication.as_mut().and_then(|own| own.replica(node));
         if replica.is_some_and(|replica| replica.stream.has(replica.first)) {
             self.room.refused.push((number, node, too_little));
@@ -66,7 +107,8 @@ impl Reconciler {
         let mut drops = Vec::new();
         let is_due = now_ns.saturating_sub(self.room.reviewed_ns) >= REVIEW_INTERVAL_NS;
         let mut settings = self.tell_capacity(state, map);
-        if is_due || !self.room.refused.is_empty() {
+        let (shed, last) = (self.shed(state, map, now_ns), self.new_last_copies(map));
+        if is_due || !self.room.refused.is_empty() || !shed.is_empty() || !last.is_empty() {
             let before = Shortage::all(map);
             let mut shortages = before.clone();
             if is_due {
@@ -74,7 +116,12 @@ impl Reconciler {
                 self.withdraw_as_primary(state, map, &mut shortages, now_ns);
                 self.withdraw_as_replica(state, &mut shortages);
             }
-            for (partition, node, too_little) in self.all_refused(map) {
+            // These may now use the headroom.
+            shortages
+                .iter_mut()
+                .filter(|(number, _)| last.contains(number))
+                .for_each(|(_, it)| it.nodes.clear());
+            for (partition, node, too_little) in self.all_refused(map).into_iter().chain(shed) {
                 let Some(guard) = state.keyspace.enter_unless_scripted(partition) else { continue };
                 let shortage = shortages.entry(partition).or_default();
                 shortage.size = guard.about_bytes();
@@ -90,6 +137,75 @@ impl Reconciler {
         (!changes.is_empty()).then_some(Change::Several(changes))
     }
 
+    /// Works out which of this node's copies are extra ones, if the map has changed.
+    pub(super) fn count_copies(&mut self, state: &State, map: &Metadata) {
+        if std::mem::replace(&mut self.room.counted, map.version) == map.version {
+            return;
+        }
+        let count =
+            |counts: &dyn Fn(&Assignment) -> bool| map.partitions.iter().filter(|a| counts(a)).count();
+        let holders: Vec<NodeId> = map.members.values().filter(|it| !it.witness).map(|it| it.id).collect();
+        let (held, wanted) = (count(&|a| a.in_sync.contains(&self.me)), map.copies.min(holders.len()));
+        let writers: Vec<NodeId> = disks::writers(map).collect();
+        if writers == holders && count(&|a| a.is_moving() || a.in_sync.len() != wanted) == 0 {
+            self.room.usual = Some(held);
+        }
+        let share = || {
+            let partitions = map.partitions.len();
+            capacity::shares(map, &holders, partitions * wanted, partitions).get(&self.me).copied()
+        };
+        let usual = self.room.usual.or_else(share).unwrap_or(0);
+        self.room.surplus = count(&|a| a.involves(self.me)) as isize - usual as isize;
+        // The primary must have the partition, and be going to keep it.
+        let may_go = |(_, a): &(u8, &Assignment)| {
+            a.replicas().contains(&self.me) && a.hand_over.is_none() && writers.contains(&a.in_sync[0])
+        };
+        let spare: Vec<u8> = map.numbered().filter(may_go).map(|(number, _)| number).collect();
+        let extra = held.saturating_sub(usual);
+        state.eviction.copies.are_extra.store(self.room.surplus > UNEVEN_COPIES, Relaxed);
+        state.eviction.copies.can_give_way.store(extra.min(spare.len()) > 0, Relaxed);
+        self.room.spare = (spare, extra);
+    }
+
+    /// The extra copies that this node gives up because clients need their memory, in the form of refused ones.
+    fn shed(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Vec<(u8, NodeId, u64)> {
+        let (spare, extra) = &self.room.spare;
+        if *extra == 0 || now_ns.saturating_sub(self.room.shed_ns) < SHED_INTERVAL_NS {
+            return Vec::new();
+        }
+        let held = map.partitions.iter().filter(|a| a.in_sync.contains(&self.me)).count();
+        let count = copies_to_shed(state, held).min(*extra);
+        if count == 0 {
+            return Vec::new();
+        }
+        // A primary that has just died is still up by the map, and one that restores may need this copy.
+        let doubted = state.cluster.doubted();
+        let sized = |number: &u8| {
+            map.primary(*number).filter(|primary| !doubted.contains(primary))?;
+            let partition = state.keyspace.try_enter(*number)?;
+            partition.replication.as_ref().filter(|own| own.restored.is_none())?;
+            Some((*number, self.me, partition.about_bytes()))
+        };
+        let mut shed: Vec<_> = spare.iter().filter_map(sized).collect();
+        shed.sort_by_key(|(.., bytes)| std::cmp::Reverse(*bytes));
+        shed.truncate(count);
+        if !shed.is_empty() {
+            tracing::warn!("this node gives up {} copies, as clients need the memory", shed.len());
+        }
+        self.room.shed_ns = now_ns;
+        shed
+    }
+
+    /// The partitions led here whose last copy is about to go, and of which that was not known before.
+    fn new_last_copies(&mut self, map: &Metadata) -> BTreeSet<u8> {
+        let before = std::mem::take(&mut self.room.retried_as_last);
+        if map.is_draining(self.me) {
+            let last = map.numbered().filter(|(_, a)| a.primary() == Some(self.me) && is_last_copy(map, a));
+            self.room.retried_as_last = last.map(|(number, _)| number).collect();
+        }
+        &self.room.retried_as_last - &before
+    }
+
     /// Forgets which copies the last look has found not to fit.
     pub(super) fn forget_refused(&mut self) {
         self.room.refused.clear();
@@ -98,11 +214,12 @@ impl Reconciler {
     /// The copies that do not fit, and those that wait for their turn to go to a node that is full.
     fn all_refused(&self, map: &Metadata) -> Vec<(u8, NodeId, u64)> {
         let mut all = self.room.refused.clone();
-        let is_full = |node| self.streams.get(node).is_some_and(|progress| progress.stream.room() == 0);
-        for (_, node, _) in self.room.refused.iter().filter(|(_, node, _)| is_full(node)) {
+        for (_, node, _) in &self.room.refused {
+            let Some(progress) = self.streams.get(node) else { continue };
             for (number, assignment) in map.numbered() {
                 if assignment.primary() == Some(self.me)
                     && assignment.joining.contains(node)
+                    && progress.stream.room(is_last_copy(map, assignment)) == 0
                     && !self.reported.contains(&(number, assignment.period(), *node))
                     && !all.iter().any(|(other, at, _)| (*other, at) == (number, node))
                 {
@@ -152,12 +269,13 @@ impl Reconciler {
 
     fn withdraw_as_replica(&self, state: &State, shortages: &mut BTreeMap<u8, Shortage>) {
         let least = state.config.size(id::MAXMEMORY) as u64 / LEAST_ROOM_DIVISOR;
-        let mut room = evict::room_for_copies(state).map_or(u64::MAX, |room| room.saturating_sub(least));
+        let (room, mut surplus, mut taken) = (CopyRoom::of(state), self.room.surplus, least);
         for shortage in shortages.values_mut() {
             let Some(too_little) = shortage.nodes.get(&self.me).copied() else { continue };
-            if too_little.saturating_add(too_little / 4) < room {
+            let room = if surplus < 0 { room.usual } else { room.extra };
+            if too_little.saturating_add(too_little / 4) < room.saturating_sub(taken) {
                 shortage.nodes.remove(&self.me);
-                room = room.saturating_sub(shortage.size);
+                (surplus, taken) = (surplus + 1, taken.saturating_add(shortage.size));
             }
         }
     }

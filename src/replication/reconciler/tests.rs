@@ -144,7 +144,7 @@ fn a_finished_copy_is_reported_with_the_next_unless_that_takes_long_or_the_node_
 
     let mut one = Fixture::new();
     one.finish_one_of_two();
-    one.now_ns += 999 * MS;
+    one.now_ns += 199 * MS;
     assert!(one.reports().is_empty());
     one.now_ns += MS;
     assert_eq!(one.reports(), [3]);

@@ -1,8 +1,11 @@
-//! How full and how busy the other nodes are, as they last told.
+//! How full and how busy the other nodes are, and what they keep on disk, as they last told.
 
 use crate::cluster::metadata::NodeId;
-use crate::config::id;
+use crate::config::{Config, id};
 use crate::state::State;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::snapshots::Condition;
+use crate::state::sync::event_count::EventCount;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -10,7 +13,10 @@ use std::collections::BTreeMap;
 /// For how long figures are shown, in ns.
 const LIFE_NS: u64 = 3_000_000_000;
 
-/// The figures of a node. Nodes exchange these: add fields only at the end.
+/// The failure of a log that makes no progress.
+pub(crate) const HANGS: &str = "the disk does not respond";
+
+/// The figures of a node. Nodes exchange these, followed by their [`Storage`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub used_bytes: usize,
@@ -35,21 +41,109 @@ impl Load {
     }
 }
 
-/// The figures of other nodes, and when they came.
+/// What a node keeps on disk, and how that goes.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Storage {
+    /// Its `appendfsync`, if it has a log.
+    pub appendfsync: Option<String>,
+    /// Its `save`.
+    pub save: String,
+    /// When its process last saved a snapshot, as Unix time in s, and whether the latest attempt has failed.
+    pub saved_s: Option<i64>,
+    pub has_save_failed: bool,
+    /// See [`Storage::failure`].
+    pub failure: Option<String>,
+    pub free_bytes: Option<u64>,
+    /// The partitions that it leads but does not serve yet, as they wait for other nodes' copies.
+    pub waiting: PartitionSet,
+}
+
+impl Storage {
+    /// That of this node, whose disk has so many `free_bytes`.
+    pub(crate) fn of(state: &State, free_bytes: Option<u64>) -> Storage {
+        let (config, has_saved) = (&state.config, state.snapshots.status().saves > 0);
+        Storage {
+            appendfsync: config.flag(id::APPENDONLY).then(|| config.choice(id::APPENDFSYNC).into()),
+            save: config.text(id::SAVE).to_string(),
+            saved_s: has_saved.then(|| state.last_save()),
+            has_save_failed: state.snapshots.is(Condition::Failed),
+            failure: Storage::failure(state),
+            free_bytes,
+            waiting: state.cluster.loads.waiting(),
+        }
+    }
+
+    /// Why this node cannot store changes, if it cannot.
+    pub(crate) fn failure(state: &State) -> Option<String> {
+        let logged = state.log.is_failing().then(|| state.log.status.lock().failure.clone()).flatten();
+        let logged = logged.or_else(|| state.cluster.disk.is_hanging().then(|| HANGS.into()));
+        let saved =
+            || state.snapshots.refuse_writes(&state.config).then(|| "snapshots cannot be saved".into());
+        logged.map(|why| format!("the log cannot be written ({why})")).or_else(saved)
+    }
+}
+
+/// The free space in `dir`, in bytes.
+pub(crate) fn free_disk_bytes(config: &Config) -> Option<u64> {
+    crate::process::free_disk_bytes(config.path(id::DBFILENAME)?.parent()?)
+}
+
+/// What a node has told, and when.
+struct Told {
+    load: Load,
+    storage: Option<Storage>,
+    at_ns: u64,
+}
+
+/// The figures of other nodes.
 #[derive(Default)]
-pub(crate) struct Loads(Mutex<BTreeMap<NodeId, (Load, u64)>>);
+pub(crate) struct Loads {
+    told: Mutex<BTreeMap<NodeId, Told>>,
+    /// This node's own [`Storage::waiting`], and a count of its changes.
+    waiting: Mutex<PartitionSet>,
+    waiting_changes: EventCount,
+}
 
 impl Loads {
     /// Records what `node` has told.
-    pub(crate) fn learn(&self, node: NodeId, load: Load, now_ns: u64) {
-        let mut all = self.0.lock();
-        all.retain(|_, (_, at_ns)| now_ns.saturating_sub(*at_ns) < LIFE_NS);
-        all.insert(node, (load, now_ns));
+    pub(crate) fn learn(&self, node: NodeId, load: Load, storage: Option<Storage>, now_ns: u64) {
+        let mut all = self.told.lock();
+        all.retain(|_, told| now_ns.saturating_sub(told.at_ns) < LIFE_NS);
+        all.insert(node, Told { load, storage, at_ns: now_ns });
     }
 
     /// The figures of `node`, if it has told them lately.
     pub(crate) fn of(&self, node: NodeId, now_ns: u64) -> Option<Load> {
-        let (load, at_ns) = *self.0.lock().get(&node)?;
-        (now_ns.saturating_sub(at_ns) < LIFE_NS).then_some(load)
+        self.read(node, now_ns, |told| Some(told.load))
+    }
+
+    /// The same for its storage.
+    pub(crate) fn storage_of(&self, node: NodeId, now_ns: u64) -> Option<Storage> {
+        self.read(node, now_ns, |told| told.storage.clone())
+    }
+
+    fn read<T>(&self, node: NodeId, now_ns: u64, read: impl FnOnce(&Told) -> Option<T>) -> Option<T> {
+        self.told.lock().get(&node).filter(|told| now_ns.saturating_sub(told.at_ns) < LIFE_NS).and_then(read)
+    }
+
+    /// The partitions that this node leads but does not serve yet.
+    pub(crate) fn waiting(&self) -> PartitionSet {
+        *self.waiting.lock()
+    }
+
+    pub(crate) fn note_waiting(&self, partitions: PartitionSet) {
+        if std::mem::replace(&mut *self.waiting.lock(), partitions) != partitions {
+            self.waiting_changes.increase();
+        }
+    }
+
+    /// How often [`Loads::waiting`] has changed.
+    pub(crate) fn waiting_changes(&self) -> u64 {
+        self.waiting_changes.get()
+    }
+
+    /// Ready once that number differs from `seen`.
+    pub(crate) async fn waiting_changed(&self, seen: u64) {
+        self.waiting_changes.wait_for(|changes| changes != seen).await;
     }
 }

@@ -12,6 +12,7 @@
 //!
 //! The caller must not hold a partition.
 
+pub(crate) mod copies;
 mod model;
 mod sample;
 mod scope;
@@ -50,8 +51,8 @@ const PASSES: usize = 20;
 const OVERHEAD_TIMEOUT_MS: i64 = 1000;
 /// How long memory may exceed the limit while other nodes are to evict their share, in ms.
 const OWED_TIMEOUT_MS: i64 = 500;
-/// While only entries served by other nodes are left to evict, memory may exceed `maxmemory` by one part in
-/// this many.
+/// While only entries served by other nodes are left to evict, or copies are being given up, memory may exceed its limit
+/// by one part in this many.
 const OWED_DIVISOR: usize = 4;
 /// How many copies of an evicted key exist while notifications are sent: the key itself, the message, and the
 /// buffer it is sent from.
@@ -65,6 +66,7 @@ pub struct Eviction {
     adaptive: Box<[CachePadded<Adaptive>; MAX_CACHES + 1]>,
     /// The share of all entries that may be evicted, in thousandths.
     evictable: AtomicUsize,
+    pub(crate) copies: copies::Copies,
 }
 
 /// The state of eviction in a scope. The pool holds the worst candidate first.
@@ -79,6 +81,8 @@ struct Progress {
     borne_until_ms: AtomicI64,
     /// The [`settings_number`] under which the last eviction found nothing to evict; 0 if it found something.
     stuck_under: AtomicI64,
+    /// The share of its entries that may be evicted, in thousandths.
+    evictable: AtomicUsize,
     /// The share of evictable entries that other nodes serve, in thousandths.
     foreign: AtomicUsize,
     /// The number of bytes that other nodes must evict but have not been told of yet.
@@ -89,7 +93,7 @@ impl Default for Eviction {
     fn default() -> Eviction {
         let scopes = (0..=MAX_CACHES).map(|_| Progress::default()).collect();
         let adaptive = Box::new(std::array::from_fn(|_| CachePadded::default()));
-        Eviction { scopes, adaptive, evictable: AtomicUsize::new(0) }
+        Eviction { scopes, adaptive, evictable: AtomicUsize::new(0), copies: Default::default() }
     }
 }
 
@@ -155,6 +159,13 @@ fn is_stuck(state: &State, scope: Scope) -> bool {
     scope.is_over(state)
         && (!scope.evicts(state)
             || state.eviction.of(scope).stuck_under.load(Relaxed) == settings_number(state))
+        && !awaits_shedding(state, scope, scope.excess(state))
+}
+
+/// Whether an `excess` is tolerated, as extra copies are about to give way.
+#[cold]
+fn awaits_shedding(state: &State, scope: Scope, excess: usize) -> bool {
+    state.eviction.copies.can_give_way.load(Relaxed) && excess < scope.limit(state) / OWED_DIVISOR
 }
 
 /// A number above 0 that changes with the policies.
@@ -224,6 +235,10 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     let mut owed = (freed.max(0) as usize).saturating_mul(foreign) / (1000 - foreign).max(1);
     if room == Room::None && foreign > 0 && left < scope.limit(state) / OWED_DIVISOR {
         (room, owed) = (Room::Made, left);
+    }
+    if room == Room::None && awaits_shedding(state, scope, left) {
+        eviction.stuck_under.store(0, Relaxed);
+        return Room::Made;
     }
     eviction.stuck_under.store(if room == Room::None { policy } else { 0 }, Relaxed);
     eviction.owed.fetch_add(owed, Relaxed);
@@ -399,6 +414,7 @@ pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
     let eviction = state.eviction.of(scope);
     if !scope.evicts(state) && (scope != Scope::Shared || state.caches.named() == 0) {
         eviction.foreign.store(0, Relaxed);
+        eviction.evictable.store(0, Relaxed);
         if scope == Scope::Shared {
             state.eviction.evictable.store(0, Relaxed);
         }
@@ -406,13 +422,16 @@ pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
     }
     let (map, me) = (state.cluster.map(), state.cluster.me());
     let (mut all, mut may_go, mut own, mut copies) = (0, 0, 0, BTreeMap::<NodeId, usize>::new());
+    let mut in_scope = 0;
     for number in 0..=u8::MAX {
         // A script may hold the partition for long, and one of many makes little difference.
         let Some(partition) = state.keyspace.try_enter(number) else { continue };
         let mut entries = 0;
         for db in scope.range(state).filter(|db| !partition.dbs[*db].holds_nothing()) {
             let count = Policy::of(state, db).map_or(0, |policy| evictable(&partition.dbs[db], policy));
-            (all, may_go) = (all + partition.dbs[db].len().max(count), may_go + count);
+            let len = partition.dbs[db].len().max(count);
+            (all, may_go) = (all + len, may_go + count);
+            in_scope += if Scope::of(state, db) == scope { len } else { 0 };
             entries += if scope.policy(state, db).is_some() { count } else { 0 };
         }
         match map.primary(number).filter(|node| *node != me) {
@@ -422,21 +441,13 @@ pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
     }
     let foreign: usize = copies.values().sum();
     eviction.foreign.store((foreign * 1000).checked_div(own + foreign).unwrap_or(0), Relaxed);
+    eviction.evictable.store(((own + foreign) * 1000).checked_div(in_scope).unwrap_or(1000), Relaxed);
     if scope == Scope::Shared {
         state.eviction.evictable.store((may_go * 1000).checked_div(all).unwrap_or(1000), Relaxed);
     }
     let owed = eviction.owed.swap(0, Relaxed);
     let share = |copied: usize| owed.saturating_mul(copied) / foreign.max(1);
     copies.into_iter().map(|(node, copied)| (node, share(copied))).filter(|(_, bytes)| *bytes > 0).collect()
-}
-
-/// How many bytes new copies may take at this node, including what can be evicted for them; `None` without a limit. A
-/// little is left for clients.
-pub(crate) fn room_for_copies(state: &State) -> Option<u64> {
-    let max = Some(state.config.size(id::MAXMEMORY) as u64).filter(|max| *max != 0)?;
-    let used = node_bytes(state) as u64;
-    let kept = used * (1000 - state.eviction.evictable.load(Relaxed) as u64) / 1000;
-    Some((max - max / 32).saturating_sub(kept))
 }
 
 #[cfg(test)]

@@ -317,6 +317,7 @@ impl Partition {
             replica.last = replica.stream.append(&Record::Part(head), &part);
             if is_all {
                 replica.last = replica.stream.append(&Record::Last(head), &made_in.to_le_bytes());
+                replica.sync_end = replica.last;
             } else {
                 replica.full_sync = Some(full_sync);
             }

@@ -124,14 +124,17 @@ pub struct ReplicationStream {
     pub number: u64,
     queue: Mutex<Queue>,
     acked: AtomicU64,
+    /// The position of the last record that ends a full sync, and up to which the node has such records on its disk.
+    sync_end: AtomicU64,
+    stored: AtomicU64,
     /// The position up to which enough hint holders have all entries: see [`hints`](super::hints).
     kept: AtomicU64,
     /// The position up to which hint holders cannot stand in for the node.
     required: AtomicU64,
     /// The version of the protocol that the node speaks; 0 until it is connected.
     version: AtomicU16,
-    /// How many bytes of memory the node had left when it last acknowledged anything.
-    room: AtomicU64,
+    /// How many bytes the node had left when it last acknowledged anything: for any copy, and for a partition's last one.
+    room: [AtomicU64; 2],
     turns: AtomicU64,
     lost: AtomicBool,
     broken: AtomicBool,
@@ -209,10 +212,12 @@ impl ReplicationStream {
             number,
             queue: Mutex::default(),
             acked: AtomicU64::new(0),
+            sync_end: AtomicU64::new(0),
+            stored: AtomicU64::new(u64::MAX),
             kept: AtomicU64::new(0),
             required: AtomicU64::new(0),
             version: AtomicU16::new(0),
-            room: AtomicU64::new(u64::MAX),
+            room: [u64::MAX; 2].map(AtomicU64::new),
             turns: AtomicU64::new(0),
             lost: AtomicBool::new(false),
             broken: AtomicBool::new(false),
@@ -232,14 +237,16 @@ impl ReplicationStream {
         (version > 0).then_some(version >= staging::SINCE_VERSION)
     }
 
-    /// Records how many bytes of memory the node has left for copies.
-    pub(crate) fn note_room(&self, bytes: u64) {
-        self.room.store(bytes, Ordering::Release);
+    /// Records how many bytes the node has left: for any copy, and for the last one of a partition.
+    pub(crate) fn note_room(&self, any: u64, last: u64) {
+        self.room[0].store(any, Ordering::Release);
+        self.room[1].store(last, Ordering::Release);
     }
 
-    /// How many bytes of memory the node has left for copies; the greatest number if it has no limit, or does not tell.
-    pub(crate) fn room(&self) -> u64 {
-        self.room.load(Ordering::Acquire)
+    /// How many bytes the node has left for a copy that `is_last` or is not; the greatest number if it has no limit, or does
+    /// not tell.
+    pub(crate) fn room(&self, is_last: bool) -> u64 {
+        self.room[usize::from(is_last)].load(Ordering::Acquire)
     }
 
     /// Appends a record and returns its position.
@@ -256,6 +263,9 @@ impl ReplicationStream {
         if staging::refers(effects) && matches!(record, Record::Entry(_)) {
             // Under the lock, so that hint holders are sent nothing from behind this entry before.
             self.require(position);
+        }
+        if matches!(record, Record::Last(_)) {
+            self.sync_end.store(position, Ordering::Release);
         }
         if effects.len() > LARGE_RECORD_BYTES {
             queue.large.push_back((position, effects.len()));
@@ -359,6 +369,22 @@ impl ReplicationStream {
         while queue.frames.pop_front_if(|frame| frame.end <= position).is_some() {}
         drop(queue);
         self.wake(|at| self.is_safe(at));
+    }
+
+    /// Whether a record after `position` ends a full sync.
+    pub(crate) fn ends_sync_after(&self, position: u64) -> bool {
+        self.sync_end.load(Ordering::Acquire) > position
+    }
+
+    /// Records that the node has the full syncs that end up to `position` on its disk, as far as it has
+    /// acknowledged them and has a log.
+    pub(crate) fn note_stored(&self, position: u64) {
+        self.stored.store(position, Ordering::Release);
+    }
+
+    /// Whether the node has the full sync that ends at `position` on its disk, once it has acknowledged that.
+    pub(super) fn has_stored(&self, position: u64) -> bool {
+        self.stored.load(Ordering::Acquire) >= position || self.acked() == u64::MAX
     }
 
     /// Whether the record at `position` outlives this node: the replica has applied it, or enough hint holders have it.

@@ -99,21 +99,19 @@ fn a_node_that_cannot_save_is_named() {
 #[test]
 fn a_node_that_cannot_save_refuses_the_writes_of_transactions_that_others_coordinate() {
     let name = unusable_name();
-    let first =
-        member_with(None, &[&PATIENT[..], &["--save", "900 1", "--dbfilename", name.as_str()]].concat());
-    let second = member_with(Some(&first), &PATIENT);
-    let cluster = Cluster { nodes: vec![first, second] };
-    cluster.settle(2);
-    let (failing, healthy) = (key_at(&cluster.nodes[0], "a"), key_at(&cluster.nodes[1], "b"));
+    // Both fail, so that neither can take the other's partitions.
+    let cluster =
+        Cluster::start_with(2, &[&PATIENT[..], &["--save", "900 1", "--dbfilename", name.as_str()]].concat());
+    let (one, other) = (key_at(&cluster.nodes[0], "a"), key_at(&cluster.nodes[0], "b"));
     let mut client = cluster.nodes[1].connect();
-    assert_eq!(says(&mut client, &format!("MSET {failing} 1 {healthy} 2")), "+OK");
+    assert_eq!(says(&mut client, &format!("MSET {one} 1 {other} 2")), "+OK");
     assert_eq!(says(&mut client, "BGSAVE"), "+Background saving started");
-    await_saved(&mut client);
-    for line in [format!("COPY {healthy} {failing} REPLACE"), format!("RENAME {healthy} {failing}")] {
+    cluster.await_that("both disks fail", || cluster.status().matches("FAILING").count() == 2);
+    for line in [format!("COPY {other} {one} REPLACE"), format!("RENAME {other} {one}")] {
         let reply = says(&mut client, &line);
         assert!(reply.starts_with("-MISCONF"), "{line}: {reply}");
     }
-    assert_eq!(says(&mut client, &format!("MGET {failing} {healthy}")), r#"["1" "2"]"#);
+    assert_eq!(says(&mut client, &format!("MGET {one} {other}")), r#"["1" "2"]"#);
 }
 
 /// A backup was put into the directory of a node that was told to join an empty cluster, whose next snapshot replaced it.

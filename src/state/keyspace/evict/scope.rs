@@ -137,7 +137,7 @@ pub(super) fn node_bytes(state: &State) -> usize {
 }
 
 /// What a node that uses `bytes` would use if its caches were at their quotas.
-fn beside_quotas(state: &State, bytes: usize) -> usize {
+pub(super) fn beside_quotas(state: &State, bytes: usize) -> usize {
     let (mut quotas, mut used, mut staying) = (0usize, 0, 0);
     for db in members(state.caches.limited()) {
         let (quota, own) = (state.caches.quota(db), state.usage.of(db));

@@ -1,0 +1,103 @@
+//! The table of CLUSTER STATUS with each node's persistence and disk, and the warnings about them.
+
+use super::health::Health;
+use super::view::View;
+use crate::cluster::disks;
+use crate::cluster::metadata::Member;
+use crate::command::server::info::human;
+use crate::engine::command::Cx;
+use crate::state::State;
+use crate::state::cluster::load::{Storage, free_disk_bytes};
+use std::collections::BTreeMap;
+
+const HEADINGS: [&str; 5] = ["log", "snapshots", "last save", "disk free", "disk"];
+
+/// Writes the table of a cluster. Members that have not told lately, or run an earlier version, have dashes.
+pub(super) fn describe(state: &State, health: &Health, now_s: i64, text: &mut String) {
+    let (cluster, map, failing) = (&state.cluster, &health.map, disks::failing(&health.map));
+    let (mut kinds, mut warnings) = (BTreeMap::<String, Vec<String>>::new(), String::new());
+    text.push('\n');
+    write_row("address", HEADINGS.map(String::from), text);
+    for member in map.members.values() {
+        let storage = if member.id == cluster.me() {
+            Some(Storage::of(state, cluster.disk.free_bytes()))
+        } else {
+            cluster.loads.storage_of(member.id, cluster.now_ns()).filter(|_| health.is_up(member.id))
+        };
+        let is_avoided = failing.contains(&member.id);
+        let cells = storage.as_ref().map(|storage| cells(storage, is_avoided, now_s));
+        write_row(&address(member), cells.unwrap_or_else(|| HEADINGS.map(|_| "-".into())), text);
+        let Some(storage) = storage.filter(|_| !member.witness) else { continue };
+        kinds.entry(kind(&storage)).or_default().push(address(member));
+        if let Some(failure) = &storage.failure {
+            let consequence = if disks::writers(map).any(|node| node != member.id) {
+                "Nodes that can write take its partitions"
+            } else {
+                "No other node can take its partitions"
+            };
+            warnings +=
+                &format!("WARNING: the disk of {} fails: {failure}. {consequence}\n", address(member));
+        }
+    }
+    *text += &warnings;
+    if kinds.len() > 1 {
+        let each = kinds.iter().map(|(kind, nodes)| format!("{kind} at {}", nodes.join(", ")));
+        *text += &format!(
+            "WARNING: nodes differ in persistence: {}. Set appendonly, appendfsync and save alike on all\n",
+            each.collect::<Vec<_>>().join("; ")
+        );
+    }
+}
+
+/// Writes the table of a node that is alone.
+pub(super) fn describe_alone(cx: &Cx, now_s: i64, text: &mut String) {
+    let storage = Storage::of(cx.state, free_disk_bytes(&cx.state.config));
+    text.push('\n');
+    write_row("address", HEADINGS.map(String::from), text);
+    write_row(&View::of(cx).own_address(), cells(&storage, false, now_s), text);
+    storage.failure.iter().for_each(|failure| *text += &format!("WARNING: the disk fails: {failure}\n"));
+}
+
+fn address(member: &Member) -> String {
+    format!("{}:{}", member.host, member.port)
+}
+
+/// What a node keeps on disk, in words.
+fn kind(storage: &Storage) -> String {
+    match (&storage.appendfsync, storage.save.as_str()) {
+        (None, "") => "none".into(),
+        (None, save) => format!("snapshots (save {save})"),
+        (Some(policy), "") => format!("a log (appendfsync {policy})"),
+        (Some(policy), save) => format!("a log (appendfsync {policy}) and snapshots (save {save})"),
+    }
+}
+
+/// The row of a node. If it `is_avoided`, the plan gives it no partitions.
+fn cells(storage: &Storage, is_avoided: bool, now_s: i64) -> [String; 5] {
+    let condition = match storage {
+        Storage { failure: Some(_), .. } => "FAILING",
+        _ if is_avoided => "recovering",
+        Storage { has_save_failed: true, .. } => "save failed",
+        _ => "ok",
+    };
+    [
+        // `no` would read as no log.
+        storage
+            .appendfsync
+            .as_deref()
+            .map_or("off", |policy| if policy == "no" { "unsynced" } else { policy })
+            .into(),
+        if storage.save.is_empty() { "off" } else { "on" }.into(),
+        storage
+            .saved_s
+            .map_or_else(|| "never".into(), |saved_s| format!("{} s ago", (now_s - saved_s).max(0))),
+        storage.free_bytes.map_or_else(|| "-".into(), |bytes| human(bytes as usize)),
+        condition.into(),
+    ]
+}
+
+fn write_row(address: &str, cells: [String; 5], text: &mut String) {
+    *text += &format!("{address:<21}");
+    cells.iter().for_each(|cell| *text += &format!("  {cell:>11}"));
+    text.push('\n');
+}
