@@ -37,15 +37,23 @@ fn copies_that_do_not_fit_are_made_once_there_is_room() {
     assert!(cluster.status().contains("in proportion to memory"), "{}", cluster.status());
 }
 
-/// The limit of each node in the tests below, and a request that takes about a thousandth of it at each of three nodes.
+/// The limit of each node in the tests below, in MB.
 const LIMIT_MB: usize = 48;
+
 fn write(n: usize) -> String {
     format!("SETRANGE key{n} 60000 x")
 }
 
-/// Starts three nodes, and writes until the first has used so many `percent` of its limit; returns the number of keys.
+/// Starts three nodes, and writes until one has used so many `percent` of its limit; returns the number of keys.
 fn filled(directives: &[&str], percent: usize) -> (Cluster, usize) {
-    let cluster = Cluster::start_with(3, &[&["--cluster-lease-time", "2000"], directives].concat());
+    let directives = [&["--cluster-lease-time", "2000"], directives].concat();
+    let first = member_with(None, &directives);
+    let (second, third) = (member_with(Some(&first), &directives), member_with(Some(&first), &directives));
+    let cluster = Cluster { nodes: vec![first, second, third] };
+    cluster.await_that("the partitions are spread", || {
+        let status = cluster.status();
+        status.matches("  up  ").count() == 3 && status.contains("left to do: nothing")
+    });
     let (mut client, mut keys) = (cluster.nodes[0].connect(), 0);
     while cluster.nodes.iter().map(used_memory).max() < Some((LIMIT_MB << 20) * percent / 100) {
         assert_eq!(pipeline(&mut client, (keys..keys + 20).map(write)), [":60001"; 20]);
