@@ -17,7 +17,7 @@ const USAGE: &str = "\
 Usage: shoal [FILE]... [-] [--DIRECTIVE VALUE... | -OPTION [VALUE]]...
        shoal compare SOURCE TARGET    check that two servers hold the same data; see shoal compare --help
        shoal restore FILE... TARGET   fill a running node or cluster from snapshots; see shoal restore --help
-       shoal health [SOCKET]          ask a node whether it serves; see shoal health --help
+       shoal health [--safe]          ask a node whether it serves, or may stop; see shoal health --help
 
   FILE                  read this configuration file: Shoal's, a redis.conf or a memcached.conf
                         (conf/shoal.conf lists all directives)

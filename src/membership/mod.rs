@@ -135,6 +135,8 @@ struct Membership {
     reconciler: Arc<Mutex<Reconciler>>,
     /// Whether the node is leaving: then it asks for no lease and follows no map.
     is_leaving: Cell<bool>,
+    /// Whether it is loading partitions from its snapshots for a primary.
+    is_loading_spares: Cell<bool>,
     founding: Mutex<()>,
     /// Read while a change is proposed here, and written by one that must follow the present map directly.
     proposing: tokio::sync::RwLock<()>,
@@ -185,6 +187,7 @@ impl Membership {
             leader: RefCell::default(),
             reconciler: Arc::new(Mutex::new(reconciler)),
             is_leaving: Cell::new(false),
+            is_loading_spares: Cell::new(false),
             founding: Mutex::default(),
             proposing: tokio::sync::RwLock::default(),
             bootstrap: RefCell::default(),

@@ -93,7 +93,7 @@ impl Membership {
                 Ok(change) => self.propose_here(change).await.and_then(|outcome| encode(&outcome)),
                 Err(error) => Err(error),
             },
-            kind::INVENTORY => self.own_inventory().await.and_then(|inventory| encode(&inventory)),
+            kind::INVENTORY => Rc::clone(&self).answer_inventory(&payload).await,
             kind::INTRODUCE => encode(&self.profile().await),
             kind::INVITE => self.invited(&payload).await,
             kind::POSITIONS => self.positions(&payload).await,

@@ -1,14 +1,17 @@
 //! Members that return with copies on their disks: asks nodes what they have, for the leader's decision whom to keep in
 //! sync (`cluster/returning.rs`) and for a primary's decision which copy is the best.
 
-use super::{Failure, Membership, decode, kind};
+use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::metadata::{Change, Member, NodeId, Outcome};
 use crate::cluster::returning::{self, Has, Holdings};
+use crate::persistence::spare;
 use crate::replication::reconciler::Inventory;
+use crate::state::keyspace::partition::PartitionSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 /// The first version of the protocol between nodes that knows disks.
@@ -18,14 +21,41 @@ const INVENTORY_TIMEOUT: Duration = Duration::from_millis(1000);
 
 impl Membership {
     /// What this process has.
-    pub(super) async fn own_inventory(&self) -> Result<Inventory, Failure> {
+    async fn own_inventory(&self) -> Result<Inventory, Failure> {
         // A command may hold a partition for long, and this thread renews leases.
         let (state, incarnation) = (Arc::clone(&self.state), self.me.borrow().incarnation);
         Ok(tokio::task::spawn_blocking(move || Inventory::of(&state, incarnation)).await?)
     }
 
+    /// Answers what this process has. The question may name partitions that it is to load from its files.
+    pub(super) async fn answer_inventory(self: Rc<Self>, payload: &[u8]) -> Result<Vec<u8>, Failure> {
+        self.load_spares(payload.try_into().map(PartitionSet::from_bytes).unwrap_or_default());
+        encode(&self.own_inventory().await?)
+    }
+
+    /// Begins to load the `wanted` partitions, unless others are being loaded: the primary asks again.
+    fn load_spares(self: &Rc<Self>, wanted: PartitionSet) {
+        if wanted.is_empty() || self.is_loading_spares.replace(true) {
+            return;
+        }
+        let (this, state, cluster) = (Rc::clone(self), Arc::clone(&self.state), self.map().cluster);
+        spawn_local(async move {
+            let loaded = tokio::task::spawn_blocking(move || spare::load(&state, cluster, wanted)).await;
+            if let Err(why) = loaded.unwrap_or_else(|panic| Err(panic.to_string())) {
+                tracing::error!("{why}");
+            }
+            this.with_reconciler(move |reconciler, state| reconciler.note_loaded(state, wanted)).await;
+            this.is_loading_spares.set(false);
+        });
+    }
+
     /// What the process at the address of `member` has.
     pub(super) async fn inventory(&self, member: &Member) -> Result<Inventory, Failure> {
+        self.inventory_wanting(member, PartitionSet::default()).await
+    }
+
+    /// The same, while another node is asked to load the `wanted` partitions.
+    async fn inventory_wanting(&self, member: &Member, wanted: PartitionSet) -> Result<Inventory, Failure> {
         if member.id == self.id() {
             return self.own_inventory().await;
         }
@@ -35,7 +65,7 @@ impl Membership {
             if link.peer().version < SINCE_VERSION {
                 return Ok(Inventory::of_released(&self.map(), link.peer().incarnation));
             }
-            decode(&self.links.ask(&address, Some(member.id), kind::INVENTORY, &[]).await?)
+            decode(&self.links.ask(&address, Some(member.id), kind::INVENTORY, &wanted.to_bytes()).await?)
         };
         timeout(self.state.cluster.stretched(INVENTORY_TIMEOUT), asked)
             .await
@@ -44,9 +74,13 @@ impl Membership {
 
     /// Asks `node` what it has, for the reconciler.
     pub(super) async fn ask_inventory(self: Rc<Self>, node: NodeId) {
+        let wanted = self.with_reconciler(move |reconciler, _| reconciler.wanted_of(node)).await;
+        if node == self.id() {
+            self.load_spares(wanted);
+        }
         let map = self.map();
         let (told, has_ended) = match map.members.get(&node) {
-            Some(member) => (self.inventory(member).await.ok(), self.links.has_ended(member)),
+            Some(member) => (self.inventory_wanting(member, wanted).await.ok(), self.links.has_ended(member)),
             None => (None, true),
         };
         self.with_reconciler(move |reconciler, state| {

@@ -5,11 +5,10 @@
 //!
 //! Invariant: files are added and removed only with the turn to take a snapshot, or before the node serves.
 
-use super::load::{self, Source};
 use super::{aside, file, origin, start};
 use crate::cluster::saved::{self, Copies, Saved, Survey};
 use crate::state::State;
-use crate::state::keyspace::partition::{Dbs, PARTITIONS};
+use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::replication::restored::{self, Description};
 use crate::store::rdb::Leniency;
 use crate::store::rdb::file::{FileReader, Item};
@@ -153,59 +152,4 @@ pub(crate) fn prune(state: &State) {
         file::discard(&path);
         state.snapshots.files.lock().all.retain(|(other, _)| *other != path);
     }
-}
-
-/// Loads each partition from the latest snapshot that [`scan`] has found it in, and describes the result; `None` if there
-/// is no snapshot.
-pub(super) fn load(state: &State, cluster: u64) -> Result<Option<Description>, String> {
-    let all = state.snapshots.files.lock().all.clone();
-    let Some(((latest, _), kept)) = all.split_last() else { return Ok(None) };
-    // One file at a time is in the partitions, so that memory is needed only for the copies that count.
-    let mut earlier = Vec::new();
-    for (at, (path, copies)) in kept.iter().enumerate() {
-        let later = saved::latest(all[at + 1..].iter().map(|(_, copies)| copies));
-        let counts = |number: usize| copies[number].is_some() && later[number].is_none();
-        if !(0..PARTITIONS).any(counts) {
-            continue;
-        }
-        let mut description = load_one(state, path, cluster, true)?;
-        state.keyspace.each(|number, partition| {
-            if let Some(copy) =
-                description.copies[usize::from(number)].take().filter(|_| counts(number.into()))
-            {
-                let empty = Dbs::new(partition.dbs.count());
-                earlier.push((
-                    number,
-                    copy,
-                    description.sharding,
-                    std::mem::replace(&mut partition.dbs, empty),
-                ));
-            }
-            partition.empty(&state.lazyfree);
-        });
-    }
-    let mut description = load_one(state, latest, cluster, !kept.is_empty())?;
-    for (number, copy, sharding, mut dbs) in earlier {
-        // A database was empty when its sharding changed.
-        sharding.differences(description.sharding, dbs.count()).for_each(|db| drop(dbs.take(db)));
-        state.keyspace.enter(number).dbs = dbs;
-        description.copies[usize::from(number)] = Some(copy);
-    }
-    Ok(Some(description))
-}
-
-/// Loads a file into empty partitions. If it `replaces`, another one has defined libraries before.
-fn load_one(state: &State, path: &Path, cluster: u64, replaces: bool) -> Result<Description, String> {
-    // The primary of a partition decides when its keys expire.
-    let (source, mut own) = (Source { keeps_expired: true, replaces, ..Source::default() }, None);
-    load::file(state, path, source, &mut |name, value| {
-        // The numbers of entries that were written outside the cluster mean nothing here.
-        if name == restored::FIELD
-            && let Some(description) = Some(Description::read(value)?).filter(|it| it.cluster == cluster)
-        {
-            state.keyspace.set_sharding(own.insert(description).sharding)?;
-        }
-        Ok(())
-    })?;
-    Ok(own.unwrap_or_else(|| Description::of_all(state.keyspace.sharding())))
 }

@@ -20,6 +20,7 @@ mod reload;
 pub(crate) mod session;
 pub(crate) mod settings;
 pub(crate) mod snapshot;
+pub(crate) mod spare;
 pub(crate) mod start;
 pub(crate) mod stop;
 

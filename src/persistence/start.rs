@@ -3,10 +3,11 @@
 use super::load::{self, Source};
 use super::log::newest::{self, Newest};
 use super::log::{self, replay::Replay};
-use super::{aside, kept, origin};
+use super::{aside, origin, spare};
 use crate::config::{Config, id};
 use crate::engine::replay::Replayer;
 use crate::state::State;
+use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::restored::{self, Description};
 use crate::state::snapshots::{Condition, has_rules};
 use crate::state::stats::WorkerStats;
@@ -91,43 +92,43 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
     if newest == Newest::OwnLog {
         return log::resume(state, cluster.is_some()).map(|()| true);
     }
-    let is_of_redis = newest == Newest::RedisLog && log::redis::load(state)?;
-    let description = match cluster {
-        None => return Ok(is_of_redis || load_alone(state)?),
-        Some(_) if is_of_redis => Some(Description::of_all(state.keyspace.sharding())),
-        Some(cluster) => kept::load(state, cluster)?,
-    };
-    let Some(description) = description else { return Ok(false) };
-    let mut replay = Replay::new(state);
-    replay.describe(&description)?;
-    replay.finish(Some(restored::Source::Snapshot)).map(|_| true)
-}
-
-/// Loads the snapshot of a node that is no member of a cluster, or not yet; false if there is none.
-fn load_alone(state: &State) -> Result<bool, String> {
     let (path, mut description) = (path(&state.config), None);
-    if path.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
-        return Ok(false);
-    }
-    // The primary of a partition decides when its keys expire.
-    let source = Source { keeps_expired: state.cluster.is_on(), ..Source::default() };
-    load::file(state, &path, source, &mut |name, value| {
-        if name == restored::FIELD {
-            description = Some(Description::read(value)?);
+    if !(newest == Newest::RedisLog && log::redis::load(state)?) {
+        if path.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            return Ok(false);
         }
-        Ok(())
-    })?;
-    if let Some(own) = description.as_ref().filter(|description| description.cluster == 0) {
-        restore_debts(state, own)?;
+        // The primary of a partition decides when its keys expire.
+        let source = Source { keeps_expired: state.cluster.is_on(), ..Source::default() };
+        load::file(state, &path, source, &mut |name, value| {
+            if name == restored::FIELD {
+                let described = description.insert(Description::read(value)?);
+                // The node's own configuration may name other caches than the cluster has.
+                if Some(described.cluster) == cluster {
+                    state.keyspace.set_sharding(described.sharding)?;
+                }
+            }
+            Ok(())
+        })?;
     }
-    if description.is_some_and(|description| description.copies.contains(&None)) {
-        tracing::warn!(
-            "{0} is that of one node of a cluster, and holds only its partitions. `shoal restore` takes the files of \
-             all members together, also those named {0}.kept-N",
-            path.display()
-        );
-    }
-    Ok(true)
+    let Some(cluster) = cluster else {
+        if let Some(own) = description.as_ref().filter(|description| description.cluster == 0) {
+            restore_debts(state, own)?;
+        }
+        if description.is_some_and(|description| description.copies.contains(&None)) {
+            tracing::warn!(
+                "{0} is that of one node of a cluster, and holds only its partitions. `shoal restore` takes the files \
+                 of all members together, also those named {0}.kept-N",
+                path.display()
+            );
+        }
+        return Ok(true);
+    };
+    // The numbers of another cluster's entries mean nothing here.
+    let description = description.filter(|description| description.cluster == cluster);
+    let mut replay = Replay::new(state);
+    replay.describe(&description.unwrap_or_else(|| Description::of_all(state.keyspace.sharding())))?;
+    replay.finish(Some(restored::Source::Snapshot))?;
+    spare::load(state, cluster, PartitionSet::ALL).map(|()| true)
 }
 
 /// Gives the partitions of a node outside any cluster the debts of warm mode, which are all that it has `described`.

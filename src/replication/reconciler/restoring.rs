@@ -6,7 +6,7 @@
 //! promotion, which makes the copies equal.
 //!
 //! So a node keeps all copies that it has loaded, also *spare* ones of partitions that the map does not give it, until
-//! their primaries have a live one.
+//! their primaries have a live one. If only its files have the best copy, it is asked to load that (`persistence/spare.rs`).
 
 use super::Reconciler;
 use super::inventory::{Copy, Inventory};
@@ -15,7 +15,7 @@ use crate::cluster::returning;
 use crate::cluster::saved::{Saved, Survey};
 use crate::state::State;
 use crate::state::keyspace::lazyfree::Garbage;
-use crate::state::keyspace::partition::Partition;
+use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::log::item::Item;
 use crate::state::replication::Replication;
 use crate::state::replication::restored::Source;
@@ -37,6 +37,8 @@ pub(super) struct Restoring {
     /// When each node was last asked; `None` while the answer is due.
     asked: BTreeMap<NodeId, Option<u64>>,
     to_ask: Vec<NodeId>,
+    /// The partitions of which each node's files have a better copy than any that is known to be loaded.
+    wanted: BTreeMap<NodeId, PartitionSet>,
     /// Nodes whose processes are known to have ended.
     ended: BTreeSet<NodeId>,
     logged_ns: Option<u64>,
@@ -44,7 +46,8 @@ pub(super) struct Restoring {
 
 /// What to do about a partition.
 enum Step {
-    Wait(Vec<NodeId>),
+    /// For these nodes, each with whether its snapshots have a better copy.
+    Wait(Vec<(NodeId, bool)>),
     Propose(Vec<Change>),
     Serve,
 }
@@ -95,17 +98,22 @@ impl Restoring {
         let others: Vec<NodeId> = others.map(|other| other.id).collect();
         let elsewhere = best(&others);
         let found = elsewhere.map(|(last, _)| last).or(mine);
+        let has_saved_better =
+            |node: &NodeId| files.get(*node).and_then(|saved| saved.last(number)) > found.map(Into::into);
         let may_have_better = |node: &NodeId| match files.get(*node) {
-            _ if copy(node).is_none() && replicas.contains(node) => true,
-            Some(saved @ Saved::Snapshots(_)) => saved.last(number) > found.map(Into::into),
+            _ if replicas.contains(node) => true,
+            Some(Saved::Snapshots(_)) => false,
             // Its log has been cut off, or it is of a version that does not tell what it has saved.
-            _ => copy(node).is_none() && found.is_none() && returning::disk_timeout_s(map, *node).is_some(),
+            _ => found.is_none() && returning::disk_timeout_s(map, *node).is_some(),
         };
         let is_awaited = |node: &&NodeId| {
-            copy(node).is_none() && map.serves(**node)
-                || may_have_better(node) && self.left_ns(map, **node, since_ns, now_ns) > 0
+            let is_silent = **node != me && copy(node).is_none();
+            let has_time = self.left_ns(map, **node, since_ns, now_ns) > 0;
+            is_silent && map.serves(**node)
+                || has_time && (has_saved_better(node) || is_silent && may_have_better(node))
         };
-        let awaited: Vec<NodeId> = others.iter().filter(is_awaited).copied().collect();
+        let awaited = others.iter().chain([&me]).filter(is_awaited);
+        let awaited: Vec<_> = awaited.map(|node| (*node, has_saved_better(node))).collect();
         if !awaited.is_empty() {
             return Step::Wait(awaited);
         }
@@ -161,6 +169,18 @@ impl Reconciler {
         std::mem::take(&mut self.restoring.to_ask)
     }
 
+    /// The partitions that `node` is to load from its files when it is asked. It then calls [`Reconciler::note_loaded`].
+    pub fn wanted_of(&self, node: NodeId) -> PartitionSet {
+        self.restoring.wanted.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Notes that these partitions may have been loaded from this node's files.
+    pub fn note_loaded(&mut self, state: &State, numbers: PartitionSet) {
+        let map = state.cluster.map();
+        let is_spare = |number: &u8| !map.partitions[usize::from(*number)].involves(self.me);
+        self.restoring.spares.extend(numbers.iter().filter(is_spare));
+    }
+
     /// Takes the answer of `node`, or notes that there is none, and whether its process `has_ended`.
     pub fn told_inventory(&mut self, node: NodeId, told: Option<Inventory>, has_ended: bool, now_ns: u64) {
         let this = &mut self.restoring;
@@ -176,6 +196,7 @@ impl Reconciler {
     /// Takes the next step for each partition that is being restored; returns the change that this needs.
     pub(super) fn restore(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Option<Change> {
         self.restoring.drop_spares(state, map, now_ns);
+        self.restoring.wanted.clear();
         // Keys are found by the cluster's sharding, which cannot change once they are served.
         if self.restoring.partitions.is_empty() || state.cluster.is_learning() {
             state.cluster.missing_disks.lock().clear();
@@ -188,7 +209,10 @@ impl Reconciler {
             let Some(own) = &partition.replication else { continue };
             match self.restoring.step(map, &files, self.me, number, own, now_ns) {
                 Step::Wait(nodes) => {
-                    for node in nodes {
+                    for (node, has_saved_better) in nodes {
+                        if has_saved_better {
+                            self.restoring.wanted.entry(node).or_default().insert(number);
+                        }
                         let left_ns = self.restoring.left_ns(map, node, since_ns, now_ns);
                         let (count, least_ns) = awaited.entry(node).or_insert((0, left_ns));
                         (*count, *least_ns) = (*count + 1, left_ns.min(*least_ns));
@@ -199,10 +223,7 @@ impl Reconciler {
             }
         }
         awaited.keys().for_each(|node| self.restoring.ask(*node, map.is_up(*node), now_ns));
-        // A node that is up answers in a moment, unless only its files have the copy.
-        let has_waited = |since_ns: &u64| now_ns - since_ns > LOG_INTERVAL_NS;
-        let is_late = self.restoring.partitions.values().any(has_waited);
-        awaited.retain(|node, _| is_late || !map.is_up(*node));
+        awaited.retain(|node, _| !map.is_up(*node));
         if let count @ 1.. = state.cluster.begun_empty() - begun_empty {
             tracing::warn!("{count} partitions begin again, empty: no node has them in memory or in a file");
         }
@@ -220,14 +241,10 @@ impl Reconciler {
     ) {
         let line = |(node, (count, left_ns)): (&NodeId, &(usize, u64))| {
             format!(
-                "{count} partitions wait for node {}, which may have a fresher copy, for another {} s. {}",
+                "{count} partitions wait for node {}, which may have a fresher copy, for another {} s. To go on without \
+                 it: CLUSTER FORGET {node:016x} FORCE",
                 map.name(*node),
-                left_ns.div_ceil(1_000_000_000),
-                if map.is_up(*node) {
-                    "Restart it, so that it loads its files".into()
-                } else {
-                    format!("To go on without it: CLUSTER FORGET {node:016x} FORCE")
-                }
+                left_ns.div_ceil(1_000_000_000)
             )
         };
         let lines: Vec<String> = missing.iter().map(line).collect();

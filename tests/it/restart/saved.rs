@@ -11,6 +11,15 @@ const RULES: &[&str] = &["--save", "900 1"];
 const SLOW_DISK: [&str; 2] = ["--rdb-key-save-delay", "100000000"];
 
 impl Three {
+    /// Three nodes without `save`, the first of which has saved its keys while it was alone.
+    fn founded_with_a_file() -> Option<Three> {
+        let mut three = Three(vec![Host::new(&[])?]);
+        let sets = (0..KEYS).map(|nth| format!("SET key{nth} {nth}"));
+        pipeline(&mut three.0[0].start(), sets.chain(["SAVE".into()]));
+        (0..2).for_each(|_| three.join(&[]));
+        Some(three)
+    }
+
     /// Waits until so many nodes are `up`, and nothing is left to move.
     pub(super) fn await_settled(&self, up: usize) {
         self.await_status(self.0.len() - 1, &["left to do: nothing", "; 0 with fewer"], up);
@@ -112,12 +121,8 @@ fn a_save_by_hand_outlasts_the_replacement_of_all_nodes() {
 /// Nodes without a file served their partitions empty, although the first node's file had them.
 #[test]
 fn the_file_that_a_cluster_was_founded_with_has_every_partition() {
-    let Some(mut first) = Host::new(&[]) else { return };
-    let sets = (0..KEYS).map(|nth| format!("SET key{nth} {nth}"));
-    pipeline(&mut first.start(), sets.chain(["SAVE".into()]));
-    let file = fs::read(first.dir.join("dump.rdb")).expect("it is saved");
-    let mut three = Three(vec![first]);
-    (0..2).for_each(|_| three.join(&[]));
+    let Some(mut three) = Three::founded_with_a_file() else { return };
+    let file = fs::read(three.0[0].dir.join("dump.rdb")).expect("it is saved");
     // Nodes need not start together, and the one with the file is waited for.
     three.0.iter_mut().for_each(Host::kill);
     three.0[1..].iter_mut().for_each(Host::spawn);
@@ -228,4 +233,13 @@ fn other_logs_stand_in_if_the_only_node_in_sync_has_lost_its_disk() {
     let status = text(&three.connect(3).line("CLUSTER STATUS").expect("a reply"));
     three.0[..3].iter_mut().for_each(Host::spawn);
     assert_eq!(three.existing(0), KEYS, "{status}{}", three.logs());
+}
+
+/// Both holders of some partitions die, and only the file of a node that goes on running has them.
+#[test]
+fn a_running_node_loads_the_last_saved_copy() {
+    let Some(mut three) = Three::founded_with_a_file() else { return };
+    three.0[1..].iter_mut().for_each(Host::kill);
+    three.0[1..].iter_mut().for_each(Host::spawn);
+    three.assert_keys(KEYS);
 }
