@@ -34,6 +34,15 @@ pub(crate) fn adopt(state: &State, claim: Option<Claim>) {
     }
 }
 
+/// Claims the snapshot at `path`, which the node is about to save. It keeps the claim, as the file has its data from now on.
+pub(super) fn for_saving(state: &State, path: &Path) -> Result<(), String> {
+    let mut claim = state.files.snapshot.lock();
+    if claim.as_ref().is_none_or(|(held, _)| held != path) {
+        *claim = take(path.into())?;
+    }
+    Ok(())
+}
+
 fn is_held(state: &State) -> bool {
     let path = start::path(&state.config);
     state.files.snapshot.lock().as_ref().is_some_and(|(held, _)| *held == path)

@@ -101,7 +101,7 @@ pub(super) fn replace(
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
     let (Some(cluster), Some(new)) = (cluster_of(state), described) else {
-        return file::replace(path, write);
+        return super::own::replace(state, path, write);
     };
     let new = copies_of(&Description::read(new).expect("it has just been written"));
     let old = state.snapshots.files.lock().all.last().filter(|(old, _)| old == path).cloned();
@@ -119,7 +119,7 @@ pub(super) fn replace(
             }
         }
     }
-    let written = file::replace(path, write);
+    let written = super::own::replace(state, path, write);
     // After an error, either file may have the name, or none.
     let copies = if written.is_ok() { Some(new) } else { copies(state, path, cluster).unwrap_or(None) };
     let files = &mut state.snapshots.files.lock().all;

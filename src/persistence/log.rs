@@ -8,6 +8,7 @@ mod directory;
 pub mod format;
 pub(super) mod known;
 pub(super) mod newest;
+pub(super) mod noting;
 pub mod redis;
 pub mod replay;
 mod syncer;

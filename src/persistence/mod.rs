@@ -16,6 +16,7 @@ pub(crate) mod kept;
 pub(crate) mod load;
 pub mod log;
 pub(crate) mod origin;
+mod own;
 mod reload;
 pub(crate) mod session;
 pub(crate) mod settings;

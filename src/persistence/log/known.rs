@@ -50,8 +50,8 @@ pub(super) fn read(directory: &Directory) -> io::Result<Vec<Known>> {
     let mut lines = text.lines();
     let all = lines.next().filter(|head| *head == HEAD).and_then(|_| lines.map(parse).collect());
     all.ok_or_else(|| {
-        let path = path(directory);
-        io::Error::other(format!("{} is damaged, or of a later version of Shoal", path.display()))
+        let why = format!("{} is damaged, or of a later version of Shoal", path(directory).display());
+        io::Error::new(io::ErrorKind::InvalidData, why)
     })
 }
 
@@ -62,10 +62,14 @@ pub(super) fn name_of(path: &Path) -> u64 {
 
 /// [`Known::contents`] of the snapshot at `path`.
 pub(in crate::persistence) fn contents_at(path: &Path) -> io::Result<u64> {
-    let file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-        file => file?,
-    };
+    match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        file => contents_of(&file?),
+    }
+}
+
+/// [`Known::contents`] of a snapshot.
+pub(super) fn contents_of(file: &File) -> io::Result<u64> {
     let len = file.metadata()?.len();
     let end = len.min(END_BYTES);
     let mut ends = vec![0; 2 * end as usize];

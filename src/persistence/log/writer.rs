@@ -11,6 +11,7 @@
 //! While the disk is full, the same records are tried again and again, and changes are refused.
 
 use super::directory::{Directory, Manifest, Segment};
+use super::noting;
 use super::syncer::Syncer;
 use crate::config::id;
 use crate::persistence::aside::Way;
@@ -136,6 +137,10 @@ impl Writer<'_, '_> {
         self.lock = Some(self.directory.lock()?);
         let manifest = self.directory.read_manifest().map_err(io::Error::other)?;
         self.segment = Some(self.directory.open_segment(manifest.last)?);
+        // A full disk must not keep a node from serving what it has.
+        if let Err(error) = noting::resumed(self.state, &self.directory) {
+            tracing::warn!("cannot note the snapshot beside the log in {}: {error}", self.directory);
+        }
         self.log.status.lock().is_scheduled = false;
         if self.log.orders().start_over {
             self.segment = None;
@@ -432,7 +437,7 @@ impl Writer<'_, '_> {
             );
         }
         *self.state.files.log.lock() = Some(self.directory.path.clone());
-        Ok(())
+        noting::first_base(self.state, &self.directory)
     }
 
     /// Waits for the rewrite, and makes its base the log's.

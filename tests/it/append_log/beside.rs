@@ -22,6 +22,78 @@ fn run(host: &mut Host, args: &[&str], lines: &[&str]) -> Vec<String> {
     replies
 }
 
+/// A node went on without its log and saved snapshots. At the next start, the old log beat them.
+#[test]
+fn the_newer_of_log_and_snapshot_is_loaded() {
+    let Some(mut host) = Host::new(&[]) else { return };
+    set_args(&mut host, LOGS);
+    let mut client = host.start();
+    pipeline(&mut client, ["SET k 1", "CONFIG SET appendonly no"]);
+    eventually("the log is off", || {
+        fs::File::open(host.dir.join("appendonlydir/appendonly.aof.shoal.lock"))
+            .expect("it is there")
+            .try_lock()
+            .is_ok()
+    });
+    pipeline(&mut client, ["INCR k", "SAVE"]);
+    host.kill();
+    // Each run starts from the one before, whichever file that has left its data in.
+    let runs: [(&[&str], &[&str]); 7] = [
+        (LOGS, &["SAVE", "INCR k"]),
+        (LOGS, &["INCR k"]),
+        (SAVES, &["INCR k", "SAVE"]),
+        (SAVES, &["INCR k", "SAVE"]),
+        (LOGS, &["INCR k", "SAVE"]),
+        (LOGS, &["INCR k"]),
+        (&[], &[]),
+    ];
+    for (value, (args, lines)) in (2..).zip(runs) {
+        set_args(&mut host, args);
+        let mut client = host.start();
+        assert_eq!(says(&mut client, "GET k"), format!(r#""{value}""#), "{}", host.log());
+        pipeline(&mut client, lines);
+        host.kill();
+    }
+    set_args(&mut host, &[]);
+    let mut client = host.start();
+    pipeline(&mut client, ["SET k saved", "SAVE", "SET k based", "BGREWRITEAOF"]);
+    await_rewrite(&mut client);
+    host.kill();
+    assert_eq!(run(&mut host, LOGS, &["GET k"]), [r#""based""#], "{}", host.log());
+}
+
+/// The log lost to a power cut what SAVE had saved, or lacked it as its disk was full, and still beat the snapshot.
+#[test]
+fn what_was_saved_beside_a_log_stays_saved() {
+    let Some(mut host) = Host::new(&["--appendonly", "yes", "--appendfsync", "no"]) else { return };
+    pipeline(&mut host.start(), ["SET k 1", "SAVE"]);
+    host.cut_power();
+    let mut client = host.start();
+    host.set("full", true);
+    assert_eq!(says(&mut client, "INCR k"), ":2");
+    assert_eq!(says(&mut client, "SAVE"), "+OK");
+    host.kill();
+    host.set("full", false);
+    assert_eq!(says(&mut host.start(), "GET k"), r#""2""#, "{}", host.log());
+}
+
+/// A backup was put beside a log, and the node started from the log without a word.
+#[test]
+fn a_backup_beside_a_log_is_refused_with_the_remedy() {
+    let Some(mut host) = Host::new(&[]) else { return };
+    let path = host.dir.join("dump.rdb");
+    run(&mut host, LOGS, &["SET k old", "SAVE"]);
+    let backup = fs::read(&path).expect("saved");
+    run(&mut host, LOGS, &["SET k new", "SAVE"]);
+    fs::write(&path, backup).expect("written");
+    let log = host.refuses_to_start();
+    assert!(log.contains("was not saved beside") && log.contains("shoal restore FILE"), "{log}");
+    fs::rename(host.dir.join("appendonlydir"), host.dir.join("away")).expect("it is there");
+    for _ in 0..2 {
+        assert_eq!(run(&mut host, LOGS, &["GET k"]), [r#""old""#]);
+    }
+}
+
 /// Redis had run without its log for a while, and Shoal loaded that log instead of the later snapshot.
 #[test]
 fn a_log_of_redis_does_not_beat_a_later_snapshot() {
@@ -81,6 +153,8 @@ fn two_nodes_do_not_save_one_snapshot() {
     let cache = node(&["--dir", &dir, "--enable-protected-configs", "yes"]);
     let mut client = cache.connect();
     let is_refused = |reply: String| reply.contains("another node saves its snapshot as");
+    assert!(is_refused(says(&mut client, "SAVE")));
+    assert_eq!(says(&mut client, "SHUTDOWN SAVE"), "-ERR Errors trying to SHUTDOWN. Check logs.");
     assert!(is_refused(says(&mut client, r#"CONFIG SET save "900 1""#)));
     assert_eq!(says(&mut client, r#"CONFIG SET dbfilename other.rdb save "900 1""#), "+OK");
     assert!(is_refused(says(&mut client, "CONFIG SET dbfilename dump.rdb")));
