@@ -140,7 +140,9 @@ mod tests {
     fn a_saved_copy_is_needed_until_a_running_holder_has_saved_as_much() {
         let mut map = Metadata::default();
         map.apply(Change::Found { cluster: 1, member: member(1), copies: 2 });
-        [2, 3].into_iter().for_each(|node| admit(&mut map, member(node)));
+        for node in [2, 3] {
+            admit(&mut map, member(node));
+        }
         let only_at_2 = |map: &Metadata| Survey::of(map).only_at(2);
         tell(&mut map, 2, snapshot((1, 5)));
         tell(&mut map, 3, snapshot((1, 9)));
