@@ -45,6 +45,12 @@ pub(super) fn all<'m>(map: &'m Metadata, prefix: &'m str) -> impl Iterator<Item 
     })
 }
 
+/// The entries that remove the settings whose names are `prefix` and a node that is no member any more.
+pub(super) fn of_former_members<'m>(map: &'m Metadata, prefix: &'m str) -> impl Iterator<Item = Entry> {
+    let is_former = |node: &str| node.parse().is_ok_and(|node| !map.members.contains_key(&node));
+    all(map, prefix).filter(move |(node, _)| is_former(node)).map(|(_, setting)| (setting.clone(), None))
+}
+
 impl Capacity {
     /// The capacity of `node`, if it has told.
     pub(crate) fn of(map: &Metadata, node: NodeId) -> Option<Capacity> {
@@ -64,10 +70,7 @@ impl Capacity {
 
     /// The settings that remove the capacities of former members.
     pub(crate) fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
-        let is_former = |node: &str| node.parse().is_ok_and(|node| !map.members.contains_key(&node));
-        all(map, CAPACITY)
-            .filter(move |(node, _)| is_former(node))
-            .map(|(_, setting)| (setting.clone(), None))
+        of_former_members(map, CAPACITY)
     }
 }
 

@@ -4,6 +4,7 @@
 //! moved, and whose files a restart has to wait for. Each node keeps its own [`Saved`] up to date, in a setting with a name
 //! that no directive has, as in `capacity.rs`. A snapshot is published after it is written, and a log once it is complete.
 
+use super::capacity::{self, Entry};
 use super::metadata::{Metadata, NodeId, PARTITIONS, Setting};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -32,8 +33,13 @@ impl Saved {
     }
 
     /// The setting that makes `saved` the result of [`Saved::of`].
-    pub(crate) fn setting(node: NodeId, saved: Option<&Saved>) -> (Setting, Option<Vec<u8>>) {
+    pub(crate) fn setting(node: NodeId, saved: Option<&Saved>) -> Entry {
         (name(node), saved.and_then(|saved| postcard::to_stdvec(saved).ok()))
+    }
+
+    /// The settings that remove what former members have told.
+    pub(crate) fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
+        capacity::of_former_members(map, PREFIX)
     }
 
     /// Whether these are snapshots with a copy of any partition.

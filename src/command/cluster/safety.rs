@@ -4,6 +4,8 @@
 //! next node may stop. It takes no partition's lock.
 
 use super::health::Health;
+use crate::cluster::disks;
+use crate::cluster::metadata::Assignment;
 use crate::state::State;
 
 /// Ok, or the reason why not. Its numbers change while the cluster works on it.
@@ -34,6 +36,11 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     }
     if health.voters.is_changing || !health.voters.has_majority(stays) {
         return Err("majority: the other running nodes are not most of the voters".into());
+    }
+    let failing = disks::failing(map);
+    let is_unstored = |a: &&Assignment| a.in_sync.iter().all(|node| !stays(*node) || failing.contains(node));
+    if let count @ 1.. = map.partitions.iter().filter(is_unstored).count() {
+        return Err(format!("disk: the other copies of {count} partitions are at nodes whose disks fail"));
     }
     if state.is_save_due(map) {
         let saved = state.snapshots.status().keys_saved;

@@ -6,7 +6,6 @@
 
 use super::health::Health;
 use super::view::slots_text;
-use crate::cluster::consensus::FILE_NAME;
 use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Assignment, Member, Metadata, NodeId, Standing};
 use crate::cluster::plan::Movement;
@@ -90,8 +89,8 @@ fn troubles(cluster: &Cluster, map: &Metadata, unreached: &BTreeMap<NodeId, Fail
     } else if let Some(ms) = cluster.unleased_ms() {
         *text += &format!(
             "\nNO LEASE for {:.1} s: this node serves nothing, as it cannot reach a leader with a quorum ({}).\n\
-             It goes on by itself once most of them can be reached: start those again that ended, with the same dir. If most have lost theirs, \
-             the cluster is lost: stop the others too, remove {FILE_NAME} from their dirs, and start all with `join`. \
+             It goes on by itself once most of them can be reached: start those again that ended, with the same dir. If most are gone for good, \
+             CLUSTER RECOVER FORCE goes on with the nodes that are left. \
              The table shows the last map that this node knows.\n",
             ms as f64 / 1e3,
             cluster.contact.refusal(),

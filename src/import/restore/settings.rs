@@ -59,9 +59,10 @@ async fn apply_sharded(target: &mut Target, saved: &str) -> Result<(), String> {
     if own == saved {
         return Ok(());
     }
-    let refusal = match own == default {
-        true => target.change(&[b"CONFIG", b"SET", name.as_bytes(), saved.as_bytes()]).await?,
-        false => Some("the target sets it".into()),
+    let refusal = if own == default {
+        target.change(&[b"CONFIG", b"SET", name.as_bytes(), saved.as_bytes()]).await?
+    } else {
+        Some("the target sets it".into())
     };
     say(&match refusal {
         None => format!("{name} is now {saved:?}, as in the file"),
@@ -101,9 +102,10 @@ async fn apply_cache(target: &mut Target, saved: &Cache) -> Result<(), String> {
 
 async fn apply_library(target: &mut Target, source: &[u8], keeps_existing: bool) -> Result<(), String> {
     let head = shown(source.split(|byte| *byte == b'\n').next().unwrap_or_default());
-    let refusal = match keeps_existing {
-        true => target.change(&[b"FUNCTION", b"LOAD", source]).await?,
-        false => target.change(&[b"FUNCTION", b"LOAD", b"REPLACE", source]).await?,
+    let refusal = if keeps_existing {
+        target.change(&[b"FUNCTION", b"LOAD", source]).await?
+    } else {
+        target.change(&[b"FUNCTION", b"LOAD", b"REPLACE", source]).await?
     };
     match refusal {
         None => {}

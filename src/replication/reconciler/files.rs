@@ -20,6 +20,7 @@ impl Reconciler {
         }
         if Saved::of(map, self.me) != saved {
             settings.push(Saved::setting(self.me, saved.as_ref()));
+            settings.extend(Saved::of_former_members(map));
         }
         (!settings.is_empty()).then_some(Change::Set(settings))
     }
