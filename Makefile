@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster deb check test test-upgrade previous has-previous sim lint lint-scripts bench-compare bench-compare-quick bench-targets instructions record-instructions fuzz fuzz-files miri
+.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator lint lint-scripts bench-compare bench-compare-quick bench-targets instructions record-instructions fuzz fuzz-files miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
@@ -54,6 +54,11 @@ FIRST ?= 1
 
 sim:
 	SHOAL_SIM_SEEDS=$(SEEDS) SHOAL_SIM_FIRST=$(FIRST) cargo test $(ALL) --test sim -- --nocapture
+
+# The model of an operator on real processes: about half a minute for each seed. SHOAL_BINARY names another binary to test.
+test-operator: SEEDS = 30
+test-operator:
+	SHOAL_OPERATOR_SEEDS=$(SEEDS) SHOAL_OPERATOR_FIRST=$(FIRST) cargo test $(ALL) --test it operator:: -- --nocapture
 
 # The check with optimisation finds what only stops a release build, such as the cycle between an async closure and the
 # table of directives.

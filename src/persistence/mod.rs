@@ -20,6 +20,8 @@ mod own;
 mod reload;
 pub(crate) mod session;
 pub(crate) mod settings;
+#[doc(hidden)]
+pub mod simulated;
 pub(crate) mod snapshot;
 pub(crate) mod spare;
 pub(crate) mod start;

@@ -34,6 +34,7 @@ mod memcache_admin;
 mod memcache_details;
 mod memory;
 mod migrate;
+mod operator;
 mod outage;
 mod packages;
 mod parallel_scripts;

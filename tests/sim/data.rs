@@ -118,6 +118,7 @@ fn run(w: &mut World, at: usize, request: &[Vec<u8>], as_peer: bool) -> Ran {
     let node = &mut w.nodes[at];
     let state = Arc::clone(&node.state);
     let client = if as_peer { &mut node.data.proxy } else { &mut node.data.client };
+    client.db = db_of(request);
     let mut out = Output::default();
     let args = OwnedArgs::from_iter(request.iter().map(Vec::as_slice));
     let mut context = RequestContext {
@@ -177,6 +178,12 @@ fn run_for_peer(w: &mut World, at: usize, request: &[Vec<u8>], known: Known) -> 
 /// The first key in a request: only keys contain a colon.
 fn key_of(request: &[Vec<u8>]) -> &[u8] {
     request.iter().find(|word| word.contains(&b':')).expect("a request names a key")
+}
+
+/// The database of a request: the number before the colon of its key, or 0.
+fn db_of(request: &[Vec<u8>]) -> usize {
+    let key = String::from_utf8_lossy(key_of(request));
+    key.split(':').next().and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
 /// Runs a client's request on the node it is connected to.

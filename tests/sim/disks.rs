@@ -9,13 +9,14 @@ use crate::{faults, network, node};
 use shoal::cluster::metadata::{Change, Member, NodeId};
 use shoal::cluster::returning::{self, Has, Holdings};
 use shoal::persistence::log::replay;
+use shoal::persistence::simulated;
 use shoal::replication::reconciler::Inventory;
 
 /// Syncs the disk of a node; returns whether there was anything to sync.
 pub fn sync(w: &mut World, at: usize) -> bool {
     let node = &mut w.nodes[at];
     let len = node.disk.len();
-    if w.setting.has_disks && node.alive {
+    if w.setting.has_log() && node.alive {
         replay::store(&node.state, &mut node.disk);
     }
     node.disk.len() > len
@@ -30,7 +31,8 @@ pub fn cut_power(w: &mut World) {
     }
 }
 
-fn inventory(w: &World, from: usize, id: NodeId) -> Option<Inventory> {
+/// What node `id` says that it has, if it can be reached.
+pub fn inventory(w: &World, from: usize, id: NodeId) -> Option<Inventory> {
     let (to, node) = (consensus::place(id), &w.nodes[consensus::place(id)]);
     let answers =
         node.alive && node.paused_until <= w.now && !w.net.is_cut(from, to) && !w.net.is_cut(to, from);
@@ -73,6 +75,13 @@ impl std::fmt::Debug for Return {
 pub fn ask_inventories(w: &mut World, at: usize) {
     for id in w.nodes[at].copies.inventories_to_ask() {
         let (told, delay) = (inventory(w, at, id), w.rng.u64(..30 * MS));
+        let (wanted, asked) = (w.nodes[at].copies.wanted_of(id), consensus::place(id));
+        if told.is_some() && !wanted.is_empty() {
+            w.on_node(asked, delay, move |w| {
+                let node = &mut w.nodes[asked];
+                simulated::load_spares(&node.state, &mut node.copies, wanted).expect("its files are sound");
+            });
+        }
         w.on_node(at, delay, move |w| {
             let (has_ended, now_ns) = (network::refuses(w, at, consensus::place(id)), node::clock(w, at));
             w.nodes[at].copies.told_inventory(id, told, has_ended, now_ns);

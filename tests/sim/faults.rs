@@ -4,7 +4,7 @@ use crate::checks::can_lose;
 use crate::consensus::{self, Entry};
 use crate::network::ConnId;
 use crate::world::{MS, World};
-use crate::{network, node, stories, transfers};
+use crate::{leaving, network, node, stories, transfers};
 use shoal::cluster::metadata::Change;
 use shoal::state::transaction::{Ask, FORGET_DELAY_NS};
 use std::sync::Arc;
@@ -162,7 +162,7 @@ fn leave(w: &mut World, at: usize) {
         return;
     }
     w.nodes[at].is_leaving = true;
-    w.on_node(at, 0, move |w| node::leave(w, at));
+    w.on_node(at, 0, move |w| leaving::leave(w, at));
     let wait = w.between_ms(15_000, 20_000);
     w.after(wait, move |w| node::restart(w, at));
 }

@@ -1,6 +1,6 @@
 //! Simulates a whole cluster in one thread from a single seed: real partitions, commands, metadata, leases
 //! and replication on a virtual clock and network, while nodes pause, crash, join and leave and the network
-//! is partitioned. Further runs add distributed transactions.
+//! is partitioned. Further runs add distributed transactions, or have an operator instead of faults.
 //!
 //! `SHOAL_SIM_SEEDS=n` runs n seeds, `SHOAL_SIM_SEED=s` only seed s, `SHOAL_SIM_TRACE=n` prints the last n
 //! events before a failure. The properties that must hold are in `checks.rs` and `transfers.rs`.
@@ -13,9 +13,12 @@ mod disks;
 mod executor;
 mod faults;
 mod history;
+mod leaving;
 mod network;
 mod node;
+mod operator;
 mod planted;
+mod snapshots;
 mod stories;
 mod transfers;
 mod world;
@@ -182,14 +185,19 @@ fn transactions_are_whole_with_disks_when_all_nodes_lose_power() {
     run_seeds(|seed| Setting { has_disks: true, is_long: false, ..Setting::with_accounts(seed) }, 4);
 }
 
-/// Runs `count` seeds, or those that the environment names.
-fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
+/// `count` seeds, or those that the environment names.
+fn seeds(count: u64) -> std::ops::Range<u64> {
     if let Some(seed) = number("SHOAL_SIM_SEED") {
-        println!("{:?}", run(setting(seed)));
-        return;
+        return seed..seed + 1;
     }
     let first = number("SHOAL_SIM_FIRST").unwrap_or(1);
-    let count = number("SHOAL_SIM_SEEDS").unwrap_or(count);
+    first..first + number("SHOAL_SIM_SEEDS").unwrap_or(count)
+}
+
+/// Runs the [`seeds`] on two threads.
+fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
+    let seeds = seeds(count);
+    let (first, count) = (seeds.start, seeds.end - seeds.start);
     let next = AtomicU64::new(first);
     let total = std::sync::Mutex::new(Report::default());
     std::thread::scope(|scope| {

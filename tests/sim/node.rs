@@ -9,18 +9,23 @@ use crate::planted::Fault;
 use crate::world::{MS, World};
 use shoal::cluster::lead::{Asker, LateAnswers, Leader, choose_voters};
 use shoal::cluster::lease::LEASE_MS;
-use shoal::cluster::metadata::{Change, Member, NodeId, Outcome, Standing};
+use shoal::cluster::metadata::{Change, Member, NodeId, Outcome, Setting, Standing};
 use shoal::config::Config;
+use shoal::persistence::simulated;
 use shoal::replication::follower;
 use shoal::replication::reconciler::{self, Action, Pace, Position, Question, Reason, Reconciler};
 use shoal::state::State;
 use shoal::state::cluster::Cluster;
+use shoal_testkit::TempDir;
+use shoal_testkit::operator::{Cache, Persistence};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
 const BEAT: u64 = 50 * MS;
 const LOOK: u64 = 50 * MS;
 const PATIENCE: u64 = 5000 * MS;
+const CLUSTER: u64 = 1;
 
 pub struct Node {
     pub id: NodeId,
@@ -43,6 +48,10 @@ pub struct Node {
     pub raft: Raft,
     /// The records of its append-only log that are synced.
     pub disk: Vec<u8>,
+    /// The number of its machine, which gives it its address.
+    machine: usize,
+    /// Its `dir`, in a run with an operator.
+    dir: Option<Rc<TempDir>>,
     /// The connections opened by this node.
     pub links: BTreeMap<(usize, bool), ConnId>,
     pub data: DataPlane,
@@ -51,14 +60,14 @@ pub struct Node {
     /// Whether it is to be drained.
     pub is_drained: bool,
     /// Whether the node is shutting down: it no longer requests a lease or follows the map.
-    is_stopping: bool,
+    pub is_stopping: bool,
 }
 
 fn member(node: &Node) -> Member {
     Member {
         id: node.id,
         incarnation: node.incarnation,
-        host: format!("n{}", node.id),
+        host: format!("n{}", node.machine + 1),
         port: 1,
         tls_port: 0,
         memcached_port: 0,
@@ -69,10 +78,17 @@ fn member(node: &Node) -> Member {
     }
 }
 
-fn new_state() -> Arc<State> {
+fn new_state(operated: Option<(Persistence, &TempDir)>) -> Arc<State> {
+    let mut directives = vec![("appendfsync", "always"), ("databases", "1")];
+    if let Some((persistence, dir)) = operated {
+        directives = vec![("dir", dir.to_str().expect("a plain path")), ("workers", "1")];
+        directives.extend(Cache::ALL.into_iter().filter_map(|cache| Some(("cache", cache.directive()?))));
+        directives.extend(persistence.directives());
+    }
     let mut config = Config::default();
-    config.set("appendfsync", "always").expect("a directive");
-    config.set("databases", "1").expect("a directive");
+    for (name, value) in directives {
+        config.set(name, value).expect("a directive");
+    }
     let mut state = State::new(config, 1, shoal::command::server::acl::catalogue());
     state.cluster = Cluster::with_clock_by_hand();
     Arc::new(state)
@@ -89,13 +105,22 @@ pub fn set_clock(w: &World, at: usize) {
     w.nodes[at].state.cluster.set_clock(clock(w, at));
 }
 
-fn process(w: &mut World, id: NodeId, raft: Raft, life: u64) -> Node {
+fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> Node {
     let incarnation = w.rng.u64(1..);
-    let state = new_state();
+    let (old, persistence) = (w.nodes.get(consensus::place(id)), w.setting.persistence);
+    let is_new = old.is_none();
+    let dir = old.map_or_else(
+        || persistence.map(|_| Rc::new(TempDir::new().expect("a directory"))),
+        |old| old.dir.clone(),
+    );
+    let state = new_state(persistence.zip(dir.as_deref()));
     let disk =
         w.nodes.get_mut(consensus::place(id)).map(|old| std::mem::take(&mut old.disk)).unwrap_or_default();
-    if w.setting.has_disks {
+    if w.setting.has_log() {
         shoal::persistence::log::replay::restore(&state, &disk);
+    }
+    if dir.is_some() {
+        simulated::start(&state, CLUSTER, !is_new && !w.setting.has_log()).expect("a node starts");
     }
     let rate = w.rng.u64(950..=1050);
     let base = w.rng.u64(MS..1_000_000 * MS);
@@ -118,6 +143,8 @@ fn process(w: &mut World, id: NodeId, raft: Raft, life: u64) -> Node {
         late: LateAnswers::default(),
         raft,
         disk,
+        machine,
+        dir,
         links: BTreeMap::new(),
         is_leaving: false,
         is_drained: false,
@@ -126,19 +153,23 @@ fn process(w: &mut World, id: NodeId, raft: Raft, life: u64) -> Node {
 }
 
 /// Creates a node that has not founded or joined a cluster yet.
-fn create(w: &mut World) -> usize {
+fn create(w: &mut World, machine: usize) -> usize {
     let id = w.nodes.len() as NodeId + 1;
-    let node = process(w, id, Raft::default(), 1);
+    let node = process(w, id, machine, Raft::default(), 1);
     w.nodes.push(node);
     w.nodes.len() - 1
 }
 
 /// The first node founds the cluster.
 pub fn found(w: &mut World) {
-    let at = create(w);
+    let at = create(w, 0);
     let me = member(&w.nodes[at]);
     let copies = w.setting.copies;
-    consensus::found(w, at, Change::Found { cluster: 1, member: me, copies });
+    consensus::found(w, at, Change::Found { cluster: CLUSTER, member: me, copies });
+    if w.setting.persistence.is_some() {
+        let caches = w.nodes[at].state.config.get(&[b"cache"]).remove(0).1.into_bytes();
+        consensus::found(w, at, Change::Set(vec![(Setting::Directive("cache".into()), Some(caches))]));
+    }
     set_clock(w, at);
     let cluster = &w.nodes[at].state.cluster;
     cluster.extend_lease(cluster.now_ns() + LEASE_MS * MS);
@@ -149,7 +180,12 @@ pub fn found(w: &mut World) {
 
 /// Lets another node join through any running member.
 pub fn join(w: &mut World) {
-    let at = create(w);
+    join_at(w, w.nodes.len());
+}
+
+/// [`join`] for a node on this `machine`, which another may have had before.
+pub fn join_at(w: &mut World, machine: usize) {
+    let at = create(w, machine);
     w.note(|| format!("n{at} is new"));
     w.nodes[at].state.cluster.turn_on(w.nodes[at].id);
     begin(w, at);
@@ -193,7 +229,7 @@ pub fn restart(w: &mut World, at: usize) {
     }
     w.note(|| format!("n{at} starts again"));
     let (id, raft, life) = (w.nodes[at].id, w.nodes[at].raft.reopened(), w.nodes[at].life + 1);
-    w.nodes[at] = process(w, id, raft, life);
+    w.nodes[at] = process(w, id, w.nodes[at].machine, raft, life);
     w.nodes[at].state.cluster.turn_on(id);
     begin(w, at);
     w.on_node(at, 0, move |w| tell(w, at));
@@ -225,9 +261,19 @@ fn begin(w: &mut World, at: usize) {
     if w.setting.accounts > 0 {
         executor::begin(w, at);
     }
+    if w.setting.persistence.is_some() {
+        crate::snapshots::begin(w, at);
+    }
     w.on_node(at, 0, move |w| beat(w, at));
     w.on_node(at, MS, move |w| look(w, at));
     w.on_node(at, 2 * MS, move |w| care(w, at));
+}
+
+/// Tells the node's state who votes and who leads.
+pub fn tell_voters(w: &World, at: usize) {
+    let state = &w.nodes[at].state;
+    simulated::note_voters(state, w.group.voters.clone(), consensus::electorates(w).len() > 1);
+    state.cluster.note_leader(consensus::leader(w, at));
 }
 
 // Requests.
@@ -286,7 +332,7 @@ fn ask_leader(
 }
 
 /// Asks the leader to make a change; `None` if the outcome is unknown.
-fn propose(
+pub fn propose(
     w: &mut World,
     at: usize,
     change: Change,
@@ -438,6 +484,12 @@ fn look_after_members(w: &mut World, at: usize) {
     let ended = ended.copied().collect();
     w.nodes[at].leader.note_processes(BTreeSet::new(), ended);
     let mut changes = w.nodes[at].leader.wants(&map, now_ns);
+    let is_wiped = |node: &&NodeId| {
+        let at = consensus::place(**node);
+        w.nodes[at + 1..].iter().any(|later| later.alive && later.machine == w.nodes[at].machine)
+    };
+    changes
+        .extend(map.members.keys().filter(is_wiped).filter_map(|node| simulated::without_disk(&map, *node)));
     crate::planted::hurry_hint_holders(w, &map, &mut changes);
     if changes.is_empty() {
         return set_voters(w, at);
@@ -538,36 +590,6 @@ fn ask_positions(w: &mut World, at: usize, id: NodeId, questions: Vec<Question>)
         let actions = node.copies.told_positions(&node.state, id, &questions, told.as_deref(), now_ns);
         carry_out(w, at, actions);
     });
-}
-
-// Shutdown.
-
-/// Shuts a node down: it hands over its partitions, announces its departure, and ends.
-pub fn leave(w: &mut World, at: usize) {
-    w.note(|| format!("n{at} leaves"));
-    let until = w.now + 2000 * MS;
-    hand_over(w, at, until, false);
-}
-
-fn hand_over(w: &mut World, at: usize, until: u64, asked: bool) {
-    let map = w.nodes[at].state.cluster.map();
-    let left = w.nodes[at].copies.hand_over_all(&map).filter(|_| w.now < until);
-    let Some(left) = left else { return say_goodbye(w, at) };
-    if asked {
-        return w.on_node(at, 10 * MS, move |w| hand_over(w, at, until, true));
-    }
-    propose(w, at, left, move |w, outcome| {
-        w.on_node(at, 10 * MS, move |w| hand_over(w, at, until, outcome.is_some()));
-    });
-}
-
-fn say_goodbye(w: &mut World, at: usize) {
-    let (me, node) = (w.nodes[at].id, &mut w.nodes[at]);
-    node.is_stopping = true;
-    if node.copies.leads_any(&node.state.cluster.map()) {
-        node.state.cluster.end_lease();
-    }
-    propose(w, at, Change::Down(me), move |w, _| w.on_node(at, MS, move |w| stop(w, at)));
 }
 
 /// A short description of a change.

@@ -12,6 +12,7 @@ use crate::node::Node;
 use crate::planted::Fault;
 use crate::transfers::Transfers;
 use shoal::state::transaction::TransactionId;
+use shoal_testkit::operator::Persistence;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
@@ -42,8 +43,10 @@ pub struct Setting {
     pub trouble_ms: u64,
     /// Maximum pause between two faults, in ms.
     pub pause_ms: u64,
-    /// Whether the nodes log their data: see `disks.rs`.
+    /// Whether the nodes keep their data on disks: see `disks.rs`.
     pub has_disks: bool,
+    /// How they do that in a run with an operator, where they also have all kinds of cache: see `operator.rs`.
+    pub persistence: Option<Persistence>,
     /// A bug planted on purpose.
     pub planted: Option<Fault>,
 }
@@ -65,8 +68,14 @@ impl Setting {
             trouble_ms: rng.u64(3000..9000),
             pause_ms: rng.u64(200..2000),
             has_disks: false,
+            persistence: None,
             planted: None,
         }
+    }
+
+    /// Whether the nodes have an append-only log.
+    pub fn has_log(&self) -> bool {
+        self.has_disks && self.persistence.is_none_or(Persistence::has_log)
     }
 
     /// A run in which most clients use distributed transactions.

@@ -7,7 +7,7 @@ use shoal_testkit::{Server, TempDir};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,8 @@ const LOG_DIR: &str = "appendonlydir";
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/samples");
 
 /// A library for `LD_PRELOAD`. For the files of the log, it notes each sync in the file `synced`, fails to write while the
-/// file `full` exists, fails to sync while `broken` does, and hangs while `stuck` does.
+/// file `full` exists, fails to sync while `broken` does, and hangs while `stuck` does. It fails to write snapshots and
+/// bases while `full-for-snapshots` exists.
 const SOURCE: &str = r#"
 #define _GNU_SOURCE
 #include <errno.h>
@@ -27,11 +28,12 @@ const SOURCE: &str = r#"
 #include <sys/syscall.h>
 #include <unistd.h>
 
-static int is_log(int file) {
+static int is_named(int file, const char *part) {
     char link[64], path[4096] = {0};
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
-    return readlink(link, path, sizeof path - 1) > 0 && strstr(path, ".shoal.log");
+    return readlink(link, path, sizeof path - 1) > 0 && strstr(path, part);
 }
+static int is_log(int file) { return is_named(file, ".shoal.log"); }
 static int is(const char *name) {
     char path[4096];
     snprintf(path, sizeof path, "%s/%s", getenv("DISK"), name);
@@ -43,6 +45,10 @@ ssize_t pwrite64(int file, const void *bytes, size_t len, off_t at) {
         return errno = ENOSPC, -1;
     }
     return syscall(SYS_pwrite64, file, bytes, len, at);
+}
+ssize_t write(int file, const void *bytes, size_t len) {
+    if (is("full-for-snapshots") && is_named(file, ".rdb")) return errno = ENOSPC, -1;
+    return syscall(SYS_write, file, bytes, len);
 }
 int fdatasync(int file) {
     struct stat found;
@@ -71,6 +77,8 @@ pub struct Host {
     pub place: Place,
     /// Its further directives.
     pub args: Vec<String>,
+    /// The program that it runs.
+    pub binary: PathBuf,
     server: Option<Server>,
 }
 
@@ -83,11 +91,12 @@ impl Host {
         }
         let dir = TempDir::new().expect("a directory");
         let place = Place::new(dir.to_path_buf()).expect("free ports");
-        Some(Host { dir, place, args: args.iter().map(|arg| arg.to_string()).collect(), server: None })
+        let args = args.iter().map(|arg| arg.to_string()).collect();
+        Some(Host { dir, place, args, binary: BINARY.into(), server: None })
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(&self.binary);
         self.place.tell(&mut command);
         command
             .args(["--workers", "2", "--enable-debug-command", "yes", "--logfile", "node.log"])
@@ -141,6 +150,18 @@ impl Host {
         super::cluster::signal(self.server(), "TERM");
         let status = self.server.take().map(|mut server| server.wait(Duration::from_secs(60)));
         assert!(status.is_some_and(|status| status.is_ok_and(|status| status.success())), "{}", self.log());
+    }
+
+    /// How the process has ended; `None` while it runs.
+    pub fn exit(&mut self) -> Option<ExitStatus> {
+        self.server.as_mut()?.wait(Duration::ZERO).ok()
+    }
+
+    /// Removes all files but the one that [`Host::log`] reads.
+    pub fn wipe(&self) {
+        let log = self.log();
+        fs::remove_dir_all(&*self.dir).and_then(|()| fs::create_dir(&*self.dir)).expect("it is emptied");
+        fs::write(self.dir.join("node.log"), log).expect("its directory is there");
     }
 
     /// Kills the process, and drops what it has appended to its log without a sync.

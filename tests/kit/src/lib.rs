@@ -7,6 +7,7 @@ pub mod memcache;
 pub mod memcache_binary;
 pub mod network;
 pub mod notation;
+pub mod operator;
 pub mod resp;
 pub mod server;
 mod temp_dir;

@@ -1,0 +1,122 @@
+//! For the simulation (`tests/sim`), which has no threads, links or real time: the steps of saving, loading and stopping that
+//! a node takes by itself. The files are real.
+
+use super::snapshot::{Scope, Snapshot, copies_of_member};
+use super::{kept, origin, session, spare, start, stop};
+use crate::cluster::consensus::Voters;
+use crate::cluster::link::{Identity, VERSIONS};
+use crate::cluster::metadata::{Change, Metadata, NodeId};
+use crate::cluster::returning;
+use crate::cluster::saved::Survey;
+use crate::command::cluster::health::Health;
+use crate::command::cluster::safety;
+use crate::replication::reconciler::{Reconciler, has_heirs};
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::snapshots::{Purpose, Stop, has_rules};
+use crate::state::{State, saved};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Makes a process a member of `cluster`. If it `loads`, it does so from its snapshots.
+pub fn start(state: &State, cluster: u64, loads: bool) -> Result<(), String> {
+    state.cluster.identify(Identity {
+        cluster,
+        node: state.cluster.me(),
+        incarnation: 0,
+        secret: Vec::new(),
+        key: 0,
+        is_open: false,
+        password: Vec::new(),
+        versions: VERSIONS,
+        tls: None,
+    });
+    if loads {
+        start::prepare(state);
+        start::restore(state, Some(cluster));
+    } else {
+        origin::note(state, cluster, false)?;
+    }
+    outcome(state)
+}
+
+/// Tells a node what its part of the consensus would.
+pub fn note_voters(state: &State, nodes: BTreeSet<NodeId>, is_changing: bool) {
+    state.cluster.contact.note_voters(Voters { nodes, is_changing });
+}
+
+/// Saves this node's file of a snapshot of the cluster.
+pub fn save(state: &State) -> Result<(), String> {
+    let snapshot = Snapshot::take(state, Scope::Copies, |held| Some(copies_of_member(state, held)));
+    session::save(state, snapshot.ok_or(session::CANCELLED)?, Purpose::Foreground, &mut || false)
+}
+
+/// Notes that all nodes have saved as this one has asked.
+pub fn note_saved(state: &State) {
+    state.snapshots.files.lock().placement = Some(saved::placement(&state.cluster.map()));
+}
+
+/// Whether a rule of `save` would be met once its time has passed.
+pub fn has_unsaved_changes(state: &State) -> bool {
+    has_rules(&state.config) && state.changes_since_save() > 0
+}
+
+/// Removes the snapshots that are no longer needed. If the cluster has to save as partitions have moved, returns a number
+/// that changes when they move again.
+pub fn look_after_files(state: &State) -> Option<u64> {
+    if kept::can_prune(state) {
+        kept::prune(state);
+    }
+    let map = state.cluster.map();
+    let is_calm = state.readiness().is_ok() && map.moving() == 0;
+    let is_due = is_calm && state.is_save_due(&map) && Health::of(&state.cluster).unserved() == 0;
+    is_due.then(|| saved::placement(&map))
+}
+
+/// Loads the partitions that a primary has asked for from this node's snapshots.
+pub fn load_spares(state: &State, reconciler: &mut Reconciler, wanted: PartitionSet) -> Result<(), String> {
+    spare::load(state, state.cluster.map().cluster, wanted)?;
+    reconciler.note_loaded(state, wanted);
+    Ok(())
+}
+
+/// The answer to `/health/safe`.
+pub fn safety(state: &State) -> Result<(), String> {
+    safety::check(state)
+}
+
+/// Whether CLUSTER STATUS would say that `node` is drained.
+pub fn is_drained(state: &State, node: NodeId) -> bool {
+    let health = Health::of(&state.cluster);
+    let map = &*health.map;
+    map.is_draining(node)
+        && !map.partitions.iter().any(|assignment| assignment.involves(node))
+        && !health.needs_vote_of(node)
+        && Survey::of(map).only_at(node) == 0
+}
+
+/// The change that ends the wait for `node`, at whose address a new one runs.
+pub fn without_disk(map: &Metadata, node: NodeId) -> Option<Change> {
+    returning::without_disk(map, node)
+}
+
+/// What a node that stops has left to do: the number of partitions to hand over, and those of which it is a replica, by their
+/// primaries. `None` if nobody can take any.
+pub fn duties(state: &State, reconciler: &Reconciler) -> Option<(usize, BTreeMap<NodeId, Vec<u8>>)> {
+    let map = state.cluster.map();
+    let duties = reconciler.duties(state, &map);
+    has_heirs(&map, state.cluster.me()).then_some((duties.partitions, duties.copies))
+}
+
+/// Does what SIGTERM does before the node hands over.
+pub fn plan_exit(state: &State) {
+    stop::plan(state, Stop { saves: None, is_forced: false, is_hurried: false });
+}
+
+/// Does what a node does last.
+pub fn exit(state: &State) -> Result<(), String> {
+    stop::exit(state);
+    outcome(state)
+}
+
+fn outcome(state: &State) -> Result<(), String> {
+    state.failure().map_or(Ok(()), |why| Err(why.into()))
+}
