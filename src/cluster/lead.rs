@@ -343,7 +343,7 @@ impl Leader {
 
 /// The changes that let the logs of other members stand in for those of the `lost` nodes that have come back without theirs.
 fn rescues(map: &Metadata, lost: &BTreeSet<NodeId>) -> Vec<Change> {
-    let wiped = lost.iter().filter(|node| returning::disk_timeout_s(map, **node) == Some(0));
+    let wiped = lost.iter().filter(|node| returning::is_wiped(map, **node));
     let heir = || {
         map.serving_nodes().find(|node| map.takes_partitions(*node)).filter(|_| Survey::of(map).has_logs())
     };

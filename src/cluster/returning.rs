@@ -47,6 +47,11 @@ pub fn admission(map: &Metadata, member: Member, replaces: u64, has: &[Has], oth
         return admit;
     }
     let mut changes = vec![admit];
+    // Versions that do not tell what they have saved keep and compare only the snapshots of joining nodes.
+    let is_mixed = map
+        .members
+        .keys()
+        .any(|node| disk_timeout_s(map, *node).is_some() && Saved::of(map, *node).is_none());
     for ((partition, before), has) in map.numbered().zip(has) {
         let after = &next.partitions[usize::from(partition)];
         let is_live = |other: &NodeId| {
@@ -54,8 +59,13 @@ pub fn admission(map: &Metadata, member: Member, replaces: u64, has: &[Has], oth
             map.serves(*other) && has == Some(&Has::Live)
         };
         let Some(primary) = after.primary().filter(|primary| *primary != node) else { continue };
-        let is_on_disk = matches!(has, Has::Logged | Has::Saved);
-        if !is_on_disk || !before.in_sync.contains(&node) || after.in_sync.iter().any(is_live) {
+        if !matches!(has, Has::Logged | Has::Saved) || after.in_sync.iter().any(is_live) {
+            continue;
+        }
+        if !before.in_sync.contains(&node) {
+            if is_mixed && *has == Has::Saved {
+                changes.push(Change::AddCopy { partition, epoch: after.epoch, node });
+            }
             continue;
         }
         // If the primary is down, this promotes the node, and the hand-over is refused.
@@ -82,8 +92,13 @@ pub(crate) fn count_in_sync(
 /// The change that ends the wait for the disk of `node`, at whose address runs a node that has never been a member; `None`
 /// if there is no wait. Another member at that address proves nothing, as addresses may be dealt out anew at a restart.
 pub(crate) fn without_disk(map: &Metadata, node: NodeId) -> Option<Change> {
-    let settings = vec![disk_setting(node, Some(0)), Saved::setting(node, None)];
-    (disk_timeout_s(map, node) != Some(0)).then_some(Change::Set(settings))
+    let settings = vec![(disk_of(node), Some(Vec::new())), Saved::setting(node, None)];
+    (!is_wiped(map, node)).then_some(Change::Set(settings))
+}
+
+/// Whether [`without_disk`] has been applied. The setting is empty then, which earlier versions read as no disk.
+pub(crate) fn is_wiped(map: &Metadata, node: NodeId) -> bool {
+    map.settings.get(&disk_of(node)).and_then(Option::as_deref).is_some_and(<[u8]>::is_empty)
 }
 
 /// The changes that give `heir` the partitions whose only in-sync node has come back without its disk. Unlike a
@@ -110,6 +125,7 @@ pub(crate) fn disk_setting(node: NodeId, timeout_s: Option<u64>) -> (Setting, Op
 /// How long `node` is silent before what only it has is given up, in ns. The end of its process ends no data on disk.
 pub(crate) fn patience_for_ns(map: &Metadata, node: NodeId, has_ended: bool) -> u64 {
     match disk_timeout_s(map, node).map(|timeout_s| timeout_s.saturating_mul(1_000_000_000)) {
+        None if is_wiped(map, node) => 0,
         Some(timeout_ns) if has_ended => timeout_ns,
         timeout_ns => patience_ns(has_ended).max(timeout_ns.unwrap_or(0)),
     }
@@ -183,5 +199,9 @@ mod tests {
         admit(&mut map, 3, Has::Logged, &[]);
         admit(&mut map, 3, Has::Saved, &[]);
         assert_eq!((&map.partitions[7].in_sync[..], &map.partitions[7].joining[..]), (&[1, 2][..], &[][..]));
+        // As a node of an earlier version does, it tells of a disk but not of its files.
+        map.apply(Change::Set(vec![disk_setting(3, Some(600))]));
+        admit(&mut map, 3, Has::Saved, &[]);
+        assert_eq!((&map.partitions[7].in_sync[..], &map.partitions[7].joining[..]), (&[1, 2][..], &[3][..]));
     }
 }

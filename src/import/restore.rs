@@ -28,6 +28,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
 use target::Target;
+use tokio::signal::unix::{SignalKind, signal};
 use transfer::Tally;
 
 const FAILED: u8 = 1;
@@ -67,7 +68,7 @@ async fn restore(options: Options) -> Result<u8, String> {
     let lent = loans.take(&mut target, &shares).await.map_err(untouched);
     let shares = shares.into_iter().filter(|share| !share.is_empty()).map(Arc::new).collect();
     let restore = Restore { options, skips_unknown, shares, skipped: Arc::default() };
-    let written = if lent.is_ok() { restore.write(&mut tally).await } else { lent };
+    let written = if lent.is_ok() { unless_interrupted(restore.write(&mut tally)).await } else { lent };
     let settled = loans.settle(&mut target).await;
     restore.report(&tally, began);
     if let (Err(_), Err(why)) = (&written, &settled) {
@@ -88,6 +89,18 @@ async fn restore(options: Options) -> Result<u8, String> {
     gap.map_or(Ok(0), Err)
 }
 
+/// Does the `work` until SIGINT or SIGTERM, which must not end the process while settings of the target are raised.
+async fn unless_interrupted(work: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+    let catch = |kind| signal(kind).map_err(|error| format!("cannot catch signals: {error}"));
+    let (mut interrupt, mut terminate) = (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
+    tokio::select! {
+        done = work => return done,
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+    Err("it was interrupted, and only a part of the keys is restored".into())
+}
+
 /// Checks the files. Returns what is taken from them, and what they lack if that is allowed.
 fn check(options: &Options, skips_unknown: bool) -> Result<(Vec<Share>, Option<String>), String> {
     let mut files = options.files.iter().map(|path| Snapshot::open(path)).collect::<Result<Vec<_>, _>>()?;
@@ -105,13 +118,19 @@ fn check(options: &Options, skips_unknown: bool) -> Result<(Vec<Share>, Option<S
     }
     let (shares, missing) = selection::select(files, options.keeps_existing)?;
     if shares.iter().any(|share| share.file.member.is_some()) {
-        for Share { file, .. } in
-            shares.iter().filter(|share| share.file.member.is_none() && !share.is_empty())
-        {
-            say(&format!(
-                "{} is not a member's file, and stands in for the partitions that theirs lack",
-                file.name
-            ));
+        for share in shares.iter().filter(|share| share.file.member.is_none()) {
+            let fate = if share.is_empty() {
+                "is not used, as theirs have all partitions. To restore it, name it without them"
+            } else {
+                "stands in for the partitions that theirs lack"
+            };
+            say(&format!("{} is not a member's file, and {fate}", share.file.name));
+        }
+        if shares.iter().any(|share| share.has_settings && share.file.caches.unreplicated() != 0) {
+            say(
+                "each key of a cache with replicated=no is in one member's file only. It is left out unless that file is \
+                 named, and is of the latest save",
+            );
         }
     }
     if missing.is_empty() {

@@ -238,13 +238,6 @@ impl Membership {
         let down = map.members.iter().filter(|(_, member)| member.standing == Standing::Down);
         let ended = down.filter(|(_, member)| self.links.has_ended(member));
         self.leader.borrow_mut().note_processes(running, ended.map(|(node, _)| *node).collect());
-        for member in map.members.values().filter(|member| member.standing == Standing::Down) {
-            let is_wiped =
-                self.links.found_instead(member).is_some_and(|node| !map.members.contains_key(&node));
-            if is_wiped && let Err(error) = self.give_up_disk(member).await {
-                return tracing::debug!("a change was not made: {error}");
-            }
-        }
         let changes = self.leader.borrow_mut().wants(&map, self.now_ns());
         for change in &changes {
             match change {

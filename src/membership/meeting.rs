@@ -5,7 +5,7 @@
 //! rules decide who is admitted.
 
 use super::{Failure, Membership, POLL_INTERVAL, decode, encode, kind};
-use crate::cluster::link::{Identity, LinkError, Sender};
+use crate::cluster::link::{Identity, Link, LinkError, Sender};
 use crate::config::id;
 use crate::persistence::{aside, start};
 use crate::state::cluster::Meeting;
@@ -68,15 +68,7 @@ impl Membership {
             return Err("this node does not listen on a cluster-port".into());
         }
         let (address, hint) = self.find(seed).await?;
-        // The other node knows no key of this cluster. It admits this one as it would any that wants to join it.
-        let me = Identity {
-            cluster: 0,
-            key: 0,
-            ..transport::identity(&self.state).ok_or("this node is starting")?
-        };
-        let connecting = transport::connect(&self.state, &address, None, Purpose::Control, &me);
-        let limit = self.state.cluster.stretched(HANDSHAKE_TIMEOUT);
-        let link = match timeout(limit, connecting).await.unwrap_or(Err(LinkError::Timeout)) {
+        let link = match self.connect_as_stranger(&address).await {
             Ok(link) => link,
             Err(LinkError::Itself) => return Ok(()),
             Err(error) => return Err(format!("{address}: {error}{hint}").into()),
@@ -88,6 +80,16 @@ impl Membership {
             timeout(JOIN_TIMEOUT + ANSWER_TIMEOUT, self.negotiate(&sender, seed, &address, is_near)).await;
         sender.close();
         met.unwrap_or_else(|_| Err("it does not answer".into()))
+    }
+
+    /// Connects to a node that knows no key of this cluster. It admits this one as it would any that wants to join it.
+    pub(super) async fn connect_as_stranger(&self, address: &str) -> Result<Link, LinkError> {
+        let own = transport::identity(&self.state).expect("a node has an identity before it asks or answers");
+        let me = Identity { cluster: 0, key: 0, ..own };
+        let connecting = transport::connect(&self.state, address, None, Purpose::Control, &me);
+        timeout(self.state.cluster.stretched(HANDSHAKE_TIMEOUT), connecting)
+            .await
+            .unwrap_or(Err(LinkError::Timeout))
     }
 
     /// Has the node at the other end of `link`, which listens at `address`, join this one, or joins it.

@@ -292,6 +292,7 @@ impl Membership {
         spawn_local(Rc::clone(self).watch_members());
         spawn_local(Rc::clone(self).confirm_leadership());
         spawn_local(Rc::clone(self).propose_plan());
+        spawn_local(Rc::clone(self).find_wiped());
         spawn_local(Rc::clone(self).maintain_replicas());
         spawn_local(Rc::clone(self).propose_settings());
         spawn_local(Rc::clone(self).propose_for_admins());

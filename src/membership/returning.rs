@@ -12,12 +12,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_local;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The first version of the protocol between nodes that knows disks.
 const SINCE_VERSION: u16 = 6;
 /// How long a node may take to say what it has.
 const INVENTORY_TIMEOUT: Duration = Duration::from_millis(1000);
+/// How often the leader looks for members that have come back without their disks.
+const WIPED_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Membership {
     /// What this process has.
@@ -89,8 +91,30 @@ impl Membership {
         .await;
     }
 
+    /// As the leader, looks for members that are back without their `dir` and do not join, as the first node has no `join`.
+    pub(super) async fn find_wiped(self: Rc<Self>) {
+        loop {
+            sleep(WIPED_INTERVAL).await;
+            let map = self.map();
+            let is_suspect = |member: &&Member| {
+                self.leader.borrow().has_proved()
+                    && !map.is_up(member.id)
+                    && self.links.has_found_other(member)
+                    && returning::without_disk(&map, member.id).is_some()
+            };
+            for member in map.members.values().filter(is_suspect) {
+                let link = self.connect_as_stranger(&member.cluster_address()).await;
+                if link.is_ok_and(|link| link.peer().cluster == 0)
+                    && let Err(error) = self.give_up_disk(member).await
+                {
+                    tracing::debug!("a change was not made: {error}");
+                }
+            }
+        }
+    }
+
     /// Ends the wait for the disk of `member`, at whose address a new node runs.
-    pub(super) async fn give_up_disk(&self, member: &Member) -> Result<(), Failure> {
+    async fn give_up_disk(&self, member: &Member) -> Result<(), Failure> {
         if let Some(change) = returning::without_disk(&self.map(), member.id) {
             self.propose_here(change).await?;
             tracing::warn!(

@@ -22,6 +22,8 @@ const RETRY_DELAY_MS: i64 = 5000;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// For how long no partition has to move before those that have moved are saved.
 const CALM_DELAY: Duration = Duration::from_millis(500);
+/// How many failures each make that four times as long: up to half an hour.
+const MAX_BACKOFFS: u32 = 6;
 
 const IN_PROGRESS: &str = "Background save already in progress";
 
@@ -159,13 +161,13 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         };
         let scheduled = worker.state.snapshots.status().scheduled.take();
         match begin(&worker, purpose, false).await {
-            Ok(saving) => drop(saving.await),
+            Ok(saving) => calm.failures += u32::from(saving.await.is_err()),
             // The snapshot that keeps a node busy may be the one that the rules ask for.
             Err(why) if why == BUSY || why == IN_PROGRESS => {
                 let mut status = worker.state.snapshots.status();
                 status.scheduled = status.scheduled.or(scheduled);
             }
-            Err(_) => {}
+            Err(_) => calm.failures += 1,
         }
     }
 }
@@ -177,29 +179,33 @@ fn own_purpose(state: &State) -> Purpose {
     if has_rules(&state.config) && !is_drained { Purpose::Rules } else { Purpose::Background }
 }
 
-/// Since when a save has been [due](State::is_save_due) while nothing moved, and under which placement.
+/// Times the snapshot that is [due](State::is_save_due) after partitions have moved.
 #[derive(Default)]
-struct Calm(Option<(u64, Instant)>);
+struct Calm {
+    placement: u64,
+    /// Since when it has been due under that placement, and how often it has failed.
+    since: Option<Instant>,
+    failures: u32,
+}
 
 impl Calm {
-    /// Whether that has lasted long enough. Meanwhile, the plan may go on, and other nodes tell what they have saved.
+    /// Whether it has been due for long enough. Meanwhile, the plan may go on, and other nodes tell what they have saved.
     fn ends_in_save(&mut self, state: &State) -> bool {
-        let (map, before) = (state.cluster.map(), self.0.take());
-        let (is_saving, has_failed) = {
-            let status = state.snapshots.status();
-            (status.is_in_progress(), status.has_failed)
-        };
+        let (map, mut since) = (state.cluster.map(), self.since.take());
+        let is_saving = state.snapshots.status().is_in_progress();
         let is_calm = state.cluster.is_on() && state.readiness().is_ok() && !is_saving && map.moving() == 0;
         // A snapshot would keep all partitions reserved while it waits for one.
         if !is_calm || !state.is_save_due(&map) || Health::of(&state.cluster).unserved() > 0 {
             return false;
         }
         let placement = saved::placement(&map);
-        let since =
-            before.filter(|(then, _)| *then == placement).map_or_else(Instant::now, |(_, since)| since);
-        let delay = if has_failed { Duration::from_millis(RETRY_DELAY_MS as u64) } else { CALM_DELAY };
-        self.0 = (since.elapsed() < delay).then_some((placement, since));
-        self.0.is_none()
+        if placement != self.placement {
+            (self.placement, self.failures, since) = (placement, 0, None);
+        }
+        // One full disk must not keep all nodes saving.
+        let delay = CALM_DELAY * 4_u32.pow(self.failures.min(MAX_BACKOFFS));
+        self.since = Some(since.unwrap_or_else(Instant::now)).filter(|since| since.elapsed() < delay);
+        self.since.is_none()
     }
 }
 

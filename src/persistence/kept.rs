@@ -6,7 +6,7 @@
 //! Invariant: files are added and removed only with the turn to take a snapshot, or before the node serves.
 
 use super::{aside, file, origin, start};
-use crate::cluster::saved::{self, Copies, Saved, Survey};
+use crate::cluster::saved::{self, Copies, Survey};
 use crate::state::State;
 use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::replication::restored::{self, Description};
@@ -42,9 +42,10 @@ fn description(path: &Path, cluster: u64) -> Result<Option<Description>, String>
     let failed = |why: &dyn std::fmt::Display| format!("cannot load {}: {why}", path.display());
     let input = BufReader::new(File::open(path).map_err(|error| failed(&error))?);
     let leniency = Leniency { any_version: true, any_checksum: true };
-    let mut reader = FileReader::open_leniently(input, leniency).map_err(|error| failed(&error))?;
-    // The field precedes the libraries and the keys, which loading has the better errors for.
-    while let Ok(Some(Item::Aux { name, value })) = reader.next() {
+    let mut reader =
+        FileReader::open_leniently(input, leniency).map_err(|error| failed(&error))?.skipping_unknown(true);
+    // The field precedes the libraries and the keys.
+    while let Some(Item::Aux { name, value }) = reader.next().map_err(|error| failed(&error))? {
         if name == restored::FIELD {
             let description = Description::read(&value).map_err(|why| failed(&why))?;
             return Ok(Some(description).filter(|description| description.cluster == cluster));
@@ -88,8 +89,7 @@ fn cluster_of(state: &State) -> Option<u64> {
 /// Whether `copies` are on no other disk, and not in the `later` files of this node.
 fn are_needed(state: &State, copies: &Copies, later: &Copies) -> bool {
     let unreplaced = copies.iter().zip(later).map(|(last, later)| last.filter(|_| last > later)).collect();
-    state.saved() != Some(Saved::Log)
-        && !Survey::of(&state.cluster.map()).needed(state.cluster.me(), &unreplaced).is_empty()
+    !Survey::of(&state.cluster.map()).needed(state.cluster.me(), &unreplaced).is_empty()
 }
 
 /// [`file::replace`] for the snapshot, which keeps the old file if it is still needed. `described` is the new one's field

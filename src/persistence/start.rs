@@ -56,7 +56,9 @@ pub(crate) fn prepare(state: &State) {
 /// Loads the data of a node that is a member of `cluster`, or of none, and opens the log. If it cannot, the node fails.
 pub(crate) fn restore(state: &State, cluster: Option<u64>) {
     let load = |()| if state.snapshots.is_loading() { load_newest(state, cluster) } else { Ok(false) };
-    let loaded = cluster.map_or(Ok(()), |cluster| origin::check(state, cluster)).and_then(load);
+    let checked = cluster.map_or(Ok(()), |cluster| origin::check(state, cluster));
+    let loaded =
+        checked.map_err(|why| format!("{why}. Move the file away to start without it")).and_then(load);
     if cluster.is_some() && loaded == Ok(false) {
         tracing::warn!(
             "This node starts empty, as it has no snapshot and no log. What no other node has is lost"

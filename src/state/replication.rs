@@ -413,7 +413,9 @@ impl Replication {
 
     /// Whether every replica that is not in a full sync has acknowledged every entry.
     pub fn has_all_arrived(&self) -> bool {
-        self.replicas.iter().all(|replica| replica.full_sync.is_some() || replica.has_caught_up())
+        // Nothing rests on the disk of a joining node yet, so a hand-over does not wait for its sync.
+        let has_all = |it: &ReplicaLink| if it.in_sync { it.has_caught_up() } else { it.stream.has(it.last) };
+        self.replicas.iter().all(|replica| replica.full_sync.is_some() || has_all(replica))
     }
 }
 

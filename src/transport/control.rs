@@ -75,9 +75,12 @@ impl ControlLinks {
         }
     }
 
-    /// The other node that has last answered at the address of `member`, if one has.
-    pub(crate) fn found_instead(&self, member: &Member) -> Option<NodeId> {
-        if let LinkError::OtherNode { found, .. } = *self.last_error(member)? { Some(found) } else { None }
+    /// Whether another node than `member` has last answered at its address. One without the cluster's key proves nothing more.
+    pub(crate) fn has_found_other(&self, member: &Member) -> bool {
+        let is_other = |error: &LinkError| {
+            matches!(error, LinkError::OtherNode { .. } | LinkError::WrongSecret | LinkError::NoSecret { .. })
+        };
+        self.last_error(member).as_deref().is_some_and(is_other)
     }
 
     fn last_error(&self, member: &Member) -> Option<Arc<LinkError>> {

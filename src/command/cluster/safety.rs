@@ -1,11 +1,11 @@
 //! Whether this node could die now without loss or outage: what an operator waits for between two restarts.
 //!
 //! A node that has just started has nothing to lose, so the answer also covers the copies of the others. Once it is yes, the
-//! next node may stop. It takes no partition's lock.
+//! next node may stop. Caches with `replicated=no` do not count, or no node would ever be safe. It takes no partition's lock.
 
 use super::health::Health;
 use crate::cluster::disks;
-use crate::cluster::metadata::Assignment;
+use crate::cluster::metadata::{Assignment, NodeId};
 use crate::state::State;
 
 /// Ok, or the reason why not. Its numbers change while the cluster works on it.
@@ -34,6 +34,12 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     if let count @ 1.. = map.partitions.iter().filter(|a| a.in_sync.len() < wanted).count() {
         return Err(format!("no room: {count} partitions lack copies"));
     }
+    // A hint holder that has restarted counts as silent until the map names its new process. Promotions would wait for this one.
+    let is_named =
+        |(node, process): (&NodeId, &u64)| map.members.get(node).is_none_or(|it| it.incarnation == *process);
+    if !map.keepers.iter().all(is_named) {
+        return Err("hint holders: one has restarted, and is yet to be counted".into());
+    }
     if health.voters.is_changing || !health.voters.has_majority(stays) {
         return Err("majority: the other running nodes are not most of the voters".into());
     }
@@ -43,8 +49,10 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         return Err(format!("disk: the other copies of {count} partitions are at nodes whose disks fail"));
     }
     if state.is_save_due(map) {
-        let saved = state.snapshots.status().keys_saved;
-        return Err(format!("saving: partitions have moved since the last snapshot ({saved} keys saved)"));
+        let status = state.snapshots.status();
+        let progress =
+            if status.has_failed { "it has failed".into() } else { format!("{} keys", status.keys_saved) };
+        return Err(format!("saving: partitions have moved, and need a new snapshot ({progress})"));
     }
     Ok(())
 }

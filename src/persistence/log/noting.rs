@@ -49,7 +49,7 @@ impl<'a> Saving<'a> {
             std::thread::sleep(POLL_INTERVAL);
         }
         let is_live = is_live();
-        let passed_at = if is_live { Reach::default() } else { self.reach };
+        let passed_at = if is_live && log.has_synced(self.position) { Reach::default() } else { self.reach };
         let line = Known { name: known::name_of(self.path), contents: known::contents_of(file)?, passed_at };
         self.line = Some(line);
         match change(self.state, &self.directory, line.name, |lines| lines.push(line)) {

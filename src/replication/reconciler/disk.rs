@@ -130,7 +130,8 @@ impl Reconciler {
         } else if was_failing && !watch.probation.is_on {
             tracing::info!("the disk works again: this node takes partitions again");
         }
-        let is_failing = watch.probation.is_on;
+        // The log of an earlier process that could not write is not the last word: see `restoring.rs`.
+        let is_failing = watch.probation.is_on || is_told && !self.restoring.partitions.is_empty();
         (is_failing != is_told && map.serves(self.me))
             .then(|| Change::Set(vec![disks::setting(self.me, is_failing)]))
     }

@@ -15,7 +15,8 @@ impl Reconciler {
         }
         let timeout_s = state.keeps_data().then(|| state.config.int(id::CLUSTER_DISK_TIMEOUT) as u64);
         let (saved, mut settings) = (state.saved(), Vec::new());
-        if returning::disk_timeout_s(map, self.me) != timeout_s {
+        // It may have been taken for wiped while another node had its former address.
+        if returning::disk_timeout_s(map, self.me) != timeout_s || returning::is_wiped(map, self.me) {
             settings.push(returning::disk_setting(self.me, timeout_s));
         }
         if Saved::of(map, self.me) != saved {

@@ -11,8 +11,8 @@
 use super::Reconciler;
 use super::inventory::{Copy, Inventory};
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId};
-use crate::cluster::returning;
 use crate::cluster::saved::{Saved, Survey};
+use crate::cluster::{disks, returning};
 use crate::state::State;
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
@@ -98,13 +98,23 @@ impl Restoring {
         let others: Vec<NodeId> = others.map(|other| other.id).collect();
         let elsewhere = best(&others);
         let found = elsewhere.map(|(last, _)| last).or(mine);
-        let has_saved_better =
-            |node: &NodeId| files.get(*node).and_then(|saved| saved.last(number)) > found.map(Into::into);
+        // The nodes that were down when the partition was given up have been waited for.
+        let has_saved_better = |node: &NodeId| {
+            let last = files.get(*node).and_then(|saved| saved.last(number));
+            last.filter(|(epoch, _)| map.is_up(*node) || *epoch >= assignment.empty_since)
+                > found.map(Into::into)
+        };
         let may_have_better = |node: &NodeId| match files.get(*node) {
             _ if replicas.contains(node) => true,
             Some(Saved::Snapshots(_)) => false,
-            // Its log has been cut off, or it is of a version that does not tell what it has saved.
-            _ => found.is_none() && returning::disk_timeout_s(map, *node).is_some(),
+            // Its log has been cut off, or it is of a version that does not tell what it has saved. A node whose disk has
+            // failed was in sync by its memory alone.
+            _ => {
+                let is_doubtful = found.is_none() || disks::is_failing(map, me);
+                is_doubtful
+                    && epoch != assignment.empty_since
+                    && returning::disk_timeout_s(map, *node).is_some()
+            }
         };
         let is_awaited = |node: &&NodeId| {
             let is_silent = **node != me && copy(node).is_none();

@@ -134,6 +134,10 @@ impl Reconciler {
             own.replicas.clear();
             if own.epoch != assignment.epoch {
                 own.stream = 0;
+                // A copy that was finished but not reported is later than this node's files, and competes in their place.
+                if own.is_whole && !assignment.in_sync.contains(&self.me) && state.keeps_data() {
+                    own.restored.get_or_insert(unconfirmed(state));
+                }
             }
             (own.role, own.epoch) = (Role::Replica, assignment.epoch);
         } else if own.restored.is_some() && own.is_whole {
@@ -178,7 +182,7 @@ impl Reconciler {
         if is_void {
             own.log(Item::Drop(number));
             own.is_whole = false;
-            own.restored = Some(Restored { source: Source::Snapshot, sharding: state.keyspace.sharding() });
+            own.restored = Some(unconfirmed(state));
         }
         if own.restored.is_some() {
             own.replicas.clear();
@@ -282,4 +286,9 @@ impl Reconciler {
             self.begin_rise(own, number, assignment, BTreeSet::new(), now_ns);
         }
     }
+}
+
+/// Marks a partition in memory that has to be compared with the copies on disk.
+fn unconfirmed(state: &State) -> Restored {
+    Restored { source: Source::Snapshot, sharding: state.keyspace.sharding() }
 }

@@ -154,7 +154,8 @@ impl Reconciler {
             let partitions = map.partitions.len();
             capacity::shares(map, &holders, partitions * wanted, partitions).get(&self.me).copied()
         };
-        let usual = self.room.usual.or_else(share).unwrap_or(0);
+        // A node that has just come holds nothing, although no copy is missing.
+        let usual = self.room.usual.max(share()).unwrap_or(0);
         self.room.surplus = count(&|a| a.involves(self.me)) as isize - usual as isize;
         // The primary must have the partition, and be going to keep it.
         let may_go = |(_, a): &(u8, &Assignment)| {

@@ -243,3 +243,18 @@ fn a_running_node_loads_the_last_saved_copy() {
     three.0[1..].iter_mut().for_each(Host::spawn);
     three.assert_keys(KEYS);
 }
+
+/// The partitions of a node that stayed away began again, and then waited for it once more.
+#[test]
+fn a_missing_disk_is_waited_for_once() {
+    let Some(mut three) = Three::start(&[ALWAYS, &["--cluster-disk-timeout", "1"]].concat()) else { return };
+    assert_eq!(says(&mut three.connect(0), "CLUSTER COPIES 1"), "+OK");
+    three.await_status(0, &["of 1 copies each", "left to do: nothing"], 3);
+    three.0[2].kill();
+    assert!((1..KEYS).contains(&three.existing(0)));
+    assert!(
+        three.logs().contains("begin again, empty") && !three.logs().contains("wait for node"),
+        "{}",
+        three.logs()
+    );
+}
