@@ -11,13 +11,25 @@ const RULES: &[&str] = &["--save", "900 1"];
 const SLOW_DISK: [&str; 2] = ["--rdb-key-save-delay", "100000000"];
 
 impl Three {
+    /// A first node with [`KEYS`] keys.
+    fn alone(args: &[&str]) -> Option<Three> {
+        let mut three = Three(vec![Host::new(args)?]);
+        pipeline(&mut three.0[0].start(), (0..KEYS).map(|nth| format!("SET key{nth} {nth}")));
+        Some(three)
+    }
+
     /// Three nodes without `save`, the first of which has saved its keys while it was alone.
     fn founded_with_a_file() -> Option<Three> {
-        let mut three = Three(vec![Host::new(&[])?]);
-        let sets = (0..KEYS).map(|nth| format!("SET key{nth} {nth}"));
-        pipeline(&mut three.0[0].start(), sets.chain(["SAVE".into()]));
+        let mut three = Three::alone(&[])?;
+        three.save();
         (0..2).for_each(|_| three.join(&[]));
         Some(three)
+    }
+
+    fn drain(&self, at: usize) -> String {
+        let node = self.0[at].place.addr.to_string();
+        assert_eq!(says(&mut self.connect(0), &format!("CLUSTER DRAIN {node}")), "+OK");
+        node
     }
 
     /// Waits until so many nodes are `up`, and nothing is left to move.
@@ -77,24 +89,20 @@ fn a_save_outlasts_a_rolling_restart_and_a_power_cut() {
 
 #[test]
 fn an_old_snapshot_is_kept_until_the_new_holders_have_saved() {
-    let Some(mut three) = Three::start(RULES) else { return };
+    let Some(mut three) = Three::alone(RULES) else { return };
     three.save();
-    (0..2).for_each(|_| three.join(&[RULES, &SLOW_DISK].concat()));
-    // The first three save without what has moved to the others, which never finish.
-    for at in 0..3 {
-        let drain = format!("CLUSTER DRAIN {}", three.0[at].place.addr);
-        assert_eq!(says(&mut three.connect(0), &drain), "+OK");
-    }
-    let status = three.await_status(0, &["left to do: nothing", "has the last saved copy"], 2);
+    three.join(&[&SLOW_DISK, RULES].concat());
+    three.drain(0);
+    let status = three.await_status(0, &["left to do: nothing", "has the last saved copy of 256"], 1);
     assert!(!status.contains("drained:"), "{status}");
-    eventually("the old files are kept", || three.kept_files() >= 3);
-    three.0[3..]
-        .iter_mut()
-        .for_each(|host| drop(host.args.drain(RULES.len()..RULES.len() + SLOW_DISK.len())));
+    // It saves without the partitions, which the other node never finishes saving.
+    three.0[0].stop();
+    assert_eq!(three.kept_files(), 1, "{}", three.logs());
+    three.0[1].args.drain(..SLOW_DISK.len());
     three.kill_and_start_all();
     three.assert_keys(KEYS);
-    three.await_settled(5);
-    eventually("they are removed", || three.kept_files() == 0);
+    three.await_settled(2);
+    eventually("it is removed", || three.kept_files() == 0);
     three.kill_and_start_all();
     three.assert_keys(KEYS);
 }
@@ -102,14 +110,12 @@ fn an_old_snapshot_is_kept_until_the_new_holders_have_saved() {
 /// Without `save`, the new nodes had no files, and the only saved copies were forgotten with the old ones.
 #[test]
 fn a_save_by_hand_outlasts_the_replacement_of_all_nodes() {
-    let Some(mut three) = Three::start(&[]) else { return };
+    let Some(mut three) = Three::alone(&[]) else { return };
+    three.join(&[]);
     three.save();
-    (0..3).for_each(|_| three.join(&[]));
-    let old: Vec<String> = three.0[..3].iter().map(|host| host.place.addr.to_string()).collect();
-    old.iter()
-        .for_each(|node| assert_eq!(says(&mut three.connect(3), &format!("CLUSTER DRAIN {node}")), "+OK"));
-    for node in old {
-        three.await_status(three.0.len() - 1, &[&format!("drained: {node}")], 3);
+    three.join(&[]);
+    for node in [three.drain(0), three.drain(1)] {
+        three.await_status(three.0.len() - 1, &[&format!("drained: {node}")], 1);
         three.0.remove(0).stop();
         let mut client = three.connect(three.0.len() - 1);
         eventually("it is forgotten", || says(&mut client, &format!("CLUSTER FORGET {node}")) == "+OK");
