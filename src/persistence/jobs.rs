@@ -22,8 +22,8 @@ const RETRY_DELAY_MS: i64 = 5000;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// For how long no partition has to move before those that have moved are saved.
 const CALM_DELAY: Duration = Duration::from_millis(500);
-/// How many failures each make that four times as long: up to half an hour.
-const MAX_BACKOFFS: u32 = 6;
+/// How many failures each make that four times as long: up to two minutes.
+const MAX_BACKOFFS: u32 = 4;
 
 const IN_PROGRESS: &str = "Background save already in progress";
 
