@@ -40,11 +40,12 @@ impl Reconciler {
         let (me, failing) = (Some(self.me), disks::failing(map));
         let mut own = map.numbered().filter(|(_, a)| a.primary() == me || a.hand_over == me).peekable();
         own.peek().filter(|_| has_heirs(map, self.me))?;
-        let handed = own.map(|(partition, a)| {
+        let handed = own.filter_map(|(partition, a)| {
             let stays = |node: &NodeId| *node != self.me && map.takes_partitions(*node);
             let heirs = a.hand_over.iter().chain(a.replicas()).copied().filter(stays);
             let heir = heirs.min_by_key(|node| failing.contains(node));
-            Change::HandOver { partition, epoch: a.epoch, to: heir.filter(|_| a.primary() == me) }
+            let to = heir.filter(|_| a.primary() == me);
+            to.or(a.hand_over).map(|_| Change::HandOver { partition, epoch: a.epoch, to })
         });
         let drain = Change::Drain { node: self.me, drain: true };
         Some(Change::Several(std::iter::once(drain).chain(handed).collect()))

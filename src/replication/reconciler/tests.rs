@@ -354,6 +354,8 @@ fn a_partition_is_handed_over_between_transactions() {
 fn entries_of_one_number_may_differ() {
     let mut one = Fixture::new();
     let epoch = 5;
+    // The founder has a live copy, which a process that first hears of a later epoch has not.
+    one.copies.adopt(&one.state, Arc::new(one.map.clone()), one.now_ns);
     one.map.partitions[3].epoch = epoch;
     one.map.apply(Change::AddCopy { partition: 3, epoch, node: 2 });
     let period = one.map.partitions[3].period();
