@@ -4,6 +4,7 @@
 //! majority again. So a setting with a name that no directive has lists them, and the cluster turns them away.
 
 use super::metadata::{Assignment, Change, Metadata, NodeId, Setting};
+use super::saved::Saved;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +28,7 @@ pub(crate) type Survivors = BTreeMap<NodeId, Vec<Option<Holding>>>;
 pub(crate) struct Losses {
     /// No survivor has them, so they begin anew.
     pub(crate) empty: usize,
-    /// They go on from a copy that was not in sync.
+    /// They go on from a copy that was not in sync, in memory or in a snapshot.
     pub(crate) stale: usize,
 }
 
@@ -66,6 +67,7 @@ pub(crate) fn recover(map: &mut Metadata, survivors: &Survivors) -> Result<Losse
     if !serving.iter().any(|node| map.takes_partitions(*node)) {
         map.draining.clear();
     }
+    let saved: Vec<Saved> = serving.iter().filter_map(|node| Saved::of(map, *node)).collect();
     let mut losses = Losses::default();
     for (number, assignment) in map.partitions.iter_mut().enumerate() {
         // A copy from before the partition's last empty beginning is void.
@@ -79,9 +81,11 @@ pub(crate) fn recover(map: &mut Metadata, survivors: &Survivors) -> Result<Losse
             give(assignment, best);
             losses.stale += 1;
         } else {
-            give(assignment, serving[losses.empty % serving.len()]);
+            give(assignment, serving[number % serving.len()]);
             assignment.empty_since = assignment.epoch;
-            losses.empty += 1;
+            // The new primary has it loaded from a survivor's snapshot, if one has it.
+            let is_saved = saved.iter().any(|saved| saved.last(number as u8).is_some());
+            *if is_saved { &mut losses.stale } else { &mut losses.empty } += 1;
         }
     }
     let mut all = expelled(map);

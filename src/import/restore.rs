@@ -24,6 +24,7 @@ use settings::Loans;
 use snapshot::Snapshot;
 use std::ffi::OsString;
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
@@ -103,6 +104,15 @@ async fn unless_interrupted(work: impl Future<Output = Result<(), String>>) -> R
 
 /// Checks the files. Returns what is taken from them, and what they lack if that is allowed.
 fn check(options: &Options, skips_unknown: bool) -> Result<(Vec<Share>, Option<String>), String> {
+    let is_of_log = |path: &&_| {
+        [".shoal.rdb", ".shoal.log"].iter().any(|end| Path::new(path).to_string_lossy().ends_with(end))
+    };
+    if let Some(path) = options.files.iter().find(is_of_log) {
+        return Err(format!(
+            "{:?} is only a part of an append-only log: start a node from that log",
+            Path::new(path)
+        ));
+    }
     let mut files = options.files.iter().map(|path| Snapshot::open(path)).collect::<Result<Vec<_>, _>>()?;
     let bar = tool::progress_bar(files.iter().map(|file| file.bytes).sum()).with_message("checking ");
     files.iter_mut().try_for_each(|file| file.check(skips_unknown, &bar))?;

@@ -13,7 +13,8 @@ pub(super) fn tell(old: &Metadata, new: &Metadata) {
     let count = |is: &dyn Fn(u8) -> bool| (0..=u8::MAX).filter(|partition| is(*partition)).count();
     let (before, now) = (count(&|partition| old.is_unserved(partition)), count(&|p| new.is_unserved(p)));
     let lost = count(&|partition| is_lost(old, new, partition));
-    if lost > 0 {
+    // Any member's files may have them, which only their new primaries find out.
+    if lost > 0 && new.members.keys().all(|node| disk_timeout_s(new, *node).is_none()) {
         tracing::warn!("{lost} partitions begin anew, empty: all nodes that had copies of them are gone");
     }
     if now > before {
@@ -41,13 +42,8 @@ fn is_lost(old: &Metadata, new: &Metadata, partition: u8) -> bool {
     let has = &new.partitions[usize::from(partition)].in_sync;
     let process = |map: &Metadata, node: &NodeId| map.members.get(node).map(|member| member.incarnation);
     let is_gone = |node: &NodeId| !has.contains(node) || process(old, node) != process(new, node);
-    let is_on_disk = |node: &NodeId| has.contains(node) && disk_timeout_s(new, *node).is_some();
-    !had.is_empty()
-        && had.iter().all(is_gone)
-        && !had.iter().any(is_on_disk)
-        && !new.is_unserved(partition)
-        && {
-            // The partition's new primary may have received a copy in between, from a node that has gone since.
-            old.is_unserved(partition) || new.primary(partition) == had.first().copied()
-        }
+    !had.is_empty() && had.iter().all(is_gone) && !new.is_unserved(partition) && {
+        // The partition's new primary may have received a copy in between, from a node that has gone since.
+        old.is_unserved(partition) || new.primary(partition) == had.first().copied()
+    }
 }

@@ -83,8 +83,8 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
         }
         if let Some(path) = config.path(id::DBFILENAME).filter(|path| owner.is_none() && path.exists()) {
             tracing::warn!(
-                "The keys of {} are dropped if this node joins a cluster that exists, and its next snapshot replaces the \
-                 file. To restore them, start this node without `join`, and let the others join it",
+                "The keys of {} are dropped if this node joins a cluster that exists. If the cluster needs them, use \
+                 `shoal restore`",
                 path.display()
             );
         }

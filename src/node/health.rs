@@ -82,7 +82,7 @@ impl Question {
         let (mut last, mut since) = (String::new(), Instant::now());
         loop {
             let answer = ask(&self.path, self.is_safe.into())
-                .unwrap_or_else(|error| format!("no node answers at {}: {error}", self.path.display()));
+                .unwrap_or_else(|error| format!("no node answers at {}: {error}. SOCKET is the Unix socket that a node's {VARIABLE} names", self.path.display()));
             if answer != last {
                 (last, since) = (answer, Instant::now());
             }

@@ -56,6 +56,8 @@ pub(crate) struct Storage {
     pub free_bytes: Option<u64>,
     /// The partitions that it leads but does not serve yet, as they wait for other nodes' copies.
     pub waiting: PartitionSet,
+    /// See [`State::is_save_due`].
+    pub is_save_due: bool,
 }
 
 impl Storage {
@@ -70,6 +72,7 @@ impl Storage {
             failure: Storage::failure(state),
             free_bytes,
             waiting: state.cluster.loads.waiting(),
+            is_save_due: state.cluster.is_on() && state.is_save_due(&state.cluster.map()),
         }
     }
 

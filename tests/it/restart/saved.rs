@@ -264,3 +264,13 @@ fn a_missing_disk_is_waited_for_once() {
         three.logs()
     );
 }
+
+/// The reply counted partitions as empty that then came back from the survivor's file.
+#[test]
+fn a_recovery_counts_what_comes_from_a_snapshot() {
+    let Some(mut three) = Three::founded_with_a_file() else { return };
+    three.0.truncate(1);
+    let reply = says(&mut three.connect(0), "CLUSTER RECOVER FORCE");
+    assert!(reply.contains(" 0 begin anew") && !reply.contains(" 0 go on"), "{reply}");
+    three.assert_keys(KEYS);
+}
