@@ -101,13 +101,13 @@ async fn begin(
         }
         (status.is_coordinating, status.is_foreground) = (true, purpose == Purpose::Foreground);
     }
-    let placement = saved::placement(&state.cluster.map());
     let sessions =
         Sessions::begin(worker, purpose, waits).await.inspect_err(|why| conclude(&state, Some(why)))?;
     Ok(async move {
         let outcome = sessions.finish().await;
-        if outcome.is_ok() {
-            state.snapshots.files.lock().placement = Some(placement);
+        // Its own file is not enough, and the node that has failed may have no reason to try again.
+        if outcome.is_err() {
+            state.snapshots.files.lock().placement = None;
         }
         conclude(&state, outcome.as_ref().err());
         outcome
@@ -147,7 +147,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let (state, mut calm) = (&worker.state, Calm::default());
     loop {
         if let Ok(requests) = timeout(RULES_INTERVAL, state.snapshots.requests.receive()).await {
-            let outcome = save_next(&worker, own_purpose(state)).await;
+            let outcome = save_next(&worker, state.own_purpose()).await;
             requests.into_iter().for_each(|answer| answer(outcome.clone()));
         }
         if kept::can_prune(state) {
@@ -155,7 +155,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             // Removing a large file takes long. There is no error but a panic, which has been logged.
             let _ = tokio::task::spawn_blocking(move || kept::prune(&state)).await;
         }
-        let Some(purpose) = due(state).or_else(|| calm.ends_in_save(state).then(|| own_purpose(state)))
+        let Some(purpose) = due(state).or_else(|| calm.ends_in_save(state).then(|| state.own_purpose()))
         else {
             continue;
         };
@@ -170,13 +170,6 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             Err(_) => calm.failures += 1,
         }
     }
-}
-
-/// The purpose of a snapshot that nobody has asked for. Nodes without `save` write one only where their files are all there
-/// is: the cluster is saved by hand, or this node is about to go.
-fn own_purpose(state: &State) -> Purpose {
-    let is_drained = state.cluster.map().is_draining(state.cluster.me());
-    if has_rules(&state.config) && !is_drained { Purpose::Rules } else { Purpose::Background }
 }
 
 /// Times the snapshot that is [due](State::is_save_due) after partitions have moved.

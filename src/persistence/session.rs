@@ -15,7 +15,7 @@ use crate::cluster::link::{Frame, Sender};
 use crate::config::{ClientClass, id};
 use crate::state::replication::restored;
 use crate::state::snapshots::{Ask, Condition, Order, Purpose, Turn, has_rules};
-use crate::state::{State, unix_ms};
+use crate::state::{State, saved, unix_ms};
 use crate::store::rdb::file::Version;
 use crate::transport::data::NOT_UNDERSTOOD;
 use bytes::Bytes;
@@ -129,6 +129,7 @@ impl<'a> Session<'a> {
 
     fn save(&self, turn: Turn<'a>, purpose: Purpose) -> Option<()> {
         self.state.snapshots.status().is_foreground = purpose == Purpose::Foreground;
+        let placement = saved::placement(&self.state.cluster.map());
         let snapshot = self.cut(turn, Scope::Copies)?;
         let (mut finish, mut close) = (None, None);
         let mut gives_up = || {
@@ -138,6 +139,9 @@ impl<'a> Session<'a> {
             close.is_some() || self.state.is_stopping()
         };
         let outcome = save(self.state, snapshot, purpose, &mut gives_up).map(|()| Bytes::new());
+        if outcome.is_ok() {
+            self.state.note_saved_under(placement, purpose);
+        }
         close.into_iter().for_each(|reply| reply(Ok(Bytes::new())));
         let reply = finish.or_else(|| {
             loop {

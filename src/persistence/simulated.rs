@@ -46,12 +46,9 @@ pub fn note_voters(state: &State, nodes: BTreeSet<NodeId>, is_changing: bool) {
 /// Saves this node's file of a snapshot of the cluster.
 pub fn save(state: &State) -> Result<(), String> {
     let snapshot = Snapshot::take(state, Scope::Copies, |held| Some(copies_of_member(state, held)));
-    session::save(state, snapshot.ok_or(session::CANCELLED)?, Purpose::Foreground, &mut || false)
-}
-
-/// Notes that all nodes have saved as this one has asked.
-pub fn note_saved(state: &State) {
-    state.snapshots.files.lock().placement = Some(saved::placement(&state.cluster.map()));
+    session::save(state, snapshot.ok_or(session::CANCELLED)?, Purpose::Foreground, &mut || false)?;
+    state.note_saved_under(saved::placement(&state.cluster.map()), Purpose::Foreground);
+    Ok(())
 }
 
 /// Whether a rule of `save` would be met once its time has passed.

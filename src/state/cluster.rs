@@ -85,6 +85,8 @@ pub struct Cluster {
     relying: Arc<()>,
     /// The streams of this node. Also after one has broken, its replica may lack what only hint holders have.
     streams: Mutex<Vec<Weak<ReplicationStream>>>,
+    /// The number of the latest of them. It changes under their lock.
+    last_stream: AtomicU64,
     /// Whether this node starts no further distributed transactions.
     is_closing: AtomicBool,
     /// What this node observes of its contact with other members.
@@ -287,9 +289,13 @@ impl Cluster {
             || self.streams.lock().iter().filter_map(Weak::upgrade).any(lacks)
     }
 
-    /// Begins a stream to `node`; `number` is greater than that of earlier ones.
+    /// Begins a stream to `node`, whose number is at least `number`, and greater than that of all earlier ones: hint holders
+    /// tell the streams of a node apart by it alone.
     pub fn begin_stream(&self, node: NodeId, number: u64) -> Arc<ReplicationStream> {
-        let (stream, mut streams) = (ReplicationStream::new(node, number), self.streams.lock());
+        let mut streams = self.streams.lock();
+        let number = number.max(self.last_stream.load(Ordering::Relaxed) + 1);
+        self.last_stream.store(number, Ordering::Relaxed);
+        let stream = ReplicationStream::new(node, number);
         streams.retain(|stream| stream.strong_count() > 0);
         streams.push(Arc::downgrade(&stream));
         stream
@@ -467,6 +473,16 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// When one of two such streams no longer needed its hint holders, they dropped the entries of both.
+    #[test]
+    fn streams_that_begin_at_the_same_time_have_different_numbers() {
+        let cluster = Cluster::with_clock_by_hand();
+        assert_eq!(
+            [(2, 7), (3, 7), (2, 8), (4, 20)].map(|(node, at)| cluster.begin_stream(node, at).number),
+            [7, 8, 9, 20]
+        );
+    }
 
     /// Jedis asks for the map as soon as a node has died. As that still named the dead node, its next attempt
     /// came up to nine seconds later.

@@ -4,7 +4,7 @@
 //! end when those are drained, forgotten or lose their disks. So the cluster then saves again by itself.
 
 use super::State;
-use super::snapshots::has_rules;
+use super::snapshots::{Purpose, has_rules};
 use crate::cluster::metadata::Metadata;
 use crate::cluster::saved::{self, Copies, Last, Saved, Survey};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -15,7 +15,7 @@ use std::path::PathBuf;
 pub(crate) struct SavedFiles {
     /// The oldest first.
     pub(crate) all: Vec<(PathBuf, Copies)>,
-    /// The [`placement`] at the last save that this node has coordinated. Another one would gain nothing, even if a replica
+    /// The [`placement`] at the last save of the cluster. Another one would gain nothing, even if a replica
     /// lagged at the cut, or does not save.
     pub(crate) placement: Option<u64>,
 }
@@ -49,8 +49,22 @@ impl State {
         has_own || Survey::of(&self.cluster.map()).has_snapshots()
     }
 
+    /// The purpose of a snapshot that nobody has asked for. Nodes without `save` write one only where their files are all
+    /// there is: the cluster is saved by hand, or this node is about to go.
+    pub(crate) fn own_purpose(&self) -> Purpose {
+        let is_drained = self.cluster.map().is_draining(self.cluster.me());
+        if has_rules(&self.config) && !is_drained { Purpose::Rules } else { Purpose::Background }
+    }
+
+    /// Notes that this node has saved its file of a snapshot of the cluster, unless its own would have more nodes save.
+    pub(crate) fn note_saved_under(&self, placement: u64, purpose: Purpose) {
+        if purpose != Purpose::Rules || self.own_purpose() == purpose {
+            self.snapshots.files.lock().placement = Some(placement);
+        }
+    }
+
     /// Whether the cluster has to save again: this node has a saved copy that the partition's holders lack, or lacks one
-    /// that another node has.
+    /// that another node has. A version that keeps no old snapshots may have left a partition in nobody's file.
     pub(crate) fn is_save_due(&self, map: &Metadata) -> bool {
         let Some(Saved::Snapshots(own)) = self.saved() else { return false };
         let (me, survey) = (self.cluster.me(), Survey::of(map));
@@ -58,9 +72,10 @@ impl State {
         let is_asked = has_rules(&self.config)
             || map.is_draining(me)
             || own.iter().flatten().any(|last| *last != Last::default());
+        let has_saved = survey.has_snapshots() || !self.snapshots.files.lock().all.is_empty();
         let is_due = map.numbered().zip(&own).any(|((number, assignment), last)| {
-            let is_behind = assignment.in_sync.contains(&me) && *last < survey.latest(number);
-            is_behind
+            let is_behind = *last < survey.latest(number) || last.is_none() && has_saved;
+            is_behind && assignment.in_sync.contains(&me)
                 || assignment.in_sync != [me]
                     && last.is_some_and(|last| !survey.is_replaced(me, number, last))
         });

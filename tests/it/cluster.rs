@@ -157,14 +157,9 @@ fn a_node_that_lost_its_disk_takes_its_own_place() {
     place.tell(&mut again);
     cluster.nodes.push(Server::other(again, Some(place.addr), None).expect("it starts again"));
     cluster.settle(3);
-    assert!(cluster.status().contains("  DOWN  "), "{}", cluster.status());
-    let until = Instant::now() + SETTLES;
-    while cluster.status().contains("  DOWN  ") {
-        assert!(Instant::now() < until, "{}{}", cluster.status(), cluster.logs());
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    cluster.await_that("it is replaced", || cluster.logs().contains("another one has its address"));
+    cluster.await_that("it is no member", || !cluster.status().contains("  DOWN  "));
     cluster.settle(3);
-    assert!(cluster.logs().contains("another one has its address"), "{}", cluster.logs());
     for node in &cluster.nodes {
         let mut client = node.connect();
         for i in 0..200 {

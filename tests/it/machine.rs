@@ -249,6 +249,8 @@ fn a_node_that_has_no_time_to_hand_over_loses_nothing() {
         machines.iter().for_each(|machine| machine.slow_down(slow_ms));
         let name = format!("e{slow_ms}-");
         let mut victim = cluster.nodes.remove(0);
+        let hurried = victim.connect().line("CONFIG SET shutdown-timeout 1").expect("a reply");
+        assert_eq!(hurried.to_string(), "+OK");
         let (_, writers) = write_through_all(&cluster, &name, 100);
         std::thread::sleep(Duration::from_millis(200));
         signal(&victim, "TERM");

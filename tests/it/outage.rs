@@ -246,8 +246,8 @@ fn copies_that_no_node_can_hold_are_missed_aloud() {
     assert!(cluster.logs().contains(&format!("({})", cluster.nodes[1].resp_addr())), "{}", cluster.logs());
 }
 
-/// A node that has lost its directory returns with a new name. There are then two members with its address,
-/// and FORGET with this address removes the old one.
+/// A node that has lost its directory returns with a new name. The old member goes by itself, and FORGET with their
+/// address does not take the new one instead.
 #[test]
 fn node_without_its_directory_replaces_its_former_member() {
     let mut cluster = Cluster::start(3);
@@ -264,9 +264,8 @@ fn node_without_its_directory_replaces_its_former_member() {
     again.args(["--workers", "2", "--join", &addr.to_string()]);
     Place { addr: place, cluster_port: cluster_port(&gone), dir }.tell(&mut again);
     let again = Server::other(again, Some(place), None).expect("it starts again");
-    eventually(addr, "CLUSTER STATUS", |status| status.contains("is at its address"));
-    assert_eq!(ask(addr, &format!("CLUSTER FORGET {place}")), "+OK");
     eventually(addr, "CLUSTER STATUS", |status| !status.contains("DOWN") && !status.contains("not reached"));
+    assert!(ask(addr, &format!("CLUSTER FORGET {place}")).starts_with("-ERR that node is up"));
     cluster.nodes.push(again);
     cluster.settle(3);
 }

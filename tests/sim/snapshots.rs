@@ -26,7 +26,6 @@ pub fn save(w: &mut World, at: usize) -> Result<(), String> {
     for place in places {
         simulated::save(&w.nodes[place].state).expect("a snapshot is saved");
     }
-    simulated::note_saved(&w.nodes[at].state);
     Ok(())
 }
 

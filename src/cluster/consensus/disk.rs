@@ -35,7 +35,7 @@ const CACHE: usize = 1 << 20;
 
 /// How many bytes of disk space are reserved for the file. As old entries are purged, it may never need that
 /// many.
-const ROOM: u64 = 8 << 20;
+const ROOM: u64 = 16 << 20;
 
 /// The file's mode: it holds the key that members prove to each other, and the digests of passwords.
 const PRIVATE: u32 = 0o600;

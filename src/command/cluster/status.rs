@@ -28,8 +28,8 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         let mut text = "alone: no other node has joined this one; it serves all 256 partitions\n".to_string();
         slow_script(cx.state, &mut text);
         text += &super::import::status(cx.state);
-        super::disks::describe_alone(cx, now_s, &mut text);
         super::load::describe_alone(cx, &mut text);
+        super::disks::describe_alone(cx, now_s, &mut text);
         cx.out.verbatim(*b"txt", text.as_bytes());
         return Ok(());
     }
@@ -69,8 +69,8 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         drained(&health, &mut text);
         gone(map, &mut text);
         text += &super::import::status(cx.state);
-        super::disks::describe(cx.state, &health, now_s, &mut text);
         super::load::describe(cx.state, &health, &mut text);
+        super::disks::describe(cx.state, &health, now_s, &mut text);
     }
     cx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())

@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 /// What a node that stops has yet to do.
 #[derive(Default)]
 pub(crate) struct Duties {
-    /// How many partitions it serves, or is about to be handed. Those that wait for a disk are safe on its own.
+    /// How many partitions it serves or is about to be handed, or of which it has a copy for a primary that is leaving, too,
+    /// and may rely on this node at the same moment. Those that wait for a disk are safe on its own.
     pub(crate) partitions: usize,
     /// The partitions of which it is a replica, by their primaries. If one of these has just died, this copy is the last.
     pub(crate) copies: BTreeMap<NodeId, Vec<u8>>,
@@ -64,10 +65,8 @@ impl Reconciler {
             if state.keyspace.enter_unless_scripted(number).is_some_and(|own| is_from_disk(&own)) {
                 continue;
             }
-            match assignment
-                .primary()
-                .filter(|node| *node != self.me && assignment.hand_over != Some(self.me))
-            {
+            let stays = |node: &NodeId| *node != self.me && !map.is_draining(*node);
+            match assignment.primary().filter(|node| stays(node) && assignment.hand_over != Some(self.me)) {
                 Some(primary) => duties.copies.entry(primary).or_default().push(number),
                 None => duties.partitions += 1,
             }

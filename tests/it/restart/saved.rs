@@ -234,7 +234,11 @@ fn other_logs_stand_in_if_the_only_node_in_sync_has_lost_its_disk() {
     three.join(&[ALWAYS, &["--witness", "yes"]].concat());
     assert_eq!(says(&mut three.connect(0), "CLUSTER COPIES 3"), "+OK");
     three.await_status(0, &["(3 possible now); 0 with fewer"], 3);
-    three.0[..2].iter_mut().for_each(Host::stop);
+    // A node that stops in order gives its copies up.
+    three.0[0].kill();
+    three.await_status(3, &["holds nothing any more", "3 up, 2 needed"], 2);
+    three.0[1].kill();
+    three.await_status(3, &["one copy left: slots 0-16383"], 1);
     three.wipe(2);
     let status = text(&three.connect(3).line("CLUSTER STATUS").expect("a reply"));
     three.0[..3].iter_mut().for_each(Host::spawn);

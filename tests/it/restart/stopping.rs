@@ -28,7 +28,7 @@ fn with_one_copy(directives: &[&str]) -> Cluster {
     cluster
 }
 
-/// A node used to leave after a fixed part of `shutdown-timeout`, and after three seconds for a cache without replicas.
+/// `shutdown-timeout` counts only the time without progress, also for a cache without replicas.
 #[test]
 fn the_hand_over_lasts_for_as_long_as_it_makes_progress() {
     let mut cluster =
@@ -43,7 +43,7 @@ fn the_hand_over_lasts_for_as_long_as_it_makes_progress() {
     assert_eq!(sizes, [":5000", "+OK", ":5000"], "{}", cluster.logs());
 }
 
-/// Each of two nodes used to hand its partitions to the other, and one to a node that had just died.
+/// Two nodes must not hand their partitions to each other, nor one to a node that has just died.
 #[test]
 fn nothing_is_left_to_a_node_that_stops_too_or_has_just_died() {
     let Some(mut three) = Three::start(&[]) else { return };
