@@ -30,7 +30,7 @@ test:
 
 # A rolling upgrade from the previous release, which is built from the history with the same dependencies. Its own crates
 # get another profile and its binary another name, or cargo would take them for those of this tree.
-PREVIOUS ?= 464403f
+PREVIOUS ?= 199ca145
 
 test-upgrade: target/previous/$(PREVIOUS)/shoal
 	SHOAL_PREVIOUS=$< cargo test $(ALL) --test it upgrade::

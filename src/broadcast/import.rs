@@ -11,8 +11,6 @@ use std::time::Duration;
 
 /// How often the other nodes are told.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The first version of the protocol between nodes that knows of imports.
-pub(crate) const SINCE_VERSION: u16 = 6;
 
 /// Tells the other nodes, as long as this one runs.
 pub(crate) async fn run(worker: Rc<Worker>) {

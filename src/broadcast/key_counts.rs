@@ -13,8 +13,6 @@ use tokio::task::{JoinHandle, spawn_local};
 
 /// How often the keys are counted.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The first version of the protocol between nodes that has [`kind::KEY_COUNTS`].
-const SINCE_VERSION: u16 = 6;
 
 /// Sends the counts whenever they have changed, as long as the node runs.
 pub(crate) async fn run(worker: Rc<Worker>) {
@@ -71,10 +69,9 @@ fn recount(state: &State, counts: &mut Counts) -> bool {
     has_changed
 }
 
-/// Sends `counts` to a node that knows of such; false if that has to be tried again.
+/// Sends `counts` to a node; false if that has to be tried again.
 fn tell(sender: &Sender, counts: &Counts) -> bool {
-    sender.peer().version < SINCE_VERSION
-        || postcard::to_stdvec(counts).is_ok_and(|bytes| sender.try_send(kind::KEY_COUNTS, &bytes).is_ok())
+    postcard::to_stdvec(counts).is_ok_and(|bytes| sender.try_send(kind::KEY_COUNTS, &bytes).is_ok())
 }
 
 /// Takes in what another node has sent.

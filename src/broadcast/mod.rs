@@ -19,9 +19,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use tokio::task::{JoinHandle, spawn_local};
 
-/// The first version of the protocol between nodes that has announcements and surveys.
-const SINCE_VERSION: u16 = 6;
-
 /// Sends the other running members news of which the next replaces one that is lost.
 #[derive(Default)]
 struct Announcer {
@@ -38,9 +35,7 @@ impl Announcer {
             // A node that does not answer must not delay the others.
             self.sending.entry(node).or_insert_with(|| {
                 spawn_local(async move {
-                    if let Some(sender) =
-                        link(&worker, node).await.filter(|to| to.peer().version >= SINCE_VERSION)
-                    {
+                    if let Some(sender) = link(&worker, node).await {
                         let _ = sender.try_send(kind, &bytes);
                     }
                 })

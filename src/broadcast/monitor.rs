@@ -3,7 +3,6 @@
 //! The client's node opens a link of its own to each member. There a monitor without a connection receives the lines,
 //! which travel as a stream of bytes, as one may be larger than a frame.
 
-use super::SINCE_VERSION;
 use super::survey::{ANSWER_TIMEOUT, Silence, others};
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::NodeId;
@@ -104,9 +103,6 @@ impl Watcher {
         let state = &self.worker.state;
         let Some(link) = connect(&self.worker, node).await else { return Silence::without_link(state, node) };
         let (sender, mut partial) = (link.sender(), Vec::new());
-        if sender.peer().version < SINCE_VERSION {
-            return Silence::Older;
-        }
         let hearing = link.run(|_, frame| {
             let whole = memchr::memrchr(b'\n', &frame.payload).map(|end| partial.len() + end + 1);
             partial.extend_from_slice(&frame.payload);

@@ -24,8 +24,6 @@ use tokio::time::{sleep, timeout};
 
 /// Delay before a new attempt to subscribe to a node.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The first link protocol that has [`Notification::Replaced`].
-const REPLACED_SINCE_VERSION: u16 = 6;
 /// How long a client waits until other nodes know its interests.
 const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -183,10 +181,7 @@ pub(crate) fn listen(
 
 /// Sends a subscriber its notifications.
 async fn speak(subscriber: Arc<RemoteSubscriber>, sender: Sender) {
-    while let Some(mut notifications) = poll_fn(|task| subscriber.poll(task)).await {
-        if sender.peer().version < REPLACED_SINCE_VERSION {
-            notifications.retain(|notification| *notification != Notification::Replaced);
-        }
+    while let Some(notifications) = poll_fn(|task| subscriber.poll(task)).await {
         // Send pieces that fit into a frame.
         for notifications in notifications.chunks(1024) {
             let sent = match postcard::to_stdvec(notifications) {

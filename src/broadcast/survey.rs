@@ -3,7 +3,7 @@
 //! No lease and no majority is needed. All members are asked at once, and one that does not answer in time is named as
 //! such, so administrators get an answer when they need it most.
 
-use super::{SINCE_VERSION, monitor};
+use super::monitor;
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::command::server::hot_keys;
@@ -40,8 +40,6 @@ enum Question {
 /// Why a node has given no answer.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Silence {
-    /// It speaks a protocol without the question.
-    Older,
     Unreachable(String),
 }
 
@@ -59,13 +57,8 @@ impl Silence {
 
     /// The text of the error in place of the answer of the node at `address`.
     pub(super) fn error(&self, address: &str) -> String {
-        let text = match self {
-            Silence::Older => {
-                format!("ERR node {address} runs an older version: upgrade it, or ask it directly")
-            }
-            Silence::Unreachable(why) => format!("UNREACHABLE node {address}: {why}"),
-        };
-        text.replace(['\r', '\n'], " ")
+        let Silence::Unreachable(why) = self;
+        format!("UNREACHABLE node {address}: {why}").replace(['\r', '\n'], " ")
     }
 }
 
@@ -123,11 +116,6 @@ async fn order_everywhere(worker: &Rc<Worker>, order: Order, own: &str, out: &mu
         if answers.iter().filter_map(|(_, answer)| decode(answer)).any(|answer| answer.was_active) {
             return out.error(refusal.text());
         }
-        let older = answers.iter().find(|(_, answer)| *answer == Err(Silence::Older));
-        if let (Some((address, _)), Order::Start(_)) = (older, &order) {
-            return out
-                .error(format!("ERR HOTKEYS needs all nodes, and node {address} runs an older version"));
-        }
     }
     let answers = ask_all(worker, Question::HotKeys(order.clone()), own).await;
     let decoded: Vec<Answer> = answers.iter().map(|(_, answer)| decode(answer).unwrap_or_default()).collect();
@@ -164,9 +152,6 @@ async fn ask(worker: &Rc<Worker>, node: NodeId, question: &Question) -> Result<V
     let is_up = worker.state.cluster.map().is_up(node);
     let sender = if is_up { link(worker, node).await } else { None };
     let sender = sender.ok_or_else(|| Silence::without_link(&worker.state, node))?;
-    if sender.peer().version < SINCE_VERSION {
-        return Err(Silence::Older);
-    }
     let answer = sender.request(kind::SURVEY, &postcard::to_stdvec(question).unwrap_or_default()).await;
     answer.map(Vec::from).map_err(|error| Silence::Unreachable(error.to_string()))
 }

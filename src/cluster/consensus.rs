@@ -167,11 +167,6 @@ pub fn is_own_kind(kind: u8) -> bool {
     matches!(kind, PRE_VOTE | VOTE | PROOF | APPEND | SNAPSHOT)
 }
 
-/// Whether frames of this kind ask for an election.
-pub(crate) fn is_candidacy(kind: u8) -> bool {
-    matches!(kind, PRE_VOTE | VOTE)
-}
-
 /// The member that owns the file in `directory`; `None` if there is no file. The file must not be open.
 pub fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
     disk::owner(directory)

@@ -21,8 +21,6 @@ pub const LEASE_MS: u64 = 500;
 /// More than clocks may drift apart in that time.
 pub(super) const MARGIN_MS: u64 = 50;
 const MS: u64 = 1_000_000;
-/// The first version of the protocol whose leaders know of the bound.
-pub(crate) const BOUND_SINCE_VERSION: u16 = 6;
 /// The name under which the metadata hold the bound, in ms. It is that of no directive, so no node applies it.
 const BOUND: &str = "cluster-lease-bound";
 
@@ -36,17 +34,6 @@ pub(crate) fn bound_ms(map: &Metadata) -> u64 {
 /// The time that is to leases of `lease_ms` what `usual` is to those of [`LEASE_MS`].
 pub(crate) fn stretch(usual: u64, lease_ms: u64) -> u64 {
     usual.saturating_mul(lease_ms) / LEASE_MS
-}
-
-/// The longest leases that every possible successor of this leader would wait for. `versions` has the version of the
-/// protocol of each other member, if it is known.
-pub(crate) fn respected_ms(map: &Metadata, versions: impl Iterator<Item = Option<u16>>) -> u64 {
-    let respected = versions.map(|version| match version {
-        Some(BOUND_SINCE_VERSION..) => u64::MAX,
-        Some(_) => LEASE_MS,
-        None => bound_ms(map),
-    });
-    respected.min().unwrap_or(u64::MAX)
 }
 
 /// How long a leader's leases are, in ms.
@@ -205,15 +192,6 @@ mod tests {
         leases.confirm(ms(2000));
         leases.grant(2, ms(2000));
         assert!(!leases.is_over(2, ms(2500)));
-    }
-
-    #[test]
-    fn only_the_usual_length_is_respected_by_older_members() {
-        let mut map = Metadata::default();
-        map.apply(Change::Set(vec![(Setting::Directive(BOUND.into()), Some(b"900".to_vec()))]));
-        let respected = |versions: &[Option<u16>]| respected_ms(&map, versions.iter().copied());
-        assert_eq!([respected(&[]), respected(&[Some(6), Some(7)])], [u64::MAX; 2]);
-        assert_eq!([respected(&[Some(6), None]), respected(&[Some(5), None])], [900, LEASE_MS]);
     }
 
     /// The wanted length changes at random, changes of the bound are committed late or lost with their leader, and a

@@ -38,7 +38,6 @@ mod wire;
 pub use connection::Connection;
 pub use error::LinkError;
 pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
-pub(crate) use handshake::CONNECTING_PROVES_FIRST;
 pub use handshake::{Identity, Peer, VERSIONS};
 pub(crate) use parts::LARGE_BYTES;
 pub use queue::{CallError, Limits, Reply, Sender};
@@ -95,8 +94,7 @@ pub struct Link {
     since: Instant,
     /// See [`Connection::name`].
     name: u64,
-    /// `None` if the peer's version cannot resume links.
-    resume: Option<Resume>,
+    resume: Resume,
     /// Earlier connections. The peer may read them until it has answered on the present one, and would take their end
     /// for that of the link.
     retired: Vec<Wire>,
@@ -126,7 +124,7 @@ impl Link {
             sender: Sender::new(connection.peer, limits),
             since: connection.since,
             name: connection.name,
-            resume: (connection.peer.version >= resume::SINCE_VERSION).then(Resume::default),
+            resume: Resume::default(),
             retired: Vec::new(),
             route: watch::Sender::new(route_of(&connection)),
             offers: mpsc::unbounded_channel(),
@@ -155,11 +153,9 @@ impl Link {
         self.sender.clone()
     }
 
-    /// The means to give this link other connections; `None` if the peer's version cannot resume links.
-    pub fn steering(&self) -> Option<Steering> {
-        self.resume
-            .as_ref()
-            .map(|_| Steering { route: self.route.subscribe(), offers: self.offers.0.clone() })
+    /// The means to give this link other connections.
+    pub fn steering(&self) -> Steering {
+        Steering { route: self.route.subscribe(), offers: self.offers.0.clone() }
     }
 
     /// Runs the link until it ends, and returns the reason. `handle` gets the peer's requests and messages in
@@ -210,14 +206,13 @@ impl Link {
         let mut route = *self.route.borrow();
         let is_stalled = route == Route::Stalled && self.probe.as_ref().is_some_and(|probe| !probe.heard);
         let is_detour = connection.is_ours && connection.is_relayed;
-        if let Some(resume) = &mut self.resume
-            && (is_stalled || !is_detour)
+        if (is_stalled || !is_detour)
             // A slow relay may deliver a connection that the peer has replaced already.
             && connection.since > self.since
             && connection.wire.adopt().is_ok()
         {
             self.since = connection.since;
-            resume.begin(connection.is_ours.then_some(self.name));
+            self.resume.begin(connection.is_ours.then_some(self.name));
             (route, self.probe) = (route_of(&connection), probe_for(&connection));
             self.retired.push(std::mem::replace(&mut self.stream, connection.wire));
         }
@@ -227,7 +222,7 @@ impl Link {
 
     /// Writes what a new connection begins with; ready once frames may follow.
     fn write_again(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), LinkError>> {
-        let Some(resume) = &mut self.resume else { return Poll::Ready(Ok(())) };
+        let resume = &mut self.resume;
         while !resume.again.is_empty() {
             let written = ready!(write_some(&mut self.stream, cx, resume.again.as_slices().0))?;
             resume.again.drain(..written);
@@ -269,9 +264,7 @@ impl Link {
             }
             let left = &self.output[self.output_at..];
             let Poll::Ready(written) = write_some(&mut self.stream, cx, left)? else { return Ok(moved) };
-            if let Some(resume) = &mut self.resume {
-                resume.note_written(&left[..written]);
-            }
+            self.resume.note_written(&left[..written]);
             self.probe.iter_mut().for_each(|probe| probe.wrote = true);
             self.output_at += written;
             self.sender.shared().note_written(written, &self.fetched, written == left.len());
@@ -284,7 +277,8 @@ impl Link {
 
     /// Reads once and handles all complete frames; returns whether there were any data.
     fn read(&mut self, cx: &mut Context<'_>, handler: &mut impl Handler) -> Result<bool, LinkError> {
-        if let Some(resume) = self.resume.as_mut().filter(|resume| resume.awaited() > 0) {
+        let resume = &mut self.resume;
+        if resume.awaited() > 0 {
             let number = &mut [0; size_of::<u64>()][..resume.awaited()];
             let Poll::Ready(count) = read_some(cx, self.stream.read(number))? else { return Ok(false) };
             resume.take(&number[..count])?;
@@ -306,9 +300,7 @@ impl Link {
         let Poll::Ready(count) = read_some(cx, self.stream.read_buf(&mut self.input))? else {
             return Ok(false);
         };
-        if let Some(resume) = &mut self.resume {
-            resume.note_read(count);
-        }
+        self.resume.note_read(count);
         self.note_heard();
         self.sender.shared().awake();
         handler.begin(frame::peek(&self.input));
@@ -335,7 +327,7 @@ impl Link {
                 frame::REFUSAL => shared.complete(frame.id, Err(CallError::Refused(frame.payload))),
                 frame::LOST => shared.complete(frame.id, Err(CallError::Unknown(Arc::new(LinkError::Lost)))),
                 frame::PING => shared.append_own(frame::PONG, 0),
-                frame::RECEIVED => self.resume.iter_mut().for_each(|resume| resume.note_receipt(frame.id)),
+                frame::RECEIVED => self.resume.note_receipt(frame.id),
                 kind if kind < FIRST_OWN_KIND => handler.handle(&self.sender, frame),
                 // A PONG, or a frame kind of a later version.
                 _ => {}
@@ -371,7 +363,7 @@ impl Link {
                 // The ping is sent in another turn.
                 cx.waker().wake_by_ref();
             }
-            self.resume.iter_mut().for_each(Resume::shrink);
+            self.resume.shrink();
             (self.heard, self.wrote) = (false, false);
             self.timer.as_mut().reset(Instant::now() + limits.ping);
         }

@@ -121,7 +121,6 @@ fn item_get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         4 if is(&args[2], "ifnewer") => Some(version(&args[3])?),
         _ => return Err(error::SYNTAX),
     };
-    cx.keys.admit_attachments()?;
     let key = &args[1];
     cx.keys.read(key).map(text).transpose()?;
     let (Some(version), Some(entry)) = (cx.keys.shown_version(key), cx.keys.peek(key)) else {
@@ -142,7 +141,6 @@ fn item_get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn item_set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (key, expected) = (&args[1], version(&args[2])?);
     let changes = Changes::parse(cx, args, 4, |_, _| Ok(false))?;
-    cx.keys.admit_attachments()?;
     let old = string_extras(cx, key)?;
     match (old, expected) {
         (None, 0) => {}

@@ -316,9 +316,6 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Ok(());
     }
     let options = SetOptions::parse(args, 3, cx.keys.now_ms, "set")?;
-    if options.tags.is_some() {
-        cx.keys.admit_attachments()?;
-    }
     if options.get {
         match cx.keys.read(key) {
             Some(entry) => reply_text(cx.out, entry)?,

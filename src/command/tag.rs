@@ -80,7 +80,6 @@ pub(super) fn option(args: &Args, at: &mut usize) -> Result<OwnedTags, CmdError>
 /// TAG.SET key [tag ...]
 fn tag_set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let tags = OwnedTags::new(args.from(2).iter()).map_err(exceeded)?;
-    cx.keys.admit_attachments()?;
     let exists = cx.keys.set_tags(&args[1], tags.as_tags());
     cx.out.int(exists.into());
     Ok(())

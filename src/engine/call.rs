@@ -8,7 +8,7 @@ mod exec;
 mod scripted;
 pub(crate) mod sliced;
 
-use super::client::{Client, Ending, Multi, ReplyMode, Waiting};
+use super::client::{Client, Ending, Multi, ReplyMode};
 use super::clock::Clock;
 use super::command::{Command, Cx, Databases, Spread, flag};
 use super::error::{self, CmdError};
@@ -23,7 +23,7 @@ use crate::state::State;
 use crate::state::clients::client_flag;
 use crate::state::clients::pause::Paused;
 use crate::state::keyspace::evict::{self, Room};
-use crate::state::keyspace::partition::{DbKey, PartitionSet};
+use crate::state::keyspace::partition::PartitionSet;
 use crate::state::keyspace::{Held, Keyspace};
 use crate::state::stats::WorkerStats;
 use exec::exec;
@@ -604,28 +604,6 @@ fn end_caching(context: &mut RequestContext, row: &Row) {
     {
         tracked.caching = false;
     }
-}
-
-/// Runs requests one after the other on locked partitions. Returns these with the replies and the keys whose
-/// waiters must be served. Does not yet send anything to replicas.
-pub fn run_each<'s>(
-    context: &mut RequestContext<'s, '_>,
-    held: Held<'s>,
-    requests: &[OwnedArgs],
-) -> (Held<'s>, Vec<Vec<u8>>, Vec<DbKey>) {
-    let mut keys = context.keys(held, Routed::new());
-    context.client.waiting = Waiting::Denied;
-    let mut replies = Vec::with_capacity(requests.len());
-    for args in requests {
-        keys.forget_routed();
-        match table::find(args.as_args()) {
-            Ok(row) => run(context, row, args.as_args(), &mut keys),
-            Err(error) => context.out.error(error.text()),
-        }
-        replies.push(context.out.take_bytes());
-    }
-    let (held, ready) = keys.into_held_and_ready();
-    (held, replies, ready)
 }
 
 /// Locks the partitions a command needs and records with its keys where each stands among them; `None` if one

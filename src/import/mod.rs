@@ -21,14 +21,13 @@ mod spool;
 mod tool;
 mod writer;
 
-use crate::broadcast::{import::SINCE_VERSION, settings};
+use crate::broadcast::settings;
 use crate::client::{Address, Client};
 use crate::cluster::metadata::Settings;
 use crate::connection::{Batches, open_internal};
 use crate::engine::client;
 use crate::state::import::{Order, Plan, Progress, new_importer};
 use crate::state::{State, unix_ms};
-use crate::transport::data;
 use crate::worker::{Worker, mail};
 use session::{End, Method, Setup};
 use std::rc::Rc;
@@ -157,7 +156,6 @@ async fn hold_back(state: &State, progress: Progress, delay: Duration) {
 /// Runs a session on a thread of its own, which ends if this is cancelled.
 async fn run_session(batches: &Rc<Batches>, setup: Setup) -> Result<(), End> {
     let state = &*batches.worker.state;
-    all_can_import(&batches.worker).await.map_err(End::Restart)?;
     let mut own = client::Client::new(state.clients.detached_as(setup.client), Arc::clone(state.acl.peer()));
     own.imports = true;
     let failed = |error| End::Restart(format!("cannot begin: {error}"));
@@ -179,20 +177,6 @@ async fn loses_data(state: &State) {
         }
         state.cluster.newer(seen).await;
     }
-}
-
-/// Fails if a node is of a version that would take writes of clients meanwhile.
-async fn all_can_import(worker: &Rc<Worker>) -> Result<(), String> {
-    let (me, map) = (worker.state.cluster.me(), worker.state.cluster.map());
-    for node in map.members.keys().copied().filter(|node| *node != me && map.is_up(*node)) {
-        if data::link(worker, node).await.is_some_and(|sender| sender.peer().version < SINCE_VERSION) {
-            return Err(format!(
-                "node {} is of a version without REPLICAOF: upgrade all nodes first",
-                map.name(node)
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// Changes the plan at all nodes; false if that may not have happened.
@@ -237,7 +221,6 @@ async fn follow(worker: &Rc<Worker>, source: Address) -> Result<&'static str, St
     if matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(info)) if info.is_shoal()) {
         return Err(format!("ERR {IS_SHOAL}"));
     }
-    all_can_import(worker).await.map_err(|why| format!("ERR {why}"))?;
     let Address { host, port } = source.clone();
     let changes = match state.import_progress() {
         Some((plan, _)) if plan.is_ending => return Err("ERR REPLICAOF NO ONE is still cutting over".into()),

@@ -116,15 +116,6 @@ impl Membership {
         self.state.config.int(id::CLUSTER_LEASE_TIME) as u64
     }
 
-    /// How long this node, as the leader, wants leases to be, in ms.
-    fn wanted_lease_ms(&self) -> u64 {
-        let map = self.map();
-        let versions = self.state.cluster.contact.versions(&map);
-        let others = map.members.keys().filter(|node| **node != self.id());
-        self.configured_lease_ms()
-            .min(lease::respected_ms(&map, others.map(|node| versions.get(node).copied())))
-    }
-
     async fn request_lease(self: Rc<Self>, consensus: Consensus, is_too_far: bool) -> Renewal {
         let cluster = &self.state.cluster;
         let (node, incarnation) = (self.id(), self.me.borrow().incarnation);
@@ -188,7 +179,7 @@ impl Membership {
             }
             led = status.term;
             self.leader.borrow_mut().lead(led);
-            self.leader.borrow_mut().want_leases_of(self.wanted_lease_ms());
+            self.leader.borrow_mut().want_leases_of(self.configured_lease_ms());
             while proving.try_join_next().is_some() {}
             let asked_ns = self.now_ns();
             // Ticks are up to a millisecond early or late.

@@ -20,8 +20,6 @@ use tokio::net::lookup_host;
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{sleep, timeout};
 
-/// The first version of the protocol between nodes in which a running node can be asked to join.
-const SINCE_VERSION: u16 = 6;
 /// How long a client waits for a node to be admitted, and for the whole command.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 const MEET_TIMEOUT: Duration = Duration::from_secs(30);
@@ -105,12 +103,7 @@ impl Membership {
             return Ok(());
         }
         let own = self.profile().await;
-        let theirs = if peer.version < SINCE_VERSION {
-            let obstacle = Some("runs an older version, which joins only by `join`".into());
-            Profile { obstacle, dir: None, ..own }
-        } else {
-            decode(&link.request(kind::INTRODUCE, &[]).await?)?
-        };
+        let theirs: Profile = decode(&link.request(kind::INTRODUCE, &[]).await?)?;
         if let (Some(that), Some(this)) = (&theirs.obstacle, &own.obstacle) {
             return Err(format!("that node {that}, and this node {this}; one must be empty and alone").into());
         }

@@ -3,7 +3,6 @@
 use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus;
 use crate::cluster::joining::address_of;
-use crate::cluster::lease::{self, LEASE_MS};
 use crate::cluster::link::{Frame, LinkError, Peer, Sender};
 use crate::cluster::metadata::{Change, Member, NodeId};
 use crate::cluster::recovery::{self, EXPELLED};
@@ -74,9 +73,6 @@ impl Membership {
         let (id, payload) = (frame.id, frame.payload);
         let answer: Result<Vec<u8>, Failure> = match frame.kind {
             _ if recovery::is_expelled(&self.map(), sender.peer().node) => Err(EXPELLED.into()),
-            kind if consensus::is_candidacy(kind) && !self.respects_leases(sender.peer()) => {
-                Err("its version would not wait for leases as long as cluster-lease-time".into())
-            }
             kind if consensus::is_own_kind(kind) => match self.consensus() {
                 Some(consensus) => consensus.handle(kind, &payload).await.map_err(Into::into),
                 None => Err("not a member".into()),
@@ -104,11 +100,6 @@ impl Membership {
             Ok(bytes) => sender.reply(id, &bytes),
             Err(why) => sender.refuse(id, &why.to_string()),
         }
-    }
-
-    /// Whether `peer`, as the leader, would wait for all leases to end.
-    fn respects_leases(&self, peer: &Peer) -> bool {
-        peer.version >= lease::BOUND_SINCE_VERSION || lease::bound_ms(&self.map()) == LEASE_MS
     }
 
     fn is_replaced(&self, peer: &Peer) -> bool {

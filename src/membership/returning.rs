@@ -14,8 +14,6 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-/// The first version of the protocol between nodes that knows disks.
-const SINCE_VERSION: u16 = 6;
 /// How long a node may take to say what it has.
 const INVENTORY_TIMEOUT: Duration = Duration::from_millis(1000);
 /// How often the leader looks for members that have come back without their disks.
@@ -63,10 +61,6 @@ impl Membership {
         }
         let address = member.cluster_address();
         let asked = async {
-            let link = self.links.link(&address, Some(member.id)).await?;
-            if link.peer().version < SINCE_VERSION {
-                return Ok(Inventory::of_released(&self.map(), link.peer().incarnation));
-            }
             decode(&self.links.ask(&address, Some(member.id), kind::INVENTORY, &wanted.to_bytes()).await?)
         };
         timeout(self.state.cluster.stretched(INVENTORY_TIMEOUT), asked)

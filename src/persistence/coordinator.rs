@@ -12,7 +12,7 @@ use crate::routing::network;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::snapshots::{Ask, Purpose};
 use crate::transaction::coordinator::Coordinator;
-use crate::transaction::{STEPS_SINCE_VERSION, join_all};
+use crate::transaction::join_all;
 use crate::transport::data::{kind, link};
 use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
@@ -26,7 +26,6 @@ use tokio::time::{sleep, timeout};
 const CUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before another attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-const OLD: &str = "not all nodes have been upgraded yet";
 
 /// The sessions of one snapshot. Those that are left when this is dropped are closed.
 pub(super) struct Sessions {
@@ -53,7 +52,7 @@ impl Sessions {
             match sessions.open_and_cut(purpose).await {
                 Ok(()) => return Ok(sessions),
                 Err(why) if why == BUSY && waits => until = Instant::now() + REQUEST_TIMEOUT,
-                Err(why) if why == BUSY || why == OLD || Instant::now() > until => return Err(why),
+                Err(why) if why == BUSY || Instant::now() > until => return Err(why),
                 Err(_) => {}
             }
             drop(sessions);
@@ -103,7 +102,7 @@ impl Sessions {
     /// Asks the session of `node`. Errors that the caller does not act on name the node.
     pub(super) async fn ask(&self, node: Option<NodeId>, ask: Ask) -> Result<Bytes, String> {
         let answer = ask_node(&self.worker, node, self.number, ask).await;
-        let is_plain = |why: &str| [BUSY, NO_PART, OLD, session::CANCELLED].contains(&why);
+        let is_plain = |why: &str| [BUSY, NO_PART, session::CANCELLED].contains(&why);
         answer.map_err(|why| if is_plain(&why) { why } else { self.blame(node, &why) })
     }
 
@@ -157,9 +156,6 @@ impl Drop for Sessions {
 async fn ask_node(worker: &Rc<Worker>, node: Option<NodeId>, number: u64, ask: Ask) -> Result<Bytes, String> {
     let Some(node) = node else { return session::ask(&worker.state, number, ask).await };
     let sender = link(worker, node).await.ok_or("it cannot be reached")?;
-    if sender.peer().version < STEPS_SINCE_VERSION {
-        return Err(OLD.into());
-    }
     let question = postcard::to_stdvec(&(number, ask)).map_err(|error| error.to_string())?;
     sender.request(kind::SNAPSHOT, &question).await.map_err(|error| match error {
         CallError::Refused(why) => String::from_utf8_lossy(&why).into_owned(),

@@ -19,8 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The first version of the protocol between nodes that knows logs.
-const SINCE_VERSION: u16 = 6;
 /// The delay before the nodes are asked again, and how often the task checks that its client still waits.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long a primary waits for its replicas' acknowledgements.
@@ -97,9 +95,6 @@ async fn ask(worker: &Rc<Worker>, node: NodeId, partitions: &[u8]) -> Option<Ans
         return here(&worker.state, partitions).await;
     }
     let sender = link(worker, node).await?;
-    if sender.peer().version < SINCE_VERSION {
-        return Some((false, vec![Vec::new(); partitions.len()]));
-    }
     postcard::from_bytes(&sender.try_request(kind::SYNC_LOG, partitions).ok()?.await.ok()?).ok()?
 }
 

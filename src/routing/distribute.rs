@@ -9,12 +9,11 @@ pub(crate) use keys::{cancel, wait_here};
 use super::network;
 use super::{PendingRequest, UNKNOWN, unserved_error};
 use crate::broadcast::settings;
-use crate::cluster::link::Sender;
 use crate::command::{cache, script};
 use crate::config::{SetError, id};
 use crate::engine::call;
-use crate::engine::client::{Client, WouldWait};
-use crate::engine::distributed::{Distributed, RequestKind, runs_script};
+use crate::engine::client::WouldWait;
+use crate::engine::distributed::{Distributed, RequestKind};
 use crate::engine::error::CmdError;
 use crate::engine::keys::Routed;
 use crate::engine::multi;
@@ -25,13 +24,10 @@ use crate::engine::{blocking, record};
 use crate::state::clients::Unblock;
 use crate::state::keyspace::Held;
 use crate::transaction::coordinator::{Coordinator, Outcome, pop_first};
-use crate::transport::data::kind;
 use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use smallvec::smallvec;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Delay before another look at this node's scripts, while one runs.
@@ -188,24 +184,6 @@ async fn save(worker: &Worker) -> Result<(), String> {
     let (answer, outcome) = tokio::sync::oneshot::channel();
     worker.state.snapshots.requests.send(Box::new(|outcome| drop(answer.send(outcome))));
     outcome.await.unwrap_or_else(|_| Err("the node stops".into()))
-}
-
-/// Runs the forwarded request of `client` if it has strayed, as its node speaks version 5 of the protocol and would only
-/// send it again.
-pub(crate) async fn run_for_peer(
-    worker: &Rc<Worker>,
-    sender: &Sender,
-    client: &mut Client,
-    out: &mut Output,
-) {
-    let Some(request) = client.strayed.take() else { return };
-    for (_, args) in request.requests.iter().filter(|(row, _)| runs_script(row.command)) {
-        // From now on, that node coordinates it.
-        let _ = sender.try_send(kind::STRAY, &args.as_args()[1]);
-    }
-    let (net, tracker) = (network::of(worker), client.tracking.as_ref().map(|own| Arc::clone(&own.tracker)));
-    client.refused = false;
-    out.raw(&reply_of(worker, Coordinator::new(&net, client, out.proto, tracker).run(&request, false).await));
 }
 
 fn reply_of(worker: &Worker, outcome: Outcome) -> Vec<u8> {

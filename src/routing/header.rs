@@ -20,8 +20,6 @@ pub(crate) const ALONE: u8 = 128;
 pub(crate) const REPORTS: u8 = 16;
 /// Flag, with [`REPORTS`]: the report includes the arguments of all commands that a script runs.
 pub(crate) const REPORTS_COMMANDS: u8 = 32;
-/// The first version of the protocol between nodes that has [`REPORTS`].
-pub(crate) const REPORTS_SINCE_VERSION: u16 = 6;
 
 /// The kind of a forwarded request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

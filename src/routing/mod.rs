@@ -35,16 +35,13 @@ use crate::engine::unconfirmed::Answered;
 use crate::state::State;
 use crate::state::clients::{ClientShared, Unblock};
 use crate::state::replication::completions::{Attempt, number};
-use crate::transaction::STEPS_SINCE_VERSION;
-use crate::transport::data::{STRAYS, kind, tell_all};
+use crate::transport::data::{kind, tell_all};
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use bytes::Bytes;
 use dedup::Again;
-use header::{
-    FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, REPORTS_SINCE_VERSION, RequestHeader, TRACKS,
-};
+use header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS};
 use shoal_protocol::resp::{Limits, Mark, Output, OwnedArgs, Proto};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -79,20 +76,13 @@ pub(crate) struct Asked {
     /// The node it was sent to.
     node: NodeId,
     reply: Reply,
-    /// Whether the answer ends with a report.
-    has_report: bool,
     run: Run,
 }
 
 impl Asked {
     fn new(sender: &Sender, reply: Reply, run: Run) -> Asked {
-        Asked { node: sender.peer().node, reply, has_report: sends_reports(sender), run }
+        Asked { node: sender.peer().node, reply, run }
     }
-}
-
-/// Whether the node at the other end of a link can report what a request did.
-fn sends_reports(sender: &Sender) -> bool {
-    sender.peer().version >= REPORTS_SINCE_VERSION
 }
 
 /// The attempts to have a part run.
@@ -312,27 +302,21 @@ fn is_error(answer: &[u8], error: &[u8]) -> bool {
 /// The answer to a request that was forwarded unmodified, if it has already arrived. After the first answer
 /// of a batch, that is nearly always so.
 fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut Report) -> Option<Bytes> {
-    let ([part], [Some(Asked { reply, has_report, .. })], Merge::Only) =
-        (&*request.parts, asked, request.merge)
-    else {
+    let ([part], [Some(Asked { reply, .. })], Merge::Only) = (&*request.parts, asked, request.merge) else {
         return None;
     };
     if request.is_silent || part.form.token().is_some() {
         return None;
     }
     match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(Ok(answer)) if !answer.starts_with(b"-NOSCRIPT ") => {
-            Some(without_report(answer, *has_report, report))
-        }
+        Poll::Ready(Ok(answer)) if !answer.starts_with(b"-NOSCRIPT ") => Some(without_report(answer, report)),
         _ => None,
     }
 }
 
-/// Moves the report at the end of an answer, if it has one, into `report`.
-fn without_report(mut answer: Bytes, has_report: bool, report: &mut Report) -> Bytes {
-    if has_report {
-        answer.truncate(report.read(&answer));
-    }
+/// Moves the report at the end of an answer into `report`.
+fn without_report(mut answer: Bytes, report: &mut Report) -> Bytes {
+    answer.truncate(report.read(&answer));
     answer
 }
 
@@ -382,7 +366,7 @@ fn send(
     run: Run,
     follows: bool,
 ) -> Result<Asked, CallError> {
-    let header = header(worker, sender, request, part, run, if follows { FOLLOWS } else { 0 })?;
+    let header = header(worker, request, part, run, if follows { FOLLOWS } else { 0 })?;
     let size =
         header.user.len() + part.requests.iter().map(|args| args.as_args().extent() + 64).sum::<usize>();
     let token = part.form.token();
@@ -402,7 +386,6 @@ fn send(
 #[inline]
 fn header<'r>(
     worker: &Worker,
-    sender: &Sender,
     request: &'r Forwarded,
     part: &Part,
     run: Run,
@@ -413,14 +396,9 @@ fn header<'r>(
     if user.len() > usize::from(u16::MAX) {
         return Err(CallError::Full);
     }
-    // Such a node would fail the script halfway.
-    if request.untried.is_some() && sender.peer().version < STEPS_SINCE_VERSION {
-        return Err(CallError::Refused(Bytes::from_static(STRAYS.as_bytes())));
-    }
-    let has_report = sends_reports(sender);
     let flags = [
-        (has_report, REPORTS),
-        (has_report && Detail::wanted(&worker.state) == Detail::Commands, REPORTS_COMMANDS),
+        (true, REPORTS),
+        (Detail::wanted(&worker.state) == Detail::Commands, REPORTS_COMMANDS),
         (caller.tracker.is_some(), TRACKS),
         (caller.no_touch, NO_TOUCH),
         (caller.imports, IMPORTS),

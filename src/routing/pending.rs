@@ -497,7 +497,7 @@ fn group_by_partition(by_key: Vec<Part>) -> Vec<Part> {
 async fn await_reply(
     worker: &Worker,
     part: &Part,
-    Asked { node: asked, mut reply, has_report, .. }: Asked,
+    Asked { node: asked, mut reply, .. }: Asked,
     mut seen: u64,
     report: &mut Report,
 ) -> Result<Bytes, CallError> {
@@ -505,7 +505,7 @@ async fn await_reply(
     loop {
         tokio::select! {
             biased;
-            answer = &mut reply => return answer.map(|answer| without_report(answer, has_report, report)),
+            answer = &mut reply => return answer.map(|answer| without_report(answer, report)),
             () = cluster.newer(seen) => {}
         }
         seen = cluster.version();

@@ -32,10 +32,9 @@ use crate::state::cluster::LeaseCheck;
 use crate::state::pubsub::remote_subscribers::RemoteSubscriber;
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Waits;
-use crate::state::scripts::Scripts;
 use crate::state::transaction::Ask;
 use crate::state::warm::Fetches;
-use crate::transaction::{STEPS_SINCE_VERSION, participant};
+use crate::transaction::participant;
 use crate::transport::data::{FORGOTTEN, NOT_UNDERSTOOD, STRAYS, kind};
 use crate::transport::{Purpose, accept, admit, log_refused_link};
 use crate::worker::Worker;
@@ -419,10 +418,6 @@ impl Peer {
                 tokio::task::spawn_local(eviction::relieve(Rc::clone(&peer.worker), peer.node, request));
                 true
             }
-            kind::STRAY => {
-                peer.worker.state.scripts.note_wandering(Scripts::fingerprint(&frame.payload), true);
-                true
-            }
             _ => {
                 sender.refuse(frame.id, &format!("unknown kind of request: {}", frame.kind));
                 true
@@ -536,15 +531,8 @@ impl Peer {
         let client = std::mem::replace(&mut self.client, Client::proxy(&self.worker.state));
         let out = std::mem::take(&mut self.out);
         let worker = Rc::clone(&self.worker);
-        let old = (sender.peer().version < STEPS_SINCE_VERSION).then(|| sender.clone());
-        let mut running = Box::pin(async move {
-            let (mut client, mut out, flow) =
-                routing::here::run_on_stack(Rc::clone(&worker), client, out, is_transaction, requests).await;
-            if let Some(sender) = old {
-                Box::pin(distribute::run_for_peer(&worker, &sender, &mut client, &mut out)).await;
-            }
-            (client, out, flow)
-        });
+        let mut running =
+            Box::pin(routing::here::run_on_stack(worker, client, out, is_transaction, requests));
         if let Poll::Ready((client, out, flow)) =
             running.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {

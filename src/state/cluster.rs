@@ -455,15 +455,6 @@ impl Cluster {
         !self.is_on() || self.map.read().primary(partition) == Some(self.me())
     }
 
-    /// Whether a member that is up is known to speak an earlier protocol than `version`.
-    #[inline]
-    pub(crate) fn has_member_before(&self, version: u16) -> bool {
-        self.contact.has_met_before(version) && {
-            let map = self.map();
-            self.contact.versions(&map).into_iter().any(|(node, spoken)| spoken < version && map.is_up(node))
-        }
-    }
-
     /// The nodes that serve clients.
     pub fn serving_nodes(&self) -> Vec<NodeId> {
         self.map.read().serving_nodes().collect()

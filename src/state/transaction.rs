@@ -28,14 +28,11 @@ mod tests;
 mod wire;
 
 pub use messages::{
-    Answer, Ask, CopiedKeys, Event, PartitionChange, Replies, Requests, Reserve, Seen, Values, Wanted,
-    WatchedKey,
+    Answer, Ask, CopiedKeys, Event, PartitionChange, Requests, Seen, Values, Wanted, WatchedKey,
 };
 pub use step::{Call, Caller, End, Expect, Output, Step, Stepped, Work};
 
 const MS: u64 = 1_000_000;
-/// How long a reservation of protocol version 5 lasts at most if its coordinator is gone.
-pub const RESERVATION_TIMEOUT_NS: u64 = 1500 * MS;
 /// How long a partition stays prepared before it asks the decider for the outcome.
 pub const ASK_OUTCOME_DELAY_NS: u64 = 400 * MS;
 /// The age of a decision at which the decider itself tells the other partitions.
@@ -69,7 +66,6 @@ struct Reservation {
     id: TransactionId,
     epoch: u64,
     since_ns: u64,
-    lasts_ns: u64,
     /// See [`Holder::age`].
     age: u64,
     /// See [`Holder::is_slow`].
@@ -81,19 +77,13 @@ struct Reservation {
 pub(crate) struct Holder {
     /// Its identifier.
     pub(crate) id: TransactionId,
-    /// When its request began: see [`Step::age`]. It is 0 if that is unknown, and `u64::MAX` once the transaction is
+    /// When its request began: see [`Step::age`]. It is `u64::MAX` once the transaction is
     /// prepared, as it then waits for nobody.
     pub(crate) age: u64,
     /// Since when it holds the partition.
     pub(crate) since_ns: u64,
     /// Whether it is a script that has exceeded its time limit.
     pub(crate) is_slow: bool,
-}
-
-impl Reservation {
-    fn is_on(&self, now_ns: u64) -> bool {
-        now_ns.saturating_sub(self.since_ns) < self.lasts_ns
-    }
 }
 
 /// A change that is applied if the decider commits the transaction.
@@ -130,21 +120,10 @@ impl Ledger {
         !self.is_reserved() && self.decisions.is_empty() && self.deferred.is_empty()
     }
 
-    /// Reserves the partition for `lasts_ns`; returns false if it is already reserved.
-    pub fn reserve(&mut self, id: TransactionId, epoch: u64, now_ns: u64, lasts_ns: u64) -> bool {
-        if self.is_reserved() {
-            return false;
-        }
-        self.reservation =
-            Some(Reservation { id, epoch, since_ns: now_ns, lasts_ns, age: 0, is_slow: false });
-        true
-    }
-
     /// Reserves the free partition for a transaction of this `age`, until that ends.
-    pub(crate) fn reserve_open(&mut self, id: TransactionId, epoch: u64, now_ns: u64, age: u64) {
+    pub fn reserve(&mut self, id: TransactionId, epoch: u64, now_ns: u64, age: u64) {
         debug_assert!(!self.is_reserved());
-        let lasts_ns = u64::MAX;
-        self.reservation = Some(Reservation { id, epoch, since_ns: now_ns, lasts_ns, age, is_slow: false });
+        self.reservation = Some(Reservation { id, epoch, since_ns: now_ns, age, is_slow: false });
     }
 
     /// The transaction that holds the partition, if one does.
@@ -165,19 +144,9 @@ impl Ledger {
         self.reservation.iter_mut().filter(|own| own.id == id).for_each(|own| own.is_slow = is_slow);
     }
 
-    /// Extends the reservation by `id` for another `lasts_ns`; returns false if it has lapsed.
-    pub fn hold(&mut self, id: TransactionId, epoch: u64, now_ns: u64, lasts_ns: u64) -> bool {
-        let is_reserved = self.is_reserved_by(id, epoch, now_ns);
-        if let Some(own) = self.reservation.as_mut().filter(|_| is_reserved) {
-            own.lasts_ns = own.lasts_ns.max(now_ns.saturating_sub(own.since_ns).saturating_add(lasts_ns));
-        }
-        is_reserved
-    }
-
-    /// Whether `id` holds a reservation of this epoch that has not lapsed.
-    pub fn is_reserved_by(&self, id: TransactionId, epoch: u64, now_ns: u64) -> bool {
-        let own = self.reservation.as_ref().filter(|own| own.id == id && own.epoch == epoch);
-        own.is_some_and(|own| own.is_on(now_ns))
+    /// Whether `id` holds a reservation of this epoch.
+    pub fn is_reserved_by(&self, id: TransactionId, epoch: u64) -> bool {
+        self.reservation.as_ref().is_some_and(|own| own.id == id && own.epoch == epoch)
     }
 
     /// Ends the reservation if it belongs to `id`; returns whether it did.
@@ -196,34 +165,9 @@ impl Ledger {
         self.reservation.is_some() || self.prepared.as_ref().is_some_and(is_recent)
     }
 
-    /// Ends a reservation that has expired, or whose coordinator is not `there` any more; returns whether
-    /// there was one.
-    pub fn expire(&mut self, now_ns: u64, there: impl Fn(NodeId) -> bool) -> bool {
-        let over = self.reservation.as_ref().is_some_and(|own| {
-            let is_old = own.age > 0 || now_ns.saturating_sub(own.since_ns) >= RESERVATION_TIMEOUT_NS;
-            !own.is_on(now_ns) || is_old && !there(own.id.node)
-        });
-        if over {
-            self.reservation = None;
-        }
-        over
-    }
-
-    /// Stores a change by `id`, which must hold the reservation; returns false if it no longer does.
-    pub fn prepare(
-        &mut self,
-        id: TransactionId,
-        epoch: u64,
-        now_ns: u64,
-        decider: u8,
-        change: PartitionChange,
-    ) -> bool {
-        let may = self.is_reserved_by(id, epoch, now_ns) && self.prepared.is_none();
-        if may {
-            self.reservation = None;
-            self.keep(id, decider, change, now_ns);
-        }
-        may
+    /// Ends a reservation whose coordinator is not `there` any more; returns whether there was one.
+    pub fn expire(&mut self, there: impl Fn(NodeId) -> bool) -> bool {
+        self.reservation.take_if(|own| !there(own.id.node)).is_some()
     }
 
     /// Stores a prepared change, as replicas do after the primary.
@@ -232,24 +176,14 @@ impl Ledger {
         self.prepared = Some(Prepared { id, decider, change, since_ns: now_ns });
     }
 
-    /// Commits a transaction whose decider is this partition; returns false if its reservation has lapsed or
-    /// is older than `within_ns`.
-    pub fn decide(
-        &mut self,
-        id: TransactionId,
-        epoch: u64,
-        now_ns: u64,
-        within_ns: u64,
-        prepared: &[u8],
-    ) -> bool {
-        let since_ns = self.reservation.as_ref().map_or(0, |reservation| reservation.since_ns);
-        let may = self.is_reserved_by(id, epoch, now_ns) && now_ns.saturating_sub(since_ns) < within_ns;
-        if may {
-            debug_assert!(self.prepared.is_none(), "the decider prepares nothing");
-            self.reservation = None;
-            self.note_decision(id, prepared.to_vec(), now_ns);
-        }
-        may
+    /// Commits a transaction that has reserved this partition, its decider.
+    pub fn decide(&mut self, id: TransactionId, now_ns: u64, prepared: &[u8]) {
+        let was_reserved = self.release(id);
+        debug_assert!(
+            was_reserved && self.prepared.is_none(),
+            "the decider is reserved, and prepares nothing"
+        );
+        self.note_decision(id, prepared.to_vec(), now_ns);
     }
 
     /// Records a decision, as replicas do after the primary.
@@ -261,11 +195,11 @@ impl Ledger {
 
     /// The outcome of a transaction whose decider is this partition. A transaction that is unknown, or still
     /// undecided when its reservation ends, is aborted from then on.
-    pub fn outcome(&mut self, id: TransactionId, epoch: u64, now_ns: u64) -> Answer {
+    pub fn outcome(&mut self, id: TransactionId, epoch: u64) -> Answer {
         if self.decisions.contains_key(&id) {
             return Answer::Committed;
         }
-        if self.is_reserved_by(id, epoch, now_ns) {
+        if self.is_reserved_by(id, epoch) {
             return Answer::Undecided;
         }
         self.release(id);

@@ -102,7 +102,7 @@ fn ends(key: &[u8]) -> (u64, u64) {
 mod tests {
     use super::*;
 
-    /// The expected values are those of aHash 0.8.12 on x86-64, which nodes of protocol 5 use. If they change, a scan
+    /// The expected values are those of aHash 0.8.12 on x86-64, which released nodes use. If they change, a scan
     /// misses keys while a cluster is upgraded.
     #[test]
     fn hashes_never_change() {

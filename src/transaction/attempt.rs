@@ -10,13 +10,12 @@ mod commit;
 mod copies;
 mod moves;
 mod submit;
-mod version5;
 
 pub(super) use commit::Committed;
 pub(crate) use moves::pop_first;
 pub(super) use submit::{Pending, Reply, Request};
 
-use super::{Net, STEPS_SINCE_VERSION, ask};
+use super::{Net, ask};
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::WouldWait;
 use crate::state::acl::User;
@@ -30,7 +29,6 @@ use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use version5::Mirror;
 
 /// How long a step waits for older transactions if it takes its partitions in the order in which all do, in ns. A
 /// deadlock is unlikely then.
@@ -55,8 +53,6 @@ pub(super) enum Abort {
     Unsaved,
     /// A script that has exceeded its time limit holds a partition.
     Slow,
-    /// A node of protocol version 5 would have to send too many keys.
-    TooMuch,
 }
 
 /// What all attempts at a request have in common.
@@ -108,8 +104,6 @@ struct Member {
     /// The results so far, unless they were taken, and how many there will be once the queued work is done.
     outputs: BTreeMap<usize, Output>,
     expected: usize,
-    /// Set for a node of protocol version 5.
-    mirror: Option<Mirror>,
 }
 
 /// Where the result of a piece of work will be.
@@ -194,21 +188,14 @@ impl Attempt {
 
     /// The member for `node`, which is added if it is new.
     async fn member(&mut self, node: NodeId) -> Result<&mut Member, Abort> {
-        let mut mirror = None;
         if node != self.id.node && !self.nodes.contains_key(&node) {
-            let version = self.net().version(node).await.ok_or(Abort::Unserved)?;
-            mirror = (version < STEPS_SINCE_VERSION).then(Mirror::default);
+            self.net().version(node).await.ok_or(Abort::Unserved)?;
         }
-        Ok(self.nodes.entry(node).or_insert_with(|| Member { mirror, ..Member::default() }))
+        Ok(self.nodes.entry(node).or_default())
     }
 
     fn enlisted(&mut self, node: NodeId) -> &mut Member {
         self.nodes.get_mut(&node).expect("work is only for nodes that were enlisted")
-    }
-
-    /// Whether any node speaks protocol version 5.
-    pub(super) fn has_old_member(&self) -> bool {
-        self.nodes.values().any(|member| member.mirror.is_some())
     }
 
     /// Whether `partition` is enlisted on this very node.
@@ -262,8 +249,8 @@ impl Attempt {
 
     /// Carries out the next step on `node`.
     async fn step(&mut self, node: NodeId, end: End) -> Result<(), Abort> {
-        let (step, origin) = (self.next_step(node, end), Rc::clone(&self.origin));
-        let answer = self.enlisted(node).send(&origin.net, node, step).await;
+        let step = self.next_step(node, end);
+        let answer = ask(self.net(), node, Ask::Step(step)).await;
         self.note_answer(node, answer)
     }
 
@@ -296,9 +283,7 @@ impl Attempt {
     }
 
     fn note_answer(&mut self, node: NodeId, answer: Answer) -> Result<(), Abort> {
-        if matches!(answer, Answer::Busy | Answer::NoMemory | Answer::Unsaved | Answer::Slow)
-            && !self.has_old_member()
-        {
+        if matches!(answer, Answer::Busy | Answer::NoMemory | Answer::Unsaved | Answer::Slow) {
             // Nothing was reserved.
             self.enlisted(node).wanted = PartitionSet::default();
         }
@@ -308,7 +293,6 @@ impl Attempt {
             Answer::NoMemory => return Err(Abort::NoMemory),
             Answer::Unsaved => return Err(Abort::Unsaved),
             Answer::Slow => return Err(Abort::Slow),
-            Answer::TooMuch => return Err(Abort::TooMuch),
             _ => return Err(Abort::Unserved),
         };
         let stats = self.net().worker().stats();
@@ -328,15 +312,6 @@ impl Attempt {
     pub(super) fn into_reservations(mut self) -> Vec<(NodeId, Vec<u8>)> {
         let nodes = std::mem::take(&mut self.nodes).into_iter();
         nodes.map(|(node, member)| (node, member.held.iter().collect())).collect()
-    }
-}
-
-impl Member {
-    async fn send(&mut self, net: &Net, node: NodeId, step: Step) -> Answer {
-        match &mut self.mirror {
-            Some(mirror) => Box::pin(mirror.step(net, node, step)).await,
-            None => ask(net, node, Ask::Step(step)).await,
-        }
     }
 }
 

@@ -36,10 +36,6 @@ const UNSERVED_TIMEOUT_NS: u64 = 10_000_000_000;
 /// How many attempts may fail for want of a node before the time they have run counts as time without one.
 const FREE_FAILURES: u32 = 3;
 
-const TOO_MUCH: CmdError = CmdError::new(
-    "ERR the keys that match the pattern are too large to collect from a node that has not been upgraded yet",
-);
-
 const UNSAVED: CmdError = CmdError::new(
     "MISCONF A node that serves these keys is unable to persist to disk, and refuses writes. Please check the logs.",
 );
@@ -143,7 +139,6 @@ impl<'a> Coordinator<'a> {
                     return self.refuse(request, &error::out_of_memory(&net.worker().state, db));
                 }
                 Abort::Unsaved => return self.refuse(request, &UNSAVED),
-                Abort::TooMuch => return self.refuse(request, &TOO_MUCH),
                 Abort::Slow => return self.refuse(request, &script_run::busy_elsewhere()),
                 Abort::Unserved => {
                     failures += 1;
@@ -371,9 +366,6 @@ impl<'a> Coordinator<'a> {
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
             let frozen = async {
                 attempt.plan(PartitionSet::ALL).await?;
-                if attempt.has_old_member() {
-                    return Ok(Err("not all nodes have been upgraded yet".to_string()));
-                }
                 attempt.flush(|_| true).await?;
                 for db in dbs.iter().copied() {
                     let (proto, expect, waiting) = (Proto::Resp2, Expect::Reply, Waiting::Denied);

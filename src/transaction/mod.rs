@@ -23,8 +23,6 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-/// The first version of the protocol between nodes that has [steps](Ask::Step).
-pub const STEPS_SINCE_VERSION: u16 = 6;
 /// How long a message may take that a participant answers at once, and that can be sent again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before another attempt to reach a partition's primary.

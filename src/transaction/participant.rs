@@ -8,7 +8,6 @@
 mod copy;
 mod overdue;
 mod step;
-mod version5;
 mod warm;
 
 pub use overdue::keep;
@@ -32,7 +31,7 @@ use crate::state::replication::effect;
 use crate::state::replication::effect::kind::{DECIDE, FINISH, PREPARE};
 use crate::state::replication::{Replication, Role, Waits};
 use crate::state::transaction::{
-    Answer, Ask, End, PartitionChange, Replies, Seen, Step, TransactionId, WatchedKey, Work,
+    Answer, Ask, End, PartitionChange, Seen, Step, TransactionId, WatchedKey, Work,
 };
 use crate::state::{State, unix_ms};
 use crate::store::hasher::hash;
@@ -55,7 +54,7 @@ const REPLICAS_WAIT: (Duration, u32) = (Duration::from_secs(1), 60);
 pub async fn answer(net: &Net, ask: Ask) -> Answer {
     let worker = net.worker();
     let cluster = &worker.state.cluster;
-    let (mut until_ns, mut place) = (cluster.now_ns() + RESERVED_TIMEOUT_NS, None);
+    let until_ns = cluster.now_ns() + RESERVED_TIMEOUT_NS;
     match ask {
         Ask::Step(step) => return take_step(net, step).await,
         Ask::IsRunning(id) if !cluster.coordinated.is_running(id.number) => return Answer::Aborted,
@@ -68,14 +67,6 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Look { partition, db, ref keys } if worker.state.is_warming(db) => {
             Box::pin(warm::load_watched(net, partition, db, keys)).await;
         }
-        Ask::Reserve(ref wish) => {
-            let new = wish.wanted.iter().filter(|wanted| !wanted.is_held).map(|wanted| wanted.partition);
-            until_ns = cluster.now_ns().saturating_add(wish.timeout_ns);
-            let waiting = place.insert(cluster.reserving.join(wish.id, new.collect()));
-            if within(net, Duration::from_nanos(wish.timeout_ns), waiting.turn()).await.is_none() {
-                return Answer::Busy;
-            }
-        }
         _ => {}
     }
     loop {
@@ -86,7 +77,6 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
                 within(net, RETRY_DELAY, cluster.released(releases)).await;
             }
             Some((answer, waits)) => {
-                drop(place);
                 return confirm(net, answer, waits, lease_epoch).await;
             }
         }
@@ -168,13 +158,8 @@ async fn confirm(net: &Net, answer: Answer, mut waits: Waits, lease_epoch: u64) 
 fn try_answer(worker: &Worker, ask: &Ask) -> Option<(Answer, Waits)> {
     let mut participant = Participant::new(worker);
     let answer = match ask {
-        Ask::Reserve(wish) => participant.reserve(wish),
-        Ask::Hold { id, partitions, lasts_ns } => participant.hold(*id, partitions, *lasts_ns),
         Ask::Release { id, partitions } => participant.release(*id, partitions),
-        Ask::Prepare { id, decider, changes } => participant.prepare(*id, *decider, changes),
-        Ask::Decide { id, decider, change, prepared, within_ns } => {
-            participant.decide(*id, *decider, change, prepared, *within_ns)
-        }
+        Ask::Decide { id, decider, prepared, .. } => participant.decide(*id, *decider, prepared),
         Ask::Finish { id, partitions, commit } => participant.finish(*id, partitions, *commit),
         Ask::Forget { id, decider } => participant.forget(*id, *decider),
         Ask::Outcome { id, decider } => participant.outcome(*id, *decider),
@@ -188,6 +173,7 @@ fn try_answer(worker: &Worker, ask: &Ask) -> Option<(Answer, Waits)> {
             Some(Answer::Done)
         }
         Ask::Await { .. } | Ask::Step(_) | Ask::IsRunning(_) => Some(Answer::Refused),
+        Ask::Unused0 | Ask::Unused1 | Ask::Unused3 => Some(Answer::Refused),
     }?;
     Some((answer, participant.end()))
 }
@@ -205,10 +191,9 @@ pub(crate) fn begin_waiting(
     let state = &*worker.state;
     let mut participant = Participant::new(worker);
     let mut held = participant.enter(partitions.iter().copied())?;
-    let now_ns = participant.now_ns();
     let is_reserved = held.iter_mut().all(|(_, partition)| {
         let epoch = led(partition).map_or(0, |own| own.epoch);
-        partition.ledger().is_some_and(|ledger| ledger.is_reserved_by(id, epoch, now_ns))
+        partition.ledger().is_some_and(|ledger| ledger.is_reserved_by(id, epoch))
     });
     let mut proxy = is_reserved.then(|| Client::proxy(state));
     if let Some(client) = &mut proxy {
@@ -330,14 +315,7 @@ impl<'w> Participant<'w> {
         }
     }
 
-    fn decide(
-        &mut self,
-        id: TransactionId,
-        decider: u8,
-        change: &PartitionChange,
-        prepared: &[u8],
-        within_ns: u64,
-    ) -> Option<Answer> {
+    fn decide(&mut self, id: TransactionId, decider: u8, prepared: &[u8]) -> Option<Answer> {
         let mut held = self.enter(std::iter::once(decider))?;
         if !self.serves(&mut held) {
             return Some(Answer::Elsewhere);
@@ -345,71 +323,46 @@ impl<'w> Participant<'w> {
         let now_ns = self.now_ns();
         let (_, mut partition) = held.pop()?;
         let Some(epoch) = led(&mut partition).map(|own| own.epoch) else { return Some(Answer::Elsewhere) };
-        // The changes that were made in place hold as long as the reservation does, which has no time limit then.
-        let kept = partition.is_undoable_by(id).then(|| partition.keep_changes(self.state()));
-        if !partition.with_ledger(|ledger| ledger.decide(id, epoch, now_ns, within_ns, prepared)) {
-            debug_assert!(kept.is_none());
+        // The changes can be undone for as long as the reservation holds.
+        let is_reserved = partition.ledger().is_some_and(|ledger| ledger.is_reserved_by(id, epoch));
+        if !is_reserved || !partition.is_undoable_by(id) {
             return Some(Answer::Refused);
         }
-        if let Some(effects) = kept {
-            self.conclude(id, decider, &mut partition, |out| {
-                if !prepared.is_empty() {
-                    effect::write_decide(out, id, prepared);
-                }
-                out.extend(effects);
-            });
-            return Some(Answer::Done);
-        }
-        Some(self.apply(id, decider, partition, change, |out, sends_state| {
+        let effects = partition.keep_changes(self.state());
+        partition.with_ledger(|ledger| ledger.decide(id, now_ns, prepared));
+        self.conclude(id, decider, &mut partition, |out| {
             if !prepared.is_empty() {
                 effect::write_decide(out, id, prepared);
             }
-            if !sends_state {
-                out.extend_from_slice(&change.effects);
-            }
-        }))
+            out.extend(effects);
+        });
+        Some(Answer::Done)
     }
 
-    /// Applies a change that was not made in place here: this node has taken over the prepared partition, or the
-    /// coordinator speaks version 5. `write` writes it for the replicas; its second argument says whether they get
-    /// the keys' new state anyway. The answer is recorded.
+    /// Applies a committed change that was not made in place here, as this node has taken over the prepared partition.
+    /// False if the change cannot be decoded.
     fn apply(
         &mut self,
         id: TransactionId,
         number: u8,
         partition: Guard<'w>,
         change: &PartitionChange,
-        write: impl FnOnce(&mut Vec<u8>, bool),
-    ) -> Answer {
-        let by = self.author(id, change.client);
-        if !change.requests.all.is_empty() {
-            let mut partition = partition;
-            // Replicas get the end of the transaction and its effects in one entry.
-            if let Some(own) = partition.replication.as_mut().filter(|own| own.is_copied()) {
-                write(own.effects(), true);
-            }
-            let (mut partition, replies) = self.run(number, partition, &change.requests, by);
-            let answer = Answer::Ran(vec![(number, replies)]);
-            self.record(id, &mut partition, &answer);
-            self.tell(number, &mut partition, |_| {});
-            self.let_go(&mut partition);
-            return answer;
-        }
+    ) -> bool {
         let (state, stats) = (self.state(), self.worker.stats());
         let mut replayer = Replayer::new(state);
-        replayer.author = by;
+        replayer.author = self.author(id, change.client);
         let Some(mut partition) = replayer.change(state, stats, number, partition, change, &mut self.ready)
         else {
             tracing::error!("a change of another node's transaction cannot be understood");
-            return Answer::Unknown;
+            return false;
         };
         // A replica in full sync may lack the keys that the change builds on, so it gets their new state.
         let sends_state = partition.is_syncing();
         if sends_state {
             partition.note_states_of(&change.keys);
         }
-        self.conclude(id, number, &mut partition, |out| write(out, sends_state));
-        Answer::Done
+        self.conclude(id, number, &mut partition, |out| effect::write_finish(out, id, !sends_state));
+        true
     }
 
     /// Ends a committed transaction on a partition that has its changes. `write` writes them for the replicas.
@@ -437,7 +390,7 @@ impl<'w> Participant<'w> {
     fn finish(&mut self, id: TransactionId, partitions: &[u8], commit: bool) -> Option<Answer> {
         let held = self.enter(partitions.iter().copied())?;
         let has_lease = self.state().cluster.has_lease();
-        let (mut is_all, mut replies) = (true, Replies::new());
+        let mut is_all = true;
         for (number, mut partition) in held {
             if !has_lease || led(&mut partition).is_none() {
                 // The node that serves this partition finds out the outcome. The other partitions need not
@@ -456,12 +409,8 @@ impl<'w> Participant<'w> {
                     self.conclude(id, number, &mut partition, |out| effect::write_finish(out, id, true));
                 }
                 Some(prepared) if commit => {
-                    let tell =
-                        |out: &mut Vec<u8>, sends_state: bool| effect::write_finish(out, id, !sends_state);
-                    match self.apply(id, number, partition, &prepared.change, tell) {
-                        Answer::Done => {}
-                        Answer::Ran(ran) => replies.extend(ran),
-                        _ => return Some(Answer::Unknown),
+                    if !self.apply(id, number, partition, &prepared.change) {
+                        return Some(Answer::Unknown);
                     }
                 }
                 Some(_) => {
@@ -470,22 +419,12 @@ impl<'w> Participant<'w> {
                 }
                 // Already finished: answer as before, once all in-sync replicas know.
                 None => {
-                    let answer = led(&mut partition).and_then(|own| own.completions.answer_to(id.number));
-                    if let Some(Ok(Answer::Ran(ran))) = answer.as_deref().map(postcard::from_bytes) {
-                        replies.extend(ran);
-                    }
                     self.tell(number, &mut partition, |_| {});
                     self.let_go(&mut partition);
                 }
             }
         }
-        Some(if !is_all {
-            Answer::Elsewhere
-        } else if replies.is_empty() {
-            Answer::Done
-        } else {
-            Answer::Ran(replies)
-        })
+        Some(if is_all { Answer::Done } else { Answer::Elsewhere })
     }
 
     fn forget(&mut self, id: TransactionId, decider: u8) -> Option<Answer> {
@@ -506,10 +445,9 @@ impl<'w> Participant<'w> {
         if !self.serves(&mut held) {
             return Some(Answer::Elsewhere);
         }
-        let now_ns = self.now_ns();
         let (_, mut partition) = held.pop()?;
         let epoch = led(&mut partition).map_or(0, |own| own.epoch);
-        let answer = partition.with_ledger(|ledger| ledger.outcome(id, epoch, now_ns));
+        let answer = partition.with_ledger(|ledger| ledger.outcome(id, epoch));
         self.tell(decider, &mut partition, |_| {});
         self.let_go(&mut partition);
         Some(answer)
@@ -553,7 +491,6 @@ impl<'w> Participant<'w> {
                 expiry.remove_key(&mut partition, db, h, key);
             }
         }
-        let knows_attachments = partition.replication.as_ref().is_some_and(|own| own.knows_caches());
         let mut see = |key: &Vec<u8>| {
             let (h, mut is_new) = (hash(key), false);
             let version = partition.dbs[db].version(h, key, || {
@@ -561,7 +498,7 @@ impl<'w> Participant<'w> {
                 state.versions.next(number)
             });
             // Clients that ask for the version later get this one, so it has to outlast a failover.
-            if is_new && knows_attachments {
+            if is_new {
                 partition.note_attachment(db, key);
             }
             match version {

@@ -1,11 +1,9 @@
-//! Whom the cluster port admits, and what it shows to peers that have proved nothing.
+//! Whom the cluster port admits.
 //!
 //! A member can read and change everything. So without `cluster-secret`, a node that wants to join needs what a client
 //! with all rights needs.
 
-use super::Begin;
-use crate::cluster::joining::address_of;
-use crate::cluster::link::{CONNECTING_PROVES_FIRST, Identity, Peer};
+use crate::cluster::link::Identity;
 use crate::config::{Config, id};
 use crate::state::State;
 use crate::transport;
@@ -36,30 +34,4 @@ fn is_password_enough(config: &Config) -> bool {
     } else {
         !has_socket(id::UNIXSOCKET) && !has_socket(id::MEMCACHED_UNIXSOCKET)
     }
-}
-
-/// Whether this node may prove itself first to a peer whose version requires that: only while its cluster has a node of
-/// such a version, which gives the same proof to anybody.
-pub(crate) async fn is_being_upgraded(state: &State, claimed: Peer) -> bool {
-    let (map, contact) = (state.cluster.map(), &state.cluster.contact);
-    let mut older =
-        contact.versions(&map).into_iter().filter(|(_, version)| *version < CONNECTING_PROVES_FIRST);
-    if older.any(|(node, _)| map.is_up(node) || !map.is_founded()) {
-        return true;
-    }
-    // Only authenticated peers and clients are told the cluster's identifier.
-    let Some(me) = transport::identity(state).filter(|me| me.cluster != 0 && me.cluster == claimed.cluster)
-    else {
-        return false;
-    };
-    // A process that has just started does not know the members, and must hear from the leader to learn them.
-    if !map.is_founded() {
-        return true;
-    }
-    // The member proves itself first if this node is the one that connects.
-    let Some(address) = address_of(&map, claimed.node) else { return false };
-    let opened =
-        transport::open(state, transport::dial(&address).await, Begin::Resume { is_relayed: false }, &me)
-            .await;
-    opened.is_ok_and(|connection| connection.peer.version < CONNECTING_PROVES_FIRST)
 }

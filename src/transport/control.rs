@@ -165,7 +165,7 @@ impl ControlLinks {
         };
         // The receiver may have to pass as much on before it answers.
         let limit = ANSWER_TIMEOUT + consensus::transfer_time(payload.len());
-        if !paced::is_needed(&sender, payload) {
+        if !paced::is_needed(payload) {
             return request(&sender, kind, payload, limit)
                 .await
                 .inspect_err(|error| self.stop_if_expelled(error));

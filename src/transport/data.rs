@@ -54,8 +54,6 @@ pub(crate) mod kind {
     /// Asks the primary to evict this many bytes of what the sender holds copies of, as the sender is out of
     /// memory. If that is the quota of a cache, a byte with its database follows.
     pub const EVICT: u8 = 0x48;
-    /// A script that accesses undeclared keys: what it is called by. Only to and from nodes of version 5.
-    pub const STRAY: u8 = 0x49;
     /// A message to a participant of a distributed transaction.
     pub const TWO_PHASE: u8 = 0x85;
     /// A question about a snapshot: see `persistence/session.rs`.

@@ -104,7 +104,7 @@ pub(crate) async fn connect(
     let begin = |is_relayed| Begin::Link { purpose, is_relayed };
     let Some(node) = meant else {
         let connection = open(state, dial(address).await, begin(false), me).await?;
-        return Ok(begin_link(state, connection, purpose));
+        return Ok(Link::new(connection, purpose.limits(state)));
     };
     let is_accepted = AtomicBool::new(false);
     let direct = async {
@@ -130,16 +130,9 @@ pub(crate) async fn connect(
         },
         Some(connection) = late => connection,
     };
-    let link = begin_link(state, expect(connection, node)?, purpose);
-    if let Some(steering) = link.steering() {
-        tokio::spawn(relay::steer(Arc::clone(state), node, steering));
-    }
+    let link = Link::new(expect(connection, node)?, purpose.limits(state));
+    tokio::spawn(relay::steer(Arc::clone(state), node, link.steering()));
     Ok(link)
-}
-
-fn begin_link(state: &State, connection: Connection, purpose: Purpose) -> Link {
-    state.cluster.contact.note_peer(connection.peer);
-    Link::new(connection, purpose.limits(state))
 }
 
 /// Connects to another node's machine. The kernel repeats a lost attempt only after a second, although the network may
@@ -185,9 +178,8 @@ pub(crate) async fn admit(
     is_relayed: bool,
 ) -> Result<Connection, LinkError> {
     let identity = admission::identity(state).ok_or(LinkError::Closed)?;
-    let trusts = |claimed| admission::is_being_upgraded(state, claimed);
     let limit = state.cluster.stretched(HANDSHAKE_TIMEOUT);
-    let mut connection = Connection::accept_warily(stream, &identity, limit, trusts).await?;
+    let mut connection = Connection::accept(stream, &identity, limit).await?;
     connection.is_relayed = is_relayed;
     Ok(connection)
 }
@@ -195,10 +187,10 @@ pub(crate) async fn admit(
 /// Begins a link with a connection that was admitted.
 pub(crate) fn accept(state: &State, connection: Connection, purpose: Purpose) -> Link {
     let name = (connection.peer.node, connection.name);
-    let link = begin_link(state, connection, purpose);
+    let link = Link::new(connection, purpose.limits(state));
     let mut accepted = state.cluster.accepted_links.lock();
     accepted.retain(|_, steering| !steering.has_ended());
-    accepted.extend(link.steering().map(|steering| (name, steering)));
+    accepted.insert(name, link.steering());
     link
 }
 

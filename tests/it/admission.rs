@@ -2,8 +2,9 @@
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use shoal::cluster::link::{Identity, LinkError};
+use shoal::cluster::link::{Connection, Identity, LinkError};
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};
 
@@ -87,23 +88,42 @@ fn a_stranger_gets_no_proof_whatever_version_it_claims() {
     }
 }
 
+/// Waits until both the log and CLUSTER STATUS of `node` say how to upgrade.
+fn await_advice(node: &Server) {
+    let advice = "the peer 4 to 5; upgrade through commit 199ca145";
+    let status = || harness::text(&node.connect().line("CLUSTER STATUS").expect("a reply"));
+    eventually("CLUSTER STATUS has the advice", || status().contains(advice));
+    let log = || std::fs::read_to_string(node.dir().join("log")).expect("its log");
+    eventually("the log has the advice", || log().contains(advice));
+}
+
 #[test]
-fn an_older_node_is_admitted_only_while_the_cluster_has_one() {
+fn a_node_that_is_too_old_is_refused_with_advice() {
     let node = member_with(None, &["--cluster-secret", "s"]);
     let older = Identity { secret: "s".into(), versions: (4, 5), ..stranger(0) };
     assert!(matches!(link(&node, &older), Err(LinkError::Version { theirs: (6, _), .. })));
+    await_advice(&node);
+}
 
-    // A node that waits to join meets a member of protocol 5.
+#[test]
+fn a_node_that_asks_a_cluster_that_is_too_old_gives_advice() {
+    let older = Identity { secret: "s".into(), versions: (4, 5), ..stranger(0) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a free port");
     let port = listener.local_addr().expect("it is bound").port();
     let node = member_with(None, &["--cluster-secret", "s", "--join", &format!("127.0.0.1:{port}@{port}")]);
-    let _connection = runtime.block_on(async {
-        let limit = std::time::Duration::from_secs(20);
-        let (mut stream, _) =
-            tokio::time::timeout(limit, listener.accept()).await.expect("soon").expect("it asks");
-        tokio::io::AsyncReadExt::read_u8(&mut stream).await.expect("the link's purpose");
-        shoal::cluster::link::Connection::accept(stream, &older, limit).await.expect("a link")
+    let refusing = async {
+        loop {
+            let (mut stream, _) = listener.accept().await.expect("it asks");
+            tokio::io::AsyncReadExt::read_u8(&mut stream).await.expect("the link's purpose");
+            let met = Connection::accept(stream, &older, Duration::from_secs(20)).await;
+            assert!(matches!(met, Err(LinkError::Version { theirs: (6, _), .. })));
+        }
+    };
+    runtime.block_on(async {
+        tokio::select! {
+            () = refusing => {}
+            advised = tokio::task::spawn_blocking(move || await_advice(&node)) => advised.expect("the advice"),
+        }
     });
-    eventually("the member is admitted in turn", || link(&node, &older).is_ok());
 }

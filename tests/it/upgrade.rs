@@ -45,7 +45,6 @@ impl Seat {
         let mut command = Command::new(binary);
         self.place.tell(&mut command);
         command.args(["--workers", "2", "--memcached-port", &self.memcached.port().to_string()]);
-        // The previous release accepts these without effect.
         command.args(["--save", "1 1", "--appendonly", "yes"]);
         if seed.place.addr != self.place.addr {
             command.args(["--join", &seed.place.addr.to_string()]);
@@ -187,7 +186,6 @@ impl User {
         self.expect(&format!("EVAL \"{script}\" 3 {from} {to} {counter}"), ":0")
     }
 
-    /// The previous release needs a script to read its undeclared keys before it writes anything.
     fn undeclared(&mut self, counter: &str) -> Outcome {
         let (from, to) = self.shared("account", ACCOUNTS);
         let script = "local all = redis.call('mget', ARGV[1], ARGV[2], KEYS[1]) \
@@ -331,23 +329,21 @@ fn previous() -> Option<PathBuf> {
     Some(std::fs::canonicalize(path).expect("SHOAL_PREVIOUS names a file"))
 }
 
+/// The previous release shares some policies under another name.
 #[test]
-fn an_older_node_evicts_by_lru_while_the_cluster_has_a_policy_that_it_lacks() {
+fn both_releases_agree_on_the_eviction_policy() {
     let Some(previous) = previous() else { return };
     let seats = [(); 3].map(|()| Seat::new());
     let binaries = [Path::new(BINARY), Path::new(BINARY), &previous];
     let nodes = seats.iter().zip(binaries).map(|(seat, binary)| seat.start(binary, &seats[0])).collect();
     let cluster = Cluster { nodes };
     cluster.settle(3);
-    for (at, new, old) in [
-        (0, "allkeys-adaptive", "allkeys-lru"),
-        (1, "volatile-lrm", "volatile-lru"),
-        (2, "allkeys-lfu", "allkeys-lfu"),
-        (2, "volatile-lru", "volatile-lru"),
-    ] {
-        let reply = cluster.nodes[at].connect().call(&["CONFIG", "SET", "maxmemory-policy", new]);
+    for (at, policy) in
+        [(0, "allkeys-adaptive"), (2, "volatile-lrm"), (1, "volatile-lru"), (2, "allkeys-lrm")]
+    {
+        let reply = cluster.nodes[at].connect().call(&["CONFIG", "SET", "maxmemory-policy", policy]);
         assert_eq!(reply.expect("a reply").to_string(), "+OK");
-        for (node, policy) in cluster.nodes.iter().zip([new, new, old]) {
+        for node in &cluster.nodes {
             let own =
                 || text(&node.connect().line("CONFIG GET maxmemory-policy").expect("a reply").items()[1]);
             cluster.await_that(policy, || own() == policy);

@@ -1,8 +1,6 @@
 //! Connections between nodes: how both sides carry out the [handshake](super::handshake).
 
-use super::handshake::{
-    self, ANSWER, CONNECTING_PROVES_FIRST, CREDENTIALS, HELLO, MAGIC, PROOF, Requirement, Verdict,
-};
+use super::handshake::{self, ANSWER, CREDENTIALS, HELLO, MAGIC, PROOF, Requirement, Verdict};
 use super::{Identity, LinkError, Peer, Wire, wire};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -53,17 +51,6 @@ impl Connection {
     /// Performs the handshake as the listening side, within `limit`. Until the peer is authenticated, no memory is
     /// used except what TLS needs.
     pub async fn accept(stream: TcpStream, me: &Identity, limit: Duration) -> Result<Connection, LinkError> {
-        Connection::accept_warily(stream, me, limit, |_| std::future::ready(true)).await
-    }
-
-    /// Like [`Connection::accept`]. A peer whose version would have this side prove itself first is turned away unless
-    /// `trusts` it, which gets the identity that it claims.
-    pub(crate) async fn accept_warily<F: Future<Output = bool>>(
-        stream: TcpStream,
-        me: &Identity,
-        limit: Duration,
-        trusts: impl FnOnce(Peer) -> F,
-    ) -> Result<Connection, LinkError> {
         within(limit, async {
             stream.set_nodelay(true)?;
             if me.secret.is_empty() && !stream.peer_addr()?.ip().to_canonical().is_loopback() {
@@ -79,8 +66,7 @@ impl Connection {
                     Err(LinkError::Encryption { ours: true })
                 }
                 (_, tls) => {
-                    examine(Wire::accept(stream, tls.as_ref()).await.map_err(LinkError::Tls)?, me, trusts)
-                        .await
+                    examine(Wire::accept(stream, tls.as_ref()).await.map_err(LinkError::Tls)?, me).await
                 }
             }
         })
@@ -107,20 +93,15 @@ async fn introduce(mut stream: Wire, me: &Identity) -> Result<Connection, LinkEr
     }
     stream.read_exact(&mut answer[MAGIC.len()..]).await?;
     match handshake::judge(me, &hello, &answer) {
-        Ok((peer, proof)) => {
+        Ok(proof) => {
             stream.write_all(&proof).await?;
             let verdict = stream.read_u8().await?;
-            let peer = match peer {
-                Some(peer) => peer,
-                None if verdict == Verdict::WrongSecret as u8 => {
-                    return Err(handshake::wrong_secret(me, &answer));
-                }
-                None => {
-                    let mut credentials = [0; CREDENTIALS];
-                    stream.read_exact(&mut credentials).await?;
-                    handshake::judge_credentials(me, &hello, &answer, &credentials)?
-                }
-            };
+            if verdict == Verdict::WrongSecret as u8 {
+                return Err(handshake::wrong_secret(me, &answer));
+            }
+            let mut credentials = [0; CREDENTIALS];
+            stream.read_exact(&mut credentials).await?;
+            let peer = handshake::judge_credentials(me, &hello, &answer, &credentials)?;
             handshake::read_verdict(verdict, me, &peer)?;
             handshake::fits(me, &peer)?;
             Ok(Connection {
@@ -150,11 +131,7 @@ async fn turn_away(mut stream: TcpStream, requirement: Requirement) {
 }
 
 /// The handshake of the listening side.
-async fn examine<F: Future<Output = bool>>(
-    mut stream: Wire,
-    me: &Identity,
-    trusts: impl FnOnce(Peer) -> F,
-) -> Result<Connection, LinkError> {
+async fn examine(mut stream: Wire, me: &Identity) -> Result<Connection, LinkError> {
     let (since, mut hello) = (Instant::now(), [0; HELLO]);
     stream.read_exact(&mut hello[..MAGIC.len()]).await?;
     if !hello.starts_with(&MAGIC) {
@@ -165,21 +142,14 @@ async fn examine<F: Future<Output = bool>>(
         let _ = stream.write_all(&handshake::turned_away(Requirement::Secret)).await;
         return Err(LinkError::NoSecret { ours: true });
     }
-    let mut versions = me.versions;
-    if let Some(claimed) = handshake::wants_proof_first(me, &hello)
-        && !trusts(claimed).await
-    {
-        versions.0 = CONNECTING_PROVES_FIRST;
-    }
-    let (answer, peer) =
-        handshake::answer(&Identity { versions, ..me.clone() }, &handshake::nonce()?, &hello);
+    let (answer, peer) = handshake::answer(me, &handshake::nonce()?, &hello);
     stream.write_all(&answer).await?;
     let peer = peer?;
     let mut proof = [0; PROOF];
     stream.read_exact(&mut proof).await?;
     let verdict = handshake::verdict(me, &peer, &hello, &answer, &proof);
     let mut last = vec![verdict as u8];
-    if peer.version >= CONNECTING_PROVES_FIRST && verdict != Verdict::WrongSecret {
+    if verdict != Verdict::WrongSecret {
         last.extend(handshake::credentials(me, &hello, &answer));
     }
     let told = stream.write_all(&last).await;

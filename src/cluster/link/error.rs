@@ -6,6 +6,10 @@ use std::io;
 const WITHOUT_SECRET: &str = "only nodes of the same machine with the same requirepass are accepted, and none if the \
     default user lacks a right or clients need more than its password";
 
+/// The remedy for a peer that is too old. That commit speaks versions 4 to 6.
+const UPGRADE_PATH: &str =
+    "upgrade through commit 199ca145: first bring all nodes to that commit, and then to this version";
+
 /// Why a link could not be established, or ended.
 #[derive(Debug)]
 pub enum LinkError {
@@ -87,11 +91,14 @@ impl std::fmt::Display for LinkError {
             }
             LinkError::Timeout => f.write_str("the peer did not answer the handshake in time"),
             LinkError::NotShoal => f.write_str("the peer does not speak the protocol of Shoal's nodes"),
-            LinkError::Version { ours, theirs } => write!(
-                f,
-                "no common version of the protocol: this node speaks {} to {}, the peer {} to {}",
-                ours.0, ours.1, theirs.0, theirs.1
-            ),
+            LinkError::Version { ours, theirs } => {
+                write!(
+                    f,
+                    "no common version of the protocol: this node speaks {} to {}, the peer {} to {}",
+                    ours.0, ours.1, theirs.0, theirs.1
+                )?;
+                if theirs.1 < ours.0 { write!(f, "; {UPGRADE_PATH}") } else { Ok(()) }
+            }
             LinkError::NoSecret { ours: true } => write!(f, "without a cluster-secret, {WITHOUT_SECRET}"),
             LinkError::NoSecret { ours: false } => {
                 write!(

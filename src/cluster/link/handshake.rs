@@ -9,8 +9,8 @@
 //! ```
 //!
 //! The listening side, which anybody can reach, sends nothing that depends on the secret before the peer has proved
-//! that it knows it: a proof lets its receiver try secrets at leisure. Before [`CONNECTING_PROVES_FIRST`] the listening
-//! side's identity and proof are in its first message, where later versions have zeros, and the verdict comes alone.
+//! that it knows it: a proof lets its receiver try secrets at leisure. Its first message is padded with zeros to the
+//! size that every version reads, so that even a node that is too old learns which versions are spoken here.
 //!
 //! A proof is an HMAC-SHA256 under the cluster's secret over a label for its side and everything said before:
 //! both nonces, the identities, the versions offered and the one chosen. So neither side can answer with the
@@ -29,10 +29,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 /// The first and the last version of the protocol between nodes that this program speaks.
-pub const VERSIONS: (u16, u16) = (4, 6);
-
-/// The first version in which the listening side proves itself last.
-pub(crate) const CONNECTING_PROVES_FIRST: u16 = 6;
+pub const VERSIONS: (u16, u16) = (6, 6);
 
 /// Ends in a line break, so that a server of another protocol answers with an error at once.
 pub(super) const MAGIC: [u8; 8] = *b"SHOAL1\r\n";
@@ -134,15 +131,6 @@ pub(super) fn name(hello: &[u8; HELLO]) -> u64 {
     Reader { bytes: &hello[HELLO - 8..] }.u64()
 }
 
-/// Who the connecting side says it is, if the version that it speaks would have this side prove itself first, with a
-/// secret that people have chosen and others might guess.
-pub(super) fn wants_proof_first(me: &Identity, hello: &[u8; HELLO]) -> Option<Peer> {
-    let mut input = Reader { bytes: &hello[MAGIC.len() + 2..] };
-    let version = input.u16();
-    let is_guessable = !me.secret.is_empty() || wants_password(me, hello);
-    (is_guessable && version < CONNECTING_PROVES_FIRST).then(|| input.peer(version))
-}
-
 /// The answer to a peer that does not meet `requirement`.
 pub(super) fn turned_away(requirement: Requirement) -> [u8; ANSWER] {
     let mut out = Writer { bytes: [0; ANSWER], at: 0 };
@@ -172,26 +160,18 @@ pub(super) fn answer(
     out.put(&[ANSWERED]);
     out.put(&version.to_le_bytes());
     out.put(&u16::from(wants_password(me, hello)).to_le_bytes());
-    if version >= CONNECTING_PROVES_FIRST {
-        out.put(&[0; 24]);
-        out.put(nonce);
-    } else {
-        out.identity(me);
-        out.put(nonce);
-        let proof = prove(me, LISTENING, hello, &out.bytes[..ANSWER - PROOF]);
-        out.put(&proof.finalize().into_bytes());
-    }
+    out.put(&[0; 24]);
+    out.put(nonce);
     (out.bytes, Ok(input.peer(version)))
 }
 
-/// Checks the answer on the connecting side; returns the peer, if it has proved itself already, and this side's proof.
+/// Checks the answer on the connecting side; returns this side's proof.
 pub(super) fn judge(
     me: &Identity,
     hello: &[u8; HELLO],
     answer: &[u8; ANSWER],
-) -> Result<(Option<Peer>, [u8; PROOF]), LinkError> {
-    let (said, proof) = answer.split_at(ANSWER - PROOF);
-    let mut input = Reader { bytes: &said[MAGIC.len()..] };
+) -> Result<[u8; PROOF], LinkError> {
+    let mut input = Reader { bytes: &answer[MAGIC.len()..] };
     let status = input.take::<1>()[0];
     let (version, last) = (input.u16(), input.u16());
     if status == NO_COMMON_VERSION {
@@ -206,12 +186,7 @@ pub(super) fn judge(
     if status != ANSWERED || version < me.versions.0 || version > me.versions.1 {
         return Err(LinkError::NotShoal);
     }
-    let mut peer = None;
-    if version < CONNECTING_PROVES_FIRST {
-        prove(me, LISTENING, hello, said).verify_slice(proof).map_err(|_| wrong_secret(me, answer))?;
-        peer = Some(input.peer(version));
-    }
-    Ok((peer, prove(me, CONNECTING, hello, answer).finalize().into_bytes().into()))
+    Ok(prove(me, CONNECTING, hello, answer).finalize().into_bytes().into())
 }
 
 /// The error of a connecting side that has another secret than the side that gave `answer`.
@@ -307,7 +282,7 @@ pub(super) fn read_verdict(verdict: u8, me: &Identity, peer: &Peer) -> Result<()
     }
 }
 
-/// A proof over everything said before: `hello` and `answer`, which may lack its own proof.
+/// A proof over everything said before: `hello` and `answer`.
 fn prove(me: &Identity, label: &[u8], hello: &[u8; HELLO], answer: &[u8]) -> Hmac<Sha256> {
     let key = me.key.to_le_bytes();
     let secret = match &me.secret[..] {

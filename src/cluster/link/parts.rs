@@ -11,9 +11,6 @@ use bytes::{Buf, BufMut};
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 
-/// The first version of the protocol that has parts.
-pub(super) const SINCE_VERSION: u16 = 6;
-
 /// Payloads from this size on are worth sending in parts.
 pub(crate) const LARGE_BYTES: usize = 1 << 20;
 

@@ -12,7 +12,7 @@
 //! late answer is ignored.
 
 use super::frame::{self, FIRST_OWN_KIND, LOST, REFUSAL, REPLY, TooLarge};
-use super::parts::{self, LARGE_BYTES, Outgoing, PART_BYTES};
+use super::parts::{LARGE_BYTES, Outgoing, PART_BYTES};
 use super::{LinkError, Peer};
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
@@ -187,17 +187,13 @@ impl Sender {
     /// Queues a request like [`Sender::try_request`]. A large one is sent in parts if the peer knows these, and later
     /// frames may overtake it.
     pub(crate) fn try_request_in_parts(&self, kind: u8, payload: Bytes) -> Result<Reply, CallError> {
-        if !self.sends_in_parts(payload.len()) || payload.len() > frame::limit(kind) {
+        if payload.len() < LARGE_BYTES || payload.len() > frame::limit(kind) {
             return self.try_request(kind, &payload);
         }
         self.begin_request(kind, 0, |state, id| {
             state.large.push(kind, id, Box::new(payload));
             Ok((state.task.take(), u64::MAX))
         })
-    }
-
-    fn sends_in_parts(&self, size: usize) -> bool {
-        size >= LARGE_BYTES && self.peer().version >= parts::SINCE_VERSION
     }
 
     /// Takes a slot for a request that needs `size` bytes of the queue. `append` is given its id, and returns the waker
@@ -263,7 +259,7 @@ impl Sender {
     /// unread answers pile up, no more of the peer's requests are read. An answer that is too large for a
     /// frame is reported as lost, as by [`Sender::lose`].
     pub fn reply(&self, id: u64, payload: &[u8]) {
-        if self.sends_in_parts(payload.len()) {
+        if payload.len() >= LARGE_BYTES {
             return self.reply_from(id, crate::memory::aside(|| Bytes::copy_from_slice(payload)));
         }
         self.reply_with(id, |out| out.extend_from_slice(payload));
@@ -271,7 +267,7 @@ impl Sender {
 
     /// Answers like [`Sender::reply`], without copying a large payload all at once.
     pub(crate) fn reply_from(&self, id: u64, payload: impl Buf + Send + 'static) {
-        if !self.sends_in_parts(payload.remaining()) {
+        if payload.remaining() < LARGE_BYTES {
             return self.reply_with(id, |out| out.put(payload));
         }
         let mut state = self.shared.state.lock();

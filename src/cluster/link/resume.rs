@@ -16,9 +16,6 @@
 use super::LinkError;
 use std::collections::VecDeque;
 
-/// The first version of the protocol whose links can be resumed.
-pub(super) const SINCE_VERSION: u16 = 5;
-
 /// The most that is kept for the peer, in bytes: more than the buffers of a relayed connection hold.
 const MAX_KEPT: usize = 32 << 20;
 /// The peer is told what has arrived after this many bytes if something is sent anyway, and after that many otherwise.

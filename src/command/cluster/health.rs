@@ -10,9 +10,6 @@ use crate::state::keyspace::partition::PartitionSet;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The first version of the protocol whose leaders take the vote of a member that is being drained.
-const DRAINS_VOTES_SINCE_VERSION: u16 = 6;
-
 /// The map, corrected by this node's observations.
 pub(crate) struct Health {
     pub(crate) map: Arc<Metadata>,
@@ -27,7 +24,6 @@ pub(crate) struct Health {
     silent: BTreeSet<NodeId>,
     /// This node, if it has been without a lease for longer than an election takes.
     unleased: Option<NodeId>,
-    has_older_leader: bool,
 }
 
 impl Health {
@@ -37,11 +33,9 @@ impl Health {
         let leader = cluster.leader().filter(|leader| !silent.contains(leader));
         let is_long = unleased_ms.is_some_and(|ms| u128::from(ms) > 2 * cluster.lease_time().as_millis());
         let lacks_majority = unleased_ms.is_some() && !voters.has_majority(|node| !silent.contains(&node));
-        let version = leader.and_then(|leader| cluster.contact.versions(&map).remove(&leader));
         Health {
             is_stalled: lacks_majority || is_long && leader.is_none(),
             unleased: is_long.then(|| cluster.me()),
-            has_older_leader: version.is_some_and(|version| version < DRAINS_VOTES_SINCE_VERSION),
             waiting: waiting(cluster, &map),
             map,
             voters,
@@ -74,12 +68,11 @@ impl Health {
         self.map.partitions.iter().filter(|assignment| copies(assignment) < self.map.copies).count()
     }
 
-    /// Whether the members that stay might lose their majority if `node`, which is being drained, were stopped. Under an
-    /// older leader it keeps its vote until then, so there is nothing to wait for.
+    /// Whether the members that stay might lose their majority if `node`, which is being drained, were stopped.
     pub(crate) fn needs_vote_of(&self, node: NodeId) -> bool {
         let stays = |voter| self.is_up(voter) && !self.map.is_draining(voter);
         let is_needed = self.voters.nodes.contains(&node) && !self.voters.has_majority(stays);
-        (self.voters.is_changing || is_needed) && !self.has_older_leader
+        self.voters.is_changing || is_needed
     }
 }
 

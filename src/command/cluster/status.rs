@@ -26,6 +26,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let (cluster, now_s) = (&cx.state.cluster, cx.clock.unix_ms / 1000);
     if !cluster.is_on() {
         let mut text = "alone: no other node has joined this one; it serves all 256 partitions\n".to_string();
+        incompatible(cluster, &mut text);
         slow_script(cx.state, &mut text);
         text += &super::import::status(cx.state);
         super::load::describe_alone(cx, &mut text);
@@ -49,6 +50,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let mut unreached = cluster.contact.unreached(cluster.now_ns());
     unreached.retain(|node, _| map.members.contains_key(node));
     troubles(cluster, map, &unreached, &mut text);
+    incompatible(cluster, &mut text);
     missing_disks(cluster, map, &mut text);
     slow_script(cx.state, &mut text);
     if map.is_founded() {
@@ -106,6 +108,13 @@ fn troubles(cluster: &Cluster, map: &Metadata, unreached: &BTreeMap<NodeId, Fail
     }
     for node in cluster.contact.relayed(cluster.now_ns()).into_iter().filter(|node| map.is_up(*node)) {
         *text += &format!("reached only through another node: node {}\n", map.name(node));
+    }
+}
+
+/// Says if a node is being refused for its version. It may be no member, and then no other line names it.
+fn incompatible(cluster: &Cluster, text: &mut String) {
+    if let Some((from, why)) = cluster.contact.incompatible(cluster.now_ns()) {
+        *text += &format!("REFUSED: a node at {from}: {why}\n");
     }
 }
 
@@ -192,7 +201,7 @@ fn lease_time(map: &Metadata, configured_ms: u64, text: &mut String) {
     let agreed_ms = bound_ms(map);
     if agreed_ms != configured_ms {
         let condition = if agreed_ms < configured_ms {
-            "the leader has reached all members, and none runs an older version"
+            "the voters have agreed on it"
         } else {
             "the longer ones have ended"
         };

@@ -110,7 +110,6 @@ fn item_lock(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         at += 1;
     }
-    cx.keys.admit_attachments()?;
     let exists = string_extras(cx, key)?.is_some();
     let is_locked = cx.keys.lock(key).is_some();
     if is_locked || is_behind_others(cx, key) {

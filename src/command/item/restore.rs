@@ -40,9 +40,6 @@ fn item_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             return Err(CmdError::new("ERR the parcel is that of another key"));
         }
         Contents::Key(mut entry, access) if !entry.is_expired(now_ms) || entry.is_locked(now_ms) => {
-            if entry.is_attached() {
-                cx.keys.admit_attachments()?;
-            }
             entry.set_clock(cx.keys.recorder().restored(access.idle_s, access.frequency, now_ms));
             Some(cx.keys.restore(key, entry, replaces))
         }

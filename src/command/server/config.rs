@@ -13,9 +13,6 @@ use crate::state::State;
 use crate::state::clients::limits;
 use shoal_protocol::resp::Args;
 
-/// The first version of the protocol between nodes at which they know `upstream`.
-const UPSTREAM_VERSION: u16 = 6;
-
 const ADMIN: Flags = flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE]);
 
 const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
@@ -82,12 +79,6 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let moving = [id::SHARDED, id::CACHE].into_iter().find(|id| given_value(args, *id).is_some());
     if let Some(directive) = moving.filter(|_| cx.client.waiting == Waiting::Denied) {
         return Err(CmdError::with(format!("ERR {} cannot be changed in a transaction", directive.name())));
-    }
-    // An older node would go on answering from its own store.
-    if given_value(args, id::UPSTREAM).is_some_and(|servers| !servers.is_empty())
-        && cx.state.cluster.has_member_before(UPSTREAM_VERSION)
-    {
-        return Err(CmdError::new("ERR not all nodes have been upgraded yet"));
     }
     if is_password_of_another_node(cx.state, &pairs) {
         return Err(PASSWORD_ELSEWHERE);

@@ -66,20 +66,11 @@ pub fn are_shared(pairs: &[(&[u8], &[u8])]) -> bool {
 fn directives(state: &State, ids: impl Iterator<Item = Id>) -> Settings {
     let shared = ids.filter(|id| id.row().shared);
     let values = shared.flat_map(|id| state.config.get(&[id.name().as_bytes()]));
-    let mut settings = Settings::new();
-    for (name, mut value) in values {
-        if let Some(stand_in) = policy_stand_in(&name, value.as_bytes()) {
-            let exact = std::mem::replace(&mut value, stand_in.into());
-            settings.push((Setting::Directive(EXACT_POLICY.into()), Some(exact.into_bytes())));
-        }
-        settings.push((Setting::Directive(name), Some(value.into_bytes())));
-    }
-    settings
+    values.map(|(name, value)| (Setting::Directive(name), Some(value.into_bytes()))).collect()
 }
 
-/// What is shared in place of `value`, if directive `name` is the eviction policy and nodes of link protocol 5 lack that
-/// one. They would keep their own, which may be not to evict. They ignore case, and share policies in lower case: so upper case
-/// means that [`EXACT_POLICY`] is current.
+/// What the previous release shares in place of `value`, if directive `name` is the eviction policy. Policies are
+/// otherwise shared in lower case, so upper case means that [`EXACT_POLICY`] is current.
 fn policy_stand_in(name: &str, value: &[u8]) -> Option<&'static str> {
     match value {
         _ if name != config::id::MAXMEMORY_POLICY.name() => None,

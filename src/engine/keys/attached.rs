@@ -2,23 +2,9 @@
 
 use super::Keys;
 use crate::config::notify;
-use crate::engine::error::CmdError;
 use crate::store::attachment::{Attachment, Lock, Tags};
 
-/// The first version of the protocol between nodes whose effects carry tags and locks.
-const SINCE_VERSION: u16 = 6;
-
 impl Keys<'_> {
-    /// Refuses to attach anything to a key while a node is running that could not keep a copy of it. A replica does
-    /// what its primary has done.
-    #[inline]
-    pub(crate) fn admit_attachments(&self) -> Result<(), CmdError> {
-        if !self.is_confined && self.state.cluster.has_member_before(SINCE_VERSION) {
-            return Err(CmdError::new("ERR not all nodes have been upgraded yet"));
-        }
-        Ok(())
-    }
-
     /// Replaces the tags of `key` and announces that, unless they are the same; false if there is no such key.
     pub(crate) fn set_tags(&mut self, key: &[u8], tags: Tags) -> bool {
         let Some(entry) = self.entry_mut(key) else { return false };

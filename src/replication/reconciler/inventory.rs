@@ -1,6 +1,5 @@
 //! What a process has of each partition, in memory or from its disk, as it tells other nodes.
 
-use crate::cluster::metadata::Metadata;
 use crate::cluster::returning::Has;
 use crate::state::State;
 use crate::state::replication::recent::EntryId;
@@ -51,11 +50,6 @@ impl Inventory {
             None => (0, Copy::Live),
         };
         Inventory { incarnation, copies: (0..=u8::MAX).map(copy).collect() }
-    }
-
-    /// That of a process of a version without disks: whatever `map` gives it is live.
-    pub(crate) fn of_released(map: &Metadata, incarnation: u64) -> Inventory {
-        Inventory { incarnation, copies: map.partitions.iter().map(|a| (a.epoch, Copy::Live)).collect() }
     }
 
     /// What it has of each partition.

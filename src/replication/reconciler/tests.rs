@@ -329,12 +329,7 @@ fn a_partition_is_handed_over_between_transactions() {
     let epoch = one.copy_first(3);
     let period = one.map.partitions[3].period();
     let id = TransactionId { node: 2, number: 7 };
-    assert!(one.state.keyspace.enter(3).with_ledger(|ledger| ledger.reserve(
-        id,
-        epoch,
-        one.now_ns,
-        u64::MAX
-    )));
+    one.state.keyspace.enter(3).with_ledger(|ledger| ledger.reserve(id, epoch, one.now_ns, u64::MAX));
     one.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });
     assert!(one.look().1.is_empty());
     let is_closing =

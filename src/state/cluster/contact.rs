@@ -6,13 +6,12 @@
 //! that is probably gone.
 
 use crate::cluster::consensus::Voters;
-use crate::cluster::link::{LinkError, Peer};
-use crate::cluster::metadata::{Metadata, NodeId};
+use crate::cluster::link::LinkError;
+use crate::cluster::metadata::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::mem::{self, Discriminant};
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU16, Ordering};
 
 /// A failure that has not recurred for this long is no longer reported, in ns.
 const FAILURE_TIMEOUT_NS: u64 = 10_000_000_000;
@@ -24,11 +23,7 @@ const MAX_REFUSED_LINKS: usize = 100;
 
 /// A node's observations of its contact with others.
 #[derive(Default)]
-pub struct Contact(
-    Mutex<Noticed>,
-    /// The lowest version of the protocol among the peers; 0 while there are none.
-    AtomicU16,
-);
+pub struct Contact(Mutex<Noticed>);
 
 #[derive(Default)]
 struct Noticed {
@@ -36,12 +31,12 @@ struct Noticed {
     failures: BTreeMap<NodeId, Failure>,
     /// Nodes to which a link leads through another one, and when that was last observed.
     relayed: BTreeMap<NodeId, u64>,
-    /// Each node's process on the latest link with it.
-    peers: BTreeMap<NodeId, Peer>,
     voters: Voters,
     joining: Option<Joining>,
     /// From where links were refused, for which kind of reason, and when that was last logged.
     refused_links: HashMap<(IpAddr, Discriminant<LinkError>), u64>,
+    /// The latest link that was refused for its version of the protocol: when, from where, and the error.
+    incompatible: Option<(u64, IpAddr, String)>,
 }
 
 /// A node that could not be reached.
@@ -92,29 +87,6 @@ impl Contact {
         self.0.lock().voters.clone()
     }
 
-    /// Records a link with an authenticated `peer`.
-    pub(crate) fn note_peer(&self, peer: Peer) {
-        let peers = &mut self.0.lock().peers;
-        peers.insert(peer.node, peer);
-        self.1.store(peers.values().map(|peer| peer.version).min().unwrap_or(0), Ordering::Relaxed);
-    }
-
-    /// Whether the latest link with some node, which may be gone, had an earlier protocol than `version`.
-    #[inline]
-    pub(super) fn has_met_before(&self, version: u16) -> bool {
-        (1..version).contains(&self.1.load(Ordering::Relaxed))
-    }
-
-    /// The version of the protocol that each node speaks, as far as this one has been linked with the process that `map`
-    /// names; with any process, if there is no map yet.
-    pub(crate) fn versions(&self, map: &Metadata) -> BTreeMap<NodeId, u16> {
-        let is_named = |peer: &&Peer| {
-            let member = map.members.get(&peer.node);
-            !map.is_founded() || member.is_some_and(|member| member.incarnation == peer.incarnation)
-        };
-        self.0.lock().peers.values().filter(is_named).map(|peer| (peer.node, peer.version)).collect()
-    }
-
     /// Records that `node` could not be reached.
     pub fn failed(&self, node: NodeId, why: String, now_ns: u64) {
         let failures = &mut self.0.lock().failures;
@@ -153,7 +125,11 @@ impl Contact {
     /// Records that a link from `from` was refused. Returns whether to log it: refused peers retry at once, and may
     /// be anybody.
     pub fn refused_link(&self, from: IpAddr, why: &LinkError, now_ns: u64) -> bool {
-        let links = &mut self.0.lock().refused_links;
+        let mut noticed = self.0.lock();
+        if matches!(why, LinkError::Version { .. }) {
+            noticed.incompatible = Some((now_ns, from, why.to_string()));
+        }
+        let links = &mut noticed.refused_links;
         links.retain(|_, logged_ns| now_ns.saturating_sub(*logged_ns) < REPEAT_WARNING_NS);
         let kind = (from, mem::discriminant(why));
         let is_news = links.len() < MAX_REFUSED_LINKS && !links.contains_key(&kind);
@@ -161,6 +137,12 @@ impl Contact {
             links.insert(kind, now_ns);
         }
         is_news
+    }
+
+    /// From where a node keeps connecting that has no version of the protocol in common with this one, and the error.
+    pub(crate) fn incompatible(&self, now_ns: u64) -> Option<(IpAddr, String)> {
+        let (seen_ns, from, why) = self.0.lock().incompatible.clone()?;
+        (now_ns.saturating_sub(seen_ns) < FAILURE_TIMEOUT_NS).then_some((from, why))
     }
 
     /// Records which node this one asks to join, and the result. Returns whether the result is new.

@@ -275,35 +275,21 @@ impl Partition {
     ) {
         let node = stream.node;
         self.begin_full_sync(number, stream, begun, version);
-        // A replica that is not connected yet is sent large values whole.
-        while self.send_part(number, node, size, |stages| stages.or(Some(false))).is_some() {}
+        while self.continue_full_sync(number, node, size).is_some() {}
         if let Some(replica) = self.replication.as_mut().and_then(|own| own.replica(node)) {
             replica.count_in_sync();
         }
     }
 
     /// Sends the next part of about `size` bytes to `node`, if it is in a full sync; returns the part's end
-    /// in the stream and its length. Large values wait until the node is connected.
+    /// in the stream and its length.
     pub fn continue_full_sync(&mut self, number: u8, node: NodeId, size: usize) -> Option<(u64, usize)> {
-        self.send_part(number, node, size, |stages| stages)
-    }
-
-    /// [`Partition::continue_full_sync`] with `assume` applied to what is known of whether the node stages large values.
-    fn send_part(
-        &mut self,
-        number: u8,
-        node: NodeId,
-        size: usize,
-        assume: fn(Option<bool>) -> Option<bool>,
-    ) -> Option<(u64, usize)> {
         debug_assert!(!self.is_dirty(), "a full sync would send uncommitted changes");
         let mut own = self.replication.take()?;
         let (epoch, sequence, made_in) = (own.epoch, own.sequence, own.made_in);
         let skipped = own.unreplicated;
         let sent = own.replica(node).and_then(|replica| {
-            let stages = assume(replica.stream.stages());
-            let mut full_sync =
-                replica.full_sync.take_if(|sync| stages.is_some() || !sync.is_at_large_values(&self.dbs))?;
+            let mut full_sync = replica.full_sync.take()?;
             let head = Head {
                 partition: number,
                 epoch,
@@ -313,7 +299,7 @@ impl Partition {
             };
             let mut part = Vec::with_capacity(size + size / 4);
             full_sync.skipped = skipped;
-            let is_all = full_sync.next_part(&mut self.dbs, size, stages, &mut part);
+            let is_all = full_sync.next_part(&mut self.dbs, size, &mut part);
             replica.last = replica.stream.append(&Record::Part(head), &part);
             if is_all {
                 replica.last = replica.stream.append(&Record::Last(head), &made_in.to_le_bytes());

@@ -56,7 +56,6 @@ pub enum Notification {
     /// One command has changed keys with prefixes that the other node listens to.
     Broadcast(Vec<(Vec<u8>, u64)>),
     /// A database was flushed or swapped: any key that was read on behalf of the other node's clients may have changed.
-    /// Since link protocol 6.
     Replaced,
 }
 

@@ -76,7 +76,7 @@ impl FullSync {
     }
 
     /// Whether only large values are left to send.
-    pub(crate) fn is_at_large_values(&self, dbs: &Dbs) -> bool {
+    fn is_at_large_values(&self, dbs: &Dbs) -> bool {
         dbs.get(self.db).is_none() && !self.large.is_empty()
     }
 
@@ -85,17 +85,10 @@ impl FullSync {
         self.large.next_bytes(dbs)
     }
 
-    /// Writes about `size` bytes to `part`; returns whether they were the last. `stages` tells whether the replica can stage
-    /// large values. While that is unknown, none are sent.
-    pub(crate) fn next_part(
-        &mut self,
-        dbs: &mut Dbs,
-        size: usize,
-        stages: Option<bool>,
-        part: &mut Vec<u8>,
-    ) -> bool {
+    /// Writes about `size` bytes to `part`; returns whether they were the last.
+    pub(crate) fn next_part(&mut self, dbs: &mut Dbs, size: usize, part: &mut Vec<u8>) -> bool {
         self.size = Some(size);
-        if self.is_at_large_values(dbs) && stages == Some(true) {
+        if self.is_at_large_values(dbs) {
             return self.large.send(dbs, size, part);
         }
         while let Some(db) = dbs.get(self.db) {
@@ -107,12 +100,12 @@ impl FullSync {
                 continue;
             }
             if let Some(cursor) = self.remains_cursor {
-                self.send_remains(db.remains().filter(|_| stages != Some(false)), cursor, size, part);
+                self.send_remains(db.remains(), cursor, size, part);
                 continue;
             }
             self.cursor = db.scan_until(self.cursor, |entry| {
                 if self.is_ahead(self.db, entry.key()) || self.large.contains(self.db, entry.key()) {
-                } else if stages != Some(false) && is_large(entry, size) {
+                } else if is_large(entry, size) {
                     self.large.insert(self.db, entry.key());
                 } else {
                     effect::write_put(part, self.db, entry);
@@ -125,7 +118,7 @@ impl FullSync {
                 self.db += 1;
             }
         }
-        let is_all = self.large.is_empty() || stages == Some(false);
+        let is_all = self.large.is_empty();
         if is_all {
             self.large.finish(dbs, part);
         }

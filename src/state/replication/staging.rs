@@ -18,9 +18,6 @@ use super::effect::{self, bytes, number};
 use crate::store::entry::{Entry, Payload};
 use crate::store::table::Keyed;
 
-/// The first version of the protocol between nodes that has staging.
-pub(crate) const SINCE_VERSION: u16 = 6;
-
 /// The kinds of effects, besides those of [`effect::kind`]. The number of a staged value follows most of them.
 pub(crate) mod kind {
     /// Does nothing; marks an entry that refers to staged values, or a part of a request's argument.

@@ -231,10 +231,9 @@ impl ReplicationStream {
         self.version.store(version, Ordering::Release);
     }
 
-    /// Whether the node can stage large values; `None` while that is unknown.
-    pub(crate) fn stages(&self) -> Option<bool> {
-        let version = self.version.load(Ordering::Acquire);
-        (version > 0).then_some(version >= staging::SINCE_VERSION)
+    /// Whether a link to the node has been opened.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.version.load(Ordering::Acquire) > 0
     }
 
     /// Records how many bytes the node has left: for any copy, and for the last one of a partition.

@@ -57,11 +57,6 @@ impl Replication {
         self.moving.is_some() && self.unreplicated & bit(db) != 0
     }
 
-    /// Whether all replicas understand the effects of caches. They came with the same version as staging.
-    pub(crate) fn knows_caches(&self) -> bool {
-        self.replicas.iter().all(|replica| replica.stream.stages() != Some(false))
-    }
-
     /// Ends the move of this `partition`, if there is one, as it stays here.
     pub(crate) fn cancel_move(&mut self, partition: u8) {
         if self.moving.take().is_some() {
@@ -95,7 +90,7 @@ impl Partition {
 
     /// Whether it has keys without replicas that are yet to be sent before it is handed over.
     pub(crate) fn has_keys_to_move(&self) -> bool {
-        let Some(own) = self.replication.as_ref().filter(|own| own.knows_caches()) else { return false };
+        let Some(own) = self.replication.as_ref() else { return false };
         let has_keys = |db| self.dbs.get(db).is_some_and(|keys| !keys.is_empty());
         own.moving.map_or_else(|| members(own.unreplicated).any(has_keys), |moving| moving.left != 0)
     }

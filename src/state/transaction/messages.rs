@@ -1,12 +1,10 @@
 //! What the coordinator of a distributed transaction asks the primaries of partitions, and what they answer.
 //!
-//! Variants keep their places, which are their numbers on a link. Version 5 of the protocol has none after
-//! [`Ask::Recall`], and only its coordinators send [`Ask::Reserve`], [`Ask::Hold`] and [`Ask::Prepare`] to each other.
+//! Variants and fields keep their places, by which a link and the log tell them apart. So some are there that no
+//! node uses.
 
 use super::{Step, Stepped, TransactionId, wire};
-use crate::store::partial::{Gap, Part};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The changes that a transaction makes to a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,27 +18,24 @@ pub struct PartitionChange {
     pub client: u64,
     /// Keyspace events to publish.
     pub events: Vec<Event>,
-    /// Requests that the primary runs instead of applying effects.
+    /// Unused, but logs have it.
     pub requests: Requests,
 }
 
-/// Requests that a partition's primary runs on its own data.
+/// How a client reads keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requests {
     /// The database.
     pub db: usize,
-    /// Whether replies are encoded as RESP3.
+    /// Unused.
     pub resp3: bool,
     /// Whether reads leave the keys' access times unchanged.
     pub no_touch: bool,
-    /// Whether the client imports another server's data, and sees expired keys.
+    /// Unused.
     pub imports: bool,
-    /// The arguments of each request.
+    /// Unused.
     pub all: Vec<Vec<Vec<u8>>>,
 }
-
-/// Replies to [`Requests`], by partition, in the order of the requests.
-pub type Replies = Vec<(u8, Vec<Vec<u8>>)>;
 
 /// A keyspace event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,17 +55,14 @@ pub struct Event {
 pub struct Wanted {
     /// The partition.
     pub partition: u8,
-    /// Whether the transaction has reserved it already, and only needs further keys.
-    pub is_held: bool,
+    pub(crate) unused1: u8,
     /// The keys, in every database.
     pub keys: Vec<Vec<u8>>,
-    /// Watched keys, with their state when the watch began.
-    pub watched: Vec<WatchedKey>,
+    pub(crate) unused3: u8,
     /// Patterns: all matching keys are needed.
     pub patterns: Vec<Vec<u8>>,
-    /// The parts needed of large values, by key, with [`Values::Partial values`].
-    pub parts: BTreeMap<Vec<u8>, Part>,
-    /// Read-only requests to run at once.
+    pub(crate) unused5: u8,
+    /// How the keys are read.
     pub reads: Requests,
 }
 
@@ -115,17 +107,10 @@ pub enum Seen {
 /// A request to the primaries of partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
-    /// Reserve partitions and return the state of keys.
-    Reserve(Reserve),
-    /// Extend existing reservations.
-    Hold {
-        /// The transaction that holds them.
-        id: TransactionId,
-        /// The partitions.
-        partitions: Vec<u8>,
-        /// How long the reservations last from now on unless they are released, in ns.
-        lasts_ns: u64,
-    },
+    /// Unused.
+    Unused0,
+    /// Unused.
+    Unused1,
     /// Release partitions; nothing was changed.
     Release {
         /// The transaction that reserved them.
@@ -133,26 +118,19 @@ pub enum Ask {
         /// The partitions.
         partitions: Vec<u8>,
     },
-    /// Store changes until the transaction's outcome is known.
-    Prepare {
-        /// The transaction.
-        id: TransactionId,
-        /// The decider, which will know the outcome.
-        decider: u8,
-        /// The changes, by partition.
-        changes: Vec<(u8, PartitionChange)>,
-    },
-    /// Commit a transaction, and apply its change to the decider.
+    /// Unused.
+    Unused3,
+    /// Commit a transaction.
     Decide {
         /// The transaction.
         id: TransactionId,
         /// Its decider.
         decider: u8,
-        /// The change to the decider.
+        /// Always empty: the decider has made its changes in place.
         change: PartitionChange,
         /// The prepared partitions.
         prepared: Vec<u8>,
-        /// How long after the reservation the transaction may still be committed, in ns.
+        /// Always `u64::MAX`: a reservation has no time limit.
         within_ns: u64,
     },
     /// Apply prepared changes, or drop them.
@@ -219,34 +197,15 @@ pub enum Ask {
     ForgetAll(Vec<(TransactionId, u8)>),
 }
 
-/// The partitions to reserve, and how.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reserve {
-    /// The transaction.
-    pub id: TransactionId,
-    /// The keys that are needed, by partition.
-    pub wanted: Vec<Wanted>,
-    /// Which values to return.
-    pub values: Values,
-    /// Whether the transaction may need memory on the participant.
-    pub needs_memory: bool,
-    /// Whether to track the keys, because clients of the coordinator cache them.
-    pub tracks: bool,
-    /// How long to wait for other transactions' reservations, in ns.
-    pub timeout_ns: u64,
-    /// How long the reservation lasts unless it is released, in ns.
-    pub lasts_ns: u64,
-}
-
-/// The values that a reservation returns.
+/// How much of their values the copies of keys have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Values {
-    /// None.
-    Nothing,
+    /// Unused.
+    Unused0,
     /// Those of all keys.
     Whole,
-    /// Those of all keys, but only partial values of large ones.
-    Excerpts,
+    /// Unused.
+    Unused2,
     /// What this XREAD or XREADGROUP request reads.
     Read(Vec<Vec<u8>>),
 }
@@ -259,8 +218,7 @@ pub struct CopiedKeys {
     /// Effects that create the keys in an empty partition.
     #[serde(with = "wire::bytes")]
     pub effects: Vec<u8>,
-    /// The database and key of each partial value, and what it lacks.
-    pub gaps: Vec<(usize, Vec<u8>, Gap)>,
+    pub(crate) unused: u8,
 }
 
 impl Ask {
@@ -273,19 +231,10 @@ impl Ask {
 /// The answer to an [`Ask`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
-    /// All partitions are reserved.
-    Reserved {
-        /// Copies of the keys, by partition.
-        copies: Vec<CopiedKeys>,
-        /// Replies to the read-only requests.
-        replies: Replies,
-        /// Whether all watched keys are unchanged.
-        unchanged: bool,
-        /// How long the partitions stay reserved and served at least, in ns from before the request was sent.
-        for_ns: u64,
-    },
-    /// The partitions stay reserved and served for at least this many ns from before the request was sent.
-    Held(u64),
+    /// Unused.
+    Unused0,
+    /// Unused.
+    Unused1,
     /// An older transaction has reserved a partition, or wants to: try again.
     Busy,
     /// A partition is served by another node, or by none: nothing was done.
@@ -294,8 +243,8 @@ pub enum Answer {
     NoMemory,
     /// Done, and acknowledged by all in-sync replicas.
     Done,
-    /// Done, as for [`Answer::Done`], with the replies to the requests.
-    Ran(Replies),
+    /// Unused.
+    Unused6,
     /// It is too late; nothing was done.
     Refused,
     /// The request may or may not have been carried out.
@@ -308,8 +257,8 @@ pub enum Answer {
     Aborted,
     /// The state of the keys.
     Seen(Vec<Seen>),
-    /// More keys match the patterns than may be sent; nothing was done.
-    TooMuch,
+    /// Unused.
+    Unused13,
     /// It is no longer known whether the transaction was committed.
     Forgotten,
     /// The step was carried out.
@@ -323,6 +272,6 @@ pub enum Answer {
 impl Answer {
     /// Whether the request was carried out.
     pub fn is_done(&self) -> bool {
-        matches!(self, Answer::Done | Answer::Ran(_))
+        matches!(self, Answer::Done)
     }
 }

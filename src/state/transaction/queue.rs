@@ -54,12 +54,6 @@ pub struct Waiting<'q> {
 }
 
 impl Queue {
-    /// Queues `id` for `partitions` behind all others.
-    pub fn join(&self, id: TransactionId, partitions: PartitionSet) -> Waiting<'_> {
-        let youngest = self.places.lock().last().map_or(0, |place| place.age);
-        self.join_by_age(id, youngest, partitions)
-    }
-
     /// Queues `id` for `partitions` behind all that are not younger.
     pub(crate) fn join_by_age(&self, id: TransactionId, age: u64, partitions: PartitionSet) -> Waiting<'_> {
         let place = Arc::new(Place { id, age, partitions, changes: EventCount::default() });
@@ -144,7 +138,7 @@ mod tests {
     fn join<'q>(queue: &'q Queue, number: u64, partitions: &[u8]) -> Waiting<'q> {
         let mut set = PartitionSet::default();
         partitions.iter().for_each(|partition| set.insert(*partition));
-        queue.join(TransactionId { node: 1, number }, set)
+        queue.join_by_age(TransactionId { node: 1, number }, 1, set)
     }
 
     #[test]

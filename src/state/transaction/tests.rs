@@ -1,37 +1,26 @@
 use super::*;
 
-const LASTS_NS: u64 = 2000 * MS;
-
+/// Each transaction has a coordinator of its own.
 fn id(number: u64) -> TransactionId {
-    TransactionId { node: 1, number }
+    TransactionId { node: number, number }
 }
 
 #[test]
-fn one_holds_at_a_time_and_not_for_ever() {
+fn a_reservation_ends_with_its_coordinator() {
     let mut ledger = Ledger::default();
-    assert!(ledger.reserve(id(1), 1, 0, LASTS_NS));
-    assert!(!ledger.reserve(id(2), 1, 10, LASTS_NS));
-    ledger.release(id(2));
-    assert!(ledger.is_reserved_by(id(1), 1, 10) && !ledger.is_reserved_by(id(1), 2, 10));
-    assert!(!ledger.is_reserved_by(id(1), 1, LASTS_NS));
-    let (all, none) = (|_| true, |_| false);
-    assert!(!ledger.expire(LASTS_NS - 1, all) && ledger.is_reserved());
-    assert!(ledger.expire(LASTS_NS, all) && ledger.is_empty());
-    assert!(ledger.reserve(id(2), 1, 0, 10 * LASTS_NS));
-    assert!(
-        !ledger.expire(RESERVATION_TIMEOUT_NS, all) && ledger.expire(RESERVATION_TIMEOUT_NS, none),
-        "its coordinator is gone"
-    );
+    ledger.reserve(id(1), 1, 0, 1);
+    assert!(!ledger.release(id(2)));
+    assert!(ledger.is_reserved_by(id(1), 1) && !ledger.is_reserved_by(id(1), 2));
+    assert!(!ledger.expire(|_| true) && ledger.is_reserved());
+    assert!(ledger.expire(|_| false) && ledger.is_empty());
 }
 
 #[test]
 fn prepared_changes_stay_until_finished() {
     let mut ledger = Ledger::default();
-    assert!(!ledger.prepare(id(1), 1, 0, 7, PartitionChange::default()), "nobody holds it");
-    assert!(ledger.reserve(id(1), 1, 0, LASTS_NS));
-    assert!(ledger.prepare(id(1), 1, 1, 7, PartitionChange::default()));
+    ledger.keep(id(1), 7, PartitionChange::default(), 1);
     ledger.release(id(1));
-    assert!(!ledger.expire(u64::MAX, |_| false) && ledger.is_reserved());
+    assert!(!ledger.expire(|_| false) && ledger.is_reserved());
     assert!(ledger.finish(id(2)).is_none() && ledger.is_reserved());
     assert_eq!(ledger.finish(id(1)).map(|prepared| prepared.decider), Some(7));
     assert!(ledger.finish(id(1)).is_none() && ledger.is_empty());
@@ -40,85 +29,48 @@ fn prepared_changes_stay_until_finished() {
 #[test]
 fn a_decider_that_said_aborted_never_decides() {
     let mut ledger = Ledger::default();
-    assert!(ledger.reserve(id(1), 1, 0, LASTS_NS));
-    assert_eq!(ledger.outcome(id(1), 1, 10), Answer::Undecided);
-    assert_eq!(ledger.outcome(id(1), 1, LASTS_NS), Answer::Aborted);
-    assert!(!ledger.decide(id(1), 1, 20, u64::MAX, &[3]));
-    assert!(ledger.reserve(id(2), 1, 20, LASTS_NS));
-    assert!(!ledger.decide(id(2), 1, 520, 500, &[3]), "others are not held for so long");
-    assert!(ledger.decide(id(2), 1, 519, 500, &[3]) && !ledger.is_reserved());
-    assert_eq!(ledger.outcome(id(2), 1, u64::MAX), Answer::Committed);
+    ledger.reserve(id(1), 1, 0, 1);
+    assert_eq!(ledger.outcome(id(1), 1), Answer::Undecided);
+    assert_eq!(ledger.outcome(id(1), 2), Answer::Aborted);
+    assert!(!ledger.is_reserved_by(id(1), 1));
+    ledger.reserve(id(2), 2, 20, 1);
+    ledger.decide(id(2), 30, &[3]);
+    assert!(!ledger.is_reserved());
+    assert_eq!(ledger.outcome(id(2), 2), Answer::Committed);
     assert!(ledger.forget(id(2)) && ledger.is_empty());
 }
 
-/// The reservations that a coordinator of version 5 was granted, by its own clock.
-#[derive(Clone, Debug, Default)]
-struct Grants(Vec<Grant>);
-
-#[derive(Clone, Debug)]
-struct Grant {
-    partitions: Vec<u8>,
-    received_ns: u64,
-    until_ns: u64,
-}
-
-/// When something ends that lasts `for_ns` from `asked_ns` on, with a margin for clocks that run at different
-/// speeds.
-fn end_ns(asked_ns: u64, for_ns: u64) -> u64 {
-    asked_ns + for_ns - for_ns / 16
-}
-
-impl Grants {
-    /// Records that `partitions` are reserved for `for_ns` from `asked_ns` on; the answer arrived at
-    /// `received_ns`.
-    fn add(&mut self, partitions: Vec<u8>, asked_ns: u64, received_ns: u64, for_ns: u64) {
-        self.0.push(Grant { partitions, received_ns, until_ns: end_ns(asked_ns, for_ns) });
-    }
-
-    /// Records that those of `partitions`, which were granted together, stay reserved for `for_ns` from
-    /// `asked_ns` on.
-    fn prolong(&mut self, partitions: &[u8], asked_ns: u64, for_ns: u64) {
-        let held = self.0.iter_mut().find(|grant| partitions.iter().all(|n| grant.partitions.contains(n)));
-        if let Some(grant) = held {
-            grant.until_ns = end_ns(asked_ns, for_ns);
-        }
-    }
-
-    /// Until when all partitions except `others` are reserved; `u64::MAX` if there are none.
-    fn until_ns(&self, others: &[u8]) -> u64 {
-        let is_held = |partition: &u8| !others.contains(partition);
-        let held = self.0.iter().filter(|grant| grant.partitions.iter().any(is_held));
-        held.map(|grant| grant.until_ns).min().unwrap_or(u64::MAX)
-    }
-
-    /// How long after its reservation `decider` may commit, in ns, so that all partitions that are not
-    /// `prepared` are still reserved then.
-    fn within_ns(&self, decider: u8, prepared: &[u8]) -> u64 {
-        let granted = self.0.iter().find(|grant| grant.partitions.contains(&decider));
-        let received_ns = granted.map_or(u64::MAX, |grant| grant.received_ns);
-        match self.until_ns(&[prepared, &[decider]].concat()) {
-            u64::MAX => u64::MAX,
-            until_ns => until_ns.saturating_sub(received_ns),
-        }
-    }
-}
-
+/// The bytes are those that nodes of protocol 6 send and expect.
 #[test]
-fn a_coordinator_knows_until_when_all_is_held() {
-    let mut grants = Grants::default();
-    grants.add(vec![1, 2], 0, 100, 1600);
-    grants.add(vec![3], 200, 400, 1600);
-    // 1 and 2 are held until 1500; 3 was held at 400 at the latest.
-    assert_eq!(grants.within_ns(3, &[]), 1100);
-    assert_eq!(grants.within_ns(3, &[1]), 1100);
-    assert_eq!(grants.within_ns(3, &[1, 2]), u64::MAX);
-    assert_eq!(grants.within_ns(1, &[2]), 1600);
-    assert_eq!(
-        (grants.until_ns(&[]), grants.until_ns(&[1, 2]), grants.until_ns(&[1, 2, 3])),
-        (1500, 1700, u64::MAX)
-    );
-    grants.prolong(&[2], 1600, 1600);
-    assert_eq!((grants.until_ns(&[]), grants.within_ns(3, &[1])), (1700, 2700));
+fn messages_keep_their_encoding() {
+    let release = Ask::Release { id: id(1), partitions: vec![9] };
+    assert_eq!(postcard::to_stdvec(&release).unwrap(), [2, 1, 1, 1, 9]);
+    assert_eq!(postcard::to_stdvec(&Ask::IsRunning(id(1))).unwrap(), [12, 1, 1]);
+    let answers = [Answer::Busy, Answer::Done, Answer::Refused, Answer::Forgotten, Answer::Unsaved];
+    assert_eq!(postcard::to_stdvec(&answers).unwrap(), [2, 5, 7, 14, 17]);
+    let wanted = Wanted { partition: 9, keys: vec![b"k".into()], ..Wanted::default() };
+    let copy = Work::Copy { wanted, values: Values::Whole, dbs: vec![4] };
+    assert_eq!(postcard::to_stdvec(&copy).unwrap(), [2, 9, 0, 1, 1, b'k', 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 4]);
+}
+
+/// A message of the model below, which stands for a step or an [`Ask`].
+enum Message {
+    Reserve,
+    /// Confirms the reservation of a partition that has not changed, and releases it.
+    Confirm,
+    Prepare {
+        decider: u8,
+        value: i64,
+    },
+    Decide {
+        other: u8,
+        value: i64,
+    },
+    Finish {
+        commit: bool,
+    },
+    Forget,
+    Outcome,
 }
 
 /// Partitions that hold one number each; transfers move amounts between them.
@@ -154,7 +106,9 @@ struct World {
     rng: fastrand::Rng,
     now_ns: u64,
     nodes: Vec<Node>,
-    late: Vec<(usize, Ask)>,
+    late: Vec<(usize, TransactionId, Message)>,
+    /// The only coordinator that is still there.
+    running: Option<NodeId>,
     is_calm: bool,
 }
 
@@ -171,8 +125,8 @@ impl World {
             self.crash(at);
         }
         if !self.late.is_empty() && self.chance(30) {
-            let (at, ask) = self.late.swap_remove(self.rng.usize(..self.late.len()));
-            let _ = self.serve(at, ask);
+            let (at, id, ask) = self.late.swap_remove(self.rng.usize(..self.late.len()));
+            let _ = self.serve(at, id, ask);
         }
         if self.rng.u32(..100) < 20 {
             self.look_through();
@@ -188,82 +142,51 @@ impl World {
     }
 
     /// Sends a request to a partition; this may fail in any way.
-    fn ask(&mut self, at: usize, ask: Ask) -> Answer {
+    fn ask(&mut self, at: usize, id: TransactionId, ask: Message) -> Answer {
         self.pass();
         if self.chance(3) {
             return Answer::Unknown;
         }
         if self.chance(3) {
-            self.late.push((at, ask));
+            self.late.push((at, id, ask));
             return Answer::Unknown;
         }
-        let answer = self.serve(at, ask);
+        let answer = self.serve(at, id, ask);
         if self.chance(3) { Answer::Unknown } else { answer }
     }
 
-    fn serve(&mut self, at: usize, ask: Ask) -> Answer {
+    fn serve(&mut self, at: usize, id: TransactionId, ask: Message) -> Answer {
         let now_ns = self.now_ns;
         let node = &mut self.nodes[at];
         if now_ns < node.serves_ns {
             return Answer::Elsewhere;
         }
         let (epoch, part) = (node.epoch, &mut node.present);
-        let answer = match ask {
-            Ask::Reserve(Reserve { id, lasts_ns, .. }) => {
-                if part.ledger.reserve(id, epoch, now_ns, lasts_ns) {
-                    let effects = part.value.to_le_bytes().to_vec();
-                    let copies = vec![CopiedKeys { partition: at as u8, effects, gaps: Vec::new() }];
-                    Answer::Reserved {
-                        copies,
-                        replies: Replies::new(),
-                        unchanged: true,
-                        for_ns: LASTS_NS.min(LEASE_NS),
-                    }
-                } else {
-                    Answer::Busy
-                }
+        let is_reserved = part.ledger.is_reserved_by(id, epoch);
+        let mut answer = Answer::Done;
+        match ask {
+            Message::Reserve if part.ledger.is_reserved() => answer = Answer::Busy,
+            Message::Reserve => part.ledger.reserve(id, epoch, now_ns, 1),
+            Message::Confirm | Message::Prepare { .. } | Message::Decide { .. } if !is_reserved => {
+                answer = Answer::Refused;
             }
-            Ask::Hold { id, lasts_ns, .. } => {
-                if part.ledger.hold(id, epoch, now_ns, lasts_ns) {
-                    Answer::Held(lasts_ns.min(LEASE_NS))
-                } else {
-                    Answer::Refused
-                }
+            Message::Confirm => drop(part.ledger.release(id)),
+            Message::Prepare { decider, value } => {
+                part.ledger.release(id);
+                part.ledger.keep(id, decider, change_to(value), now_ns);
             }
-            Ask::Prepare { id, decider, changes } => {
-                if part.ledger.prepare(id, epoch, now_ns, decider, changes[0].1.clone()) {
-                    Answer::Done
-                } else {
-                    Answer::Refused
-                }
+            Message::Decide { other, value } => {
+                part.ledger.decide(id, now_ns, &[other]);
+                part.apply(id, &change_to(value));
             }
-            Ask::Decide { id, change, prepared, within_ns, .. } => {
-                if part.ledger.decide(id, epoch, now_ns, within_ns, &prepared) {
-                    part.apply(id, &change);
-                    Answer::Done
-                } else {
-                    Answer::Refused
-                }
-            }
-            Ask::Finish { id, commit, .. } => {
-                if let Some(prepared) = part.ledger.finish(id)
-                    && commit
-                {
+            Message::Finish { commit } => {
+                if let Some(prepared) = part.ledger.finish(id).filter(|_| commit) {
                     part.apply(id, &prepared.change);
                 }
-                Answer::Done
             }
-            Ask::Forget { id, .. } => {
-                part.ledger.forget(id);
-                Answer::Done
-            }
-            Ask::Outcome { id, .. } => part.ledger.outcome(id, epoch, now_ns),
-            Ask::Release { id, .. } => {
-                part.ledger.release(id);
-                Answer::Done
-            }
-            _ => Answer::Refused,
-        };
+            Message::Forget => drop(part.ledger.forget(id)),
+            Message::Outcome => answer = part.ledger.outcome(id, epoch),
+        }
         // The primary failed before any replica had the change: there is no answer.
         if self.chance(3) {
             self.crash(at);
@@ -278,98 +201,71 @@ impl World {
 
     /// The periodic work of the nodes.
     fn look_through(&mut self) {
-        let now_ns = self.now_ns;
+        let (now_ns, running) = (self.now_ns, self.running);
         for at in 0..PARTITIONS {
-            self.nodes[at].present.ledger.expire(now_ns, |_| true);
+            self.nodes[at].present.ledger.expire(|node| Some(node) == running);
             let ledger = self.nodes[at].present.ledger.clone();
             if let Some(prepared) = ledger.prepared().filter(|p| now_ns - p.since_ns > ASK_OUTCOME_DELAY_NS) {
                 let (id, decider) = (prepared.id, prepared.decider);
-                let commit = match self.serve(usize::from(decider), Ask::Outcome { id, decider }) {
+                let commit = match self.serve(usize::from(decider), id, Message::Outcome) {
                     Answer::Committed => true,
                     Answer::Aborted => false,
                     _ => continue,
                 };
-                self.serve(at, Ask::Finish { id, partitions: vec![at as u8], commit });
+                self.serve(at, id, Message::Finish { commit });
             }
             for (id, decision) in
                 ledger.decisions().filter(|(_, d)| now_ns - d.since_ns > TELL_OUTCOME_DELAY_NS)
             {
-                let finish = |number: u8| Ask::Finish { id, partitions: vec![number], commit: true };
                 let told = decision
                     .prepared
                     .iter()
-                    .filter(|number| self.serve(usize::from(**number), finish(**number)) == Answer::Done)
+                    .filter(|number| {
+                        self.serve(usize::from(**number), id, Message::Finish { commit: true })
+                            == Answer::Done
+                    })
                     .count();
                 if told == decision.prepared.len() && now_ns - decision.since_ns > FORGET_DELAY_NS {
-                    self.serve(at, Ask::Forget { id, decider: at as u8 });
+                    self.serve(at, id, Message::Forget);
                 }
             }
         }
     }
 
-    /// Coordinates a transfer, as a node of protocol version 5 does; returns `None` if the coordinator is gone, or
-    /// gave up without knowing the outcome.
+    /// Coordinates a transfer; returns `None` if the coordinator is gone, or gave up without knowing the outcome.
     fn transfer(&mut self, id: TransactionId, transfer: &Transfer) -> Option<bool> {
-        let mut order = vec![transfer.from, transfer.to, transfer.read];
+        let Transfer { from, to, read, amount, .. } = *transfer;
+        let mut order = vec![from, to, read];
         order.sort_unstable();
         order.dedup();
-        let (mut grants, mut values) = (Grants::default(), vec![0; PARTITIONS]);
+        self.running = Some(id.node);
+        let mut values = [0; PARTITIONS];
         for &at in &order {
-            let asked_ns = self.now_ns;
-            let reserve = Reserve {
-                id,
-                wanted: Vec::new(),
-                values: Values::Whole,
-                needs_memory: false,
-                tracks: false,
-                timeout_ns: 0,
-                lasts_ns: LASTS_NS,
-            };
-            match self.ask(at, Ask::Reserve(reserve)) {
-                Answer::Reserved { copies, for_ns, .. } => {
-                    self.now_ns += self.rng.u64(..5) * MS;
-                    grants.add(vec![at as u8], asked_ns, self.now_ns, for_ns);
-                    values[at] = i64::from_le_bytes(copies[0].effects[..].try_into().unwrap());
-                }
-                _ => return self.undo(id, &order),
+            if self.ask(at, id, Message::Reserve) != Answer::Done {
+                return self.undo(id, &order);
             }
+            values[at] = self.nodes[at].present.value;
             if self.chance(2) {
                 return None;
             }
         }
-        // Running the transaction may take longer than any reservation lasts.
         self.now_ns += if self.chance(30) { self.rng.u64(..2000) * MS } else { 0 };
-        if !self.hold(id, &mut grants, &order) {
-            return self.undo(id, &order);
-        }
-        let change = |value: i64| PartitionChange {
-            effects: value.to_le_bytes().to_vec(),
-            ..PartitionChange::default()
-        };
-        let (decider, other) = (transfer.from as u8, transfer.to as u8);
-        let changes = vec![(other, change(values[transfer.to] + transfer.amount))];
-        if self.ask(transfer.to, Ask::Prepare { id, decider, changes }) != Answer::Done {
+        let prepare = Message::Prepare { decider: from as u8, value: values[to] + amount };
+        if self.ask(to, id, prepare) != Answer::Done
+            || read != from && read != to && self.ask(read, id, Message::Confirm) != Answer::Done
+        {
             return self.undo(id, &order);
         }
         if self.chance(5) {
             return None;
         }
-        order.retain(|at| *at != transfer.to);
-        if !self.hold(id, &mut grants, &order) {
-            order.push(transfer.to);
-            return self.undo(id, &order);
-        }
-        order.push(transfer.to);
-        let within_ns = grants.within_ns(decider, &[other]);
-        let change = change(values[transfer.from] - transfer.amount);
-        let decide = Ask::Decide { id, decider, change, prepared: vec![other], within_ns };
-        match self.ask(transfer.from, decide) {
+        match self.ask(from, id, Message::Decide { other: to as u8, value: values[from] - amount }) {
             Answer::Done => {}
             Answer::Unknown => loop {
                 if self.chance(1) {
                     return None;
                 }
-                match self.ask(transfer.from, Ask::Outcome { id, decider }) {
+                match self.ask(from, id, Message::Outcome) {
                     Answer::Committed => break,
                     Answer::Aborted => return self.undo(id, &order),
                     _ => {}
@@ -377,32 +273,10 @@ impl World {
             },
             _ => return self.undo(id, &order),
         }
-        if !self.chance(10) {
-            let finish = Ask::Finish { id, partitions: vec![other], commit: true };
-            self.ask(transfer.read, Ask::Release { id, partitions: vec![transfer.read as u8] });
-            if self.ask(transfer.to, finish) == Answer::Done {
-                self.ask(transfer.from, Ask::Forget { id, decider });
-            }
+        if !self.chance(10) && self.ask(to, id, Message::Finish { commit: true }) == Answer::Done {
+            self.ask(from, id, Message::Forget);
         }
         Some(true)
-    }
-
-    /// Whether `all` are still reserved, and for long enough.
-    fn hold(&mut self, id: TransactionId, grants: &mut Grants, all: &[usize]) -> bool {
-        let others: Vec<u8> = (0..PARTITIONS).filter(|at| !all.contains(at)).map(|at| at as u8).collect();
-        if grants.until_ns(&others) > self.now_ns + 100 * MS {
-            return true;
-        }
-        let asked_ns = self.now_ns;
-        all.iter().all(|&at| {
-            match self.ask(at, Ask::Hold { id, partitions: vec![at as u8], lasts_ns: LASTS_NS }) {
-                Answer::Held(for_ns) => {
-                    grants.prolong(&[at as u8], asked_ns, for_ns);
-                    true
-                }
-                _ => false,
-            }
-        })
     }
 
     fn undo(&mut self, id: TransactionId, order: &[usize]) -> Option<bool> {
@@ -410,10 +284,14 @@ impl World {
             if self.chance(10) {
                 break;
             }
-            self.ask(at, Ask::Finish { id, partitions: vec![at as u8], commit: false });
+            self.ask(at, id, Message::Finish { commit: false });
         }
         Some(false)
     }
+}
+
+fn change_to(value: i64) -> PartitionChange {
+    PartitionChange { effects: value.to_le_bytes().to_vec(), ..PartitionChange::default() }
 }
 
 impl Part {
@@ -437,7 +315,7 @@ fn crashes_never_leave_a_transaction_half_done() {
                 Transfer { from, to, read, amount, told: None }
             })
             .collect();
-        let mut world = World { rng, now_ns: 1, nodes, late: Vec::new(), is_calm: false };
+        let mut world = World { rng, now_ns: 1, nodes, late: Vec::new(), running: None, is_calm: false };
         let transfers: Vec<Transfer> = (0..)
             .zip(transfers)
             .map(|(number, transfer)| {
@@ -446,10 +324,10 @@ fn crashes_never_leave_a_transaction_half_done() {
             })
             .collect();
         // Delayed messages still arrive, and from here on nothing fails.
-        while let Some((at, ask)) = world.late.pop() {
-            let _ = world.serve(at, ask);
+        while let Some((at, id, ask)) = world.late.pop() {
+            let _ = world.serve(at, id, ask);
         }
-        world.is_calm = true;
+        (world.is_calm, world.running) = (true, None);
         for _ in 0..100 {
             world.now_ns += 500 * MS;
             world.look_through();

@@ -9,7 +9,7 @@
 use super::{Abort, Attempt, Member};
 use crate::cluster::metadata::NodeId;
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::transaction::{Answer, Ask, End, FORGET_DELAY_NS, TransactionId};
+use crate::state::transaction::{Answer, Ask, End, FORGET_DELAY_NS, PartitionChange, TransactionId};
 use crate::transaction::{ANSWER_TIMEOUT, Net, RETRY_DELAY, ask, ask_primary, join_all, within};
 use std::rc::Rc;
 use std::time::Duration;
@@ -51,8 +51,7 @@ impl Attempt {
             Err(abort) => return Committed::No(abort),
         };
         let (id, net, began_ns) = (self.id, Rc::clone(self.net()), self.state().cluster.now_ns());
-        let change = self.enlisted(node).mirror.as_mut().map(|mirror| mirror.take_change(decider));
-        let (change, all) = (change.unwrap_or_default(), prepared.iter().flat_map(|(_, own)| own.iter()));
+        let (change, all) = (PartitionChange::default(), prepared.iter().flat_map(|(_, own)| own.iter()));
         let decide = Ask::Decide { id, decider, change, prepared: all.collect(), within_ns: u64::MAX };
         let answer = match ask(&net, node, decide).await {
             Answer::Unknown => Box::pin(recall(&net, id, decider, prepared.is_empty(), began_ns)).await,
@@ -72,13 +71,8 @@ impl Attempt {
                 }
                 drop(running);
             };
-            // Whatever the reply lets a client do waits for the prepared partitions, except for commands on the whole
-            // keyspace at a node of protocol version 5.
-            if self.has_old_member() {
-                Box::pin(finishing).await;
-            } else {
-                self.net().spawn(Box::pin(finishing));
-            }
+            // Whatever the reply lets a client do waits for the prepared partitions.
+            self.net().spawn(Box::pin(finishing));
         }
         self.leave(Committed::Yes)
     }
@@ -144,10 +138,8 @@ impl Attempt {
     /// Carries out steps that reserve nothing on several nodes at once.
     async fn step_all(&mut self, nodes: &[NodeId], end: End) -> Result<(), Abort> {
         let steps: Vec<_> = nodes.iter().map(|node| self.next_step(*node, end)).collect();
-        let net = Rc::clone(self.net());
-        let members = self.nodes.iter_mut().filter(|(node, _)| nodes.contains(node));
-        let answers =
-            join_all(members.zip(steps).map(|((node, member), step)| member.send(&net, *node, step))).await;
+        let send = |(node, step): (&NodeId, _)| ask(self.net(), *node, Ask::Step(step));
+        let answers = join_all(nodes.iter().zip(steps).map(send)).await;
         nodes.iter().zip(answers).try_for_each(|(node, answer)| self.note_answer(*node, answer))
     }
 

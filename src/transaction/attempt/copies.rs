@@ -122,7 +122,7 @@ impl Attempt {
                 debug_assert!(loaded.is_ok(), "copies are written by our own kind");
             }
         }
-        // Copies from a node of protocol version 5 end with the earlier changes, which must not be recorded again.
+        // Only what the command changes from here on is recorded.
         for (_, mut copy) in scratch.enter() {
             copy.replication = Some(Box::new(Replication::scratch()));
         }

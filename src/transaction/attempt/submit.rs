@@ -93,8 +93,7 @@ impl Attempt {
         }
         let is_open =
             self.sharding.home(request.db).is_none() && command.keys.iter().any(|spec| spec.is_open(args));
-        let is_old = shares.iter().any(|(node, _)| self.nodes[node].mirror.is_some());
-        if is_old || is_open || needs::moves_keys(self.sharding, command, args) {
+        if is_open || needs::moves_keys(self.sharding, command, args) {
             return self.run_on_copies(request).await;
         }
         match (command.spread, &*shares) {

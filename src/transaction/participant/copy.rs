@@ -9,9 +9,7 @@ use crate::state::replication::effect;
 use crate::state::transaction::{CopiedKeys, Values, Wanted};
 use crate::store::entry::{Entry, Payload, ValueRef};
 use crate::store::hasher::hash;
-use crate::store::partial::{Part, excerpt};
 use crate::store::table::Keyed;
-use crate::store::types::Limits;
 use crate::store::types::stream::Stream;
 use crate::store::value::Stored;
 use shoal_protocol::resp::OwnedArgs;
@@ -34,32 +32,21 @@ pub(super) fn wanted_of(
     keys
 }
 
-/// Copies `keys` in the wanted databases, as far as `values` and the parts that are `wanted` ask for them.
+/// Copies `keys` in the wanted databases, as far as `values` asks for them.
 pub(super) fn copy_keys(
     partition: &Partition,
     wanted: &Wanted,
     keys: &[Vec<u8>],
     is_wanted_db: impl Fn(usize) -> bool,
     values: &Values,
-    limits: &Limits,
 ) -> CopiedKeys {
     let mut copies = CopiedKeys { partition: wanted.partition, ..CopiedKeys::default() };
     let request: OwnedArgs =
         if let Values::Read(args) = values { args.iter().collect() } else { OwnedArgs::new() };
     let part_of = |entry: &Entry| {
         let ValueRef::Object(object) = entry.value() else { return None };
-        match values {
-            Values::Nothing | Values::Whole => None,
-            Values::Read(_) => {
-                let part = part_read(Stream::of(object)?, entry.key(), request.as_args())?;
-                Some((part.into_object(), None))
-            }
-            Values::Excerpts => {
-                let part = wanted.parts.get(entry.key());
-                let (excerpt, gap) = excerpt(object, part.unwrap_or(&Part::default()), limits)?;
-                Some((excerpt, Some(gap)))
-            }
-        }
+        let Values::Read(_) = values else { return None };
+        Some(part_read(Stream::of(object)?, entry.key(), request.as_args())?.into_object())
     };
     for key in keys {
         let h = hash(key);
@@ -67,10 +54,9 @@ pub(super) fn copy_keys(
             let Some(entry) = table.find(h, key) else { continue };
             match part_of(entry) {
                 None => effect::write_put(&mut copies.effects, db, entry),
-                Some((object, gap)) => {
+                Some(object) => {
                     let part = entry.with_value(Payload::Object(object));
                     effect::write_put(&mut copies.effects, db, &part);
-                    copies.gaps.extend(gap.map(|gap| (db, key.clone(), gap)));
                 }
             }
         }
@@ -87,9 +73,8 @@ pub(super) fn touch_keys(state: &State, partition: &mut Partition, wanted: &Want
             continue;
         };
         recorder.read(entry, now_ms);
-        // Only a transaction of this version takes effects along from a partition that it reads.
         let renewal = state.caches.rules(db).renewal(entry.expires_at(), now_ms);
-        if let Some(until_ms) = renewal.filter(|_| partition.uncommitted.is_some()) {
+        if let Some(until_ms) = renewal {
             partition.set_lifetime(db, key, until_ms, now_ms);
         }
     }

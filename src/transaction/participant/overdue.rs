@@ -7,7 +7,7 @@ use crate::state::transaction::{
     ASK_OUTCOME_DELAY_NS, Answer, Ask, COORDINATOR_TIMEOUT_NS, FORGET_DELAY_NS, TELL_OUTCOME_DELAY_NS,
     TransactionId,
 };
-use crate::transaction::{ANSWER_TIMEOUT, Net, STEPS_SINCE_VERSION, ask, ask_primary, join_all, within};
+use crate::transaction::{ANSWER_TIMEOUT, Net, ask, ask_primary, within};
 use crate::worker::Worker;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ const SILENCE_TIMEOUT_NS: u64 = 60_000_000_000;
 /// Transactions that nothing was heard of for a while.
 #[derive(Default)]
 struct Overdue {
-    /// Those that hold reservations without a time limit.
+    /// Those that hold reservations.
     reserved: BTreeMap<TransactionId, PartitionSet>,
     /// Prepared partitions, with the transaction and its decider.
     prepared: Vec<(u8, TransactionId, u8)>,
@@ -107,14 +107,8 @@ fn have_forgotten(net: &Net) {
             .for_each(|node| by_node.entry(node).or_default().push((id, decider)));
     }
     for (node, all) in by_node {
-        let (own, is_here) = (Rc::clone(net), node == cluster.me());
-        net.spawn(Box::pin(async move {
-            if is_here || own.version(node).await >= Some(STEPS_SINCE_VERSION) {
-                return drop(ask(&own, node, Ask::ForgetAll(all)).await);
-            }
-            let each = all.into_iter().map(|(id, decider)| own.send(node, Ask::Forget { id, decider }));
-            join_all(each).await;
-        }));
+        let own = Rc::clone(net);
+        net.spawn(Box::pin(async move { drop(ask(&own, node, Ask::ForgetAll(all)).await) }));
     }
 }
 
@@ -132,7 +126,7 @@ fn look_through(worker: &Worker) -> Overdue {
             continue;
         }
         let is_led = partition.is_led();
-        if partition.with_ledger(|ledger| ledger.expire(now_ns, |node| map.is_up(node))) {
+        if partition.with_ledger(|ledger| ledger.expire(|node| map.is_up(node))) {
             state.cluster.note_release();
         }
         if !is_led {
@@ -140,7 +134,7 @@ fn look_through(worker: &Worker) -> Overdue {
         }
         partition.with_ledger(|ledger| {
             ready.extend(ledger.take_deferred());
-            let open = ledger.holder().filter(|holder| (1..u64::MAX).contains(&holder.age));
+            let open = ledger.holder().filter(|holder| holder.age < u64::MAX);
             if let Some(old) =
                 open.filter(|own| now_ns.saturating_sub(own.since_ns) > ASK_COORDINATOR_DELAY_NS)
             {

@@ -4,7 +4,6 @@ use super::copy::{copy_keys, touch_keys, wanted_of};
 use super::{Participant, is_unchanged, led};
 use crate::engine::call::{self, RequestContext};
 use crate::engine::client::Client;
-use crate::engine::encoding;
 use crate::engine::keys::Routed;
 use crate::engine::needs::reach;
 use crate::engine::replay::Replayer;
@@ -113,7 +112,7 @@ impl<'w> Participant<'w> {
         }
         for (number, partition) in held.iter_mut().filter(|_| obstacle.is_none()) {
             let epoch = led(partition).map_or(0, |own| own.epoch);
-            partition.with_ledger(|ledger| ledger.reserve_open(step.id, epoch, now_ns, step.age));
+            partition.with_ledger(|ledger| ledger.reserve(step.id, epoch, now_ns, step.age));
             partition.begin_undoable(*number, Some(step.id));
         }
         Some(Ok(obstacle))
@@ -315,7 +314,7 @@ impl<'w> Running<'_, 'w, '_> {
         if !wanted.reads.no_touch {
             touch_keys(state, partition, wanted, self.stepped.now_ms);
         }
-        let copies = copy_keys(partition, wanted, &keys, is_wanted, values, &encoding::limits(state));
+        let copies = copy_keys(partition, wanted, &keys, is_wanted, values);
         if let Some(Tracked { tracker, .. }) = &self.context.client.tracking {
             wanted.keys.iter().for_each(|key| state.tracking.remember(partition, key, tracker.reader()));
         }

@@ -3,15 +3,13 @@
 //! Leases share these links, and whatever the kernel has accepted is ahead of them. So, unlike the link's own parts,
 //! each of these waits for the answer to the previous one, and they grow only while that adds little to a round trip.
 
-use crate::cluster::link::{Frame, Sender};
+use crate::cluster::link::Frame;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The kind of frame that carries a part: the request's number (8 bytes), the part's offset (8), the request's kind (1),
 /// whether the part is the last (1), and its bytes. The answer to the last part is that to the request.
 pub(super) const PART: u8 = 0x15;
-/// The first version of the protocol that has parts.
-const SINCE_VERSION: u16 = 6;
 const HEADER: usize = 18;
 
 /// The sizes of parts, in bytes.
@@ -24,8 +22,8 @@ const TARGET_DELAY: Duration = Duration::from_millis(50);
 const INCOMPLETE: usize = 4;
 
 /// Whether a request is sent in parts.
-pub(super) fn is_needed(sender: &Sender, payload: &[u8]) -> bool {
-    payload.len() > FIRST && sender.peer().version >= SINCE_VERSION
+pub(super) fn is_needed(payload: &[u8]) -> bool {
+    payload.len() > FIRST
 }
 
 /// Cuts a request into parts.

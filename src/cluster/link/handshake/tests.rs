@@ -20,10 +20,9 @@ fn meet(a: &Identity, b: &Identity) -> (Result<Peer, LinkError>, Verdict) {
     let (answer, peer) = answer(b, &[2; 32], &hello);
     let peer = peer.unwrap();
     match judge(a, &hello, &answer) {
-        Ok((other, proof)) => {
+        Ok(proof) => {
             let verdict = verdict(b, &peer, &hello, &answer, &proof);
-            let other = other
-                .map_or_else(|| judge_credentials(a, &hello, &answer, &credentials(b, &hello, &answer)), Ok);
+            let other = judge_credentials(a, &hello, &answer, &credentials(b, &hello, &answer));
             (other.and_then(|other| read_verdict(verdict as u8, a, &other).map(|()| other)), verdict)
         }
         Err(error) => (Err(error), verdict(b, &peer, &hello, &answer, &[0; PROOF])),
@@ -90,30 +89,6 @@ fn the_highest_common_version_is_spoken() {
     assert!(matches!(told, Err(LinkError::Version { ours: (1, 2), theirs: (3, 5) })));
 }
 
-/// A proof covers every byte that was sent: none can be changed in transit, and the other side's proof is
-/// not accepted.
-#[test]
-fn no_byte_can_be_changed_on_the_way() {
-    let (a, b) = (identity(1, "s"), Identity { versions: (1, 3), ..identity(2, "s") });
-    let a = Identity { versions: (1, 3), ..a };
-    let sent = hello(&a, &[1; 32]);
-    for at in MAGIC.len()..HELLO {
-        let mut changed = sent;
-        changed[at] ^= 1;
-        let (answer, _) = answer(&b, &[2; 32], &changed);
-        assert!(judge(&a, &sent, &answer).is_err(), "byte {at} of the hello");
-    }
-    let (answered, peer) = answer(&b, &[2; 32], &sent);
-    for at in MAGIC.len()..ANSWER {
-        let mut changed = answered;
-        changed[at] ^= 1;
-        // The field after the version is not read, but it is covered by the proof.
-        assert!(judge(&a, &sent, &changed).is_err(), "byte {at} of the answer");
-    }
-    let reflected: [u8; PROOF] = answered[ANSWER - PROOF..].try_into().unwrap();
-    assert_eq!(verdict(&b, &peer.unwrap(), &sent, &answered, &reflected), Verdict::WrongSecret);
-}
-
 #[test]
 fn random_messages_never_panic() {
     let mut random = fastrand::Rng::with_seed(43);
@@ -124,7 +99,7 @@ fn random_messages_never_panic() {
         random.fill(&mut answered);
         answered[8] = random.u8(..3);
         let _ = answer(&me, &[0; 32], &hello);
-        assert!(!matches!(judge(&me, &hello, &answered), Ok((Some(_), _))));
+        let _ = judge(&me, &hello, &answered);
     }
 }
 
@@ -150,18 +125,9 @@ fn credentials_cover_all_that_was_said() {
     assert!((0..HELLO).all(|at| judge_credentials(&a, &changed(sent, at), &answered, &shown).is_err()));
     assert!((0..ANSWER).all(|at| judge_credentials(&a, &sent, &changed(answered, at), &shown).is_err()));
     assert!((0..CREDENTIALS).all(|at| judge_credentials(&a, &sent, &answered, &changed(shown, at)).is_err()));
-    let (_, proof) = judge(&a, &sent, &answered).unwrap();
+    let proof = judge(&a, &sent, &answered).unwrap();
     let is_refused = |at| verdict(&b, &peer, &changed(sent, at), &answered, &proof) == Verdict::WrongSecret;
     assert!((0..HELLO).all(is_refused));
-}
-
-#[test]
-fn an_older_peer_needs_permission_only_if_the_secret_can_be_guessed() {
-    let older = |cluster| hello(&Identity { cluster, versions: (4, 5), ..identity(1, "") }, &[1; 32]);
-    let closed = Identity { key: 7, is_open: false, password: b"p".into(), ..identity(2, "") };
-    assert_eq!(wants_proof_first(&identity(2, "s"), &older(5)).map(|peer| peer.node), Some(1));
-    assert!(wants_proof_first(&closed, &older(0)).is_some());
-    assert!(wants_proof_first(&closed, &older(5)).is_none());
-    assert!(wants_proof_first(&identity(2, ""), &older(0)).is_none());
-    assert!(wants_proof_first(&identity(2, "s"), &hello(&identity(1, "s"), &[1; 32])).is_none());
+    let reflected = prove(&b, LISTENING, &sent, &answered).finalize().into_bytes().into();
+    assert_eq!(verdict(&b, &peer, &sent, &answered, &reflected), Verdict::WrongSecret);
 }

@@ -17,8 +17,7 @@ fn every_request_runs_once_and_in_order_whenever_the_connection_changes() {
     const REQUESTS: u32 = 3000;
     run(async {
         let (client, server) = pair(Limits::default()).await;
-        let (sender, mut steering) =
-            (client.sender(), (client.steering().unwrap(), server.steering().unwrap()));
+        let (sender, mut steering) = (client.sender(), (client.steering(), server.steering()));
         let handled = Rc::new(Cell::new(0_u32));
         let count = Rc::clone(&handled);
         spawn_local(client.run(|_, _| {}));
@@ -53,7 +52,7 @@ fn every_request_runs_once_and_in_order_whenever_the_connection_changes() {
 fn a_link_that_works_takes_no_detour() {
     run(async {
         let (client, server) = pair(Limits::default()).await;
-        let (sender, mut steering) = (client.sender(), client.steering().unwrap());
+        let (sender, mut steering) = (client.sender(), client.steering());
         spawn_local(client.run(|_, _| {}));
         spawn_local(server.run(echo(Rc::default())));
         let (mut opened, mut accepted) = connection().await;
@@ -68,8 +67,7 @@ fn a_link_that_works_takes_no_detour() {
 fn a_connection_that_arrives_after_its_successor_is_ignored() {
     run(async {
         let (client, server) = pair(Limits::default()).await;
-        let (sender, mut steering) =
-            (client.sender(), (client.steering().unwrap(), server.steering().unwrap()));
+        let (sender, mut steering) = (client.sender(), (client.steering(), server.steering()));
         spawn_local(client.run(|_, _| {}));
         spawn_local(server.run(echo(Rc::default())));
         let (opened, late) = connection().await;
@@ -84,19 +82,10 @@ fn a_connection_that_arrives_after_its_successor_is_ignored() {
 fn a_link_ends_if_the_peer_does_not_know_it_any_more() {
     run(async {
         let (client, _server) = pair(Limits::default()).await;
-        let mut steering = client.steering().unwrap();
+        let mut steering = client.steering();
         let task = spawn_local(client.run(|_, _| {}));
         steering.offer(connection().await.0).await;
         assert!(matches!(*task.await.unwrap(), LinkError::Ended));
         assert_eq!(steering.trouble().await, None);
-    });
-}
-
-#[test]
-fn links_with_an_older_version_stay_on_their_connection() {
-    run(async {
-        let (mut opened, _accepted) = connection().await;
-        opened.peer.version = resume::SINCE_VERSION - 1;
-        assert!(Link::new(opened, Limits::default()).steering().is_none());
     });
 }

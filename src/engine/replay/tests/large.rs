@@ -109,23 +109,9 @@ fn large_values_are_synced_in_small_parts_once_the_replica_is_known_to_take_them
     let mut pair = Pair::filled();
     pair.begin();
     while pair.send() {}
-    assert!(pair.primary.keyspace.enter(pair.number).is_syncing());
-    pair.stream.note_version(6);
-    while pair.send() {}
     pair.assert_equal("unchanged");
     // A list's node has 8 KB.
     assert!(pair.largest < 9000, "{}", pair.largest);
-}
-
-#[test]
-fn an_older_replica_gets_large_values_whole() {
-    let mut pair = Pair::filled();
-    pair.begin();
-    while pair.send() {}
-    pair.stream.note_version(5);
-    let sent = pair.primary.keyspace.enter(pair.number).continue_full_sync(pair.number, 2, PART);
-    assert!(sent.is_some_and(|(_, bytes)| bytes > 100_000), "{sent:?}");
-    pair.assert_equal("whole");
 }
 
 /// Each change of a large value that a full sync had not reached yet sent the whole value to all replicas.
@@ -181,7 +167,6 @@ fn large_values_change_while_they_are_synced() {
     ];
     for seed in 0..10 {
         let (mut pair, mut rng) = (Pair::filled(), fastrand::Rng::with_seed(seed));
-        pair.stream.note_version(6);
         pair.begin();
         let in_sync = ReplicationStream::new(3, 1);
         pair.primary

@@ -89,7 +89,7 @@ impl Partition {
     }
 
     fn cache_effect(&mut self, db: usize, write: impl FnOnce(&mut Vec<u8>)) {
-        if let Some(own) = self.replication.as_mut().filter(|own| own.copies(db) && own.knows_caches()) {
+        if let Some(own) = self.replication.as_mut().filter(|own| own.copies(db)) {
             write(own.effects());
         }
     }

@@ -130,7 +130,7 @@ impl Partition {
     pub(crate) fn owe(&mut self, removal: &Arc<Removal>) {
         let debt = removal.key.as_deref().map_or(Debt::Flush, Debt::Key);
         self.notes(removal.db).add(debt, Some(Arc::clone(removal)));
-        if let Some(own) = self.replication.as_mut().filter(|own| own.is_copied() && own.knows_caches()) {
+        if let Some(own) = self.replication.as_mut().filter(|own| own.is_copied()) {
             debt.write(own.effects(), UPSTREAM_OWED, removal.db);
         }
     }
@@ -176,7 +176,7 @@ impl Partition {
         });
         backlog.has_notes |= has_notes;
         if !effects.is_empty()
-            && let Some(own) = self.replication.as_mut().filter(|own| own.is_copied() && own.knows_caches())
+            && let Some(own) = self.replication.as_mut().filter(|own| own.is_copied())
         {
             own.effects().append(&mut effects);
             own.commit(number);

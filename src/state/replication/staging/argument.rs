@@ -66,11 +66,9 @@ impl Drop for Argument {
 }
 
 impl Replication {
-    /// Begins to stage `bytes` at the replicas of this partition; `None` unless there are some, and all of them can.
+    /// Begins to stage `bytes` at the replicas of this partition; `None` unless there are some, and all are connected.
     pub(crate) fn stage(&mut self, partition: u8, bytes: Arc<Vec<u8>>) -> Option<Arc<Argument>> {
-        if self.replicas.is_empty()
-            || self.replicas.iter().any(|replica| replica.stream.stages() != Some(true))
-        {
+        if self.replicas.is_empty() || self.replicas.iter().any(|replica| !replica.stream.is_connected()) {
             return None;
         }
         let head = |stream| Head { partition, epoch: self.epoch, sequence: 0, stream, origin: 0 };
