@@ -2,8 +2,8 @@
 //! error. `SHOAL_PREVIOUS` is the path of that release's binary; `make test-upgrade` builds it.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::SocketAddr;
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -14,7 +14,7 @@ use shoal_testkit::server::{Place, free_port};
 use shoal_testkit::{Server, TempDir, Value, memcache};
 
 use crate::harness::cluster::{Cluster, SETTLES, signal};
-use crate::harness::{BINARY, text};
+use crate::harness::{BINARY, eventually, text};
 
 const ACCOUNTS: usize = 12;
 const QUEUES: usize = 4;
@@ -28,6 +28,7 @@ const ROUNDS: u64 = 4;
 struct Seat {
     place: Place,
     memcached: SocketAddr,
+    admin: SocketAddr,
     _dir: TempDir,
     /// Odd from just before the node is stopped until its successor runs.
     changes: AtomicU64,
@@ -37,19 +38,40 @@ impl Seat {
     fn new() -> Seat {
         let dir = TempDir::new().expect("a directory");
         let place = Place::new(dir.to_path_buf()).expect("free ports");
-        let memcached = SocketAddr::new(place.addr.ip(), free_port().expect("a free port"));
-        Seat { place, memcached, _dir: dir, changes: AtomicU64::new(0) }
+        let [memcached, admin] =
+            [(); 2].map(|()| SocketAddr::new(place.addr.ip(), free_port().expect("a free port")));
+        Seat { place, memcached, admin, _dir: dir, changes: AtomicU64::new(0) }
     }
 
     fn start(&self, binary: &Path, seed: &Seat) -> Server {
+        self.start_with(binary, seed, &["--save", "1 1", "--appendonly", "yes"])
+    }
+
+    /// Starts a node, and waits until it has loaded its files.
+    fn start_with(&self, binary: &Path, seed: &Seat, persistence: &[&str]) -> Server {
         let mut command = Command::new(binary);
         self.place.tell(&mut command);
         command.args(["--workers", "2", "--memcached-port", &self.memcached.port().to_string()]);
-        command.args(["--save", "1 1", "--appendonly", "yes"]);
+        command.args(["--admin-port", &self.admin.port().to_string(), "--cluster-lease-time", "2000"]);
+        command.args(persistence);
         if seed.place.addr != self.place.addr {
             command.args(["--join", &seed.place.addr.to_string()]);
         }
-        Server::other(command, Some(self.place.addr), Some(self.memcached)).expect("the node starts")
+        let node =
+            Server::other(command, Some(self.place.addr), Some(self.memcached)).expect("the node starts");
+        eventually("it has loaded its files", || {
+            text(&node.connect().line("INFO persistence").expect("a reply")).contains("\nloading:0")
+        });
+        node
+    }
+
+    /// Whether `/health/safe` says that the next node may stop.
+    fn is_safe(&self) -> io::Result<bool> {
+        let (mut stream, mut response) = (TcpStream::connect(self.admin)?, String::new());
+        stream.set_read_timeout(Some(SETTLES))?;
+        stream.write_all(b"GET /health/safe HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+        stream.read_to_string(&mut response)?;
+        Ok(response.starts_with("HTTP/1.1 200"))
     }
 }
 
@@ -421,4 +443,38 @@ fn a_rolling_upgrade_under_load_gives_no_error() {
         let found = number(&user.resp.line(&format!("GET {counter}")).expect("a reply"));
         assert!((*certain..=certain + perhaps).contains(&found), "{counter}: {found}, not {certain}");
     }
+}
+
+/// Partitions move with every stop, so the snapshots that the previous release has saved soon lack keys of their nodes.
+#[test]
+fn what_was_saved_before_an_upgrade_outlasts_the_death_of_all_nodes() {
+    const KEYS: usize = 1000;
+    let Some(previous) = previous() else { return };
+    let seats = [(); 3].map(|()| Seat::new());
+    let start = |seat: &Seat, binary: &Path| seat.start_with(binary, &seats[0], &["--save", "900 1"]);
+    let mut cluster = Cluster { nodes: seats.iter().map(|seat| start(seat, &previous)).collect() };
+    cluster.settle(3);
+    let (mut client, keys) = (cluster.nodes[0].connect(), (0..KEYS).map(|n| format!(" key:{n}")));
+    let pairs: String = keys.clone().map(|key| key + " value").collect();
+    for line in [&format!("MSET{pairs}"), "SAVE"] {
+        assert_eq!(client.line(line).expect("a reply").to_string(), "+OK");
+    }
+    for (at, seat) in seats.iter().enumerate() {
+        signal(&cluster.nodes[at], "TERM");
+        assert!(cluster.nodes[at].wait(SETTLES).expect("the node stops").success());
+        cluster.nodes[at] = start(seat, Path::new(BINARY));
+        cluster.await_that("the next node may stop", || seat.is_safe().unwrap_or(false));
+    }
+    // Stopped first, so that none reacts to the death of another.
+    for name in ["STOP", "KILL"] {
+        cluster.nodes.iter().for_each(|node| signal(node, name));
+    }
+    for node in &mut cluster.nodes {
+        node.wait(SETTLES).expect("the node ends");
+    }
+    cluster.nodes = seats.iter().map(|seat| start(seat, Path::new(BINARY))).collect();
+    cluster.settle(3);
+    let found =
+        cluster.nodes[0].connect().line(&format!("EXISTS{}", keys.collect::<String>())).expect("a reply");
+    assert_eq!(found.int(), Some(KEYS as i64), "{found}\n{}", cluster.logs());
 }
