@@ -5,7 +5,7 @@
 
 use super::monitor;
 use crate::cluster::link::{Frame, Sender};
-use crate::cluster::metadata::NodeId;
+use crate::cluster::metadata::{Member, NodeId};
 use crate::command::server::hot_keys;
 use crate::engine::call::{self, Flow, Prefetched};
 use crate::engine::client::{Client, Survey};
@@ -65,16 +65,28 @@ impl Silence {
 /// The other members, with the addresses that name them.
 pub(super) fn others(state: &State) -> Vec<(NodeId, String)> {
     let map = state.cluster.map();
-    let others = map.members.values().filter(|member| member.id != state.cluster.me());
-    let name = |member: &crate::cluster::metadata::Member| {
-        // A node that has lost its disk comes back as another member, at the same address.
-        let is_replaced = !map.is_up(member.id)
-            && map.members.values().any(|other| {
-                other.id != member.id && (&other.host, other.port) == (&member.host, member.port)
-            });
-        if is_replaced { format!("{:016x}", member.id) } else { format!("{}:{}", member.host, member.port) }
+    let others = map.members.keys().filter(|node| **node != state.cluster.me());
+    others.map(|node| (*node, name_of(state, *node))).collect()
+}
+
+/// The address of a member, or its id if the address does not name it.
+pub(super) fn name_of(state: &State, node: NodeId) -> String {
+    let map = state.cluster.map();
+    // A node that has lost its disk comes back as another member, at the same address.
+    let is_replaced = |member: &Member| {
+        let shares_address = |other: &Member| (&other.host, other.port) == (&member.host, member.port);
+        !map.is_up(node) && map.members.values().any(|other| other.id != node && shares_address(other))
     };
-    others.map(|member| (member.id, name(member))).collect()
+    match map.members.get(&node).filter(|member| !is_replaced(member)) {
+        Some(member) => format!("{}:{}", member.host, member.port),
+        None => format!("{node:016x}"),
+    }
+}
+
+/// The frame that has a node run a command for which the client's rights have been checked, and answer in RESP2.
+pub(super) fn command_for_peer(args: &[Vec<u8>]) -> Vec<u8> {
+    let question = Question::Command { args: args.to_vec(), db: 0, is_resp3: false, user: None };
+    postcard::to_stdvec(&question).unwrap_or_default()
 }
 
 /// Answers `waiter` once all nodes have been asked. `own` is this node's address.
@@ -192,6 +204,9 @@ async fn answer_here(worker: &Worker, question: &Question) -> Vec<u8> {
             call::call(context, args.as_args(), &Prefetched::default())
         });
         if flow == Flow::Next {
+            if let Some(work) = client.other_clients.take() {
+                super::clients::await_left(state, work.leaving).await;
+            }
             return out.take_bytes();
         }
         sleep(RETRY_DELAY).await;

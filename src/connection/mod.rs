@@ -11,6 +11,7 @@ mod batch;
 mod ending;
 mod export;
 mod migrate;
+mod other_clients;
 pub(crate) mod pipe;
 pub(crate) mod socket;
 mod turn;
@@ -240,7 +241,13 @@ impl Connection {
                 Turn::Reserved if self.client.fetches.are_awaited() => Box::pin(self.await_fetches()).await,
                 Turn::Reserved => Box::pin(network::released(&self.worker.state)).await,
                 Turn::AwaitNodes => {
+                    let after = self.after;
                     turn = Box::pin(self.await_nodes()).await;
+                    // The clients of other nodes come last: a distributed transaction has run only now.
+                    if let Some(work) = self.client.other_clients.take() {
+                        Box::pin(self.reach_other_clients(*work)).await;
+                        (self.after, turn) = (after, Turn::AwaitNodes);
+                    }
                     continue;
                 }
                 _ => break,

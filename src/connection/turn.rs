@@ -253,7 +253,9 @@ impl Connection {
     fn is_settled(&self) -> bool {
         self.client.proxied.is_none()
             && (!self.worker.state.writes_effects() && !self.client.conditions.waits.has_removals()
-                || self.client.forwarded.is_empty() && self.client.conditions.is_empty())
+                || self.client.forwarded.is_empty()
+                    && self.client.conditions.is_empty()
+                    && self.client.other_clients.is_none())
     }
 
     /// Sends what the socket takes.

@@ -327,6 +327,8 @@ pub struct Client {
     pub(crate) fetches: crate::state::warm::Fetches,
     /// In which order the forwarded requests are sent.
     pub(crate) waves: super::waves::Waves,
+    /// What CLIENT LIST, KILL and UNBLOCK have left to be done before their replies may be sent.
+    pub(crate) other_clients: Option<Box<super::other_clients::OtherClients>>,
     /// What must hold before the replies written so far may be sent.
     pub conditions: Conditions,
     /// Which replies these are.
@@ -417,6 +419,7 @@ impl Client {
             progress: None,
             fetches: Default::default(),
             waves: super::waves::Waves::default(),
+            other_clients: None,
             conditions: Conditions::default(),
             unconfirmed: Unconfirmed::default(),
             report: Report::default(),

@@ -7,6 +7,7 @@ use crate::state::clients::{ClientShared, client_flag};
 use crate::state::pubsub::tracking::Mode;
 use crate::text::number::parse_i64;
 use shoal_protocol::resp::Args;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Letters that CLIENT LIST uses for flags.
@@ -16,6 +17,7 @@ const CAPA_LETTERS: &str = "r";
 
 /// A property that a filter tests.
 enum Test {
+    /// Invariant: sorted and without duplicates, once the filter is parsed.
     Ids(Vec<u64>),
     Addr(Vec<u8>),
     LocalAddr(Vec<u8>),
@@ -90,6 +92,12 @@ impl Filter {
             };
             filter.set(test, wanted);
         }
+        for (test, _) in &mut filter.tests {
+            if let Test::Ids(ids) = test {
+                ids.sort_unstable();
+                ids.dedup();
+            }
+        }
         Ok(filter)
     }
 
@@ -113,6 +121,30 @@ impl Filter {
         let kind = std::mem::discriminant(&test);
         self.tests.retain(|(other, was)| (std::mem::discriminant(other), *was) != (kind, wanted));
         self.tests.push((test, wanted));
+    }
+
+    /// The ids of the only connections that may pass, if it names any.
+    pub(crate) fn ids(&self) -> Option<&[u64]> {
+        self.tests.iter().find_map(|test| match test {
+            (Test::Ids(ids), true) => Some(&ids[..]),
+            _ => None,
+        })
+    }
+
+    /// How many connections it names by id or address, if it does.
+    pub(crate) fn named(&self) -> Option<usize> {
+        let has_addr = self.tests.iter().any(|test| matches!(test, (Test::Addr(_), true)));
+        has_addr.then_some(1).or(self.ids().map(<[u64]>::len))
+    }
+
+    /// The connections of this node that pass all tests, oldest first, regardless of `skip_me`.
+    pub(crate) fn find(&self, state: &State, now_ms: i64) -> Vec<Arc<ClientShared>> {
+        let mut found = match self.ids() {
+            Some(ids) => ids.iter().filter_map(|id| state.clients.get(*id)).collect(),
+            None => state.clients.all(),
+        };
+        found.retain(|client| self.accepts(state, client, now_ms));
+        found
     }
 
     /// Whether a connection passes all tests, regardless of `skip_me`.
@@ -194,7 +226,7 @@ fn kind(name: &[u8]) -> Option<ClientKind> {
 impl Test {
     fn is_met(&self, state: &State, client: &ClientShared, now_ms: i64) -> bool {
         match self {
-            Test::Ids(ids) => ids.contains(&client.id),
+            Test::Ids(ids) => ids.binary_search(&client.id).is_ok(),
             Test::Addr(addr) => client.addr.as_bytes() == &**addr,
             Test::LocalAddr(addr) => client.laddr.as_bytes() == &**addr,
             Test::Ip(ip) => ip_of(&client.addr).as_bytes() == &**ip,

@@ -177,6 +177,8 @@ pub const BAD_TIMEOUT_MS: CmdError = CmdError::new("ERR timeout is not an intege
 pub const NEGATIVE_TIMEOUT: CmdError = CmdError::new("ERR timeout is negative");
 /// The timeout is too large.
 pub const TIMEOUT_OUT_OF_RANGE: CmdError = CmdError::new("ERR timeout is out of range");
+/// CLIENT KILL has found no client at an address.
+pub(crate) const NO_SUCH_CLIENT: CmdError = CmdError::new("ERR No such client");
 /// The client was unblocked by CLIENT UNBLOCK with ERROR.
 pub const UNBLOCKED: CmdError = CmdError::new("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 

@@ -25,6 +25,7 @@ pub(crate) mod merge;
 pub mod min_replicas;
 pub mod multi;
 pub(crate) mod needs;
+pub(crate) mod other_clients;
 pub mod parse;
 pub mod permission;
 pub mod pubsub;

@@ -85,7 +85,6 @@ impl Membership {
         let lease_ns = crate::cluster::lease::LEASE_MS * 1_000_000;
         self.state.cluster.extend_lease(self.now_ns() + lease_ns);
         self.state.cluster.turn_on(me.id);
-        self.state.clients.number_for(me.id);
         self.state.cluster.note_founded();
         self.state.note_interest();
         self.begin(consensus);

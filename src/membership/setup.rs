@@ -68,6 +68,8 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
     state.cluster.announce_port(port);
     state.cluster.note_lease_time(config.int(id::CLUSTER_LEASE_TIME) as u64);
     let node = owner.map_or_else(|| fastrand::u64(1..), |owner| owner.node);
+    // A node that is alone may join a cluster later, and keeps its clients then.
+    state.clients.number_for(node);
     if owner.is_some() || !join.is_empty() {
         match owner {
             Some(owner) => tracing::info!(

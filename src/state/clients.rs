@@ -147,7 +147,7 @@ pub struct Figures {
 
 /// The part of a connection's state that other threads may use.
 pub struct ClientShared {
-    /// Unique for the lifetime of the node, and increasing.
+    /// Unique in the cluster, and increasing for the lifetime of the process.
     pub id: u64,
     /// Whether it has no connection: then it runs requests of other nodes, or of this node itself.
     pub is_detached: bool,
@@ -313,6 +313,12 @@ impl ClientShared {
     }
 }
 
+/// Where the ids of the clients of `node` begin. They stay below 2^53, as clients in JavaScript cannot tell greater ones
+/// apart. Other nodes rely on this to find a client, also those of other releases.
+pub(crate) fn first_id(node: NodeId) -> u64 {
+    (node % (1 << 20)) << 32
+}
+
 /// All connections, by id.
 #[derive(Default)]
 pub struct Clients {
@@ -329,11 +335,10 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Has further connections get numbers that no other node gives out, so that CLIENT KILL, UNBLOCK and
-    /// TRACKING REDIRECT at another node reach nobody rather than a stranger. The numbers stay below 2^53, as
-    /// clients in JavaScript cannot tell greater ones apart.
+    /// Has further connections get ids that no other node gives out, so that an id names one client in the whole cluster.
+    /// They begin at a random place in the node's range: the id of a client from before a restart must name no stranger.
     pub fn number_for(&self, node: NodeId) {
-        self.last_id.fetch_max((node % (1 << 20)) << 32, Ordering::Relaxed);
+        self.last_id.fetch_max(first_id(node) + fastrand::u64(..1 << 31), Ordering::Relaxed);
     }
 
     /// Registers a connection.

@@ -210,7 +210,6 @@ impl State {
     /// Makes this node, which is called `me`, serve nothing until it is in a cluster and knows its settings.
     pub(crate) fn await_cluster(&self, me: crate::cluster::metadata::NodeId) {
         self.cluster.turn_on(me);
-        self.clients.number_for(me);
         self.cluster.learn_settings();
         self.note_interest();
     }

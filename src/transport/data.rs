@@ -5,10 +5,11 @@
 
 use super::{CONNECT_TIMEOUT, Purpose};
 use crate::cluster::joining::address_of;
-use crate::cluster::link::{Link, Sender};
+use crate::cluster::link::{Link, LinkError, Sender};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::transport;
 use crate::worker::Worker;
+use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -71,14 +72,13 @@ pub(crate) const STRAYS: &str = "a script that strays";
 
 /// The link to `node`; opened if there is none.
 pub(crate) async fn link(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
-    let open = || worker.links.borrow().get(&node).filter(|sender| sender.closed().is_none()).cloned();
-    if let Some(sender) = open() {
+    if let Some(sender) = open_link(worker, node) {
         return Some(sender);
     }
     let asked = Instant::now();
     let connecting = Rc::clone(worker.connecting.borrow_mut().entry(node).or_default());
     let mut failed = connecting.lock().await;
-    if let Some(sender) = open() {
+    if let Some(sender) = open_link(worker, node) {
         return Some(sender);
     }
     // A task that waited for another's failed attempt need not repeat it: if a dead node's address does not
@@ -89,14 +89,47 @@ pub(crate) async fn link(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
     let made = tokio::select! {
         link = connect(worker, node) => link,
         // A witness serves nothing, but may be a hint holder.
-        () = until(worker, |map| !map.is_up(node)) => None,
+        () = is_down(worker, node) => None,
     };
     *failed = made.is_none().then(Instant::now);
-    let link = made?;
+    Some(keep(worker, node, made?))
+}
+
+/// Why there is no link to a node.
+pub(crate) enum NoLink {
+    /// Its process has ended: its machine says that nobody listens at its address, or another node does.
+    Ended,
+    /// It does not answer, and may still run.
+    Silent,
+}
+
+/// Like [`link`], but also to a node that counts as down.
+pub(crate) async fn link_if_running(worker: &Rc<Worker>, node: NodeId) -> Result<Sender, NoLink> {
+    if let Some(sender) = link(worker, node).await {
+        return Ok(sender);
+    }
+    match try_connect(worker, node).await {
+        Ok(link) => Ok(keep(worker, node, link)),
+        Err(LinkError::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(NoLink::Ended),
+        Err(LinkError::OtherNode { .. } | LinkError::OtherCluster { .. }) => Err(NoLink::Ended),
+        Err(_) => Err(NoLink::Silent),
+    }
+}
+
+fn open_link(worker: &Worker, node: NodeId) -> Option<Sender> {
+    worker.links.borrow().get(&node).filter(|sender| sender.closed().is_none()).cloned()
+}
+
+/// Makes `link` the worker's link to `node`, unless it has got one meanwhile: on two links, requests would overtake each
+/// other.
+fn keep(worker: &Worker, node: NodeId, link: Link) -> Sender {
+    if let Some(sender) = open_link(worker, node) {
+        return sender;
+    }
     let sender = link.sender();
     worker.links.borrow_mut().insert(node, sender.clone());
     tokio::task::spawn_local(link.run(|_, _| {}));
-    Some(sender)
+    sender
 }
 
 /// Sends a message to every node that has been sent a request.
@@ -110,6 +143,11 @@ pub(crate) fn tell_all(worker: &Worker, kind: u8, payload: &[u8]) {
 /// Ready once `node` is known to serve nothing.
 pub(crate) async fn serves_no_more(worker: &Worker, node: NodeId) {
     until(worker, |map| !map.serves(node)).await;
+}
+
+/// Ready once `node` counts as down.
+pub(crate) async fn is_down(worker: &Worker, node: NodeId) {
+    until(worker, |map| !map.is_up(node)).await;
 }
 
 /// Ready once the map is such that `holds`.
@@ -126,15 +164,17 @@ async fn until(worker: &Worker, holds: impl Fn(&Metadata) -> bool) {
 
 /// Opens a data link to `node`.
 pub(crate) async fn connect(worker: &Worker, node: NodeId) -> Option<Link> {
-    let address = address_of(&worker.state.cluster.map(), node)?;
-    let identity = worker.state.cluster.identity()?;
+    try_connect(worker, node).await.ok()
+}
+
+async fn try_connect(worker: &Worker, node: NodeId) -> Result<Link, LinkError> {
+    let cluster = &worker.state.cluster;
+    let (Some(address), Some(identity)) = (address_of(&cluster.map(), node), cluster.identity()) else {
+        return Err(LinkError::Io(ErrorKind::AddrNotAvailable.into()));
+    };
     let connecting = transport::connect(&worker.state, &address, Some(node), Purpose::Data, &identity);
-    match tokio::time::timeout(worker.state.cluster.stretched(CONNECT_TIMEOUT), connecting).await {
-        Ok(Ok(link)) => Some(link),
-        Ok(Err(why)) => {
-            tracing::debug!("no link to {address}: {why}");
-            None
-        }
-        Err(_) => None,
-    }
+    let connected = tokio::time::timeout(cluster.stretched(CONNECT_TIMEOUT), connecting).await;
+    connected
+        .map_err(|_| LinkError::Timeout)?
+        .inspect_err(|why| tracing::debug!("no link to {address}: {why}"))
 }

@@ -9,10 +9,11 @@ use crate::engine::client_filter::{self, Filter};
 use crate::engine::command::reply_help;
 use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
+use crate::engine::other_clients::{self, Total};
 use crate::engine::parse;
 use crate::state::clients::pause::Paused;
 use crate::state::clients::{Unblock, client_flag};
-use shoal_protocol::resp::Args;
+use shoal_protocol::resp::{Args, OwnedArgs};
 
 const ADMIN: Flags = flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE]);
 const PLAIN: Flags = flags([flag::NOSCRIPT, flag::LOADING, flag::STALE]);
@@ -264,27 +265,46 @@ fn list(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let filter = Filter::parse(cx.state, args, 2)?;
     let now_ms = crate::state::unix_ms();
     let mut text = String::new();
-    for client in cx.state.clients.all() {
-        let skipped = filter.skip_me == Some(true) && client.id == cx.client.shared.id;
-        if !skipped && filter.accepts(cx.state, &client, now_ms) {
+    for client in filter.find(cx.state, now_ms) {
+        if filter.skip_me != Some(true) || client.id != cx.client.shared.id {
             text.push_str(&client_filter::describe(cx.state, &client, now_ms));
         }
     }
-    cx.out.verbatim(*b"txt", text.as_bytes());
+    if other_clients::ask(cx, args, filter.ids(), Total::Lines) {
+        cx.out.bulk(text.as_bytes());
+    } else {
+        cx.out.verbatim(*b"txt", text.as_bytes());
+    }
     Ok(())
 }
 
 /// CLIENT KILL addr | filter value [filter value ...]
 fn kill(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let by_addr = args.len() == 3;
-    let filter = if by_addr { Filter::of_addr(&args[2]) } else { Filter::parse(cx.state, args, 2)? };
-    let now_ms = crate::state::unix_ms();
+    if args.len() > 3 {
+        let filter = Filter::parse(cx.state, args, 2)?;
+        let killed = kill_here(cx, &filter);
+        other_clients::ask(cx, args, filter.ids(), Total::Count { enough: filter.named() });
+        cx.out.int(killed);
+        return Ok(());
+    }
+    let killed = kill_here(cx, &Filter::of_addr(&args[2]));
+    let counting = OwnedArgs::from_iter([&args[0], &args[1], b"ADDR", &args[2]]);
+    if other_clients::ask(cx, counting.as_args(), None, Total::Found) {
+        cx.out.int(killed);
+    } else if killed > 0 {
+        cx.out.ok();
+    } else {
+        return Err(error::NO_SUCH_CLIENT);
+    }
+    Ok(())
+}
+
+/// Closes the connections of this node that `filter` accepts; returns how many.
+fn kill_here(cx: &mut Cx, filter: &Filter) -> i64 {
     let mut killed = 0;
-    for client in cx.state.clients.all() {
-        if !filter.accepts(cx.state, &client, now_ms) {
-            continue;
-        }
+    for client in filter.find(cx.state, crate::state::unix_ms()) {
         if client.id != cx.client.shared.id {
+            other_clients::await_leaving(cx.client, &client);
             cx.state.clients.kill(&client);
         } else if filter.skip_me == Some(false) {
             // The connection is closed after the reply with the number of closed connections.
@@ -294,12 +314,7 @@ fn kill(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         killed += 1;
     }
-    match (by_addr, killed) {
-        (true, 0) => return Err(CmdError::new("ERR No such client")),
-        (true, _) => cx.out.ok(),
-        (false, killed) => cx.out.int(killed),
-    }
-    Ok(())
+    killed
 }
 
 /// CLIENT UNBLOCK client-id [TIMEOUT | ERROR]
@@ -312,10 +327,15 @@ fn unblock(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             return Err(CmdError::new("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
         }
     };
-    let id = parse::int(&args[2])?;
-    let client = u64::try_from(id).ok().and_then(|id| cx.state.clients.get(id));
-    let is_free = !cx.keys.is_holding();
-    cx.out.int(client.is_some_and(|client| client.unblock(how, is_free)).into());
+    let id = u64::try_from(parse::int(&args[2])?).ok();
+    let is_unblocked = if let Some(client) = id.and_then(|id| cx.state.clients.get(id)) {
+        other_clients::await_leaving(cx.client, &client);
+        client.unblock(how, !cx.keys.is_holding())
+    } else {
+        other_clients::ask(cx, args, Some(id.as_slice()), Total::Count { enough: Some(1) });
+        false
+    };
+    cx.out.int(is_unblocked.into());
     Ok(())
 }
 

@@ -4,8 +4,9 @@ use crate::engine::client::Client;
 use crate::engine::command::{Cx, flag};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
-use crate::engine::tracking;
+use crate::engine::{other_clients, tracking};
 use crate::state::State;
+use crate::state::clients::ClientShared;
 use crate::state::keyspace::partition::partition_of;
 use crate::state::pubsub::tracking::{Mode, Tracker};
 use shoal_protocol::resp::Args;
@@ -24,10 +25,7 @@ pub fn tracking(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             if redirect.is_some() {
                 return Err(CmdError::new("ERR A client can only redirect to a single other client"));
             }
-            let id = parse::int(operand(&args, &mut at)?)?;
-            let target = u64::try_from(id).ok().and_then(|id| cx.state.clients.get(id));
-            redirect =
-                Some(target.ok_or(CmdError::new("ERR The client ID you want redirect to does not exist"))?);
+            redirect = Some(target(cx.state, parse::int(operand(&args, &mut at)?)?)?);
         } else if is(word, "bcast") {
             broadcast = true;
         } else if is(word, "optin") {
@@ -53,6 +51,18 @@ pub fn tracking(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     cx.out.ok();
     Ok(())
+}
+
+/// The connection `id`, to which invalidations are to be redirected.
+fn target(state: &State, id: i64) -> Result<Arc<ClientShared>, CmdError> {
+    let id = u64::try_from(id).unwrap_or(0);
+    state.clients.get(id).ok_or_else(|| {
+        CmdError::new(if other_clients::is_of_another_node(state, id) {
+            "ERR The client ID you want redirect to does not exist at this node: open both connections to the same node, or use RESP3"
+        } else {
+            "ERR The client ID you want redirect to does not exist"
+        })
+    })
 }
 
 /// The mode for the given options; an error if they contradict each other or the current mode.
@@ -98,7 +108,7 @@ fn mode(
 
 fn start(
     cx: &mut Cx,
-    redirect: Option<Arc<crate::state::clients::ClientShared>>,
+    redirect: Option<Arc<ClientShared>>,
     mode: Mode,
     no_loop: bool,
     mut prefixes: Vec<Box<[u8]>>,

@@ -53,6 +53,10 @@ describe("one worker", patience, () => {
     assert.equal((await queue.getJob(jobs[7].id)).progress, 50);
   });
 
+  it("finds its worker", async () => {
+    await eventually(async () => (await queue.getWorkers()).length === 1, "the worker is listed");
+  });
+
   it("delays jobs", async () => {
     const began = Date.now();
     const job = await queue.add("later", { value: 1 }, { delay: 500 });

@@ -1,0 +1,37 @@
+//! Completes the replies to CLIENT LIST, KILL and UNBLOCK with what other nodes say: see `engine/other_clients.rs`.
+
+use super::Connection;
+use crate::broadcast::clients::{self, Share};
+use crate::engine::other_clients::OtherClients;
+
+impl Connection {
+    /// Asks the other nodes, and replaces the markers in the output. All other replies must be confirmed, as they move.
+    pub(super) async fn reach_other_clients(&mut self, work: OtherClients) {
+        let (worker, state) = (&self.worker, &self.worker.state);
+        clients::await_left(state, work.leaving).await;
+        if work.questions.is_empty() {
+            return;
+        }
+        let written = self.output.take_bytes();
+        let mut rest = &written[..];
+        for question in &work.questions {
+            let mut shares = clients::ask_all(worker, question).await;
+            // The client may want no reply, or have got an error for its whole transaction.
+            let Some(at) = memchr::memmem::find(rest, &question.marker) else { continue };
+            self.output.raw(&rest[..at]);
+            rest = &rest[at + question.marker.len()..];
+            let (own, len) = Share::decode(rest);
+            rest = &rest[len..];
+            shares.push((state.cluster.me(), own));
+            // A later command of the transaction may have changed the protocol version.
+            let proto = std::mem::replace(&mut self.output.proto, question.proto);
+            if let Err(error) = clients::add_up(question.total, shares, &mut self.output) {
+                self.output.error(error.text());
+                state.count_error(worker.stats(), error.text());
+            }
+            self.output.proto = proto;
+        }
+        self.output.raw(rest);
+        self.confirmed = self.output.mark();
+    }
+}
