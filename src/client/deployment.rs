@@ -1,8 +1,9 @@
 //! Reads and writes the keys of a server, or of a whole Redis Cluster, where it follows MOVED and ASK.
 
+use super::redirection::{ASKING, Owners, Redirection};
 use super::topology::{self, Shard};
 use super::{Address, Client, ClientError, Endpoint, mentions};
-use crate::state::keyspace::partition::{SLOTS, slot};
+use crate::state::keyspace::partition::slot;
 use crate::state::unix_ms;
 use shoal_protocol::resp::{Reply, parse_u64};
 use std::collections::BTreeMap;
@@ -44,8 +45,8 @@ pub(crate) struct Deployment {
     is_cluster: bool,
     /// Without a cluster, the server is the only one.
     shards: Vec<Shard>,
-    /// For each slot, its place in `shards`.
-    owners: Vec<usize>,
+    /// By the places in `shards`.
+    owners: Owners,
     servers: BTreeMap<Address, Server>,
     /// Whether PEXPIRETIME can be used, which Redis 6 lacks.
     tells_deadlines: bool,
@@ -67,13 +68,13 @@ impl Deployment {
         };
         let tells_deadlines = match client.call(["PEXPIRETIME", ""]).await? {
             Reply::Error(text) if text.starts_with(b"NOAUTH") => return Err(ClientError::Refused(text)),
-            Reply::Error(text) => text.starts_with(b"MOVED"),
+            Reply::Error(text) => Redirection::is_like(&text),
             _ => true,
         };
         let mut deployment = Deployment {
             is_cluster,
             shards: vec![Shard { address: endpoint.address.clone(), ..Shard::default() }],
-            owners: vec![0; SLOTS.into()],
+            owners: Owners::new(),
             servers: BTreeMap::new(),
             tells_deadlines,
             batch_keys: FIRST_BATCH_KEYS,
@@ -116,10 +117,7 @@ impl Deployment {
             }
         };
         self.endpoint.address = asked;
-        self.owners.fill(0);
-        for (place, shard) in self.shards.iter().enumerate() {
-            shard.each_slot().for_each(|slot| self.owners[slot] = place);
-        }
+        self.owners.learn(self.shards.iter().enumerate());
         Ok(())
     }
 
@@ -259,7 +257,7 @@ impl Deployment {
         let mut left: BTreeMap<Address, Vec<(usize, bool)>> = BTreeMap::new();
         let mut by_shard = vec![Vec::new(); self.shards.len()];
         for (at, key) in keys.iter().enumerate() {
-            by_shard[self.owners[usize::from(slot(key.as_ref()))]].push((at, false));
+            by_shard[self.owners.of(slot(key.as_ref()))].push((at, false));
         }
         for (shard, places) in self.shards.iter().zip(by_shard).filter(|(_, places)| !places.is_empty()) {
             left.entry(shard.address.clone()).or_default().extend(places);
@@ -272,7 +270,7 @@ impl Deployment {
                     places.iter().flat_map(|place| (0..N).map(move |nth| (place, nth)))
                 {
                     if is_asking {
-                        client.queue(["ASKING"]);
+                        client.queue([ASKING]);
                     }
                     queue(client, at, nth);
                 }
@@ -281,9 +279,10 @@ impl Deployment {
                     all[at] = std::array::from_fn(|_| replies.nth(is_asking.into()).unwrap_or(Reply::Null));
                     if let Some(Reply::Error(text)) =
                         all[at].iter().find(|reply| matches!(reply, Reply::Error(_)))
-                        && let Some((to, is_ask)) = redirection(text)
+                        && let Some(Redirection { to, is_ask }) =
+                            Redirection::parse(text, slot(keys[at].as_ref()), &address)
                     {
-                        left.entry(to.told_by(&address)).or_default().push((at, is_ask));
+                        left.entry(to).or_default().push((at, is_ask));
                         has_moved |= !is_ask;
                     }
                 }
@@ -340,11 +339,4 @@ pub(crate) async fn scan(client: &mut Client, cursor: u64) -> Result<(u64, Vec<V
         return Ok((next, keys.collect()));
     }
     Err(ClientError::unexpected("SCAN", reply))
-}
-
-/// Where MOVED or ASK points, and whether it is ASK.
-pub(crate) fn redirection(error: &[u8]) -> Option<(Address, bool)> {
-    let words: Vec<&str> = std::str::from_utf8(error).ok()?.split(' ').collect();
-    let [code @ ("MOVED" | "ASK"), _, address] = words[..] else { return None };
-    Some((Address::parse(address)?, code == "ASK"))
 }

@@ -11,6 +11,7 @@ pub(crate) mod deployment;
 mod endpoint;
 pub(crate) mod memcached;
 pub(crate) mod pipeline;
+pub(crate) mod redirection;
 pub(crate) mod topology;
 
 pub(crate) use endpoint::{Address, Endpoint, Url};

@@ -7,8 +7,8 @@
 
 use super::pool::{Pool, Target};
 use super::slots::{REFRESH_INTERVAL, Slots};
-use crate::client::deployment::redirection;
 use crate::client::pipeline::{Dialect, Expect, Failure, Pipeline, Replies, Ticket};
+use crate::client::redirection::{ASKING, Redirection};
 use shoal_protocol::resp::frame_len;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -326,15 +326,9 @@ impl Exchange {
             return Next::Retry;
         }
         let text = &rest[1..memchr::memchr(b'\r', rest).unwrap_or(rest.len())];
-        let is_own =
-            |_: &_| text.split(|byte| *byte == b' ').nth(1) == Some(request.slot.to_string().as_bytes());
-        let Some((address, is_ask)) = redirection(text).filter(is_own) else { return Next::Nothing };
-        let address = address.told_by(&self.pool.server(request.node).address);
-        let node = if request.effect == Effect::Script {
-            self.pool.find(&address)
-        } else {
-            self.pool.admit(&address)
-        };
+        let redirection = Redirection::parse(text, request.slot, &self.pool.server(request.node).address);
+        let Some(Redirection { to, is_ask }) = redirection else { return Next::Nothing };
+        let node = if request.effect == Effect::Script { self.pool.find(&to) } else { self.pool.admit(&to) };
         node.map_or(Next::Retry, |node| Next::Redirect(node, is_ask))
     }
 
@@ -350,7 +344,7 @@ impl Exchange {
                 }
                 Next::Redirect(node, true) => {
                     request.node = node;
-                    self.another().command(&Target::Server(node), Effect::Reads, &[b"ASKING"]);
+                    self.another().command(&Target::Server(node), Effect::Reads, &[ASKING]);
                 }
             }
             let write = |out: &mut Vec<u8>| out.extend_from_slice(&self.requests[request.bytes.clone()]);
@@ -372,7 +366,8 @@ impl Exchange {
 
 /// Whether a node of a cluster says with this `reply` that the request is for another node, or for later.
 pub(super) fn is_deflection(reply: &[u8]) -> bool {
-    PASSING_ERRORS.iter().chain(&[&b"-MOVED "[..], b"-ASK "]).any(|error| reply.starts_with(error))
+    PASSING_ERRORS.iter().any(|error| reply.starts_with(error))
+        || reply.strip_prefix(b"-").is_some_and(Redirection::is_like)
 }
 
 /// Appends a request of RESP.

@@ -7,8 +7,8 @@ use super::exchange::{Effect, Exchange};
 use super::pool::{Pool, Target};
 use crate::client::ClientError;
 use crate::client::pipeline::{Dialect, Failure};
+use crate::client::redirection::Owners;
 use crate::client::topology::{self, Shard};
-use crate::state::keyspace::partition::SLOTS;
 use shoal_protocol::resp::Reply;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ const SILENCE: &str = "no node of the upstream cluster answers";
 
 /// The map of a Redis Cluster. Nodes are given by their places in the pool.
 pub(super) struct Slots {
-    owners: RefCell<Vec<u16>>,
+    owners: RefCell<Owners>,
     /// The nodes of the last map.
     nodes: RefCell<Vec<usize>>,
     /// How many nodes are configured.
@@ -41,9 +41,8 @@ pub(super) struct Slots {
 
 impl Slots {
     pub(super) fn new(seeds: usize) -> Slots {
-        let owners = RefCell::new(vec![0; SLOTS.into()]);
         Slots {
-            owners,
+            owners: RefCell::new(Owners::new()),
             nodes: RefCell::default(),
             seeds,
             asked: Cell::default(),
@@ -75,12 +74,12 @@ impl Slots {
 
     #[inline]
     pub(super) fn owner(&self, slot: u16) -> usize {
-        self.owners.borrow()[usize::from(slot)].into()
+        self.owners.borrow().of(slot)
     }
 
     /// Notes that `slot` has moved to `node`.
     pub(super) fn moved(&self, slot: u16, node: usize) {
-        self.owners.borrow_mut()[usize::from(slot)] = node as u16;
+        self.owners.borrow_mut().moved(slot, node);
     }
 
     /// Has the map asked for, unless that has just been done.
@@ -106,10 +105,7 @@ impl Slots {
                 tokio::time::sleep_until(next).await;
             }
         }
-        let mut owners = self.owners.borrow().clone();
-        owners.sort_unstable();
-        owners.dedup();
-        let mut owners: Vec<usize> = owners.into_iter().map(usize::from).collect();
+        let mut owners = self.owners.borrow().nodes();
         // All workers and nodes must agree on the order, as a cursor of SCAN refers to it.
         owners.sort_by_key(|node| pool.server(*node).address.clone());
         Ok(owners.into_iter().map(Target::Server).collect())
@@ -161,17 +157,14 @@ impl Slots {
             return;
         }
         self.learned.set(time);
-        let (mut nodes, mut owners) = (Vec::new(), self.owners.borrow_mut());
+        let (mut nodes, mut primaries) = (Vec::new(), Vec::new());
         for shard in shards {
             let Some(node) = pool.admit(&shard.address) else { continue };
-            // A slot that nobody serves is asked of any node that has others, which says so.
-            if nodes.is_empty() {
-                owners.fill(node as u16);
-            }
-            shard.each_slot().for_each(|slot| owners[slot] = node as u16);
+            primaries.push((node, shard));
             nodes.push(node);
             nodes.extend(shard.replicas.iter().filter_map(|(_, address)| pool.admit(address)));
         }
+        self.owners.borrow_mut().learn(primaries);
         // Requests need not wait for a node that the cluster has given up.
         for gone in self.nodes.replace(nodes.clone()).into_iter().filter(|node| !nodes.contains(node)) {
             pool.server(gone)
