@@ -7,9 +7,11 @@ use crate::engine::blocking::one_of_several;
 use crate::engine::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
 use crate::engine::encoding::list_limits;
 use crate::engine::error::{self, CmdError};
+use crate::engine::inspect::Inspect;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::{reply, spec};
 use crate::state::State;
+use crate::store::partial::Part;
 use crate::store::types::index_range;
 use crate::store::types::list::{End, List, ListLimits};
 use shoal_protocol::resp::{Args, Output};
@@ -20,6 +22,10 @@ const PUSH: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST, flag::SIGNAL]
 const POP: Flags = flags([flag::WRITE, flag::FAST]);
 const GROW: Flags = flags([flag::WRITE, flag::DENYOOM]);
 const REMOVE: Flags = flag::WRITE;
+
+const MOVES: Inspect = Inspect::using(|args, at| part_moved(end(&args[3]).ok(), at));
+const MOVES_LAST: Inspect = Inspect::using(|_, at| part_moved(Some(End::Back), at));
+const POPS_SEVERAL: Inspect = Inspect::popping(|args, _| Several::part(args, 1));
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
@@ -38,12 +44,12 @@ pub const COMMANDS: &[Command] = &[
         "key",
         "Returns the length of a list.",
     ),
-    command("lmove", 5, Group::List, lmove).spread(Spread::Together).flags(GROW).keys(spec::MOVE).doc(
+    command("lmove", 5, Group::List, lmove).inspect(&MOVES).spread(Spread::Together).flags(GROW).keys(spec::MOVE).doc(
         "6.2.0",
         "source destination <LEFT | RIGHT> <LEFT | RIGHT>",
         "Returns an element after popping it from one list and pushing it to another. Deletes the list if the last element was moved.",
     ),
-    command("lmpop", -4, Group::List, lmpop)
+    command("lmpop", -4, Group::List, lmpop).inspect(&POPS_SEVERAL)
         .flags(flags([flag::WRITE, flag::MOVABLE_KEYS]))
         .keys(spec::ACCESS_DELETE_COUNTED)
         .complexity("O(N+M)")
@@ -117,7 +123,7 @@ pub const COMMANDS: &[Command] = &[
             "key [count]",
             "Returns and removes one or more elements from the end of a list. Deletes the list if the last element was popped.",
         ),
-    command("rpoplpush", 3, Group::List, rpoplpush)
+    command("rpoplpush", 3, Group::List, rpoplpush).inspect(&MOVES_LAST)
         .spread(Spread::Together)
         .flags(GROW)
         .keys(spec::MOVE)
@@ -515,6 +521,11 @@ pub fn move_element(
     Ok(true)
 }
 
+/// What a move `from` an end uses of the list at argument `at`.
+fn part_moved(from: Option<End>, at: usize) -> Part {
+    from.filter(|_| at == 1).map(|from| Part::at(from, 1)).unwrap_or_default()
+}
+
 // From one of several lists.
 
 /// The lists and the number of elements for LMPOP and BLMPOP.
@@ -541,6 +552,11 @@ impl<'a> Several<'a> {
             at += 1;
         }
         Ok(Several { keys: rest.first(number), end, count: count.unwrap_or(1) })
+    }
+
+    /// What a request, [parsed](Several::parse) from argument `from` on, may take of each list.
+    fn part(args: Args, from: usize) -> Part {
+        Several::parse(args, from).map(|several| Part::at(several.end, several.count)).unwrap_or_default()
     }
 
     /// Pops elements from the first existing list and replies with its key and the elements; returns false,

@@ -10,6 +10,7 @@ use crate::engine::script_run::{self, Script};
 use crate::engine::spec;
 use crate::script::Style;
 use crate::script::eval::{self, Digest, Source};
+use crate::script::stateful::Loans;
 use crate::state::State;
 use crate::state::scripts::{Machines, Unkillable};
 use shoal_protocol::resp::{Args, OwnedArgs};
@@ -220,8 +221,18 @@ pub(crate) fn learn(state: &State, source: &[u8]) {
 }
 
 /// Gives `spare` machines the libraries that `command` may need.
-pub(crate) fn prepare(state: &State, spare: &Machines, command: &Command) -> Result<(), Busy> {
-    if command.name.starts_with("fcall") { function::prepare(state, spare) } else { Ok(()) }
+pub(crate) fn prepare(
+    state: &State,
+    spare: &Machines,
+    loans: &mut Loans,
+    command: &Command,
+    args: Args,
+) -> Result<function::Undo, Busy> {
+    if command.name.starts_with("fcall") {
+        function::prepare(state, spare, loans, &args[1])
+    } else {
+        Ok(function::Undo::Complete)
+    }
 }
 
 /// Another thread uses the scripts or functions.

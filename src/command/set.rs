@@ -6,8 +6,10 @@ use crate::config::{id, notify};
 use crate::engine::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
 use crate::engine::encoding::set_limits;
 use crate::engine::error::{self, CmdError};
+use crate::engine::inspect::Inspect;
 use crate::engine::{parse, reply, scan, spec};
 use crate::state::keyspace::lazyfree::Garbage;
+use crate::store::partial::Part;
 use crate::store::types::set::{Set, SetLimits};
 use crate::store::value::Stored;
 use shoal_protocol::resp::{Args, Output};
@@ -19,6 +21,8 @@ const REMOVE: Flags = flags([flag::WRITE, flag::FAST]);
 
 const ORDERLESS: &[&str] = &["nondeterministic_output_order"];
 const RANDOM: &[&str] = &["nondeterministic_output"];
+
+const MOVES: Inspect = Inspect::using(|args, _| Part::member(&args[3]));
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
@@ -53,7 +57,7 @@ pub const COMMANDS: &[Command] = &[
         "key member [member ...]",
         "Determines whether multiple members belong to a set.",
     ),
-    command("smove", 4, Group::Set, smove).spread(Spread::Together).flags(REMOVE).keys(spec::MOVE).doc(
+    command("smove", 4, Group::Set, smove).inspect(&MOVES).spread(Spread::Together).flags(REMOVE).keys(spec::MOVE).doc(
         "1.0.0",
         "source destination member",
         "Moves a member from one set to another.",
@@ -150,6 +154,11 @@ fn smove(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         let target = cx.keys.create_with(destination, || Set::for_members(member, 1, limits))?;
         if target.add(member, limits) {
             cx.keys.modified(notify::SET, "sadd", destination);
+        }
+        if cx.keys.partition_of(source) != cx.keys.partition_of(destination) {
+            // Without this, replicas would be sent both sets.
+            cx.keys.replay_as([b"srem", source, member].into_iter(), source);
+            cx.keys.replay_as([b"sadd", destination, member].into_iter(), destination);
         }
     }
     cx.out.int(i64::from(found));

@@ -4,6 +4,7 @@
 use super::client::Client;
 use crate::state::State;
 use crate::store::entry::Entry;
+use crate::store::partial::Part;
 use crate::store::types::stream::Stream;
 use crate::store::types::zset::ZSet;
 use shoal_protocol::resp::Args;
@@ -20,6 +21,11 @@ pub(crate) struct Inspect {
     pub(crate) group_read: fn(Args<'_>) -> Option<&[u8]>,
     /// The ranks of the members that a request removes from a sorted set.
     pub(crate) ranks_removed: fn(Args, &ZSet) -> Option<Range<usize>>,
+    /// The part that a request uses of the key at an argument position, unless it needs whole values. Only that travels
+    /// between nodes, so the command must describe its changes with [`Keys::replay_as`](super::keys::Keys::replay_as).
+    pub(crate) part_used: Option<fn(Args, usize) -> Part>,
+    /// Whether a request takes from the first of its keys that has elements, and ignores those after it.
+    pub(crate) takes_from_first: bool,
     /// Which nodes run a request, if that depends on the subcommand.
     pub(crate) reach: for<'a> fn(&State, &Client, Args<'a>) -> Reach<'a>,
 }
@@ -31,8 +37,20 @@ impl Inspect {
         is_ready: |entry, _| entry.is_some(),
         group_read: |_| None,
         ranks_removed: |_, _| None,
+        part_used: None,
+        takes_from_first: false,
         reach: |_, _, _| Reach::Node,
     };
+
+    /// The answers for a command that uses these parts of its keys.
+    pub(crate) const fn using(part_used: fn(Args, usize) -> Part) -> Inspect {
+        Inspect { part_used: Some(part_used), ..Inspect::NONE }
+    }
+
+    /// The answers for a command that takes this part from the first of its keys that has elements.
+    pub(crate) const fn popping(part_used: fn(Args, usize) -> Part) -> Inspect {
+        Inspect { takes_from_first: true, ..Inspect::using(part_used) }
+    }
 }
 
 /// Which nodes run a subcommand.

@@ -57,6 +57,9 @@ pub struct Replayer {
     out: Output,
     /// The client whose changes these are.
     pub author: Author,
+    /// Whether it writes effects of its own for what it applies. A replica in full sync may lack the keys that the given
+    /// ones build on.
+    pub(crate) records: bool,
 }
 
 /// An effect that cannot be decoded: the copy is useless from here on.
@@ -67,7 +70,7 @@ impl Replayer {
     /// Creates a replayer for `state`.
     pub fn new(state: &State) -> Replayer {
         let client = Client::detached(state);
-        Replayer { client, out: Output::new(Proto::Resp2), author: NOBODY }
+        Replayer { client, out: Output::new(Proto::Resp2), author: NOBODY, records: false }
     }
 
     /// Applies the effects of one entry to a locked partition. Publishes nothing, as the primary does that.
@@ -120,6 +123,11 @@ impl Replayer {
         let held = Held::from_iter([(number, guard)]);
         let held = silently(|| self.apply_all(state, stats, held, &change.effects))?;
         let (_, mut guard) = held.into_iter().next()?;
+        if self.records {
+            guard.note_states();
+        } else if let Some(own) = &mut guard.replication {
+            own.effects().clear();
+        }
         for (db, key) in change.keys.iter().filter(|(db, _)| *db < state.keyspace.databases()) {
             state.key_changed(&mut guard, *db, key, self.author);
             if guard.is_awaited(*db, key) {
@@ -128,7 +136,6 @@ impl Replayer {
         }
         if let Some(own) = &mut guard.replication {
             own.take_changed();
-            own.effects().clear();
         }
         for event in &change.events {
             state.notify(event.class, &event.name, event.db, &event.key);
@@ -160,7 +167,8 @@ impl Replayer {
                 PUT_TEXT | PUT_RAW | PUT_OBJECT => {
                     let (db, entry) = read_put(state, &mut reader, kind, clock.unix_ms)?;
                     state.versions.observe(held[0].0, entry.cas());
-                    remove(state, &mut held[0].1, db, entry.key());
+                    held[0].1.save_copy_of_remains(db, hash(entry.key()), entry.key());
+                    self.remove(state, &mut held[0].1, db, entry.key());
                     held[0].1.dbs[db].insert(entry, clock.unix_ms);
                 }
                 ATTACH => {
@@ -169,7 +177,7 @@ impl Replayer {
                 }
                 REMOVE => {
                     let (db, key) = (reader.db(state)?, reader.bytes()?);
-                    remove(state, &mut held[0].1, db, key);
+                    self.remove(state, &mut held[0].1, db, key);
                 }
                 EXPIRE_FIELDS => {
                     let (db, key, now_ms) = (reader.db(state)?, reader.bytes()?, reader.number()? as i64);
@@ -179,6 +187,9 @@ impl Replayer {
                         .uncommitted
                         .iter_mut()
                         .for_each(|uncommitted| uncommitted.note_expired(db, key));
+                    if self.records {
+                        held[0].1.note_change(db, key);
+                    }
                     let _gone = held[0].1.dbs[db].expire_fields(hash(key), key, now_ms, count);
                 }
                 LIFETIME | KEEP_STALE | DROP_REMAINS => {
@@ -188,6 +199,8 @@ impl Replayer {
                 REMAINS => {
                     let kind = reader.byte()?;
                     let (db, remains) = read_put(state, &mut reader, kind, clock.unix_ms)?;
+                    held[0].1.save_copy_of_remains(db, hash(remains.key()), remains.key());
+                    held[0].1.save_remains(db, remains.key(), None);
                     held[0].1.put_remains(db, remains, clock.unix_ms);
                 }
                 UPSTREAM_OWED | UPSTREAM_PAID => {
@@ -274,9 +287,20 @@ impl Replayer {
             Cx { state, stats, client, keys: &mut keys, out, clock, pause: None, command: row.command };
         // A command that fails here failed on the primary, too.
         let _ = super::reply::run_bounded(&mut cx, args);
+        if self.records {
+            keys.note_effects(row.command, args);
+        }
         let held = keys.into_held();
         self.out.clear();
         Some(held)
+    }
+
+    /// Removes `key`, which may be about to get a new value.
+    fn remove(&self, state: &State, partition: &mut Partition, db: usize, key: &[u8]) {
+        remove(state, partition, db, key);
+        if self.records {
+            partition.note_change(db, key);
+        }
     }
 }
 

@@ -19,6 +19,7 @@ use super::{permission, record, rename};
 use crate::config::id;
 use crate::script::shebang::ScriptFlags;
 use crate::script::shebang::script_flags;
+use crate::script::stateful::Stateful;
 use crate::script::{Host, Style, Verdict, Vm};
 use crate::state::State;
 use crate::state::keyspace::evict;
@@ -30,6 +31,7 @@ use crate::text::number::parse_i64;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::borrow::Cow;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// How much time may pass before the script's duration is checked again, in ns.
 const LOOK_NS: u64 = 5_000_000;
@@ -41,6 +43,8 @@ pub(crate) const GIVEN_UP: &str = "The script starts again.";
 pub(crate) trait Remote {
     /// The machines in which the script runs.
     fn machines(&self) -> &Machines;
+    /// Whether the transaction has borrowed `library`.
+    fn has_borrowed(&self, library: &Arc<Stateful>) -> bool;
     /// Runs a command; returns its reply and how long it ran in ns, unless it was only queued.
     fn call(&self, call: RemoteCall, suspend: &dyn Fn()) -> Result<Option<(Vec<u8>, u64)>, Ended>;
     /// Lets others run for a moment. `is_slow` says that the script has exceeded its time limit.
@@ -74,7 +78,7 @@ pub(crate) fn machines<'a>(
 }
 
 /// Takes the claim for a run that needs it and lacks it. If another request has it, the run is given up.
-pub(crate) fn claim<'s>(cx: &mut Cx<'s, '_>) -> Result<Option<Claim<'s>>, Ended> {
+fn claim<'s>(cx: &mut Cx<'s, '_>) -> Result<Option<Claim<'s>>, Ended> {
     if !cx.keys.lacks_claim() {
         return Ok(None);
     }

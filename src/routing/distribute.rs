@@ -13,17 +13,19 @@ use crate::command::{cache, script};
 use crate::config::{SetError, id};
 use crate::engine::call;
 use crate::engine::client::WouldWait;
+use crate::engine::command::Command;
 use crate::engine::distributed::{Distributed, RequestKind};
 use crate::engine::error::CmdError;
 use crate::engine::keys::Routed;
 use crate::engine::multi;
 use crate::engine::route;
 use crate::engine::route::{Form, Part, Target};
+use crate::engine::spec::Find;
 use crate::engine::table::{self, Row};
 use crate::engine::{blocking, record};
 use crate::state::clients::Unblock;
 use crate::state::keyspace::Held;
-use crate::transaction::coordinator::{Coordinator, Outcome, pop_first};
+use crate::transaction::coordinator::{Coordinator, Outcome};
 use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
@@ -110,7 +112,7 @@ impl PendingRequest<'_> {
         let ([(row, args)], RequestKind::Single) = (&*distributed.requests, distributed.kind) else {
             return None;
         };
-        let (key, alone) = pop_first(row.command.name, args.as_args())?;
+        let (key, alone) = for_first_key(row.command, args.as_args())?;
         let partition = self.worker.state.keyspace.partition_of(self.request.db, key);
         let mut part = Part::new(Target::Partition(partition), row.command, alone.as_args());
         // In a transaction it does not block.
@@ -177,6 +179,18 @@ impl PendingRequest<'_> {
         let asked = std::mem::take(&mut self.client.conditions.asked);
         if settings::agreed(worker, asked).await { out.take_bytes() } else { UNKNOWN.to_vec() }
     }
+}
+
+/// The first key of a request that pops from the first that has elements, and the request without the other keys.
+fn for_first_key<'a>(command: &Command, args: Args<'a>) -> Option<(&'a [u8], OwnedArgs)> {
+    let spec = command.keys.first().filter(|_| command.inspect.takes_from_first)?;
+    let (mut first, mut last) = (None, 0);
+    let is_valid = spec.visit(args, &mut |at| (first, last) = (first.or(Some(at)), at));
+    let first = first.filter(|_| is_valid)?;
+    let is_counted = matches!(spec.find, Find::Count { .. });
+    let kept = args.iter().enumerate().filter(|(at, _)| *at <= first || *at > last);
+    let alone = kept.map(|(at, arg)| if is_counted && at + 1 == first { b"1" } else { arg });
+    Some((args.get(first)?, alone.collect()))
 }
 
 /// Has the cluster save a snapshot.

@@ -3,11 +3,13 @@
 use super::host::Host;
 use super::shebang::{ScriptFlags, is_name, library_name};
 use super::shim::{Raise, define};
+use super::stateful::{self, Stateful};
 use super::{Vm, api, convert, keep, stateless};
 use hashbrown::HashMap;
 use mlua::{Lua, MultiValue, RegistryKey, Table, Value};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The error for an invalid name of a function.
 const BAD_NAME: &str = "Function names can only contain letters, numbers, or underscores(_) and must be at least one character long";
@@ -36,8 +38,8 @@ pub struct Library {
     pub code: Box<[u8]>,
     /// The functions by name in lower case, because calls ignore case.
     pub functions: BTreeMap<String, Function>,
-    /// Whether a call of its functions may leave something for later ones.
-    has_state: bool,
+    /// The copy that runs, if a call of its functions may leave something for later ones.
+    pub(crate) stateful: Option<Arc<Stateful>>,
 }
 
 /// The functions registered by a library that is being loaded, by name in lower case.
@@ -55,7 +57,10 @@ pub struct Libraries {
 
 impl Default for Libraries {
     fn default() -> Self {
-        let vm = Vm::new(|lua, api| define(lua, api, "register_function", register));
+        let vm = Vm::new(|lua, api| {
+            stateful::prepare(lua)?;
+            define(lua, api, "register_function", register)
+        });
         Libraries { vm, all: BTreeMap::new(), owners: HashMap::new() }
     }
 }
@@ -89,7 +94,10 @@ impl Libraries {
         self.owners.extend(functions.keys().map(|function| (function.clone(), name.clone())));
         let has_state =
             !stateless::holds(&self.vm.lua, &function, functions.values().map(Function::function));
-        self.all.insert(name.clone(), Library { code: source.into(), functions, has_state });
+        self.all.insert(
+            name.clone(),
+            Library { code: source.into(), functions, stateful: has_state.then(Arc::default) },
+        );
         Ok(name)
     }
 
@@ -111,10 +119,28 @@ impl Libraries {
         self.all.get(self.owners.get(&*name)?)?.functions.get(&*name)
     }
 
-    /// The code of the library with the function `name`, if a copy of it would behave the same.
-    pub(crate) fn code_to_copy(&self, name: &str) -> Option<Box<[u8]>> {
-        let library = self.all.get(self.owners.get(&*lower_case(name))?)?;
-        (!library.has_state).then(|| library.code.clone())
+    /// The library with the function `name`.
+    pub(crate) fn library_of(&self, name: &str) -> Option<&Library> {
+        self.all.get(self.owners.get(&*lower_case(name))?)
+    }
+
+    /// Lets the libraries that were among the `earlier` ones, with the same code, keep their state.
+    pub(crate) fn inherit(&mut self, earlier: &Libraries) {
+        for (name, library) in &mut self.all {
+            if let Some(same) = earlier.all.get(name).filter(|earlier| earlier.code == library.code) {
+                library.stateful.clone_from(&same.stateful);
+            }
+        }
+    }
+
+    /// Saves the state of all functions: see [`stateful::checkpoint`].
+    pub(super) fn checkpoint(&self) -> mlua::Result<(mlua::Function, bool)> {
+        let functions = self.all.values().flat_map(|library| library.functions.values());
+        let table = self.vm.lua.create_table()?;
+        for function in functions {
+            table.raw_push(self.vm.lua.registry_value::<mlua::Function>(&function.function)?)?;
+        }
+        stateful::checkpoint(&self.vm, table)
     }
 
     /// The virtual machine.

@@ -26,6 +26,7 @@ mod run;
 pub mod shebang;
 mod shim;
 mod stack;
+pub(crate) mod stateful;
 mod stateless;
 mod strings;
 mod structs;

@@ -83,6 +83,8 @@ pub struct Replication {
     changed: Vec<DbKey>,
     /// All keys changed so far, if the owner of a scratch copy needs them.
     touched: Option<Vec<(usize, Vec<u8>)>>,
+    /// Whether any effect has had the whole value of a key. Only the owner of a scratch copy asks.
+    pub(crate) has_put: bool,
     /// Effects of the command that holds the partition's lock.
     effects: Vec<u8>,
     /// The staged arguments that these effects refer to.
@@ -138,6 +140,7 @@ impl Replication {
             is_recording: false,
             changed: Vec::new(),
             touched: None,
+            has_put: false,
             effects: Vec::new(),
             referred: Vec::new(),
             staged: Staged::default(),

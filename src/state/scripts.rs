@@ -5,7 +5,7 @@
 //! it borrows spare machines.
 //!
 //! One request at a time has the *claim*, which nobody waits for: it may wait for partitions while it holds others,
-//! change scripts and functions, and run a function in the main machine.
+//! and change scripts and functions.
 
 use super::unix_ms;
 use crate::script::eval;
@@ -235,7 +235,7 @@ impl Scripts {
         libraries
     }
 
-    /// The libraries of functions. Only for the holder of the claim.
+    /// The libraries of functions. Only copies of them run, and only the holder of the claim changes them.
     pub fn functions(&self) -> MutexGuard<'_, Option<Libraries>> {
         self.main.functions.lock()
     }

@@ -7,6 +7,7 @@ pub mod digest;
 pub mod entry;
 pub mod hasher;
 pub(crate) mod journal;
+pub mod partial;
 pub mod prefetch;
 pub(crate) mod prepared;
 pub mod rdb;
@@ -17,7 +18,5 @@ pub mod value;
 pub mod wheel;
 
 // Released paths.
-#[doc(hidden)]
-pub mod partial {}
 #[doc(hidden)]
 pub use partial as excerpt;

@@ -8,16 +8,15 @@
 
 mod commit;
 mod copies;
-mod moves;
 mod submit;
 
 pub(super) use commit::Committed;
-pub(crate) use moves::pop_first;
 pub(super) use submit::{Pending, Reply, Request};
 
 use super::{Net, ask};
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::WouldWait;
+use crate::script::stateful::Loans;
 use crate::state::acl::User;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::pubsub::tracking::Tracker;
@@ -82,6 +81,8 @@ pub(super) struct Attempt {
     pub waited_ns: u64,
     /// Set if a blocking command has found nothing.
     pub would_wait: Option<WouldWait>,
+    /// The libraries whose state its functions may change.
+    pub loans: Loans,
     /// Whether some node may have prepared a change.
     may_be_prepared: bool,
     running: Rc<Running>,
@@ -130,6 +131,7 @@ impl Attempt {
             reached: PartitionSet::default(),
             waited_ns: 0,
             would_wait: None,
+            loans: Loans::default(),
             may_be_prepared: false,
             running: Rc::new(state.cluster.coordinated.begin(id.number)),
             origin,
@@ -142,6 +144,7 @@ impl Attempt {
             origin: Rc::clone(&self.origin),
             nodes: std::mem::take(&mut self.nodes),
             would_wait: self.would_wait.take(),
+            loans: std::mem::take(&mut self.loans),
             running: Rc::clone(&self.running),
             ..*self
         }
@@ -196,6 +199,11 @@ impl Attempt {
 
     fn enlisted(&mut self, node: NodeId) -> &mut Member {
         self.nodes.get_mut(&node).expect("work is only for nodes that were enlisted")
+    }
+
+    /// Whether others may be waiting for it.
+    pub(super) fn holds_anything(&self) -> bool {
+        !self.loans.is_empty() || self.nodes.values().any(|member| !member.held.is_empty())
     }
 
     /// Whether `partition` is enlisted on this very node.

@@ -29,8 +29,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-pub(crate) use super::attempt::pop_first;
-
 /// How long attempts may fail for want of a node, in ns.
 const UNSERVED_TIMEOUT_NS: u64 = 10_000_000_000;
 /// How many attempts may fail for want of a node before the time they have run counts as time without one.

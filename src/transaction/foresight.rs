@@ -31,6 +31,11 @@ impl Foresight {
         !self.waits_for_all
     }
 
+    /// Has every reply waited for from now on.
+    pub(super) fn stop(&mut self) {
+        self.waits_for_all = true;
+    }
+
     /// Records that an attempt has failed in a command that was only queued.
     pub(super) fn retreat(&mut self) {
         self.waits_for_all = !std::mem::take(&mut self.has_guessed);

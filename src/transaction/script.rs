@@ -4,7 +4,8 @@
 use super::Net;
 use super::attempt::{Abort, Attempt, Pending, Reply, Request};
 use super::foresight::Foresight;
-use crate::command::script;
+use crate::command::script::function::Undo;
+use crate::command::script::{self, Busy};
 use crate::engine::call::{self, RequestContext};
 use crate::engine::client::{Client, Waiting};
 use crate::engine::error;
@@ -12,15 +13,18 @@ use crate::engine::keys::Routed;
 use crate::engine::pubsub::Message;
 use crate::engine::script_run::{Ended, Remote, RemoteCall};
 use crate::engine::table::Row;
+use crate::script::stateful::Stateful;
 use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::PartitionSet;
 use crate::state::scripts::Machines;
 use crate::state::transaction::Expect;
 use crate::worker::{Buffers, on_stack};
-use shoal_protocol::resp::{Output, OwnedArgs, Proto};
+use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -55,12 +59,9 @@ pub(super) async fn run(
     let net: Net = Rc::clone(attempt.net());
     let worker = Rc::clone(net.worker());
     let machines = worker.state.scripts.borrow_spare();
-    while script::prepare(&worker.state, &machines, row.command).is_err() {
-        // Another worker has the claim, which mostly takes microseconds.
-        if worker.state.scripts.is_busy() {
-            return Err(Abort::Slow);
-        }
-        net.give_way().await;
+    if let Err(abort) = prepare(attempt, &machines, row, args.as_args(), foresight).await {
+        worker.state.scripts.return_spare(machines);
+        return Err(abort);
     }
     let waker = RefCell::new(Waker::noop().clone());
     let (taken, abort) = (RefCell::new(attempt.take()), Cell::new(None));
@@ -100,6 +101,34 @@ pub(super) async fn run(
     scripted.abort.get().map_or(Ok(ran), Err)
 }
 
+/// Gets what the script of a request needs in order to run.
+async fn prepare(
+    attempt: &mut Attempt,
+    machines: &Machines,
+    row: &Row,
+    args: Args<'_>,
+    foresight: &mut Foresight,
+) -> Result<(), Abort> {
+    let net = Rc::clone(attempt.net());
+    let state = &net.worker().state;
+    let undo = loop {
+        match script::prepare(state, machines, &mut attempt.loans, row.command, args) {
+            Ok(undo) => break undo,
+            Err(Busy) if state.scripts.is_busy() => return Err(Abort::Slow),
+            // The request that has the library may be waiting for this one.
+            Err(Busy) if attempt.holds_anything() => return Err(Abort::Conflict),
+            Err(Busy) => net.give_way().await,
+        }
+    };
+    if undo == Undo::Partial {
+        // It then meets no other transaction, and expects nothing that could be wrong.
+        attempt.plan(PartitionSet::ALL).await?;
+        attempt.flush(|_| true).await?;
+        foresight.stop();
+    }
+    Ok(())
+}
+
 impl Scripted {
     /// Waits for `work`, with the script suspended meanwhile.
     fn wait<T>(&self, suspend: &dyn Fn(), work: impl Future<Output = Result<T, Abort>>) -> Result<T, Ended> {
@@ -119,6 +148,10 @@ impl Scripted {
 impl Remote for Scripted {
     fn machines(&self) -> &Machines {
         &self.machines
+    }
+
+    fn has_borrowed(&self, library: &Arc<Stateful>) -> bool {
+        self.attempt.borrow().loans.contains(library)
     }
 
     fn call(&self, call: RemoteCall, suspend: &dyn Fn()) -> Result<Option<(Vec<u8>, u64)>, Ended> {

@@ -1,5 +1,6 @@
 //! Named caches: how they are defined, shared and reached. The modules test what their settings do.
 
+mod between_nodes;
 mod quotas;
 mod restarts;
 mod rules;

@@ -17,6 +17,7 @@ mod eviction;
 mod failing_disks;
 mod failover;
 mod full_disk;
+mod function_state;
 mod harness;
 mod histories;
 mod import;

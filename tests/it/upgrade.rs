@@ -13,7 +13,7 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::server::{Place, free_port};
 use shoal_testkit::{Server, TempDir, Value, memcache};
 
-use crate::harness::cluster::{Cluster, SETTLES, signal};
+use crate::harness::cluster::{Cluster, SETTLES, key_at, signal};
 use crate::harness::{BINARY, eventually, text};
 
 const ACCOUNTS: usize = 12;
@@ -477,4 +477,37 @@ fn what_was_saved_before_an_upgrade_outlasts_the_death_of_all_nodes() {
     let found =
         cluster.nodes[0].connect().line(&format!("EXISTS{}", keys.collect::<String>())).expect("a reply");
     assert_eq!(found.int(), Some(KEYS as i64), "{found}\n{}", cluster.logs());
+}
+
+/// The previous release makes excerpts of large values in its own way, and turns a move into a pop and a push.
+#[test]
+fn elements_of_large_values_move_between_releases() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 2].map(|()| Seat::new());
+    let nodes = vec![seats[0].start(Path::new(BINARY), &seats[0]), seats[1].start(&previous, &seats[0])];
+    let cluster = Cluster { nodes };
+    cluster.settle(2);
+    let (members, scored): (String, String) =
+        (0..1000).map(|n| (format!(" {n:050}"), format!(" {n} {n:050}"))).unzip();
+    for (near, far) in [(0, 1), (1, 0)].map(|(near, far)| (&cluster.nodes[near], &cluster.nodes[far])) {
+        let ([list, set, zset], own) =
+            (["list", "set", "zset"].map(|name| key_at(far, name)), key_at(near, "own"));
+        let (mut client, last) = (near.connect(), format!("{:050}", 999));
+        for (line, reply) in [
+            (format!("RPUSH {list}{members}"), ":1000".into()),
+            (format!("LMOVE {list} {own} RIGHT LEFT"), format!("\"{last}\"")),
+            (format!("LMOVE {own} {list} LEFT LEFT"), format!("\"{last}\"")),
+            (format!("BLPOP {own} {list} 0"), format!("[\"{list}\" \"{last}\"]")),
+            (format!("LLEN {list}"), ":999".into()),
+            (format!("ZADD {zset}{scored}"), ":1000".into()),
+            (format!("BZPOPMAX {own} {zset} 0"), format!("[\"{zset}\" \"{last}\" \"999\"]")),
+            (format!("ZCARD {zset}"), ":999".into()),
+            (format!("SADD {set}{members}"), ":1000".into()),
+            (format!("SMOVE {set} {own} {last}"), ":1".into()),
+            (format!("SMOVE {own} {set} {last}"), ":1".into()),
+            (format!("SCARD {set}"), ":1000".into()),
+        ] {
+            assert_eq!(client.line(&line).expect("a reply").to_string(), reply, "{line:.60}");
+        }
+    }
 }

@@ -8,21 +8,27 @@ use crate::engine::client::Waiting;
 use crate::engine::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
 use crate::engine::encoding::list_limits;
 use crate::engine::error::CmdError;
+use crate::engine::inspect::Inspect;
 use crate::engine::{error, reply, spec};
+use crate::store::partial::Part;
 use crate::store::types::list::{End, List};
 use shoal_protocol::resp::Args;
 
 const POP: Flags = flags([flag::WRITE, flag::BLOCKING]);
 const MOVE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::BLOCKING]);
 
+const POPS_FIRST: Inspect = Inspect::popping(|_, _| Part::at(End::Front, 1));
+const POPS_LAST: Inspect = Inspect::popping(|_, _| Part::at(End::Back, 1));
+const POPS_SEVERAL: Inspect = Inspect::popping(|args, _| Several::part(args, 2));
+
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("blmove", 6, Group::List, blmove).spread(Spread::Together).flags(MOVE).keys(spec::MOVE).doc(
+    command("blmove", 6, Group::List, blmove).inspect(&list::MOVES).spread(Spread::Together).flags(MOVE).keys(spec::MOVE).doc(
         "6.2.0",
         "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
         "Pops an element from a list, pushes it to another list and returns it. Blocks until an element is available otherwise. Deletes the list if the last element was moved.",
     ),
-    command("blmpop", -5, Group::List, blmpop)
+    command("blmpop", -5, Group::List, blmpop).inspect(&POPS_SEVERAL)
         .flags(flags([flag::WRITE, flag::BLOCKING, flag::MOVABLE_KEYS]))
         .keys(spec::ACCESS_DELETE_COUNTED_SECOND)
         .complexity("O(N+M)")
@@ -31,7 +37,7 @@ pub const COMMANDS: &[Command] = &[
             "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
             "Pops the first element from one of multiple lists. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
         ),
-    command("blpop", -3, Group::List, blpop)
+    command("blpop", -3, Group::List, blpop).inspect(&POPS_FIRST)
         .flags(POP)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(N)")
@@ -41,7 +47,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the first element in a list. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
         ),
-    command("brpop", -3, Group::List, brpop)
+    command("brpop", -3, Group::List, brpop).inspect(&POPS_LAST)
         .flags(POP)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(N)")
@@ -51,7 +57,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the last element in a list. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
         ),
-    command("brpoplpush", 4, Group::List, brpoplpush)
+    command("brpoplpush", 4, Group::List, brpoplpush).inspect(&list::MOVES_LAST)
         .spread(Spread::Together)
         .flags(MOVE)
         .keys(spec::MOVE)

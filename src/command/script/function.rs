@@ -12,6 +12,7 @@ use crate::engine::script_run::{self, Script, log};
 use crate::engine::spec;
 use crate::script::library::Libraries;
 use crate::script::shebang::library_name;
+use crate::script::stateful::{Loans, Stateful};
 use crate::script::{Host, Style, Verdict};
 use crate::state::State;
 use crate::state::scripts::Machines;
@@ -19,6 +20,7 @@ use crate::store::rdb;
 use crate::text::glob::glob_match;
 use shoal_protocol::resp::{Args, Output, Proto};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 const CHANGE: Flags = flags([flag::NOSCRIPT, flag::WRITE, flag::SCRIPT]);
 const ADD: Flags = flags([flag::NOSCRIPT, flag::WRITE, flag::DENYOOM, flag::SCRIPT]);
@@ -109,34 +111,90 @@ fn fcall_ro(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn run(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> {
     let (state, remote) = (cx.state, cx.keys.remote());
     let machines = script_run::machines(state, cx.stats, &remote);
-    if remote.is_some() {
-        return run_in(cx, machines.functions.lock().as_ref(), args, read_only);
+    let name = std::str::from_utf8(&args[1]).unwrap_or_default();
+    if let Some(remote) = &remote {
+        return match stateful(state, name).filter(|library| remote.has_borrowed(library)) {
+            Some(library) => run_in(cx, library.machine().as_ref(), args, read_only),
+            None => run_in(cx, machines.functions.lock().as_ref(), args, read_only),
+        };
     }
     let mut copies = state.scripts.copied_functions(machines);
-    if std::str::from_utf8(&args[1]).is_ok_and(|name| copy_library(state, &mut copies, name)) {
-        return run_in(cx, copies.as_ref(), args, read_only);
+    if copies.as_ref().is_none_or(|copies| copies.find(name).is_none()) {
+        match stateful(state, name) {
+            Some(library) => return run_stateful(cx, &library, args, read_only),
+            None => copy_library(state, &mut copies, name, false),
+        }
     }
-    // A run that began without the claim may yet be undone, but not what it leaves in the machine.
-    if !state.cluster.is_on() && cx.keys.lacks_claim() {
-        cx.keys.stray(Stray::Claim);
-        return Err(CmdError::new(script_run::GIVEN_UP));
-    }
-    let _claim = script_run::claim(cx).map_err(|_| CmdError::new(script_run::GIVEN_UP))?;
-    cx.keys.note_claim();
-    run_in(cx, state.scripts.functions().as_ref(), args, read_only)
+    run_in(cx, copies.as_ref(), args, read_only)
 }
 
-/// Whether `copies` have the function `name`, after copying its library if need be. A library whose functions may leave
-/// something for later calls runs only in the main machine.
-fn copy_library(state: &State, copies: &mut Option<Libraries>, name: &str) -> bool {
-    let has_it =
-        |copies: &Option<Libraries>| copies.as_ref().is_some_and(|copies| copies.find(name).is_some());
-    if has_it(copies) {
-        return true;
+/// The library of the function `name`, if it may keep something between calls.
+fn stateful(state: &State, name: &str) -> Option<Arc<Stateful>> {
+    state.scripts.functions().as_ref()?.library_of(name)?.stateful.clone()
+}
+
+/// Loads the library of the function `name`, if there is one, into `copies`.
+fn copy_library(state: &State, copies: &mut Option<Libraries>, name: &str, may_have_state: bool) {
+    let code = state.scripts.functions().as_ref().and_then(|main| {
+        // It may have been replaced just now, by one that must not run in a worker's machine.
+        let library = main.library_of(name).filter(|library| may_have_state || library.stateful.is_none());
+        library.map(|library| library.code.clone())
+    });
+    // It has loaded in time once, and a busy machine must not make a call fail.
+    let mut host = Load { clock: &mut Clock::new(), deadline_ms: i64::MAX };
+    if let Some(Err(why)) = code.map(|code| copies.get_or_insert_default().load(&mut host, &code, true)) {
+        tracing::warn!("the library of function {name} cannot be copied: {why}");
     }
-    let code = state.scripts.main().functions.try_lock().and_then(|main| main.as_ref()?.code_to_copy(name));
-    code.is_some_and(|code| load(&mut Clock::new(), copies.get_or_insert_default(), &code, true).is_ok())
-        && has_it(copies)
+}
+
+/// Runs a function of a `library` with state on the partitions that the request holds.
+fn run_stateful(cx: &mut Cx, library: &Arc<Stateful>, args: Args, read_only: bool) -> Result<(), CmdError> {
+    let (state, mut own) = (cx.state, Loans::default());
+    let is_sharded = state.keyspace.sharding().home(cx.client.db).is_none();
+    let stray = match cx.keys.loans() {
+        // A single node lets it wait for the claim, with which nothing has to be saved or undone.
+        Some(_) if !state.cluster.is_on() => Some(Stray::Claim),
+        Some(loans) => match borrow(state, loans, library, &args[1]) {
+            Ok(Undo::Partial) if is_sharded => Some(Stray::Partition),
+            Ok(_) => None,
+            Err(Busy) => Some(Stray::Claim),
+        },
+        None => lend(state, &mut own, library, &args[1]).err().map(|Busy| Stray::Claim),
+    };
+    if let Some(stray) = stray {
+        cx.keys.stray(stray);
+        return Err(CmdError::new(script_run::GIVEN_UP));
+    }
+    run_in(cx, library.machine().as_ref(), args, read_only)
+}
+
+/// How much of what a function leaves in its library can be undone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Undo {
+    Complete,
+    /// The library keeps a coroutine or an iterator, so nothing but a failure may undo the run.
+    Partial,
+}
+
+/// Adds the `library` of the function that is `called` so to `loans`, and loads it if this is its first call.
+fn lend(state: &State, loans: &mut Loans, library: &Arc<Stateful>, called: &[u8]) -> Result<(), Busy> {
+    if !loans.borrow(library) {
+        return Err(Busy);
+    }
+    let mut machine = library.machine();
+    if machine.is_none() {
+        copy_library(state, &mut machine, &String::from_utf8_lossy(called), true);
+    }
+    Ok(())
+}
+
+/// [`lend`] for a run that may be undone, unless its request has the library already.
+fn borrow(state: &State, loans: &mut Loans, library: &Arc<Stateful>, called: &[u8]) -> Result<Undo, Busy> {
+    if loans.contains(library) {
+        return Ok(Undo::Complete);
+    }
+    lend(state, loans, library, called)?;
+    Ok(if loans.save_last() { Undo::Complete } else { Undo::Partial })
 }
 
 fn run_in(cx: &mut Cx, libraries: Option<&Libraries>, args: Args, read_only: bool) -> Result<(), CmdError> {
@@ -249,7 +307,9 @@ pub fn adopt(state: &State, clock: &mut Clock, wanted: BTreeMap<&str, &[u8]>) ->
     adopted.extend(changed);
     drop(adopted);
     // All libraries are loaded again, because a function may have moved from one to another.
-    *libraries = Some(load_all(clock, wanted));
+    let mut fresh = load_all(clock, wanted);
+    libraries.iter().for_each(|earlier| fresh.inherit(earlier));
+    *libraries = Some(fresh);
     state.scripts.note_functions(libraries.as_ref());
     true
 }
@@ -267,14 +327,21 @@ fn load_all<'a>(clock: &mut Clock, codes: impl IntoIterator<Item = (&'a str, &'a
     fresh
 }
 
-/// Gives `spare` machines the libraries of this node, unless they have them.
-pub(super) fn prepare(state: &State, spare: &Machines) -> Result<(), Busy> {
+/// Gives `spare` machines the libraries of this node, unless they have them. If the function that is `called` so keeps
+/// state, its library is added to `loans`.
+pub(super) fn prepare(
+    state: &State,
+    spare: &Machines,
+    loans: &mut Loans,
+    called: &[u8],
+) -> Result<Undo, Busy> {
     let mut libraries = state.scripts.copied_functions(spare);
     if libraries.is_none() {
         let all = state.scripts.try_claim().map(|_claim| codes(&state.scripts.functions())).ok_or(Busy)?;
         *libraries = Some(load_all(&mut Clock::new(), all.iter().map(|(name, code)| (&**name, &**code))));
     }
-    Ok(())
+    let library = stateful(state, &String::from_utf8_lossy(called));
+    library.map_or(Ok(Undo::Complete), |library| borrow(state, loans, &library, called))
 }
 
 /// The libraries that the cluster or the log knows; empty without either.

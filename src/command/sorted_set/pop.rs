@@ -4,13 +4,21 @@ use super::members_gone;
 use crate::engine::blocking::{self, Nothing, Timeout};
 use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
+use crate::engine::inspect::Inspect;
 use crate::engine::parse::{self, is};
 use crate::engine::spec;
+use crate::store::partial::Part;
+use crate::store::types::list::End;
 use crate::store::types::zset::ZSet;
 use shoal_protocol::resp::{Args, Output};
 
 const POP: Flags = flags([flag::WRITE, flag::FAST]);
 const WAIT: Flags = flags([flag::WRITE, flag::BLOCKING, flag::FAST]);
+
+const POPS_LOWEST: Inspect = Inspect::popping(|_, _| Part::at(End::Front, 1));
+const POPS_HIGHEST: Inspect = Inspect::popping(|_, _| Part::at(End::Back, 1));
+const POPS_MANY: Inspect = Inspect::popping(|args, _| part_of_many(args, 1));
+const WAITS_FOR_MANY: Inspect = Inspect::popping(|args, _| part_of_many(args, 2));
 
 const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
     command(name, arity, Group::SortedSet, run)
@@ -18,7 +26,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    row("bzmpop", -5, bzmpop)
+    row("bzmpop", -5, bzmpop).inspect(&WAITS_FOR_MANY)
         .flags(flags([flag::WRITE, flag::BLOCKING]))
         .keys(spec::ACCESS_DELETE_COUNTED_SECOND)
         .complexity("O(K)+O(M*log(N))")
@@ -27,7 +35,7 @@ pub const COMMANDS: &[Command] = &[
             "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
             "Removes and returns a member by score from one or more sorted sets. Blocks until a member is available otherwise. Deletes the sorted set if the last element was popped.",
         ),
-    row("bzpopmax", -3, bzpopmax)
+    row("bzpopmax", -3, bzpopmax).inspect(&POPS_HIGHEST)
         .flags(WAIT)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(log(N))")
@@ -37,7 +45,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the member with the highest score from one or more sorted sets. Blocks until a member available otherwise. Deletes the sorted set if the last element was popped.",
         ),
-    row("bzpopmin", -3, bzpopmin)
+    row("bzpopmin", -3, bzpopmin).inspect(&POPS_LOWEST)
         .flags(WAIT)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(log(N))")
@@ -47,7 +55,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the member with the lowest score from one or more sorted sets. Blocks until a member is available otherwise. Deletes the sorted set if the last element was popped.",
         ),
-    row("zmpop", -4, zmpop)
+    row("zmpop", -4, zmpop).inspect(&POPS_MANY)
         .flags(flag::WRITE)
         .keys(spec::ACCESS_DELETE_COUNTED)
         .complexity("O(K)+O(M*log(N))")
@@ -233,4 +241,10 @@ fn parse_many(args: Args, at: usize) -> Result<(Args, Pop), CmdError> {
         _ => return Err(error::SYNTAX),
     };
     Ok((rest.first(count), Pop { highest, count: taken, shape: Shape::KeyAndPairs }))
+}
+
+/// What a request, [parsed](parse_many) from argument `at` on, may take of each sorted set.
+fn part_of_many(args: Args, at: usize) -> Part {
+    let Ok((_, pop)) = parse_many(args, at) else { return Part::default() };
+    Part::at(if pop.highest { End::Back } else { End::Front }, pop.count)
 }

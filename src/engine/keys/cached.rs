@@ -11,6 +11,7 @@ use super::Keys;
 use crate::engine::command::{Command, flag};
 use crate::engine::parse::is;
 use crate::state::caches::{Rules, bit};
+use crate::state::transaction::TransactionId;
 use crate::store::db::Tombstone;
 use crate::store::entry::Entry;
 use crate::store::table::Place;
@@ -86,6 +87,11 @@ pub(super) struct Pending {
     run: Option<i64>,
 }
 
+/// The [`Tombstone::run`] of a distributed transaction, which is the same on all its nodes.
+fn run_of(id: TransactionId) -> i64 {
+    (id.node ^ id.number) as i64
+}
+
 impl Keys<'_> {
     /// Whether the present database is a named cache, and these are not the keys of a replica that follows its primary.
     #[inline(always)]
@@ -130,12 +136,10 @@ impl Keys<'_> {
     pub(super) fn note_hit(&mut self, key: &[u8], at: usize, place: Place, touch: bool) {
         self.stats.cache(self.db).hits.add(1);
         let expires_at = self.held[at].1.dbs[self.db].at(place).and_then(Entry::expires_at);
-        // A read of copies has been counted as a use where they were made.
         if self.rules().renewal(expires_at, self.now_ms).is_some()
             && (touch || self.purpose == Purpose::Read && !self.no_touch)
             && self.use_of(key).is_none()
             && self.may_expire()
-            && !self.is_copy()
         {
             self.note_use(key, Use::Read);
         }
@@ -203,10 +207,15 @@ impl Keys<'_> {
         self.rare().pending.uses.insert(key.into(), (db, what));
     }
 
+    /// Makes a command on scratch copies a part of transaction `id`, which may write the keys that it has deleted.
+    pub(crate) fn run_in(&mut self, id: TransactionId) {
+        self.rare().pending.run = Some(run_of(id));
+    }
+
     /// The number of the transaction or script that holds partition `at`, or else of this request.
     fn run(&mut self, at: usize) -> i64 {
         match self.held[at].1.uncommitted.as_ref().and_then(|uncommitted| uncommitted.owner) {
-            Some(id) => (id.node ^ id.number) as i64,
+            Some(id) => run_of(id),
             None => *self.rare().pending.run.get_or_insert_with(|| fastrand::i64(..)),
         }
     }

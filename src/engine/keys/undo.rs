@@ -10,6 +10,7 @@ use crate::engine::command::{Command, flag};
 use crate::engine::pubsub::Message;
 use crate::engine::script_run::Remote;
 use crate::engine::spec::Usage;
+use crate::script::stateful::Loans;
 use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::Event;
@@ -25,7 +26,7 @@ use std::rc::Rc;
 pub(crate) enum Stray {
     /// A partition that it does not hold.
     Partition,
-    /// The claim, which another request had.
+    /// The claim, or a library with state, which another request had.
     Claim,
 }
 
@@ -42,6 +43,8 @@ pub(super) struct Tentative {
     has_claim: bool,
     /// The distributed transaction that runs the commands on keys, if there is one.
     remote: Option<Rc<dyn Remote>>,
+    /// The libraries whose state it may change.
+    loans: Loans,
 }
 
 impl Keys<'_> {
@@ -55,7 +58,7 @@ impl Keys<'_> {
 
     /// Keeps the changes of an undoable run and tells of them, unless it has strayed.
     pub(crate) fn end_undoable(&mut self) -> Result<(), Stray> {
-        let Some(tentative) = self.rare.as_mut().and_then(|rare| rare.tentative.take()) else {
+        let Some(mut tentative) = self.rare.as_mut().and_then(|rare| rare.tentative.take()) else {
             return Ok(());
         };
         for at in 0..self.held.len() {
@@ -68,6 +71,7 @@ impl Keys<'_> {
             self.dirty = 0;
             return Err(stray);
         }
+        tentative.loans.keep();
         let state = self.state;
         self.held.iter_mut().for_each(|(_, partition)| drop(partition.keep_changes(state)));
         let mut published = 0;
@@ -110,6 +114,11 @@ impl Keys<'_> {
     #[inline]
     pub(crate) fn remote(&self) -> Option<Rc<dyn Remote>> {
         self.tentative()?.remote.clone()
+    }
+
+    /// The libraries that the run has borrowed, if it may yet be given up.
+    pub(crate) fn loans(&mut self) -> Option<&mut Loans> {
+        self.tentative_mut().map(|tentative| &mut tentative.loans)
     }
 
     /// Publishes a message once the run is certain.

@@ -15,7 +15,7 @@ impl State {
     #[cold]
     fn publish_event(&self, class: i64, event: &str, db: usize, key: &[u8]) {
         let elsewhere = self.remote_subscribers.want_events();
-        if record(class, event, db, key) || self.pubsub.is_empty() && !elsewhere || SILENT.get() {
+        if SILENT.get() || record(class, event, db, key) || self.pubsub.is_empty() && !elsewhere {
             return;
         }
         let publish = |channel: &[u8], text: &[u8]| {

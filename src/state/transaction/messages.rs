@@ -4,7 +4,9 @@
 //! node uses.
 
 use super::{Step, Stepped, TransactionId, wire};
+use crate::store::partial::{Gap, Part};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The changes that a transaction makes to a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,13 +57,16 @@ pub struct Event {
 pub struct Wanted {
     /// The partition.
     pub partition: u8,
-    pub(crate) unused1: u8,
+    /// Whether the coordinator applies all rules of caches to its copies, and so needs the remains of the keys. One of the
+    /// previous release leaves it to the participant to renew their lifetimes.
+    pub(crate) applies_rules: bool,
     /// The keys, in every database.
     pub keys: Vec<Vec<u8>>,
-    pub(crate) unused3: u8,
+    pub(crate) unused: u8,
     /// Patterns: all matching keys are needed.
     pub patterns: Vec<Vec<u8>>,
-    pub(crate) unused5: u8,
+    /// The parts of values that are needed, by key, with [`Values::Excerpts`].
+    pub parts: BTreeMap<Vec<u8>, Part>,
     /// How the keys are read.
     pub reads: Requests,
 }
@@ -204,8 +209,8 @@ pub enum Values {
     Unused0,
     /// Those of all keys.
     Whole,
-    /// Unused.
-    Unused2,
+    /// The [parts](Wanted::parts) that are wanted.
+    Excerpts,
     /// What this XREAD or XREADGROUP request reads.
     Read(Vec<Vec<u8>>),
 }
@@ -218,7 +223,8 @@ pub struct CopiedKeys {
     /// Effects that create the keys in an empty partition.
     #[serde(with = "wire::bytes")]
     pub effects: Vec<u8>,
-    pub(crate) unused: u8,
+    /// Unused.
+    pub gaps: Vec<(usize, Vec<u8>, Gap)>,
 }
 
 impl Ask {

@@ -47,7 +47,10 @@ impl Attempt {
     pub(in crate::transaction) async fn commit(&mut self) -> Committed {
         let (node, decider, prepared) = match self.prepare().await {
             Ok(Some(prepared)) => prepared,
-            Ok(None) => return Committed::Yes,
+            Ok(None) => {
+                self.loans.keep();
+                return Committed::Yes;
+            }
             Err(abort) => return Committed::No(abort),
         };
         let (id, net, began_ns) = (self.id, Rc::clone(self.net()), self.state().cluster.now_ns());
@@ -77,8 +80,9 @@ impl Attempt {
         self.leave(Committed::Yes)
     }
 
-    /// Notes that nothing is left to release.
+    /// Notes that nothing is left to release or undo.
     fn leave(&mut self, committed: Committed) -> Committed {
+        self.loans.keep();
         self.nodes.values_mut().for_each(|member| (member.held, member.wanted) = Default::default());
         committed
     }

@@ -1,13 +1,18 @@
-//! Commands that need values of several nodes, such as SUNIONSTORE or RENAME: the coordinator runs one on scratch
-//! copies of its keys, and has the changes applied to the real ones.
+//! Commands that need values of several nodes, such as SUNIONSTORE, RENAME or LMOVE. The coordinator runs the command's
+//! own function on scratch copies of its keys, under the rules of their caches, and has the effects applied to the real
+//! keys. Of a value, only the part travels that the command's row says it uses.
+//!
+//! Invariant: an excerpt is never stored in place of its value.
 
 use super::{Abort, Attempt, Pending, Reply, Request};
 use crate::engine::call;
 use crate::engine::client::Client;
+use crate::engine::command::{Group, flag};
 use crate::engine::keys::{Fetched, Needed, Routed};
 use crate::engine::needs;
 use crate::engine::needs::other_database;
 use crate::engine::replay::Replayer;
+use crate::engine::spec::Usage;
 use crate::engine::table;
 use crate::state::keyspace::ScratchPartitions;
 use crate::state::keyspace::events::recording;
@@ -28,29 +33,58 @@ struct Ran {
     changes: BTreeMap<u8, PartitionChange>,
     /// The keys that it lacked. Unless there are none, it has to run again.
     missed: Needed,
+    /// Whether the changes have whole values.
+    has_put: bool,
+}
+
+impl Request<'_> {
+    /// How much of their values it needs of its keys.
+    fn values(&self) -> Values {
+        let command = self.row.command;
+        if command.inspect.part_used.is_some() {
+            Values::Excerpts
+        } else if command.group == Group::Stream && command.flags.has(flag::BLOCKING) {
+            // Which entries are new depends on the stream, so its node has to see the request.
+            Values::Read(self.args.iter().map(<[u8]>::to_vec).collect())
+        } else {
+            Values::Whole
+        }
+    }
+
+    /// Whether `key` is one that it removes data from.
+    fn takes_from(&self, key: &[u8]) -> bool {
+        let mut is_source = false;
+        for spec in self.row.command.keys.iter().filter(|spec| spec.usage.contains(&Usage::Delete)) {
+            spec.visit(self.args, &mut |at| is_source |= self.args[at] == *key);
+        }
+        is_source
+    }
 }
 
 impl Attempt {
     /// Runs a command on copies of its keys.
     pub(super) async fn run_on_copies(&mut self, request: Request<'_>) -> Result<Pending, Abort> {
         let (command, args) = (request.row.command, request.args);
-        let mut needed = Needed::default();
+        let (mut needed, mut named) = (Needed::default(), Needed::default());
         if table::is_whole(command) {
             needed.patterns.push(needs::key_pattern(command, args).unwrap_or(b"*").into());
         }
         for spec in command.keys {
             // If the arguments do not fit the specification, the command itself refuses them.
-            let _ = spec.visit(args, &mut |at| needed.keys.extend(args.get(at).map(Box::from)));
+            let _ = spec.visit(args, &mut |at| named.keys.extend(args.get(at).map(Box::from)));
         }
-        let mut missed = Needed::default();
+        needed.extend(named);
+        let mut values = request.values();
         let Ran { reply, changes, .. } = loop {
-            needed.extend(missed);
-            let copies = self.fetch(&request, &needed).await?;
+            let copies = self.fetch(&request, &needed, &values).await?;
             let ran = self.run_on_scratch(&request, &needed, &copies);
-            if ran.missed.is_empty() {
+            if !ran.missed.is_empty() {
+                needed.extend(ran.missed);
+            } else if ran.has_put && values != Values::Whole {
+                values = Values::Whole;
+            } else {
                 break ran;
             }
-            missed = ran.missed;
         };
         if reply.nanos > LONG_NS {
             self.renew_links().await;
@@ -61,20 +95,22 @@ impl Attempt {
             let (node, _) = self.enlist(PartitionSet::from_iter([partition])).await?[0];
             let member = self.enlisted(node);
             member.changing.insert(partition);
-            member.needs_memory |= request.needs_memory;
+            // A node that is full may still give away what it has.
+            member.needs_memory |=
+                request.needs_memory && change.keys.iter().any(|(_, key)| !request.takes_from(key));
             member.writes |= request.writes();
             self.queue(node, Work::Apply(partition, change));
         }
         Ok(Pending::Ready(reply))
     }
 
-    /// Runs a command whose keys are known not to exist, or to count for nothing.
-    pub(super) fn run_on_nothing(&mut self, request: Request) -> Pending {
-        Pending::Ready(self.run_on_scratch(&request, &Needed::default(), &[]).reply)
-    }
-
     /// Copies of what is `needed`, by partition in ascending order.
-    async fn fetch(&mut self, request: &Request<'_>, needed: &Needed) -> Result<Vec<CopiedKeys>, Abort> {
+    async fn fetch(
+        &mut self,
+        request: &Request<'_>,
+        needed: &Needed,
+        values: &Values,
+    ) -> Result<Vec<CopiedKeys>, Abort> {
         let Request { row, args, db, .. } = *request;
         let mut all: BTreeMap<u8, Wanted> = BTreeMap::new();
         let keys = needed.keys.iter().map(|key| (db, &**key)).chain(other_database(row.command, args));
@@ -87,10 +123,15 @@ impl Attempt {
                 .iter()
                 .for_each(|partition| all.entry(partition).or_default().patterns.push(pattern.to_vec()));
         }
-        let values = match row.command.name {
-            "xread" | "xreadgroup" => Values::Read(args.iter().map(<[u8]>::to_vec).collect()),
-            _ => Values::Whole,
-        };
+        if let Some(part_used) = row.command.inspect.part_used.filter(|_| *values == Values::Excerpts) {
+            for spec in row.command.keys {
+                spec.visit(args, &mut |at| {
+                    let parts = &mut all.entry(self.sharding.partition_of(db, &args[at])).or_default().parts;
+                    // A key that is both source and destination is named as the source first.
+                    parts.entry(args[at].to_vec()).or_insert_with(|| part_used(args, at));
+                });
+            }
+        }
         let named = row.command.named_databases(args, self.state().keyspace.databases());
         let dbs: Vec<usize> = named.into_iter().map(|(_, other)| other).chain([db]).collect();
         let (shares, mut slots) = (self.enlist(all.keys().copied().collect()).await?, Vec::new());
@@ -99,6 +140,7 @@ impl Attempt {
                 shares.iter().find(|(_, share)| share.contains(partition)).expect("it was enlisted");
             (wanted.partition, wanted.reads.db, wanted.reads.no_touch) =
                 (partition, db, self.origin.caller.no_touch);
+            wanted.applies_rules = true;
             slots.push(self.queue(*node, Work::Copy { wanted, values: values.clone(), dbs: dbs.clone() }));
         }
         self.flush(|node| shares.iter().any(|(other, _)| *other == node)).await?;
@@ -133,28 +175,30 @@ impl Attempt {
         let ((held, fetched), events) = worker.with_site(&mut client, &mut out, |context| {
             let mut keys = context.keys(scratch.enter(), Routed::new()).copied(Fetched::new(needed));
             keys.set_time(self.now_ms);
+            keys.run_in(self.id);
             recording(|| {
                 let _written = call::execute(context, request.row, request.args, &mut keys);
                 keys.into_copies()
             })
         });
-        let mut changes = BTreeMap::new();
+        let (mut changes, mut has_put) = (BTreeMap::new(), false);
+        let empty = PartitionChange { client: self.origin.caller.client, ..PartitionChange::default() };
         for (number, mut copy) in held {
-            let (effects, keys) = copy.replication.take().map(|own| own.into_effects()).unwrap_or_default();
+            let Some(own) = copy.replication.take() else { continue };
+            has_put |= own.has_put;
+            let (effects, keys) = own.into_effects();
             if !effects.is_empty() {
-                let client = self.origin.caller.client;
-                changes
-                    .insert(number, PartitionChange { effects, keys, client, ..PartitionChange::default() });
+                changes.insert(number, PartitionChange { effects, keys, ..empty.clone() });
             }
         }
+        // A miss is an event without a change.
         for event in events {
-            if let Some(change) = changes.get_mut(&self.sharding.partition_of(event.db, &event.key)) {
-                change.events.push(event);
-            }
+            let number = self.sharding.partition_of(event.db, &event.key);
+            changes.entry(number).or_insert_with(|| empty.clone()).events.push(event);
         }
         self.would_wait = client.would_wait.take();
         let reply = Reply { bytes: out.take_bytes(), nanos: state.cluster.now_ns() - began_ns };
-        Ran { reply, changes, missed: fetched.into_missed() }
+        Ran { reply, changes, missed: fetched.into_missed(), has_put }
     }
 
     /// Lets the links to all members fail that have ended while this worker was busy, so that the next step gets new

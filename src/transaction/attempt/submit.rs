@@ -1,18 +1,18 @@
 //! Turns a command of a transaction into work for the nodes of its keys, and their results into its reply.
 //!
 //! Most commands go to one node as they are. Those that Redis defines key by key (MGET, DEL, ...) are split, and those
-//! on the whole keyspace go to all nodes. Pops and moves are taken apart (`moves.rs`). Only the rest needs values here
-//! (`copies.rs`).
+//! on the whole keyspace go to all nodes. The rest run here, on copies of what they use (`copies.rs`).
 
 use super::{Abort, Attempt, Shares, Slot};
 use crate::cluster::metadata::NodeId;
+use crate::config::{id, notify};
 use crate::engine::client::Waiting;
 use crate::engine::command::{Merge, Spread, flag};
 use crate::engine::merge::{self, Scanned};
 use crate::engine::needs;
 use crate::engine::needs::reach;
 use crate::engine::scan;
-use crate::engine::table::{self, Row};
+use crate::engine::table::Row;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::transaction::{Call, Expect, Output, Work};
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
@@ -111,22 +111,18 @@ impl Attempt {
                 Ok(self.call_each(request, merge, parts.collect()))
             }
             (Spread::Cursor, _) => self.scan(request, &shares).await,
-            _ => self.run_apart(request).await,
+            _ => self.run_on_copies(request).await,
         }
     }
 
     /// Queues a command for `node`, where it may use these `partitions`.
-    pub(super) fn call(
-        &mut self,
-        node: NodeId,
-        partitions: PartitionSet,
-        request: &Request,
-        args: OwnedArgs,
-    ) -> Slot {
+    fn call(&mut self, node: NodeId, partitions: PartitionSet, request: &Request, args: OwnedArgs) -> Slot {
+        // Events are published once the transaction is decided, as changes are.
+        let tells_misses = self.state().config.int(id::NOTIFY_KEYSPACE_EVENTS) & notify::KEY_MISS != 0;
         let member = self.enlisted(node);
         member.needs_memory |= request.needs_memory;
         member.writes |= request.writes();
-        if table::find(args.as_args()).is_ok_and(|row| row.command.may_change()) {
+        if tells_misses || request.row.command.may_change() {
             member.changing.extend(&partitions);
         }
         let (resp3, Request { db, in_script, expect, .. }) = (request.proto == Proto::Resp3, *request);

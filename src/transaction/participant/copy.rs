@@ -9,7 +9,9 @@ use crate::state::replication::effect;
 use crate::state::transaction::{CopiedKeys, Values, Wanted};
 use crate::store::entry::{Entry, Payload, ValueRef};
 use crate::store::hasher::hash;
+use crate::store::partial::excerpt;
 use crate::store::table::Keyed;
+use crate::store::types::Limits;
 use crate::store::types::stream::Stream;
 use crate::store::value::Stored;
 use shoal_protocol::resp::OwnedArgs;
@@ -39,18 +41,29 @@ pub(super) fn copy_keys(
     keys: &[Vec<u8>],
     is_wanted_db: impl Fn(usize) -> bool,
     values: &Values,
+    limits: &Limits,
 ) -> CopiedKeys {
     let mut copies = CopiedKeys { partition: wanted.partition, ..CopiedKeys::default() };
     let request: OwnedArgs =
         if let Values::Read(args) = values { args.iter().collect() } else { OwnedArgs::new() };
     let part_of = |entry: &Entry| {
         let ValueRef::Object(object) = entry.value() else { return None };
-        let Values::Read(_) = values else { return None };
-        Some(part_read(Stream::of(object)?, entry.key(), request.as_args())?.into_object())
+        match values {
+            Values::Read(_) => {
+                Some(part_read(Stream::of(object)?, entry.key(), request.as_args())?.into_object())
+            }
+            Values::Excerpts => excerpt(object, wanted.parts.get(entry.key())?, limits),
+            Values::Whole | Values::Unused0 => None,
+        }
     };
     for key in keys {
         let h = hash(key);
         for (db, table) in partition.dbs.iter().enumerate().filter(|(db, _)| is_wanted_db(*db)) {
+            if let Some(remains) =
+                table.remains().and_then(|all| all.find(h, key)).filter(|_| wanted.applies_rules)
+            {
+                effect::write_remains(&mut copies.effects, db, remains);
+            }
             let Some(entry) = table.find(h, key) else { continue };
             match part_of(entry) {
                 None => effect::write_put(&mut copies.effects, db, entry),
@@ -74,7 +87,7 @@ pub(super) fn touch_keys(state: &State, partition: &mut Partition, wanted: &Want
         };
         recorder.read(entry, now_ms);
         let renewal = state.caches.rules(db).renewal(entry.expires_at(), now_ms);
-        if let Some(until_ms) = renewal {
+        if let Some(until_ms) = renewal.filter(|_| !wanted.applies_rules) {
             partition.set_lifetime(db, key, until_ms, now_ms);
         }
     }

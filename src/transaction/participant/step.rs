@@ -4,6 +4,7 @@ use super::copy::{copy_keys, touch_keys, wanted_of};
 use super::{Participant, is_unchanged, led};
 use crate::engine::call::{self, RequestContext};
 use crate::engine::client::Client;
+use crate::engine::encoding;
 use crate::engine::keys::Routed;
 use crate::engine::needs::reach;
 use crate::engine::replay::Replayer;
@@ -166,8 +167,13 @@ impl<'w> Participant<'w> {
         client: u64,
     ) -> Option<PartitionSet> {
         let mut held = self.enter_own(id, all)?;
-        let has_changed =
-            |partition: &Partition| partition.uncommitted.as_ref().is_some_and(|own| !own.effects.is_empty());
+        // A miss is an event without an effect. It waits for the outcome, too, or another attempt would repeat it.
+        let has_changed = |partition: &Partition| {
+            partition
+                .uncommitted
+                .as_ref()
+                .is_some_and(|own| !own.effects.is_empty() || !own.events.is_empty())
+        };
         let changed: PartitionSet =
             held.iter().filter(|(_, own)| has_changed(own)).map(|(number, _)| *number).collect();
         if !self.serves(&mut held) {
@@ -314,7 +320,7 @@ impl<'w> Running<'_, 'w, '_> {
         if !wanted.reads.no_touch {
             touch_keys(state, partition, wanted, self.stepped.now_ms);
         }
-        let copies = copy_keys(partition, wanted, &keys, is_wanted, values);
+        let copies = copy_keys(partition, wanted, &keys, is_wanted, values, &encoding::limits(state));
         if let Some(Tracked { tracker, .. }) = &self.context.client.tracking {
             wanted.keys.iter().for_each(|key| state.tracking.remember(partition, key, tracker.reader()));
         }
@@ -327,13 +333,10 @@ impl<'w> Running<'_, 'w, '_> {
         let (_, partition) = self.enter(PartitionSet::from_iter([number]))?.pop()?;
         let (mut replayer, mut ready, events) =
             (Replayer::new(state), Vec::new(), std::mem::take(&mut change.events));
-        replayer.author = self.context.client.author;
+        (replayer.author, replayer.records) = (self.context.client.author, partition.is_syncing());
         let mut partition = replayer.change(state, stats, number, partition, &change, &mut ready)?;
         partition.uncommitted.as_mut()?.events.extend(events);
-        // A replica in full sync may lack the keys that the change builds on, so it gets their new state.
-        if partition.is_syncing() {
-            partition.note_states_of(&change.keys);
-        } else {
+        if !replayer.records {
             *partition.replication.as_mut()?.effects() = change.effects;
         }
         for (db, key) in change.keys.iter().filter(|(db, _)| state.is_warming(*db)) {

@@ -110,6 +110,7 @@ impl Replication {
 
     /// Writes the effect that sets `entry`.
     pub(crate) fn write_put(&mut self, db: usize, entry: &Entry) {
+        self.has_put = true;
         match entry.value() {
             ValueRef::Shared(text) if let Some(staged) = self.refer_to(text) => {
                 write_adopt(self.effects(), staged, db, entry, &[]);
