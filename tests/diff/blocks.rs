@@ -54,7 +54,7 @@ impl Request {
 }
 
 /// Whether `word` is one of the names that the grammar has for keys.
-fn is_key(word: &[u8]) -> bool {
+pub fn is_key(word: &[u8]) -> bool {
     matches!(word.strip_prefix(b"{t}").unwrap_or(word), [kind, b'1'..=b'3'] if b"sbhltzgpxy".contains(kind))
 }
 
@@ -82,8 +82,8 @@ struct Source<'a> {
     is_tagged: bool,
 }
 
-/// Draws a sequence, mostly of the commands that are among `writes`.
-pub fn draw(seed: u64, allowed: Allowed, writes: &BTreeSet<String>) -> Vec<Block> {
+/// Draws a sequence from a few families and the rows that are `always` drawn, mostly of the commands named in `favoured`.
+pub fn draw(seed: u64, allowed: Allowed, favoured: &BTreeSet<String>, always: &[&'static Row]) -> Vec<Block> {
     let mut rng = Rng::with_seed(seed);
     let is_data = |name: &str| !["script", "transaction", "key"].contains(&name);
     let has_rows = |parts: &[&[Row]]| parts.iter().copied().flatten().any(allowed.row);
@@ -94,13 +94,15 @@ pub fn draw(seed: u64, allowed: Allowed, writes: &BTreeSet<String>) -> Vec<Block
     families.extend(FAMILIES.iter().filter(|(name, _)| with_keys && *name == "key"));
     let rows = families.iter().flat_map(|(_, parts)| parts.iter().copied().flatten());
     let often = |row: &'static Row| {
-        let is_write = writes.contains(&row.name.to_lowercase().replace(' ', "|"));
+        let is_favoured = favoured.contains(&row.name.to_lowercase().replace(' ', "|"));
         std::iter::repeat_n(
             row,
-            if is_write { 3 * row.weight.clamp(2, 8) } else { row.weight.min(8) } as usize,
+            if is_favoured { 3 * row.weight.clamp(2, 8) } else { row.weight.min(8) } as usize,
         )
     };
-    let rows = rows.filter(|row| (allowed.row)(row)).flat_map(often).collect();
+    let mut rows: Vec<_> = rows.filter(|row| (allowed.row)(row)).flat_map(often).collect();
+    let share = 1 + rows.len() / 4 / always.len().max(1);
+    rows.extend(always.repeat(share).into_iter().filter(|row| (allowed.row)(row)));
     let mut source = Source { is_tagged: rng.u8(..3) == 0, rng, allowed, rows };
 
     let select = Request::of(if source.rng.u8(..4) == 0 { "SELECT 1" } else { "SELECT 0" });
@@ -160,6 +162,11 @@ impl Source<'_> {
     fn tag(&self, mut request: Request) -> Request {
         for word in request.words.iter_mut().filter(|word| self.is_tagged && is_key(word)) {
             word.splice(..0, *b"{t}");
+        }
+        // These stand for what a server has given out for the request's key.
+        let key = request.words.get(1).cloned().unwrap_or_default();
+        for word in request.words.iter_mut().filter(|word| matches!(&word[..], b"$version" | b"$handle")) {
+            word.extend(&key);
         }
         request
     }

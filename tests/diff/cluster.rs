@@ -23,6 +23,9 @@ use crate::known::unpacked_before;
 use crate::play::{TUNING, content};
 use crate::reference::Reference;
 
+/// Databases 1 and 15 are unsharded.
+pub const SHARDED: &str = "yes 1 no 15 no";
+
 /// The servers that are compared.
 pub struct Servers {
     against: Reference,
@@ -49,7 +52,8 @@ pub struct Difference {
 /// The replies of the reference, the single node and the three nodes.
 type Replies = [Value; 3];
 
-fn shown(words: &[Vec<u8>]) -> String {
+/// A request in readable form.
+pub fn shown(words: &[Vec<u8>]) -> String {
     let words: Vec<String> = words.iter().map(|one| word(one)).collect();
     words.join(" ").replace(&"x".repeat(100), "<100 x>").replace(&"0123456789".repeat(100), "<1000 digits>")
 }
@@ -65,39 +69,50 @@ pub fn transcript(blocks: &[Block]) -> String {
     out
 }
 
-fn exchange(client: &mut Client, requests: &[Request]) -> io::Result<Vec<Value>> {
+/// Sends all requests at once, and returns their replies.
+pub fn exchange(client: &mut Client, requests: &[Request]) -> io::Result<Vec<Value>> {
     client.send_raw(&requests.iter().flat_map(|request| encode(&request.words)).collect::<Vec<u8>>())?;
     requests.iter().map(|_| client.recv()).collect()
 }
 
+/// Starts a cluster, and waits until it has settled.
+pub fn three_nodes(binary: &Path) -> io::Result<Vec<Server>> {
+    let mut nodes: Vec<Server> = Vec::new();
+    for _ in 0..3 {
+        let (port, seed) = (free_port()?.to_string(), nodes.first().map(|n| n.resp_addr().to_string()));
+        let mut args = vec!["--workers", "2", "--cluster-port", &port, "--sharded", SHARDED];
+        // No node fails here, however busy the machine is.
+        args.extend(["--cluster-lease-time", "5000"]);
+        args.extend(seed.iter().flat_map(|seed| ["--join", seed]));
+        nodes.push(Server::shoal(binary, &args)?);
+    }
+    let deadline = Instant::now() + Duration::from_secs(60);
+    for node in &nodes {
+        let mut client = node.connect();
+        while !(client.line("CLUSTER STATUS")?.to_string().contains("left to do: nothing")
+            && client.line("CLUSTER SHARDS")?.items().len() >= 3)
+        {
+            assert!(Instant::now() < deadline, "the cluster does not settle");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+    Ok(nodes)
+}
+
+/// Lowers the limits of encodings, so that short sequences reach them.
+pub fn tune(server: &Server) -> io::Result<()> {
+    for (name, value) in TUNING {
+        assert!(!server.connect().call(&["CONFIG", "SET", name, value])?.is_error(), "{name}");
+    }
+    Ok(())
+}
+
 impl Servers {
-    /// Starts a single node and a cluster, in which databases 1 and 15 are unsharded.
+    /// Starts a single node and a cluster.
     pub fn start(against: Reference, reference: Server, binary: &Path) -> io::Result<Servers> {
         let single = Server::shoal(binary, &["--workers", "2"])?;
-        let mut nodes: Vec<Server> = Vec::new();
-        for _ in 0..3 {
-            let (port, seed) = (free_port()?.to_string(), nodes.first().map(|n| n.resp_addr().to_string()));
-            let mut args = vec!["--workers", "2", "--cluster-port", &port, "--sharded", "yes 1 no 15 no"];
-            // No node fails here, however busy the machine is.
-            args.extend(["--cluster-lease-time", "5000"]);
-            args.extend(seed.iter().flat_map(|seed| ["--join", seed]));
-            nodes.push(Server::shoal(binary, &args)?);
-        }
-        let deadline = Instant::now() + Duration::from_secs(60);
-        for node in &nodes {
-            let mut client = node.connect();
-            while !(client.line("CLUSTER STATUS")?.to_string().contains("left to do: nothing")
-                && client.line("CLUSTER SHARDS")?.items().len() >= 3)
-            {
-                assert!(Instant::now() < deadline, "the cluster does not settle");
-                std::thread::sleep(Duration::from_millis(50));
-            }
-        }
-        for server in nodes.iter().chain([&reference, &single]) {
-            for (name, value) in TUNING {
-                assert!(!server.connect().call(&["CONFIG", "SET", name, value])?.is_error(), "{name}");
-            }
-        }
+        let nodes = three_nodes(binary)?;
+        nodes.iter().chain([&reference, &single]).try_for_each(tune)?;
         Ok(Servers { against, reference, single, nodes, plays: Cell::new(0) })
     }
 

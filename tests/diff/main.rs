@@ -9,8 +9,10 @@
 //! - `SHOAL_DIFF_ONLY`, `SHOAL_DIFF_EXCEPT`: commands to include or exclude, separated by commas.
 
 mod blocks;
+mod caches;
 mod cluster;
 mod commands;
+mod derived;
 mod drawn;
 mod grammar;
 mod judge;
@@ -64,6 +66,28 @@ fn three_nodes_run_scripts_and_transactions_as_redis_does() {
 #[test]
 fn three_nodes_run_scripts_and_transactions_as_redis_8_does() {
     compare_cluster(Reference::Redis8);
+}
+
+/// Commands on keys of several nodes lost the rules of caches: LMOVE to a deleted key dropped its element.
+#[test]
+fn three_nodes_follow_the_rules_of_caches_as_one_does() {
+    let servers = caches::Servers::start(Path::new(env!("CARGO_BIN_EXE_shoal"))).expect("all servers start");
+    let (first, deadline) = (first_seed(), Instant::now() + seconds() * 2);
+    let (mut seed, mut mistakes) = (first, Mistakes::new());
+    while mistakes.len() < ENOUGH && (seed == first || Instant::now() < deadline) {
+        let sequence = servers.draw(seed, |against, row| chosen_rows(against)(row));
+        if let Some(found) = servers.find(&sequence).unwrap_or_else(|e| panic!("SHOAL_DIFF_SEED={seed}: {e}"))
+        {
+            let report = || servers.report(&sequence, found.clone()).expect("all answer");
+            mistakes
+                .entry(found.kind.clone())
+                .or_insert_with(|| (0, format!("SHOAL_DIFF_SEED={seed}\n{}", report())))
+                .0 += 1;
+        }
+        seed += 1;
+    }
+    println!("{} sequences", seed - first);
+    verdict(&mistakes);
 }
 
 #[test]
@@ -165,7 +189,7 @@ fn compare_cluster(against: Reference) {
     let (mut seed, mut mistakes, mut shared) = (first, Mistakes::new(), Vec::new());
     while mistakes.len() < ENOUGH && (seed == first || Instant::now() < deadline) {
         let (blocks, resp) =
-            (blocks::draw(seed, Allowed { against, row: &allowed }, &writes), 2 + (seed % 2) as u8);
+            (blocks::draw(seed, Allowed { against, row: &allowed }, &writes, &[]), 2 + (seed % 2) as u8);
         let found = servers.play(resp, &blocks);
         match found.unwrap_or_else(|e| panic!("SHOAL_DIFF_SEED={seed}: {e}\n{}", servers.logs())) {
             None => {}
