@@ -3,6 +3,7 @@
 //!
 //! Each module is a task on a worker, and acts on the data of the same name in `state/`.
 
+pub(crate) mod awaited;
 pub(crate) mod clients;
 pub(crate) mod import;
 pub(crate) mod key_counts;

@@ -13,6 +13,7 @@ use crate::engine::upstream::Proxied;
 use crate::routing;
 use crate::state::clients::limits;
 use crate::state::clients::{ClientShared, client_flag};
+use crate::state::cluster::unknown::Cause;
 use crate::state::{State, unix_ms};
 use crate::upstream;
 use crate::upstream::warm::fetch_ahead;
@@ -179,6 +180,7 @@ impl Connection {
 
     /// [`Connection::answer_error`] for an unknown outcome, unless the connection is to be closed instead.
     fn answer_unknown(&mut self, error: &[u8], is_last: bool) -> bool {
+        self.worker.state.cluster.unknown.note(Cause::Unconfirmed);
         if routing::closes_unknown(&self.worker) {
             self.kill();
             return true;

@@ -17,8 +17,8 @@ use super::{parse, table};
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
 use crate::state::clients::{Mail, Unblock, client_flag};
-use crate::state::keyspace::partition::DbKey;
-use crate::state::replication::Waits;
+use crate::state::keyspace::partition::{DbKey, Partition};
+use crate::state::replication::{Replication, Waits};
 use crate::state::stats::WorkerStats;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::hasher::hash;
@@ -156,7 +156,7 @@ pub fn wait<'k>(
     let row = table::number_of(cx.command);
     let (client, request) = (&*cx.client, OwnedArgs::from(request));
     let mut waiter = Waiter::new(&client.shared, &client.user, cx.keys.db, cx.out.proto, row, request, all);
-    (waiter.number, waiter.author) = (client.attempt.request, client.author);
+    (waiter.attempt, waiter.author) = (client.attempt, client.author);
     let waiter = Arc::new(waiter);
     for key in &waiter.keys {
         cx.keys.with_partition(cx.keys.partition_of(key), |partition| partition.enqueue(&waiter, key));
@@ -179,6 +179,16 @@ fn count(state: &State, client: &Client, by: isize) {
 pub fn wait_less(client: &mut Client, by: Duration) {
     if let Some(deadline) = client.blocked.as_mut().and_then(|blocked| blocked.deadline.as_mut()) {
         *deadline = deadline.checked_sub(by).unwrap_or(*deadline).max(Instant::now());
+    }
+}
+
+/// Has a blocked read sent again at once if it now waits for something else than `request` says. The node of its client
+/// then knows the ids that `$` stood for, and no entry is missed if this one dies.
+pub(crate) fn pin_read(client: &Client, request: Args) {
+    let Some(Blocked { waiter, .. }) = &client.blocked else { return };
+    let is_read = !table::by_number(waiter.row).command.may_change();
+    if is_read && !waiter.request.as_args().iter().eq(request.iter()) {
+        waiter.send_on();
     }
 }
 
@@ -274,8 +284,12 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
             None => std::thread::yield_now(),
         }
     };
-    // A partition that was handed over must no longer be changed here.
-    if !held.iter().all(|(_, partition)| partition.is_led()) {
+    // A partition that was handed over must no longer be changed here. And nobody would get what a request takes that has
+    // come again over another link.
+    let is_late = |own: &Replication| own.completions.is_late(waiter.attempt);
+    let may_run =
+        |partition: &Partition| partition.is_led() && !partition.replication.as_deref().is_some_and(is_late);
+    if !held.iter().all(|(_, partition)| may_run(partition)) {
         waiter.wait_on();
         waiter.send_on();
         return Vec::new();
@@ -349,8 +363,8 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
         keys.with_partition(keys.partition_of(key), |partition| partition.dequeue(waiter, key));
     }
     waiter.served();
-    if waiter.number != 0 {
-        keys.record(waiter.number, &out);
+    if waiter.attempt.request != 0 {
+        keys.record(waiter.attempt, &out);
     }
     let ready = keys.leave(&mut waits);
     waiter.client.send(Mail::Unblocked { reply: out.take_bytes(), waits });

@@ -586,8 +586,9 @@ pub(crate) fn unlock(context: &mut RequestContext, keys: &mut Keys) {
     // Commands on whole partitions have already unlocked them.
     context.client.conditions.lease.is_due |=
         context.state.cluster.is_on() && (keys.is_holding() || keys.dirty > 0);
-    if context.client.attempt.request != 0 {
-        keys.record(context.client.attempt.request, context.out);
+    // A request that waits has no answer yet, whatever it has changed.
+    if context.client.attempt.request != 0 && context.client.blocked.is_none() {
+        keys.record(context.client.attempt, context.out);
     }
     if let Some(ready) = keys.unlock(&mut context.client.conditions.waits) {
         super::blocking::serve(context, ready);

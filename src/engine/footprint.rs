@@ -6,7 +6,7 @@
 use super::command::{Command, flag};
 use super::keys::Located;
 use super::memcache;
-use super::route::{Form, Part};
+use super::route::{Form, Part, Target};
 use super::table;
 use crate::state::State;
 use crate::state::keyspace::partition::{PartitionSet, Sharding, partition_of};
@@ -59,6 +59,24 @@ pub(crate) fn of_part(state: &State, part: &Part, all: &mut Vec<Footprint>) {
     }
 }
 
+/// The partitions that a part may use, in database `db`.
+pub(crate) fn partitions_of(state: &State, db: usize, part: &Part) -> PartitionSet {
+    let home = state.keyspace.sharding().home(db);
+    match part.target {
+        Target::Partition(only) if home.is_some() || part.is_recorded && part.places.len() <= 1 => {
+            PartitionSet::from_iter([only])
+        }
+        Target::Partition(_) => {
+            let (mut all, mut footprints) = (Footprints::default(), Vec::new());
+            of_part(state, part, &mut footprints);
+            all.add(&footprints);
+            all.partitions
+        }
+        Target::Partitions(partitions) => partitions,
+        Target::Node(_) => PartitionSet::default(),
+    }
+}
+
 /// Whether a command changes no data, whatever its arguments are.
 pub(crate) fn only_reads(command: &Command) -> bool {
     command.flags.has(flag::READONLY) || !command.may_change()
@@ -102,6 +120,11 @@ impl Footprints {
     /// Whether they may name a key of `partition`.
     pub(crate) fn reach(&self, partition: u8) -> bool {
         self.partitions.contains(partition)
+    }
+
+    /// Whether there are none.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
     }
 
     /// Whether they may have a key in common with `others`.

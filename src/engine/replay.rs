@@ -243,7 +243,7 @@ impl Replayer {
                 COMPLETE => {
                     let (request, answer) = reader.complete()?;
                     if let Some(own) = &mut held[0].1.replication {
-                        own.completions.add(request, answer, || state.cluster.now_ns());
+                        own.completions.add(request, answer);
                     }
                 }
                 FORGET => {

@@ -442,7 +442,9 @@ impl Later<'_> {
     /// Whether the client could tell that `request` has run after them.
     fn are_in_the_way(&self, request: &Forwarded) -> bool {
         let later = if request.parts.iter().all(part_only_reads) { &self.changed } else { &self.used };
-        later.meet(&self.footprints(request))
+        // An unsharded database keeps the order of all its keys.
+        let is_unsharded = self.state.keyspace.sharding().home(request.db).is_some();
+        is_unsharded && !later.is_empty() || later.meet(&self.footprints(request))
     }
 
     fn footprints(&self, request: &Forwarded) -> Vec<Footprint> {

@@ -146,7 +146,10 @@ impl Follower {
     }
 
     fn replay_entry(&mut self, state: &State, guard: Guard<'_>, partition: u8, effects: &[u8]) -> Verdict {
-        self.replay(state, guard, partition, effects, |own| own.log_applied(partition, effects))
+        self.replay(state, guard, partition, effects, |own| {
+            own.log_applied(partition, effects);
+            own.tidy_completions(&state.cluster);
+        })
     }
 
     fn replay_part(&mut self, state: &State, guard: Guard<'_>, partition: u8, effects: &[u8]) -> Verdict {

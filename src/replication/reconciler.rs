@@ -118,6 +118,8 @@ pub struct Reconciler {
     /// The number of client calls answered as of the last look, and when a look last found that it had grown.
     calls: u64,
     served_ns: Option<u64>,
+    /// When the records of requests were last looked through.
+    tidied_ns: u64,
     streams: BTreeMap<NodeId, StreamProgress>,
     /// The partition that is being synced to each node: one at a time.
     syncing: BTreeMap<NodeId, u8>,
@@ -192,6 +194,7 @@ impl Reconciler {
             pace,
             calls: 0,
             served_ns: None,
+            tidied_ns: 0,
             streams: BTreeMap::new(),
             syncing: BTreeMap::new(),
             promoting: BTreeMap::new(),

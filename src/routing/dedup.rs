@@ -5,7 +5,8 @@ use crate::engine::call::Flow;
 use crate::engine::client::Client;
 use crate::engine::saving::{Obstacle, obstacle_to_writes};
 use crate::state::State;
-use crate::state::replication::completions::Found;
+use crate::state::cluster::awaited::Status;
+use crate::state::replication::completions::{Began, Found};
 use shoal_protocol::resp::Output;
 
 /// A request that is sent again.
@@ -15,6 +16,8 @@ pub struct Again {
     pub partition: u8,
     /// The time since it was first sent, in ms.
     pub age_ms: u32,
+    /// The version of the map by then. Nodes of protocol 6 do not tell it.
+    pub first_known: Option<u64>,
 }
 
 /// It is unknown whether a request that is sent again has run.
@@ -38,8 +41,14 @@ pub fn recall(
         return Ok(Some(Flow::Next));
     }
     let Some(own) = &mut partition.replication else { return Ok(None) };
-    let age_ns = u64::from(again.age_ms) * 1_000_000;
-    match own.completions.find(client.attempt, age_ns, state.cluster.now_ns()) {
+    // Under the lock, so that this is no older than what records have been dropped by.
+    let status = state.cluster.senders().status(client.attempt.request);
+    if status == Status::Done {
+        return Err(Forgotten);
+    }
+    let version = again.first_known.filter(|_| status == Status::Awaited);
+    let began = Began { version, age_ns: u64::from(again.age_ms) * 1_000_000 };
+    match own.completions.find(client.attempt, began, state.cluster.now_ns()) {
         // The answer rests on an entry that cannot be synced here. Only a node that takes over can confirm it.
         Found::Answer(_) if state.log.is_failing() && state.log.confirms() => {
             match obstacle_to_writes(state, [again.partition].into_iter().collect()) {

@@ -14,6 +14,12 @@ pub(crate) const NO_TOUCH: u8 = 2;
 pub(crate) const IMPORTS: u8 = 4;
 /// Flag: the request was sent after another one of the same connection, and may run only if that one did.
 pub(crate) const FOLLOWS: u8 = 8;
+/// Flag: see [`Attempt::is_followed`].
+const IS_FOLLOWED: u8 = 64;
+/// In the byte of the kind: [`Again::first_known`] follows the length of the user's name.
+const HAS_FIRST_KNOWN: u8 = 128;
+/// The first version of the protocol between nodes that has [`IS_FOLLOWED`] and [`HAS_FIRST_KNOWN`].
+pub(crate) const AWAITED_SINCE_VERSION: u16 = 7;
 /// Flag: no other request of the same connection is on its way, so this one may wait while later frames are handled.
 pub(crate) const ALONE: u8 = 128;
 /// Flag: the request is counted at its client's node, and its answer ends with a report for that.
@@ -59,7 +65,7 @@ pub(crate) struct RequestHeader<'h> {
 }
 
 impl<'h> RequestHeader<'h> {
-    /// Length of the header without the user's name and the partitions, which follow in this order.
+    /// Length of the header without the first version, the user's name and the partitions, which follow in this order.
     pub const LEN: usize = 4 + 8 + 1 + 1 + 1 + 8 + 8 + 1 + 1 + 4 + 2;
     /// Offset of the client's id.
     const CLIENT_AT: usize = 4 + 8 + 1 + 1 + 1;
@@ -89,13 +95,18 @@ impl<'h> RequestHeader<'h> {
         };
         put(&self.db.to_le_bytes());
         put(&self.known.to_le_bytes());
-        put(&[u8::from(self.proto == Proto::Resp3), kind, self.flags]);
+        let kind = kind | if self.again.first_known.is_some() { HAS_FIRST_KNOWN } else { 0 };
+        let flags = self.flags | if self.attempt.is_followed { IS_FOLLOWED } else { 0 };
+        put(&[u8::from(self.proto == Proto::Resp3), kind, flags]);
         put(&self.client.to_le_bytes());
         put(&self.attempt.request.to_le_bytes());
         put(&[self.attempt.before, self.again.partition]);
         put(&self.again.age_ms.to_le_bytes());
         put(&(self.user.len() as u16).to_le_bytes());
         out.extend_from_slice(&fixed);
+        if let Some(version) = self.again.first_known {
+            out.extend_from_slice(&version.to_le_bytes());
+        }
         if !self.user.is_empty() {
             out.extend_from_slice(self.user);
         }
@@ -113,9 +124,15 @@ impl<'h> RequestHeader<'h> {
         let (request, bytes) = bytes.split_first_chunk()?;
         let (&[before, partition], bytes) = bytes.split_first_chunk()?;
         let (age_ms, bytes) = bytes.split_first_chunk()?;
-        let (len, bytes) = bytes.split_first_chunk()?;
+        let (len, mut bytes) = bytes.split_first_chunk()?;
+        let mut first_known = None;
+        if kind & HAS_FIRST_KNOWN != 0 {
+            let version;
+            (version, bytes) = bytes.split_first_chunk()?;
+            first_known = Some(u64::from_le_bytes(*version));
+        }
         let (user, mut bytes) = bytes.split_at_checked(usize::from(u16::from_le_bytes(*len)))?;
-        let (kind, is_restricted) = match kind {
+        let (kind, is_restricted) = match kind & !HAS_FIRST_KNOWN {
             0 => (Kind::Single, false),
             1 => (Kind::Transaction, false),
             2 => (Kind::Memcached, false),
@@ -134,10 +151,14 @@ impl<'h> RequestHeader<'h> {
             known: u64::from_le_bytes(*known),
             proto: if *proto == 1 { Proto::Resp3 } else { Proto::Resp2 },
             kind,
-            flags: *flags,
+            flags: flags & !IS_FOLLOWED,
             client: u64::from_le_bytes(*client),
-            attempt: Attempt { request: u64::from_le_bytes(*request), before },
-            again: Again { partition, age_ms: u32::from_le_bytes(*age_ms) },
+            attempt: Attempt {
+                request: u64::from_le_bytes(*request),
+                before,
+                is_followed: flags & IS_FOLLOWED != 0,
+            },
+            again: Again { partition, age_ms: u32::from_le_bytes(*age_ms), first_known },
             user,
             cover,
         };
@@ -174,8 +195,8 @@ mod tests {
             for (proto, user) in [(Proto::Resp2, &b""[..]), (Proto::Resp3, b"alice")] {
                 let flags = TRACKS | FOLLOWS;
                 let (db, known, client) = (3, 1 << 40, u64::MAX - 1);
-                let (attempt, again) =
-                    (Attempt { request: 1 << 50, before: 2 }, Again { partition: 7, age_ms: 70_000 });
+                let attempt = Attempt { request: 1 << 50, before: 2, is_followed: user.is_empty() };
+                let again = Again { partition: 7, age_ms: 70_000, first_known: cover.map(|_| 1 << 33) };
                 let header =
                     RequestHeader { db, known, proto, kind, flags, client, attempt, again, user, cover };
                 let mut bytes = Vec::new();
@@ -183,7 +204,7 @@ mod tests {
                 let len = bytes.len();
                 assert_eq!(
                     len,
-                    RequestHeader::LEN + user.len() + cover.map_or(0, |set| set.to_bytes().len())
+                    RequestHeader::LEN + user.len() + cover.map_or(0, |set| 8 + set.to_bytes().len())
                 );
                 bytes.extend_from_slice(b"PING\r\n");
                 assert_eq!(RequestHeader::read(&bytes), Some((header, &b"PING\r\n"[..])));

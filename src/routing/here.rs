@@ -2,7 +2,7 @@
 
 use super::dedup::{Forgotten, recall};
 use super::network;
-use super::{Run, again, proto};
+use super::{Run, proto};
 use crate::cluster::link::CallError;
 use crate::engine::blocking;
 use crate::engine::call::{self, Flow, Prefetched, RequestContext};
@@ -54,7 +54,7 @@ pub(super) async fn run_here(
         }
         // The part may have waited for longer than a lease lasts.
         client.conditions.lease.begin(&worker.state.cluster);
-        let again = again(part, run);
+        let again = run.again(part);
         let flow = match recall(&worker.state, client, &mut out, again) {
             Ok(Some(flow)) => flow,
             Ok(None) => worker.with_site(client, &mut out, |context| {

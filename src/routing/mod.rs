@@ -16,6 +16,7 @@ mod merge;
 mod multiget;
 pub(crate) mod network;
 mod pending;
+mod run;
 mod size;
 
 pub(crate) use pending::PendingRequest;
@@ -34,14 +35,16 @@ use crate::engine::route::{Form, Forwarded, Part, Target, by_primary};
 use crate::engine::unconfirmed::Answered;
 use crate::state::State;
 use crate::state::clients::{ClientShared, Unblock};
-use crate::state::replication::completions::{Attempt, number};
 use crate::transport::data::{kind, tell_all};
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use bytes::Bytes;
 use dedup::Again;
-use header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS};
+use header::{
+    AWAITED_SINCE_VERSION, FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS,
+};
+use run::{Numbers, Run};
 use shoal_protocol::resp::{Limits, Mark, Output, OwnedArgs, Proto};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -82,22 +85,6 @@ pub(crate) struct Asked {
 impl Asked {
     fn new(sender: &Sender, reply: Reply, run: Run) -> Asked {
         Asked { node: sender.peer().node, reply, run }
-    }
-}
-
-/// The attempts to have a part run.
-#[derive(Clone, Copy)]
-struct Run {
-    /// The latest attempt.
-    attempt: Attempt,
-    /// When the part was first sent.
-    began: Instant,
-}
-
-impl Run {
-    fn of(part: &Part, began: Instant) -> Run {
-        let request = if part.is_recorded { number(part.form.token().is_some()) } else { 0 };
-        Run { attempt: Attempt { request, before: 0 }, began }
     }
 }
 
@@ -142,11 +129,11 @@ pub(crate) async fn answer(
         forwarded.sort_by_key(|request| request.wave);
     }
     let (mut rest, mut bytes) = (&mut forwarded[..], 0);
-    let (mut wave, mut asked, mut sent) = (None, Vec::new(), 0);
+    let (mut wave, mut asked, mut sent, mut numbers) = (None, Vec::new(), 0, Numbers::new(worker, 0));
     for place in places.iter().copied() {
         if wave.replace(rest[0].wave) != Some(rest[0].wave) {
             let len = rest.partition_point(|request| Some(request.wave) == wave);
-            (asked, sent) = (ask_all(worker, &rest[..len], client.routed_under), 0);
+            ((asked, numbers), sent) = (ask_all(worker, &rest[..len], client.routed_under), 0);
         }
         let (request, later) = std::mem::take(&mut rest).split_first_mut().expect("one for each place");
         let (own, queue) = (&mut asked[sent..sent + request.parts.len()], queues.remove(&place));
@@ -169,7 +156,7 @@ pub(crate) async fn answer(
                     shares: Vec::new(),
                 };
                 let answer = match distributed {
-                    Some(distributed) => Box::pin(pending.distribute(*distributed)).await,
+                    Some(distributed) => Box::pin(pending.distribute_counting(*distributed)).await,
                     None => pending.resolve_parts(own).await,
                 };
                 // This node may have answered parts of it.
@@ -182,6 +169,7 @@ pub(crate) async fn answer(
                 answer.into()
             }
         };
+        numbers.note_answer(&answer);
         count(worker, client, request, queue.as_deref(), &answer);
         // A script that has failed may have stopped before it reached an undeclared key.
         if let Some(called) = request.untried.filter(|_| !answer.starts_with(b"-")) {
@@ -207,15 +195,21 @@ pub(crate) async fn answer(
 /// Sends the parts of these requests without waiting, as far as links take them. If the map is another than that of
 /// version `routed_under`, nothing is sent: the keys of one part may have several primaries, and later requests for some
 /// of them would arrive first.
-fn ask_all(worker: &Worker, requests: &[Forwarded], routed_under: u64) -> Vec<Option<Asked>> {
+fn ask_all<'w>(
+    worker: &'w Worker,
+    requests: &[Forwarded],
+    routed_under: u64,
+) -> (Vec<Option<Asked>>, Numbers<'w>) {
     let (map, began, mut asked) =
         (worker.state.cluster.map(), Instant::now(), Vec::with_capacity(requests.len()));
-    let links = worker.links.borrow();
+    let mut numbers = Numbers::new(worker, requests.iter().map(|request| request.parts.len()).sum());
+    let (links, mut followed) = (worker.links.borrow(), run::followed(&worker.state, requests));
     // The nodes that were to be sent something, with their links as long as they were sent everything. Later requests
     // must not overtake one that could not be sent.
     let mut nodes: SmallVec<[(NodeId, Option<&Sender>); 4]> = SmallVec::new();
     for request in requests {
         for part in &request.parts {
+            let is_followed = followed.pop_if(|nth| *nth == asked.len()).is_some();
             let Some(node) = node_of(&map, part).filter(|_| map.version == routed_under) else {
                 asked.push(None);
                 continue;
@@ -225,15 +219,18 @@ fn ask_all(worker: &Worker, requests: &[Forwarded], routed_under: u64) -> Vec<Op
                 nodes.push((node, links.get(&node)));
                 nodes.len() - 1
             });
-            let (link, run) = (&mut nodes[at].1, Run::of(part, began));
+            let link = &mut nodes[at].1;
             let sender = link.filter(|_| !large::is_large(part));
-            let sent =
-                sender.and_then(|sender| send(worker, sender, request, part, run, known.is_some()).ok());
+            let sent = sender.and_then(|sender| {
+                let is_followed = is_followed && sender.peer().version >= AWAITED_SINCE_VERSION;
+                let run = numbers.run(asked.len(), part, is_followed, began, map.version);
+                send(worker, sender, request, part, run, known.is_some()).ok()
+            });
             *link = sender.filter(|_| sent.is_some());
             asked.push(sent);
         }
     }
-    asked
+    (asked, numbers)
 }
 
 /// Counts a request that has got its `answer`. `queue` is what the client has queued, if that is not what was sent.
@@ -366,7 +363,7 @@ fn send(
     run: Run,
     follows: bool,
 ) -> Result<Asked, CallError> {
-    let header = header(worker, request, part, run, if follows { FOLLOWS } else { 0 })?;
+    let header = header(worker, sender, request, part, run, if follows { FOLLOWS } else { 0 })?;
     let size =
         header.user.len() + part.requests.iter().map(|args| args.as_args().extent() + 64).sum::<usize>();
     let token = part.form.token();
@@ -386,6 +383,7 @@ fn send(
 #[inline]
 fn header<'r>(
     worker: &Worker,
+    sender: &Sender,
     request: &'r Forwarded,
     part: &Part,
     run: Run,
@@ -403,6 +401,8 @@ fn header<'r>(
         (caller.no_touch, NO_TOUCH),
         (caller.imports, IMPORTS),
     ];
+    let again = run.again(part);
+    let first_known = again.first_known.filter(|_| sender.peer().version >= AWAITED_SINCE_VERSION);
     Ok(RequestHeader {
         db: request.db as u32,
         known: worker.state.cluster.version(),
@@ -415,23 +415,13 @@ fn header<'r>(
         flags: flags.into_iter().filter(|(has, _)| *has).map(|(_, flag)| flag).sum::<u8>() | more,
         client: caller.client,
         attempt: run.attempt,
-        again: again(part, run),
+        again: Again { first_known, ..again },
         user,
         cover: match part.target {
             Target::Partitions(partitions) => Some(partitions),
             Target::Partition(_) | Target::Node(_) => None,
         },
     })
-}
-
-/// Where to look for the record of a part that is sent again.
-fn again(part: &Part, run: Run) -> Again {
-    match part.target {
-        Target::Partition(partition) if run.attempt.before > 0 => {
-            Again { partition, age_ms: run.began.elapsed().as_millis() as u32 }
-        }
-        _ => Again::default(),
-    }
 }
 
 /// The source of the script with `digest`, if this node knows it.

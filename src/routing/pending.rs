@@ -3,6 +3,7 @@
 
 use super::here::run_here;
 use super::merge::merge;
+use super::run::Numbers;
 use super::{
     ANSWERED, Asked, FIRST_RETRY_DELAY, RETRY_DELAY, Run, SENT_ON, UNKNOWN, is_overdue, large, limits,
     multiget, node_of, own_script, proto, send, unserved_error, without_report,
@@ -21,6 +22,7 @@ use crate::engine::report::Report;
 use crate::engine::route::{Form, Forwarded, Part, Target, by_primary};
 use crate::engine::table;
 use crate::state::State;
+use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::transport::CONNECT_TIMEOUT;
 use crate::transport::data::{FORGOTTEN, NOT_UNDERSTOOD, STRAYS, link};
@@ -70,6 +72,8 @@ enum After {
     Answer(Vec<u8>),
     /// Return this error, in the client's protocol.
     Fail(&'static [u8]),
+    /// Tell the client that it may have run.
+    Unknown(Cause),
 }
 
 impl PendingRequest<'_> {
@@ -147,8 +151,12 @@ impl PendingRequest<'_> {
     }
 
     async fn resolve_unmodified(&mut self, part: &Part, asked: Option<Asked>) -> Vec<u8> {
-        let run = asked.as_ref().map_or_else(|| Run::of(part, Instant::now()), |asked| asked.run);
-        self.resolve_run(part, run, asked).await
+        let (worker, mut numbers) = (self.worker, Numbers::new(self.worker, 1));
+        let first = || numbers.run(0, part, false, Instant::now(), worker.state.cluster.version());
+        let run = asked.as_ref().map_or_else(first, |asked| asked.run);
+        let answer = self.resolve_run(part, run, asked).await;
+        numbers.note_answer(&answer);
+        answer
     }
 
     async fn resolve_run(&mut self, part: &Part, mut run: Run, mut asked: Option<Asked>) -> Vec<u8> {
@@ -170,6 +178,9 @@ impl PendingRequest<'_> {
                 }
             }
             let seen = cluster.version();
+            if asked.is_none() && run.attempt.before == 0 {
+                run.version = seen;
+            }
             let answer = match asked.take() {
                 Some(asked) => await_reply(worker, part, asked, seen, &mut self.client.report).await,
                 None => match serving_node(worker, part) {
@@ -216,11 +227,13 @@ impl PendingRequest<'_> {
                 }
                 After::Answer(answer) => return answer,
                 After::Fail(error) => return self.fail(part, error),
+                After::Unknown(cause) => return self.unknown(part, cause),
             }
             if is_overdue(worker, self.until) {
-                let unserved = || unserved_error(worker, &part.target.partitions());
-                let error = if run.attempt.before > 0 { UNKNOWN.to_vec() } else { unserved() };
-                return self.fail(part, &error);
+                if run.attempt.before > 0 {
+                    return self.unknown(part, Cause::Unserved);
+                }
+                return self.fail(part, &unserved_error(worker, &part.target.partitions()));
             }
             let newer = cluster.newer(seen);
             let _ = tokio::time::timeout(pause, newer).await;
@@ -247,17 +260,23 @@ impl PendingRequest<'_> {
                 After::Answer(b"-ERR the request is too large to be passed on to another node\r\n".to_vec())
             }
             CallError::Refused(why) if why == NOT_UNDERSTOOD => After::Fail(UNREADABLE),
-            CallError::Refused(why) if why == FORGOTTEN => After::Fail(UNKNOWN),
+            CallError::Refused(why) if why == FORGOTTEN => After::Unknown(Cause::Forgotten),
             // Its keys may now be served by several nodes.
             CallError::Refused(_) if part.places.len() > 1 && !may_have_run => After::Each,
             error if error.is_harmless() => After::Again,
-            _ if part_only_reads(part) && !is_followed_by_change(&self.worker.state, part, self.later) => {
+            _ if run.attempt.before == u8::MAX => After::Unknown(Cause::Unserved),
+            _ if run.attempt.is_followed => After::Recall,
+            _ if part_only_reads(part)
+                && !is_followed_by_change(&self.worker.state, self.request, part, self.later) =>
+            {
                 After::Again
             }
             // A script that is run again would see these changes, too.
-            _ if part_only_reads(part) && !matches!(part.target, Target::Node(_)) => After::Fail(UNKNOWN),
-            _ if part.is_recorded && run.attempt.before < u8::MAX => After::Recall,
-            _ if !matches!(part.target, Target::Node(_)) => After::Fail(UNKNOWN),
+            _ if part_only_reads(part) && !matches!(part.target, Target::Node(_)) => {
+                After::Unknown(Cause::Overtaken)
+            }
+            _ if part.is_recorded => After::Recall,
+            _ if !matches!(part.target, Target::Node(_)) => After::Unknown(Cause::Unrecorded),
             // A message for the subscribers there. Whoever still is one may have heard it, and nobody waits for their
             // number: programs that get an error subscribe anew and miss messages meanwhile.
             _ if self.request.merge == Merge::Sum => After::Answer(Vec::new()),
@@ -286,7 +305,7 @@ impl PendingRequest<'_> {
             Some((&SENT_ON, again)) => read_request(&self.worker.state, again),
             _ => None,
         };
-        let Some(again) = again else { return self.fail(part, UNKNOWN) };
+        let Some(again) = again else { return self.unknown(part, Cause::Unrecorded) };
         let part = Part { requests: smallvec![again], places: Vec::new(), ..*part };
         Box::pin(self.resolve_unmodified(&part, None)).await
     }
@@ -363,9 +382,24 @@ impl PendingRequest<'_> {
     /// Runs a part as a distributed transaction, which counts itself.
     async fn distribute_instead(&mut self, distributed: Distributed) -> Vec<u8> {
         let shown = distributed.requests.len();
-        let answer = Box::pin(self.distribute(Distributed { shown, ..distributed })).await;
+        let answer = Box::pin(self.distribute_counting(Distributed { shown, ..distributed })).await;
         self.client.report.is_counted = true;
         answer
+    }
+
+    /// Runs a distributed transaction, and counts it if its outcome stays unknown.
+    pub(super) async fn distribute_counting(&mut self, distributed: Distributed) -> Vec<u8> {
+        let answer = self.distribute(distributed).await;
+        if answer.starts_with(b"-UNKNOWN ") {
+            self.worker.state.cluster.unknown.note(Cause::Undecided);
+        }
+        answer
+    }
+
+    /// The answer to a part that may have run.
+    fn unknown(&mut self, part: &Part, cause: Cause) -> Vec<u8> {
+        self.worker.state.cluster.unknown.note(cause);
+        self.fail(part, UNKNOWN)
     }
 
     /// Splits a part of several keys into one part per key.
@@ -401,12 +435,13 @@ fn serving_node(worker: &Worker, part: &Part) -> Option<NodeId> {
     node_of(&worker.state.cluster.map(), part)
 }
 
-/// Whether the client has already sent changes to the same keys after this part. If the part's answer is lost, these may
-/// have run, and a read that is sent again would return what was written after it.
-fn is_followed_by_change(state: &State, part: &Part, later: &[Forwarded]) -> bool {
+/// Whether the client has already sent changes to the same keys, or the same unsharded database, after this part of
+/// `request`. If the part's answer is lost, these may have run, and a read that is sent again would return what came after it.
+fn is_followed_by_change(state: &State, request: &Forwarded, part: &Part, later: &[Forwarded]) -> bool {
     let (mut read, mut footprints) = (Footprints::default(), Vec::new());
     footprint::of_part(state, part, &mut footprints);
     read.add(&footprints);
+    let is_unsharded = state.keyspace.sharding().home(request.db).is_some();
     // Every read of a pipeline comes here, so most changes are dismissed without a look at their keys.
     let is_apart = |change: &Part| {
         // Footprints have the partitions of slots.
@@ -414,11 +449,11 @@ fn is_followed_by_change(state: &State, part: &Part, later: &[Forwarded]) -> boo
             change.is_recorded && change.places.len() <= 1 && state.keyspace.sharding().is_default();
         is_in_one && matches!(change.target, Target::Partition(partition) if !read.reach(partition))
     };
-    let parts = later.iter().flat_map(|request| &request.parts);
-    parts.filter(|part| !is_apart(part) && !part_only_reads(part)).any(|change| {
+    let parts = later.iter().flat_map(|other| other.parts.iter().map(|part| (other.db, part)));
+    parts.filter(|(_, part)| !is_apart(part) && !part_only_reads(part)).any(|(db, change)| {
         footprints.clear();
         footprint::of_part(state, change, &mut footprints);
-        read.meet(&footprints)
+        is_unsharded && db == request.db || read.meet(&footprints)
     })
 }
 
@@ -522,37 +557,17 @@ async fn await_reply(
 mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::state::keyspace::partition::partition_of;
-    use shoal_protocol::resp::Output;
-    use shoal_protocol::resp::Proto;
+    use crate::routing::run::tests::forwarded;
 
     /// A client sent `LINDEX key -1` and `RPUSH key x` together. The node that served the key died after it had run
     /// both, and the LINDEX, sent again to the next node, returned the x.
     #[test]
     fn reads_are_not_sent_again_after_a_later_change() {
         let state = State::new(Config::default(), 1, Default::default());
-        let part = |line: &str| {
-            let args: OwnedArgs = line.split(' ').collect();
-            let (args, row) = (args.as_args(), table::find(args.as_args()).expect("a command"));
-            let part = Part::new(Target::Partition(partition_of(&args[1])), row.command, args);
-            Part { is_recorded: !part.is_repeatable, ..part }
-        };
-        let forwarded = |part| Forwarded {
-            mark: Output::new(Proto::Resp2).mark(),
-            db: 0,
-            proto: Proto::Resp2,
-            parts: smallvec![part],
-            merge: Merge::Only,
-            is_silent: false,
-            is_counted: true,
-            wave: 0,
-            untried: None,
-            distributed: None,
-            caller: Default::default(),
-        };
         let follows = |read: &str, later: &[&str]| {
-            let later: Vec<Forwarded> = later.iter().map(|line| forwarded(part(line))).collect();
-            is_followed_by_change(&state, &part(read), &later)
+            let (read, later): (_, Vec<Forwarded>) =
+                (forwarded(read), later.iter().copied().map(forwarded).collect());
+            is_followed_by_change(&state, &read, &read.parts[0], &later)
         };
         assert!(!follows("lindex {a}1 -1", &["llen {a}1", "rpush {a}2 x", "rpush b x"]));
         assert!(follows("lindex {a}1 -1", &["llen {a}1", "rpush {a}1 x"]));

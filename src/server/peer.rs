@@ -10,7 +10,7 @@ mod held;
 mod large;
 mod waiting;
 
-use crate::broadcast::{load, monitor, settings, subscriptions, survey};
+use crate::broadcast::{awaited, load, monitor, settings, subscriptions, survey};
 use crate::cluster::link::{Frame, Handler, LARGE_BYTES, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::cluster::recovery;
@@ -105,6 +105,7 @@ impl Handler for Receiver {
             kind::KEY_COUNTS => crate::broadcast::key_counts::learn(&self.worker.state, &frame.payload),
             kind::IMPORT => crate::broadcast::import::learn(&self.worker.state, &frame.payload),
             kind::LOAD => load::learn(&self.worker.state, self.node, &frame.payload),
+            kind::AWAITED => awaited::learn(&self.worker.state, self.node, &frame.payload),
             kind::SURVEY => {
                 tokio::task::spawn_local(survey::asked(Rc::clone(&self.worker), sender.clone(), frame));
             }

@@ -4,11 +4,13 @@
 //! nothing further. In a cluster, every command checks, under the locks of its partitions, whether this node
 //! serves them. That check decides, not the map; the map only tells which node to ask instead.
 
+pub mod awaited;
 pub mod contact;
 pub(crate) mod disk;
 pub(crate) mod key_counts;
 mod lease;
 pub(crate) mod load;
+pub(crate) mod unknown;
 
 pub use lease::LeaseCheck;
 
@@ -77,6 +79,10 @@ pub struct Cluster {
     pub(crate) recoveries: Mailbox<Recovery>,
     /// How full and how busy the other nodes are.
     pub(crate) loads: load::Loads,
+    /// The forwarded requests that this node and the others still wait for.
+    pub awaited: awaited::Awaited,
+    /// How often clients were not told whether their request has run.
+    pub(crate) unknown: unknown::Counts,
     /// How this node's disk is doing.
     pub(crate) disk: disk::Disk,
     /// The distributed transactions that this node coordinates.
@@ -202,6 +208,7 @@ impl Cluster {
 
     /// Sets this node's credentials for links to other nodes.
     pub fn identify(&self, identity: Identity) {
+        self.awaited.set_incarnation(identity.incarnation);
         *self.identity.write() = Some(identity);
     }
 
@@ -306,6 +313,11 @@ impl Cluster {
         let streams = self.streams.lock();
         let mut open = streams.iter().filter_map(Weak::upgrade).filter(|stream| !stream.is_over());
         open.rfind(|stream| stream.node == node).map(|stream| stream.behind())
+    }
+
+    /// What is known of the requests that the members wait for.
+    pub(crate) fn senders(&self) -> awaited::Senders {
+        self.awaited.senders(&self.map())
     }
 
     /// Prevents further distributed transactions from starting here.

@@ -142,7 +142,8 @@ impl State {
         let commands = catalogue.len();
         let acl = acl::Acl::new(catalogue, config.choice(id::ACL_PUBSUB_DEFAULT) == "allchannels");
         acl.set_default_password(&config.text(id::REQUIREPASS));
-        let cluster = cluster::Cluster::default();
+        let mut cluster = cluster::Cluster::default();
+        cluster.awaited = cluster::awaited::Awaited::new(workers);
         cluster.acknowledge_at_once(config.acknowledged_at_once());
         let log = Arc::new(log::Log::default());
         log.configure(&config);

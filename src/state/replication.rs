@@ -23,6 +23,7 @@ pub(crate) mod unreplicated;
 
 pub use stream::{Head, Record, ReplicationStream, StreamFrame, Waits, append_entries, entries};
 
+use super::cluster::Cluster;
 use super::keyspace::partition::DbKey;
 use super::log::{self, item::Item};
 use crate::cluster::metadata::NodeId;
@@ -220,10 +221,18 @@ impl Replication {
     }
 
     /// Records the answer to a request with the effects of the current command.
-    pub fn complete(&mut self, request: u64, answer: Option<&[u8]>, now_ns: impl FnOnce() -> u64) {
-        self.completions.add(request, answer, now_ns);
+    pub fn complete(&mut self, request: u64, answer: Option<&[u8]>) {
+        self.completions.add(request, answer);
         if self.is_copied() {
             effect::write_complete(&mut self.effects, request, answer);
+        }
+    }
+
+    /// Drops the records that nobody waits for, if they have become many.
+    #[inline]
+    pub(crate) fn tidy_completions(&mut self, cluster: &Cluster) {
+        if self.completions.has_grown() {
+            self.completions.tidy(&cluster.senders(), cluster.now_ns());
         }
     }
 
@@ -342,6 +351,7 @@ impl Replication {
     pub(crate) fn begin_anew(&mut self, partition: u8, now_ns: u64) {
         (self.made_in, self.sequence, self.is_whole) = (self.epoch, 0, true);
         self.completions.restart(now_ns);
+        self.completions.count_from(self.since);
         self.log(Item::Drop(partition));
         self.log(Item::Entry(partition, self.last_entry(), &[]));
     }

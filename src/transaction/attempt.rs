@@ -121,7 +121,7 @@ impl Attempt {
     /// Begins an attempt.
     pub(super) fn new(origin: Rc<Origin>) -> Attempt {
         let state = &origin.net.worker().state;
-        let id = TransactionId { node: state.cluster.me(), number: completions::number(false) };
+        let id = TransactionId { node: state.cluster.me(), number: completions::foreign_number() };
         Attempt {
             id,
             sharding: state.keyspace.sharding(),

@@ -26,7 +26,7 @@ use crate::state::keyspace::partition::PartitionSet;
 use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::Author;
-use crate::state::replication::completions::{Attempt, Found, MAX_ANSWER_BYTES};
+use crate::state::replication::completions::{Attempt, Began, Found};
 use crate::state::replication::effect;
 use crate::state::replication::effect::kind::{DECIDE, FINISH, PREPARE};
 use crate::state::replication::{Replication, Role, Waits};
@@ -383,8 +383,7 @@ impl<'w> Participant<'w> {
         let (Some(own), Ok(answer)) = (&mut partition.replication, postcard::to_stdvec(answer)) else {
             return;
         };
-        let answer = Some(&*answer).filter(|answer| answer.len() <= MAX_ANSWER_BYTES);
-        own.complete(id.number, answer, || self.now_ns());
+        own.complete(id.number, Some(&answer));
     }
 
     fn finish(&mut self, id: TransactionId, partitions: &[u8], commit: bool) -> Option<Answer> {
@@ -462,8 +461,8 @@ impl<'w> Participant<'w> {
         let mut held = self.enter(std::iter::once(decider))?;
         let (now_ns, (_, mut partition)) = (self.now_ns(), held.pop()?);
         let Some(own) = led(&mut partition) else { return Some(Answer::Elsewhere) };
-        let attempt = Attempt { request: id.number, before: 1 };
-        Some(match own.completions.find(attempt, age_ns, now_ns) {
+        let attempt = Attempt { request: id.number, before: 1, is_followed: false };
+        Some(match own.completions.find(attempt, Began { version: None, age_ns }, now_ns) {
             Found::Answer(answer) => postcard::from_bytes(&answer).unwrap_or(Answer::Forgotten),
             Found::Unknown if is_alone => Answer::Forgotten,
             Found::Nothing | Found::Unknown => outcome,

@@ -36,6 +36,8 @@ pub(crate) mod kind {
     pub const IMPORT: u8 = 0xa8;
     /// How full and how busy the sender is.
     pub const LOAD: u8 = 0xb5;
+    /// Which of its forwarded requests the sender still waits for.
+    pub const AWAITED: u8 = 0xb8;
     /// A question to every node: see `broadcast/survey.rs`.
     pub const SURVEY: u8 = 0xb4;
     /// Asks for the lines of MONITOR, with the label that they are to have; answered once they are sent.

@@ -61,6 +61,7 @@ fn an_unknown_outcome_is_told_or_closes_the_connection() {
     assert_eq!(answers.join().expect("no panic").expect("it closes"), []);
     assert!(told.recv().expect("a reply").to_string().starts_with("-UNKNOWN "));
     assert!(cut.closes());
+    assert!(text(other, "INFO cluster").contains("shoal_unknown_outcomes:unrecorded=1,forgotten=0,"));
 }
 
 /// Clients of other nodes were told that the outcome was unknown. Worker processes that waited for jobs ended.

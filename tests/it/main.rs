@@ -35,6 +35,7 @@ mod memcache_admin;
 mod memcache_details;
 mod memory;
 mod migrate;
+mod once;
 mod operator;
 mod outage;
 mod packages;

@@ -4,10 +4,9 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use shoal_testkit::Server;
-use shoal_testkit::server::free_port;
 
 use crate::harness::cluster::{Cluster, signal};
-use crate::harness::slow_way::{SlowWay, Speed};
+use crate::harness::slow_way::{self, Speed};
 use crate::harness::{self, text};
 
 const KEYS: &str = "a b c d e f g h i j k l";
@@ -28,17 +27,7 @@ fn has_keys(node: &Server) -> bool {
 
 /// Three nodes whose links have `speed`.
 fn distant(speed: &Speed) -> Cluster {
-    let mut cluster = Cluster { nodes: Vec::new() };
-    for _ in 0..3 {
-        let port = free_port().expect("a free port");
-        let (announced, port) = (SlowWay::to(port, speed).port.to_string(), port.to_string());
-        let seed = cluster.nodes.first().map(|first| first.resp_addr().to_string());
-        let mut args = vec!["--cluster-port", &port, "--cluster-announce-bus-port", &announced];
-        args.extend(seed.iter().flat_map(|seed| ["--join", seed]));
-        cluster.nodes.push(harness::node(&args));
-    }
-    cluster.settle(3);
-    cluster
+    slow_way::distant(&[(); 3].map(|()| speed.clone()), &[])
 }
 
 fn set_lease_time(cluster: &Cluster, lease_ms: u64) {

@@ -34,6 +34,8 @@ const RESERVED: u64 = 5 * MS;
 const UNDER_WAY: usize = 64;
 /// How often a sender checks that a replica answers.
 const CHECK: u64 = 20 * MS;
+/// How often a node tells which requests it waits for.
+const TELL_AWAITED: u64 = 100 * MS;
 
 /// The outcome of a request for a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -192,9 +194,23 @@ pub fn execute(w: &mut World, at: usize, request: Rc<Vec<Vec<u8>>>, done: Done) 
         Ran::Answered(reply, waits) => settle_answer(w, at, reply, waits, done),
         Ran::Elsewhere(part) => {
             let Target::Partition(partition) = part.target else { panic!("a request about a key") };
-            let attempt = Attempt { request: if part.is_recorded { w.rng.u64(1..) } else { 0 }, before: 0 };
-            let is_repeatable = part.is_repeatable;
-            resolve(w, at, Forwarded { request, partition, is_repeatable, attempt, began: w.now }, done);
+            let state = Arc::clone(&w.nodes[at].state);
+            let ticket = state.cluster.awaited.begin(0, 1);
+            let number =
+                if w.errs(Fault::TrustsTheClock, 100) { w.rng.u64(1..) } else { ticket.number(0, false) };
+            let attempt =
+                Attempt { request: if part.is_recorded { number } else { 0 }, ..Attempt::default() };
+            let (is_repeatable, began, first_known) = (part.is_repeatable, w.now, state.cluster.version());
+            let done: Done = Box::new(move |w, said| {
+                state.cluster.awaited.end(&ticket, 0);
+                done(w, said);
+            });
+            resolve(
+                w,
+                at,
+                Forwarded { request, partition, is_repeatable, attempt, began, first_known },
+                done,
+            );
         }
         Ran::Reserved => w.on_node(at, RESERVED, move |w| execute(w, at, request, done)),
         Ran::Refused | Ran::Unknown => panic!("a client's request is sent elsewhere"),
@@ -222,6 +238,7 @@ struct Forwarded {
     is_repeatable: bool,
     attempt: Attempt,
     began: u64,
+    first_known: u64,
 }
 
 impl Forwarded {
@@ -232,7 +249,7 @@ impl Forwarded {
             version: map.version,
             epoch: map.partitions[usize::from(self.partition)].epoch,
             attempt: self.attempt,
-            again: Again { partition: self.partition, age_ms },
+            again: Again { partition: self.partition, age_ms, first_known: Some(self.first_known) },
         }
     }
 }
@@ -270,7 +287,15 @@ fn resolve(w: &mut World, at: usize, this: Forwarded, done: Done) {
                 let asked = &mut w.nodes[at].data.asked;
                 asked.retain(|asked| !asked.waiting.is_over());
                 asked.push(Asked { waiting: waiting.clone(), node: other, partition });
-                network::request(w, conn, Body::Forward(request, known), waiting);
+                let send =
+                    move |w: &mut World| network::request(w, conn, Body::Forward(request, known), waiting);
+                if known.attempt.before > 0 && w.trouble && w.chance(15) {
+                    // It is held up on its way, perhaps for longer than any record would be kept by the clock.
+                    let delay = w.between_ms(0, 14_000);
+                    w.on_node(at, delay, send);
+                } else {
+                    send(w);
+                }
             });
         }
     }
@@ -282,6 +307,19 @@ fn resolve_again(w: &mut World, at: usize, this: Forwarded, done: Done) {
     }
     let soon = w.rng.u64(MS..AGAIN);
     w.on_node(at, soon, move |w| resolve(w, at, this, done));
+}
+
+/// Tells the nodes that it reaches which requests node `at` still waits for, for as long as its process runs.
+pub fn tell_awaited(w: &mut World, at: usize) {
+    w.on_node(at, TELL_AWAITED, move |w| {
+        let (id, own) = (w.nodes[at].id, w.nodes[at].state.cluster.awaited.own());
+        for other in
+            (0..w.nodes.len()).filter(|other| w.nodes[*other].alive && network::reaches(w, at, *other))
+        {
+            w.nodes[other].state.cluster.awaited.learn(id, own.clone());
+        }
+        tell_awaited(w, at);
+    });
 }
 
 /// After a change of the map, gives up on requests to nodes that have been replaced: they will never reply.

@@ -90,7 +90,9 @@ fn new_state(operated: Option<(Persistence, &TempDir)>) -> Arc<State> {
         config.set(name, value).expect("a directive");
     }
     let mut state = State::new(config, 1, shoal::command::server::acl::catalogue());
+    let awaited = std::mem::take(&mut state.cluster.awaited);
     state.cluster = Cluster::with_clock_by_hand();
+    state.cluster.awaited = awaited;
     Arc::new(state)
 }
 
@@ -114,6 +116,7 @@ fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> 
         |old| old.dir.clone(),
     );
     let state = new_state(persistence.zip(dir.as_deref()));
+    state.cluster.awaited.set_incarnation(incarnation);
     let disk =
         w.nodes.get_mut(consensus::place(id)).map(|old| std::mem::take(&mut old.disk)).unwrap_or_default();
     if w.setting.has_log() {
@@ -264,6 +267,7 @@ fn begin(w: &mut World, at: usize) {
     if w.setting.persistence.is_some() {
         crate::snapshots::begin(w, at);
     }
+    crate::data::tell_awaited(w, at);
     w.on_node(at, 0, move |w| beat(w, at));
     w.on_node(at, MS, move |w| look(w, at));
     w.on_node(at, 2 * MS, move |w| care(w, at));

@@ -34,6 +34,8 @@ pub enum Fault {
     WithholdsHints,
     /// A request that is sent again is run without a look at the records.
     RunsTwice,
+    /// Records are dropped after a time, and the age that a request had when it was sent again decides whether it may run.
+    TrustsTheClock,
     /// Hint holders stand in for a replica that lacks the first entry of the epoch.
     StandsInBeforeTheEpoch,
     /// Hint holders stand in for an in-sync replica that lacks a part of its full sync.
@@ -53,7 +55,7 @@ pub enum Fault {
 }
 
 /// For each bug, the number of seeds within which it must be found, and words of the expected failure.
-const FAULTS: [(Fault, u64, &[&str]); 17] = [
+const FAULTS: [(Fault, u64, &[&str]); 18] = [
     (Fault::AcknowledgesEarly, 60, &["no order explains"]),
     (Fault::OutstaysItsLease, 60, &["at once"]),
     (Fault::PromotesAnyone, 60, &["no order explains"]),
@@ -63,6 +65,7 @@ const FAULTS: [(Fault, u64, &[&str]); 17] = [
     (Fault::RunsLate, 150, &["is run in epoch"]),
     (Fault::WithholdsHints, 200, &["no order explains"]),
     (Fault::RunsTwice, 60, &["no order explains"]),
+    (Fault::TrustsTheClock, 200, &["no order explains"]),
     (Fault::StandsInBeforeTheEpoch, 200, &["no order explains"]),
     (Fault::StandsInDuringFullSync, 200, &["no order explains"]),
     (Fault::RelabelsEntries, 200, &["no order explains"]),

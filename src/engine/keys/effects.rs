@@ -6,7 +6,7 @@ use crate::engine::replay;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::Waits;
-use crate::state::replication::completions::MAX_ANSWER_BYTES;
+use crate::state::replication::completions::Attempt;
 use crate::state::replication::logged;
 use shoal_protocol::resp::{Args, Output};
 use std::borrow::Cow;
@@ -98,18 +98,17 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Records the answer to a request of another node's client, all of `out`, with what the request has changed, if
-    /// anything.
-    pub fn record(&mut self, request: u64, out: &Output) {
+    /// Records the answer to a request of another node's client, all of `out`, with what the request has changed. One
+    /// that has changed nothing can run again, unless it [is followed](Attempt::is_followed).
+    pub fn record(&mut self, attempt: Attempt, out: &Output) {
         let shares = self.rare.as_ref().and_then(|rare| rare.shares.as_ref());
         let is_one = self.held.len() == 1;
         for (number, partition) in &mut self.held {
             if let Some(own) = &mut partition.replication
-                && (self.dirty > 0 || !own.effects().is_empty())
+                && (self.dirty > 0 || !own.effects().is_empty() || attempt.is_followed && !out.is_empty())
             {
                 let join = || Cow::Owned(out.chunks().collect::<Vec<_>>().concat());
                 let answer = match (out.contiguous(), shares) {
-                    _ if out.len() > MAX_ANSWER_BYTES => None,
                     (Some([b':', ..]), Some(shares)) if !is_one => {
                         let share = shares.get(number).copied().unwrap_or_default();
                         Some(Cow::Owned(format!(":{share}\r\n").into_bytes()))
@@ -118,7 +117,8 @@ impl<'a> Keys<'a> {
                     (_, None) if !is_one => None,
                     (answer, _) => Some(answer.map_or_else(join, Cow::Borrowed)),
                 };
-                own.complete(request, answer.as_deref(), || self.state.cluster.now_ns());
+                own.complete(attempt.request, answer.as_deref());
+                own.tidy_completions(&self.state.cluster);
             }
         }
     }

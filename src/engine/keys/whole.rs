@@ -30,7 +30,7 @@ impl Keys<'_> {
     pub(crate) fn may_read(&mut self, partition: u8) -> bool {
         let is_held = self.index_of(partition).is_some();
         self.covers(partition)
-            && self.with_partition(partition, |found| found.is_led() && (is_held || !found.is_dirty()))
+            && self.with_partition(partition, |found| found.is_led() && (is_held || !found.is_changing()))
     }
 
     /// Whether this node did not serve a partition that the command had to visit, or a transaction was changing it.
@@ -77,7 +77,7 @@ impl Keys<'_> {
         // it is.
         let (known, sees_all) = (self.known, cover.is_none() || self.index_of(partition).is_some());
         let is_led = self.with_partition(partition, |found| {
-            let is_led = found.is_led() && !found.is_newer_than(known) && (sees_all || !found.is_dirty());
+            let is_led = found.is_led() && !found.is_newer_than(known) && (sees_all || !found.is_changing());
             if is_led {
                 visit(found);
             }

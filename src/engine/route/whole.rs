@@ -100,7 +100,7 @@ pub(super) fn waits_for_transactions(context: &RequestContext, command: &Command
     }
     let (state, cover) = (context.state, context.client.cover.unwrap_or(PartitionSet::ALL));
     let is_in_use = |partition: &Partition| {
-        partition.is_dirty() || writes && partition.is_led() && partition.is_reserved()
+        partition.is_changing() || writes && partition.is_led() && partition.is_reserved()
     };
     let is_taken =
         |number| state.keyspace.try_enter(number).map_or(writes, |partition| is_in_use(&partition));

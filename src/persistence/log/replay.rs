@@ -80,7 +80,7 @@ impl<'s> Replay<'s> {
                 own(&mut partition).is_whole = false;
                 own(&mut partition).staged.clear(lazyfree);
             }
-            Item::FallBack(number) => keyspace.enter(number).fall_back(lazyfree, 0),
+            Item::FallBack(number) => keyspace.enter(number).fall_back(lazyfree),
             Item::Drop(number) => {
                 let mut partition = keyspace.enter(number);
                 partition.drop_fallback(lazyfree);
@@ -98,9 +98,13 @@ impl<'s> Replay<'s> {
 
     fn apply(&mut self, number: u8, effects: &[u8]) -> Result<Guard<'_>, &'static str> {
         let guard = self.state.keyspace.enter(number);
-        self.replayer
-            .apply_and_hold(self.state, self.stats.worker(0), number, guard, effects)
-            .or(Err(SENSELESS))
+        let applied = self.replayer.apply_and_hold(self.state, self.stats.worker(0), number, guard, effects);
+        let mut guard = applied.or(Err(SENSELESS))?;
+        // The records of requests are of no use, as those from before the log's base are missing.
+        if let Some(own) = guard.replication.as_mut().filter(|own| own.completions.has_grown()) {
+            own.completions.restart(0);
+        }
+        Ok(guard)
     }
 
     /// Ends the loading. The copies of a member of a cluster come from `source`, and are served once they are confirmed.
@@ -111,7 +115,7 @@ impl<'s> Replay<'s> {
         state.keyspace.set_sharding(Sharding(state.config.unsharded()))?;
         for number in 0..=u8::MAX {
             let mut partition = state.keyspace.enter(number);
-            partition.fall_back(&state.lazyfree, now_ns);
+            partition.fall_back(&state.lazyfree);
             if !own(&mut partition).is_whole {
                 partition.empty(&state.lazyfree);
             }

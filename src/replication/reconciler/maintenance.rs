@@ -19,6 +19,9 @@ const URGENT_REPORT_DELAY_NS: u64 = 200_000_000;
 /// A promotion that takes longer than this waits for a node that is missing, in ns.
 const SLOW_PROMOTION_NS: u64 = 1_000_000_000;
 
+/// How often the records of requests are looked through, in ns.
+const TIDY_INTERVAL_NS: u64 = 500_000_000;
+
 /// A sender that has had fewer turns while nothing was acknowledged was held up itself.
 const FEW_TURNS: u64 = 10;
 
@@ -35,6 +38,7 @@ impl Reconciler {
         state.hints.expire(now_ns);
         if map.is_founded() {
             self.catch_up(state, &map, now_ns);
+            self.tidy_completions(state, now_ns);
             let calls = state.stats.commands_processed();
             if calls != self.calls {
                 (self.calls, self.served_ns) = (calls, Some(now_ns));
@@ -82,6 +86,18 @@ impl Reconciler {
             }
         }
         std::mem::take(&mut self.actions)
+    }
+
+    /// Drops the records that nobody waits for. A partition that is being changed also does so itself.
+    fn tidy_completions(&mut self, state: &State, now_ns: u64) {
+        if now_ns.saturating_sub(self.tidied_ns) < TIDY_INTERVAL_NS {
+            return;
+        }
+        self.tidied_ns = now_ns;
+        let senders = state.cluster.senders();
+        for mut partition in (0..=u8::MAX).filter_map(|number| state.keyspace.try_enter(number)) {
+            partition.replication.iter_mut().for_each(|own| own.completions.tidy(&senders, now_ns));
+        }
     }
 
     /// The partitions to look after, the urgent ones first. Each stream gets the pace of the most urgent one that it moves.

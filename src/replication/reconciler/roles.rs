@@ -87,7 +87,7 @@ impl Reconciler {
         if !assignment.involves(self.me) {
             partition.drop_fallback(&state.lazyfree);
         } else if !is_same_epoch && partition.has_fallback() {
-            partition.fall_back(&state.lazyfree, now_ns);
+            partition.fall_back(&state.lazyfree);
             partition.replication.iter_mut().for_each(|own| own.log(Item::FallBack(number)));
         }
         restoring::drop_if_void(state, partition, number, assignment);
@@ -150,7 +150,11 @@ impl Reconciler {
             }
             (own.is_whole, own.stream, own.restored) = (false, 0, None);
             (own.role, own.epoch) = (Role::None, assignment.epoch);
+            own.completions.restart(now_ns);
             partition.empty(&state.lazyfree);
+        }
+        if assignment.in_sync.contains(&self.me) {
+            own.completions.count_from(map.version);
         }
         partition.replication = Some(own);
         was_deposed

@@ -71,6 +71,7 @@ impl Peer {
             sender.refuse(frame.id, "moved");
             return true;
         }
+        blocking::pin_read(&client, self.parser.args(asked.bytes));
         self.proxies.insert(token, Arc::clone(&client.shared));
         let (worker, sender, id) = (Rc::clone(&self.worker), sender.clone(), frame.id);
         let this = Rc::downgrade(this);

@@ -10,6 +10,7 @@
 use super::{ClientShared, Mail};
 use crate::state::acl::User;
 use crate::state::pubsub::tracking::{Author, NOBODY};
+use crate::state::replication::completions::Attempt;
 use shoal_protocol::resp::{OwnedArgs, Proto};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
@@ -34,8 +35,8 @@ pub struct Waiter {
     pub request: OwnedArgs,
     /// The keys it waits for.
     pub keys: Vec<Box<[u8]>>,
-    /// The number under which its answer is recorded; 0 if it is not. See [`completions`](crate::state::replication::completions).
-    pub number: u64,
+    /// How its answer is recorded, if it was forwarded.
+    pub attempt: Attempt,
     /// Its client, who may be connected to another node.
     pub(crate) author: Author,
     state: AtomicU8,
@@ -61,7 +62,7 @@ impl Waiter {
             row,
             request,
             keys,
-            number: 0,
+            attempt: Attempt::default(),
             author: NOBODY,
             state: AtomicU8::new(WAITING),
             pushes_before: AtomicUsize::new(0),

@@ -83,6 +83,12 @@ impl Partition {
         self.ledger.as_ref().is_some_and(|ledger| ledger.is_reserved())
     }
 
+    /// Whether a distributed transaction is changing its keys. A prepared change that this node has taken over is not in
+    /// them yet, though its client may have its reply.
+    pub(crate) fn is_changing(&self) -> bool {
+        self.is_dirty() || self.is_led() && self.ledger().is_some_and(|ledger| ledger.prepared().is_some())
+    }
+
     /// Its part in distributed transactions, if any.
     pub fn ledger(&self) -> Option<&Ledger> {
         self.ledger.as_deref()
@@ -242,8 +248,9 @@ impl Partition {
         if self.is_dirty() {
             self.roll_back();
         }
-        let effects = self.ledger_effects();
+        let mut effects = self.ledger_effects();
         if let Some(own) = &mut self.replication {
+            own.completions.write_all(&mut effects);
             own.attach_empty(number, stream, begun, &effects, version);
         }
     }

@@ -1,38 +1,55 @@
-//! Records of the changes that a partition has made for clients of other nodes.
+//! Records of the requests that a partition has run for clients of other nodes.
 //!
 //! If a link ends before the answer to a change has arrived, the client's node cannot know whether the change was made.
 //! So it asks again, and the partition answers from its record, or makes the change now if there is none. The record is
-//! part of the change's entry, so that a replica which becomes the primary has both or neither.
+//! part of the change's entry, so that a replica which becomes the primary has both or neither, and a full sync begins with
+//! the records.
 //!
-//! This is RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low Latency", SOSP 2015), but records are
-//! not kept until clients have acknowledged their answers. A partition keeps the latest ones, and knows since when none
-//! is missing. Requests on their way when a primary dies are among its last, so that is enough.
+//! This is RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low Latency", SOSP 2015): a record is kept
+//! until the client's node has said that it no longer waits (`state/cluster/awaited.rs`). So no clock decides whether a
+//! request may run.
+//!
+//! Nobody says that of *foreign* records: those of nodes of protocol 6, of processes that have ended, and of distributed
+//! transactions. They are kept for some seconds, and their senders tell how old a request is.
 
-/// The number of records in a batch. A partition keeps one to two batches of each kind.
-const BATCH: usize = 64;
-/// The length from which a batch is full.
-const BATCH_BYTES: usize = 8 << 10;
-/// Longer answers are not kept. Jobs that a worker takes out of a queue are seldom longer.
-pub const MAX_ANSWER_BYTES: usize = 32 << 10;
-/// How long a request that was sent again may still arrive for the first time, in ns.
+use super::effect::{self, Reader};
+use crate::state::cluster::awaited::{Senders, Status};
+use hashbrown::HashMap;
+
+/// By how much records may grow before the needless ones are dropped, in bytes, besides as much again as was kept.
+const SLACK_BYTES: usize = 4 << 10;
+/// How long foreign records are kept at least, in ns.
+const FOREIGN_NS: u64 = 5_000_000_000;
+/// How long a foreign request that was sent again may still arrive for the first time, in ns.
 const LATE_NS: u64 = 60_000_000_000;
 /// Added to the age of a request, which is rounded, in ns.
 const MARGIN_NS: u64 = 10_000_000;
+/// In a full sync, the record with this number has [`Completions::complete_since`] as its answer. Older nodes ignore it.
+const SINCE: u64 = 0;
 
-/// A new number for a request. Those of requests that may block are odd, and have records of their own: others would drive
-/// them out while such a request waits. Of two that wait for one key, the older one is served first, so few are served
-/// while a request waits.
-pub fn number(may_block: bool) -> u64 {
-    (fastrand::u64(2..) & !1) | u64::from(may_block)
+/// A number for a foreign record of a request that does not block.
+pub(crate) fn foreign_number() -> u64 {
+    fastrand::u64(2..) & !1
 }
 
 /// One of the times that a request is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attempt {
-    /// The request's [`number`]; 0 if no record is kept of it.
+    /// The request's number; 0 if no record is kept of it.
     pub request: u64,
     /// How often it was sent before.
     pub before: u8,
+    /// Whether it is recorded even if it changes nothing. If it ran again, it would run after later requests of its pipeline.
+    pub is_followed: bool,
+}
+
+/// When a request was first sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Began {
+    /// The version of the sender's map by then; `None` if the request is foreign.
+    pub version: Option<u64>,
+    /// How long ago, in ns.
+    pub age_ns: u64,
 }
 
 /// What is known of a request that is sent again.
@@ -46,176 +63,175 @@ pub enum Found {
     Unknown,
 }
 
-/// Records in one block of memory, as they are written with each change and hardly ever read: the request's number, the
-/// answer's length plus one, or 0 if it is too long, and the answer.
+/// Records in one block of memory and in the form of effects, as they are written with each change and hardly ever read.
 #[derive(Default)]
-struct Batch {
+struct Records {
     bytes: Vec<u8>,
-    count: usize,
+    /// Where those of the first `indexed` bytes begin. After a failover, thousands may be looked for.
+    index: HashMap<u64, usize>,
+    indexed: usize,
 }
 
-impl Batch {
-    fn is_full(&self) -> bool {
-        self.count >= BATCH || self.bytes.len() >= BATCH_BYTES
-    }
+/// A record at the start of `bytes`: the request, its answer if that is known, and the length of the record.
+fn first_record(bytes: &[u8]) -> Option<(u64, Option<&[u8]>, usize)> {
+    let mut reader = Reader(bytes.get(1..)?);
+    let (request, answer) = reader.complete()?;
+    Some((request, answer, bytes.len() - reader.0.len()))
+}
 
+impl Records {
+    #[inline]
     fn push(&mut self, request: u64, answer: Option<&[u8]>) {
-        let answer = answer.filter(|answer| answer.len() <= MAX_ANSWER_BYTES);
-        let length = answer.map_or(0, |answer| answer.len() as u16 + 1);
-        self.bytes.extend_from_slice(&request.to_le_bytes());
-        self.bytes.extend_from_slice(&length.to_le_bytes());
-        self.bytes.extend_from_slice(answer.unwrap_or_default());
-        self.count += 1;
+        // Evicting keys would free none of it.
+        crate::memory::aside(|| effect::write_complete(&mut self.bytes, request, answer));
     }
 
-    fn find(&self, request: u64) -> Option<Found> {
-        let mut rest = self.bytes.as_slice();
-        while let Some((number, after)) = rest.split_first_chunk()
-            && let Some((length, after)) = after.split_first_chunk()
-        {
-            let length = u16::from_le_bytes(*length);
-            let (answer, after) = after.split_at(usize::from(length.saturating_sub(1)));
-            if u64::from_le_bytes(*number) == request {
-                return Some(if length == 0 { Found::Unknown } else { Found::Answer(answer.to_vec()) });
+    fn find(&mut self, request: u64) -> Option<Found> {
+        while let Some((number, _, len)) = first_record(&self.bytes[self.indexed..]) {
+            self.index.insert(number, self.indexed);
+            self.indexed += len;
+        }
+        let (_, answer, _) = first_record(&self.bytes[*self.index.get(&request)?..])?;
+        Some(answer.map_or(Found::Unknown, |answer| Found::Answer(answer.to_vec())))
+    }
+
+    fn retain(&mut self, mut keeps: impl FnMut(u64, Option<&[u8]>) -> bool) {
+        let (mut at, mut kept) = (0, 0);
+        while let Some((request, answer, len)) = first_record(&self.bytes[at..]) {
+            if keeps(request, answer) {
+                if at > kept {
+                    self.bytes.copy_within(at..at + len, kept);
+                }
+                kept += len;
             }
-            rest = after;
+            at += len;
         }
-        None
-    }
-}
-
-/// The records of one kind.
-#[derive(Default)]
-struct Log {
-    newer: Batch,
-    older: Batch,
-    /// When `older` was full.
-    older_until_ns: u64,
-    /// Records of changes before this time may be missing.
-    since_ns: u64,
-}
-
-impl Log {
-    /// Asks for the time only once a batch.
-    fn push(&mut self, request: u64, answer: Option<&[u8]>, now_ns: impl FnOnce() -> u64) {
-        if self.newer.is_full() {
-            std::mem::swap(&mut self.newer, &mut self.older);
-            self.newer.bytes.clear();
-            self.newer.bytes.shrink_to(2 * BATCH_BYTES);
-            self.newer.count = 0;
-            (self.since_ns, self.older_until_ns) = (self.older_until_ns, now_ns());
-        }
-        self.newer.push(request, answer);
-    }
-
-    fn find(&self, request: u64) -> Option<Found> {
-        self.newer.find(request).or_else(|| self.older.find(request))
+        self.bytes.truncate(kept);
+        (self.index, self.indexed) = Default::default();
     }
 }
 
 /// A partition's records.
 #[derive(Default)]
 pub struct Completions {
-    /// Those of requests that answer at once, and of those that may block.
-    logs: [Log; 2],
-    /// Requests that were sent again, and when.
-    repeated: Vec<(Attempt, u64)>,
+    records: Records,
+    /// The length that `records` had after the last [`Completions::tidy`].
+    kept_bytes: usize,
+    /// No record is missing of a request that was first sent under this version of the map or a later one. `None` while the
+    /// copy is not in sync, if it has come without its records.
+    complete_since: Option<u64>,
+    /// The foreign records from before and since `turned_ns`.
+    foreign: [Records; 2],
+    turned_ns: u64,
+    /// Foreign records from before this time may be missing: those with even numbers, and those of requests that may block,
+    /// which wait for longer.
+    foreign_since_ns: [u64; 2],
+    /// The latest attempt of each request that was sent again, and when it came.
+    repeated: HashMap<u64, (u8, u64)>,
+    /// What was known when requests were last taken out of `repeated`. An earlier attempt of these may yet arrive.
+    settled: Option<Senders>,
 }
 
 impl Completions {
-    /// Adds the record of a change that was made now, here or at the primary.
-    pub fn add(&mut self, request: u64, answer: Option<&[u8]>, now_ns: impl FnOnce() -> u64) {
-        self.logs[(request & 1) as usize].push(request, answer, now_ns);
+    /// Adds the record of a request that ran now, here or at the primary.
+    #[inline]
+    pub fn add(&mut self, request: u64, answer: Option<&[u8]>) {
+        match answer {
+            Some(version) if request == SINCE => {
+                self.complete_since = version.try_into().ok().map(u64::from_le_bytes);
+            }
+            // A primary of protocol 6 records this of a request that has made a consumer, and waits.
+            Some([]) if request & 1 == 1 => {}
+            _ => self.records.push(request, answer),
+        }
     }
 
     /// Removes all records, as the copy they belong to is replaced.
     pub fn restart(&mut self, now_ns: u64) {
-        self.logs =
-            [now_ns; 2].map(|now_ns| Log { since_ns: now_ns, older_until_ns: now_ns, ..Log::default() });
+        *self = Completions { turned_ns: now_ns, foreign_since_ns: [now_ns; 2], ..Completions::default() };
     }
 
-    /// Looks for the record of a request that was first sent `age_ns` ago. From now on, its earlier attempts are
-    /// [late](Completions::is_late).
-    pub fn find(&mut self, attempt: Attempt, age_ns: u64, now_ns: u64) -> Found {
-        let is_other = |other: &Attempt| other.request == attempt.request && *other != attempt;
-        let was_repeated = self.repeated.iter().any(|(other, _)| is_other(other));
-        self.repeated.retain(|(other, at_ns)| {
-            other.request != attempt.request && now_ns.saturating_sub(*at_ns) < LATE_NS
+    /// Notes that the copy gets all entries that are written under the map of `version`, and from then on.
+    pub fn count_from(&mut self, version: u64) {
+        self.complete_since.get_or_insert(version);
+    }
+
+    /// Appends the effects that give another copy these records.
+    pub(crate) fn write_all(&self, effects: &mut Vec<u8>) {
+        if let Some(version) = self.complete_since {
+            effect::write_complete(effects, SINCE, Some(&version.to_le_bytes()));
+            // A foreign one may turn out to be of a process that the map does not name yet.
+            for records in self.foreign.iter().chain([&self.records]) {
+                effects.extend_from_slice(&records.bytes);
+            }
+        }
+    }
+
+    /// Whether the records have grown enough for [`Completions::tidy`] to be worth its time.
+    #[inline]
+    pub(crate) fn has_grown(&self) -> bool {
+        self.records.bytes.len() > 2 * self.kept_bytes + SLACK_BYTES
+    }
+
+    /// Drops the records that nobody waits for.
+    pub(crate) fn tidy(&mut self, senders: &Senders, now_ns: u64) {
+        let Completions { records, foreign: [older, newer], foreign_since_ns, .. } = self;
+        records.retain(|request, answer| match senders.status(request) {
+            Status::Foreign => {
+                newer.push(request, answer);
+                false
+            }
+            status => status == Status::Awaited,
         });
-        self.repeated.push((attempt, now_ns));
-        let log = &self.logs[(attempt.request & 1) as usize];
-        if let Some(found) = log.find(attempt.request) {
-            return found;
+        if now_ns.saturating_sub(self.turned_ns) >= FOREIGN_NS {
+            std::mem::replace(older, std::mem::take(newer)).retain(|request, answer| {
+                match senders.status(request) {
+                    Status::Awaited => records.push(request, answer),
+                    Status::Foreign => foreign_since_ns[(request & 1) as usize] = self.turned_ns,
+                    Status::Done => {}
+                }
+                false
+            });
+            self.turned_ns = now_ns;
         }
-        // Clocks may differ in speed by a tenth, as for leases.
-        let sent_ns = now_ns.saturating_sub(age_ns + age_ns / 8 + MARGIN_NS);
-        // An earlier repetition may have run and changed nothing, which leaves no record.
-        if was_repeated || sent_ns < log.since_ns { Found::Unknown } else { Found::Nothing }
+        self.kept_bytes = records.bytes.len();
+        crate::memory::aside(|| records.bytes.shrink_to(4 * (self.kept_bytes + SLACK_BYTES)));
+        if !self.repeated.is_empty() {
+            self.repeated.retain(|request, (_, at_ns)| match senders.status(*request) {
+                Status::Foreign => now_ns.saturating_sub(*at_ns) < LATE_NS,
+                status => status == Status::Awaited,
+            });
+            self.repeated.shrink_to_fit();
+            self.settled = Some(senders.clone());
+        }
     }
 
-    /// The recorded answer to a request, if there is one.
-    pub fn answer_to(&self, request: u64) -> Option<Vec<u8>> {
-        match self.logs[(request & 1) as usize].find(request) {
-            Some(Found::Answer(answer)) => Some(answer),
-            _ => None,
-        }
+    /// Looks for the record of a request that `began` earlier. From now on, its earlier attempts are
+    /// [late](Completions::is_late).
+    pub fn find(&mut self, attempt: Attempt, began: Began, now_ns: u64) -> Found {
+        let latest = self.repeated.entry(attempt.request).or_default();
+        *latest = (latest.0.max(attempt.before), now_ns);
+        let [older, newer] = &mut self.foreign;
+        let found = [&mut self.records, newer, older].into_iter().find_map(|all| all.find(attempt.request));
+        let is_complete = match began.version {
+            Some(version) => self.complete_since.is_some_and(|since| since <= version),
+            None => {
+                // Clocks may differ in speed by a tenth, as for leases.
+                let sent_ns = now_ns.saturating_sub(began.age_ns + began.age_ns / 8 + MARGIN_NS);
+                sent_ns >= self.foreign_since_ns[(attempt.request & 1) as usize]
+            }
+        };
+        found.unwrap_or(if is_complete { Found::Nothing } else { Found::Unknown })
     }
 
     /// Whether a later attempt has arrived before this one, which must not run any more.
     #[inline]
     pub fn is_late(&self, attempt: Attempt) -> bool {
-        self.repeated
-            .iter()
-            .any(|(other, _)| other.request == attempt.request && other.before > attempt.before)
+        attempt.request != 0
+            && (self.repeated.get(&attempt.request).is_some_and(|(latest, _)| *latest > attempt.before)
+                || self.settled.as_ref().is_some_and(|all| all.status(attempt.request) == Status::Done))
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SECOND: u64 = 1_000_000_000;
-
-    fn attempt(request: u64, before: u8) -> Attempt {
-        Attempt { request, before }
-    }
-
-    #[test]
-    fn a_change_is_answered_as_before_and_made_only_once() {
-        let mut all = Completions::default();
-        all.add(7, Some(b":1\r\n"), || 10 * SECOND);
-        all.add(8, Some(&[b'x'; MAX_ANSWER_BYTES + 1]), || 10 * SECOND);
-        let now_ns = 11 * SECOND;
-        assert_eq!(all.find(attempt(7, 1), SECOND, now_ns), Found::Answer(b":1\r\n".to_vec()));
-        assert_eq!(all.find(attempt(8, 1), SECOND, now_ns), Found::Unknown);
-        assert!(!all.is_late(attempt(9, 0)));
-        assert_eq!(all.find(attempt(9, 1), SECOND, now_ns), Found::Nothing);
-        // The first attempt arrives now, and the second one is tried again, as its partition was locked.
-        assert!(all.is_late(attempt(9, 0)) && !all.is_late(attempt(9, 1)));
-        assert_eq!(all.find(attempt(9, 1), SECOND, now_ns), Found::Nothing);
-        assert_eq!(all.find(attempt(9, 2), SECOND, now_ns), Found::Unknown);
-        assert!(all.is_late(attempt(9, 1)));
-    }
-
-    #[test]
-    fn nothing_is_claimed_of_a_time_without_records() {
-        let mut all = Completions::default();
-        all.restart(5 * SECOND);
-        assert_eq!(all.find(attempt(1, 1), 2 * SECOND, 6 * SECOND), Found::Unknown);
-        assert_eq!(all.find(attempt(2, 1), SECOND / 2, 6 * SECOND), Found::Nothing);
-        // Three batches of which the first is forgotten: it was full when the second began.
-        let batch = BATCH as u64;
-        (0..=2 * batch).for_each(|nth| all.add(100 + 2 * nth, Some(b"x"), || (20 + nth) * SECOND));
-        let now_ns = (20 + 2 * batch) * SECOND;
-        let mut find = |request, sent_s| all.find(attempt(request, 1), now_ns - sent_s * SECOND, now_ns);
-        assert_eq!(find(100, 20 + batch - 2), Found::Unknown);
-        assert_eq!(find(100 + 2 * batch, 20 + batch), Found::Answer(b"x".to_vec()));
-        assert_eq!(find(4, 20 + 2 * batch - 1), Found::Nothing);
-        // A request that has been blocked since then was not served.
-        assert_eq!(find(5, 22), Found::Nothing);
-        let long = [b'x'; MAX_ANSWER_BYTES];
-        (0..7).for_each(|nth| all.add(101 + 2 * nth, Some(&long), || (30 + nth) * SECOND));
-        assert_eq!(all.find(attempt(101, 1), now_ns - 30 * SECOND, now_ns), Found::Unknown);
-        assert_eq!(all.find(attempt(113, 1), now_ns - 36 * SECOND, now_ns), Found::Answer(long.to_vec()));
-    }
-}
+mod tests;

@@ -6,20 +6,53 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use shoal_testkit::server::free_port;
+
+use super::cluster::Cluster;
+
 /// How long data take in each direction, and how much longer for each byte.
 #[derive(Clone)]
-pub struct Speed(Arc<Mutex<(Duration, Duration)>>);
+pub struct Speed(Arc<Mutex<Times>>);
+
+#[derive(Clone, Copy, Default)]
+struct Times {
+    delay: Duration,
+    per_byte: Duration,
+    /// A word, and for how long data with it are held up.
+    trap: Option<(&'static str, Duration)>,
+}
 
 impl Speed {
     /// A `delay` without a limit on the bandwidth.
     pub fn new(delay: Duration) -> Speed {
-        Speed(Arc::new(Mutex::new((delay, Duration::ZERO))))
+        Speed(Arc::new(Mutex::new(Times { delay, ..Times::default() })))
     }
 
     /// Changes the speed of all connections.
     pub fn set(&self, delay: Duration, per_byte: Duration) {
-        *self.0.lock().expect("no thread panics") = (delay, per_byte);
+        *self.0.lock().expect("no thread panics") = Times { delay, per_byte, trap: None };
     }
+
+    /// Holds up data that contain `word`, and so all that follows on their connection.
+    pub fn trap(&self, word: &'static str, time: Duration) {
+        self.0.lock().expect("no thread panics").trap = Some((word, time));
+    }
+}
+
+/// A cluster with a node for each of `speeds`, which the links that others open to it have.
+pub fn distant(speeds: &[Speed], directives: &[&str]) -> Cluster {
+    let mut cluster = Cluster { nodes: Vec::new() };
+    for speed in speeds {
+        let port = free_port().expect("a free port");
+        let (announced, port) = (SlowWay::to(port, speed).port.to_string(), port.to_string());
+        let seed = cluster.nodes.first().map(|first| first.resp_addr().to_string());
+        let mut args = vec!["--cluster-port", &port, "--cluster-announce-bus-port", &announced];
+        args.extend(seed.iter().flat_map(|seed| ["--join", seed]));
+        args.extend(directives);
+        cluster.nodes.push(super::node(&args));
+    }
+    cluster.settle(speeds.len());
+    cluster
 }
 
 /// A way to a port of this machine.
@@ -63,8 +96,11 @@ fn carry(mut from: TcpStream, mut to: TcpStream, speed: Speed) {
     thread::spawn(move || {
         let (mut buffer, mut free) = (vec![0; 1 << 16], Instant::now());
         while let Ok(read @ 1..) = from.read(&mut buffer) {
-            let (delay, per_byte) = *speed.0.lock().expect("no thread panics");
+            let Times { delay, per_byte, trap } = *speed.0.lock().expect("no thread panics");
             free = free.max(Instant::now()) + per_byte * read as u32;
+            let trap =
+                trap.filter(|(word, _)| memchr::memmem::find(&buffer[..read], word.as_bytes()).is_some());
+            free += trap.map_or(Duration::ZERO, |(_, time)| time);
             let _ = sent.send((free + delay, buffer[..read].to_vec()));
         }
     });

@@ -7,6 +7,7 @@
 
 use super::{Dbs, Partition};
 use crate::state::keyspace::lazyfree::{Garbage, Lazyfree};
+use crate::state::replication::completions::Completions;
 use crate::state::replication::recent::EntryId;
 use crate::state::transaction::Ledger;
 use crate::state::warm::notes::Notes;
@@ -17,6 +18,7 @@ pub(super) struct Fallback {
     dbs: Dbs,
     ledger: Option<Box<Ledger>>,
     warm: BTreeMap<usize, Notes>,
+    completions: Completions,
     last: EntryId,
 }
 
@@ -27,11 +29,11 @@ impl Partition {
         let Some(own) = self.replication.as_mut().filter(|own| own.is_whole) else {
             return self.empty(lazyfree);
         };
-        let last = own.last_entry();
+        let (last, completions) = (own.last_entry(), std::mem::take(&mut own.completions));
         let empty = Dbs::new(self.dbs.count());
         let dbs = std::mem::replace(&mut self.dbs, empty);
         let (ledger, warm) = (self.ledger.take(), std::mem::take(&mut self.warm));
-        self.fallback = Some(Box::new(Fallback { dbs, ledger, warm, last }));
+        self.fallback = Some(Box::new(Fallback { dbs, ledger, warm, completions, last }));
     }
 
     /// Whether it keeps a copy to fall back on.
@@ -48,7 +50,7 @@ impl Partition {
 
     /// Restores the previous copy, if there is one: the primary that was syncing this replica is no longer
     /// primary.
-    pub fn fall_back(&mut self, lazyfree: &Lazyfree, now_ns: u64) {
+    pub fn fall_back(&mut self, lazyfree: &Lazyfree) {
         let Some(fallback) = self.fallback.take() else { return };
         self.empty(lazyfree);
         (self.dbs, self.ledger, self.warm) = (fallback.dbs, fallback.ledger, fallback.warm);
@@ -56,7 +58,7 @@ impl Partition {
         if let Some(own) = &mut self.replication {
             (own.made_in, own.sequence) = (fallback.last.epoch, fallback.last.sequence);
             own.is_whole = true;
-            own.completions.restart(now_ns);
+            own.completions = fallback.completions;
         }
     }
 }

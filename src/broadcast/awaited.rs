@@ -1,0 +1,41 @@
+//! Tells all members which of its forwarded requests this node still waits for, so that they can drop the records of the
+//! others (`state/cluster/awaited.rs`).
+
+use super::Announcer;
+use crate::cluster::metadata::NodeId;
+use crate::state::State;
+use crate::transport::data::kind;
+use crate::worker::Worker;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+
+/// How often changes are told, and how often the same is told again, for members that are new or have missed it.
+const INTERVAL: Duration = Duration::from_millis(200);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Tells the members, as long as this node runs.
+pub(crate) async fn run(worker: Rc<Worker>) {
+    let (mut announcer, cluster) = (Announcer::default(), &worker.state.cluster);
+    let (mut told, mut told_at, mut seen) = (Default::default(), Instant::now(), 0);
+    loop {
+        let _ = timeout(INTERVAL, cluster.awaited.urgent.wait_for(|now| now != seen)).await;
+        seen = cluster.awaited.urgent.get();
+        if !cluster.is_on() {
+            continue;
+        }
+        let own = cluster.awaited.own();
+        if own != told || told_at.elapsed() >= REPEAT_INTERVAL {
+            announcer.tell(&worker, kind::AWAITED, &own);
+            cluster.awaited.learn(cluster.me(), own.clone());
+            (told, told_at) = (own, Instant::now());
+        }
+    }
+}
+
+/// Takes in what `node` has sent.
+pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
+    if let Ok(windows) = postcard::from_bytes(payload) {
+        state.cluster.awaited.learn(node, windows);
+    }
+}

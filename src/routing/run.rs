@@ -1,0 +1,160 @@
+//! The attempts to have a part run, and which parts of a batch get a record (`state/replication/completions.rs`).
+
+use super::dedup::Again;
+use crate::engine::footprint::{part_only_reads, partitions_of};
+use crate::engine::route::{Form, Forwarded, Part, Target};
+use crate::state::State;
+use crate::state::cluster::awaited::Ticket;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::replication::completions::Attempt;
+use crate::worker::Worker;
+use std::time::Instant;
+
+/// The attempts to have a part run.
+#[derive(Clone, Copy)]
+pub(super) struct Run {
+    /// The latest attempt.
+    pub(super) attempt: Attempt,
+    /// When the part was first sent.
+    pub(super) began: Instant,
+    /// The version of the map before the first attempt that may have run.
+    pub(super) version: u64,
+}
+
+impl Run {
+    /// Where to look for the record of `part`, and for how long it has been waiting.
+    pub(super) fn again(self, part: &Part) -> Again {
+        let age_ms = || self.began.elapsed().as_millis() as u32;
+        match part.target {
+            Target::Partition(partition) if self.attempt.before > 0 => {
+                Again { partition, age_ms: age_ms(), first_known: Some(self.version) }
+            }
+            _ if part.form.token().is_some() => Again { age_ms: age_ms(), ..Again::default() },
+            _ => Again::default(),
+        }
+    }
+}
+
+/// Numbers for the parts that are sent together. Their records are kept until this is dropped.
+pub(super) struct Numbers<'w> {
+    worker: &'w Worker,
+    count: usize,
+    /// `None` until a part needs a number.
+    ticket: Option<Ticket>,
+    /// The length of their answers, as far as these have come.
+    answer_bytes: usize,
+}
+
+impl<'w> Numbers<'w> {
+    /// For at most `count` parts.
+    pub(super) fn new(worker: &'w Worker, count: usize) -> Numbers<'w> {
+        Numbers { worker, count, ticket: None, answer_bytes: 0 }
+    }
+
+    /// Counts an answer, which its record holds as well.
+    pub(super) fn note_answer(&mut self, answer: &[u8]) {
+        self.answer_bytes += answer.len();
+    }
+
+    /// The run of the `nth` part, which is sent under the map of `version`.
+    #[inline]
+    pub(super) fn run(
+        &mut self,
+        nth: usize,
+        part: &Part,
+        is_followed: bool,
+        began: Instant,
+        version: u64,
+    ) -> Run {
+        let mut attempt = Attempt { is_followed, ..Attempt::default() };
+        if part.is_recorded || is_followed {
+            let begin = || self.worker.state.cluster.awaited.begin(self.worker.index, self.count);
+            attempt.request = self.ticket.get_or_insert_with(begin).number(nth, part.form.token().is_some());
+        }
+        Run { attempt, began, version }
+    }
+}
+
+impl Drop for Numbers<'_> {
+    fn drop(&mut self) {
+        if let Some(ticket) = &self.ticket {
+            self.worker.state.cluster.awaited.end(ticket, self.answer_bytes);
+        }
+    }
+}
+
+/// The indexes of the parts of `requests` that are [followed](Attempt::is_followed), in descending order: those for one
+/// partition that come before a change of it, and the changes that come before any request for it.
+pub(super) fn followed(state: &State, requests: &[Forwarded]) -> Vec<usize> {
+    let parts =
+        || requests.iter().flat_map(|request| request.parts.iter().map(move |part| (request.db, part)));
+    let mut followed = Vec::new();
+    if requests.len() < 2 || parts().all(|(_, part)| part.is_repeatable) {
+        return followed;
+    }
+    let (mut changed, mut used) = (PartitionSet::default(), PartitionSet::default());
+    for (nth, (db, part)) in (0..parts().count()).rev().zip(parts().rev()) {
+        let changes = !part_only_reads(part);
+        if let Target::Partition(partition) = part.target {
+            let later = if changes { &used } else { &changed };
+            if later.contains(partition) && (part.is_recorded || !changes) && has_one_answer(state, db, part)
+            {
+                followed.push(nth);
+            }
+            used.insert(partition);
+        }
+        if changes {
+            changed.extend(&partitions_of(state, db, part));
+        }
+    }
+    followed
+}
+
+/// Whether one record in one partition has the whole answer to a part.
+fn has_one_answer(state: &State, db: usize, part: &Part) -> bool {
+    // The items of a `get` are read one by one.
+    let is_piecemeal = || {
+        let mut keys = Vec::new();
+        crate::engine::footprint::of_part(state, part, &mut keys);
+        keys.len() != 1
+    };
+    if part.form == Form::Memcached && !part.is_recorded && is_piecemeal() {
+        return false;
+    }
+    part.places.len() <= 1 && partitions_of(state, db, part).iter().nth(1).is_none()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::engine::command::Merge;
+    use crate::engine::table;
+    use crate::state::keyspace::partition::partition_of;
+    use shoal_protocol::resp::{Mark, OwnedArgs, Proto};
+    use smallvec::smallvec;
+
+    /// The request in `line`, for the partition of its first key.
+    pub(in crate::routing) fn forwarded(line: &str) -> Forwarded {
+        let args: OwnedArgs = line.split(' ').collect();
+        let (args, row) = (args.as_args(), table::find(args.as_args()).expect("a command"));
+        let part = Part::new(Target::Partition(partition_of(&args[1])), row.command, args);
+        let parts = smallvec![Part { is_recorded: !part.is_repeatable, ..part }];
+        Forwarded::new(Mark::default(), 0, Proto::Resp2, parts, Merge::Only, Default::default())
+    }
+
+    #[test]
+    fn a_part_is_recorded_if_running_it_again_would_break_the_order_of_its_partition() {
+        let state = State::new(Config::default(), 1, Default::default());
+        for (lines, expected) in [
+            (&["get a", "get a"][..], &[][..]),
+            (&["get a", "set b 1", "set c 1"], &[]),
+            (&["get {a}value", "del {a}lock"], &[0]),
+            (&["get a", "setnx a 1", "get b", "get a", "get a"], &[1, 0]),
+            (&["sinter {a}1 {a}2", "sinter a b", "sadd a x"], &[0]),
+        ] {
+            let requests: Vec<Forwarded> = lines.iter().copied().map(forwarded).collect();
+            assert_eq!(followed(&state, &requests), expected, "{lines:?}");
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Requests that are on their way when a primary dies run once and in order, and their clients only wait.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Duration;
+
+use shoal_testkit::resp::{Client, encode};
+use shoal_testkit::{Server, Value};
+
+use crate::harness::cluster::{Cluster, signal, slots};
+use crate::harness::slow_way::{Speed, distant};
+use crate::harness::{eventually, text};
+
+const FOR_EVER: Duration = Duration::from_secs(3600);
+const LATE: Duration = Duration::from_secs(1);
+
+/// Three nodes behind relays, by what they are to one partition.
+struct Roles {
+    cluster: Cluster,
+    speeds: [Speed; 3],
+    /// The indexes of its primary, its replica, and the node without a copy.
+    order: [usize; 3],
+}
+
+impl Roles {
+    fn of(slot: u16, directives: &[&str]) -> Roles {
+        let speeds = [(); 3].map(|()| Speed::new(Duration::ZERO));
+        let cluster = distant(&speeds, &[&["--workers", "1"], directives].concat());
+        let all = slots(&cluster.nodes[0]).expect("a map");
+        let (holders, _) = all.iter().rfind(|(_, first)| *first <= slot.into()).expect("every slot is held");
+        let mut order = [0, 1, 2];
+        order.sort_by_key(|at| {
+            let id = text(&say(&mut cluster.nodes[*at].connect(), "CLUSTER MYID"));
+            holders.iter().position(|holder| *holder == id).unwrap_or(2)
+        });
+        Roles { cluster, speeds, order }
+    }
+
+    /// For the keys with the hash tag `a`.
+    fn of_tag() -> Roles {
+        Roles::of(shoal::state::keyspace::partition::slot(b"a"), &[])
+    }
+
+    fn nodes(&self) -> [&Server; 3] {
+        self.order.map(|at| &self.cluster.nodes[at])
+    }
+
+    fn speeds(&self) -> [&Speed; 3] {
+        self.order.map(|at| &self.speeds[at])
+    }
+}
+
+fn say(client: &mut Client, line: &str) -> Value {
+    client.line(line).expect("a reply")
+}
+
+fn send(client: &mut Client, lines: &[&str]) {
+    let requests = lines.iter().flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>()));
+    client.send_raw(&requests.collect::<Vec<u8>>()).expect("sent");
+}
+
+fn replies(client: &mut Client, count: usize) -> Vec<String> {
+    (0..count).map(|_| client.recv().expect("a reply").to_string()).collect()
+}
+
+/// The records of a busy partition were gone by the time of the retry, and a long answer had none.
+#[test]
+fn a_write_runs_once_however_late_its_retry_busy_its_partition_and_long_its_answer() {
+    let (roles, job) = (Roles::of_tag(), format!("job{}", "x".repeat(2 << 20)));
+    let ([primary, replica, other], [to_primary, to_replica, _]) = (roles.nodes(), roles.speeds());
+    let (mut client, mut busy) = (other.connect(), replica.connect());
+    assert_eq!(primary.connect().call(&["RPUSH", "{a}jobs", &job, "next"]).expect("a reply"), Value::Int(2));
+    to_primary.trap("jobxxx", FOR_EVER);
+    send(&mut client, &["LPOP {a}jobs", "INCR {a}count"]);
+    eventually("both have run", || text(&say(&mut busy, "GET {a}count")) == "1");
+    for _ in 0..20 {
+        send(&mut busy, &["SET {a}other 1"; 100]);
+        assert_eq!(replies(&mut busy, 100), ["+OK"; 100]);
+    }
+    to_replica.trap("{a}jobs", LATE);
+    signal(primary, "KILL");
+    assert!(text(&client.recv().expect("a reply")) == job, "{}", roles.cluster.logs());
+    send(&mut client, &["GET {a}count", "LLEN {a}jobs"]);
+    assert_eq!(replies(&mut client, 3), [":1", "\"1\"", ":1"]);
+}
+
+/// The read, and the write that had changed nothing, ran again after the lock was released.
+#[test]
+fn what_changed_nothing_does_not_overtake_the_rest_of_its_pipeline() {
+    for (roles, tag) in [(Roles::of(0, &["--sharded", "no"]), ""), (Roles::of_tag(), "{a}")] {
+        let (primary, mut holder) = (roles.nodes()[0], roles.nodes()[2].connect());
+        let mut successor = primary.connect();
+        say(&mut successor, &format!("MSET {tag}lock 1 {tag}value the-holders"));
+        roles.speeds()[0].trap("the-holders", FOR_EVER);
+        send(
+            &mut holder,
+            &[&format!("GET {tag}value"), &format!("SETNX {tag}lock 2"), &format!("DEL {tag}lock")],
+        );
+        eventually("the lock is free", || say(&mut successor, &format!("EXISTS {tag}lock")) == Value::Int(0));
+        say(&mut successor, &format!("SET {tag}value the-successors"));
+        signal(primary, "KILL");
+        assert_eq!(replies(&mut holder, 3), ["\"the-holders\"", ":0", ":1"]);
+        assert_eq!(say(&mut holder, &format!("EXISTS {tag}lock")), Value::Int(0));
+    }
+}
+
+/// A new consumer got an empty reply, and a reader of `$` missed what was added before it had asked again.
+#[test]
+fn blocked_requests_go_on_waiting_and_miss_nothing() {
+    let roles = Roles::of_tag();
+    let [primary, replica, other] = roles.nodes();
+    let mut producer = replica.connect();
+    say(&mut producer, "XGROUP CREATE {a}stream group $ MKSTREAM");
+    let requests = [
+        "XREADGROUP GROUP group new BLOCK 0 STREAMS {a}stream >",
+        "XREAD BLOCK 0 STREAMS {a}stream $",
+        "BLMOVE {a}list {a}taken LEFT LEFT 0",
+        "BZPOPMIN {a}set 0",
+    ];
+    let mut waiting = requests.map(|_| other.connect());
+    waiting.iter_mut().zip(requests).for_each(|(client, request)| send(client, &[request]));
+    eventually("they wait", || {
+        text(&say(&mut other.connect(), "INFO clients")).contains("blocked_clients:4\r")
+    });
+    // Each of these is answered after all that went over the link before.
+    (0..3).for_each(|_| drop(say(&mut other.connect(), "XLEN {a}stream")));
+    roles.speeds()[1].trap("BLOCK", LATE);
+    signal(primary, "KILL");
+    send(&mut producer, &["XADD {a}stream 1-1 name job", "RPUSH {a}list job", "ZADD {a}set 1 job"]);
+    for (mut client, request) in waiting.into_iter().zip(requests) {
+        send(&mut client, &["PING"]);
+        let got = replies(&mut client, 2);
+        assert!(got[0].contains("job") && got[1] == "+PONG", "{request}: {got:?}");
+    }
+}
+
+/// One partition has all their records, and kept only the last 64.
+#[test]
+fn pipelines_in_an_unsharded_database_get_no_error() {
+    let (roles, is_over, rounds) =
+        (Roles::of(0, &["--sharded", "no"]), AtomicBool::new(false), AtomicI64::new(0));
+    let [primary, others @ ..] = roles.nodes();
+    let work = |nth: usize| {
+        let (mut client, mut count) = (others[nth % 2].connect(), 0);
+        let pair = [format!("GET count{nth}"), format!("INCR count{nth}")];
+        say(&mut client, &format!("SET count{nth} 0"));
+        while !is_over.load(Ordering::Relaxed) {
+            send(&mut client, &[&*pair[0], &*pair[1]].repeat(50));
+            for got in replies(&mut client, 100).chunks(2) {
+                assert_eq!(got, [format!("\"{count}\""), format!(":{}", count + 1)]);
+                count += 1;
+            }
+            rounds.fetch_add(1, Ordering::Relaxed);
+        }
+    };
+    std::thread::scope(|scope| {
+        let clients: Vec<_> = (0..8).map(|nth| scope.spawn(move || work(nth))).collect();
+        let await_rounds = || {
+            let goal = rounds.load(Ordering::Relaxed) + 40;
+            let has_failed = || clients.iter().any(|client| client.is_finished());
+            roles
+                .cluster
+                .await_that("clients go on", || rounds.load(Ordering::Relaxed) > goal || has_failed());
+        };
+        let killed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            await_rounds();
+            signal(primary, "KILL");
+            await_rounds();
+        }));
+        is_over.store(true, Ordering::Relaxed);
+        assert!(killed.is_ok());
+    });
+}
+
+/// A partition that was taken over had its part of the transaction prepared, but not among its keys.
+#[test]
+fn commands_on_all_keys_see_an_acknowledged_transaction_whole() {
+    let speeds = [(); 3].map(|()| Speed::new(Duration::ZERO));
+    let cluster = distant(&speeds, &["--cluster-lease-time", "1000"]);
+    let (mut writer, mut readers) =
+        (cluster.nodes[0].connect(), [(); 3].map(|()| cluster.nodes[1].connect()));
+    let sets: Vec<String> = (0..30).map(|nth| format!("SET key{nth} 1")).collect();
+    speeds.iter().for_each(|speed| speed.set(Duration::from_millis(30), Duration::ZERO));
+    send(
+        &mut writer,
+        &[&["MULTI"], &sets.iter().map(String::as_str).collect::<Vec<_>>()[..], &["EXEC"]].concat(),
+    );
+    assert_eq!(replies(&mut writer, 32)[31].matches("+OK").count(), 30);
+    signal(&cluster.nodes[2], "KILL");
+    let [keys, size, scan] = &mut readers;
+    send(keys, &["KEYS *"]);
+    send(size, &["DBSIZE"]);
+    let (mut cursor, mut scanned) = (None, 0);
+    while cursor.as_deref() != Some("0") {
+        let reply = say(scan, &format!("SCAN {} COUNT 1000", cursor.unwrap_or("0".into())));
+        (cursor, scanned) = (Some(text(&reply.items()[0])), scanned + reply.items()[1].items().len());
+    }
+    let listed = keys.recv().expect("a reply").items().len();
+    assert_eq!((listed, size.recv().expect("a reply"), scanned), (30, Value::Int(30), 30));
+}
