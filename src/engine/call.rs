@@ -493,6 +493,8 @@ fn single(
         None => run(context, row, args, &mut keys),
         Some(way) if scripted::run(context, row, args, &mut keys, way) => {}
         Some(_) => {
+            // There is no answer to record.
+            context.client.attempt.is_followed = false;
             unlock(context, &mut keys);
             return Flow::Contended;
         }
@@ -588,6 +590,7 @@ pub(crate) fn unlock(context: &mut RequestContext, keys: &mut Keys) {
         context.state.cluster.is_on() && (keys.is_holding() || keys.dirty > 0);
     // A request that waits has no answer yet, whatever it has changed.
     if context.client.attempt.request != 0 && context.client.blocked.is_none() {
+        context.client.attempt.is_followed &= !context.client.refused;
         keys.record(context.client.attempt, context.out);
     }
     if let Some(ready) = keys.unlock(&mut context.client.conditions.waits) {

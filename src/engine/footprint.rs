@@ -62,8 +62,11 @@ pub(crate) fn of_part(state: &State, part: &Part, all: &mut Vec<Footprint>) {
 /// The partitions that a part may use, in database `db`.
 pub(crate) fn partitions_of(state: &State, db: usize, part: &Part) -> PartitionSet {
     let home = state.keyspace.sharding().home(db);
+    let has_one_key = part.form == Form::Single && part.requests[0].as_args().len() <= 2;
     match part.target {
-        Target::Partition(only) if home.is_some() || part.is_recorded && part.places.len() <= 1 => {
+        Target::Partition(only)
+            if home.is_some() || has_one_key || part.is_recorded && part.places.len() <= 1 =>
+        {
             PartitionSet::from_iter([only])
         }
         Target::Partition(_) => {

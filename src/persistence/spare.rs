@@ -63,6 +63,7 @@ fn load_file(state: &State, cluster: u64, path: &Path, numbers: &[u8]) -> Result
         partition.dbs = dbs;
         let Some(own) = &mut partition.replication else { continue };
         (own.made_in, own.sequence, own.is_whole) = (last.epoch, last.sequence, true);
+        own.completions.restart(state.cluster.now_ns());
         own.restored = Some(Restored { source: Source::Snapshot, sharding: description.sharding });
         let unreplicated = own.unreplicated;
         partition.discard_unreplicated(unreplicated, &state.lazyfree);

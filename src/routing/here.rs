@@ -43,7 +43,6 @@ pub(super) async fn run_here(
     // Whether an earlier write is still to be checked.
     let was_due = client.conditions.lease.is_due;
     let mut is_forgotten = false;
-    client.attempt = run.attempt;
     let mut earlier = std::mem::take(&mut client.report);
     loop {
         client.report.begin(Detail::wanted(&worker.state));
@@ -55,7 +54,11 @@ pub(super) async fn run_here(
         // The part may have waited for longer than a lease lasts.
         client.conditions.lease.begin(&worker.state.cluster);
         let again = run.again(part);
-        let flow = match recall(&worker.state, client, &mut out, again) {
+        client.attempt = run.attempt;
+        let recalled = recall(&worker.state, client, &mut out, again);
+        // No answer can get lost on its way from here, so it needs no record.
+        client.attempt = Attempt::default();
+        let flow = match recalled {
             Ok(Some(flow)) => flow,
             Ok(None) => worker.with_site(client, &mut out, |context| {
                 report::capture(context, part.form == Form::Memcached, |context| match part.form {
@@ -84,7 +87,7 @@ pub(super) async fn run_here(
         }
     }
     (client.db, client.is_proxy, client.multi, client.cover) = (db, was_proxy, multi, None);
-    (client.attempt, client.fetches) = (Attempt::default(), fetches);
+    client.fetches = fetches;
     if let (Some(tracked), Some(caching)) = (&mut client.tracking, caching) {
         tracked.caching = caching;
     }

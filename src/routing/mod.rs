@@ -128,12 +128,13 @@ pub(crate) async fn answer(
         places.sort_by_key(|place| forwarded[*place].wave);
         forwarded.sort_by_key(|request| request.wave);
     }
-    let (mut rest, mut bytes) = (&mut forwarded[..], 0);
+    let (mut rest, mut bytes, mut after_wave) = (&mut forwarded[..], 0, 0);
     let (mut wave, mut asked, mut sent, mut numbers) = (None, Vec::new(), 0, Numbers::new(worker, 0));
     for place in places.iter().copied() {
         if wave.replace(rest[0].wave) != Some(rest[0].wave) {
             let len = rest.partition_point(|request| Some(request.wave) == wave);
             ((asked, numbers), sent) = (ask_all(worker, &rest[..len], client.routed_under), 0);
+            after_wave = rest.len() - len;
         }
         let (request, later) = std::mem::take(&mut rest).split_first_mut().expect("one for each place");
         let (own, queue) = (&mut asked[sent..sent + request.parts.len()], queues.remove(&place));
@@ -147,11 +148,13 @@ pub(crate) async fn answer(
                 if let Some(distributed) = distributed.as_ref().filter(|_| client.unconfirmed.has_reads()) {
                     note_changes(&worker.state, distributed, &mut answered.footprints);
                 }
+                // Nothing is sent to a node behind a request that was not.
+                let on_their_way = if own.iter().any(Option::is_some) { rest.len() - after_wave } else { 0 };
                 let mut pending = PendingRequest {
                     worker,
                     client,
                     request,
-                    later: rest,
+                    later: &rest[..on_their_way],
                     until: *until,
                     shares: Vec::new(),
                 };
@@ -395,6 +398,7 @@ fn header<'r>(
         return Err(CallError::Full);
     }
     let flags = [
+        // Nodes of protocol 6 report only if they are asked to.
         (true, REPORTS),
         (Detail::wanted(&worker.state) == Detail::Commands, REPORTS_COMMANDS),
         (caller.tracker.is_some(), TRACKS),

@@ -1,9 +1,10 @@
 //! The attempts to have a part run, and which parts of a batch get a record (`state/replication/completions.rs`).
 
 use super::dedup::Again;
-use crate::engine::footprint::{part_only_reads, partitions_of};
+use crate::engine::footprint::{self, Footprint, part_only_reads, partitions_of};
 use crate::engine::route::{Form, Forwarded, Part, Target};
 use crate::state::State;
+use crate::state::caches::bit;
 use crate::state::cluster::awaited::Ticket;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::completions::Attempt;
@@ -83,8 +84,8 @@ impl Drop for Numbers<'_> {
     }
 }
 
-/// The indexes of the parts of `requests` that are [followed](Attempt::is_followed), in descending order: those for one
-/// partition that come before a change of it, and the changes that come before any request for it.
+/// The indexes of the parts of `requests` that are [followed](Attempt::is_followed), in descending order: the reads that
+/// come before a change of their partition, and the changes that come before any request for one of theirs.
 pub(super) fn followed(state: &State, requests: &[Forwarded]) -> Vec<usize> {
     let parts =
         || requests.iter().flat_map(|request| request.parts.iter().map(move |part| (request.db, part)));
@@ -94,34 +95,34 @@ pub(super) fn followed(state: &State, requests: &[Forwarded]) -> Vec<usize> {
     }
     let (mut changed, mut used) = (PartitionSet::default(), PartitionSet::default());
     for (nth, (db, part)) in (0..parts().count()).rev().zip(parts().rev()) {
-        let changes = !part_only_reads(part);
-        if let Target::Partition(partition) = part.target {
-            let later = if changes { &used } else { &changed };
-            if later.contains(partition) && (part.is_recorded || !changes) && has_one_answer(state, db, part)
-            {
+        let partitions = partitions_of(state, db, part);
+        if part_only_reads(part) {
+            if changed.intersects(&partitions) && is_recordable(state, db, part, partitions) {
                 followed.push(nth);
             }
-            used.insert(partition);
+        } else {
+            if used.intersects(&partitions) && part.is_recorded {
+                followed.push(nth);
+            }
+            changed.extend(&partitions);
         }
-        if changes {
-            changed.extend(&partitions_of(state, db, part));
-        }
+        used.extend(&partitions);
     }
     followed
 }
 
-/// Whether one record in one partition has the whole answer to a part.
-fn has_one_answer(state: &State, db: usize, part: &Part) -> bool {
-    // The items of a `get` are read one by one.
-    let is_piecemeal = || {
-        let mut keys = Vec::new();
-        crate::engine::footprint::of_part(state, part, &mut keys);
-        keys.len() != 1
+/// Whether one record can have the whole answer to a part that reads these `partitions`.
+fn is_recordable(state: &State, db: usize, part: &Part, partitions: PartitionSet) -> bool {
+    // The items of a `get`, and the partitions of a command on all keys, are locked one by one.
+    let is_read_at_once = || {
+        let mut footprints = Vec::new();
+        footprint::of_part(state, part, &mut footprints);
+        !footprints.contains(&Footprint::All) && (footprints.len() == 1 || part.form != Form::Memcached)
     };
-    if part.form == Form::Memcached && !part.is_recorded && is_piecemeal() {
-        return false;
-    }
-    part.places.len() <= 1 && partitions_of(state, db, part).iter().nth(1).is_none()
+    matches!(part.target, Target::Partition(only) if partitions == PartitionSet::from_iter([only]))
+        // The values of a cache without replicas go to no other node, nor to the log.
+        && state.caches.unreplicated() & bit(db) == 0
+        && (part.is_recorded || is_read_at_once())
 }
 
 #[cfg(test)]
@@ -152,6 +153,7 @@ pub(super) mod tests {
             (&["get {a}value", "del {a}lock"], &[0]),
             (&["get a", "setnx a 1", "get b", "get a", "get a"], &[1, 0]),
             (&["sinter {a}1 {a}2", "sinter a b", "sadd a x"], &[0]),
+            (&["del b", "sinter a b"], &[0]),
         ] {
             let requests: Vec<Forwarded> = lines.iter().copied().map(forwarded).collect();
             assert_eq!(followed(&state, &requests), expected, "{lines:?}");

@@ -1,14 +1,15 @@
 //! Requests that are on their way when a primary dies run once and in order, and their clients only wait.
 
+use std::io::{Read, Write};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::{Server, Value};
 
-use crate::harness::cluster::{Cluster, signal, slots};
+use crate::harness::cluster::{Cluster, key_at, signal, slots};
 use crate::harness::slow_way::{Speed, distant};
-use crate::harness::{eventually, text};
+use crate::harness::{eventually, raw, text};
 
 const FOR_EVER: Duration = Duration::from_secs(3600);
 const LATE: Duration = Duration::from_secs(1);
@@ -101,6 +102,28 @@ fn what_changed_nothing_does_not_overtake_the_rest_of_its_pipeline() {
         assert_eq!(replies(&mut holder, 3), ["\"the-holders\"", ":0", ":1"]);
         assert_eq!(say(&mut holder, &format!("EXISTS {tag}lock")), Value::Int(0));
     }
+}
+
+/// The same for a write on several partitions, and for memcached's quiet requests.
+#[test]
+fn a_removal_that_found_nothing_does_not_remove_what_came_after_it() {
+    let roles = Roles::of_tag();
+    let [primary, _, other] = roles.nodes();
+    let (mut client, mut observer, beside) = (other.connect(), primary.connect(), key_at(primary, "beside"));
+    let mut memcached = raw(other.memcached_addr());
+    say(&mut client, "SET {a}first withheld");
+    roles.speeds()[0].trap("withheld", FOR_EVER);
+    send(&mut client, &["GET {a}first", &format!("DEL {beside} {{a}}key"), "SET {a}key 1"]);
+    eventually("they have run", || say(&mut observer, "EXISTS {a}key") == Value::Int(1));
+    memcached
+        .write_all(b"mg {a}item v q\r\ndelete {a}item noreply\r\nset {a}item 0 0 1\r\nx\r\n")
+        .expect("sent");
+    eventually("they have run", || say(&mut observer, "EXISTS {a}item") == Value::Int(1));
+    signal(primary, "KILL");
+    assert_eq!(replies(&mut client, 3)[1..], [":0", "+OK"]);
+    let mut stored = [0; 8];
+    memcached.read_exact(&mut stored).expect("a reply");
+    assert_eq!((&stored, say(&mut client, "EXISTS {a}key {a}item")), (b"STORED\r\n", Value::Int(2)));
 }
 
 /// A new consumer got an empty reply, and a reader of `$` missed what was added before it had asked again.

@@ -184,7 +184,7 @@ impl Sender {
         self.begin_request(kind, size, |state, id| Ok((state.append(kind, id, fill)?, state.appended)))
     }
 
-    /// Queues a request like [`Sender::try_request`]. A large one is sent in parts if the peer knows these, and later
+    /// Queues a request like [`Sender::try_request`]. A large one is sent in parts, and later
     /// frames may overtake it.
     pub(crate) fn try_request_in_parts(&self, kind: u8, payload: Bytes) -> Result<Reply, CallError> {
         if payload.len() < LARGE_BYTES || payload.len() > frame::limit(kind) {

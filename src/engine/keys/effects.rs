@@ -12,6 +12,10 @@ use shoal_protocol::resp::{Args, Output};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+/// The longest answer that is recorded of a request that has changed nothing. Every copy and the log get it, and all
+/// replication to their nodes waits meanwhile.
+const MAX_READ_BYTES: usize = 1 << 20;
+
 impl<'a> Keys<'a> {
     /// Records the effects of a command for the replicas of the partitions it changed.
     #[inline(always)]
@@ -104,11 +108,12 @@ impl<'a> Keys<'a> {
         let shares = self.rare.as_ref().and_then(|rare| rare.shares.as_ref());
         let is_one = self.held.len() == 1;
         for (number, partition) in &mut self.held {
-            if let Some(own) = &mut partition.replication
-                && (self.dirty > 0 || !own.effects().is_empty() || attempt.is_followed && !out.is_empty())
-            {
+            let Some(own) = &mut partition.replication else { continue };
+            let has_changed = self.dirty > 0 || !own.effects().is_empty();
+            if has_changed || attempt.is_followed {
                 let join = || Cow::Owned(out.chunks().collect::<Vec<_>>().concat());
                 let answer = match (out.contiguous(), shares) {
+                    _ if !has_changed && out.len() > MAX_READ_BYTES => None,
                     (Some([b':', ..]), Some(shares)) if !is_one => {
                         let share = shares.get(number).copied().unwrap_or_default();
                         Some(Cow::Owned(format!(":{share}\r\n").into_bytes()))

@@ -94,9 +94,10 @@ impl Reconciler {
             return;
         }
         self.tidied_ns = now_ns;
-        let senders = state.cluster.senders();
         for mut partition in (0..=u8::MAX).filter_map(|number| state.keyspace.try_enter(number)) {
-            partition.replication.iter_mut().for_each(|own| own.completions.tidy(&senders, now_ns));
+            if let Some(own) = partition.replication.as_mut().filter(|own| !own.completions.is_empty()) {
+                own.completions.tidy(&state.cluster.senders(), now_ns);
+            }
         }
     }
 

@@ -18,8 +18,9 @@ use hashbrown::HashMap;
 
 /// By how much records may grow before the needless ones are dropped, in bytes, besides as much again as was kept.
 const SLACK_BYTES: usize = 4 << 10;
-/// How long foreign records are kept at least, in ns.
-const FOREIGN_NS: u64 = 5_000_000_000;
+/// How long foreign records are kept at least, in ns, unless later ones take so many bytes.
+const FOREIGN_NS: u64 = 10_000_000_000;
+const FOREIGN_BYTES: usize = 256 << 10;
 /// How long a foreign request that was sent again may still arrive for the first time, in ns.
 const LATE_NS: u64 = 60_000_000_000;
 /// Added to the age of a request, which is rounded, in ns.
@@ -167,13 +168,18 @@ impl Completions {
         }
     }
 
+    /// Whether there is nothing that [`Completions::tidy`] could drop.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.repeated.is_empty() && self.foreign.iter().chain([&self.records]).all(|all| all.bytes.is_empty())
+    }
+
     /// Whether the records have grown enough for [`Completions::tidy`] to be worth its time.
     #[inline]
     pub(crate) fn has_grown(&self) -> bool {
         self.records.bytes.len() > 2 * self.kept_bytes + SLACK_BYTES
     }
 
-    /// Drops the records that nobody waits for.
+    /// Drops the records that nobody waits for. `senders` must be no older than at the last call.
     pub(crate) fn tidy(&mut self, senders: &Senders, now_ns: u64) {
         let Completions { records, foreign: [older, newer], foreign_since_ns, .. } = self;
         records.retain(|request, answer| match senders.status(request) {
@@ -183,7 +189,7 @@ impl Completions {
             }
             status => status == Status::Awaited,
         });
-        if now_ns.saturating_sub(self.turned_ns) >= FOREIGN_NS {
+        if now_ns.saturating_sub(self.turned_ns) >= FOREIGN_NS || newer.bytes.len() >= FOREIGN_BYTES {
             std::mem::replace(older, std::mem::take(newer)).retain(|request, answer| {
                 match senders.status(request) {
                     Status::Awaited => records.push(request, answer),

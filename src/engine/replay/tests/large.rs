@@ -105,7 +105,7 @@ fn values(state: &State, number: u8) -> std::collections::BTreeMap<String, Vec<V
 }
 
 #[test]
-fn large_values_are_synced_in_small_parts_once_the_replica_is_known_to_take_them() {
+fn large_values_are_synced_in_small_parts() {
     let mut pair = Pair::filled();
     pair.begin();
     while pair.send() {}

@@ -79,8 +79,8 @@ fn foreign_records_are_kept_for_a_time_of_which_nothing_is_claimed_later() {
     all.add(foreign, Some(b"x"));
     all.tidy(&senders, 20 * SECOND);
     assert_eq!(find(&mut all, foreign, 19, 24), Found::Answer(b"x".to_vec()));
-    all.tidy(&senders, 25 * SECOND);
-    assert_eq!(find(&mut all, foreign, 19, 25), Found::Unknown);
-    assert_eq!(find(&mut all, foreign + 2, 22, 25), Found::Nothing);
-    assert_eq!(find(&mut all, foreign + 1, 3, 25), Found::Nothing, "no blocked request was served");
+    all.tidy(&senders, 30 * SECOND);
+    assert_eq!(find(&mut all, foreign, 19, 30), Found::Unknown);
+    assert_eq!(find(&mut all, foreign + 2, 23, 30), Found::Nothing);
+    assert_eq!(find(&mut all, foreign + 1, 3, 30), Found::Nothing, "no blocked request was served");
 }
