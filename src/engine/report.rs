@@ -2,7 +2,7 @@
 //! sends it with the answer; the client's node counts it, as if the request had run there.
 //!
 //! The request itself is counted once from its final answer, however many parts and attempts it took. So it is counted
-//! even if no report arrives, as from a node that speaks an older protocol.
+//! even if no report arrives.
 
 use super::call::RequestContext;
 use super::client::{Client, Waiting};

@@ -154,6 +154,7 @@ fn run(w: &mut World, at: usize, request: &[Vec<u8>], as_peer: bool) -> Ran {
 
 /// Runs another node's request, unless it has run before.
 fn run_for_peer(w: &mut World, at: usize, request: &[Vec<u8>], known: Known) -> Ran {
+    planted::turn_records_over(w, at, known);
     let forgets = w.errs(Fault::RunsTwice, 100);
     let node = &mut w.nodes[at];
     let state = Arc::clone(&node.state);
@@ -250,6 +251,7 @@ impl Forwarded {
             epoch: map.partitions[usize::from(self.partition)].epoch,
             attempt: self.attempt,
             again: Again { partition: self.partition, age_ms, first_known: Some(self.first_known) },
+            held_ns: 0,
         }
     }
 }
@@ -271,7 +273,10 @@ fn resolve(w: &mut World, at: usize, this: Forwarded, done: Done) {
                 let Some(conn) = conn else { return resolve_again(w, at, this, done) };
                 let (request, partition) = (Rc::clone(&this.request), this.partition);
                 // There may be a newer map by now.
-                let known = this.known(w, &w.nodes[at].state.cluster.map());
+                let mut known = this.known(w, &w.nodes[at].state.cluster.map());
+                if known.attempt.before > 0 && w.trouble && w.chance(25) {
+                    known.held_ns = w.between_ms(100, 2500);
+                }
                 let waiting = Waiting::new(move |w, heard| match heard {
                     Heard::Answer(Answer::Reply(reply)) => done(w, Said::Reply(reply.to_vec())),
                     Heard::Answer(Answer::Forgotten) => done(w, Said::Unknown),
@@ -289,13 +294,7 @@ fn resolve(w: &mut World, at: usize, this: Forwarded, done: Done) {
                 asked.push(Asked { waiting: waiting.clone(), node: other, partition });
                 let send =
                     move |w: &mut World| network::request(w, conn, Body::Forward(request, known), waiting);
-                if known.attempt.before > 0 && w.trouble && w.chance(15) {
-                    // It is held up on its way, perhaps for longer than any record would be kept by the clock.
-                    let delay = w.between_ms(0, 14_000);
-                    w.on_node(at, delay, send);
-                } else {
-                    send(w);
-                }
+                if known.held_ns > 0 { w.on_node(at, known.held_ns, send) } else { send(w) }
             });
         }
     }
