@@ -8,7 +8,11 @@
 //! everything acknowledged before.
 //!
 //! The faults are derived from a seed, which `SHOAL_HISTORY_SEED` can set; their timing relative to the
-//! clients' requests is not reproducible.
+//! clients' requests is not reproducible. `serializable.rs` checks the order of transactions under the same faults.
+
+mod checker;
+mod nodes;
+mod serializable;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
@@ -17,73 +21,17 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use shoal_testkit::resp::Client;
-use shoal_testkit::server::Place;
-use shoal_testkit::{Server, TempDir, Value};
+use shoal_testkit::{TempDir, Value};
 
-use crate::harness;
-use crate::harness::cluster::signal;
+use shoal::cluster::lease::LEASE_MS;
 
-const NODES: usize = 3;
+use nodes::{Fault, Node, PATIENCE, await_whole};
+
 const FAULTS: usize = 6;
 const WORKERS: usize = 6;
 const CONSUMERS: usize = 3;
 /// Number of keys of each kind.
 const KEYS: usize = 4;
-/// Maximum time for a reply: longer than a node holds a request.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Maximum time for the cluster to restore all copies.
-const HEALS: Duration = Duration::from_secs(60);
-
-/// A node that can be restarted.
-struct Node {
-    place: Place,
-    server: Option<Server>,
-    /// The logs of its previous processes.
-    log: String,
-}
-
-impl Node {
-    fn new(base: &std::path::Path, number: usize) -> Node {
-        let place = Place::new(base.join(number.to_string())).expect("free ports");
-        Node { place, server: None, log: String::new() }
-    }
-
-    fn start(&mut self, seed: Option<SocketAddr>) {
-        std::fs::create_dir_all(&self.place.dir).expect("a directory");
-        let until = Instant::now() + HEALS;
-        loop {
-            let mut command = harness::command();
-            command.args(["--workers", "2"]);
-            self.place.tell(&mut command);
-            if let Some(seed) = seed {
-                command.args(["--join", &seed.to_string()]);
-            }
-            match Server::other(command, Some(self.place.addr), None) {
-                Ok(server) => return self.server = Some(server),
-                // Another process's connection may be using its port for a while.
-                Err(error) => assert!(Instant::now() < until, "{error}"),
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    }
-
-    fn end(&mut self, how: &str) {
-        let Some(mut server) = self.server.take() else { return };
-        signal(&server, how);
-        server.wait(PATIENCE).expect("it ends");
-        self.log += &std::fs::read_to_string(server.dir().join("log")).unwrap_or_default();
-    }
-
-    fn ask(&self, line: &str) -> std::io::Result<Value> {
-        Client::connect(self.place.addr)?.line(line)
-    }
-
-    fn all_logged(&self) -> String {
-        let last = self.server.iter().map(|server| std::fs::read_to_string(server.dir().join("log")));
-        let last: String = last.map(Result::unwrap_or_default).collect();
-        format!("\n--- {}\n{}{last}", self.place.addr, self.log)
-    }
-}
 
 /// The outcome of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -262,76 +210,6 @@ impl Caller {
     }
 }
 
-/// Repeats a request until it is accepted.
-fn have(node: &Node, line: &str) {
-    let until = Instant::now() + HEALS;
-    loop {
-        match node.ask(line).map(|reply| reply.to_string()).as_deref() {
-            Ok("+OK") => return,
-            other => assert!(Instant::now() < until, "{line}: {other:?}"),
-        }
-    }
-}
-
-/// Causes a fault and reverts it.
-fn fault(rng: &mut fastrand::Rng, nodes: &mut [Node]) -> String {
-    let victim = rng.usize(..nodes.len());
-    let other = (victim + rng.usize(1..nodes.len())) % nodes.len();
-    let seed = nodes[other].place.addr;
-    let kind = ["kill", "kill", "wipe", "stop", "goodbye", "move", "drain"][rng.usize(..7)];
-    match kind {
-        "kill" | "wipe" | "goodbye" => {
-            nodes[victim].end(if kind == "goodbye" { "TERM" } else { "KILL" });
-            std::thread::sleep(Duration::from_millis(rng.u64(50..2000)));
-            if kind == "wipe" {
-                std::fs::remove_dir_all(&nodes[victim].place.dir).expect("it was there");
-            }
-            nodes[victim].start(Some(seed));
-        }
-        "stop" => {
-            let server = nodes[victim].server.as_ref().expect("it runs");
-            signal(server, "STOP");
-            std::thread::sleep(Duration::from_millis(rng.u64(100..3000)));
-            signal(server, "CONT");
-        }
-        "move" => {
-            let me = nodes[victim].ask("CLUSTER MYID").ok().and_then(|id| text(&id)).expect("a name");
-            let first = rng.u32(..128) * 64;
-            // The move may be rejected while other moves are in progress; then nothing is moved.
-            let _ = nodes[other].ask(&format!("CLUSTER MOVE {first}-{} {me}", first + 64 * 100 - 1));
-        }
-        _ => {
-            let me = nodes[victim].ask("CLUSTER MYID").ok().and_then(|id| text(&id)).expect("a name");
-            have(&nodes[other], &format!("CLUSTER DRAIN {me}"));
-            std::thread::sleep(Duration::from_millis(rng.u64(500..2000)));
-            have(&nodes[other], &format!("CLUSTER DRAIN {me} CANCEL"));
-            have(&nodes[other], "CLUSTER REBALANCE");
-        }
-    }
-    format!("{kind} {victim}")
-}
-
-/// Waits until every node knows that every partition has all its copies and a primary.
-fn await_whole(nodes: &[Node], faults: &[String]) {
-    let until = Instant::now() + HEALS;
-    let is_whole = |node: &Node| {
-        let status = node.ask("CLUSTER STATUS").map(|status| status.to_string()).unwrap_or_default();
-        let is_so = status.contains("(2 possible now); 0 with fewer, 0 moving")
-            && status.contains(" 0 that nobody serves");
-        is_so.then_some(()).ok_or(status)
-    };
-    loop {
-        match nodes.iter().find_map(|node| is_whole(node).err()) {
-            None => return,
-            Some(status) => {
-                let logs = || nodes.iter().map(Node::all_logged).collect::<String>();
-                assert!(Instant::now() < until, "{faults:?}: copies are missing:\n{status}{}", logs());
-            }
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 /// Compares a history with the final state and returns the violations.
 fn judge(history: &History, end: &mut dyn FnMut(&[&str]) -> Value) -> Vec<String> {
     let mut wrong = Vec::new();
@@ -441,16 +319,17 @@ fn judge_taken(what: &str, put: &[Put], taken: &[Taken], left: &[String], wrong:
     }
 }
 
+/// The number in the environment variable `name`.
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
+}
+
 #[test]
 fn replies_match_the_final_data_under_all_faults() {
-    let seed = std::env::var("SHOAL_HISTORY_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
+    let seed = setting("SHOAL_HISTORY_SEED", 1);
     let mut rng = fastrand::Rng::with_seed(seed);
     let base = TempDir::new().expect("a directory");
-    let mut nodes: Vec<Node> = (0..NODES).map(|number| Node::new(&base, number)).collect();
-    nodes[0].start(None);
-    let first = nodes[0].place.addr;
-    nodes[1..].iter_mut().for_each(|node| node.start(Some(first)));
-    await_whole(&nodes, &[]);
+    let mut nodes = nodes::start(&base, setting("SHOAL_HISTORY_LEASE_MS", LEASE_MS), &[]);
 
     let (stop, history) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(History::default())));
     let addrs: Vec<SocketAddr> = nodes.iter().map(|node| node.place.addr).collect();
@@ -468,7 +347,7 @@ fn replies_match_the_final_data_under_all_faults() {
     let mut faults = Vec::new();
     for _ in 0..FAULTS {
         std::thread::sleep(Duration::from_millis(rng.u64(300..1000)));
-        faults.push(fault(&mut rng, &mut nodes));
+        faults.push(Fault::any(&mut rng).cause(&mut rng, &mut nodes));
         await_whole(&nodes, &faults);
     }
     stop.store(true, Ordering::Relaxed);

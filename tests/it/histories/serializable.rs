@@ -1,0 +1,376 @@
+//! Records what concurrent clients of three nodes see while one node after the other is killed, stopped or paused, and
+//! has `checker.rs` judge it.
+//!
+//! Clients append unique values to lists and read them: by plain requests, transactions, scripts and WATCH, alone or in
+//! pipelines. Some of these also push to queues, on which other requests block. `SHOAL_HISTORY_SEED` sets the choices of
+//! clients and faults, but not their timing. Faults follow each other for `SHOAL_HISTORY_SECONDS`.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use shoal_testkit::resp::{Client, encode};
+use shoal_testkit::{TempDir, Value};
+
+use super::checker::{self, Element, End, Key, Operation, Outcome, Step};
+use super::nodes::{self, Fault, Node, PATIENCE, await_whole};
+use super::setting;
+use crate::harness::text;
+
+const CLIENTS: u64 = 12;
+/// How many lists are in use at a time, and after how many elements the oldest gives way: reads stay short.
+const LISTS: usize = 5;
+const ELEMENTS_PER_LIST: usize = 30;
+const QUEUES: usize = 2;
+/// The list to which BLMOVE moves elements.
+const KEPT: &str = "kept";
+/// Runs the steps in ARGV, each a key and an element, or `-` to read.
+const SCRIPT: &str = "local replies = {}
+    for at = 1, #ARGV, 2 do
+        local key, element = ARGV[at], ARGV[at + 1]
+        table.insert(replies, element == '-' and redis.call('LRANGE', key, 0, -1) or redis.call('RPUSH', key, element))
+    end
+    return replies";
+
+#[test]
+fn sharded_lists_are_strictly_serializable_under_faults() {
+    run(true);
+}
+
+#[test]
+fn unsharded_lists_are_strictly_serializable_under_faults() {
+    run(false);
+}
+
+fn run(is_sharded: bool) {
+    let (seed, seconds) = (setting("SHOAL_HISTORY_SEED", 1), setting("SHOAL_HISTORY_SECONDS", 10));
+    let mut rng = fastrand::Rng::with_seed(seed << 1 | u64::from(is_sharded));
+    let base = TempDir::new().expect("a directory");
+    // A lease that lapses on a busy machine would be a second fault at the same time.
+    let lease_ms = setting("SHOAL_HISTORY_LEASE_MS", 1500);
+    let mut nodes = nodes::start(&base, lease_ms, if is_sharded { &[] } else { &["--sharded", "no"] });
+    let shared = Arc::new(Shared {
+        nodes: nodes.iter().map(|node| (node.place.addr, Arc::clone(&node.lives))).collect(),
+        is_sharded,
+        began: Instant::now(),
+        elements: AtomicU64::new(0),
+        history: Mutex::default(),
+        stop: AtomicBool::new(false),
+    });
+    let start = |_| {
+        let session = Session { shared: Arc::clone(&shared), rng: rng.fork(), connection: None };
+        std::thread::spawn(move || session.run())
+    };
+    let clients: Vec<_> = (0..CLIENTS).map(start).collect();
+
+    // However short the run, it has these three.
+    let (mut due, mut faults) = (vec![Fault::Kill, Fault::Stop, Fault::Pause], Vec::new());
+    rng.shuffle(&mut due);
+    while !due.is_empty() || shared.began.elapsed().as_secs() < seconds {
+        std::thread::sleep(Duration::from_millis(rng.u64(300..1000)));
+        let (fault, at_us) = (due.pop().unwrap_or_else(|| Fault::any(&mut rng)), shared.now_us());
+        faults.push(format!("{} at {at_us}", fault.cause(&mut rng, &mut nodes)));
+        await_whole(&nodes, &faults);
+    }
+    shared.stop.store(true, Ordering::Relaxed);
+    clients.into_iter().for_each(|client| client.join().expect("it does not panic"));
+    judge(&shared, &nodes, &format!("seed {seed}, {faults:?}"));
+}
+
+/// Fails if the history has anomalies. All of it is then kept in a file.
+fn judge(shared: &Shared, nodes: &[Node], title: &str) {
+    let history = shared.history.lock().expect("nobody panics");
+    let mut client = Client::connect(nodes[0].place.addr).expect("it runs");
+    let mut read =
+        |key: &str| elements(&client.line(&format!("LRANGE {key} 0 -1")).expect("a reply")).expect("a list");
+    let end = End {
+        lists: (0..shared.oldest_list() + LISTS).map(|key| (key, read(&list(key)))).collect(),
+        queued: (0..QUEUES).flat_map(|key| read(&queue(key))).collect(),
+        kept: read(KEPT),
+    };
+    let count = |outcome| history.iter().filter(|operation| operation.outcome == outcome).count();
+    let [done, refused, unknown] = [Outcome::Done, Outcome::Refused, Outcome::Unknown].map(count);
+    let told = history.iter().filter(|operation| operation.note.contains("-UNKNOWN")).count();
+    println!("{title}: {done} done, {refused} refused, {unknown} unknown, {told} of them by a reply");
+    let found = checker::check(&history, &end);
+    if !found.is_empty() {
+        let name = format!("history-{}-{}.txt", std::process::id(), nodes[0].place.addr.port());
+        let path = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+        let lines: String = history.iter().enumerate().map(|(at, one)| format!("#{at} {one:?}\n")).collect();
+        let logs: String = nodes.iter().map(Node::all_logged).collect();
+        std::fs::write(&path, format!("{title}\n{found:#?}\n{lines}{end:?}{logs}")).expect("a file");
+        let first = &found[..found.len().min(5)];
+        panic!("{title}: {} anomalies, all in {}: {first:#?}", found.len(), path.display());
+    }
+    assert!(done > unknown && !end.kept.is_empty(), "{title}: too little was done to tell");
+}
+
+/// What all clients use.
+struct Shared {
+    /// The address of each node, and its [`Node::lives`].
+    nodes: Vec<(std::net::SocketAddr, Arc<AtomicUsize>)>,
+    is_sharded: bool,
+    began: Instant,
+    /// How many elements have been given out.
+    elements: AtomicU64,
+    history: Mutex<Vec<Operation>>,
+    stop: AtomicBool,
+}
+
+impl Shared {
+    fn now_us(&self) -> u64 {
+        self.began.elapsed().as_micros() as u64
+    }
+
+    fn oldest_list(&self) -> Key {
+        self.elements.load(Ordering::Relaxed) as usize / ELEMENTS_PER_LIST
+    }
+}
+
+fn list(key: Key) -> String {
+    format!("list:{key}")
+}
+
+fn queue(key: Key) -> String {
+    format!("queue:{key}")
+}
+
+fn elements(reply: &Value) -> Option<Vec<Element>> {
+    let Value::Array(items) = reply else { return None };
+    items.iter().map(|item| text(item).parse().ok()).collect()
+}
+
+/// The commands for some steps, of which the last one's reply tells their results.
+struct Request {
+    form: Form,
+    steps: Vec<Step>,
+    commands: Vec<Vec<String>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Form {
+    Plain,
+    Multi,
+    /// A transaction after WATCH. Its first step is the earlier read of the watched list, which must still hold.
+    Watched,
+    Script,
+}
+
+fn words(line: &str) -> Vec<String> {
+    line.split(' ').map(String::from).collect()
+}
+
+/// The key of a step that is no pop, and the element that it writes.
+fn operands(step: &Step) -> (String, Option<Element>) {
+    match step {
+        Step::Append { list: key, element, .. } => (list(*key), Some(*element)),
+        Step::Read { list: key, .. } => (list(*key), None),
+        Step::Push { queue: key, element } => (queue(*key), Some(*element)),
+        Step::Pop { .. } => unreachable!("pops are requests of their own"),
+    }
+}
+
+fn command(step: &Step) -> Vec<String> {
+    words(&match operands(step) {
+        (key, Some(element)) => format!("RPUSH {key} {element}"),
+        (key, None) => format!("LRANGE {key} 0 -1"),
+    })
+}
+
+impl Request {
+    fn plain(step: Step) -> Request {
+        Request { form: Form::Plain, commands: vec![command(&step)], steps: vec![step] }
+    }
+
+    fn multi(steps: Vec<Step>) -> Request {
+        let commands = [words("MULTI")].into_iter().chain(steps.iter().map(command)).chain([words("EXEC")]);
+        Request { form: Form::Multi, commands: commands.collect(), steps }
+    }
+
+    /// A script that declares the keys of its first `declared` steps.
+    fn script(steps: Vec<Step>, declared: usize) -> Request {
+        // A node remembers which scripts have used undeclared keys, and runs them in another way.
+        let source = if declared < steps.len() { format!("{SCRIPT} -- strays") } else { SCRIPT.into() };
+        let mut command = vec!["EVAL".into(), source, declared.to_string()];
+        command.extend(steps[..declared].iter().map(|step| operands(step).0));
+        for (key, element) in steps.iter().map(operands) {
+            command.extend([key, element.map_or("-".into(), |element| element.to_string())]);
+        }
+        Request { form: Form::Script, steps, commands: vec![command] }
+    }
+
+    /// Enters the results into the steps; `None` if the reply has another shape than they call for.
+    fn note(&mut self, reply: &Value) -> Option<Outcome> {
+        let (steps, replies) = match (self.form, reply) {
+            (_, Value::Error(text)) => return text.starts_with(b"UNKNOWN ").then_some(Outcome::Unknown),
+            (Form::Watched, Value::NullArray) => return Some(Outcome::Refused),
+            (Form::Watched, _) => (&mut self.steps[1..], reply.items()),
+            (Form::Multi | Form::Script, _) => (&mut self.steps[..], reply.items()),
+            (Form::Plain, _) => (&mut self.steps[..], std::slice::from_ref(reply)),
+        };
+        for (step, reply) in steps.iter_mut().zip(replies) {
+            match step {
+                Step::Append { len, .. } => *len = Some(usize::try_from(reply.int()?).ok()?),
+                Step::Read { seen, .. } => *seen = Some(elements(reply)?),
+                Step::Push { .. } => _ = reply.int()?,
+                Step::Pop { .. } if matches!(reply, Value::NullArray | Value::NullBulk) => {}
+                Step::Pop { got, .. } => {
+                    *got = Some(text(reply.items().last().unwrap_or(reply)).parse().ok()?)
+                }
+            }
+        }
+        (steps.len() == replies.len()).then_some(Outcome::Done)
+    }
+}
+
+struct Connection {
+    client: Client,
+    node: usize,
+    /// The node's [`Node::lives`] before it was opened.
+    life: usize,
+}
+
+impl Connection {
+    /// The reply to the last of `count` commands.
+    fn last_reply(&mut self, count: usize) -> io::Result<Value> {
+        let mut next = || self.client.recv_within(PATIENCE)?.ok_or(io::Error::from(io::ErrorKind::TimedOut));
+        (1..count).try_for_each(|_| next().map(drop))?;
+        next()
+    }
+}
+
+/// A client that stays with one node for a while.
+struct Session {
+    shared: Arc<Shared>,
+    rng: fastrand::Rng,
+    connection: Option<Connection>,
+}
+
+impl Session {
+    fn run(mut self) {
+        while !self.shared.stop.load(Ordering::Relaxed) {
+            // A client that rests is not caught by the first moment of a fault, and sends during its later ones.
+            let most_ms = if self.rng.u8(..20) == 0 { 500 } else { 10 };
+            std::thread::sleep(Duration::from_millis(self.rng.u64(..most_ms)));
+            if self.connection.is_none() || self.rng.u8(..100) == 0 {
+                let node = self.rng.usize(..self.shared.nodes.len());
+                let (addr, lives) = &self.shared.nodes[node];
+                let life = lives.load(Ordering::SeqCst);
+                self.connection = Client::connect(*addr).ok().map(|client| Connection { client, node, life });
+            }
+            let requests = match self.rng.u8(..10) {
+                0..3 => vec![self.request()],
+                3..6 => (0..self.rng.usize(2..7)).map(|_| self.request()).collect(),
+                6 => self.watched().into_iter().collect(),
+                _ => vec![self.pop()],
+            };
+            self.perform(requests);
+        }
+    }
+
+    fn step(&mut self) -> Step {
+        let list = self.shared.oldest_list() + self.rng.usize(..LISTS);
+        let element = || self.shared.elements.fetch_add(1, Ordering::Relaxed);
+        match self.rng.u8(..20) {
+            0 => Step::Push { queue: self.rng.usize(..QUEUES), element: element() },
+            1..11 => Step::Append { list, element: element(), len: None },
+            _ => Step::Read { list, seen: None },
+        }
+    }
+
+    fn steps(&mut self) -> Vec<Step> {
+        (0..self.rng.usize(1..5)).map(|_| self.step()).collect()
+    }
+
+    fn request(&mut self) -> Request {
+        match self.rng.u8(..8) {
+            0 => Request::multi(self.steps()),
+            1 => {
+                let steps = self.steps();
+                let declared = if self.rng.bool() { steps.len() } else { self.rng.usize(..steps.len()) };
+                Request::script(steps, declared)
+            }
+            _ => Request::plain(self.step()),
+        }
+    }
+
+    fn pop(&mut self) -> Request {
+        let first = self.rng.usize(..QUEUES);
+        let (one, other) = (queue(first), queue((first + 1) % QUEUES));
+        let (keeps, line) = match self.rng.u8(..3) {
+            0 => (true, format!("BLMOVE {one} {KEPT} LEFT RIGHT 0.05")),
+            1 => (false, format!("BLPOP {one} 0.05")),
+            _ => (false, format!("BLPOP {one} {other} 0.05")),
+        };
+        Request {
+            form: Form::Plain,
+            steps: vec![Step::Pop { keeps, got: None }],
+            commands: vec![words(&line)],
+        }
+    }
+
+    /// Watches and reads a list. Returns the transaction that is to follow.
+    fn watched(&mut self) -> Option<Request> {
+        let key = self.shared.oldest_list() + self.rng.usize(..LISTS);
+        let watch = Request {
+            form: Form::Multi,
+            steps: Vec::new(),
+            commands: vec![words(&format!("WATCH {}", list(key)))],
+        };
+        let answered = self.perform(vec![watch, Request::plain(Step::Read { list: key, seen: None })]);
+        if answered.len() < 2 || answered.iter().any(|operation| operation.outcome != Outcome::Done) {
+            // A watch that stays would concern the next transaction.
+            self.connection = None;
+            return None;
+        }
+        let multi = Request::multi(self.steps());
+        Some(Request { form: Form::Watched, steps: [&answered[1].steps[..], &multi.steps].concat(), ..multi })
+    }
+
+    /// Sends `requests` in one pipeline, if there is a connection, and adds them to the history.
+    fn perform(&mut self, requests: Vec<Request>) -> Vec<Operation> {
+        let (shared, Some(connection)) = (&*self.shared, &mut self.connection) else { return Vec::new() };
+        let commands = requests.iter().flat_map(|request| &request.commands);
+        let (bytes, sent_us) =
+            (commands.flat_map(|command| encode(command)).collect::<Vec<u8>>(), shared.now_us());
+        let mut broken = connection.client.send_raw(&bytes).err().map(|error| error.kind());
+        let mut operations = Vec::new();
+        for mut request in requests {
+            let receive = || connection.last_reply(request.commands.len()).map_err(|error| error.kind());
+            let reply = broken.map_or_else(receive, Err);
+            broken = reply.as_ref().err().copied();
+            let life = shared.nodes[connection.node].1.load(Ordering::SeqCst);
+            let has_ended = life != connection.life || life % 2 == 1;
+            let outcome = match &reply {
+                Ok(reply) => request.note(reply).unwrap_or(Outcome::Failed),
+                Err(error) if has_ended && *error != io::ErrorKind::TimedOut => Outcome::Unknown,
+                Err(_) => Outcome::Unanswered,
+            };
+            let mut note = format!("{:?} at node {}", request.form, connection.node);
+            if outcome != Outcome::Done {
+                note += &reply.map_or_else(|error| format!(": {error}"), |reply| format!(": {reply}"));
+            }
+            let (steps, follows, answered_us) = (request.steps, Vec::new(), shared.now_us());
+            operations.push(Operation { note, steps, follows, sent_us, answered_us, outcome });
+        }
+        if broken.is_some() {
+            self.connection = None;
+        }
+        let mut history = shared.history.lock().expect("nobody panics");
+        let first = history.len();
+        for (at, operation) in operations.iter().enumerate() {
+            // A sharded database keeps the order of a pipeline for each key.
+            let is_ordered =
+                |earlier: &usize| !shared.is_sharded || share_a_list(&operations[*earlier], operation);
+            let follows = (0..at).filter(is_ordered).map(|earlier| first + earlier).collect();
+            history.push(Operation { follows, ..operation.clone() });
+        }
+        operations
+    }
+}
+
+fn share_a_list(one: &Operation, other: &Operation) -> bool {
+    let mut lists = one.steps.iter().filter_map(Step::list);
+    lists.any(|list| other.steps.iter().any(|step| step.list() == Some(list)))
+}
