@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator lint lint-scripts bench-compare bench-compare-quick bench-targets instructions record-instructions fuzz fuzz-files miri
+.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator test-history lint lint-scripts bench-compare bench-compare-quick bench-targets instructions record-instructions fuzz fuzz-files miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
@@ -59,6 +59,13 @@ sim:
 test-operator: SEEDS = 30
 test-operator:
 	SHOAL_OPERATOR_SEEDS=$(SEEDS) SHOAL_OPERATOR_FIRST=$(FIRST) cargo test $(ALL) --test it operator:: -- --nocapture
+
+# The checker of histories on real processes: four minutes for each seed.
+test-history: SEEDS = 5
+test-history:
+	for seed in $$(seq $(FIRST) $$(($(FIRST) + $(SEEDS) - 1))); do \
+		SHOAL_HISTORY_SEED=$$seed SHOAL_HISTORY_SECONDS=120 cargo test $(ALL) --test it histories::serializable -- --nocapture || exit; \
+	done
 
 # The check with optimisation finds what only stops a release build, such as the cycle between an async closure and the
 # table of directives.

@@ -33,6 +33,7 @@ use crate::cluster::metadata::{Metadata, NodeId};
 use crate::config::id;
 use crate::state::State;
 use crate::state::acl::User;
+use crate::state::caches::bit;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::cluster::{Cluster, Route};
 use crate::state::keyspace::Held;
@@ -483,6 +484,7 @@ fn may_read_copies(context: &RequestContext, command: &Command, held: &Held<'_>)
         // Only the primary gives versions, and fetches from upstream.
         || command.name == "item.get"
         || context.state.is_warming(context.client.db)
+        || context.state.caches.unreplicated() & bit(context.client.db) != 0
         || !context.state.cluster.has_lease()
     {
         return false;

@@ -183,8 +183,7 @@ impl Servers {
         if let Some(found) = compare(&mut sides, 0, &contents)? {
             return Ok(Some(found));
         }
-        let has_copies = sequence.caches.iter().all(|cache| cache.contains("replicated=yes"));
-        for node in (0..3).filter(|_| has_copies) {
+        for node in 0..3 {
             sides[1].clients[node].line("READONLY")?;
             if let Some(found) = eventually(|| compare(&mut sides, node, &contents))? {
                 return Ok(Some(Difference { kind: format!("a copy: {}", found.kind), ..found }));
