@@ -29,6 +29,8 @@ use tokio::time::timeout_at;
 const UNLOGGED: &str = "; the command may have run, but is not on disk\r\n";
 /// How often a client that is blocked at an upstream server counts as active; less than any `timeout`.
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a client that was killed waits for other nodes to end its blocked request.
+const KILLED_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Connection {
     /// Waits for other nodes, sends the output and continues according to how the turn ended.
@@ -225,11 +227,18 @@ impl Connection {
             }
         };
         // A request that may block for long ends when its client disconnects.
+        let gone = async {
+            until_closed(&mut self.stream, &mut self.input, may_go_on).await;
+            // Whoever has killed it waits until it can take nothing more, which only the answer shows.
+            if shared.is_closed() && !may_wait {
+                tokio::time::sleep(KILLED_TIMEOUT).await;
+            }
+        };
         let is_there = {
             let _waits = WaitElsewhere::begin(&self.worker.state, &shared);
             tokio::select! {
                 () = answered => true,
-                () = until_closed(&mut self.stream, &mut self.input, may_go_on) => false,
+                () = gone => false,
                 () = routing::pass_on_unblock(&self.worker, &shared, &tokens), if !may_wait => true,
             }
         };

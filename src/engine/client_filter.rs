@@ -133,7 +133,9 @@ impl Filter {
 
     /// How many connections it names by id or address, if it does.
     pub(crate) fn named(&self) -> Option<usize> {
-        let has_addr = self.tests.iter().any(|test| matches!(test, (Test::Addr(_), true)));
+        // All clients of a Unix socket, and all embedded ones, have the same address.
+        let has_addr =
+            self.tests.iter().any(|test| matches!(test, (Test::Addr(addr), true) if !addr.ends_with(b":0")));
         has_addr.then_some(1).or(self.ids().map(<[u64]>::len))
     }
 

@@ -536,6 +536,7 @@ fn client_options_travel_with_forwarded_requests() {
             line(&mut client, &format!("RPUSH {name} x"));
             line(&mut client, &format!("PEXPIREAT {name} 1"));
             assert_eq!(text(&line(&mut client, &format!("LMOVE {name} moved LEFT LEFT"))), "x");
+            assert_eq!(line(&mut client, &format!("LLEN {name}")).int(), Some(0));
         }
         let mut other = cluster.nodes[0].connect();
         line(&mut other, "CONFIG SET maxmemory-policy allkeys-lfu");

@@ -6,7 +6,7 @@ use crate::engine::client::Waiting;
 use crate::engine::command::flag;
 use crate::engine::distributed::Distributed;
 use crate::engine::error;
-use crate::engine::keys::{Keys, Routed};
+use crate::engine::keys::{Keys, Routed, Stray};
 use crate::engine::needs::needs;
 use crate::engine::record::{self, Cost};
 use crate::engine::table::{self, Row};
@@ -89,15 +89,23 @@ pub(super) fn exec(context: &mut RequestContext, row: &'static Row, args: Args) 
     let valid = crate::engine::multi::watches_hold(&context.client.watching, &keys);
     // Take the watches first: an UNWATCH in the queue must find nothing to end while partitions are held.
     let watching = std::mem::take(&mut context.client.watching);
-    let queue = context.client.multi.take().map_or_else(Vec::new, |multi| multi.queue);
+    let multi = context.client.multi.take().unwrap_or_default();
+    let queue = &multi.queue;
     if !valid {
         context.out.null_array();
     } else if !scripted || !context.state.cluster.is_on() {
-        run_queue(context, &queue, &mut keys);
-    } else if undoably(context, &mut keys, Way::Claimed, |context, keys| run_queue(context, &queue, keys))
-        .is_err()
+        run_queue(context, queue, &mut keys);
+    } else if let Err(stray) =
+        undoably(context, &mut keys, Way::Claimed, |context, keys| run_queue(context, queue, keys))
     {
-        route::strayed(context, Distributed::transaction(&queue, watching));
+        // Another request has the state of a function. Anywhere else, the transaction would get that of another node.
+        if matches!(stray, Stray::Claim) {
+            (context.client.multi, context.client.watching) = (Some(multi), watching);
+            context.client.attempt.is_followed = false;
+            unlock(context, &mut keys);
+            return Flow::Contended;
+        }
+        route::strayed(context, Distributed::transaction(queue, watching));
         unlock(context, &mut keys);
         return Flow::Next;
     }

@@ -29,9 +29,7 @@ impl<'a> Keys<'a> {
     #[inline(never)]
     fn note_changes(&mut self, command: &Command, args: Args) {
         if self.has_changed() {
-            // A connection that imports data also sees expired keys, which replicas would not. Only all nodes
-            // of a cluster that follows a source can be told so.
-            let sees_all = self.due_ms != self.now_ms && !self.state.import.is_following();
+            let sees_all = self.sees_more_than_replicas();
             let sharding = self.state.keyspace.sharding();
             let partition = replay::replayed_in(sharding, self.db, command, args).filter(|_| !sees_all);
             // Replicas may lack one of the databases of MOVE and COPY.
@@ -54,9 +52,15 @@ impl<'a> Keys<'a> {
     /// other partitions, if that has changed anything. `key` must be the command's key.
     pub fn replay_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
         let (db, now_ms) = (self.db, self.effect_time());
-        if let Some((at, _)) = self.held_at(key) {
+        if let Some((at, _)) = self.held_at(key).filter(|_| !self.sees_more_than_replicas()) {
             self.held[at].1.note_command(db, now_ms, args, || Some(vec![(db, key.into())]));
         }
+    }
+
+    /// Whether the command sees expired keys, as a connection that imports data does, and replicas would not. Only all nodes
+    /// of a cluster that follows a source can be told so.
+    fn sees_more_than_replicas(&self) -> bool {
+        self.due_ms != self.now_ms && !self.state.import.is_following()
     }
 
     /// Whether the command has already run at another server, whose data is imported.

@@ -8,7 +8,7 @@ use crate::engine::encoding;
 use crate::engine::keys::Routed;
 use crate::engine::needs::reach;
 use crate::engine::replay::Replayer;
-use crate::engine::saving::saves_large_value;
+use crate::engine::saving::{saves_key, saves_large_value};
 use crate::engine::table;
 use crate::engine::tracking::Tracked;
 use crate::state::keyspace::Held;
@@ -18,6 +18,7 @@ use crate::state::transaction::{
     Answer, Call, CopiedKeys, End, Expect, Output, PartitionChange, Step, Stepped, TransactionId, Values,
     Wanted, Work,
 };
+use crate::store::hasher::hash;
 use crate::transaction::foresight::number_in;
 use crate::transaction::{Net, within};
 use shoal_protocol::resp::{self, Proto};
@@ -40,6 +41,13 @@ enum Obstacle {
 /// Saves the large values that `step` will change for a snapshot that is being taken, while others go on.
 pub(super) async fn help_snapshot(net: &Net, step: &Step) {
     for work in &step.work {
+        if let Work::Apply(number, change) = work {
+            for (db, key) in &change.keys {
+                while saves_key(&net.worker().state, *number, *db, hash(key)) {
+                    net.sleep(Duration::ZERO).await;
+                }
+            }
+        }
         let Work::Call(call) = work else { continue };
         let Ok(row) = table::find(call.args.as_args()) else { continue };
         while row.command.may_change()

@@ -43,7 +43,19 @@ fn unsharded_lists_are_strictly_serializable_under_faults() {
     run(false);
 }
 
+/// Has the clients stop, also if the test fails.
+struct Stop<'s>(&'s AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 fn run(is_sharded: bool) {
+    // Two such clusters would keep each other from renewing their leases on a small machine.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
     let (seed, seconds) = (setting("SHOAL_HISTORY_SEED", 1), setting("SHOAL_HISTORY_SECONDS", 10));
     let mut rng = fastrand::Rng::with_seed(seed << 1 | u64::from(is_sharded));
     let base = TempDir::new().expect("a directory");
@@ -62,6 +74,7 @@ fn run(is_sharded: bool) {
         let session = Session { shared: Arc::clone(&shared), rng: rng.fork(), connection: None };
         std::thread::spawn(move || session.run())
     };
+    let stop = Stop(&shared.stop);
     let clients: Vec<_> = (0..CLIENTS).map(start).collect();
 
     // However short the run, it has these three.
@@ -73,7 +86,7 @@ fn run(is_sharded: bool) {
         faults.push(format!("{} at {at_us}", fault.cause(&mut rng, &mut nodes)));
         await_whole(&nodes, &faults);
     }
-    shared.stop.store(true, Ordering::Relaxed);
+    drop(stop);
     clients.into_iter().for_each(|client| client.join().expect("it does not panic"));
     judge(&shared, &nodes, &format!("seed {seed}, {faults:?}"));
 }

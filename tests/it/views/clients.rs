@@ -107,16 +107,16 @@ fn ends_waits(cluster: &Cluster) {
         let list = format!("CLIENT LIST ID {id}");
         cluster.await_that("it waits", || column(&ask(&mut admin, &list), "flags") == ["b"]);
         assert_eq!(ask(&mut admin, &format!("CLIENT {command} {id} {how}")).int(), Some(1));
-        let Some(reply) = reply else {
-            assert!(worker.closes());
-            continue;
-        };
         ask(&mut admin, &format!("RPUSH {key} job"));
-        let heard = worker.recv().expect("a reply");
-        assert!(
-            heard == Value::NullArray && reply == "*-1" || heard.to_string().starts_with(reply),
-            "{heard}"
-        );
+        if let Some(reply) = reply {
+            let heard = worker.recv().expect("a reply");
+            assert!(
+                heard == Value::NullArray && reply == "*-1" || heard.to_string().starts_with(reply),
+                "{heard}"
+            );
+        } else {
+            assert!(worker.closes());
+        }
         assert_eq!(text(&ask(&mut admin, &format!("LPOP {key}"))), "job");
     }
 }
