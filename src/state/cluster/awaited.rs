@@ -45,6 +45,9 @@ impl Window {
     }
 }
 
+/// The windows of all lanes of a process.
+type Windows = Arc<[Window]>;
+
 /// What is known of the sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Status {
@@ -71,7 +74,7 @@ pub struct Awaited {
     incarnation: AtomicU64,
     lanes: Vec<Mutex<Lane>>,
     /// The latest windows of each node, with the process that they belong to.
-    told: Mutex<BTreeMap<NodeId, (u64, Arc<[Window]>)>>,
+    told: Mutex<BTreeMap<NodeId, (u64, Windows)>>,
     /// Grows when the members should be told without delay.
     pub(crate) urgent: EventCount,
 }
@@ -176,12 +179,12 @@ impl Awaited {
 
 /// The first number of each member's process, and its windows if it has told any.
 #[derive(Clone, Default)]
-pub(crate) struct Senders(Vec<(u64, Option<Arc<[Window]>>)>);
+pub(crate) struct Senders(Vec<(u64, Option<Windows>)>);
 
 impl Senders {
     /// What is known of request `number`.
     pub(crate) fn status(&self, number: u64) -> Status {
-        let by = |(start, windows): &(u64, Option<Arc<[Window]>>)| {
+        let by = |(start, windows): &(u64, Option<Windows>)| {
             let offset = Some(number.wrapping_sub(*start)).filter(|offset| *offset < RANGE)?;
             let Some(windows) = windows else { return Some(Status::Awaited) };
             let bits = lane_bits(windows.len());
