@@ -230,7 +230,7 @@ impl Replication {
 
     /// Drops the records that nobody waits for, if they have become many.
     #[inline]
-    pub(crate) fn tidy_completions(&mut self, cluster: &Cluster) {
+    pub fn tidy_completions(&mut self, cluster: &Cluster) {
         if self.completions.has_grown() {
             self.completions.tidy(&cluster.senders(), cluster.now_ns());
         }

@@ -16,7 +16,7 @@ use shoal::engine::route::{Part, Target};
 use shoal::replication::follower::{Follower, Verdict};
 use shoal::routing::dedup::{Again, Forgotten, recall};
 use shoal::state::State;
-use shoal::state::replication::completions::Attempt;
+use shoal::state::replication::completions::{Attempt, FOREIGN_BYTES};
 use shoal::state::replication::hints::{Hint, HintSender};
 use shoal::state::replication::{Record, ReplicationStream, Waits};
 use shoal_protocol::resp::{Output, OwnedArgs};
@@ -154,7 +154,6 @@ fn run(w: &mut World, at: usize, request: &[Vec<u8>], as_peer: bool) -> Ran {
 
 /// Runs another node's request, unless it has run before.
 fn run_for_peer(w: &mut World, at: usize, request: &[Vec<u8>], known: Known) -> Ran {
-    planted::turn_records_over(w, at, known);
     let forgets = w.errs(Fault::RunsTwice, 100);
     let node = &mut w.nodes[at];
     let state = Arc::clone(&node.state);
@@ -197,8 +196,11 @@ pub fn execute(w: &mut World, at: usize, request: Rc<Vec<Vec<u8>>>, done: Done) 
             let Target::Partition(partition) = part.target else { panic!("a request about a key") };
             let state = Arc::clone(&w.nodes[at].state);
             let ticket = state.cluster.awaited.begin(0, 1);
-            let number =
-                if w.errs(Fault::TrustsTheClock, 100) { w.rng.u64(1..) } else { ticket.number(0, false) };
+            let number = if w.errs(Fault::TrustsTheClock, 100) {
+                w.rng.u64(2..) & !1
+            } else {
+                ticket.number(0, false)
+            };
             let attempt =
                 Attempt { request: if part.is_recorded { number } else { 0 }, ..Attempt::default() };
             let (is_repeatable, began, first_known) = (part.is_repeatable, w.now, state.cluster.version());
@@ -251,7 +253,6 @@ impl Forwarded {
             epoch: map.partitions[usize::from(self.partition)].epoch,
             attempt: self.attempt,
             again: Again { partition: self.partition, age_ms, first_known: Some(self.first_known) },
-            held_ns: 0,
         }
     }
 }
@@ -273,10 +274,7 @@ fn resolve(w: &mut World, at: usize, this: Forwarded, done: Done) {
                 let Some(conn) = conn else { return resolve_again(w, at, this, done) };
                 let (request, partition) = (Rc::clone(&this.request), this.partition);
                 // There may be a newer map by now.
-                let mut known = this.known(w, &w.nodes[at].state.cluster.map());
-                if known.attempt.before > 0 && w.trouble && w.chance(25) {
-                    known.held_ns = w.between_ms(100, 2500);
-                }
+                let known = this.known(w, &w.nodes[at].state.cluster.map());
                 let waiting = Waiting::new(move |w, heard| match heard {
                     Heard::Answer(Answer::Reply(reply)) => done(w, Said::Reply(reply.to_vec())),
                     Heard::Answer(Answer::Forgotten) => done(w, Said::Unknown),
@@ -294,7 +292,14 @@ fn resolve(w: &mut World, at: usize, this: Forwarded, done: Done) {
                 asked.push(Asked { waiting: waiting.clone(), node: other, partition });
                 let send =
                     move |w: &mut World| network::request(w, conn, Body::Forward(request, known), waiting);
-                if known.held_ns > 0 { w.on_node(at, known.held_ns, send) } else { send(w) }
+                if known.attempt.before > 0 && w.trouble && w.chance(25) {
+                    // It is held up on its way, while the partition goes on.
+                    crowd_records(w, crate::consensus::place(other), partition);
+                    let delay = w.between_ms(100, 2500);
+                    w.on_node(at, delay, send);
+                } else {
+                    send(w);
+                }
             });
         }
     }
@@ -306,6 +311,17 @@ fn resolve_again(w: &mut World, at: usize, this: Forwarded, done: Done) {
     }
     let soon = w.rng.u64(MS..AGAIN);
     w.on_node(at, soon, move |w| resolve(w, at, this, done));
+}
+
+/// Has a partition at node `at` record so much, as a busy one does, that it drops all that it may.
+pub fn crowd_records(w: &mut World, at: usize, partition: u8) {
+    node::set_clock(w, at);
+    let state = Arc::clone(&w.nodes[at].state);
+    let Some(own) = &mut state.keyspace.enter(partition).replication else { return };
+    for _ in 0..2 {
+        own.completions.add(w.rng.u64(2..) & !1, Some(&vec![0; FOREIGN_BYTES]));
+        own.tidy_completions(&state.cluster);
+    }
 }
 
 /// Tells the nodes that it reaches which requests node `at` still waits for, for as long as its process runs.

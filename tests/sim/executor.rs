@@ -222,6 +222,11 @@ pub fn serve(w: &mut World, at: usize, conn: ConnId, id: u64, ask: Ask) {
     // A busy worker lets later messages overtake this one.
     let percent = if matches!(ask, Ask::Recall { .. }) { 50 } else { 2 };
     let delay = if w.trouble && w.chance(percent) { w.between_ms(1, 600) } else { 0 };
+    if let Ask::Recall { decider, .. } = ask
+        && delay > 0
+    {
+        crate::data::crowd_records(w, at, decider);
+    }
     w.on_node(at, delay, move |w| {
         let executor = &w.nodes[at].executor;
         let net = executor.net();

@@ -18,9 +18,10 @@ use hashbrown::HashMap;
 
 /// By how much records may grow before the needless ones are dropped, in bytes, besides as much again as was kept.
 const SLACK_BYTES: usize = 4 << 10;
-/// How long foreign records are kept at least, in ns, unless later ones take so many bytes.
+/// How long foreign records are kept at least, in ns, unless there are many.
 const FOREIGN_NS: u64 = 10_000_000_000;
-const FOREIGN_BYTES: usize = 256 << 10;
+/// How many bytes of the latest foreign records are kept at least.
+pub const FOREIGN_BYTES: usize = 256 << 10;
 /// How long a foreign request that was sent again may still arrive for the first time, in ns.
 const LATE_NS: u64 = 60_000_000_000;
 /// Added to the age of a request, which is rounded, in ns.
