@@ -147,9 +147,9 @@ impl Log {
         self.syncs_always.store(policy == "always", Ordering::Relaxed);
         self.syncs_never.store(policy == "no", Ordering::Relaxed);
         // INFO shows the first base as scheduled from the reply on, so that a client can wait for its end.
-        if config.flag(id::APPENDONLY) && !self.is_on() {
-            self.status.lock().is_scheduled = true;
-        }
+        let mut status = self.status.lock();
+        status.is_scheduled |= config.flag(id::APPENDONLY) && !self.is_on();
+        drop(status);
         self.order(|_| {});
     }
 
@@ -212,7 +212,10 @@ impl Log {
 
     /// Records whether partitions append to the log.
     pub(crate) fn set_on(&self, is_on: bool) {
-        self.is_on.store(is_on, Ordering::Relaxed);
+        // A CONFIG SET since the first base was begun has scheduled it again, and no further one would end that.
+        if !self.is_on.swap(is_on, Ordering::Relaxed) && is_on {
+            self.status.lock().is_scheduled = false;
+        }
     }
 
     /// Marks the cut of a new base, which holds all records so far. All partitions must be locked.

@@ -166,6 +166,17 @@ fn the_log_is_switched_at_run_time_and_starts_from_a_snapshot() {
     assert_eq!(pipeline(&mut host.start(), ["SELECT 2", "GET x"])[1], r#""4""#);
 }
 
+/// The first base had to wait for a snapshot, and another CONFIG SET meanwhile left a rewrite scheduled for ever.
+#[test]
+fn the_first_rewrite_ends_whatever_is_set_before_its_cut() {
+    let Some(mut host) = Host::new(&["--rdb-key-save-delay", "300000"]) else { return };
+    let mut client = host.start();
+    pipeline(&mut client, ["SET key 1", "BGSAVE", "CONFIG SET appendonly yes"]);
+    eventually("the rewrite has begun", || figure(&mut client, "aof_current_rewrite_time_sec") != "-1");
+    assert_eq!(says(&mut client, "CONFIG SET hz 11"), "+OK");
+    await_rewrite(&mut client);
+}
+
 #[test]
 fn a_torn_end_is_cut_and_corruption_is_refused() {
     let Some(mut host) = Host::new(ALWAYS) else { return };
