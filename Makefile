@@ -43,7 +43,7 @@ has-previous:
 target/previous/%/shoal: | has-previous
 	mkdir -p $(@D)/source
 	git archive $* | tar -x -m -C $(@D)/source
-	sed -i '/^\[\[bin\]\]/,/^path/s/^name = .*/name = "shoal-previous"/; /^\[profile.dev.package."\*"\]/a debug = false' $(@D)/source/Cargo.toml
+	sed -i '/^\[\[bin\]\]/,/^path/s/^name = .*/name = "shoal-previous"/' $(@D)/source/Cargo.toml
 	cargo build --locked --manifest-path $(@D)/source/Cargo.toml --target-dir target --bin shoal-previous \
 		--config profile.dev.package.shoal.debug=false --config profile.dev.package.shoal-protocol.debug=false
 	mv target/debug/shoal-previous $@
