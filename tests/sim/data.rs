@@ -154,6 +154,7 @@ fn run(w: &mut World, at: usize, request: &[Vec<u8>], as_peer: bool) -> Ran {
 
 /// Runs another node's request, unless it has run before.
 fn run_for_peer(w: &mut World, at: usize, request: &[Vec<u8>], known: Known) -> Ran {
+    planted::turn_records_over(w, at, known);
     let forgets = w.errs(Fault::RunsTwice, 100);
     let node = &mut w.nodes[at];
     let state = Arc::clone(&node.state);
@@ -196,11 +197,8 @@ pub fn execute(w: &mut World, at: usize, request: Rc<Vec<Vec<u8>>>, done: Done) 
             let Target::Partition(partition) = part.target else { panic!("a request about a key") };
             let state = Arc::clone(&w.nodes[at].state);
             let ticket = state.cluster.awaited.begin(0, 1);
-            let number = if w.errs(Fault::TrustsTheClock, 100) {
-                w.rng.u64(2..) & !1
-            } else {
-                ticket.number(0, false)
-            };
+            let number =
+                if w.errs(Fault::TrustsTheClock, 100) { w.rng.u64(1..) } else { ticket.number(0, false) };
             let attempt =
                 Attempt { request: if part.is_recorded { number } else { 0 }, ..Attempt::default() };
             let (is_repeatable, began, first_known) = (part.is_repeatable, w.now, state.cluster.version());
@@ -253,6 +251,7 @@ impl Forwarded {
             epoch: map.partitions[usize::from(self.partition)].epoch,
             attempt: self.attempt,
             again: Again { partition: self.partition, age_ms, first_known: Some(self.first_known) },
+            held_ns: 0,
         }
     }
 }
@@ -274,7 +273,14 @@ fn resolve(w: &mut World, at: usize, this: Forwarded, done: Done) {
                 let Some(conn) = conn else { return resolve_again(w, at, this, done) };
                 let (request, partition) = (Rc::clone(&this.request), this.partition);
                 // There may be a newer map by now.
-                let known = this.known(w, &w.nodes[at].state.cluster.map());
+                let mut known = this.known(w, &w.nodes[at].state.cluster.map());
+                if known.attempt.before > 0 && w.trouble && w.chance(25) {
+                    // The partition goes on while the retry is held up.
+                    if w.setting.planted != Some(Fault::TrustsTheClock) {
+                        crowd_records(w, crate::consensus::place(other), partition);
+                    }
+                    known.held_ns = w.between_ms(100, 2500);
+                }
                 let waiting = Waiting::new(move |w, heard| match heard {
                     Heard::Answer(Answer::Reply(reply)) => done(w, Said::Reply(reply.to_vec())),
                     Heard::Answer(Answer::Forgotten) => done(w, Said::Unknown),
@@ -292,14 +298,7 @@ fn resolve(w: &mut World, at: usize, this: Forwarded, done: Done) {
                 asked.push(Asked { waiting: waiting.clone(), node: other, partition });
                 let send =
                     move |w: &mut World| network::request(w, conn, Body::Forward(request, known), waiting);
-                if known.attempt.before > 0 && w.trouble && w.chance(25) {
-                    // It is held up on its way, while the partition goes on.
-                    crowd_records(w, crate::consensus::place(other), partition);
-                    let delay = w.between_ms(100, 2500);
-                    w.on_node(at, delay, send);
-                } else {
-                    send(w);
-                }
+                if known.held_ns > 0 { w.on_node(at, known.held_ns, send) } else { send(w) }
             });
         }
     }

@@ -28,6 +28,8 @@ pub struct Known {
     pub epoch: u64,
     pub attempt: Attempt,
     pub again: Again,
+    /// For how long it was held up on its way, in ns.
+    pub held_ns: u64,
 }
 
 /// The content of a request.

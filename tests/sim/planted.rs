@@ -1,6 +1,7 @@
 //! Bugs planted on purpose, to verify that the checks find them. They are implemented here, around the
 //! simulated parts, which do not know of them.
 
+use crate::network::Known;
 use crate::world::{MS, Setting, Trace, World};
 use shoal::cluster::hint_holders;
 use shoal::cluster::metadata::{Change, Metadata};
@@ -75,6 +76,16 @@ const FAULTS: [(Fault, u64, &[&str]); 18] = [
     (Fault::IgnoresLostReservation, 100, &["in its journals", "audit"]),
     (Fault::BelievesLateAnswers, 100, &["in its journals"]),
 ];
+
+/// Has a busy partition drop its records while a retry is held up, so that the age that it states is too low.
+pub fn turn_records_over(w: &mut World, at: usize, known: Known) {
+    if known.held_ns > 0 && w.errs(Fault::TrustsTheClock, 100) {
+        let state = &w.nodes[at].state;
+        let since_ns = state.cluster.now_ns().saturating_sub(known.held_ns * 9 / 10);
+        let mut partition = state.keyspace.enter(known.again.partition);
+        partition.replication.iter_mut().for_each(|own| own.completions.restart(since_ns));
+    }
+}
 
 /// What a node takes the `answer` to a message of a distributed transaction for.
 pub fn mishear(w: &mut World, ask: &Ask, answer: Answer) -> Answer {
