@@ -182,7 +182,8 @@ impl PendingRequest<'_> {
                 run.version = seen;
             }
             let answer = match asked.take() {
-                Some(asked) => await_reply(worker, part, asked, seen, &mut self.client.report).await,
+                // Its node may have been given up while the answers to earlier requests were awaited.
+                Some(asked) => await_reply(worker, part, asked, run.version, &mut self.client.report).await,
                 None => match serving_node(worker, part) {
                     Some(node) if node == cluster.me() => {
                         let _staged = if large::is_large(part) {

@@ -63,7 +63,8 @@ fn replies(client: &mut Client, count: usize) -> Vec<String> {
     (0..count).map(|_| client.recv().expect("a reply").to_string()).collect()
 }
 
-/// The records of a busy partition were gone by the time of the retry, and a long answer had none.
+/// The records of a busy partition were gone by the time of the retry, and a long answer had none. The second request
+/// waited for the dead node until its link timed out.
 #[test]
 fn a_write_runs_once_however_late_its_retry_busy_its_partition_and_long_its_answer() {
     let (roles, job) = (Roles::of_tag(), format!("job{}", "x".repeat(2 << 20)));

@@ -132,7 +132,11 @@ fn the_file_that_a_cluster_was_founded_with_has_every_partition() {
     // Nodes need not start together, and the one with the file is waited for.
     three.0.iter_mut().for_each(Host::kill);
     three.0[1..].iter_mut().for_each(Host::spawn);
-    three.await_status(1, &["WAITING FOR A DISK"], 2);
+    // Either of the two may be the primary of all partitions that wait.
+    three.await_status(1, &["is down with in-sync copies"], 2);
+    eventually("a primary waits", || {
+        (1..3).any(|at| says(&mut three.connect(at), "CLUSTER STATUS").contains("WAITING FOR A DISK"))
+    });
     three.0[0].spawn();
     three.assert_keys(KEYS);
     assert!(fs::read(three.0[0].dir.join("dump.rdb")).expect("it stays") == file, "nobody has asked to save");
