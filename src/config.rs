@@ -10,6 +10,7 @@
 //!
 //! Invariant: stored values have passed the validation of their row, so readers need not check them.
 
+use features::{Features, Switches};
 use std::borrow::Cow;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ pub(crate) mod cache;
 mod command_line;
 mod complaint;
 mod encoding;
+pub(crate) mod features;
 mod file;
 pub mod id;
 mod memcached;
@@ -54,6 +56,10 @@ const PORTS: [Id; 7] = [
     id::CLUSTER_PORT,
 ];
 
+/// The directives that switch a feature on unless they are 0.
+const SWITCHED: [(Id, Features); 2] =
+    [(id::MAXMEMORY, Features::MAXMEMORY), (id::MIN_REPLICAS_TO_WRITE, Features::MIN_REPLICAS)];
+
 /// The values of all directives.
 pub struct Config {
     /// Values of the directives stored as numbers, by index in the table; 0 for the others. The array is
@@ -76,6 +82,8 @@ pub struct Config {
     ignored: Vec<String>,
     /// The options of memcached, if there are any, until everything is read.
     memcached: Option<memcached::Pending>,
+    /// The features that are on at the node that runs with it. It switches those that are single directives.
+    pub(crate) switches: Switches,
 }
 
 /// The arguments of a `user` line: the name, then ACL rules.
@@ -138,6 +146,7 @@ impl Default for Config {
             named: [false; COUNT],
             ignored: Vec::new(),
             memcached: None,
+            switches: Switches::default(),
         };
         let mut texts = config.texts.write();
         for id in Id::all() {
@@ -458,7 +467,12 @@ impl Config {
     /// Stores a value. All changes go through this function.
     fn store(&self, texts: &mut [Arc<str>], id: Id, value: Value) {
         match value {
-            Value::Number(number) => self.numbers[id.place()].store(number, Ordering::Relaxed),
+            Value::Number(number) => {
+                self.numbers[id.place()].store(number, Ordering::Relaxed);
+                if let Some((_, feature)) = SWITCHED.iter().find(|(own, _)| *own == id) {
+                    self.switches.set(*feature, number != 0);
+                }
+            }
             Value::Text(text) => {
                 if matches!(id.row().kind, Kind::OutputLimits) {
                     let limits = OutputLimits::from_canonical(&text);

@@ -78,6 +78,18 @@ use shoal::state::copies::Copies;
 use shoal::state::{recording, silently};
 use shoal::store::db::Met;
 
+use shoal::engine::call::{Flow, Needs, Prefetched, RequestContext, call, run};
+use shoal::engine::client::{
+    BackgroundJob, Blocked, Conditions, Migration, Subscriptions, Survey, WaitRequest, Waiting, WouldWait,
+};
+use shoal::engine::route::{
+    Caller, Form, Forwarded, Part, Parts, Target, by_primary, moved, redirects, to_ask,
+};
+use shoal::engine::{
+    blocking as _, client_filter as _, command as _, distributed as _, min_replicas as _, multi as _,
+    permission as _, rename as _, script_run as _, spec as _, tracking as _,
+};
+
 use shoal::config::Config;
 use shoal::error::Error;
 use shoal::memory::Counting;

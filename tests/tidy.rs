@@ -98,7 +98,7 @@ const REACH: &[(&str, &[&str])] = &[
             "state/mod.rs",
             "state/keyspace.rs",
             "state/keyspace/evict.rs",
-            "engine/blocking.rs",
+            "engine/run/blocking.rs",
             "transaction/participant.rs",
         ],
     ),
@@ -111,6 +111,11 @@ const REACH: &[(&str, &[&str])] = &[
 /// Identifiers that the protocol crate must not use, because it handles only bytes.
 const BEYOND_PROTOCOL: &[&str] =
     &["tokio", "std::net", "std::fs", "std::time", "std::thread", "shoal::", "SystemTime", "Instant"];
+
+/// The files under `src` that may compare the names of commands: the table itself, and those that read what a Redis has
+/// written, in whose formats these names have a meaning.
+const KNOW_NAMES: &[&str] =
+    &["engine/table.rs", "import/", "persistence/foreign.rs", "persistence/log/redis.rs"];
 
 /// Words that must not remain in the code.
 const LEFTOVERS: &[&str] = &["TODO", "FIXME", "XXX", "HACK", "allow(dead_code)", "allow(unused"];
@@ -167,6 +172,47 @@ fn the_world_is_reached_from_few_places() {
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+}
+
+/// All else asks a command's row, so that a new command needs nothing but that.
+#[test]
+fn nothing_decides_by_the_name_of_a_command() {
+    let mut wrong = Vec::new();
+    for file in sources("src") {
+        if !KNOW_NAMES.iter().any(|place| file.name.trim_start_matches("src/").starts_with(place)) {
+            let lines = file.code.iter().filter(|(_, text)| compares_name(text));
+            wrong.extend(lines.map(|(line, text)| format!("{}:{line}: {}", file.name, text.trim())));
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+}
+
+fn compares_name(line: &str) -> bool {
+    const BEFORE: [&str; 5] = ["match ", "matches!(", "contains(&", "== ", "!= "];
+    const AFTER: [&str; 7] = [" ==", " !=", ".starts_with", ".ends_with", ".contains", ".split", ".eq"];
+    line.match_indices("command.name").any(|(at, name)| {
+        let before = line[..at].trim_end_matches(|c: char| c.is_alphanumeric() || c == '.');
+        let after = &line[at + name.len()..];
+        !after.starts_with(char::is_alphabetic)
+            && (BEFORE.iter().any(|word| before.ends_with(word))
+                || AFTER.iter().any(|word| after.starts_with(word)))
+    })
+}
+
+#[test]
+fn comparisons_of_names_are_found_however_they_are_written() {
+    for line in [
+        "row.command.name == x",
+        "match cx.command.name {",
+        "ALL.contains(&command.name)",
+        "command.name.ends_with(x)",
+    ] {
+        assert!(compares_name(line), "{line}");
+    }
+    assert!(
+        !compares_name("wrong_arity(cx.command.name)")
+            && !compares_name("match command.named_databases(args) {")
+    );
 }
 
 #[test]

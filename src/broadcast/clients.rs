@@ -6,8 +6,8 @@
 
 use super::survey::{self, ANSWER_TIMEOUT, Silence};
 use crate::cluster::metadata::NodeId;
+use crate::engine::client::other_clients::{Leaving, Question, Total};
 use crate::engine::error::{self, CmdError};
-use crate::engine::other_clients::{Leaving, Question, Total};
 use crate::memory;
 use crate::state::State;
 use crate::state::clients::first_id;

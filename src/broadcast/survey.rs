@@ -7,9 +7,11 @@ use super::monitor;
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::{Member, NodeId};
 use crate::command::server::hot_keys;
-use crate::engine::call::{self, Flow, Prefetched};
-use crate::engine::client::{Client, Survey};
-use crate::engine::report::Detail;
+use crate::engine;
+use crate::engine::client::Client;
+use crate::engine::client::job::Survey;
+use crate::engine::context::{Flow, Prefetched};
+use crate::engine::record::report::Detail;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
 use crate::state::stats::hot_keys::{Answer, Order};
@@ -188,7 +190,7 @@ async fn answer_here(worker: &Worker, question: &Question) -> Vec<u8> {
         Question::Command { args, db, is_resp3, user } => (args, *db, *is_resp3, user),
     };
     let args: OwnedArgs = args.iter().map(Vec::as_slice).collect();
-    let mut client = Client::proxy(state);
+    let mut client = Client::for_peer(state);
     (client.db, client.is_unpaused) = (db.min(state.keyspace.databases() - 1), true);
     if let Some(name) = user {
         let Some(user) = state.acl.user(name) else {
@@ -201,10 +203,10 @@ async fn answer_here(worker: &Worker, question: &Question) -> Vec<u8> {
         client.report.begin(Detail::Figures);
         let mut out = Output::new(if is_resp3 { Proto::Resp3 } else { Proto::Resp2 });
         let flow = worker.with_site(&mut client, &mut out, |context| {
-            call::call(context, args.as_args(), &Prefetched::default())
+            engine::call(context, args.as_args(), &Prefetched::default())
         });
         if flow == Flow::Next {
-            if let Some(work) = client.other_clients.take() {
+            if let Some(work) = client.request.other_clients.take() {
                 super::clients::await_left(state, work.leaving).await;
             }
             return out.take_bytes();

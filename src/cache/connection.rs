@@ -5,7 +5,7 @@ use super::host::Host;
 use super::request::Request;
 use crate::connection::pipe::{self, ProgramEnd};
 use crate::engine::client::Client;
-use crate::engine::tracking::Tracked;
+use crate::engine::keys::tracking::Tracked;
 use crate::server::listen::Arrival;
 use crate::state::clients::{ClientShared, EMBEDDED_ADDR, Unblock};
 use crate::state::pubsub::tracking::Tracker;

@@ -1,13 +1,14 @@
 //! Reads keys of this node on the caller's thread.
 //!
-//! The thread does what a worker does for a GET: it runs the command through `call::call`, with a client, a clock and
+//! The thread does what a worker does for a GET: it runs the command through `engine::call`, with a client, a clock and
 //! counters of its own, and checks the lease. It never waits; what cannot be done at once is left to a connection.
 
 use super::Error;
 use super::request::string;
-use crate::engine::call::{self, Flow, Prefetched, RequestContext};
+use crate::engine;
 use crate::engine::client::Client;
 use crate::engine::clock::Clock;
+use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::engine::keys::Located;
 use crate::engine::table::{self, Row};
 use crate::state::State;
@@ -168,11 +169,11 @@ impl Reader {
         client.begin_batch(cluster);
         let stats = state.stats.embedded(index);
         let mut context = RequestContext { state, stats, client, out, clock, pause: None };
-        let mut flows = (0..ATTEMPTS).map(|_| call::call(&mut context, args, &prefetched));
+        let mut flows = (0..ATTEMPTS).map(|_| engine::call(&mut context, args, &prefetched));
         let flow = flows.find(|flow| *flow != Flow::Contended);
         let client = &mut self.client;
-        client.fetches.clear();
-        let is_answered = client.forwarded.is_empty() && client.proxied.is_none();
+        client.request.fetches.clear();
+        let is_answered = client.pipeline.forwarded.is_empty() && client.pipeline.proxied.is_none();
         if flow == Some(Flow::Next) && is_answered && client.conditions.lease.end(cluster) {
             return Attempt::Ran;
         }

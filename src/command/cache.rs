@@ -5,13 +5,17 @@
 
 use super::server::{config, container, shared_settings};
 use super::tag::SINCE;
+use crate::config::cache::is_setting;
 use crate::config::cache::{Cache, Caches, shown};
+use crate::config::upstream::has_password;
 use crate::config::{SetError, id};
-use crate::engine::command::{
+use crate::engine::error::CmdError;
+use crate::engine::table::command::{
     Command, Cx, Databases, Flags, Group, Merge, Run, Spread, category, command, flag, flags, reply_help,
 };
-use crate::engine::error::CmdError;
-use crate::engine::route::given_value;
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::inspect::Redefinition;
 use crate::state::State;
 use crate::state::keyspace::partition::{Partition, Sharding};
 use crate::state::stats::CacheStats;
@@ -32,11 +36,14 @@ pub(crate) const COMMANDS: &[Command] = &[command("cache", -2, Group::Server, co
     .doc(SINCE, "", "A container for commands on named caches.")
     .subcommands(&[
         sub("cache|drop", 3, drop_)
+            .inspect(&OF_DROP)
+            .fact(Fact::DropsCache)
             .flags(flags([CHANGES, flag::MAY_REPLICATE, flag::WHOLE]))
             .databases(Databases::All)
             .complexity("O(N)")
             .doc(SINCE, "name", "Removes a named cache with its keys."),
         sub("cache|flush", -3, flush)
+            .fact(Fact::NamesCache)
             .spread(Spread::Partitions(Merge::Same))
             .flags(flags([flag::WRITE, flag::WHOLE, flag::ATOMIC]))
             .categories(category::KEYSPACE.or(category::DANGEROUS))
@@ -49,21 +56,24 @@ pub(crate) const COMMANDS: &[Command] = &[command("cache", -2, Group::Server, co
             "Returns helpful text about the different subcommands.",
         ),
         sub("cache|info", 3, info)
+            .fact(Fact::RunsOnEach)
+            .fact(Fact::NamesCache)
             .spread(Spread::Nodes(Merge::Figures))
             .flags(flags([ANY_TIME, flag::NOSCRIPT, flag::NO_MULTI]))
             .databases(Databases::All)
             .tips(&["nondeterministic_output"])
             .doc(SINCE, "name", "Returns the settings and statistics of a named cache."),
-        sub("cache|list", 2, list).flags(ANY_TIME).complexity("O(N)").doc(
+        sub("cache|list", 2, list).fact(Fact::RunsOnEach).flags(ANY_TIME).complexity("O(N)").doc(
             SINCE,
             "",
             "Returns the names of the named caches.",
         ),
-        sub("cache|set", -3, set).flags(CHANGES).databases(Databases::All).complexity("O(N)").doc(
-            SINCE,
-            "name [setting [setting ...]]",
-            "Creates a named cache, or changes its settings.",
-        ),
+        sub("cache|set", -3, set)
+            .inspect(&OF_SET)
+            .flags(CHANGES)
+            .databases(Databases::All)
+            .complexity("O(N)")
+            .doc(SINCE, "name [setting [setting ...]]", "Creates a named cache, or changes its settings."),
     ])];
 
 /// CACHE SET name [setting=value ...]
@@ -230,25 +240,34 @@ fn store(cx: &mut Cx, caches: &Caches) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// The databases whose keys would lie elsewhere after a CACHE SET, CACHE DROP or CONFIG SET, so that they must have none.
-/// `None` if the request is invalid, or changes neither a cache nor the sharding.
-pub(crate) fn must_be_empty(state: &State, command: &Command, args: Args) -> Option<Vec<usize>> {
-    let (before, mut sharded) = (state.config.named_caches(), None);
-    let after = match command.name {
-        "cache|set" => after_set(state, args).ok()?,
-        "cache|drop" => after_drop(state, args),
-        _ => {
-            sharded = given_value(args, id::SHARDED);
-            let given =
-                given_value(args, id::CACHE).map(|value| Caches::parse(&String::from_utf8_lossy(value)));
-            given.unwrap_or_else(|| Ok(before.clone())).ok()?
-        }
-    };
+/// What the engine can ask about CACHE SET.
+const OF_SET: Inspect = Inspect {
+    is_secret: |args, at| {
+        at > 2 && !is_setting(&args[at]) || has_password(&args[at]) || at > 0 && has_password(&args[at - 1])
+    },
+    ..redefining(|state, args| must_be_empty(state, &after_set(state, args).ok()?, None))
+};
+
+/// What it can ask about CACHE DROP.
+const OF_DROP: Inspect = redefining(|state, args| must_be_empty(state, &after_drop(state, args), None));
+
+const fn redefining(must_be_empty: fn(&State, Args) -> Option<Vec<usize>>) -> Inspect {
+    let refusal = |_: Args, why: &str| CmdError::with(format!("ERR {why}"));
+    Inspect {
+        redefinition: Some(Redefinition { applies: |_| true, must_be_empty, refusal }),
+        ..Inspect::NONE
+    }
+}
+
+/// The databases whose keys would lie elsewhere with the caches `after` a change, and perhaps another value of `sharded`.
+/// `None` if that is invalid, or nothing changes.
+pub(super) fn must_be_empty(state: &State, after: &Caches, sharded: Option<&[u8]>) -> Option<Vec<usize>> {
+    let before = state.config.named_caches();
     let (present, wanted) =
-        (state.keyspace.sharding(), Sharding(state.config.unsharded_with(sharded, &after)?));
+        (state.keyspace.sharding(), Sharding(state.config.unsharded_with(sharded, after)?));
     let switched = before.unreplicated() ^ after.unreplicated();
     let moves =
         |db: &usize| wanted.home(*db) != present.home(*db) || switched & crate::state::caches::bit(*db) != 0;
     let dbs: Vec<usize> = (0..state.keyspace.databases()).filter(moves).collect();
-    (before != after || !dbs.is_empty()).then_some(dbs)
+    (before != *after || !dbs.is_empty()).then_some(dbs)
 }

@@ -24,10 +24,13 @@ pub mod view;
 use super::server::container;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
-use crate::engine::command::reply_help;
-use crate::engine::command::{Command, Cx, Flags, Group, Spread, category, command, flag, flags};
 use crate::engine::error::CmdError;
-use crate::engine::spec;
+use crate::engine::table::command::{
+    Command, Cx, Flags, Group, Spread, category, command, flag, flags, reply_help,
+};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
 use crate::state::State;
 use crate::state::clients::client_flag;
 use crate::state::keyspace::partition::{SLOTS, slot};
@@ -43,7 +46,7 @@ const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 const PLACING: Flags = flags([flag::ADMIN, flag::STALE, flag::NO_ASYNC_LOADING]);
 const STEERING: Flags = flags([flag::ADMIN, flag::STALE, flag::NOSCRIPT, flag::NO_MULTI]);
 
-const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Cluster, run).flags(STALE)
 }
 
@@ -97,6 +100,7 @@ pub const COMMANDS: &[Command] = &[
                 "Empties a node, so that it can be stopped, and gives it nothing more.",
             ),
             sub("cluster|each", -3, each::each)
+                .inspect(&Inspect { is_secret: each::is_secret, ..Inspect::NONE })
                 .flags(flags([STALE, flag::LOADING, flag::NOSCRIPT, flag::NO_MULTI, flag::ALLOW_BUSY]))
                 .tips(NONDETERMINISTIC)
                 .complexity("O(N) where N is the number of nodes")
@@ -133,7 +137,7 @@ pub const COMMANDS: &[Command] = &[
                 "",
                 "Returns helpful text about the different subcommands.",
             ),
-            sub("cluster|info", 2, info).tips(NONDETERMINISTIC).doc(
+            sub("cluster|info", 2, info).fact(Fact::RunsOnEach).tips(NONDETERMINISTIC).doc(
                 "3.0.0",
                 "",
                 "Returns information about the state of a node.",
@@ -144,6 +148,7 @@ pub const COMMANDS: &[Command] = &[
                 "Returns the hash slot for a key.",
             ),
             sub("cluster|links", 2, links)
+                .fact(Fact::RunsOnEach)
                 .flags(STALE.or(flag::WHOLE))
                 .tips(NONDETERMINISTIC)
                 .complexity("O(N)")
@@ -164,7 +169,7 @@ pub const COMMANDS: &[Command] = &[
                 "first-last node [DRYRUN]",
                 "Has a node serve a range of slots, until CLUSTER REBALANCE.",
             ),
-            sub("cluster|myid", 2, myid).doc("3.0.0", "", "Returns the ID of a node."),
+            sub("cluster|myid", 2, myid).fact(Fact::RunsOnEach).doc("3.0.0", "", "Returns the ID of a node."),
             sub("cluster|myshardid", 2, myid)
                 .flags(flags([STALE, flag::LOADING]))
                 .tips(NONDETERMINISTIC)
@@ -226,6 +231,7 @@ pub const COMMANDS: &[Command] = &[
                     "Returns how many keys the slots that a node serves have.",
                 ),
             sub("cluster|status", 2, status::status)
+                .fact(Fact::RunsOnEach)
                 .flags(STALE.or(flag::ALLOW_BUSY))
                 .tips(NONDETERMINISTIC)
                 .complexity("O(N)")
@@ -242,6 +248,7 @@ pub const COMMANDS: &[Command] = &[
             unused("cluster|syncslots", -3, "9.0.0", "argument [argument ...]"),
         ]),
     command("clusterscan", -2, Group::Cluster, slots::clusterscan)
+        .fact(Fact::NamesPartition)
         .flags(flag::READONLY)
         .keys(spec::NOT_KEYS)
         .categories(category::KEYSPACE)

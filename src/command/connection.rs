@@ -4,11 +4,13 @@ pub mod client;
 pub mod tracking;
 
 use crate::config::id;
+use crate::engine::admit::permission;
 use crate::engine::client::{Client, ReplyMode};
-use crate::engine::command::{Command, Cx, Databases, Flags, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
-use crate::engine::permission;
+use crate::engine::table::command::{Command, Cx, Databases, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
 use crate::script::REDIS_VERSION;
 use crate::state::clients::client_flag;
 use crate::state::{State, acl};
@@ -24,34 +26,44 @@ const PLAIN: Flags = flags([flag::LOADING, flag::STALE, flag::FAST]);
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("ping", -1, Group::Connection, ping)
+        .fact(Fact::OfSentinel)
+        .fact(Fact::AheadOfProxied)
+        .fact(Fact::WhileSubscribed)
+        .fact(Fact::HealthCheck)
+        .fact(Fact::Anywhere)
+        .fact(Fact::RunsOnEach)
         .flags(flag::FAST)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .doc("1.0.0", "[message]", "Returns the server's liveliness response."),
-    command("echo", 2, Group::Connection, echo).flags(PLAIN).doc(
+    command("echo", 2, Group::Connection, echo).fact(Fact::Anywhere).flags(PLAIN).doc(
         "1.0.0",
         "message",
         "Returns the given string.",
     ),
     command("select", 2, Group::Connection, select)
+        .fact(Fact::AheadOfProxied)
+        .fact(Fact::Selects)
         .flags(PLAIN.or(flag::ALLOW_BUSY))
         .databases(Databases::At(&[1]))
         .doc("1.0.0", "index", "Changes the selected database."),
-    command("quit", -1, Group::Connection, quit).flags(ALWAYS.or(flag::RUNS_IN_MULTI)).doc(
-        "1.0.0",
-        "",
-        "Closes the connection.",
-    ),
-    command("reset", 1, Group::Connection, reset).flags(ALWAYS.or(flag::RUNS_IN_MULTI)).doc(
-        "6.2.0",
-        "",
-        "Resets the connection.",
-    ),
+    command("quit", -1, Group::Connection, quit)
+        .fact(Fact::WhileSubscribed)
+        .flags(ALWAYS.or(flag::RUNS_IN_MULTI))
+        .doc("1.0.0", "", "Closes the connection."),
+    command("reset", 1, Group::Connection, reset)
+        .fact(Fact::WhileSubscribed)
+        .flags(ALWAYS.or(flag::RUNS_IN_MULTI))
+        .doc("6.2.0", "", "Resets the connection."),
     command("auth", -2, Group::Connection, auth)
+        .inspect(&Inspect { is_secret: |_, at| at > 0, ..Inspect::NONE })
+        .fact(Fact::OfSentinel)
         .flags(ALWAYS)
         .complexity("O(N)")
         .history(&[("6.0.0", "Added ACL style (username and password).")])
         .doc("1.0.0", "[username] password", "Authenticates the connection."),
     command("hello", -1, Group::Connection, hello)
+        .inspect(&Inspect { is_secret: |args, at| parse::follows(args, at, "auth", 2), ..Inspect::NONE })
+        .fact(Fact::OfSentinel)
         .flags(ALWAYS)
         .history(&[
             ("6.2.0", "`protover` is optional."),
@@ -94,8 +106,11 @@ fn echo(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// SELECT index
 fn select(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let db = parse::database(&args[1], cx.state.keyspace.databases())?;
-    if cx.client.in_script && cx.state.upstreams.is_proxied(db) {
-        return Err(crate::engine::upstream::refusal(cx.command, "this script runs on the node's own keys"));
+    if cx.client.request.in_script && cx.state.upstreams.is_proxied(db) {
+        return Err(crate::engine::place::upstream::refusal(
+            cx.command,
+            "this script runs on the node's own keys",
+        ));
     }
     cx.client.select(db);
     cx.keys.db = db;
@@ -113,13 +128,13 @@ fn quit(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// RESET
 fn reset(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    crate::engine::multi::leave(cx.state, cx.client);
+    crate::engine::run::multi::leave(cx.state, cx.client);
     super::pubsub::leave_all(cx.state, cx.client);
     tracking::stop(cx.state, cx.client);
     cx.state.monitors.remove(&cx.client.shared);
     cx.client.hear_less();
-    cx.client.select(cx.client.first_db);
-    cx.keys.db = cx.client.first_db;
+    cx.client.select(cx.client.first_db());
+    cx.keys.db = cx.client.first_db();
     set_proto(cx, Proto::Resp2);
     let client = &mut *cx.client;
     client.log_out(cx.state.acl.default_user());

@@ -5,22 +5,25 @@
 pub mod search;
 
 use super::sorted_set::{self, Scored};
-use crate::engine::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::spec;
 use crate::store::types::geohash::{Point, Unit};
 use crate::store::types::zset::{AddOptions, Touch, ZSet};
 use crate::text::number::format_fixed;
 use shoal_protocol::resp::{Args, Output};
 
-const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Geo, run).flags(flag::READONLY).keys(spec::READ)
 }
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     row("geoadd", -5, geoadd)
+        .inspect(&super::sorted_set::ADDS)
+        .edits(Edit::Members)
         .flags(flags([flag::WRITE, flag::DENYOOM]))
         .keys(spec::UPDATE)
         .complexity("O(log(N))")

@@ -3,11 +3,14 @@
 pub mod expire;
 
 use crate::config::notify;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::encoding::hash_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
-use crate::engine::{reply, scan, spec};
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
+use crate::engine::{reply, scan};
 use crate::store::types::hash::Hash;
 use crate::store::types::listpack::Element;
 use crate::text::long_double::LongDouble;
@@ -75,7 +78,7 @@ pub const COMMANDS: &[Command] = &[
         "key field [field ...]",
         "Returns the values of all fields in a hash.",
     ),
-    command("hmset", -4, Group::Hash, hmset)
+    command("hmset", -4, Group::Hash, hmset).edits(Edit::Pairs)
         .flags(WRITE)
         .keys(spec::UPDATE)
         .complexity("O(N)")
@@ -97,7 +100,7 @@ pub const COMMANDS: &[Command] = &[
             "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
             "Iterates over fields and values of a hash.",
         ),
-    command("hset", -4, Group::Hash, hset)
+    command("hset", -4, Group::Hash, hset).edits(Edit::Pairs)
         .flags(WRITE)
         .keys(spec::UPDATE)
         .complexity("O(N)")
@@ -107,7 +110,7 @@ pub const COMMANDS: &[Command] = &[
             "key field value [field value ...]",
             "Creates or modifies the value of a field in a hash.",
         ),
-    command("hsetnx", 4, Group::Hash, hsetnx).flags(WRITE).keys(spec::INSERT).doc(
+    command("hsetnx", 4, Group::Hash, hsetnx).inspect(&Inspect::CONDITIONAL).flags(WRITE).keys(spec::INSERT).doc(
         "2.0.0",
         "key field value",
         "Sets the value of a field in a hash only when the field doesn't exist.",

@@ -9,23 +9,24 @@ pub(crate) mod restore;
 use super::string::{Ttl, reply_text};
 use super::tag::{self, SINCE};
 use crate::config::notify;
-use crate::engine::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::text;
 use crate::engine::parse::{self, Time, is, operand};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::spec;
 use crate::store::attachment::OwnedTags;
 use crate::store::entry::Extras;
 use shoal_protocol::resp::Args;
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
-    command("item.get", -2, Group::String, item_get).flags(flags([flag::READONLY, flag::FAST])).keys(spec::READ).doc(
+    command("item.get", -2, Group::String, item_get).fact(Fact::NeedsPrimary).fact(Fact::UsesExtras).flags(flags([flag::READONLY, flag::FAST])).keys(spec::READ).doc(
         SINCE,
         "key [IFNEWER version]",
         "Returns the string value of a key and its version.",
     ),
-    command("item.set", -4, Group::String, item_set)
+    command("item.set", -4, Group::String, item_set).fact(Fact::UsesExtras)
         .flags(flags([flag::WRITE, flag::DENYOOM, flag::BY_RESULT]))
         .keys(spec::UPDATE)
         .doc(

@@ -8,12 +8,13 @@ pub mod object;
 pub mod sort;
 
 use crate::config::{id, notify};
-use crate::engine::command::{
-    Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
-};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
-use crate::engine::spec;
+use crate::engine::table::command::{
+    Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
+};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::spec;
 use shoal_protocol::resp::Args;
 
 const READ: Flags = flags([flag::READONLY, flag::FAST]);
@@ -32,14 +33,14 @@ pub const COMMANDS: &[Command] = &[
             "source destination [DB destination-db] [REPLACE]",
             "Copies the value of a key to a new key.",
         ),
-    row("del", -2, del)
+    row("del", -2, del).fact(Fact::FitsItems)
         .spread(Spread::Keys(1, Merge::Sum))
         .flags(flag::WRITE)
         .keys(spec::DELETE_ALL)
         .tips(SUMMED)
         .complexity("O(N)")
         .doc("1.0.0", "key [key ...]", "Deletes one or more keys."),
-    row("exists", -2, exists)
+    row("exists", -2, exists).fact(Fact::FitsItems)
         .spread(Spread::Keys(1, Merge::Sum))
         .flags(READ)
         .keys(spec::READ_META_ALL)
@@ -47,7 +48,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .history(&[("3.0.3", "Accepts multiple `key` arguments.")])
         .doc("1.0.0", "key [key ...]", "Determines whether one or more keys exist."),
-    row("move", 3, move_).flags(WRITE).keys(spec::ACCESS_UPDATE).databases(Databases::At(&[2])).doc(
+    row("move", 3, move_).spread(Spread::Together).flags(WRITE).keys(spec::ACCESS_UPDATE).databases(Databases::At(&[2])).doc(
         "1.0.0",
         "key db",
         "Moves a key to another database.",
@@ -63,7 +64,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(spec::RENAME_IF_ABSENT)
         .history(&[("3.2.0", "Equal names are no longer an error.")])
         .doc("1.0.0", "key newkey", "Renames a key only when the target key name doesn't exist."),
-    row("touch", -2, touch)
+    row("touch", -2, touch).fact(Fact::FitsItems)
         .spread(Spread::Keys(1, Merge::Sum))
         .flags(READ)
         .keys(spec::READ_META_ALL)
@@ -74,12 +75,12 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...]",
             "Returns the number of existing keys out of those specified after updating the time they were last accessed.",
         ),
-    row("type", 2, type_).flags(READ).keys(spec::READ_META).doc(
+    row("type", 2, type_).fact(Fact::FitsItems).flags(READ).keys(spec::READ_META).doc(
         "1.0.0",
         "key",
         "Determines the type of value stored at a key.",
     ),
-    row("unlink", -2, unlink)
+    row("unlink", -2, unlink).fact(Fact::FitsItems)
         .spread(Spread::Keys(1, Merge::Sum))
         .flags(WRITE)
         .keys(spec::DELETE_ALL)
@@ -88,7 +89,7 @@ pub const COMMANDS: &[Command] = &[
         .doc("4.0.0", "key [key ...]", "Asynchronously deletes one or more keys."),
 ];
 
-const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Generic, run).categories(category::KEYSPACE)
 }
 

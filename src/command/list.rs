@@ -3,13 +3,15 @@
 pub mod blocking;
 
 use crate::config::{id, notify};
-use crate::engine::blocking::one_of_several;
-use crate::engine::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
 use crate::engine::encoding::list_limits;
 use crate::engine::error::{self, CmdError};
-use crate::engine::inspect::Inspect;
 use crate::engine::parse::{self, is, operand};
-use crate::engine::{reply, spec};
+use crate::engine::reply;
+use crate::engine::run::blocking::one_of_several;
+use crate::engine::table::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
 use crate::state::State;
 use crate::store::partial::Part;
 use crate::store::types::index_range;
@@ -34,7 +36,7 @@ pub const COMMANDS: &[Command] = &[
         "key index",
         "Returns an element from a list by its index.",
     ),
-    command("linsert", 5, Group::List, linsert).flags(GROW).keys(spec::INSERT).complexity("O(N)").doc(
+    command("linsert", 5, Group::List, linsert).edits(Edit::Pivot).flags(GROW).keys(spec::INSERT).complexity("O(N)").doc(
         "2.2.0",
         "key <BEFORE | AFTER> pivot element",
         "Inserts an element before or after another element in a list.",
@@ -44,12 +46,12 @@ pub const COMMANDS: &[Command] = &[
         "key",
         "Returns the length of a list.",
     ),
-    command("lmove", 5, Group::List, lmove).inspect(&MOVES).spread(Spread::Together).flags(GROW).keys(spec::MOVE).doc(
+    command("lmove", 5, Group::List, lmove).edits(Edit::Move).inspect(&MOVES).spread(Spread::Together).flags(GROW).keys(spec::MOVE).doc(
         "6.2.0",
         "source destination <LEFT | RIGHT> <LEFT | RIGHT>",
         "Returns an element after popping it from one list and pushing it to another. Deletes the list if the last element was moved.",
     ),
-    command("lmpop", -4, Group::List, lmpop).inspect(&POPS_SEVERAL)
+    command("lmpop", -4, Group::List, lmpop).edits(Edit::PopNamed).inspect(&POPS_SEVERAL)
         .flags(flags([flag::WRITE, flag::MOVABLE_KEYS]))
         .keys(spec::ACCESS_DELETE_COUNTED)
         .complexity("O(N+M)")
@@ -58,7 +60,7 @@ pub const COMMANDS: &[Command] = &[
             "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
             "Returns multiple elements from a list after removing them. Deletes the list if the last element was popped.",
         ),
-    command("lpop", -2, Group::List, lpop)
+    command("lpop", -2, Group::List, lpop).edits(Edit::Pop(End::Front))
         .flags(POP)
         .keys(spec::ACCESS_DELETE)
         .complexity("O(N)")
@@ -73,7 +75,7 @@ pub const COMMANDS: &[Command] = &[
         "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
         "Returns the index of matching elements in a list.",
     ),
-    command("lpush", -3, Group::List, lpush)
+    command("lpush", -3, Group::List, lpush).edits(Edit::Push(End::Front))
         .flags(PUSH)
         .keys(spec::INSERT)
         .complexity("O(N)")
@@ -83,7 +85,7 @@ pub const COMMANDS: &[Command] = &[
             "key element [element ...]",
             "Prepends one or more elements to a list. Creates the key if it doesn't exist.",
         ),
-    command("lpushx", -3, Group::List, lpushx)
+    command("lpushx", -3, Group::List, lpushx).edits(Edit::Push(End::Front))
         .flags(PUSH)
         .keys(spec::INSERT)
         .complexity("O(N)")
@@ -98,22 +100,22 @@ pub const COMMANDS: &[Command] = &[
         "key start stop",
         "Returns a range of elements from a list.",
     ),
-    command("lrem", 4, Group::List, lrem).flags(REMOVE).keys(spec::DELETE).complexity("O(N+M)").doc(
+    command("lrem", 4, Group::List, lrem).edits(Edit::Matches).flags(REMOVE).keys(spec::DELETE).complexity("O(N+M)").doc(
         "1.0.0",
         "key count element",
         "Removes elements from a list. Deletes the list if the last element was removed.",
     ),
-    command("lset", 4, Group::List, lset).flags(GROW).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("lset", 4, Group::List, lset).edits(Edit::Index).flags(GROW).keys(spec::UPDATE).complexity("O(N)").doc(
         "1.0.0",
         "key index element",
         "Sets the value of an element in a list by its index.",
     ),
-    command("ltrim", 4, Group::List, ltrim).flags(REMOVE).keys(spec::DELETE).complexity("O(N)").doc(
+    command("ltrim", 4, Group::List, ltrim).edits(Edit::Trim).flags(REMOVE).keys(spec::DELETE).complexity("O(N)").doc(
         "1.0.0",
         "key start stop",
         "Removes elements from both ends a list. Deletes the list if all elements were trimmed.",
     ),
-    command("rpop", -2, Group::List, rpop)
+    command("rpop", -2, Group::List, rpop).edits(Edit::Pop(End::Back))
         .flags(POP)
         .keys(spec::ACCESS_DELETE)
         .complexity("O(N)")
@@ -123,7 +125,7 @@ pub const COMMANDS: &[Command] = &[
             "key [count]",
             "Returns and removes one or more elements from the end of a list. Deletes the list if the last element was popped.",
         ),
-    command("rpoplpush", 3, Group::List, rpoplpush).inspect(&MOVES_LAST)
+    command("rpoplpush", 3, Group::List, rpoplpush).edits(Edit::MoveLast).inspect(&MOVES_LAST)
         .spread(Spread::Together)
         .flags(GROW)
         .keys(spec::MOVE)
@@ -133,7 +135,7 @@ pub const COMMANDS: &[Command] = &[
             "source destination",
             "Returns the last element of a list after removing and pushing it to another list. Deletes the list if the last element was popped.",
         ),
-    command("rpush", -3, Group::List, rpush)
+    command("rpush", -3, Group::List, rpush).edits(Edit::Push(End::Back))
         .flags(PUSH)
         .keys(spec::INSERT)
         .complexity("O(N)")
@@ -143,7 +145,7 @@ pub const COMMANDS: &[Command] = &[
             "key element [element ...]",
             "Appends one or more elements to a list. Creates the key if it doesn't exist.",
         ),
-    command("rpushx", -3, Group::List, rpushx)
+    command("rpushx", -3, Group::List, rpushx).edits(Edit::Push(End::Back))
         .flags(PUSH)
         .keys(spec::INSERT)
         .complexity("O(N)")
@@ -564,7 +566,7 @@ impl<'a> Several<'a> {
     pub fn pop(&self, cx: &mut Cx) -> Result<bool, CmdError> {
         let limits = list_limits(cx.state);
         for key in self.keys {
-            let Some(list) = one_of_several::<List>(cx.keys, cx.client.waiting, key)? else {
+            let Some(list) = one_of_several::<List>(cx.keys, cx.client.request.waiting, key)? else {
                 continue;
             };
             cx.out.array(2);

@@ -10,6 +10,7 @@
 //! when it is called again.
 
 mod admin;
+mod admit;
 mod binary;
 mod disabled;
 mod dump;
@@ -21,14 +22,13 @@ mod stats;
 mod unconfirmed;
 mod upstream;
 
-use crate::engine::call::{self, Flow, RequestContext};
+use crate::config::features::Features;
+use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
 pub use crate::engine::memcache::words;
-use crate::engine::min_replicas::{have_few_copies, wants_copies};
-use crate::engine::needs::located;
-use crate::engine::route::is_late;
-use crate::engine::saving::{Obstacle, obstacle, written_item};
-use crate::state::clients::pause::Paused;
+use crate::engine::place::is_late;
+use crate::engine::settle;
+use crate::engine::table::needs::located;
 use crate::state::keyspace::Held;
 use crate::state::memcache::Count;
 use crate::state::memcache::watchers::Topic;
@@ -40,7 +40,6 @@ use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens, WireKey, write};
 use shoal_protocol::resp::Output;
 use stats::Form;
-use std::iter;
 
 /// The memcached version whose behaviour clients may expect.
 pub const MEMCACHED_VERSION: &str = "1.6.45";
@@ -76,67 +75,21 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
     if is_full(context) {
         return Flow::Full;
     }
-    if !context.client.is_free() {
-        if context.client.needs_login() {
-            admin::authenticate(context, request);
-            return Flow::Next;
-        }
-        if !permission::admits(context, request) {
-            say(context.out, request.noreply(), Fault::Forbidden.line());
-            return Flow::Next;
-        }
-    }
-    if disabled::text(context, request) {
-        say(context.out, request.noreply(), Fault::Forbidden.line());
-        return Flow::Next;
-    }
-    // The intermediate state of a script must not be visible.
-    if context.state.scripts.is_busy() && !matches!(request, Request::Ignored | Request::Quit) {
-        say(context.out, request.noreply(), Fault::Busy.line());
-        return Flow::Next;
-    }
-    if context.state.snapshots.concern_requests()
-        && !matches!(
-            request,
-            Request::Ignored | Request::Quit | Request::Version | Request::Stats(_) | Request::MetaNoop
-        )
-        && let Some(obstacle) = obstacle(
-            context.state,
-            true,
-            written_item(context, writes(request), request.key(&mut KeyScratch::default())),
-        )
+    let features = context.features();
+    if !features.are_at_most(Features::MEMORY)
+        && let Some(flow) = admit::text(context, features, request)
     {
-        let fault = match obstacle {
-            Obstacle::Loading => Fault::Loading,
-            Obstacle::Unsaved(_) => Fault::Unsaved,
-            Obstacle::Wait => return Flow::Reserved,
-        };
-        say(context.out, request.noreply(), fault.line());
-        return Flow::Next;
-    }
-    if context.state.pause.begun() && waits_for_pause(context, || writes(request)) {
-        return Flow::Paused;
+        return flow;
     }
     if matches!(request, Request::FlushAll { .. }) && admin::keeps_items(context.state) {
         say(context.out, request.noreply(), Fault::FlushRefused.line());
         return Flow::Next;
     }
-    if context.state.import.is_following() && writes(request) {
-        say(context.out, request.noreply(), READ_ONLY);
-        return Flow::Next;
-    }
-    if wants_copies(context.state)
-        && writes(request)
-        && has_few_copies(context, request.key(&mut KeyScratch::default()))
-    {
-        say(context.out, request.noreply(), Fault::FewCopies.line());
-        return Flow::Next;
-    }
     // The counters include forwarded requests once these are answered.
-    if !context.client.forwarded.is_empty() && matches!(request, Request::Stats(_)) {
+    if !context.client.pipeline.forwarded.is_empty() && matches!(request, Request::Stats(_)) {
         return Flow::Contended;
     }
-    if context.state.upstreams.has_proxied()
+    if features.any(Features::PROXY)
         && let Some(flow) = upstream::text(context, request, raw, progress)
     {
         return flow;
@@ -162,57 +115,20 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
     if is_full(context) {
         return Flow::Full;
     }
-    // Users with limited permissions must use the text protocol; the binary protocol requires full
-    // permissions.
-    if !context.client.is_free() && !binary::is_free(&frame.request) && !permission::is_unlimited(context) {
-        binary::refuse(context, frame, Status::AuthFailure);
-        return Flow::Next;
-    }
-    if disabled::binary(context, &frame.request) {
-        binary::decline(context, frame, Status::AuthFailure);
-        return Flow::Next;
-    }
-    if context.state.scripts.is_busy() && !binary::is_free(&frame.request) {
-        binary::refuse(context, frame, Status::Busy);
-        return Flow::Next;
-    }
-    if context.state.snapshots.concern_requests()
-        && let Some(obstacle) = obstacle(
-            context.state,
-            !binary::is_free(&frame.request),
-            written_item(context, binary::writes(&frame.request), frame.request.key()),
-        )
+    let features = context.features();
+    if !features.are_at_most(Features::MEMORY)
+        && let Some(flow) = admit::binary(context, features, frame)
     {
-        let status = match obstacle {
-            Obstacle::Loading => Status::Loading,
-            Obstacle::Unsaved(_) => Status::Unsaved,
-            Obstacle::Wait => return Flow::Reserved,
-        };
-        binary::decline(context, frame, status);
-        return Flow::Next;
-    }
-    if context.state.pause.begun() && waits_for_pause(context, || binary::writes(&frame.request)) {
-        return Flow::Paused;
+        return flow;
     }
     if matches!(frame.request, BinaryRequest::FlushAll { .. }) && admin::keeps_items(context.state) {
         binary::decline(context, frame, Status::AuthFailure);
         return Flow::Next;
     }
-    if context.state.import.is_following() && binary::writes(&frame.request) {
-        binary::decline(context, frame, Status::NotStored);
-        return Flow::Next;
-    }
-    if wants_copies(context.state)
-        && binary::writes(&frame.request)
-        && has_few_copies(context, frame.request.key())
-    {
-        binary::decline(context, frame, Status::FewCopies);
-        return Flow::Next;
-    }
-    if !context.client.forwarded.is_empty() && matches!(frame.request, BinaryRequest::Stats { .. }) {
+    if !context.client.pipeline.forwarded.is_empty() && matches!(frame.request, BinaryRequest::Stats { .. }) {
         return Flow::Contended;
     }
-    if context.state.upstreams.has_proxied()
+    if features.any(Features::PROXY)
         && let Some(flow) = upstream::binary(context, frame, raw)
     {
         return flow;
@@ -234,14 +150,14 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
 /// Whether the connection's replies may have to wait for replicas, or for the log.
 #[inline]
 fn needs_confirmation(context: &RequestContext) -> bool {
-    context.state.confirms_replies() && !context.client.is_proxy
+    context.state.confirms_replies() && !context.client.is_peer()
 }
 
 /// Whether to send the output before writing more. The reply to a forwarded request is always sent as a
 /// whole.
 #[inline]
 fn is_full(context: &RequestContext) -> bool {
-    context.out.len() >= MAX_OUTPUT_BYTES && !context.client.is_proxy
+    context.out.len() >= MAX_OUTPUT_BYTES && !context.client.is_peer()
 }
 
 fn ran(context: &mut RequestContext, flow: Flow) -> Flow {
@@ -249,30 +165,6 @@ fn ran(context: &mut RequestContext, flow: Flow) -> Flow {
         context.stats.memcache.add(Count::Requests);
     }
     flow
-}
-
-/// The answer to a write while a source is followed (REPLICAOF).
-const READ_ONLY: &[u8] = b"SERVER_ERROR read only while importing\r\n";
-
-/// Whether CLIENT PAUSE delays a request.
-#[cold]
-fn waits_for_pause(context: &RequestContext, writes: impl FnOnce() -> bool) -> bool {
-    match context.state.pause.at(context.clock.unix_ms) {
-        None => false,
-        Some((Paused::All, _)) => true,
-        Some((Paused::Writes, _)) => writes(),
-    }
-}
-
-/// Whether the item at `key` has too few in-sync replicas; without a key, whether any item has.
-fn has_few_copies(context: &RequestContext, key: Option<&[u8]>) -> bool {
-    match key {
-        Some(key) => have_few_copies(
-            context.state,
-            iter::once(context.state.keyspace.partition_of(context.client.db, key)),
-        ),
-        None => have_few_copies(context.state, 0..=u8::MAX),
-    }
 }
 
 /// Whether a request may modify data.
@@ -359,7 +251,8 @@ fn on_key<'s>(
     access: Access,
     work: impl FnOnce(&mut Keys<'s>, &mut Output),
 ) -> Flow {
-    let (mut located, sharding) = (located(key, context.client.located), context.state.keyspace.sharding());
+    let (mut located, sharding) =
+        (located(key, context.client.request.located), context.state.keyspace.sharding());
     located.partition = sharding.home(context.client.db).unwrap_or(located.partition);
     let guard = context.state.keyspace.try_enter(located.partition);
     let Some(guard) = guard.filter(|_| context.state.keyspace.sharding() == sharding) else {
@@ -367,7 +260,7 @@ fn on_key<'s>(
     };
     let cluster = &context.state.cluster;
     if cluster.is_on() && (!guard.is_led() || is_late(context.client, &guard) || !cluster.has_lease()) {
-        context.client.refused = context.client.is_proxy;
+        context.client.refuse();
         return Flow::Contended;
     }
     // The partition is reserved by a distributed transaction.
@@ -378,10 +271,10 @@ fn on_key<'s>(
     let mut keys = context.keys(held, Routed::from_buf([located]));
     let has_upstream = context.state.upstreams.is_on();
     if has_upstream {
-        if access != Access::Replace && keys.needs_fetch(keys.db, key, &mut context.client.fetches) {
+        if access != Access::Replace && keys.needs_fetch(keys.db, key, &mut context.client.request.fetches) {
             return Flow::Reserved;
         }
-        keys.load(keys.db, key, access, &mut context.client.fetches);
+        keys.load(keys.db, key, access, &mut context.client.request.fetches);
     }
     let watchers = &context.state.memcache.watchers;
     if watchers.want(Topic::Fetchers) {
@@ -390,9 +283,9 @@ fn on_key<'s>(
     work(&mut keys, context.out);
     keys.note_states();
     if has_upstream {
-        keys.remove_upstream(keys.db, key, access, keys.dirty > 0, &context.client.fetches);
+        keys.remove_upstream(keys.db, key, access, keys.dirty > 0, &context.client.request.fetches);
     }
-    call::unlock(context, &mut keys);
+    settle::unlock(context, &mut keys);
     Flow::Next
 }
 
@@ -451,7 +344,8 @@ fn get(
 #[cold]
 fn need_fetches<'k>(context: &mut RequestContext, keys: impl Iterator<Item = &'k [u8]>) -> bool {
     let (state, client) = (context.state, &mut *context.client);
-    keys.filter(|key| state.needs_fetch(client.db, key, &mut client.fetches) == Some(true)).count() > 0
+    keys.filter(|key| state.needs_fetch(client.db, key, &mut client.request.fetches) == Some(true)).count()
+        > 0
 }
 
 /// Prefetches the item at `key`; see [`Keys::prefetch`].

@@ -26,7 +26,7 @@ pub(crate) mod tag;
 pub mod transaction;
 
 /// The command families with their rows.
-pub(crate) const FAMILIES: &[&[crate::engine::command::Command]] = &[
+pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
     server::acl::COMMANDS,
     keyspace::bigkeys::COMMANDS,
     string::bitfield::COMMANDS,
@@ -87,7 +87,7 @@ pub(crate) const FAMILIES: &[&[crate::engine::command::Command]] = &[
 
 // Released paths.
 #[doc(hidden)]
-pub use crate::engine::command::{
+pub use crate::engine::table::command::{
     Categories, Channels, Command, Cx, Databases, Flags, Group, Merge, Run, Spread, category, command, flag,
     flags, reply_help,
 };

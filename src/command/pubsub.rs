@@ -1,10 +1,13 @@
 //! Publish/subscribe: channels, patterns and shard channels.
 
 use crate::engine::client::{Client, Waiting};
-use crate::engine::command::{Channels, Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::pubsub;
-use crate::engine::spec::{self, KeySpec};
+use crate::engine::table::command::{
+    Channels, Command, Cx, Flags, Group, Merge, Spread, command, flag, flags,
+};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::spec::{self, KeySpec};
 use crate::state::State;
 use crate::state::pubsub::Kind;
 use shoal_protocol::resp::{Args, Output};
@@ -21,6 +24,8 @@ const SHARDS: &[KeySpec] = spec::NOT_KEYS_ALL;
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("psubscribe", -2, Group::PubSub, psubscribe)
+        .fact(Fact::OfSentinel)
+        .fact(Fact::Subscribes)
         .channels(Channels::Patterns)
         .flags(SUBSCRIBE)
         .complexity("O(N)")
@@ -30,19 +35,24 @@ pub const COMMANDS: &[Command] = &[
             "Listens for messages published to channels that match one or more patterns.",
         ),
     command("publish", 3, Group::PubSub, publish)
+        .fact(Fact::OfSentinel)
         .channels(Channels::First)
         .spread(Spread::Nodes(Merge::Sum))
         .flags(PUBLISH)
         .complexity("O(N+M)")
         .doc("2.0.0", "channel message", "Posts a message to a channel."),
     command("pubsub", -2, Group::PubSub, pubsub)
+        .fact(Fact::RunsOnEach)
+        .fact(Fact::AskedOfEachNode)
         .doc("2.8.0", "", "A container for Pub/Sub commands.")
         .subcommands(&[
-            command("pubsub|channels", -2, Group::PubSub, pubsub_channels)
-                .spread(Spread::Nodes(Merge::Union))
-                .flags(INSPECT)
-                .complexity("O(N)")
-                .doc("2.8.0", "[pattern]", "Returns the active channels."),
+            command("pubsub|channels", -2, Group::PubSub, |cx, args| {
+                pubsub_channels(cx, args, Kind::Channel)
+            })
+            .spread(Spread::Nodes(Merge::Union))
+            .flags(INSPECT)
+            .complexity("O(N)")
+            .doc("2.8.0", "[pattern]", "Returns the active channels."),
             command("pubsub|help", 2, Group::PubSub, pubsub_help)
                 .flags(flags([flag::LOADING, flag::STALE]))
                 .doc("6.2.0", "", "Returns helpful text about the different subcommands."),
@@ -50,17 +60,19 @@ pub const COMMANDS: &[Command] = &[
                 .spread(Spread::Nodes(Merge::Sum))
                 .flags(INSPECT)
                 .doc("2.8.0", "", "Returns a count of unique pattern subscriptions."),
-            command("pubsub|numsub", -2, Group::PubSub, pubsub_numsub)
+            command("pubsub|numsub", -2, Group::PubSub, |cx, args| pubsub_numsub(cx, args, Kind::Channel))
                 .spread(Spread::Nodes(Merge::Counts))
                 .flags(INSPECT)
                 .complexity("O(N)")
                 .doc("2.8.0", "[channel [channel ...]]", "Returns a count of subscribers to channels."),
-            command("pubsub|shardchannels", -2, Group::PubSub, pubsub_channels)
-                .spread(Spread::Nodes(Merge::Union))
-                .flags(INSPECT)
-                .complexity("O(N)")
-                .doc("7.0.0", "[pattern]", "Returns the active shard channels."),
-            command("pubsub|shardnumsub", -2, Group::PubSub, pubsub_numsub)
+            command("pubsub|shardchannels", -2, Group::PubSub, |cx, args| {
+                pubsub_channels(cx, args, Kind::Shard)
+            })
+            .spread(Spread::Nodes(Merge::Union))
+            .flags(INSPECT)
+            .complexity("O(N)")
+            .doc("7.0.0", "[pattern]", "Returns the active shard channels."),
+            command("pubsub|shardnumsub", -2, Group::PubSub, |cx, args| pubsub_numsub(cx, args, Kind::Shard))
                 .spread(Spread::Nodes(Merge::Counts))
                 .flags(INSPECT)
                 .complexity("O(N)")
@@ -70,11 +82,16 @@ pub const COMMANDS: &[Command] = &[
                     "Returns the count of subscribers of shard channels.",
                 ),
         ]),
-    command("punsubscribe", -1, Group::PubSub, punsubscribe).flags(SUBSCRIBE).complexity("O(N+M)").doc(
-        "2.0.0",
-        "[pattern [pattern ...]]",
-        "Stops listening to messages published to channels that match one or more patterns.",
-    ),
+    command("punsubscribe", -1, Group::PubSub, punsubscribe)
+        .fact(Fact::OfSentinel)
+        .fact(Fact::Subscribes)
+        .flags(SUBSCRIBE)
+        .complexity("O(N+M)")
+        .doc(
+            "2.0.0",
+            "[pattern [pattern ...]]",
+            "Stops listening to messages published to channels that match one or more patterns.",
+        ),
     command("spublish", 3, Group::PubSub, spublish)
         .channels(Channels::First)
         .spread(Spread::Nodes(Merge::Sum))
@@ -83,17 +100,21 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("7.0.0", "shardchannel message", "Post a message to a shard channel."),
     command("ssubscribe", -2, Group::PubSub, ssubscribe)
+        .fact(Fact::Subscribes)
         .channels(Channels::All)
         .flags(SUBSCRIBE)
         .keys(SHARDS)
         .complexity("O(N)")
         .doc("7.0.0", "shardchannel [shardchannel ...]", "Listens for messages published to shard channels."),
     command("subscribe", -2, Group::PubSub, subscribe)
+        .fact(Fact::OfSentinel)
+        .fact(Fact::Subscribes)
         .channels(Channels::All)
         .flags(SUBSCRIBE)
         .complexity("O(N)")
         .doc("2.0.0", "channel [channel ...]", "Listens for messages published to channels."),
     command("sunsubscribe", -1, Group::PubSub, sunsubscribe)
+        .fact(Fact::Subscribes)
         .flags(SUBSCRIBE)
         .keys(SHARDS)
         .complexity("O(N)")
@@ -102,11 +123,12 @@ pub const COMMANDS: &[Command] = &[
             "[shardchannel [shardchannel ...]]",
             "Stops listening to messages posted to shard channels.",
         ),
-    command("unsubscribe", -1, Group::PubSub, unsubscribe).flags(SUBSCRIBE).complexity("O(N)").doc(
-        "2.0.0",
-        "[channel [channel ...]]",
-        "Stops listening to messages posted to channels.",
-    ),
+    command("unsubscribe", -1, Group::PubSub, unsubscribe)
+        .fact(Fact::OfSentinel)
+        .fact(Fact::Subscribes)
+        .flags(SUBSCRIBE)
+        .complexity("O(N)")
+        .doc("2.0.0", "[channel [channel ...]]", "Stops listening to messages posted to channels."),
 ];
 
 /// SUBSCRIBE channel [channel ...]
@@ -168,7 +190,7 @@ fn send(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
 /// Whether PUBLISH runs only on this node, which must then pass the message to the others. This is the case
 /// in scripts and transactions; otherwise the request itself is sent to all nodes.
 fn is_alone(cx: &Cx) -> bool {
-    cx.state.cluster.is_on() && (cx.client.in_script || cx.client.waiting == Waiting::Denied)
+    cx.state.cluster.is_on() && (cx.client.request.in_script || cx.client.request.waiting == Waiting::Denied)
 }
 
 /// The words in the confirmations for subscribing and unsubscribing.
@@ -239,30 +261,24 @@ pub fn leave_all(state: &State, client: &mut Client) {
     client.note_interest(state);
 }
 
-/// The kind of channels that a PUBSUB subcommand refers to.
-fn kind_asked(cx: &Cx) -> Kind {
-    if cx.command.name.starts_with("pubsub|shard") { Kind::Shard } else { Kind::Channel }
-}
-
 /// PUBSUB
 fn pubsub(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     Err(error::wrong_arity(cx.command.name))
 }
 
 /// PUBSUB CHANNELS [pattern], PUBSUB SHARDCHANNELS [pattern]
-fn pubsub_channels(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+fn pubsub_channels(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
     if args.len() > 3 {
         return Err(error::bad_subcommand("PUBSUB", &args[1]));
     }
-    let names = cx.state.pubsub.names(kind_asked(cx), args.get(2));
+    let names = cx.state.pubsub.names(kind, args.get(2));
     cx.out.array(names.len());
     names.iter().for_each(|name| cx.out.bulk(name));
     Ok(())
 }
 
 /// PUBSUB NUMSUB [channel [channel ...]], PUBSUB SHARDNUMSUB [shardchannel [shardchannel ...]]
-fn pubsub_numsub(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let kind = kind_asked(cx);
+fn pubsub_numsub(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
     cx.out.array((args.len() - 2) * 2);
     for name in args.from(2) {
         cx.out.bulk(name);
@@ -279,7 +295,7 @@ fn pubsub_numpat(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// PUBSUB HELP
 fn pubsub_help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    crate::engine::command::reply_help(
+    crate::engine::table::command::reply_help(
         cx.out,
         "PUBSUB",
         &[

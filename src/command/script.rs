@@ -4,10 +4,12 @@ pub mod function;
 
 use super::server::container;
 use crate::cluster::metadata::Member;
-use crate::engine::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
 use crate::engine::error::{self, CmdError};
-use crate::engine::script_run::{self, Script};
-use crate::engine::spec;
+use crate::engine::run::script_run::{self, Script};
+use crate::engine::table::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::InProxy;
+use crate::engine::table::spec;
 use crate::script::Style;
 use crate::script::eval::{self, Digest, Source};
 use crate::script::stateful::Loans;
@@ -54,6 +56,7 @@ pub const COMMANDS: &[Command] = &[
             "Executes a read-only server-side Lua script.",
         ),
     command("evalsha", -3, Group::Scripting, evalsha)
+        .fact(Fact::CallsDigest)
         .flags(RUN)
         .keys(spec::SCRIPT)
         .complexity("depends on the commands that are run")
@@ -63,6 +66,7 @@ pub const COMMANDS: &[Command] = &[
             "Executes a server-side Lua script by SHA1 digest.",
         ),
     command("evalsha_ro", -3, Group::Scripting, evalsha_ro)
+        .fact(Fact::CallsDigest)
         .flags(RUN_READ_ONLY)
         .keys(spec::SCRIPT_READ)
         .complexity("depends on the commands that are run")
@@ -80,6 +84,7 @@ pub const COMMANDS: &[Command] = &[
                 "Sets the debug mode of server-side Lua scripts.",
             ),
             command("script|exists", -3, Group::Scripting, script_exists)
+                .in_proxy(InProxy::Passed)
                 .spread(Spread::Nodes(Merge::Greatest))
                 .flags(flags([flag::NOSCRIPT, flag::SCRIPT]))
                 .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
@@ -90,6 +95,7 @@ pub const COMMANDS: &[Command] = &[
                     "Determines whether server-side Lua scripts exist in the script cache.",
                 ),
             command("script|flush", -2, Group::Scripting, script_flush)
+                .in_proxy(InProxy::Passed)
                 .spread(Spread::Nodes(Merge::Same))
                 .flags(flags([flag::NOSCRIPT, flag::SCRIPT]))
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -97,6 +103,7 @@ pub const COMMANDS: &[Command] = &[
                 .history(&[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")])
                 .doc("2.6.0", "[ASYNC | SYNC]", "Removes all server-side Lua scripts from the script cache."),
             command("script|help", 2, Group::Scripting, script_help)
+                .in_proxy(InProxy::Answered)
                 .flags(flags([flag::LOADING, flag::STALE]))
                 .doc("5.0.0", "", "Returns helpful text about the different subcommands."),
             command("script|kill", 2, Group::Scripting, script_kill)
@@ -105,6 +112,7 @@ pub const COMMANDS: &[Command] = &[
                 .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
                 .doc("2.6.0", "", "Terminates a server-side Lua script during execution."),
             command("script|load", 3, Group::Scripting, script_load)
+                .in_proxy(InProxy::Passed)
                 .spread(Spread::Nodes(Merge::Same))
                 .flags(flags([flag::NOSCRIPT, flag::STALE, flag::SCRIPT]))
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -228,7 +236,7 @@ pub(crate) fn prepare(
     command: &Command,
     args: Args,
 ) -> Result<function::Undo, Busy> {
-    if command.name.starts_with("fcall") {
+    if command.is(Fact::CallsFunction) {
         function::prepare(state, spare, loans, &args[1])
     } else {
         Ok(function::Undo::Complete)
@@ -302,7 +310,7 @@ pub(super) fn kill(cx: &mut Cx, function: bool) -> Result<(), CmdError> {
                  script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
             ));
         }
-        Err(Unkillable::Other) => return Err(script_run::busy(cx.state, cx.client.is_proxy)),
+        Err(Unkillable::Other) => return Err(script_run::busy(cx.state, cx.client.is_peer())),
     }
     Ok(())
 }
@@ -333,7 +341,7 @@ fn script_debug(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// SCRIPT HELP
 fn script_help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    crate::engine::command::reply_help(
+    crate::engine::table::command::reply_help(
         cx.out,
         "SCRIPT",
         &[

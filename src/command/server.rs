@@ -14,11 +14,14 @@ pub mod shared_settings;
 pub mod slowlog;
 pub mod syntax;
 
-use crate::engine::blocking::{self, Nothing, Timeout};
-use crate::engine::client::{BackgroundJob, Survey, Waiting};
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
+use crate::engine::client::Waiting;
+use crate::engine::client::job::{BackgroundJob, Survey};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::engine::run::blocking::{self, Nothing, Timeout};
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
 use crate::state::snapshots::{self, Job, Stop};
 use shoal_protocol::resp::Args;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -58,6 +61,10 @@ pub const COMMANDS: &[Command] = &[
                 .doc("4.0.0", "name", "Refuses: there are no modules."),
         ]),
     command("monitor", -1, Group::Server, monitor)
+        .inspect(&Inspect {
+            refusal_on_each: |_| Some("ERR use MONITOR EACH to watch all nodes"),
+            ..Inspect::NONE
+        })
         .flags(flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE]))
         .doc(
             "1.0.0",
@@ -65,6 +72,7 @@ pub const COMMANDS: &[Command] = &[
             "Listens for all requests received by the server, or by each node, in real-time.",
         ),
     command("shutdown", -1, Group::Server, shutdown)
+        .fact(Fact::OfSentinel)
         .flags(flags([
             flag::ADMIN,
             flag::NOSCRIPT,
@@ -80,6 +88,8 @@ pub const COMMANDS: &[Command] = &[
         ])
         .doc("1.0.0", "[NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]", "Shuts the server down."),
     command("time", 1, Group::Server, time)
+        .fact(Fact::Anywhere)
+        .fact(Fact::RunsOnEach)
         .flags(flags([flag::LOADING, flag::STALE, flag::FAST]))
         .tips(&["nondeterministic_output"])
         .doc("2.6.0", "", "Returns the server time."),
@@ -178,7 +188,7 @@ fn shutdown(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let saves = save || !nosave && snapshots::has_rules(&cx.state.config);
     if saves && cx.state.scripts.is_busy() {
-        return Err(crate::engine::script_run::busy(cx.state, false));
+        return Err(crate::engine::run::script_run::busy(cx.state, false));
     }
     tracing::info!("SHUTDOWN: stopping");
     if saves {
@@ -204,7 +214,7 @@ fn time(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     // waits will end.
     let began = Duration::from_millis(cx.keys.now_ms.max(0) as u64);
     let is_long = cx.state.scripts.is_busy() && now >= began + Duration::from_secs(1);
-    let now = if cx.client.in_script && !is_long { began } else { now };
+    let now = if cx.client.request.in_script && !is_long { began } else { now };
     cx.out.array(2);
     cx.out.bulk_int(now.as_secs() as i64);
     cx.out.bulk_int(now.subsec_micros().into());
@@ -217,7 +227,7 @@ fn monitor(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if args.len() > 1 && !is_of_each {
         return Err(error::wrong_arity(cx.command.name));
     }
-    if cx.client.waiting != Waiting::Allowed {
+    if cx.client.request.waiting != Waiting::Allowed {
         return Err(CmdError::new("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
     if is_of_each {

@@ -3,11 +3,13 @@
 pub mod algebra;
 
 use crate::config::{id, notify};
-use crate::engine::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
 use crate::engine::encoding::set_limits;
 use crate::engine::error::{self, CmdError};
-use crate::engine::inspect::Inspect;
-use crate::engine::{parse, reply, scan, spec};
+use crate::engine::table::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
+use crate::engine::{parse, reply, scan};
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::store::partial::Part;
 use crate::store::types::set::{Set, SetLimits};
@@ -26,7 +28,7 @@ const MOVES: Inspect = Inspect::using(|args, _| Part::member(&args[3]));
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("sadd", -3, Group::Set, sadd)
+    command("sadd", -3, Group::Set, sadd).edits(Edit::Members)
         .flags(ADD)
         .keys(spec::INSERT)
         .complexity("O(N)")
@@ -57,12 +59,12 @@ pub const COMMANDS: &[Command] = &[
         "key member [member ...]",
         "Determines whether multiple members belong to a set.",
     ),
-    command("smove", 4, Group::Set, smove).inspect(&MOVES).spread(Spread::Together).flags(REMOVE).keys(spec::MOVE).doc(
+    command("smove", 4, Group::Set, smove).edits(Edit::Members).inspect(&MOVES).spread(Spread::Together).flags(REMOVE).keys(spec::MOVE).doc(
         "1.0.0",
         "source destination member",
         "Moves a member from one set to another.",
     ),
-    command("spop", -2, Group::Set, spop)
+    command("spop", -2, Group::Set, spop).edits(Edit::Drawn)
         .flags(REMOVE.or(flag::BY_RESULT))
         .keys(spec::ACCESS_DELETE)
         .tips(RANDOM)
@@ -80,7 +82,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .history(&[("2.6.0", "Added the optional `count` argument.")])
         .doc("1.0.0", "key [count]", "Get one or multiple random members from a set."),
-    command("srem", -3, Group::Set, srem)
+    command("srem", -3, Group::Set, srem).edits(Edit::Members)
         .flags(REMOVE)
         .keys(spec::DELETE)
         .complexity("O(N)")

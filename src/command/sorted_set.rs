@@ -8,11 +8,14 @@ pub mod pop;
 pub mod range;
 
 use crate::config::notify;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::encoding::sorted_set_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
-use crate::engine::{reply, scan, spec};
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
+use crate::engine::{reply, scan};
 use crate::store::types::listpack::Element;
 use crate::store::types::zset::{AddOptions, Added, Direction, Touch, ZSet};
 use crate::store::value::Stored;
@@ -24,13 +27,13 @@ const READ: Flags = flags([flag::READONLY, flag::FAST]);
 const SLOW_READ: Flags = flag::READONLY;
 const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
 
-const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::SortedSet, run)
 }
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    row("zadd", -4, zadd)
+    row("zadd", -4, zadd).inspect(&ADDS).edits(Edit::Members)
         .flags(WRITE.or(flag::SIGNAL))
         .keys(spec::UPDATE)
         .complexity("O(log(N))")
@@ -49,7 +52,7 @@ pub const COMMANDS: &[Command] = &[
         "key",
         "Returns the number of members in a sorted set.",
     ),
-    row("zincrby", 4, zincrby).flags(WRITE).keys(spec::ACCESS_UPDATE).complexity("O(log(N))").doc(
+    row("zincrby", 4, zincrby).edits(Edit::Members).flags(WRITE).keys(spec::ACCESS_UPDATE).complexity("O(log(N))").doc(
         "1.2.0",
         "key increment member",
         "Increments the score of a member in a sorted set.",
@@ -75,7 +78,7 @@ pub const COMMANDS: &[Command] = &[
             "key member [WITHSCORE]",
             "Returns the index of a member in a sorted set ordered by ascending scores.",
         ),
-    row("zrem", -3, zrem)
+    row("zrem", -3, zrem).edits(Edit::Members)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::DELETE)
         .complexity("O(M*log(N))")
@@ -436,6 +439,15 @@ fn zscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     reply.send(cx.out, next);
     Ok(())
 }
+
+/// What the engine can ask about ZADD and GEOADD, whose options end at the first number.
+pub(super) const ADDS: Inspect = Inspect {
+    is_conditional: |args| {
+        let is_option = |word: &&[u8]| word.iter().all(u8::is_ascii_alphabetic) && !parse::is(word, "inf");
+        args.iter().skip(2).take_while(is_option).any(|word| parse::is(word, "nx"))
+    },
+    ..Inspect::NONE
+};
 
 // Released paths.
 #[doc(hidden)]

@@ -8,10 +8,11 @@ pub mod info;
 pub mod read;
 
 use crate::config::{id, notify};
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::spec;
 use crate::store::types::stream::{Entry, Keep, Producers, References, Stream, StreamId, StreamLimits};
 use crate::text::number;
 use shoal_protocol::resp::{Args, Output};
@@ -22,7 +23,7 @@ const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("xadd", -5, Group::Stream, xadd)
+    command("xadd", -5, Group::Stream, xadd).edits(Edit::Trim)
         .flags(WRITE.or(flag::SIGNAL))
         .keys(spec::UPDATE)
         .tips(&["nondeterministic_output"])
@@ -44,7 +45,7 @@ pub const COMMANDS: &[Command] = &[
             "key [IDMP-DURATION idmp-duration] [IDMP-MAXSIZE idmp-maxsize]",
             "Sets the IDMP configuration parameters for a stream.",
         ),
-    command("xdel", -3, Group::Stream, xdel)
+    command("xdel", -3, Group::Stream, xdel).edits(Edit::Entries)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::DELETE)
         .complexity("O(N)")
@@ -53,7 +54,7 @@ pub const COMMANDS: &[Command] = &[
             "key id [id ...]",
             "Returns the number of messages after removing them from a stream.",
         ),
-    command("xdelex", -5, Group::Stream, xdelex)
+    command("xdelex", -5, Group::Stream, xdelex).edits(Edit::EntriesInGroups)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::DELETE)
         .complexity("O(N)")
@@ -86,7 +87,7 @@ pub const COMMANDS: &[Command] = &[
             "key end start [COUNT count]",
             "Returns the messages from a stream within a range of IDs in reverse order.",
         ),
-    command("xsetid", -3, Group::Stream, xsetid)
+    command("xsetid", -3, Group::Stream, xsetid).edits(Edit::Groups)
         .flags(WRITE)
         .keys(spec::UPDATE)
         .history(&[("7.0.0", "Added the `entries_added` and `max_deleted_entry_id` arguments.")])
@@ -95,7 +96,7 @@ pub const COMMANDS: &[Command] = &[
             "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
             "An internal command for replicating stream values.",
         ),
-    command("xtrim", -4, Group::Stream, xtrim)
+    command("xtrim", -4, Group::Stream, xtrim).edits(Edit::Trim)
         .flags(flag::WRITE)
         .keys(spec::DELETE)
         .tips(&["nondeterministic_output"])

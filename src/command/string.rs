@@ -5,14 +5,18 @@ pub mod bitmap;
 pub mod counter;
 pub mod hyperloglog;
 pub mod lcs;
+mod options;
 
 use super::keyspace::expire::expire_now;
 use crate::config::{id, notify};
-use crate::engine::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::text;
 use crate::engine::parse::{self, Time, is, operand};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
 use crate::memory;
 use crate::store::attachment::{OwnedTags, Tags};
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
@@ -28,12 +32,12 @@ const SLOW_KEEP: Flags = SLOW_WRITE.or(flag::KEEPS_STRINGS);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("append", 3, Group::String, append).flags(WRITE).keys(spec::INSERT).doc(
+    command("append", 3, Group::String, append).edits(Edit::Append).flags(WRITE).keys(spec::INSERT).doc(
         "2.0.0",
         "key value",
         "Appends a string to the value of a key. Creates the key if it doesn't exist.",
     ),
-    command("delex", -2, Group::String, delex).flags(flags([flag::WRITE, flag::FAST])).keys(spec::DELEX).doc(
+    command("delex", -2, Group::String, delex).inspect(&options::OF_DELEX).flags(flags([flag::WRITE, flag::FAST])).keys(spec::DELEX).doc(
         "8.4.0",
         "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
         "Deletes a key if its string value or the value's digest meets a condition.",
@@ -47,7 +51,7 @@ pub const COMMANDS: &[Command] = &[
         "key",
         "Returns the XXH3 hash of a string value as hexadecimal digits.",
     ),
-    command("get", 2, Group::String, get).flags(READ).keys(spec::READ).doc(
+    command("get", 2, Group::String, get).fact(Fact::ReadsStrings).flags(READ).keys(spec::READ).doc(
         "1.0.0",
         "key",
         "Returns the string value of a key.",
@@ -78,13 +82,13 @@ pub const COMMANDS: &[Command] = &[
             "key value",
             "Returns the previous string value of a key after setting it to a new value.",
         ),
-    command("mget", -2, Group::String, mget)
+    command("mget", -2, Group::String, mget).fact(Fact::ReadsStrings)
         .spread(Spread::Keys(1, Merge::Places))
         .flags(READ)
         .keys(spec::READ_ALL)
         .complexity("O(N)")
         .doc("1.0.0", "key [key ...]", "Atomically returns the string values of one or more keys."),
-    command("mset", -3, Group::String, mset)
+    command("mset", -3, Group::String, mset).inspect(&Inspect::REPLACING)
         .spread(Spread::Keys(2, Merge::Same))
         .flags(SLOW_KEEP)
         .keys(spec::OVERWRITE_PAIRS)
@@ -94,7 +98,7 @@ pub const COMMANDS: &[Command] = &[
             "key value [key value ...]",
             "Atomically creates or modifies the string values of one or more keys.",
         ),
-    command("msetex", -4, Group::String, msetex)
+    command("msetex", -4, Group::String, msetex).inspect(&options::OF_MSETEX)
         .flags(SLOW_KEEP)
         .keys(spec::OVERWRITE_COUNTED_PAIRS)
         .complexity("O(N)")
@@ -103,7 +107,7 @@ pub const COMMANDS: &[Command] = &[
             "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
             "Atomically sets the string values of several keys with a common expiration.",
         ),
-    command("msetnx", -3, Group::String, msetnx)
+    command("msetnx", -3, Group::String, msetnx).inspect(&Inspect::CONDITIONAL)
         .spread(Spread::Together)
         .flags(SLOW_KEEP)
         .keys(spec::INSERT_PAIRS)
@@ -113,12 +117,12 @@ pub const COMMANDS: &[Command] = &[
             "key value [key value ...]",
             "Atomically modifies the string values of one or more keys only when all keys don't exist.",
         ),
-    command("psetex", 4, Group::String, psetex).flags(SLOW_KEEP).keys(spec::OVERWRITE).doc(
+    command("psetex", 4, Group::String, psetex).inspect(&Inspect::REPLACING).flags(SLOW_KEEP).keys(spec::OVERWRITE).doc(
         "2.6.0",
         "key milliseconds value",
         "Sets both string value and expiration time in milliseconds of a key. The key is created if it doesn't exist.",
     ),
-    command("set", -3, Group::String, set)
+    command("set", -3, Group::String, set).inspect(&options::OF_SET)
         .flags(SLOW_KEEP)
         .keys(spec::SET)
         .history(&[
@@ -134,17 +138,17 @@ pub const COMMANDS: &[Command] = &[
             "key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] [TAGS tag-count tag [tag ...]]",
             "Sets the string value of a key, ignoring its type. The key is created if it doesn't exist.",
         ),
-    command("setex", 4, Group::String, setex).flags(SLOW_KEEP).keys(spec::OVERWRITE).doc(
+    command("setex", 4, Group::String, setex).inspect(&Inspect::REPLACING).flags(SLOW_KEEP).keys(spec::OVERWRITE).doc(
         "2.0.0",
         "key seconds value",
         "Sets the string value and expiration time of a key. Creates the key if it doesn't exist.",
     ),
-    command("setnx", 3, Group::String, setnx).flags(KEEP).keys(spec::OVERWRITE_IF_ABSENT).doc(
+    command("setnx", 3, Group::String, setnx).inspect(&Inspect::CONDITIONAL).flags(KEEP).keys(spec::OVERWRITE_IF_ABSENT).doc(
         "1.0.0",
         "key value",
         "Set the string value of a key only when the key doesn't exist.",
     ),
-    command("setrange", 4, Group::String, setrange).flags(SLOW_WRITE).keys(spec::UPDATE).doc(
+    command("setrange", 4, Group::String, setrange).edits(Edit::Bytes).flags(SLOW_WRITE).keys(spec::UPDATE).doc(
         "2.2.0",
         "key offset value",
         "Overwrites a part of a string value with another by an offset. Creates the key if it doesn't exist.",

@@ -4,13 +4,16 @@
 //! the keys that the user has no right to.
 
 use super::keyspace::database::scan_partitions;
-use crate::engine::command::{Command, Cx, Flags, Group, Merge, Run, Spread, category, command, flag, flags};
+use crate::engine::admit::permission::KeyFilter;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
-use crate::engine::permission::KeyFilter;
-use crate::engine::tagged::Selection;
-use crate::engine::tagged::exceeded;
-use crate::engine::{scan, spec};
+use crate::engine::scan;
+use crate::engine::table::command::{
+    Command, Cx, Flags, Group, Merge, Run, Spread, category, command, flag, flags,
+};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::spec;
+use crate::engine::tagged::{Selection, exceeded};
 use crate::state::acl::selector::Access;
 use crate::store::attachment::OwnedTags;
 use crate::store::entry::Entry;
@@ -22,11 +25,13 @@ const SEARCH: Flags = flags([flag::READONLY, flag::WHOLE]);
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
     row("tag.del", -3, tag_del)
+        .fact(Fact::Sliced)
         .spread(Spread::Partitions(Merge::Sum))
         .flags(flags([flag::WRITE, flag::WHOLE, flag::BY_RESULT]))
         .complexity("O(N) where N is the number of keys with the tags")
         .doc(SINCE, "<ANY | ALL> tag [tag ...]", "Deletes the keys that have any or all of some tags."),
     row("tag.get", 2, tag_get)
+        .fact(Fact::UsesExtras)
         .flags(flag::READONLY)
         .keys(spec::READ)
         .complexity("O(N) where N is the number of tags")
@@ -48,6 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "Iterates over the keys that have any or all of some tags.",
         ),
     row("tag.set", -2, tag_set)
+        .fact(Fact::UsesExtras)
         .flags(flags([flag::WRITE, flag::DENYOOM]))
         .keys(spec::UPDATE)
         .complexity("O(N) where N is the number of tags")

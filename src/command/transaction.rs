@@ -1,25 +1,25 @@
 //! MULTI, EXEC, DISCARD, WATCH, UNWATCH.
 //!
-//! EXEC itself is in [`call`](crate::engine::call), which enters the partitions of all queued commands at
+//! EXEC itself is in [`call`](crate::engine::run), which enters the partitions of all queued commands at
 //! once.
 
 use crate::engine::client::Multi;
-use crate::engine::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
-use crate::engine::multi;
-use crate::engine::spec;
+use crate::engine::run::multi;
+use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::spec;
 use shoal_protocol::resp::Args;
 
-const CONTROL: crate::engine::command::Flags =
+const CONTROL: crate::engine::table::command::Flags =
     flags([flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::FAST, flag::ALLOW_BUSY]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("multi", 1, Group::Transactions, multi).flags(CONTROL.or(flag::NO_MULTI)).doc(
-        "1.2.0",
-        "",
-        "Starts a transaction.",
-    ),
+    command("multi", 1, Group::Transactions, multi)
+        .fact(Fact::AheadOfProxied)
+        .flags(CONTROL.or(flag::NO_MULTI))
+        .doc("1.2.0", "", "Starts a transaction."),
     command("exec", 1, Group::Transactions, exec)
         .flags(flags([
             flag::NOSCRIPT,
@@ -36,6 +36,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("2.0.0", "", "Discards a transaction."),
     command("watch", -2, Group::Transactions, watch)
+        .fact(Fact::Watches)
         .flags(CONTROL.or(flag::NO_MULTI))
         .keys(spec::READ_META_ALL)
         .complexity("O(N)")
@@ -102,4 +103,4 @@ fn unwatch(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 // Released paths.
 #[doc(hidden)]
-pub use crate::engine::multi::{end_watches, leave, watches_hold};
+pub use crate::engine::run::multi::{end_watches, leave, watches_hold};

@@ -5,11 +5,12 @@ use super::socket::Stream;
 use super::{Connection, READ_ON_BYTES, note_too_much};
 use crate::broadcast::{settings, subscriptions};
 use crate::config::id;
-use crate::engine::client::{Conditions, Ending};
-use crate::engine::command::Merge;
-use crate::engine::route::Forwarded;
-use crate::engine::unconfirmed::{Answered, Revised};
-use crate::engine::upstream::Proxied;
+use crate::engine::client::Ending;
+use crate::engine::place::forwarded::Forwarded;
+use crate::engine::place::upstream::Proxied;
+use crate::engine::settle::Conditions;
+use crate::engine::settle::unconfirmed::{Answered, Revised};
+use crate::engine::table::command::Merge;
 use crate::routing;
 use crate::state::clients::limits;
 use crate::state::clients::{ClientShared, client_flag};
@@ -35,7 +36,7 @@ const KILLED_TIMEOUT: Duration = Duration::from_millis(500);
 impl Connection {
     /// Waits for other nodes, sends the output and continues according to how the turn ended.
     pub(super) async fn await_nodes(&mut self) -> Turn {
-        if let Some(proxied) = self.client.proxied.take() {
+        if let Some(proxied) = self.client.pipeline.proxied.take() {
             Box::pin(self.await_upstream(&proxied)).await;
         }
         let mut until = Instant::now() + proxy::REQUEST_TIMEOUT;
@@ -46,7 +47,7 @@ impl Connection {
             if self.client.ending == Ending::Now || self.is_over_output_limit(unix_ms()) {
                 return self.kill();
             }
-            if self.client.forwarded.is_empty() {
+            if self.client.pipeline.forwarded.is_empty() {
                 break;
             }
         }
@@ -95,16 +96,16 @@ impl Connection {
         let (protocol, client) = (self.codec.protocol(), &mut self.client);
         // The others may not have the rights for what they have sent.
         if client.is_free() {
-            fetch_ahead(&self.worker.state, client.db, protocol, &self.input, &mut client.fetches);
+            fetch_ahead(&self.worker.state, client.db, protocol, &self.input, &mut client.request.fetches);
         }
-        client.fetches.ended().await;
+        client.request.fetches.ended().await;
     }
 
     /// Waits for the answers to forwarded requests and for all that the replies depend on, and completes the output.
     async fn confirm(&mut self, until: &mut Instant) {
         let was_in_time = self.client.conditions.lease.end(&self.worker.state.cluster);
         let mut answered = Answered::default();
-        if !self.client.forwarded.is_empty() && !self.fetch_answers(&mut answered, until).await {
+        if !self.client.pipeline.forwarded.is_empty() && !self.fetch_answers(&mut answered, until).await {
             self.kill();
         }
         if self.client.ending == Ending::Now {
@@ -164,7 +165,7 @@ impl Connection {
                     false
                 }
                 Revised::Again(request) if may_ask => {
-                    self.client.forwarded.push(Forwarded { mark: self.output.mark(), ..*request });
+                    self.client.pipeline.forwarded.push(Forwarded { mark: self.output.mark(), ..*request });
                     false
                 }
                 Revised::Again(request) => {
@@ -205,9 +206,10 @@ impl Connection {
     /// Waits until the forwarded requests are `answered`. Returns false if the client has gone meanwhile. `until` is the
     /// deadline, which a request that blocks puts off.
     async fn fetch_answers(&mut self, answered: &mut Answered, until: &mut Instant) -> bool {
-        let parts = self.client.forwarded.iter().flat_map(|request| &request.parts);
+        let parts = self.client.pipeline.forwarded.iter().flat_map(|request| &request.parts);
         let tokens: Vec<u64> = parts.filter_map(|part| part.form.token()).collect();
-        let mut distributed = self.client.forwarded.iter().filter_map(|request| request.distributed.as_ref());
+        let mut distributed =
+            self.client.pipeline.forwarded.iter().filter_map(|request| request.distributed.as_ref());
         let may_wait = distributed.any(|distributed| distributed.may_wait());
         let shared = Arc::clone(&self.client.shared);
         let answered = routing::answer(&self.worker, &mut self.client, answered, until);

@@ -8,7 +8,7 @@
 use super::Batches;
 use crate::client::{self, Address, ClientError, Endpoint};
 use crate::engine::client::Client;
-use crate::engine::client::Migration;
+use crate::engine::client::job::Migration;
 use crate::engine::error::CmdError;
 use crate::state::clients::pause::Paused;
 use crate::state::clients::waiting::Waiter;

@@ -18,8 +18,9 @@ mod turn;
 
 pub use batch::Batches;
 
-use crate::engine::blocking;
-use crate::engine::client::{BackgroundJob, Blocked, Client, Ending};
+use crate::engine::client::job::BackgroundJob;
+use crate::engine::client::{Blocked, Client, Ending};
+use crate::engine::run::blocking;
 use crate::memory;
 use crate::persistence;
 use crate::routing::network;
@@ -215,7 +216,7 @@ impl Connection {
     /// for which its task need not wake up.
     fn leave_batch(&mut self, turn: Turn) {
         self.is_joined = false;
-        self.next = (turn != Turn::Done || self.client.errand.is_some()).then_some(turn);
+        self.next = (turn != Turn::Done || self.client.request.errand.is_some()).then_some(turn);
         let waker = std::mem::replace(&mut self.waker, Waker::noop().clone());
         if self.poll_event(&mut Context::from_waker(&waker)).is_ready() {
             waker.wake_by_ref();
@@ -238,13 +239,15 @@ impl Connection {
         loop {
             match turn {
                 Turn::Again => self.worker.give_way().await,
-                Turn::Reserved if self.client.fetches.are_awaited() => Box::pin(self.await_fetches()).await,
+                Turn::Reserved if self.client.request.fetches.are_awaited() => {
+                    Box::pin(self.await_fetches()).await
+                }
                 Turn::Reserved => Box::pin(network::released(&self.worker.state)).await,
                 Turn::AwaitNodes => {
                     let after = self.after;
                     turn = Box::pin(self.await_nodes()).await;
                     // The clients of other nodes come last: a distributed transaction has run only now.
-                    if let Some(work) = self.client.other_clients.take() {
+                    if let Some(work) = self.client.request.other_clients.take() {
                         Box::pin(self.reach_other_clients(*work)).await;
                         (self.after, turn) = (after, Turn::AwaitNodes);
                     }
@@ -257,8 +260,8 @@ impl Connection {
                 self.has_gone_on();
             }
         }
-        if let Some(errand) = self.client.errand.take()
-            && let Some(blocked) = &self.client.blocked
+        if let Some(errand) = self.client.request.errand.take()
+            && let Some(blocked) = &self.client.request.blocked
         {
             let (worker, waiter) = (Rc::clone(&self.worker), Arc::clone(&blocked.waiter));
             let written = self.client.written;
@@ -322,7 +325,7 @@ impl Connection {
             return Poll::Ready(Event::Released);
         }
         if self.waits() {
-            if self.client.blocked.is_some() && self.poll_timer(task).is_ready() {
+            if self.client.request.blocked.is_some() && self.poll_timer(task).is_ready() {
                 return Poll::Ready(Event::TimeUp);
             }
             // Reading on is the only way to notice that a blocked client has gone, and lets a client finish
@@ -332,7 +335,7 @@ impl Connection {
             }
         }
         if self.has_ended {
-            return if self.output.is_empty() || self.client.blocked.is_some() {
+            return if self.output.is_empty() || self.client.request.blocked.is_some() {
                 Poll::Ready(Event::Closed)
             } else {
                 Poll::Pending
@@ -343,7 +346,7 @@ impl Connection {
 
     /// Whether incoming requests are set aside instead of run.
     fn waits(&self) -> bool {
-        self.is_paused || self.full || self.client.blocked.is_some()
+        self.is_paused || self.full || self.client.request.blocked.is_some()
     }
 
     /// Holds the next request until the pause is over.
@@ -387,7 +390,9 @@ impl Connection {
 
     /// Ready when the wait of the blocked request is due to end.
     fn poll_timer(&mut self, task: &mut Context<'_>) -> Poll<()> {
-        let Some(due) = self.client.blocked.as_ref().and_then(Blocked::due) else { return Poll::Pending };
+        let Some(due) = self.client.request.blocked.as_ref().and_then(Blocked::due) else {
+            return Poll::Pending;
+        };
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due.into())));
         timer.as_mut().poll(task)
     }
@@ -395,7 +400,7 @@ impl Connection {
     /// Ends the wait of a blocked request, which is due.
     fn give_up_waiting(&mut self) -> Turn {
         self.timer = None;
-        if self.client.blocked.is_none() {
+        if self.client.request.blocked.is_none() {
             return Turn::Done;
         }
         let worker = &self.worker;
@@ -411,7 +416,7 @@ impl Connection {
 
     /// Sends pending output, then continues with the input set aside unless the connection still waits.
     fn resume(&mut self) -> Turn {
-        if let Some(request) = self.client.again.take() {
+        if let Some(request) = self.client.request.again.take() {
             let rest = std::mem::take(&mut self.input);
             request.as_args().write_request(&mut self.input);
             self.input.extend_from_slice(&rest);

@@ -2,7 +2,7 @@
 
 use super::Connection;
 use crate::broadcast::clients::{self, Share};
-use crate::engine::other_clients::OtherClients;
+use crate::engine::client::other_clients::OtherClients;
 
 impl Connection {
     /// Asks the other nodes, and replaces the markers in the output. All other replies must be confirmed, as they move.

@@ -3,8 +3,8 @@
 use super::socket::Stream;
 use super::{Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, note_too_much};
 use crate::config::id;
-use crate::engine::call::RequestContext;
 use crate::engine::client::Ending;
+use crate::engine::context::RequestContext;
 use crate::memory::{Loan, is_worth_lending};
 use crate::worker::Buffers;
 use crate::worker::codec::Turn;
@@ -179,8 +179,8 @@ impl Connection {
         ahead.set_on_stack(pause.is_some());
         let ran = self.codec.run(&mut context, ahead);
         self.client.conditions.lease.try_pass(&state.cluster);
-        if !self.client.fetches.is_empty() && ran.1 == Turn::Done {
-            self.client.fetches.clear();
+        if !self.client.request.fetches.is_empty() && ran.1 == Turn::Done {
+            self.client.request.fetches.clear();
         }
         ran
     }
@@ -251,11 +251,11 @@ impl Connection {
     /// Whether the output may be sent: it depends on no other node and not on the log, or all of them have answered.
     #[inline]
     fn is_settled(&self) -> bool {
-        self.client.proxied.is_none()
+        self.client.pipeline.proxied.is_none()
             && (!self.worker.state.writes_effects() && !self.client.conditions.waits.has_removals()
-                || self.client.forwarded.is_empty()
+                || self.client.pipeline.forwarded.is_empty()
                     && self.client.conditions.is_empty()
-                    && self.client.other_clients.is_none())
+                    && self.client.request.other_clients.is_none())
     }
 
     /// Sends what the socket takes.

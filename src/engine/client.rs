@@ -1,31 +1,39 @@
 //! A connection's own state, as commands see and change it.
 //!
-//! This state belongs to the connection's worker; [`ClientShared`] holds what other threads may access.
+//! What it remembers is apart from who it is (`caller.rs`), and from the state of its request in flight (`request.rs`).
+//! All this belongs to the connection's worker; [`ClientShared`] holds what other threads may access.
 
-use super::blocking::{Nothing, Timeout};
-use super::report::Report;
-use super::route::Forwarded;
+mod caller;
+pub mod client_filter;
+pub mod job;
+pub(crate) mod other_clients;
+mod request;
+mod subscriptions;
+
+pub use caller::{Caller, Peer};
+pub use request::{Blocked, InFlight, Waiting, WouldWait};
+pub use subscriptions::Subscriptions;
+
+use super::keys::tracking::Tracked;
+use super::place::forwarded::Pipeline;
+use super::record::report::Report;
+use super::settle::unconfirmed::Unconfirmed;
 use super::table::Row;
-use super::tracking::Tracked;
-use super::unconfirmed::Unconfirmed;
+use super::table::command::{Command, flag};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
 use crate::state::acl::User;
-use crate::state::clients::waiting::Waiter;
 use crate::state::clients::{ClientShared, client_flag};
-use crate::state::cluster::{Cluster, LeaseCheck, SettingsProposal};
+use crate::state::cluster::Cluster;
+use crate::state::import::is_importer;
 use crate::state::keyspace::partition::{DbKey, PartitionSet};
 use crate::state::pubsub::Kind;
 use crate::state::pubsub::tracking::Author;
-use crate::state::replication::Waits;
-use crate::state::replication::completions::Attempt;
-use crate::state::transaction::Caller;
-use crate::state::transaction::WatchedKey;
+use crate::state::transaction::{self, WatchedKey};
 use shoal_protocol::resp::OwnedArgs;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 /// A transaction being queued.
 #[derive(Default)]
@@ -67,185 +75,6 @@ pub enum ReplyMode {
     Skip,
 }
 
-/// The subscriptions of a connection. Sorted, so that leaving all of them is confirmed in an order that
-/// clients can expect.
-#[derive(Default)]
-pub struct Subscriptions {
-    channels: BTreeSet<Box<[u8]>>,
-    patterns: BTreeSet<Box<[u8]>>,
-    shards: BTreeSet<Box<[u8]>>,
-}
-
-impl Subscriptions {
-    fn of(&mut self, kind: Kind) -> &mut BTreeSet<Box<[u8]>> {
-        match kind {
-            Kind::Channel => &mut self.channels,
-            Kind::Pattern => &mut self.patterns,
-            Kind::Shard => &mut self.shards,
-        }
-    }
-
-    /// Adds a name; false if it is there already.
-    pub fn insert(&mut self, kind: Kind, name: &[u8]) -> bool {
-        self.of(kind).insert(name.into())
-    }
-
-    /// Removes a name; false if it is not there.
-    pub fn remove(&mut self, kind: Kind, name: &[u8]) -> bool {
-        self.of(kind).remove(name)
-    }
-
-    /// Removes all names of a kind.
-    pub fn take(&mut self, kind: Kind) -> Vec<Box<[u8]>> {
-        std::mem::take(self.of(kind)).into_iter().collect()
-    }
-
-    /// How many names of `kind` there are.
-    pub fn len(&self, kind: Kind) -> usize {
-        match kind {
-            Kind::Channel => self.channels.len(),
-            Kind::Pattern => self.patterns.len(),
-            Kind::Shard => self.shards.len(),
-        }
-    }
-
-    /// The count shown in confirmations, where channels and patterns are counted together.
-    pub fn counted_with(&self, kind: Kind) -> usize {
-        match kind {
-            Kind::Shard => self.shards.len(),
-            Kind::Channel | Kind::Pattern => self.channels.len() + self.patterns.len(),
-        }
-    }
-
-    /// Whether there are no subscriptions.
-    pub fn is_empty(&self) -> bool {
-        self.channels.is_empty() && self.patterns.is_empty() && self.shards.is_empty()
-    }
-}
-
-/// A blocked request.
-pub struct Blocked {
-    /// Its entry in the queues of the keys.
-    pub waiter: Arc<Waiter>,
-    /// Its deadline; `None` if it waits for ever.
-    pub deadline: Option<Instant>,
-    /// When to send it again, if no key changes before.
-    pub again_at: Option<Instant>,
-    /// The reply at the deadline.
-    pub nothing: Nothing,
-    /// The timeout it was given.
-    pub timeout: Timeout,
-    /// Whether the client wants no reply (CLIENT REPLY).
-    pub is_silent: bool,
-}
-
-impl Blocked {
-    /// When the wait ends if no key changes.
-    pub fn due(&self) -> Option<Instant> {
-        self.deadline.into_iter().chain(self.again_at).min()
-    }
-}
-
-/// A request that found nothing and would block.
-pub struct WouldWait {
-    /// The request to run again.
-    pub request: OwnedArgs,
-    /// Its timeout; `None` if it waits for ever.
-    pub timeout: Option<Duration>,
-    /// The reply at the deadline.
-    pub nothing: Nothing,
-}
-
-/// What a blocking command does if it finds nothing to take.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Waiting {
-    /// It blocks.
-    #[default]
-    Allowed,
-    /// It answers at once, as in a transaction or a script.
-    Denied,
-    /// It stores in `Client::would_wait` that it would block; the caller then waits for it.
-    Noted {
-        /// Whether the request has already waited.
-        waited: bool,
-    },
-    /// It is already blocked, and this is an attempt to serve it.
-    Served {
-        /// Set if this attempt found nothing either.
-        again: bool,
-    },
-}
-
-impl Waiting {
-    /// Whether the request has already waited.
-    pub fn has_waited(self) -> bool {
-        matches!(self, Waiting::Served { .. } | Waiting::Noted { waited: true })
-    }
-}
-
-/// A WAIT request, on which the connection is blocked.
-pub struct WaitRequest {
-    /// How many replicas must have the writes.
-    pub wanted: usize,
-    /// The deadline; `None` if it waits for ever.
-    pub deadline: Option<Instant>,
-}
-
-/// Work on other nodes or servers, done in a separate task while the connection is blocked.
-pub enum BackgroundJob {
-    /// WAIT: counts replicas.
-    Count(WaitRequest),
-    /// WAITAOF: counts the replicas whose logs are synced, and waits for those of the primaries if this says so.
-    CountLogged(WaitRequest, bool),
-    /// MIGRATE: transfers keys to another server.
-    Migrate(Migration),
-    /// SAVE and the like: saves or loads a snapshot.
-    Snapshot(crate::state::snapshots::Job),
-    /// SYNC: sends the client a snapshot.
-    Export,
-    /// CLUSTER EACH and the like: asks all nodes. The text is the address by which the client knows this one.
-    Survey(Survey, String),
-}
-
-/// What all nodes are asked for.
-pub enum Survey {
-    /// Their replies to a command.
-    Command(OwnedArgs),
-    /// Their part in HOTKEYS.
-    HotKeys(crate::state::stats::hot_keys::Order),
-    /// The lines of MONITOR.
-    Monitor,
-}
-
-/// What must hold before replies may be sent.
-#[derive(Default)]
-pub struct Conditions {
-    /// What replicas must acknowledge.
-    pub waits: Waits,
-    /// Changes that all nodes must have agreed on.
-    pub asked: Vec<Arc<SettingsProposal>>,
-    /// The version of this node's subscriptions that other nodes must know.
-    pub interest: Option<u64>,
-    /// The lease under which data was read.
-    pub lease: LeaseCheck,
-}
-
-impl Conditions {
-    /// Whether there are none.
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.waits.is_empty() && self.asked.is_empty() && self.interest.is_none() && !self.lease.is_due
-    }
-
-    /// Adds those of further replies.
-    pub fn append(&mut self, more: Conditions) {
-        self.waits.append(more.waits);
-        self.asked.extend(more.asked);
-        self.interest = self.interest.max(more.interest);
-        self.lease.is_due |= more.lease.is_due;
-    }
-}
-
 /// Whether and how a connection is being closed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Ending {
@@ -261,6 +90,12 @@ pub enum Ending {
 pub struct Client {
     /// What other threads see of it.
     pub shared: Arc<ClientShared>,
+    /// Who sends its requests.
+    pub caller: Caller,
+    /// The author of the changes its commands make.
+    pub author: Author,
+
+    // What it remembers between requests.
     /// The selected database.
     pub db: usize,
     /// Its user: the default user until it logs in.
@@ -285,74 +120,23 @@ pub struct Client {
     pub subscriptions: Subscriptions,
     /// The settings of CLIENT TRACKING.
     pub tracking: Option<Tracked>,
-    /// The blocked request, if any. No other request runs meanwhile.
-    pub blocked: Option<Blocked>,
-    /// Whether commands may block.
-    pub waiting: Waiting,
-    /// Set if a request found nothing and would block.
-    pub would_wait: Option<WouldWait>,
-    /// A blocked request whose keys are now served elsewhere. It runs again before any other.
-    pub again: Option<OwnedArgs>,
-    /// Requests for other nodes, in the order of their replies.
-    pub forwarded: Vec<Forwarded>,
-    /// The version of the map before the first of them was routed. Requests that are routed by different maps may take
-    /// different ways to one key.
-    pub(crate) routed_under: u64,
-    /// Requests for upstream servers, whose replies follow those.
-    pub(crate) proxied: Option<Box<super::upstream::Proxied>>,
-    /// The mean size of the answers to the last ones, in bytes.
-    pub answer_bytes: usize,
-    /// Whether one of them has a part for this node. Further requests must wait until that has run.
-    pub is_owed: bool,
-    /// Whether requests after the last one must wait for its answer.
-    pub is_barred: bool,
-    /// Whether messages are waiting that were sent before the running command ended subscriptions.
-    pub hears_less: bool,
-    /// Whether it acts for clients of another node. Its requests are never forwarded.
-    pub is_proxy: bool,
-    /// For a peer's request: the version of the map under which it was sent. One that arrives late may be
-    /// meant for an earlier time in which this node served its keys.
-    pub known: u64,
-    /// At a proxy client: which request it runs, if the partition keeps a record of it.
-    pub attempt: Attempt,
-    /// For a peer's request on the whole keyspace: the partitions it covers.
-    pub cover: Option<PartitionSet>,
-    /// Set if a peer's request did not run, as this node does not serve its keys.
-    pub refused: bool,
-    /// Set with `refused` if the request has a script that needs keys of other partitions.
-    pub(crate) strayed: Option<Box<super::distributed::Distributed>>,
-    /// How far its request has come, if that runs in slices and is to be called again.
-    pub(crate) progress: Option<Box<super::call::sliced::Progress>>,
-    /// What is fetched from upstream for its requests.
-    pub(crate) fetches: crate::state::warm::Fetches,
-    /// In which order the forwarded requests are sent.
-    pub(crate) waves: super::waves::Waves,
-    /// What CLIENT LIST, KILL and UNBLOCK have left to be done before their replies may be sent.
-    pub(crate) other_clients: Option<Box<super::other_clients::OtherClients>>,
+    /// The partitions it may have written to, for WAIT.
+    pub written: PartitionSet,
+    /// Number of commands run for it.
+    pub commands: u64,
+
+    // Its requests whose replies have not been sent.
+    /// The one that is running, or blocked.
+    pub request: InFlight,
+    /// Those that are answered elsewhere.
+    pub pipeline: Pipeline,
     /// What must hold before the replies written so far may be sent.
     pub conditions: Conditions,
     /// Which replies these are.
     pub(crate) unconfirmed: Unconfirmed,
     /// What a forwarded request has done, for its client's node to count.
     pub(crate) report: Report,
-    /// The author of the changes its commands make.
-    pub author: Author,
-    /// Set if the next request reads this node's copies.
-    pub reads_copy: bool,
-    /// What is known of the first key of the memcached request that is running.
-    pub(crate) located: Option<super::keys::Located>,
-    /// The partitions it may have written to, for WAIT.
-    pub written: PartitionSet,
-    /// Work that must be started for its blocked request.
-    pub errand: Option<BackgroundJob>,
-    /// Number of commands run for it.
-    pub commands: u64,
-    /// Whether memory was used up when the current script began.
-    pub script_oom: bool,
-    /// The database in which it began: that of a cache if it came by the cache's port, else 0.
-    pub(crate) first_db: usize,
-    /// Whether a script runs the current command.
-    pub in_script: bool,
+
     /// Whether it is being closed.
     pub ending: Ending,
     /// Whether it closes because its input can no longer be parsed.
@@ -371,22 +155,35 @@ impl Client {
         Client { authenticated: true, ..Client::new(shared, Arc::clone(state.acl.peer())) }
     }
 
-    /// A proxy client, which acts for clients of other nodes.
-    pub(crate) fn proxy(state: &State) -> Client {
-        Client { is_proxy: true, ..Client::detached(state) }
+    /// A client that acts for clients of other nodes.
+    pub fn for_peer(state: &State) -> Client {
+        Client { caller: Caller::Peer(Peer::default()), ..Client::detached(state) }
     }
 
     /// A client that runs commands for the `caller` of a distributed transaction, who is connected to `node`.
-    pub(crate) fn for_participant(state: &State, node: NodeId, caller: &Caller) -> Client {
+    pub(crate) fn for_participant(state: &State, node: NodeId, caller: &transaction::Caller) -> Client {
         let author =
             Author { node: if node == state.cluster.me() { 0 } else { node }, client: caller.client };
-        let Caller { no_touch, imports, .. } = *caller;
-        Client { author, no_touch, imports, waiting: Waiting::Denied, ..Client::proxy(state) }
+        let request = InFlight { waiting: Waiting::Denied, ..InFlight::default() };
+        Client {
+            author,
+            no_touch: caller.no_touch,
+            imports: caller.imports,
+            request,
+            ..Client::for_peer(state)
+        }
     }
 
     /// A new connection of `user`, which must log in unless this user needs no password.
     pub fn new(shared: Arc<ClientShared>, user: Arc<User>) -> Client {
+        let caller = match shared.has_flag(client_flag::EMBEDDED) {
+            true => Caller::Embedded,
+            false if is_importer(shared.id) => Caller::Importer,
+            false => Caller::Socket { first_db: 0 },
+        };
         Client {
+            caller,
+            author: Author { node: 0, client: shared.id },
             db: 0,
             authenticated: user.is_open(),
             user,
@@ -399,49 +196,72 @@ impl Client {
             is_unpaused: false,
             subscriptions: Subscriptions::default(),
             tracking: None,
-            blocked: None,
-            waiting: Waiting::Allowed,
-            would_wait: None,
-            again: None,
-            forwarded: Vec::new(),
-            proxied: None,
-            routed_under: 0,
-            is_owed: false,
-            is_barred: false,
-            answer_bytes: 1 << 20,
-            hears_less: false,
-            is_proxy: false,
-            known: u64::MAX,
-            attempt: Attempt::default(),
-            cover: None,
-            refused: false,
-            strayed: None,
-            progress: None,
-            fetches: Default::default(),
-            waves: super::waves::Waves::default(),
-            other_clients: None,
+            written: PartitionSet::default(),
+            commands: 0,
+            request: InFlight::default(),
+            pipeline: Pipeline::default(),
             conditions: Conditions::default(),
             unconfirmed: Unconfirmed::default(),
             report: Report::default(),
-            author: Author { node: 0, client: shared.id },
-            reads_copy: false,
-            located: None,
-            written: PartitionSet::default(),
-            errand: None,
-            commands: 0,
-            script_oom: false,
-            first_db: 0,
-            in_script: false,
             ending: Ending::No,
             is_lost: false,
             shared,
         }
     }
 
-    /// Whether it writes what a source that is followed has sent (REPLICAOF).
+    /// What a peer says about the request, if the client acts for one.
+    #[inline(always)]
+    pub fn peer(&self) -> Option<&Peer> {
+        if let Caller::Peer(peer) = &self.caller { Some(peer) } else { None }
+    }
+
+    /// [`Client::peer`], to change it.
+    #[inline(always)]
+    pub fn peer_mut(&mut self) -> Option<&mut Peer> {
+        if let Caller::Peer(peer) = &mut self.caller { Some(peer) } else { None }
+    }
+
+    /// Whether it acts for a peer.
+    #[inline(always)]
+    pub fn is_peer(&self) -> bool {
+        self.peer().is_some()
+    }
+
+    /// The version of the map under which its request was placed. A caller on this node always knows the latest.
+    pub(crate) fn known(&self) -> u64 {
+        self.peer().map_or(u64::MAX, |peer| peer.known)
+    }
+
+    /// The partitions that its request on the whole keyspace covers.
+    pub(crate) fn cover(&self) -> PartitionSet {
+        self.peer().and_then(|peer| peer.cover).unwrap_or(PartitionSet::ALL)
+    }
+
+    /// Tells a peer that this node does not serve the keys of its request. Other callers' requests are placed again.
+    pub(crate) fn refuse(&mut self) {
+        self.peer_mut().into_iter().for_each(|peer| peer.refused = true);
+    }
+
+    /// Whether a peer's request was [refused](Client::refuse).
+    #[inline]
+    pub fn is_refused(&self) -> bool {
+        self.peer().is_some_and(|peer| peer.refused)
+    }
+
+    /// The database in which it began.
+    pub(crate) fn first_db(&self) -> usize {
+        if let Caller::Socket { first_db } = self.caller { first_db } else { 0 }
+    }
+
+    /// Whether its changes are those of an importer, on this node or another.
     #[inline]
     pub(crate) fn is_importer(&self) -> bool {
-        crate::state::import::is_importer(self.author.client)
+        is_importer(self.author.client)
+    }
+
+    /// Whether a request for `command` would be queued for its transaction.
+    pub(crate) fn is_queueing(&self, command: &Command) -> bool {
+        self.multi.is_some() && !command.flags.has(flag::RUNS_IN_MULTI)
     }
 
     /// Closes it once its replies are sent.
@@ -497,7 +317,7 @@ impl Client {
     /// Records that the running command has ended subscriptions or flushed keys: messages that were sent before
     /// precede its reply.
     pub fn hear_less(&mut self) {
-        self.hears_less = self.shared.has_mail();
+        self.request.hears_less = self.shared.has_mail();
     }
 
     /// Selects a database.
@@ -545,8 +365,8 @@ impl Client {
     #[inline]
     pub(crate) fn begin_batch(&mut self, cluster: &Cluster) {
         self.conditions.lease.begin(cluster);
-        if self.forwarded.is_empty() {
-            self.routed_under = cluster.version();
+        if self.pipeline.forwarded.is_empty() {
+            self.pipeline.routed_under = cluster.version();
         }
     }
 
@@ -554,32 +374,14 @@ impl Client {
     /// partitions.
     #[inline]
     pub(crate) fn would_overtake(&self, cluster: &Cluster) -> bool {
-        self.is_owed || !self.forwarded.is_empty() && self.routed_under != cluster.version()
+        self.pipeline.is_owed
+            || !self.pipeline.forwarded.is_empty() && self.pipeline.routed_under != cluster.version()
     }
-}
-
-/// The parameters of a MIGRATE request.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Migration {
-    /// The host of the destination server.
-    pub host: String,
-    /// The port of the destination server, unchecked: connecting to an invalid one fails.
-    pub port: String,
-    /// The database on the destination server.
-    pub db: i64,
-    /// Maximum time to wait for each reply of the destination server.
-    pub timeout: Duration,
-    /// The keys to transfer.
-    pub keys: Vec<Vec<u8>>,
-    /// Whether to keep the keys on this server.
-    pub copy: bool,
-    /// Whether to replace existing keys on the destination server.
-    pub replace: bool,
-    /// The credentials for the destination server: a password, or a user name and a password; empty if there
-    /// are none.
-    pub login: Vec<Vec<u8>>,
 }
 
 // Released paths.
 #[doc(hidden)]
-pub use BackgroundJob as Errand;
+pub use {
+    super::settle::Conditions,
+    job::{BackgroundJob, BackgroundJob as Errand, Migration, Survey, WaitRequest},
+};

@@ -8,16 +8,19 @@
 //! ensure. A script that has the claim outside any cluster may access further keys; their partitions are locked on the
 //! way.
 
+pub(crate) mod access;
 mod attached;
 mod cached;
 mod changes;
 mod copied;
 mod effects;
 mod fields;
+mod hooks;
 mod long;
 mod restored;
 mod scripted;
 mod text;
+pub mod tracking;
 mod undo;
 mod warm;
 mod whole;
@@ -102,9 +105,9 @@ pub struct Keys<'a> {
     pub db: usize,
     /// Unix time in ms, constant during a command.
     pub now_ms: i64,
-    /// Keys that expire at this Unix time in ms or earlier do not exist. It is `now_ms`, except for a
-    /// connection that imports another server's data: this sees all keys.
+    /// Keys that expire at this Unix time in ms or earlier do not exist. It follows from `now_ms` and `sight`.
     pub due_ms: i64,
+    sight: Sight,
     /// Number of changes so far.
     pub dirty: u64,
     /// The client that runs the command.
@@ -132,6 +135,15 @@ pub struct Keys<'a> {
     known: u64,
     /// State that most commands do not need, kept apart so that it costs them nothing.
     rare: Option<Box<Rare>>,
+}
+
+/// Which keys a command sees.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sight {
+    /// Those that have not expired.
+    Present,
+    /// Expired ones too: the command has run at another server or at another time, which decides when they go.
+    All,
 }
 
 /// Those parts of [`Keys`] that few commands need.
@@ -197,6 +209,7 @@ impl<'a> Keys<'a> {
             db,
             now_ms,
             due_ms: now_ms,
+            sight: Sight::Present,
             dirty: 0,
             author: NOBODY,
             no_touch: false,
@@ -473,10 +486,14 @@ impl<'a> Keys<'a> {
         self.place(key).expect("just made")
     }
 
+    /// Lets the commands that follow see expired keys, and remove none.
+    pub(crate) fn see_expired(&mut self) {
+        (self.sight, self.due_ms) = (Sight::All, i64::MIN);
+    }
+
     /// Fixes the time of the commands that follow.
     pub(crate) fn set_time(&mut self, now_ms: i64) {
-        // A client that imports data sees expired keys.
-        if self.due_ms == self.now_ms {
+        if self.sight == Sight::Present {
             self.due_ms = now_ms;
         }
         self.now_ms = now_ms;
@@ -495,7 +512,7 @@ impl<'a> Keys<'a> {
     pub fn may_expire(&self) -> bool {
         !self.looks_only
             && self.state.pause.at(self.now_ms).is_none()
-            && self.due_ms != i64::MIN
+            && self.sight == Sight::Present
             && !self.state.keeps_expired()
     }
 

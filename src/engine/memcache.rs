@@ -1,8 +1,8 @@
 //! What the engine knows of memcached requests, which have no rows: their keys, and their words for the logs.
 
-use super::footprint::Footprint;
+use super::place::forwarded::{Form, Part, Target};
 use super::record;
-use super::route::{Form, Part, Target};
+use super::table::footprint::Footprint;
 use crate::config::id;
 use crate::state::State;
 use shoal_protocol::memcache::binary::{self, Frame};

@@ -1,55 +1,129 @@
-//! The path of a request to its command and back.
+//! The path of a request to its command and back. [`call`] leads it through seven stages, each of which is a folder.
 //!
-//! Every request goes through [`call`]: it finds the command's row, checks whether the request may run
-//! ([`permission`]), locks the partitions, runs the function and records the call ([`record`]). Requests for
-//! keys of other nodes are forwarded ([`route`]) or run as distributed transactions ([`distributed`]). Replicas
-//! apply changes with [`replay`].
+//! | stage | question | what acts there |
+//! |---|---|---|
+//! | [`table`] | Which command is it, and what does it need? | `rename-command` |
+//! | [`admit`] | May it run now? | **ACLs**, `maxmemory` and the **quotas** of caches, subscribers' limits, a slow script, REPLICAOF, `min-replicas-to-write`, snapshots and failing disks, CLIENT PAUSE |
+//! | [`place`] | Where does it run? | proxy mode, forwarding, redirections, distributed transactions |
+//! | [`run`] | Which partitions does it lock, and does it block? | MULTI, scripts, blocking commands |
+//! | [`keys`] | What happens to its keys before and after? | **warm mode**, the rules of caches, expiry, undo, effects for replicas and the log, events, client-side caching |
+//! | [`record`] | What is counted? | command statistics, the **slow log**, LATENCY, MONITOR, HOTKEYS |
+//! | [`settle`] | When may its reply leave? | records for retries, the lease, replicas, the log, CLIENT REPLY |
 //!
-//! The commands themselves are in `command/`. They work with [`command::Cx`], [`keys`], [`parse`] and [`error`].
+//! Nothing here waits. A request that cannot go on does nothing and says why ([`Flow`]), and its connection calls again.
+//! Commands in a transaction or script are admitted one by one and enter at [`run`]. Requests of memcached's protocols take
+//! the same stages from `command/memcache.rs`. Replicas apply changes with [`replay`].
+//!
+//! The commands themselves are in `command/`. They work with [`table::command::Cx`], [`keys`], [`parse`] and [`error`].
 
-pub mod blocking;
-pub mod call;
+pub mod admit;
 pub mod client;
-pub mod client_filter;
 pub mod clock;
-pub mod command;
-pub mod distributed;
+pub mod context;
 pub mod encoding;
 pub mod error;
-pub(crate) mod footprint;
-pub(crate) mod hot_keys;
-pub(crate) mod inspect;
 pub mod keys;
 pub(crate) mod memcache;
-pub(crate) mod merge;
-pub mod min_replicas;
-pub mod multi;
-pub(crate) mod needs;
-pub(crate) mod other_clients;
 pub mod parse;
-pub mod permission;
+pub mod place;
 pub mod pubsub;
 pub mod record;
-pub mod rename;
 pub mod replay;
 pub mod reply;
-pub(crate) mod report;
-pub mod route;
-pub(crate) mod saving;
+pub mod run;
 pub mod scan;
-pub mod script_run;
-pub mod spec;
+pub mod settle;
 pub mod table;
 pub(crate) mod tagged;
-pub mod tracking;
-pub(crate) mod unconfirmed;
-pub(crate) mod upstream;
-pub(crate) mod warm;
-pub(crate) mod waves;
 
-#[doc(hidden)]
-pub mod excerpt {
-    pub use super::call::run;
+use crate::config::features::Features;
+use admit::Admission;
+use context::{Flow, Prefetched, RequestContext};
+use keys::{Keys, Located, Routed};
+use shoal_protocol::resp::Args;
+use table::Row;
+use table::command::flag;
+
+/// Runs one request.
+pub fn call(context: &mut RequestContext, args: Args, prefetched: &Prefetched) -> Flow {
+    let features = context.features();
+    if features.any(Features::RENAMES) {
+        return table::rename::call(context, args, |context, own| {
+            call_by_own_name(context, features, own, &Prefetched::default())
+        });
+    }
+    call_by_own_name(context, features, args, prefetched)
+}
+
+#[inline(always)]
+fn call_by_own_name(
+    context: &mut RequestContext,
+    features: Features,
+    args: Args,
+    prefetched: &Prefetched,
+) -> Flow {
+    let found = prefetched.row.or_else(|| table::find(args).ok());
+    let row = match admit::request(context, features, found, args) {
+        Admission::Run(row) => row,
+        Admission::Stop(flow) => return flow,
+    };
+    if features.any(Features::PROXY)
+        && let Some(flow) = place::upstream::intercept(context, row, args)
+    {
+        return flow;
+    }
+    let (flags, reply) = (row.command.flags, settle::Reply::begin(context));
+    let flow = if features.any(Features::MULTI) && !flags.has(flag::RUNS_IN_MULTI) {
+        if let Some(error) = place::redirect::moved(context, row.command, args) {
+            return admit::reject(context, args, &error);
+        }
+        run::multi::queue(context, row, args)
+    } else if flags.has(flag::EXEC) {
+        run::exec::call(context, row, args)
+    } else if flags.has(flag::SCRIPT) {
+        run::scripted::call(context, row, args, prefetched.key)
+    } else {
+        under_locks(context, row, args, prefetched.key, |context, keys| {
+            run::command(context, row, args, keys);
+            Flow::Next
+        })
+    };
+    if flow == Flow::Next {
+        reply.end(context, Some(row));
+    }
+    flow
+}
+
+/// The stages that need the partitions of a request. `execute` runs and records its command. `first` is what is known of
+/// its first key.
+#[inline(always)]
+fn under_locks<'s>(
+    context: &mut RequestContext<'s, '_>,
+    row: &'static Row,
+    args: Args,
+    first: Option<Located>,
+    execute: impl FnOnce(&mut RequestContext<'s, '_>, &mut Keys<'s>) -> Flow,
+) -> Flow {
+    // Filled in place: moving what has just been stored in parts makes the processor wait.
+    let mut keys = context.keys(Default::default(), Routed::new());
+    if let Some(flow) = run::lock(context, row, args, first, &mut keys) {
+        return flow;
+    }
+    // Only the lock keeps a partition from moving to another node.
+    if let Some(flow) = place::forward(context, row, args, keys.held()) {
+        return flow;
+    }
+    if let Some(flow) = keys.prepare(context.client, row.command, args) {
+        return flow;
+    }
+    match execute(context, &mut keys) {
+        Flow::Next => settle::answer(context, row, &mut keys),
+        unfinished => {
+            settle::release(context, &mut keys);
+            return unfinished;
+        }
+    }
+    Flow::Next
 }
 
 // Released paths.
@@ -60,4 +134,25 @@ pub use crate::replication::follower as follow;
 #[doc(hidden)]
 pub use crate::routing::dedup as recall;
 #[doc(hidden)]
-pub use route as forward;
+pub use {
+    admit::{min_replicas, permission},
+    client::client_filter,
+    keys::tracking,
+    place::{self as forward, self as route, distributed},
+    run::{blocking, multi, script_run},
+    table::{command, rename, spec},
+};
+
+#[doc(hidden)]
+pub mod call {
+    pub use super::call;
+    pub use super::context::{
+        Flow, Prefetched, Prefetched as Foreseen, RequestContext, RequestContext as Site,
+    };
+    pub use super::{run::command as run, table::needs::Needs};
+}
+
+#[doc(hidden)]
+pub mod excerpt {
+    pub use super::call::run;
+}

@@ -93,3 +93,14 @@ pub fn operand<'a>(args: &Args<'a>, at: &mut usize) -> Result<&'a [u8], CmdError
     *at += 1;
     args.get(*at).ok_or(error::SYNTAX)
 }
+
+/// Whether any of `options` is among the `words` before a list of tags or fields.
+pub(crate) fn has_option(words: Args, options: &[&str]) -> bool {
+    let mut words = words.iter().take_while(|word| !is(word, "tags") && !is(word, "fields"));
+    words.any(|word| options.iter().any(|option| is(word, option)))
+}
+
+/// Whether the argument at `index` is one of the `count` after `word`.
+pub(crate) fn follows(args: Args, index: usize, word: &str, count: usize) -> bool {
+    (1..=count).any(|back| index > back && is(&args[index - back], word))
+}

@@ -1,7 +1,8 @@
 //! What subscriptions change about running a request: which commands are allowed, and messages that wait for a commit.
 
-use super::command::Command;
 use super::error::CmdError;
+use super::table::command::Command;
+use super::table::facts::Fact;
 use crate::state::State;
 use crate::state::pubsub::Kind;
 
@@ -23,18 +24,18 @@ impl Message {
 /// Whether a command is allowed on a RESP2 connection with subscriptions, where other replies could not be
 /// distinguished from messages.
 pub fn allowed_while_subscribed(command: &Command) -> bool {
-    command.name.ends_with("subscribe") || matches!(command.name, "ping" | "quit" | "reset")
+    command.is(Fact::Subscribes) || command.is(Fact::WhileSubscribed)
 }
 
 /// The error for any other command.
 pub fn not_while_subscribed(command: &Command) -> CmdError {
-    let name = command.name;
     CmdError::with(format!(
-        "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+        "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+        command.name
     ))
 }
 
 /// Whether a command replies with messages, which are sent even if the client has disabled replies.
 pub fn answers_by_messages(command: &Command) -> bool {
-    command.name.ends_with("subscribe")
+    command.is(Fact::Subscribes)
 }

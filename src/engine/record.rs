@@ -1,19 +1,18 @@
-//! What is recorded about each command that ran: counters, the logs of COMMANDLOG, latency events, MONITOR, HOTKEYS.
+//! The stage that records each command that ran: counters, the logs of COMMANDLOG, latency events, MONITOR, HOTKEYS.
 //!
 //! After a command a few numbers are compared with thresholds; only commands that exceed one cost more time.
-//! Secrets never reach a log or a monitor: [`is_secret`] knows their positions.
+//! Secrets never reach a log or a monitor: the command's row knows their positions.
 //!
 //! A forwarded request is recorded at its client's node: where it runs, these functions write a report (`report.rs`).
 
-use super::call::RequestContext;
+pub(crate) mod hot_keys;
+pub(crate) mod report;
+
 use super::client::Client;
-use super::command::{Command, flag};
+use super::context::RequestContext;
 use super::error::CmdError;
-use super::hot_keys;
-use super::report;
 use super::table::Row;
-use crate::config::cache::is_setting;
-use crate::config::upstream::has_password;
+use super::table::command::{Command, flag};
 use crate::config::{Config, id};
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
@@ -36,7 +35,7 @@ pub struct Cost {
 /// Counts a call of a command. A blocked command counts once it is served.
 #[inline(always)]
 pub(crate) fn count(context: &mut RequestContext, row: &Row, cost: Cost) {
-    if context.client.blocked.is_none() && !context.client.report.is_on() {
+    if context.client.request.blocked.is_none() && !context.client.report.is_on() {
         context.stats.note_calls(row.id, 1, cost.nanos);
         context.client.commands += 1;
     }
@@ -89,7 +88,7 @@ pub(crate) fn answered(
     let cost = Cost { nanos, reply: reply.len() };
     count(context, row, cost);
     served(context.state, context.stats, &context.client.shared, row, args, cost);
-    if !context.client.in_script {
+    if !context.client.request.in_script {
         hot_keys::count(context.state, &context.client.shared, row.command, args, cost);
     }
 }
@@ -112,7 +111,7 @@ pub fn ran(context: &mut RequestContext, row: &Row, args: Args, cost: Cost) {
     if context.client.report.is_on() {
         return report::ran(context.client, row, args, cost);
     }
-    if context.client.blocked.is_none() {
+    if context.client.request.blocked.is_none() {
         served(context.state, context.stats, &context.client.shared, row, args, cost);
     }
     if context.state.monitors.is_watched() {
@@ -124,7 +123,7 @@ pub fn ran(context: &mut RequestContext, row: &Row, args: Args, cost: Cost) {
 #[cold]
 fn watched(context: &RequestContext, command: &Command, args: Args, cost: Cost) {
     let (state, client) = (context.state, &*context.client);
-    if client.blocked.is_none() && !client.in_script {
+    if client.request.blocked.is_none() && !client.request.in_script {
         hot_keys::count(state, &client.shared, command, args, cost);
     }
     if state.monitors.any() && !command.flags.any(HIDDEN_FROM_MONITOR) && !is_shown_elsewhere(context) {
@@ -146,13 +145,13 @@ pub fn passed_on(context: &RequestContext, row: &Row, args: Args) {
 /// Shows the monitors a command that a script of this node's client ran on another node, if its arguments are known.
 pub(super) fn show_scripted(state: &State, db: usize, command: &Command, args: Args) {
     if state.monitors.any() && !args.is_empty() && !command.flags.any(HIDDEN_FROM_MONITOR) {
-        tell(state, db, "lua", args, &|index| is_secret(command, args, index));
+        tell(state, db, "lua", args, &|index| (command.inspect.is_secret)(args, index));
     }
 }
 
 /// Whether the client's node shows a request that it gets no report on. It does not know the commands of a script.
 fn is_shown_elsewhere(context: &RequestContext) -> bool {
-    context.client.is_proxy && !context.client.in_script
+    context.client.is_peer() && !context.client.request.in_script
 }
 
 /// Records a memcached request. `bytes` is the whole request, `began_ns` its start and `reply` the length of
@@ -256,7 +255,7 @@ fn log_memcached(
     }
 }
 
-const HIDDEN_FROM_MONITOR: super::command::Flags = flag::SKIP_MONITOR.or(flag::ADMIN);
+const HIDDEN_FROM_MONITOR: super::table::command::Flags = flag::SKIP_MONITOR.or(flag::ADMIN);
 
 /// Records an answered command of the connection `client`, which need not be the one whose turn this is.
 #[inline(always)]
@@ -315,7 +314,7 @@ fn note_command(state: &State, shared: &ClientShared, command: &Command, args: A
         extent: args.extent(),
         cause: if command.flags.has(flag::FAST) { "fast-command" } else { "command" },
         is_logged: !command.flags.has(flag::SKIP_SLOWLOG),
-        hidden: &|index| is_secret(command, args, index),
+        hidden: &|index| (command.inspect.is_secret)(args, index),
     };
     note(state, shared, &noted, cost);
 }
@@ -354,14 +353,14 @@ fn note(state: &State, shared: &ClientShared, noted: &Noted, cost: Cost) {
 /// Shows a request to the monitors: `+<time> [<db> <addr>] "<arg>" ...`.
 #[cold]
 pub fn monitor(state: &State, client: &Client, command: &Command, args: Args) {
-    show(state, client, args, &|index| is_secret(command, args, index));
+    show(state, client, args, &|index| (command.inspect.is_secret)(args, index));
 }
 
 fn show(state: &State, client: &Client, args: Args, hidden: &dyn Fn(usize) -> bool) {
     if client.shared.has_flag(client_flag::INTERNAL) {
         return;
     }
-    tell(state, client.db, if client.in_script { "lua" } else { &client.shared.addr }, args, hidden);
+    tell(state, client.db, if client.request.in_script { "lua" } else { &client.shared.addr }, args, hidden);
 }
 
 fn tell(state: &State, db: usize, addr: &str, args: Args, hidden: &dyn Fn(usize) -> bool) {
@@ -396,40 +395,6 @@ pub fn escape(bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Whether the argument at `index` is a password or reveals access rights.
-fn is_secret(command: &Command, args: Args, index: usize) -> bool {
-    /// Whether `index` is one of the `count` arguments after `word`.
-    fn follows(args: Args, index: usize, word: &[u8], count: usize) -> bool {
-        (1..=count).any(|back| {
-            index.checked_sub(back).is_some_and(|at| at > 0 && args[at].eq_ignore_ascii_case(word))
-        })
-    }
-    match command.name {
-        "auth" => index > 0,
-        "hello" => follows(args, index, b"auth", 2),
-        "migrate" => follows(args, index, b"auth", 1) || follows(args, index, b"auth2", 2),
-        "acl|setuser" | "acl|deluser" | "acl|getuser" => index > 1,
-        "config|set" => {
-            index > 2 && index % 2 == 1 && Config::is_sensitive(&args[index - 1])
-                // A password after a user, without the quotes around both.
-                || index > 3 && index + 1 == args.len() && index.is_multiple_of(2) && Config::is_sensitive(&args[index - 2])
-                || has_password(&args[index])
-                || follows(args, index, b"cache", 1)
-                    && args[index].split(|byte| *byte == b' ').any(|word| word.contains(&b'=') && !is_setting(word))
-        }
-        "cache|set" => {
-            index > 2 && !is_setting(&args[index])
-                || has_password(&args[index])
-                || index > 0 && has_password(&args[index - 1])
-        }
-        "cluster|each" if index > 2 => match super::table::find(args.from(2)) {
-            Ok(row) if row.command.name != command.name => is_secret(row.command, args.from(2), index - 2),
-            _ => true,
-        },
-        _ => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -441,7 +406,7 @@ mod tests {
             let args: OwnedArgs = line.split(' ').collect();
             let args = args.as_args();
             let row = table::find(args).expect("a command");
-            (0..args.len()).filter(|&at| is_secret(row.command, args, at)).collect()
+            (0..args.len()).filter(|&at| (row.command.inspect.is_secret)(args, at)).collect()
         };
         assert_eq!(hidden("auth a b"), [1, 2]);
         assert_eq!(hidden("hello 3 AUTH user pass SETNAME x"), [3, 4]);

@@ -3,11 +3,10 @@
 
 use super::client::{Client, Waiting};
 use super::clock::Clock;
-use super::command::{Command, Cx, flag};
 use super::encoding;
 use super::keys::{Keys, Routed};
-use super::needs;
-use super::table;
+use super::table::command::{Command, Cx, flag};
+use super::table::{self, needs};
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::events::silently;
@@ -273,7 +272,7 @@ impl Replayer {
         clock.unix_ms = clock.unix_ms.max(!clock.unix_ms);
         let mut keys = Keys::new(state, stats, held, Routed::new(), db, clock.unix_ms);
         if sees_expired {
-            keys.due_ms = i64::MIN;
+            keys.see_expired();
         }
         keys.author = self.author;
         keys.confine();
@@ -281,7 +280,7 @@ impl Replayer {
         // The command changed something on the primary, so it does not block here. Like a request that has
         // waited, it ignores keys of another type.
         let blocks = row.command.flags.has(flag::BLOCKING);
-        self.client.waiting = if blocks { Waiting::Served { again: false } } else { Waiting::Denied };
+        self.client.request.waiting = if blocks { Waiting::Served { again: false } } else { Waiting::Denied };
         let (client, out) = (&mut self.client, &mut self.out);
         let mut cx =
             Cx { state, stats, client, keys: &mut keys, out, clock, pause: None, command: row.command };

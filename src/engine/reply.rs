@@ -1,7 +1,7 @@
 //! Replies shared by commands on several types.
 
-use super::command::Cx;
 use super::error::{self, CmdError};
+use super::table::command::Cx;
 use crate::memory;
 use crate::state::clients::limits;
 use crate::store::types::listpack::Element;
@@ -22,7 +22,7 @@ pub(super) fn run_bounded(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     cx.out.bound();
     let result = (cx.command.run)(cx, args);
     // Large values are sent from where they are stored, unless the reply goes to a script or through the cluster.
-    let is_copied = |cx: &Cx| cx.client.is_proxy || cx.client.in_script || cx.keys.is_copy();
+    let is_copied = |cx: &Cx| cx.client.is_peer() || cx.client.request.in_script || cx.keys.is_copy();
     if cx.out.unbound() && (memory::may_copy(cx.out.len()) || !is_copied(cx)) {
         result
     } else {
@@ -45,7 +45,7 @@ impl Bound {
 
     /// The limit for the current command.
     pub fn of(cx: &Cx) -> Bound {
-        let is_own = !cx.client.is_proxy && !cx.client.in_script;
+        let is_own = !cx.client.is_peer() && !cx.client.request.in_script;
         Bound { closing: limits::hard_limit(cx.state, &cx.client.shared).filter(|_| is_own) }
     }
 

@@ -1,8 +1,17 @@
-//! The command table: all rows, by name.
+//! The stage that finds the command of a request. Its row holds all that the other stages know about it.
 
-use super::command::{Command, flag};
+pub mod command;
+pub(crate) mod facts;
+pub(crate) mod footprint;
+pub(crate) mod inspect;
+pub mod needs;
+pub mod rename;
+pub mod spec;
+
 use super::error::{CmdError, wrong_arity};
 use crate::command::FAMILIES;
+use command::{Command, flag};
+use facts::Fact;
 use shoal_protocol::resp::Args;
 use std::sync::LazyLock;
 
@@ -16,6 +25,8 @@ pub struct Row {
     pub only_key: usize,
     /// The subcommands of a container.
     pub subcommands: Vec<Row>,
+    /// The container of a subcommand.
+    container: Option<&'static Command>,
 }
 
 /// Names up to this length are compared as a single number.
@@ -23,7 +34,12 @@ const SHORT: usize = 16;
 
 impl Row {
     fn new(command: &'static Command, id: usize, subcommands: Vec<Row>) -> Row {
-        Row { command, id, only_key: super::spec::only_key(command.keys), subcommands }
+        Row { command, id, only_key: spec::only_key(command.keys), subcommands, container: None }
+    }
+
+    /// Whether a fact is true of its command, or of that command's container.
+    pub(crate) fn is(&self, fact: Fact) -> bool {
+        self.command.is(fact) || self.container.is_some_and(|container| container.is(fact))
     }
 
     /// The index of the first key of a request that [`find`] has accepted, if it has one.
@@ -58,7 +74,8 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
     for command in FAMILIES.iter().copied().flatten() {
         let id = number();
         let subs = command.subcommands.iter();
-        let subcommands = subs.map(|command| Row::new(command, number(), Vec::new())).collect();
+        let subcommands =
+            subs.map(|sub| Row { container: Some(command), ..Row::new(sub, number(), Vec::new()) }).collect();
         rows.push(Row::new(command, id, subcommands));
     }
     let mut short = vec![(0, 0); (rows.len() * 8).next_power_of_two()].into_boxed_slice();

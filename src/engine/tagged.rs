@@ -1,12 +1,12 @@
 //! The keys that a request selects by their tags.
 
+use super::admit::permission::KeyFilter;
+use super::client::Client;
+use super::error::CmdError;
+use super::keys::Keys;
+use super::parse::is;
+use super::table::command::Command;
 use crate::config::notify;
-use crate::engine::client::Client;
-use crate::engine::command::Command;
-use crate::engine::error::CmdError;
-use crate::engine::keys::Keys;
-use crate::engine::parse::is;
-use crate::engine::permission::KeyFilter;
 use crate::state::State;
 use crate::state::acl::selector::Access;
 use crate::store::attachment::{MAX_TAG_BYTES, MAX_TAGS, TagLimit};

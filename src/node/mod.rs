@@ -9,7 +9,7 @@ use super::connection::Batches;
 use crate::broadcast::{sentinel, settings, subscriptions};
 use crate::cache::{Cache, Handles};
 use crate::config::{Config, id};
-use crate::engine::rename;
+use crate::engine::table::rename;
 use crate::error::Error;
 use crate::membership;
 use crate::persistence::{self, claim, stop};

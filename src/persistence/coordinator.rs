@@ -80,7 +80,7 @@ impl Sessions {
         let cuts = if is_alone {
             cuts.await
         } else {
-            let (net, mut client) = (network::of(&self.worker), Client::proxy(&self.worker.state));
+            let (net, mut client) = (network::of(&self.worker), Client::for_peer(&self.worker.state));
             let _reserved = Coordinator::new(&net, &mut client, Proto::Resp2, None).freeze_empty(&[]).await?;
             timeout(CUT_TIMEOUT, cuts).await.map_err(|_| "a node is too busy to begin its snapshot")?
         };

@@ -7,7 +7,7 @@
 use super::follower::{Follower, Verdict};
 use crate::cluster::disks;
 use crate::cluster::link::{Frame, Sender};
-use crate::engine::saving::saves_key;
+use crate::engine::admit::disk::saves_key;
 use crate::state::keyspace::evict::copies::CopyRoom;
 use crate::state::log::Goal;
 use crate::state::replication::Record;

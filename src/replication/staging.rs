@@ -1,8 +1,8 @@
 //! Stages the large arguments of a request at the replicas of its partition, before the request runs here: see
 //! `state/replication/staging.rs`. If that fails, the request's effects contain the arguments themselves.
 
-use crate::engine::command::flag;
 use crate::engine::table;
+use crate::engine::table::command::flag;
 use crate::state::keyspace::partition::Sharding;
 use crate::state::replication::staging::{Argument, is_worth_staging};
 use crate::store::prepared;

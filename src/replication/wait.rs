@@ -5,8 +5,8 @@
 //! separate task repeats the count until it suffices or the time is up, and mails the answer.
 
 use crate::cluster::metadata::NodeId;
-use crate::engine::client::WaitRequest;
-use crate::engine::route::by_primary;
+use crate::engine::client::job::WaitRequest;
+use crate::engine::place::forwarded::by_primary;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::partition::PartitionSet;

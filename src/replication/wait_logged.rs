@@ -4,8 +4,8 @@
 //! The primaries together stand for the local disk of Redis; the number of replicas is the lowest of all partitions.
 
 use crate::cluster::metadata::NodeId;
-use crate::engine::client::WaitRequest;
-use crate::engine::route::by_primary;
+use crate::engine::client::job::WaitRequest;
+use crate::engine::place::forwarded::by_primary;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::partition::PartitionSet;

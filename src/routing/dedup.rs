@@ -1,9 +1,9 @@
 //! Requests that another node sends again, as their link ended before the answer arrived: finds out what became of them.
 //! See `state/replication/completions.rs`.
 
-use crate::engine::call::Flow;
+use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
 use crate::engine::client::Client;
-use crate::engine::saving::{Obstacle, obstacle_to_writes};
+use crate::engine::context::Flow;
 use crate::state::State;
 use crate::state::cluster::awaited::Status;
 use crate::state::replication::completions::{Began, Found};
@@ -30,25 +30,25 @@ pub fn recall(
     out: &mut Output,
     again: Again,
 ) -> Result<Option<Flow>, Forgotten> {
-    if client.attempt.before == 0 {
+    let Some(attempt) = client.peer().map(|peer| peer.attempt).filter(|attempt| attempt.before > 0) else {
         return Ok(None);
-    }
+    };
     let Some(mut partition) = state.keyspace.try_enter(again.partition) else {
         return Ok(Some(Flow::Contended));
     };
-    if !partition.is_led() || partition.is_newer_than(client.known) || !state.cluster.has_lease() {
-        client.refused = true;
+    if !partition.is_led() || partition.is_newer_than(client.known()) || !state.cluster.has_lease() {
+        client.refuse();
         return Ok(Some(Flow::Next));
     }
     let Some(own) = &mut partition.replication else { return Ok(None) };
     // Under the lock, so that this is no older than what records have been dropped by.
-    let status = state.cluster.senders().status(client.attempt.request);
+    let status = state.cluster.senders().status(attempt.request);
     if status == Status::Done {
         return Err(Forgotten);
     }
     let version = again.first_known.filter(|_| status == Status::Awaited);
     let began = Began { version, age_ns: u64::from(again.age_ms) * 1_000_000 };
-    match own.completions.find(client.attempt, began, state.cluster.now_ns()) {
+    match own.completions.find(attempt, began, state.cluster.now_ns()) {
         // The answer rests on an entry that cannot be synced here. Only a node that takes over can confirm it.
         Found::Answer(_) if state.log.is_failing() && state.log.confirms() => {
             match obstacle_to_writes(state, [again.partition].into_iter().collect()) {

@@ -9,20 +9,18 @@ pub(crate) use keys::{cancel, wait_here};
 use super::network;
 use super::{PendingRequest, UNKNOWN, unserved_error};
 use crate::broadcast::settings;
-use crate::command::{cache, script};
-use crate::config::{SetError, id};
-use crate::engine::call;
+use crate::command::script;
 use crate::engine::client::WouldWait;
-use crate::engine::command::Command;
-use crate::engine::distributed::{Distributed, RequestKind};
-use crate::engine::error::CmdError;
 use crate::engine::keys::Routed;
-use crate::engine::multi;
-use crate::engine::route;
-use crate::engine::route::{Form, Part, Target};
-use crate::engine::spec::Find;
+use crate::engine::place::distributed::{Distributed, RequestKind};
+use crate::engine::place::forwarded::{Form, Part, Target};
+use crate::engine::run::{self, blocking, multi};
+use crate::engine::table::command::Command;
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Redefinition;
+use crate::engine::table::spec::Find;
 use crate::engine::table::{self, Row};
-use crate::engine::{blocking, record};
+use crate::engine::{context, record};
 use crate::state::clients::Unblock;
 use crate::state::keyspace::Held;
 use crate::transaction::coordinator::{Coordinator, Outcome};
@@ -47,9 +45,9 @@ impl PendingRequest<'_> {
         let reply = match (distributed.kind, distributed.requests.first()) {
             (RequestKind::Watch, _) => Box::pin(self.watch(&mut distributed)).await,
             (RequestKind::Single, Some((row, args)))
-                if route::redefines_databases(row.command, args.as_args()) =>
+                if let Some(how) = row.command.redefinition(args.as_args()) =>
             {
-                Box::pin(self.redefine_databases(row, args.as_args())).await
+                Box::pin(self.redefine_databases(row, args.as_args(), how)).await
             }
             _ => self.run_distributed(&mut distributed).await,
         };
@@ -97,7 +95,7 @@ impl PendingRequest<'_> {
             {
                 let mut out = Output::new(request.proto);
                 blocking::answer_unblocked(&worker.state, worker.stats(), how, nothing, &mut out);
-                let counts = |context: &mut call::RequestContext| {
+                let counts = |context: &mut context::RequestContext| {
                     record::answered(context, row, args.as_args(), &[], 0, true)
                 };
                 worker.with_site(self.client, &mut Output::default(), counts);
@@ -135,10 +133,10 @@ impl PendingRequest<'_> {
     }
 
     /// Changes the sharding or the caches. No key may be written until all nodes know.
-    async fn redefine_databases(&mut self, row: &'static Row, args: Args<'_>) -> Vec<u8> {
+    async fn redefine_databases(&mut self, row: &'static Row, args: Args<'_>, how: Redefinition) -> Vec<u8> {
         let (worker, proto) = (self.worker, self.request.proto);
         let (net, mut out) = (network::of(worker), Output::new(proto));
-        if row.command.name == "cache|drop" {
+        if row.is(Fact::DropsCache) {
             let flush = OwnedArgs::from_iter([&args[0], b"FLUSH", &args[2], b"LOCAL"]);
             let row = table::find(flush.as_args()).expect("a command");
             let reply = self.run_distributed(&mut Distributed::single(row, flush.as_args())).await;
@@ -146,7 +144,7 @@ impl PendingRequest<'_> {
                 return reply;
             }
         }
-        let must_be_empty = || cache::must_be_empty(&worker.state, row.command, args);
+        let must_be_empty = || (how.must_be_empty)(&worker.state, args);
         let mut is_saved = false;
         let frozen = loop {
             let Some(dbs) = must_be_empty() else { break Ok(None) };
@@ -166,15 +164,8 @@ impl PendingRequest<'_> {
             }
         };
         worker.with_site(self.client, &mut out, |context| match &frozen {
-            Ok(_) => call::run(context, row, args, &mut context.keys(Held::new(), Routed::new())),
-            Err(why) if row.command.name == "config|set" => {
-                let directive =
-                    if route::given_value(args, id::SHARDED).is_some() { id::SHARDED } else { id::CACHE };
-                let refused =
-                    SetError::Refused { argument: directive.name().into(), reason: why.clone().into() };
-                context.answer_error(&CmdError::with(format!("ERR {refused}")));
-            }
-            Err(why) => context.answer_error(&CmdError::with(format!("ERR {why}"))),
+            Ok(_) => run::command(context, row, args, &mut context.keys(Held::new(), Routed::new())),
+            Err(why) => context.answer_error(&(how.refusal)(args, why)),
         });
         let asked = std::mem::take(&mut self.client.conditions.asked);
         if settings::agreed(worker, asked).await { out.take_bytes() } else { UNKNOWN.to_vec() }

@@ -1,7 +1,7 @@
 //! The header of a request that is forwarded to another node. The request itself follows it.
 
 use super::dedup::Again;
-use crate::engine::report::Detail;
+use crate::engine::record::report::Detail;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::completions::Attempt;
 use shoal_protocol::resp::Proto;

@@ -4,13 +4,14 @@ use super::dedup::{Forgotten, recall};
 use super::network;
 use super::{Run, proto};
 use crate::cluster::link::CallError;
-use crate::engine::blocking;
-use crate::engine::call::{self, Flow, Prefetched, RequestContext};
+use crate::engine::client::{Caller, Peer};
 use crate::engine::client::{Client, Multi};
-use crate::engine::report::{self, Detail};
-use crate::engine::route::{Form, Forwarded, Part, Target};
-use crate::engine::table;
-use crate::engine::tracking::Tracked;
+use crate::engine::context::{Flow, Prefetched, RequestContext};
+use crate::engine::keys::tracking::Tracked;
+use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
+use crate::engine::record::report::{self, Detail};
+use crate::engine::run::blocking;
+use crate::engine::{self, table};
 use crate::state::replication::completions::Attempt;
 use crate::transport::data::{FORGOTTEN, STRAYS};
 use crate::worker::run_memcache;
@@ -32,13 +33,13 @@ pub(super) async fn run_here(
 ) -> Result<Vec<u8>, CallError> {
     let mut out = Output::new(proto(request));
     let db = std::mem::replace(&mut client.db, request.db);
-    let was_proxy = std::mem::replace(&mut client.is_proxy, true);
-    let (multi, fetches) = (client.multi.take(), std::mem::take(&mut client.fetches));
+    let (multi, fetches) = (client.multi.take(), std::mem::take(&mut client.request.fetches));
     let cover = match part.target {
         Target::Partitions(partitions) => Some(partitions),
         Target::Partition(_) | Target::Node(_) => None,
     };
-    client.cover = cover;
+    let as_peer = |attempt| Caller::Peer(Peer { cover, attempt, ..Peer::default() });
+    let caller = std::mem::replace(&mut client.caller, as_peer(run.attempt));
     let caching = client.tracking.as_ref().map(|tracked| tracked.caching);
     // Whether an earlier write is still to be checked.
     let was_due = client.conditions.lease.is_due;
@@ -54,10 +55,10 @@ pub(super) async fn run_here(
         // The part may have waited for longer than a lease lasts.
         client.conditions.lease.begin(&worker.state.cluster);
         let again = run.again(part);
-        client.attempt = run.attempt;
+        client.caller = as_peer(run.attempt);
         let recalled = recall(&worker.state, client, &mut out, again);
         // No answer can get lost on its way from here, so it needs no record.
-        client.attempt = Attempt::default();
+        client.peer_mut().into_iter().for_each(|peer| peer.attempt = Attempt::default());
         let flow = match recalled {
             Ok(Some(flow)) => flow,
             Ok(None) => worker.with_site(client, &mut out, |context| {
@@ -75,23 +76,24 @@ pub(super) async fn run_here(
             Flow::OnStack => run_as_proxy(worker, client, request, part, &mut out).await,
             flow => flow,
         };
-        if client.refused {
+        if client.is_refused() {
             break;
         }
         blocking::wait_less(client, Duration::from_millis(again.age_ms.into()));
         match flow {
             Flow::Next => break,
-            Flow::Reserved if client.fetches.are_awaited() => client.fetches.ended().await,
+            Flow::Reserved if client.request.fetches.are_awaited() => client.request.fetches.ended().await,
             Flow::Reserved => network::released(&worker.state).await,
             _ => worker.give_way().await,
         }
     }
-    (client.db, client.is_proxy, client.multi, client.cover) = (db, was_proxy, multi, None);
-    client.fetches = fetches;
+    let (mut refused, has_strayed) =
+        (client.is_refused(), client.peer().is_some_and(|peer| peer.strayed.is_some()));
+    (client.db, client.caller, client.multi) = (db, caller, multi);
+    client.request.fetches = fetches;
     if let (Some(tracked), Some(caching)) = (&mut client.tracking, caching) {
         tracked.caching = caching;
     }
-    let mut refused = std::mem::take(&mut client.refused);
     // What was read is up to date if the lease has lasted until now. Check before waiting for others, as the
     // lease may lapse then.
     let in_time = client.conditions.lease.passes(&worker.state.cluster);
@@ -104,7 +106,7 @@ pub(super) async fn run_here(
     if is_forgotten {
         return Err(CallError::Refused(Bytes::from_static(FORGOTTEN.as_bytes())));
     }
-    if client.strayed.take().is_some() {
+    if has_strayed {
         return Err(CallError::Refused(Bytes::from_static(STRAYS.as_bytes())));
     }
     if refused { Err(CallError::Full) } else { Ok(out.take_bytes()) }
@@ -119,8 +121,8 @@ async fn run_as_proxy(
     part: &Part,
     out: &mut Output,
 ) -> Flow {
-    let mut proxy = Client::proxy(&worker.state);
-    (proxy.db, proxy.known, proxy.author) = (request.db, client.known, client.author);
+    let mut proxy = Client::for_peer(&worker.state);
+    (proxy.db, proxy.author) = (request.db, client.author);
     proxy.report.begin(client.report.detail);
     proxy.user = Arc::clone(&client.user);
     (proxy.no_touch, proxy.imports) = (client.no_touch, client.imports);
@@ -129,7 +131,7 @@ async fn run_as_proxy(
         tracked.remember_if(true);
         tracked
     });
-    proxy.fetches = std::mem::take(&mut client.fetches);
+    proxy.request.fetches = std::mem::take(&mut client.request.fetches);
     let reply = std::mem::take(out);
     let flow;
     (proxy, *out, flow) =
@@ -137,8 +139,7 @@ async fn run_as_proxy(
             .await;
     client.conditions.append(proxy.conditions);
     client.report.append(&proxy.report);
-    client.refused |= proxy.refused;
-    (client.strayed, client.fetches) = (proxy.strayed, proxy.fetches);
+    (client.caller, client.request.fetches) = (proxy.caller, proxy.request.fetches);
     flow
 }
 
@@ -169,7 +170,7 @@ pub(crate) fn run_all(context: &mut RequestContext, is_transaction: bool, reques
     if !is_transaction {
         return requests
             .first()
-            .map_or(Flow::Next, |args| call::call(context, args.as_args(), &Prefetched::default()));
+            .map_or(Flow::Next, |args| engine::call(context, args.as_args(), &Prefetched::default()));
     }
     let mut multi = Multi::default();
     for args in requests {
@@ -180,7 +181,7 @@ pub(crate) fn run_all(context: &mut RequestContext, is_transaction: bool, reques
     }
     context.client.multi = Some(multi);
     let exec = OwnedArgs::from_iter([b"EXEC".as_slice()]);
-    let flow = call::call(context, exec.as_args(), &Prefetched::default());
+    let flow = engine::call(context, exec.as_args(), &Prefetched::default());
     if flow != Flow::Next {
         // The transaction runs again from the start. Meanwhile `client` may act for other clients, whose
         // requests would be queued.

@@ -4,7 +4,7 @@
 use super::header::ALONE;
 use super::{Run, header};
 use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender};
-use crate::engine::route::{Form, Forwarded, Part};
+use crate::engine::place::forwarded::{Form, Forwarded, Part};
 use crate::replication::staging::{self, Prepared, copy_slowly};
 use crate::transport::data::kind;
 use crate::worker::Worker;

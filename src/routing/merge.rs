@@ -1,9 +1,9 @@
 //! Makes one reply of the answers to the parts of a forwarded request, in either protocol. Pure.
 
 use super::{UNSERVED, multiget, size};
-use crate::engine::command::Merge;
-use crate::engine::merge;
-use crate::engine::route::{Form, Forwarded};
+use crate::engine::place::forwarded::{Form, Forwarded};
+use crate::engine::place::merge;
+use crate::engine::table::command::Merge;
 use crate::memory;
 use shoal_protocol::resp::Proto;
 

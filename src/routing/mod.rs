@@ -27,12 +27,12 @@ use crate::command::connection::tracking::remember_elsewhere;
 use crate::command::script;
 use crate::config::id;
 use crate::engine::client::{Client, Ending};
-use crate::engine::command::{Merge, flag};
-use crate::engine::distributed::Distributed;
-use crate::engine::footprint::{self, Footprint};
-use crate::engine::report::{self, Detail, Report};
-use crate::engine::route::{Form, Forwarded, Part, Target, by_primary};
-use crate::engine::unconfirmed::Answered;
+use crate::engine::place::distributed::Distributed;
+use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary};
+use crate::engine::record::report::{self, Detail, Report};
+use crate::engine::settle::unconfirmed::Answered;
+use crate::engine::table::command::{Merge, flag};
+use crate::engine::table::footprint::{self, Footprint};
 use crate::state::State;
 use crate::state::clients::{ClientShared, Unblock};
 use crate::transport::data::{kind, tell_all};
@@ -96,8 +96,8 @@ pub(crate) async fn answer(
     answered: &mut Answered,
     until: &mut Instant,
 ) {
-    let mut forwarded = std::mem::take(&mut client.forwarded);
-    (client.is_owed, client.waves) = Default::default();
+    let mut forwarded = std::mem::take(&mut client.pipeline.forwarded);
+    (client.pipeline.is_owed, client.pipeline.waves) = Default::default();
     if !crate::broadcast::settings::known(worker, client, *until).await {
         client.ending = Ending::Now;
         return;
@@ -133,7 +133,7 @@ pub(crate) async fn answer(
     for place in places.iter().copied() {
         if wave.replace(rest[0].wave) != Some(rest[0].wave) {
             let len = rest.partition_point(|request| Some(request.wave) == wave);
-            ((asked, numbers), sent) = (ask_all(worker, &rest[..len], client.routed_under), 0);
+            ((asked, numbers), sent) = (ask_all(worker, &rest[..len], client.pipeline.routed_under), 0);
             after_wave = rest.len() - len;
         }
         let (request, later) = std::mem::take(&mut rest).split_first_mut().expect("one for each place");
@@ -188,7 +188,8 @@ pub(crate) async fn answer(
         forwarded = placed.into_iter().map(|(_, request)| request).collect();
         answered.unconfirmed.sort_unstable();
     }
-    client.answer_bytes = (bytes / inserts.len().max(1)).max(client.answer_bytes / 2).max(64);
+    client.pipeline.answer_bytes =
+        (bytes / inserts.len().max(1)).max(client.pipeline.answer_bytes / 2).max(64);
     if inserts.iter().any(|(_, answer)| is_error(answer, b"-UNKNOWN ")) && closes_unknown(worker) {
         client.ending = Ending::Now;
     }
@@ -269,9 +270,9 @@ pub(crate) fn insert(answered: Answered, client: &mut Client, out: &mut Output) 
     }
     out.splice(&answers);
     // The next batch is likely to be as long.
-    if forwarded.capacity() <= MAX_KEPT_REQUESTS && client.forwarded.is_empty() {
+    if forwarded.capacity() <= MAX_KEPT_REQUESTS && client.pipeline.forwarded.is_empty() {
         forwarded.clear();
-        client.forwarded = forwarded;
+        client.pipeline.forwarded = forwarded;
     }
 }
 

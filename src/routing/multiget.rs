@@ -3,7 +3,7 @@
 //! Items are returned in the order of their keys. Some clients rely on that: they recognise a miss by the
 //! item that comes next.
 
-use crate::engine::route::{Part, Target};
+use crate::engine::place::forwarded::{Part, Target};
 use shoal_protocol::memcache::Fault;
 use shoal_protocol::resp::OwnedArgs;
 use smallvec::smallvec;
@@ -68,7 +68,7 @@ fn words(line: &[u8]) -> Vec<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::route::Form;
+    use crate::engine::place::forwarded::Form;
     use crate::state::keyspace::partition::partition_of;
 
     fn part(line: &str, places: &[usize]) -> Part {

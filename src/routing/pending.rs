@@ -11,16 +11,17 @@ use super::{
 use crate::cluster::link::{CallError, LARGE_BYTES, LinkError};
 use crate::cluster::metadata::NodeId;
 use crate::command::script;
-use crate::engine::call::sliced;
 use crate::engine::client::{Client, Ending, Watching};
-use crate::engine::command::Merge;
-use crate::engine::distributed::Distributed;
-use crate::engine::footprint::{self, Footprints, part_only_reads};
-use crate::engine::merge::{Scanned, take_error};
-use crate::engine::needs::reach;
-use crate::engine::report::Report;
-use crate::engine::route::{Form, Forwarded, Part, Target, by_primary};
+use crate::engine::place::distributed::Distributed;
+use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary};
+use crate::engine::place::merge::{Scanned, take_error};
+use crate::engine::record::report::Report;
+use crate::engine::run::sliced;
 use crate::engine::table;
+use crate::engine::table::command::Merge;
+use crate::engine::table::facts::Fact;
+use crate::engine::table::footprint::{self, Footprints, part_only_reads};
+use crate::engine::table::needs::reach;
 use crate::state::State;
 use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
@@ -426,9 +427,8 @@ impl PendingRequest<'_> {
 
 /// Whether a request is a FLUSHALL or a FLUSHDB.
 fn is_flush(request: &Forwarded) -> bool {
-    let name =
-        || table::find(request.parts.first()?.requests.first()?.as_args()).ok().map(|row| row.command.name);
-    request.merge == Merge::Same && matches!(name(), Some("flushall" | "flushdb"))
+    let row = || table::find(request.parts.first()?.requests.first()?.as_args()).ok();
+    request.merge == Merge::Same && row().is_some_and(|row| row.is(Fact::Flushes))
 }
 
 /// The node that serves the part under the current map.

@@ -1,8 +1,8 @@
 //! The attempts to have a part run, and which parts of a batch get a record (`state/replication/completions.rs`).
 
 use super::dedup::Again;
-use crate::engine::footprint::{self, Footprint, part_only_reads, partitions_of};
-use crate::engine::route::{Form, Forwarded, Part, Target};
+use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
+use crate::engine::table::footprint::{self, Footprint, part_only_reads, partitions_of};
 use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::cluster::awaited::Ticket;
@@ -129,8 +129,8 @@ fn is_recordable(state: &State, db: usize, part: &Part, partitions: PartitionSet
 pub(super) mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::engine::command::Merge;
     use crate::engine::table;
+    use crate::engine::table::command::Merge;
     use crate::state::keyspace::partition::partition_of;
     use shoal_protocol::resp::{Mark, OwnedArgs, Proto};
     use smallvec::smallvec;

@@ -2,9 +2,9 @@
 //! many answers add up.
 
 use crate::engine::client::{Client, Ending};
-use crate::engine::command::Merge;
 use crate::engine::error::REPLY_TOO_LARGE;
-use crate::engine::route::{Form, Forwarded};
+use crate::engine::place::forwarded::{Form, Forwarded};
+use crate::engine::table::command::Merge;
 use crate::memory;
 use crate::worker::codec::MEMCACHED_ERROR;
 use bytes::Bytes;

@@ -9,6 +9,7 @@ use crate::config::id;
 use crate::connection::pipe::Pipe;
 use crate::connection::socket::{Encrypted, Stream};
 use crate::connection::{Batches, Connection};
+use crate::engine::client::Caller;
 use crate::engine::client::Client;
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
@@ -278,7 +279,7 @@ fn admit(
         _ => state.acl.default_user(),
     };
     let mut client = Client::new(Arc::clone(&shared), Arc::clone(user));
-    client.first_db = service.db;
+    client.caller = Caller::Socket { first_db: service.db };
     client.select(service.db);
     serve(batches, protocol, seat, stream, client);
     Some(shared)

@@ -14,12 +14,14 @@ use crate::broadcast::{awaited, load, monitor, settings, subscriptions, survey};
 use crate::cluster::link::{Frame, Handler, LARGE_BYTES, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::cluster::recovery;
-use crate::engine::call::sliced::Progress;
-use crate::engine::call::{self, Flow, Prefetched, RequestContext};
+use crate::engine;
+use crate::engine::client;
 use crate::engine::client::Client;
+use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::engine::keys::Located;
-use crate::engine::report::{self, Report};
-use crate::engine::tracking::Tracked;
+use crate::engine::keys::tracking::Tracked;
+use crate::engine::record::report::{self, Report};
+use crate::engine::run::sliced::Progress;
 use crate::replication::eviction;
 use crate::replication::receiver::Applier;
 use crate::routing;
@@ -242,7 +244,7 @@ struct Peer {
 
 impl Peer {
     fn new(worker: Rc<Worker>, node: NodeId) -> Peer {
-        let client = Client::proxy(&worker.state);
+        let client = Client::for_peer(&worker.state);
         Peer {
             worker,
             node,
@@ -361,10 +363,10 @@ impl Peer {
         match frame.kind {
             kind::FORWARD => {
                 if !peer.progress.is_empty() {
-                    peer.client.progress = peer.progress.remove(&frame.id);
+                    peer.client.request.progress = peer.progress.remove(&frame.id);
                 }
                 let is_done = peer.run(this, sender, frame, found);
-                if let Some(progress) = peer.client.progress.take().filter(|_| !is_done) {
+                if let Some(progress) = peer.client.request.progress.take().filter(|_| !is_done) {
                     peer.progress.insert(frame.id, progress);
                 }
                 is_done
@@ -455,7 +457,7 @@ impl Peer {
         let run = |context: &mut RequestContext| match asked.header.kind {
             Kind::Memcached => run_memcache::run_one(context, asked.bytes),
             Kind::Transaction => routing::here::run_all(context, true, &asked.requests),
-            Kind::Single => call::call(context, parser.args(asked.bytes), found),
+            Kind::Single => engine::call(context, parser.args(asked.bytes), found),
         };
         let run = |context: &mut RequestContext| {
             report::capture(context, asked.header.kind == Kind::Memcached, run)
@@ -481,9 +483,9 @@ impl Peer {
     /// Answers a request that has run for the present client; false if it must be tried again.
     fn finish(&mut self, sender: &Sender, id: u64, asker: u64, flow: Flow) -> bool {
         // The lease is checked for when the data was read, however long the answer then waits: see `settle`.
-        self.lease.is_due |= flow == Flow::Next && !self.client.refused;
+        self.lease.is_due |= flow == Flow::Next && !self.client.is_refused();
         self.is_held_up = matches!(flow, Flow::Reserved | Flow::Paused);
-        if self.client.refused {
+        if self.client.is_refused() {
             self.note_refused(asker);
         }
         conclude(&self.worker, sender, id, &mut self.client, &mut self.out, flow, &mut self.held)
@@ -529,7 +531,7 @@ impl Peer {
         is_transaction: bool,
         requests: Vec<OwnedArgs>,
     ) -> bool {
-        let client = std::mem::replace(&mut self.client, Client::proxy(&self.worker.state));
+        let client = std::mem::replace(&mut self.client, Client::for_peer(&self.worker.state));
         let out = std::mem::take(&mut self.out);
         let worker = Rc::clone(&self.worker);
         let mut running =
@@ -548,7 +550,7 @@ impl Peer {
             if let Some(peer) = this.upgrade() {
                 let mut peer = peer.borrow_mut();
                 peer.running.remove(&asker);
-                if client.refused {
+                if client.is_refused() {
                     peer.note_refused(asker);
                 }
             }
@@ -621,7 +623,9 @@ fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHead
         // What the request runs is checked against the rights of this user.
         name => client.user = state.acl.user(name).ok_or(Refused::User)?,
     }
-    (client.cover, client.known, client.attempt) = (asked.cover, asked.known, asked.attempt);
+    let RequestHeader { cover, known, attempt, .. } = *asked;
+    client.caller =
+        client::Caller::Peer(client::Peer { cover, known, attempt, refused: false, strayed: None });
     client.tracking = None;
     client.no_touch = asked.flags & NO_TOUCH != 0;
     client.imports = asked.flags & IMPORTS != 0;
@@ -651,10 +655,10 @@ fn conclude(
     flow: Flow,
     held: &mut Held,
 ) -> bool {
-    if std::mem::take(&mut client.refused) {
+    if let Some(peer) = client.peer().filter(|peer| peer.refused) {
         out.clear();
+        sender.refuse(id, if peer.strayed.is_some() { STRAYS } else { "moved" });
         client.conditions.waits = Waits::default();
-        sender.refuse(id, if client.strayed.take().is_some() { STRAYS } else { "moved" });
         return true;
     }
     if flow != Flow::Next {

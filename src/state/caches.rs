@@ -6,6 +6,7 @@ use super::State;
 use crate::cluster::metadata::Setting;
 use crate::config::allowance;
 use crate::config::cache::{Cache, MAX_CACHES, POLICIES};
+use crate::config::features::Features;
 use crate::config::{Config, id};
 use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
@@ -103,6 +104,7 @@ impl Caches {
         }
         self.named.store(configured.overriding(0, |_| Some(true)), Relaxed);
         self.limited.store(configured.overriding(0, |cache| Some(cache.max_bytes > 0)), Relaxed);
+        config.switches.set(Features::QUOTAS, self.limited() != 0);
         self.unreplicated.store(configured.unreplicated(), Relaxed);
         self.version.fetch_add(1, Relaxed);
     }

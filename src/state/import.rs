@@ -16,6 +16,7 @@ use super::clients::waiting::Waiter;
 use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
 use crate::cluster::metadata::{NodeId, Setting, Settings};
+use crate::config::features::{Features, Switches};
 use crate::config::{Config, id, to_bytes};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -147,6 +148,7 @@ pub(crate) struct Import {
     plan: Mutex<Option<Plan>>,
     /// The id of the only client that may write; 0 if no source is followed.
     writer: AtomicU64,
+    switches: Switches,
     /// Grows when the plan changes.
     pub(crate) changes: EventCount,
     pub(crate) orders: Mailbox<Order>,
@@ -161,7 +163,8 @@ pub(crate) struct Import {
 impl Import {
     /// The state at the start, by the directive `replicaof`.
     pub(crate) fn new(config: &Config) -> Import {
-        let (import, source) = (Import::default(), config.text(id::REPLICAOF));
+        let (import, source) =
+            (Import { switches: config.switches.clone(), ..Import::default() }, config.text(id::REPLICAOF));
         let source = source.rsplit_once(' ').and_then(|(host, port)| Some((host.into(), port.parse().ok()?)));
         import.store(&mut import.plan.lock(), source.map(|(host, port)| Plan::new(host, port, 0)));
         import
@@ -195,6 +198,7 @@ impl Import {
     fn store(&self, own: &mut Option<Plan>, plan: Option<Plan>) {
         let writer = plan.as_ref().map_or(0, |plan| if plan.client == 0 { u64::MAX } else { plan.client });
         self.writer.store(writer, Ordering::SeqCst);
+        self.switches.set(Features::IMPORT, writer != 0);
         *own = plan;
         self.changes.increase();
     }

@@ -25,6 +25,7 @@ pub mod transaction;
 pub(crate) mod upstream;
 pub(crate) mod warm;
 
+use crate::config::features::Features;
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id};
 use crate::state::sync::event_count::EventCount;
@@ -148,9 +149,11 @@ impl State {
         let log = Arc::new(log::Log::default());
         log.configure(&config);
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
+        let switches = || config.switches.clone();
+        config.switches.set(Features::RENAMES, !config.renamed().is_empty());
         let caches = caches::Caches::default();
         caches.configure(&config);
-        let upstreams = upstream::Upstreams::default();
+        let upstreams = upstream::Upstreams::new(switches());
         upstreams.configure(config.upstreams().unwrap_or_default());
         State {
             acl,
@@ -181,7 +184,7 @@ impl State {
             memcache: memcache::Memcache::default(),
             files: files::Files::default(),
             skipped: Default::default(),
-            snapshots: snapshots::Snapshots::default(),
+            snapshots: snapshots::Snapshots::new(switches()),
             stats: stats::Stats::new(workers, commands),
             rates: stats::rates::Rates::default(),
             errors: stats::errors::Errors::default(),
@@ -191,9 +194,9 @@ impl State {
             latency: stats::latency::Latency::default(),
             monitors: clients::monitors::Monitors::default(),
             hot_keys: stats::hot_keys::HotKeys::new(workers),
-            scripts: scripts::Scripts::new(workers),
+            scripts: scripts::Scripts::new(workers).switching(switches()),
             migration_sockets: AtomicUsize::new(0),
-            pause: clients::pause::Pause::default(),
+            pause: clients::pause::Pause::new(switches()),
             run_id: (0..40).map(|_| char::from_digit(fastrand::u32(0..16), 16).unwrap_or('0')).collect(),
             started: Instant::now(),
             peak_memory: AtomicUsize::new(0),

@@ -8,6 +8,7 @@
 //! and change scripts and functions.
 
 use super::unix_ms;
+use crate::config::features::{Features, Switches};
 use crate::script::eval;
 use crate::script::library::Libraries;
 use crate::store::hasher::hash;
@@ -77,7 +78,7 @@ struct Control {
 #[derive(Default)]
 pub struct Scripts {
     claimed: CachePadded<AtomicBool>,
-    busy: AtomicBool,
+    switches: Switches,
     unrestricted: AtomicBool,
     /// The scripts that have exceeded their time limit, the first one first.
     slow: Mutex<Vec<(Slow, Arc<Control>)>>,
@@ -124,7 +125,7 @@ impl Running<'_> {
         }));
         let mut all = self.scripts.slow.lock();
         all.push((slow, Arc::clone(control)));
-        self.scripts.busy.store(true, Ordering::Release);
+        self.scripts.switches.set(Features::SLOW_SCRIPT, true);
     }
 
     /// Whether the script has exceeded its time limit.
@@ -160,7 +161,7 @@ impl Drop for Running<'_> {
         if let Some(control) = &self.control {
             let mut all = self.scripts.slow.lock();
             all.retain(|(_, other)| !Arc::ptr_eq(other, control));
-            self.scripts.busy.store(!all.is_empty(), Ordering::Release);
+            self.scripts.switches.set(Features::SLOW_SCRIPT, !all.is_empty());
         }
     }
 }
@@ -279,10 +280,15 @@ impl Scripts {
         Running { scripts: self, wrote: false, waits: false, control: None }
     }
 
+    /// These scripts, which say in `switches` whether one is slow.
+    pub(crate) fn switching(self, switches: Switches) -> Scripts {
+        Scripts { switches, ..self }
+    }
+
     /// Whether a script has exceeded its time limit.
     #[inline]
     pub fn is_busy(&self) -> bool {
-        self.busy.load(Ordering::Acquire)
+        self.switches.on().any(Features::SLOW_SCRIPT)
     }
 
     /// Whether a script is running in place.

@@ -4,6 +4,7 @@
 use super::saved::SavedFiles;
 use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
+use crate::config::features::{Features, Switches};
 use crate::config::{Config, id};
 use bytes::Bytes;
 use crossbeam::channel::Sender;
@@ -11,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// What makes requests take a closer look before they run.
 #[derive(Clone, Copy)]
@@ -150,7 +151,8 @@ pub(crate) struct Load {
 /// A node's snapshots.
 #[derive(Default)]
 pub(crate) struct Snapshots {
-    conditions: AtomicU8,
+    /// The conditions are bits among these.
+    switches: Switches,
     status: Mutex<Status>,
     /// Whether a snapshot is being taken or prepared. There is one at a time.
     is_taken: AtomicBool,
@@ -178,26 +180,25 @@ impl Drop for Turn<'_> {
 }
 
 impl Snapshots {
+    pub(crate) fn new(switches: Switches) -> Snapshots {
+        Snapshots { switches, ..Snapshots::default() }
+    }
+
     /// Whether any [`Condition`] holds.
     #[inline(always)]
     pub(crate) fn concern_requests(&self) -> bool {
-        self.conditions.load(Ordering::Relaxed) != 0
+        self.switches.on().any(Features::DISK)
     }
 
     pub(crate) fn is(&self, condition: Condition) -> bool {
-        self.conditions.load(Ordering::Acquire) & condition as u8 != 0
+        self.switches.on().any(Features(condition as u32))
     }
 
     /// Says whether `condition` holds; returns whether it did before.
     pub(crate) fn set(&self, condition: Condition, holds: bool) -> bool {
-        let bit = condition as u8;
-        let before = if holds {
-            self.conditions.fetch_or(bit, Ordering::SeqCst)
-        } else {
-            self.conditions.fetch_and(!bit, Ordering::SeqCst)
-        };
+        let has_held = self.switches.set(Features(condition as u32), holds);
         self.changes.increase();
-        before & bit != 0
+        has_held
     }
 
     pub(crate) fn is_loading(&self) -> bool {

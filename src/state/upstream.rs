@@ -5,6 +5,7 @@
 use super::caches::bit;
 use super::sync::event_count::EventCount;
 use crate::config::cache::MAX_CACHES;
+use crate::config::features::{Features, Switches};
 use crate::config::upstream::{Mode, Server, Settings};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
@@ -56,7 +57,7 @@ impl Upstream {
 #[derive(Default)]
 pub(crate) struct Upstreams {
     is_on: AtomicBool,
-    has_proxied: AtomicBool,
+    switches: Switches,
     /// Sets of databases, by mode.
     warm: AtomicU64,
     proxied: AtomicU64,
@@ -68,6 +69,10 @@ pub(crate) struct Upstreams {
 }
 
 impl Upstreams {
+    pub(crate) fn new(switches: Switches) -> Upstreams {
+        Upstreams { switches, ..Upstreams::default() }
+    }
+
     /// Takes over the settings of each database.
     pub(crate) fn configure(&self, configured: Vec<Option<Settings>>) {
         let mut all = self.all.write();
@@ -83,18 +88,13 @@ impl Upstreams {
                 })
             }));
         }
-        self.has_proxied.fetch_or(proxied != 0, Relaxed);
+        if proxied != 0 {
+            self.switches.set(Features::PROXY, true);
+        }
         self.warm.store(warm, Relaxed);
         self.proxied.store(proxied, Relaxed);
         self.is_on.store(warm | proxied != 0, Relaxed);
         self.version.increase();
-    }
-
-    /// Whether any database is or has been in proxy mode. After that has ended, connections may still have requests for
-    /// the servers, which later ones must not overtake.
-    #[inline(always)]
-    pub(crate) fn has_proxied(&self) -> bool {
-        self.has_proxied.load(Relaxed)
     }
 
     /// Whether any database has servers.

@@ -5,17 +5,20 @@ use super::attempt::{Abort, Attempt, Committed, Origin, Pending, Reply, Request}
 use super::foresight::Foresight;
 use super::{Net, RETRY_DELAY, script};
 use crate::cluster::metadata::NodeId;
-use crate::engine::call::{self, RequestContext};
+use crate::engine::admit::permission;
+use crate::engine::client::{self, Peer};
 use crate::engine::client::{Client, Waiting, Watching, WouldWait};
-use crate::engine::command::flag;
-use crate::engine::distributed::{Distributed, RequestKind, runs_script};
+use crate::engine::context::RequestContext;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Routed;
-use crate::engine::needs::is_keyless;
+use crate::engine::place::distributed::{Distributed, RequestKind, runs_script};
 use crate::engine::pubsub::Message;
 use crate::engine::record::{self, Cost};
+use crate::engine::run::{self, script_run};
+use crate::engine::table::command::flag;
+use crate::engine::table::facts::Fact;
+use crate::engine::table::needs::{self, is_keyless};
 use crate::engine::table::{self, Row};
-use crate::engine::{permission, script_run};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::pubsub::tracking::Tracker;
@@ -203,7 +206,7 @@ impl<'a> Coordinator<'a> {
         let mut db = self.client.db;
         for (row, args) in &request.requests {
             all.extend(&attempt.certain_reach(row, args.as_args(), db));
-            db = call::selected(state, row.command, args.as_args()).unwrap_or(db);
+            db = needs::selected(state, row.command, args.as_args()).unwrap_or(db);
         }
         all
     }
@@ -246,9 +249,10 @@ impl<'a> Coordinator<'a> {
     ) -> Result<Done, Abort> {
         let state = Arc::clone(&self.origin.net.worker().state);
         let mut client = Client::new(Arc::clone(&self.client.shared), Arc::clone(&self.client.user));
-        (client.db, client.script_oom, client.authenticated) = (self.client.db, self.client.script_oom, true);
+        (client.db, client.request.script_oom, client.authenticated) =
+            (self.client.db, self.client.request.script_oom, true);
         // The monitors have been shown the script.
-        client.is_proxy = true;
+        client.caller = client::Caller::Peer(Peer::default());
         let (declared, before) =
             (attempt.reach(row, args.as_args(), client.db), std::mem::take(&mut attempt.reached));
         let ran = script::run(attempt, client, (row, args.clone()), self.proto, &mut self.foresight).await;
@@ -273,7 +277,7 @@ impl<'a> Coordinator<'a> {
         let (scripts, needs_claim) = (&worker.state.scripts, row.command.flags.has(flag::SCRIPT));
         let _claim = loop {
             let claim = if needs_claim { scripts.try_claim() } else { None };
-            if claim.is_some() == needs_claim && !call::would_wait_for_script(&worker.state, row.command) {
+            if claim.is_some() == needs_claim && !run::would_wait_for_script(&worker.state, row.command) {
                 break claim;
             }
             if scripts.is_busy() {
@@ -282,16 +286,16 @@ impl<'a> Coordinator<'a> {
             self.origin.net.give_way().await;
         };
         let (mut out, was) =
-            (Output::new(self.proto), std::mem::replace(&mut self.client.waiting, Waiting::Denied));
+            (Output::new(self.proto), std::mem::replace(&mut self.client.request.waiting, Waiting::Denied));
         let messages = worker.with_site(self.client, &mut out, |context| {
             let mut keys = context.keys(Held::new(), Routed::new());
             keys.coordinate(None);
-            call::run(context, row, args, &mut keys);
+            run::command(context, row, args, &mut keys);
             keys.take_messages()
         });
-        (self.client.waiting, self.proto) = (was, out.proto);
+        (self.client.request.waiting, self.proto) = (was, out.proto);
         let reply = out.take_bytes();
-        if messages.is_empty() && row.command.name != "select" {
+        if messages.is_empty() && !row.is(Fact::Selects) {
             self.kept.insert(place, reply.clone());
         }
         self.messages.extend(messages);

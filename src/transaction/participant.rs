@@ -13,12 +13,12 @@ mod warm;
 pub use overdue::keep;
 
 use super::{Net, within};
-use crate::engine::blocking::{Nothing, Timeout};
+use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
 use crate::engine::client::{Blocked, Client};
+use crate::engine::keys::tracking::Tracked;
 use crate::engine::replay::Replayer;
-use crate::engine::saving::{Obstacle, obstacle_to_writes};
+use crate::engine::run::blocking::{Nothing, Timeout};
 use crate::engine::table;
-use crate::engine::tracking::Tracked;
 use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::evict::{self, Room};
 use crate::state::keyspace::expiry::Expiry;
@@ -112,7 +112,7 @@ async fn take_step(net: &Net, step: Step) -> Answer {
         step::help_snapshot(net, &step).await;
     }
     if state.upstreams.is_on() {
-        client.fetches = Box::pin(warm::fetch_for(net, &step)).await;
+        client.request.fetches = Box::pin(warm::fetch_for(net, &step)).await;
     }
     let began_ns = cluster.now_ns();
     if let Err(answer) = step::reserve(net, &step).await {
@@ -195,7 +195,7 @@ pub(crate) fn begin_waiting(
         let epoch = led(partition).map_or(0, |own| own.epoch);
         partition.ledger().is_some_and(|ledger| ledger.is_reserved_by(id, epoch))
     });
-    let mut proxy = is_reserved.then(|| Client::proxy(state));
+    let mut proxy = is_reserved.then(|| Client::for_peer(state));
     if let Some(client) = &mut proxy {
         // It only matters that the request runs, not what it answers.
         let request =
@@ -212,7 +212,7 @@ pub(crate) fn begin_waiting(
         }
         *client.shared.waiter.lock() = Some(Arc::clone(&waiter));
         let deadline = Some(Instant::now() + KEYS_TIMEOUT);
-        client.blocked = Some(Blocked {
+        client.request.blocked = Some(Blocked {
             waiter,
             deadline,
             again_at: None,

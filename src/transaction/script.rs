@@ -6,13 +6,13 @@ use super::attempt::{Abort, Attempt, Pending, Reply, Request};
 use super::foresight::Foresight;
 use crate::command::script::function::Undo;
 use crate::command::script::{self, Busy};
-use crate::engine::call::{self, RequestContext};
 use crate::engine::client::{Client, Waiting};
-use crate::engine::error;
+use crate::engine::context::RequestContext;
 use crate::engine::keys::Routed;
 use crate::engine::pubsub::Message;
-use crate::engine::script_run::{Ended, Remote, RemoteCall};
+use crate::engine::run::script_run::{Ended, Remote, RemoteCall};
 use crate::engine::table::Row;
+use crate::engine::{error, run};
 use crate::script::stateful::Stateful;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PartitionSet;
@@ -77,7 +77,7 @@ pub(super) async fn run(
             RequestContext { state, stats, client: &mut client, out: &mut out, clock, pause: Some(suspend) };
         let mut keys = context.keys(Held::new(), Routed::new());
         keys.coordinate(Some(remote));
-        let result = call::execute(&mut context, row, args.as_args(), &mut keys);
+        let result = run::execute(&mut context, row, args.as_args(), &mut keys);
         context.clock.lap();
         let reply = Reply { nanos: context.clock.now_ns() - began_ns, bytes: context.out.take_bytes() };
         Ran {

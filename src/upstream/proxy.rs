@@ -17,9 +17,8 @@ use crate::config::id;
 use crate::config::upstream::{Kind, Mode};
 use crate::engine::client::{Client, Ending};
 use crate::engine::error::CmdError;
-use crate::engine::hot_keys;
-use crate::engine::record::{self, Cost};
-use crate::engine::upstream::{Form, Proxied, Request};
+use crate::engine::place::upstream::{Form, Proxied, Request};
+use crate::engine::record::{self, Cost, hot_keys};
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use shoal_protocol::memcache::binary;
@@ -181,7 +180,7 @@ pub(crate) async fn answer(
         out.splice(&inserts);
     }
     out.proto = proto;
-    client.answer_bytes = (bytes / requests.len()).max(client.answer_bytes / 4).max(64);
+    client.pipeline.answer_bytes = (bytes / requests.len()).max(client.pipeline.answer_bytes / 4).max(64);
 }
 
 /// What the servers are asked in for a `request`.

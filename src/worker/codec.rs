@@ -6,7 +6,7 @@
 use super::prefetch::Ahead;
 use super::run_memcache::Reader;
 use super::{run_memcache, run_resp};
-use crate::engine::call::{Flow, RequestContext};
+use crate::engine::context::{Flow, RequestContext};
 use shoal_protocol::resp::RequestParser;
 
 /// A protocol clients speak.

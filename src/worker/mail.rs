@@ -1,9 +1,9 @@
 //! Messages that other tasks send to a connection.
 
-use crate::engine::blocking;
 use crate::engine::client::{Client, Ending};
 use crate::engine::record::{self, Cost};
-use crate::engine::unconfirmed::Unconfirmed;
+use crate::engine::run::blocking;
+use crate::engine::settle::unconfirmed::Unconfirmed;
 use crate::engine::{error, table};
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
@@ -22,20 +22,21 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
     loop {
         while let Some(mail) = client.shared.receive() {
             match mail {
-                Mail::Push(bytes) if client.blocked.is_some() => {
+                Mail::Push(bytes) if client.request.blocked.is_some() => {
                     held.push((client.shared.pushes_received(), bytes));
                 }
                 Mail::Push(bytes) => out.raw(&bytes),
                 Mail::Unblocked { reply, waits } => {
-                    let is_silent = client.blocked.as_ref().is_some_and(|blocked| blocked.is_silent);
-                    let before = client.blocked.as_ref().map_or(0, |blocked| blocked.waiter.pushes_before());
+                    let is_silent = client.request.blocked.as_ref().is_some_and(|blocked| blocked.is_silent);
+                    let before =
+                        client.request.blocked.as_ref().map_or(0, |blocked| blocked.waiter.pushes_before());
                     let earlier = held.partition_point(|(number, _)| *number <= before);
                     held.drain(..earlier).for_each(|(_, bytes)| out.raw(&bytes));
                     let start = out.len();
                     if !is_silent {
                         out.raw(&reply);
                     }
-                    if let Some(blocked) = client.blocked.as_ref().filter(|_| !waits.is_empty()) {
+                    if let Some(blocked) = client.request.blocked.as_ref().filter(|_| !waits.is_empty()) {
                         let waiter = Arc::clone(&blocked.waiter);
                         Unconfirmed::served(client, &waiter, start..out.len());
                     }
@@ -46,7 +47,7 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
                 }
                 Mail::AskAgain => blocking::ask_again(state, client),
                 Mail::Unblock(how) => {
-                    let Some(blocked) = &client.blocked else { continue };
+                    let Some(blocked) = &client.request.blocked else { continue };
                     let (nothing, row, is_silent) = (blocked.nothing, blocked.waiter.row, blocked.is_silent);
                     blocking::leave(state, client);
                     if client.report.is_on() {
@@ -72,7 +73,9 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
         }
         // Another task is serving the request at this moment, which takes microseconds: its pushes are here,
         // its reply is not.
-        if held.is_empty() || !client.blocked.as_ref().is_some_and(|blocked| blocked.waiter.is_begun()) {
+        if held.is_empty()
+            || !client.request.blocked.as_ref().is_some_and(|blocked| blocked.waiter.is_begun())
+        {
             break;
         }
         std::thread::yield_now();

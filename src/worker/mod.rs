@@ -12,10 +12,10 @@ pub mod tick;
 
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
-use crate::engine::blocking;
-use crate::engine::call::RequestContext;
 use crate::engine::client::Client;
 use crate::engine::clock::Clock;
+use crate::engine::context::RequestContext;
+use crate::engine::run::blocking;
 use crate::state::State;
 use crate::state::clients::ClientShared;
 use crate::state::keyspace::partition::DbKey;

@@ -9,10 +9,10 @@
 //! No answer depends on what is fetched here: at worst the wrong entries are fetched.
 
 use super::codec::Protocol;
-use crate::engine::call::Prefetched;
-use crate::engine::command::flag;
+use crate::engine::context::Prefetched;
 use crate::engine::keys::Located;
 use crate::engine::table;
+use crate::engine::table::command::flag;
 use crate::state::State;
 use crate::state::keyspace::Guard;
 use crate::store::entry::ValueRef;

@@ -1,8 +1,8 @@
 //! Proxy clients, which act for clients of other nodes.
 
 use super::mail;
-use crate::engine::blocking;
 use crate::engine::client::{Client, Ending};
+use crate::engine::run::blocking;
 use crate::worker::Worker;
 use shoal_protocol::resp::{Output, OwnedArgs};
 use std::future::poll_fn;
@@ -23,7 +23,7 @@ pub(crate) enum Waited {
 
 /// Waits until the blocked request of `client` ends.
 pub(crate) async fn wait(worker: &Worker, client: &mut Client, out: &mut Output) -> Waited {
-    while let Some(blocked) = &client.blocked {
+    while let Some(blocked) = &client.request.blocked {
         let due = blocked.due();
         let mail = poll_fn(|task| {
             client.shared.wake_with(task.waker());
@@ -49,7 +49,7 @@ pub(crate) async fn wait(worker: &Worker, client: &mut Client, out: &mut Output)
             return Waited::Cancelled;
         }
     }
-    if let Some(request) = client.again.take() {
+    if let Some(request) = client.request.again.take() {
         return Waited::SentOn(request);
     }
     let waits = &mut client.conditions.waits;

@@ -6,7 +6,7 @@
 use super::codec::{Protocol, Turn};
 use super::prefetch::{Ahead, Input};
 use crate::command::memcache::{self, Progress};
-use crate::engine::call::{Flow, RequestContext};
+use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::words_and_data;
 use crate::engine::record;
 use crate::state::clients::client_flag;
@@ -99,17 +99,18 @@ fn run_text(
             Ok(None) => break,
             Ok(Some((request, len))) => {
                 let found = ahead.next(context.state, context.client.db, consumed);
-                context.client.located = found.and_then(|found| found.foreseen.key);
+                context.client.request.located = found.and_then(|found| found.foreseen.key);
                 let raw = &bytes[consumed..consumed + len];
                 let (began_ns, mark) = (context.clock.now_ns(), context.out.mark());
                 // Requests that authenticate contain secrets.
-                let (is_known, forwarded) = (context.client.authenticated, context.client.forwarded.len());
+                let (is_known, forwarded) =
+                    (context.client.authenticated, context.client.pipeline.forwarded.len());
                 let flow = memcache::call(context, &request, raw, progress);
-                context.client.located = None;
+                context.client.request.located = None;
                 match flow {
                     Flow::Next => {
                         *progress = Progress::Fresh;
-                        if context.client.forwarded.len() > forwarded {
+                        if context.client.pipeline.forwarded.len() > forwarded {
                             record::memcached_passed_on(context, || record::text_words(raw));
                         } else if is_known {
                             let reply = context.out.len_since(mark);
@@ -148,12 +149,12 @@ fn run_binary(
             Ok(None) => break,
             Ok(Some((frame, len))) => {
                 let (began_ns, mark) = (context.clock.now_ns(), context.out.mark());
-                let forwarded = context.client.forwarded.len();
+                let forwarded = context.client.pipeline.forwarded.len();
                 match memcache::call_binary(context, &frame, &bytes[consumed..consumed + len], progress) {
                     Flow::Next => {
                         *progress = Progress::Fresh;
                         let (reply, words) = (context.out.len_since(mark), || words_and_data(&frame.request));
-                        if context.client.forwarded.len() > forwarded {
+                        if context.client.pipeline.forwarded.len() > forwarded {
                             record::memcached_passed_on(context, || record::with_data(words()));
                         } else {
                             record::memcached_with_data(context, len, began_ns, reply, words);

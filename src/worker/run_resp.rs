@@ -5,10 +5,10 @@ use super::mail;
 use super::prefetch::{Ahead, Next};
 use crate::command::cluster::sentinel;
 use crate::config::id;
-use crate::engine::call::{self, Flow, Prefetched, RequestContext};
-use crate::engine::command::Group;
-use crate::engine::table;
-use crate::engine::unconfirmed::Before;
+use crate::engine::context::{Flow, Prefetched, RequestContext};
+use crate::engine::settle::unconfirmed::Before;
+use crate::engine::table::command::Group;
+use crate::engine::{self, table};
 use shoal_protocol::resp::{Limits, Mark, Output, ParseError, RequestParser};
 
 /// With more bytes of replies than this, a connection still reads, but runs nothing until they are sent.
@@ -47,7 +47,7 @@ pub(crate) fn run(
         } else if context.state.confirms_replies() {
             call_unconfirmed(context, &request, &bytes[consumed..request.end])
         } else {
-            call::call(context, request.args, request.foreseen)
+            engine::call(context, request.args, request.foreseen)
         };
         match flow {
             Flow::Next => {}
@@ -60,10 +60,10 @@ pub(crate) fn run(
         if context.client.is_closing() {
             return (consumed, Turn::Close);
         }
-        if context.client.blocked.is_some() {
+        if context.client.request.blocked.is_some() {
             break;
         }
-        if std::mem::take(&mut context.client.is_barred) {
+        if std::mem::take(&mut context.client.pipeline.is_barred) {
             return (consumed, Turn::Again);
         }
         if context.out.len() > MAX_OUTPUT_BYTES {
@@ -77,14 +77,14 @@ pub(crate) fn run(
 #[inline(never)]
 fn call_unconfirmed(context: &mut RequestContext, request: &Next, raw: &[u8]) -> Flow {
     // INFO, SLOWLOG and the like include forwarded requests once these are answered.
-    if !context.client.forwarded.is_empty() && context.client.multi.is_none() {
+    if !context.client.pipeline.forwarded.is_empty() && context.client.multi.is_none() {
         let row = request.foreseen.row.or_else(|| table::find_any_count(request.args));
         if row.is_some_and(|row| row.command.group == Group::Server && row.command.keys.is_empty()) {
             return Flow::Contended;
         }
     }
     let before = Before::command(context, request.args);
-    let flow = call::call(context, request.args, request.foreseen);
+    let flow = engine::call(context, request.args, request.foreseen);
     before.ran_command(context, request.foreseen.row, request.args, raw);
     flow
 }
@@ -92,7 +92,7 @@ fn call_unconfirmed(context: &mut RequestContext, request: &Next, raw: &[u8]) ->
 /// Handles the client's mail after a request whose reply begins at `reply`. A push to the client itself directly
 /// follows the reply of the command that caused it.
 fn open_mail(context: &mut RequestContext, reply: Mark) {
-    if !std::mem::take(&mut context.client.hears_less) {
+    if !std::mem::take(&mut context.client.request.hears_less) {
         return mail::open(context.state, context.stats, context.client, context.out);
     }
     // Once it has unsubscribed, the client takes whatever comes for the reply to its next request.

@@ -3,8 +3,8 @@
 
 use std::io;
 
-use shoal::engine::command::flag;
 use shoal::engine::table;
+use shoal::engine::table::command::flag;
 use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 

@@ -9,10 +9,11 @@ use crate::world::{MS, World};
 use bytes::Bytes;
 use shoal::cluster::link::VERSIONS;
 use shoal::cluster::metadata::{Metadata, NodeId};
-use shoal::engine::call::{self, Flow, RequestContext};
+use shoal::engine;
 use shoal::engine::client::Client;
 use shoal::engine::clock::Clock;
-use shoal::engine::route::{Part, Target};
+use shoal::engine::context::{self, Flow, RequestContext};
+use shoal::engine::place::forwarded::{Part, Target};
 use shoal::replication::follower::{Follower, Verdict};
 use shoal::routing::dedup::{Again, Forgotten, recall};
 use shoal::state::State;
@@ -89,16 +90,13 @@ pub struct DataPlane {
 
 impl DataPlane {
     pub fn new(state: &State) -> DataPlane {
-        let client = || Client::new(state.clients.detached(), Arc::clone(state.acl.peer()));
-        let mut proxy = client();
-        proxy.is_proxy = true;
         DataPlane {
             senders: Vec::new(),
             appliers: BTreeMap::new(),
             unsettled: Vec::new(),
             asked: Vec::new(),
-            client: client(),
-            proxy,
+            client: Client::detached(state),
+            proxy: Client::for_peer(state),
             clock: Clock::new(),
         }
     }
@@ -131,15 +129,14 @@ fn run(w: &mut World, at: usize, request: &[Vec<u8>], as_peer: bool) -> Ran {
         clock: &mut node.data.clock,
         pause: None,
     };
-    let flow = call::call(&mut context, args.as_args(), &call::Prefetched::default());
+    let flow = engine::call(&mut context, args.as_args(), &context::Prefetched::default());
     if flow == Flow::Reserved {
         return Ran::Reserved;
     }
     assert_eq!(flow, Flow::Next, "nobody else is in a partition");
-    let forwarded = client.forwarded.pop();
-    let (refused, waits) =
-        (std::mem::take(&mut client.refused), std::mem::take(&mut client.conditions.waits));
-    (client.conditions.lease.is_due, client.is_owed) = (false, false);
+    let forwarded = client.pipeline.forwarded.pop();
+    let (refused, waits) = (client.is_refused(), std::mem::take(&mut client.conditions.waits));
+    (client.conditions.lease.is_due, client.pipeline.is_owed) = (false, false);
     let waits = if w.errs(Fault::AcknowledgesEarly, 100) { Waits::default() } else { waits };
     if refused {
         return Ran::Refused;
@@ -159,14 +156,15 @@ fn run_for_peer(w: &mut World, at: usize, request: &[Vec<u8>], known: Known) -> 
     let node = &mut w.nodes[at];
     let state = Arc::clone(&node.state);
     let (client, mut out) = (&mut node.data.proxy, Output::default());
-    (client.known, client.attempt) = (known.version, known.attempt);
+    let peer = client.peer_mut().expect("it acts for peers");
+    (peer.known, peer.attempt, peer.refused) = (known.version, known.attempt, false);
     if known.attempt.before > 0 && !forgets {
         match recall(&state, client, &mut out, known.again) {
             Ok(None) => {}
             Ok(Some(Flow::Reserved)) => return Ran::Reserved,
             Ok(Some(flow)) => {
                 assert_eq!(flow, Flow::Next, "nobody else is in a partition");
-                if std::mem::take(&mut client.refused) {
+                if client.is_refused() {
                     return Ran::Refused;
                 }
                 client.conditions.lease.is_due = false;

@@ -15,7 +15,7 @@ use crate::consensus::place;
 use crate::data::{self, Said};
 use crate::world::{MS, Setting, World};
 use shoal::engine::client::{Client, Watching};
-use shoal::engine::distributed::Distributed;
+use shoal::engine::place::distributed::Distributed;
 use shoal::engine::table;
 use shoal::state::keyspace::partition::{Partition, partition_of};
 use shoal::transaction::coordinator::{Coordinator, Outcome};

@@ -11,10 +11,10 @@
 use super::view::{find, find_one, name_of, slots_text};
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId, Outcome, Refusal, Standing};
 use crate::cluster::plan::{Movement, forecast};
-use crate::engine::blocking::{self, Nothing, Timeout};
-use crate::engine::command::Cx;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::engine::run::blocking::{self, Nothing, Timeout};
+use crate::engine::table::command::Cx;
 use crate::state::clients::Mail;
 use crate::state::cluster::AdminProposal;
 use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION};
@@ -245,7 +245,7 @@ pub(super) fn defer(
     args: Args,
 ) -> Result<impl FnOnce(Result<String, CmdError>) + Send + use<>, CmdError> {
     blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Null);
-    let Some(waiter) = cx.client.blocked.as_ref().map(|blocked| Arc::clone(&blocked.waiter)) else {
+    let Some(waiter) = cx.client.request.blocked.as_ref().map(|blocked| Arc::clone(&blocked.waiter)) else {
         return Err(CmdError::new("ERR the cluster cannot be changed from here"));
     };
     Ok(move |reply: Result<String, CmdError>| {

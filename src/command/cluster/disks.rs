@@ -5,7 +5,7 @@ use super::view::View;
 use crate::cluster::disks;
 use crate::cluster::metadata::Member;
 use crate::command::server::info::human;
-use crate::engine::command::Cx;
+use crate::engine::table::command::Cx;
 use crate::state::State;
 use crate::state::cluster::load::{Storage, free_disk_bytes};
 use std::collections::BTreeMap;

@@ -1,71 +1,50 @@
 //! CLUSTER EACH: runs a command that concerns a single node on every node. `broadcast/survey.rs` asks them.
 
 use super::view::View;
-use crate::command::server::{persistence, shared_settings};
-use crate::engine::client::{BackgroundJob, Survey};
-use crate::engine::command::{Command, Cx};
+use crate::command::server::persistence;
+use crate::engine::admit::permission;
+use crate::engine::client::Caller;
+use crate::engine::client::job::{BackgroundJob, Survey};
 use crate::engine::error::CmdError;
-use crate::engine::{parse, permission, rename, table};
-use crate::state::clients::client_flag;
+use crate::engine::parse;
+use crate::engine::table::Row;
+use crate::engine::table::command::Cx;
+use crate::engine::table::facts::Fact;
+use crate::engine::table::{self, rename};
 use shoal_protocol::resp::{Args, OwnedArgs};
-
-/// The commands that may be run, or their containers.
-const ALLOWED: &[&str] = &[
-    "acl|log",
-    "cache|info",
-    "cache|list",
-    "client|list",
-    "cluster|info",
-    "cluster|links",
-    "cluster|myid",
-    "cluster|status",
-    "commandlog",
-    "config",
-    "dbsize",
-    "function|stats",
-    "info",
-    "item.locks",
-    "lastsave",
-    "latency",
-    "memory|doctor",
-    "memory|malloc-stats",
-    "memory|purge",
-    "memory|stats",
-    "ping",
-    "pubsub",
-    "role",
-    "slowlog",
-    "time",
-];
 
 /// CLUSTER EACH command [arg ...]
 pub(super) fn each(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let is_embedded = cx.client.shared.has_flag(client_flag::EMBEDDED);
+    let is_embedded = matches!(cx.client.caller, Caller::Embedded);
     let renamed = if is_embedded { None } else { rename::resolve(&cx.state.config, args.from(2))? };
     let request = renamed.unwrap_or_else(|| OwnedArgs::from(args.from(2)));
     let row = table::find(request.as_args())?;
     permission::admit_waiting(cx.state, cx.client, row, request.as_args())?;
-    check(row.command, request.as_args())?;
+    check(row, request.as_args())?;
     survey(cx, args, Survey::Command(request))
 }
 
 /// Fails unless all nodes may run a request side by side.
-fn check(command: &Command, args: Args) -> Result<(), CmdError> {
-    let name = command.name;
-    if name == "monitor" {
-        return Err(CmdError::new("ERR use MONITOR EACH to watch all nodes"));
+fn check(row: &Row, args: Args) -> Result<(), CmdError> {
+    if let Some(refusal) = (row.command.inspect.refusal_on_each)(args) {
+        return Err(CmdError::new(refusal));
     }
-    if !ALLOWED.iter().any(|allowed| name == *allowed || name.split('|').next() == Some(*allowed)) {
-        let spell = |name: &str| name.replace('|', " ").to_ascii_uppercase();
-        let (name, allowed) = (spell(name), spell(&ALLOWED.join(", ")));
-        return Err(CmdError::with(format!("ERR CLUSTER EACH does not run {name}, only {allowed}")));
+    if row.is(Fact::RunsOnEach) {
+        return Ok(());
     }
-    let is_shared =
-        |name: &[u8]| parse::is(name, "requirepass") || shared_settings::are_shared(&[(name, b"")]);
-    if name == "config|set" && args.iter().skip(2).step_by(2).any(is_shared) {
-        return Err(CmdError::new("ERR all nodes share that directive: use CONFIG SET without CLUSTER EACH"));
-    }
-    Ok(())
+    let spell = |row: &Row| row.command.name.replace('|', " ").to_ascii_uppercase();
+    let mut allowed: Vec<String> =
+        table::all().filter(|row| row.command.is(Fact::RunsOnEach)).map(spell).collect();
+    allowed.sort_unstable();
+    Err(CmdError::with(format!("ERR CLUSTER EACH does not run {}, only {}", spell(row), allowed.join(", "))))
+}
+
+/// Whether an argument of CLUSTER EACH is a secret of the request in it, or may be.
+pub(super) fn is_secret(args: Args, at: usize) -> bool {
+    // Requests of this kind could be nested to any depth.
+    let is_nested = args.get(3).is_some_and(|word| parse::is(word, "each"));
+    let inner = table::find(args.from(2)).ok().filter(|_| !is_nested);
+    at > 2 && inner.is_none_or(|row| (row.command.inspect.is_secret)(args.from(2), at - 2))
 }
 
 /// Makes the client wait while all nodes are asked.

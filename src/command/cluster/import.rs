@@ -1,10 +1,10 @@
 //! REPLICAOF, and what INFO, ROLE and CLUSTER STATUS say while a source is followed.
 
-use crate::engine::blocking::{self, Nothing, Timeout};
 use crate::engine::client::Waiting;
-use crate::engine::command::Cx;
 use crate::engine::error::CmdError;
 use crate::engine::parse;
+use crate::engine::run::blocking::{self, Nothing, Timeout};
+use crate::engine::table::command::Cx;
 use crate::state::State;
 use crate::state::import::{Order, Phase, Plan, Progress};
 use crate::text::number::parse_i64;
@@ -17,7 +17,7 @@ const MAX_HOST_BYTES: usize = 255;
 /// REPLICAOF host port | NO ONE
 pub(super) fn replicaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     // Sentinel points replicas at a new primary in a transaction.
-    let may_wait = cx.client.waiting == Waiting::Allowed;
+    let may_wait = cx.client.request.waiting == Waiting::Allowed;
     let source = if parse::is(&args[1], "no") && parse::is(&args[2], "one") {
         if !cx.state.import.is_following() {
             cx.out.ok();
@@ -40,7 +40,7 @@ pub(super) fn replicaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     crate::command::server::shared_settings::must_be_known(cx.state)?;
     let waiter = if may_wait {
         blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Null);
-        cx.client.blocked.as_ref().map(|blocked| Arc::clone(&blocked.waiter))
+        cx.client.request.blocked.as_ref().map(|blocked| Arc::clone(&blocked.waiter))
     } else {
         cx.out.ok();
         None

@@ -3,7 +3,7 @@
 use super::health::Health;
 use super::view::View;
 use crate::command::server::info::human;
-use crate::engine::command::Cx;
+use crate::engine::table::command::Cx;
 use crate::state::State;
 use crate::state::cluster::key_counts::{Counts, PartitionCount};
 use crate::state::cluster::load::Load;

@@ -1,9 +1,9 @@
 //! CLUSTER MEET: checks the address, and leaves the rest to the member's thread (`membership/meeting.rs`).
 
 use super::admin;
-use crate::engine::command::Cx;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::engine::table::command::Cx;
 use crate::state::cluster::Meeting;
 use shoal_protocol::resp::Args;
 

@@ -5,16 +5,19 @@
 use super::import::{self, replicaof};
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
-use crate::engine::blocking::{self, Nothing, Timeout};
-use crate::engine::client::{BackgroundJob, WaitRequest, Waiting};
-use crate::engine::command::{Command, Cx, Group, category, command, flag, flags};
+use crate::engine::client::Waiting;
+use crate::engine::client::job::{BackgroundJob, WaitRequest};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::engine::run::blocking::{self, Nothing, Timeout};
+use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::InProxy;
 use crate::state::replication::ReplicationStream;
 use shoal_protocol::resp::Args;
 use std::sync::Arc;
 
-const REPLICAOF: crate::engine::command::Flags =
+const REPLICAOF: crate::engine::table::command::Flags =
     flags([flag::ADMIN, flag::NOSCRIPT, flag::STALE, flag::NO_ASYNC_LOADING]);
 
 /// The commands of this family.
@@ -32,6 +35,8 @@ pub const COMMANDS: &[Command] = &[
         "Follows a Redis or Valkey, whose data replaces all keys, or cuts over.",
     ),
     command("role", 1, Group::Server, role)
+        .fact(Fact::OfSentinel)
+        .fact(Fact::RunsOnEach)
         .flags(flags([flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::FAST, flag::WHOLE]))
         .categories(category::ADMIN.or(category::DANGEROUS))
         .doc("2.8.12", "", "Returns the replication role."),
@@ -41,6 +46,7 @@ pub const COMMANDS: &[Command] = &[
         "Follows a Redis or Valkey, whose data replaces all keys, or cuts over.",
     ),
     command("wait", 3, Group::Generic, wait)
+        .in_proxy(InProxy::Refused("connections to the servers are shared"))
         .flags(flag::BLOCKING)
         .categories(category::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
@@ -50,6 +56,7 @@ pub const COMMANDS: &[Command] = &[
             "Blocks until so many replicas have all earlier writes of the connection, or the time is up.",
         ),
     command("waitaof", 4, Group::Generic, waitaof)
+        .in_proxy(InProxy::Refused("connections to the servers are shared"))
         .flags(flag::BLOCKING)
         .categories(category::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
@@ -216,11 +223,12 @@ fn failover(_: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn wait(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let replicas = parse::int(&args[1])?;
     let timeout = blocking::timeout_ms(args, 2)?;
-    if cx.state.cluster.is_on() && cx.client.waiting == Waiting::Allowed {
+    if cx.state.cluster.is_on() && cx.client.request.waiting == Waiting::Allowed {
         // The code that counts the replicas also replies after the timeout.
         blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Zero);
         let wanted = usize::try_from(replicas).unwrap_or(0);
-        cx.client.errand = Some(BackgroundJob::Count(WaitRequest { wanted, deadline: timeout.deadline() }));
+        cx.client.request.errand =
+            Some(BackgroundJob::Count(WaitRequest { wanted, deadline: timeout.deadline() }));
     } else if replicas <= 0 {
         cx.out.int(0);
     } else {
@@ -241,7 +249,7 @@ fn waitaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         ));
     }
     let (log, is_alone) = (&cx.state.log, !cx.state.cluster.is_on());
-    if cx.client.waiting != Waiting::Allowed || is_alone && local == 0 && replicas == 0 {
+    if cx.client.request.waiting != Waiting::Allowed || is_alone && local == 0 && replicas == 0 {
         // Only this node's log is known without waiting.
         cx.out.array(2);
         cx.out.int((is_alone && log.is_complete() && log.has_synced(log.end())).into());
@@ -251,10 +259,10 @@ fn waitaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     // The code that counts the logs also replies after the timeout.
     blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Zeros);
     let request = WaitRequest { wanted: replicas, deadline: timeout.deadline() };
-    cx.client.errand = Some(BackgroundJob::CountLogged(request, local > 0));
+    cx.client.request.errand = Some(BackgroundJob::CountLogged(request, local > 0));
     Ok(())
 }
 
 // Released paths.
 #[doc(hidden)]
-pub use crate::engine::min_replicas::{have_few_copies, lacks_copies, wants_copies};
+pub use crate::engine::admit::min_replicas::{have_few_copies, lacks_copies, wants_copies};

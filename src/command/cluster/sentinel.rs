@@ -14,21 +14,22 @@ use crate::cluster::lease::LEASE_MS;
 use crate::cluster::metadata::{Metadata, NodeId, Setting};
 use crate::command::server::container;
 use crate::config::id;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::CmdError;
 use crate::engine::table;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::Fact;
 use crate::state::State;
 use shoal_protocol::resp::{Args, Output};
 
 const NO_SUCH_MASTER: CmdError = CmdError::new("ERR No such master with that name");
 const FLAGS: Flags = flags([flag::LOADING, flag::STALE]);
 
-const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Sentinel, run).flags(FLAGS)
 }
 
 /// A subcommand for administrators.
-const fn admin(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn admin(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     sub(name, arity, run).flags(FLAGS.or(flag::ADMIN))
 }
 
@@ -37,6 +38,7 @@ const REFUSES: &str = "Refuses: nodes monitor only each other.";
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[command("sentinel", -2, Group::Sentinel, container)
+    .fact(Fact::OfSentinel)
     .doc("2.8.4", "", "A container for Redis Sentinel commands.")
     .subcommands(&[
         sub("sentinel|ckquorum", 3, ckquorum).doc(
@@ -290,7 +292,7 @@ fn myid(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 }
 
 fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    crate::engine::command::reply_help(
+    crate::engine::table::command::reply_help(
         cx.out,
         "SENTINEL",
         &[

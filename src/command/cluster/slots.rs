@@ -5,10 +5,10 @@
 //! its slots together.
 
 use super::is_shown;
-use crate::engine::command::Cx;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::scan;
+use crate::engine::table::command::Cx;
 use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION, slot, slot_of};
 use crate::store::table::Keyed;
 use crate::store::types::listpack::Element;

@@ -3,9 +3,9 @@
 
 use crate::cluster::metadata::{Member, Metadata, NodeId, Standing};
 use crate::config::id;
-use crate::engine::command::Cx;
 use crate::engine::error::CmdError;
-use crate::engine::route;
+use crate::engine::place::redirect;
+use crate::engine::table::command::Cx;
 use crate::state::clients::client_flag;
 use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION};
 use std::collections::BTreeSet;
@@ -193,7 +193,7 @@ fn ranges(map: &Metadata, lost: &BTreeSet<NodeId>) -> Vec<Range> {
     let mut all: Vec<Range> = Vec::new();
     for (number, assignment) in map.numbered() {
         let (first, last) = slots_of(number);
-        let holders = route::to_ask(assignment, lost);
+        let holders = redirect::to_ask(assignment, lost);
         match all.last_mut() {
             Some(range) if range.holders == holders => {
                 range.last = last;
@@ -232,4 +232,4 @@ fn own_address(cx: &Cx) -> (String, i64) {
 
 // Released paths.
 #[doc(hidden)]
-pub use crate::engine::route::to_ask;
+pub use crate::engine::place::redirect::to_ask;

@@ -5,12 +5,13 @@ use super::tracking;
 use crate::command::server::container;
 use crate::config::id as directive;
 use crate::engine::client::ReplyMode;
-use crate::engine::client_filter::{self, Filter};
-use crate::engine::command::reply_help;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::client::client_filter::{self, Filter};
+use crate::engine::client::other_clients::{self, Total};
 use crate::engine::error::{self, CmdError};
-use crate::engine::other_clients::{self, Total};
 use crate::engine::parse;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::InProxy;
 use crate::state::clients::pause::Paused;
 use crate::state::clients::{Unblock, client_flag};
 use shoal_protocol::resp::{Args, OwnedArgs};
@@ -20,14 +21,14 @@ const PLAIN: Flags = flags([flag::NOSCRIPT, flag::LOADING, flag::STALE]);
 /// The flags of subcommands that affect only the client's own connection.
 const OWN: Flags = PLAIN.or(flag::ALLOW_BUSY);
 
-const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Connection, run).flags(PLAIN)
 }
 
 const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, container)
+pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, container).fact(Fact::OfSentinel).fact(Fact::KeepsCaching)
     .doc("2.4.0", "", "A container for client connection commands.")
     .subcommands(&[
         sub("client|caching", 3, tracking::caching).flags(OWN).doc(
@@ -35,7 +36,7 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
             "<YES | NO>",
             "Instructs the server whether to track the keys in the next request.",
         ),
-        sub("client|capa", -3, capa).flags(OWN).doc(
+        sub("client|capa", -3, capa).fact(Fact::NotOfSentinel).flags(OWN).doc(
             "8.0.0",
             "capability [capability ...]",
             "Tells the server what the client is capable of.",
@@ -56,7 +57,7 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
             "",
             "Returns the unique client ID of the connection.",
         ),
-        sub("client|import-source", 3, import_source).doc(
+        sub("client|import-source", 3, import_source).fact(Fact::NotOfSentinel).doc(
             "8.1.0",
             "<ON | OFF>",
             "Marks the client as one that imports data from another server.",
@@ -86,7 +87,7 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
                  [ADDR ip:port] [LADDR ip:port] [SKIPME <YES | NO>] [MAXAGE maxage] [NAME name] [DB db]>",
                 "Terminates open connections.",
             ),
-        sub("client|list", -2, list)
+        sub("client|list", -2, list).fact(Fact::RunsOnEach)
             .flags(ADMIN)
             .tips(NONDETERMINISTIC)
             .complexity("O(N)")
@@ -115,7 +116,7 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
             "<ON | OFF>",
             "Sets the client eviction mode of the connection.",
         ),
-        sub("client|no-touch", 3, no_touch).flags(OWN).doc(
+        sub("client|no-touch", 3, no_touch).fact(Fact::NotOfSentinel).flags(OWN).doc(
             "7.2.0",
             "<ON | OFF>",
             "Controls whether commands sent by the client affect the LRU/LFU of accessed keys.",
@@ -139,7 +140,7 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
             "connection-name",
             "Sets the connection name.",
         ),
-        sub("client|tracking", -3, tracking::tracking).doc(
+        sub("client|tracking", -3, tracking::tracking).in_proxy(InProxy::RefusedIf(|args| parse::is(&args[2], "on"), "the servers' keys cannot be tracked")).doc(
             "6.0.0",
             "<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
             "Controls server-assisted client-side caching for the connection.",
@@ -149,7 +150,7 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
             "",
             "Returns information about server-assisted client-side caching for the connection.",
         ),
-        sub("client|unblock", -3, unblock).flags(ADMIN).complexity("O(log(N))").doc(
+        sub("client|unblock", -3, unblock).fact(Fact::Unblocks).flags(ADMIN).complexity("O(log(N))").doc(
             "5.0.0",
             "client-id [TIMEOUT | ERROR]",
             "Unblocks a client blocked by a blocking command from a different connection.",

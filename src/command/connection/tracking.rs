@@ -1,10 +1,10 @@
 //! CLIENT TRACKING and related commands: invalidation messages for client-side caching.
 
-use crate::engine::client::Client;
-use crate::engine::command::{Cx, flag};
+use crate::engine::client::{Client, other_clients};
 use crate::engine::error::{self, CmdError};
+use crate::engine::keys::tracking;
 use crate::engine::parse::{self, is, operand};
-use crate::engine::{other_clients, tracking};
+use crate::engine::table::command::{Cx, flag};
 use crate::state::State;
 use crate::state::clients::ClientShared;
 use crate::state::keyspace::partition::partition_of;
@@ -244,4 +244,4 @@ pub fn remember_elsewhere(state: &State, tracker: &Arc<Tracker>, request: Args) 
 
 // Released paths.
 #[doc(hidden)]
-pub use crate::engine::tracking::{Tracked, remember};
+pub use crate::engine::keys::tracking::{Tracked, remember};

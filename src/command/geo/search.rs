@@ -5,11 +5,12 @@
 
 use super::{point, position, reply_distance, reply_point, unit};
 use crate::command::sorted_set::store;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::encoding::sorted_set_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
-use crate::engine::{reply, spec};
+use crate::engine::reply;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::spec;
 use crate::store::types::geohash::{Point, Search, Shape, Unit};
 use crate::store::types::listpack::Element;
 use crate::store::types::zset::{AddOptions, ScoreRange, ZSet, ZSetLimits};
@@ -19,7 +20,7 @@ use std::cmp::Ordering;
 const READ: Flags = flag::READONLY;
 const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM]);
 
-const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Geo, run)
 }
 

@@ -6,11 +6,12 @@
 use super::reply_value;
 use crate::command::keyspace::expire::Condition;
 use crate::config::notify;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::encoding::hash_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, Time, is};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
 use crate::store::types::hash::Hash;
 use shoal_protocol::resp::Args;
 
@@ -77,7 +78,7 @@ pub const COMMANDS: &[Command] = &[
         "key FIELDS numfields field [field ...]",
         "Returns the time to live of fields of a hash in milliseconds.",
     ),
-    command("hsetex", -6, Group::Hash, hsetex)
+    command("hsetex", -6, Group::Hash, hsetex).inspect(&Inspect { is_conditional: |args| parse::has_option(args.from(2), &["fnx"]), ..Inspect::NONE })
         .flags(WRITE.or(flag::DENYOOM))
         .keys(spec::INSERT)
         .complexity("O(N)")

@@ -11,14 +11,17 @@
 use super::{Changes, string_extras};
 use crate::command::string::reply_text;
 use crate::command::tag::SINCE;
-use crate::engine::blocking::{self, Nothing};
+use crate::engine::admit::permission::KeyFilter;
 use crate::engine::client::Waiting;
-use crate::engine::command::{Command, Cx, Flags, Group, Merge, Spread, category, command, flag, flags};
 use crate::engine::error::{self, CmdError};
-use crate::engine::inspect::Inspect;
 use crate::engine::parse::{Time, is, operand};
-use crate::engine::permission::KeyFilter;
-use crate::engine::{spec, table};
+use crate::engine::run::blocking::{self, Nothing};
+use crate::engine::table::command::{
+    Command, Cx, Flags, Group, Merge, Spread, category, command, flag, flags,
+};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::{self, spec};
 use crate::state::acl::selector::Access;
 use crate::store::attachment::Lock;
 use crate::store::table::Keyed;
@@ -26,19 +29,19 @@ use shoal_protocol::resp::Args;
 use std::sync::Arc;
 
 const CHANGE: Flags = flags([flag::WRITE, flag::BY_RESULT]);
-const FOR_ADMINISTRATORS: crate::engine::command::Categories = category::ADMIN.or(category::DANGEROUS);
+const FOR_ADMINISTRATORS: crate::engine::table::command::Categories = category::ADMIN.or(category::DANGEROUS);
 
 /// The name of the command that waits for a lock.
 pub(crate) const LOCK: &str = "item.lock";
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
-    command("item.break", 2, Group::Generic, item_break)
+    command("item.break", 2, Group::Generic, item_break).fact(Fact::UsesExtras)
         .flags(CHANGE.or(flag::FAST))
         .keys(spec::UPDATE)
         .categories(FOR_ADMINISTRATORS)
         .doc(SINCE, "key", "Ends the lock on a key, whoever holds it."),
-    command(LOCK, -3, Group::String, item_lock)
+    command(LOCK, -3, Group::String, item_lock).fact(Fact::UsesExtras)
         .flags(flags([CHANGE, flag::DENYOOM, flag::BLOCKING, flag::NEEDS_KEY]))
         .keys(spec::ACCESS_UPDATE)
         .inspect(&Inspect { is_ready: |entry, now_ms| !entry.is_some_and(|entry| entry.is_locked(now_ms)), ..Inspect::NONE })
@@ -47,20 +50,20 @@ pub(crate) const COMMANDS: &[Command] = &[
             "key milliseconds [WAIT timeout] [CREATE]",
             "Locks a key for some time, and returns its string value and the lock's handle.",
         ),
-    command("item.locks", 1, Group::Generic, item_locks)
+    command("item.locks", 1, Group::Generic, item_locks).fact(Fact::RunsOnEach)
         .spread(Spread::Partitions(Merge::Concat))
         .flags(flags([flag::READONLY, flag::WHOLE]))
         .categories(FOR_ADMINISTRATORS)
         .tips(&["nondeterministic_output"])
         .complexity("O(N) where N is the number of locks")
         .doc(SINCE, "", "Returns the locked keys, their holders and the times of their locks."),
-    command("item.renew", 4, Group::String, item_renew).flags(CHANGE.or(flag::FAST)).keys(spec::UPDATE).doc(
+    command("item.renew", 4, Group::String, item_renew).fact(Fact::UsesExtras).flags(CHANGE.or(flag::FAST)).keys(spec::UPDATE).doc(
         SINCE,
         "key handle milliseconds",
         "Sets the remaining time of a lock that has the given handle.",
     ),
     // It is not refused when memory is used up, as the key would stay locked. The lock before it is.
-    command("item.unlock", -3, Group::String, item_unlock).flags(CHANGE).keys(spec::UPDATE).doc(
+    command("item.unlock", -3, Group::String, item_unlock).fact(Fact::UsesExtras).flags(CHANGE).keys(spec::UPDATE).doc(
         SINCE,
         "key handle [VALUE value] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [TAGS tag-count tag [tag ...]]",
         "Ends a lock that has the given handle, optionally after changing the key.",
@@ -114,11 +117,11 @@ fn item_lock(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let is_locked = cx.keys.lock(key).is_some();
     if is_locked || is_behind_others(cx, key) {
         // The lock has just run out, and the housekeeping has not noticed yet.
-        if !is_locked && !cx.client.waiting.has_waited() {
+        if !is_locked && !cx.client.request.waiting.has_waited() {
             cx.keys.awake(key);
         }
         let timeout =
-            timeout.filter(|timeout| timeout.limit.is_some() && cx.client.waiting != Waiting::Denied);
+            timeout.filter(|timeout| timeout.limit.is_some() && cx.client.request.waiting != Waiting::Denied);
         blocking::wait(cx, args, [key], timeout.ok_or(error::LOCKED)?, Nothing::Locked);
         return Ok(());
     }

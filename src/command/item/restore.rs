@@ -1,10 +1,12 @@
 //! ITEM.RESTORE: stores a key exactly as a snapshot has it. `shoal restore` sends it.
 
 use crate::command::tag::SINCE;
-use crate::engine::command::{Command, Cx, Group, category, command, flag, flags};
+use crate::engine::encoding;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::is;
-use crate::engine::{encoding, spec};
+use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::spec;
 use crate::store::rdb::file::{Contents, Parcel};
 use crate::store::table::Keyed;
 use shoal_protocol::resp::Args;
@@ -12,6 +14,7 @@ use std::borrow::Cow;
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[command("item.restore", -4, Group::Generic, item_restore)
+    .fact(Fact::UsesExtras)
     .flags(flags([flag::WRITE, flag::DENYOOM, flag::BY_RESULT, flag::NOSCRIPT, flag::NO_MULTI]))
     .keys(spec::OVERWRITE)
     .categories(category::KEYSPACE.or(category::DANGEROUS))

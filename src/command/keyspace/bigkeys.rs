@@ -4,10 +4,10 @@
 
 use super::database::walk_partitions;
 use crate::command::tag::SINCE;
-use crate::engine::command::{Command, Cx, Group, Spread, category, command, flag, flags};
+use crate::engine::admit::permission::KeyFilter;
 use crate::engine::error::CmdError;
-use crate::engine::permission::KeyFilter;
 use crate::engine::scan;
+use crate::engine::table::command::{Command, Cx, Group, Spread, category, command, flag, flags};
 use crate::state::acl::selector::Access;
 use crate::store::db::Db;
 use crate::store::entry::Entry;

@@ -7,14 +7,17 @@
 
 use crate::config::id;
 use crate::engine::client::Waiting;
-use crate::engine::command::{
-    Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
-};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::matches;
-use crate::engine::needs::partitions;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::scan;
+use crate::engine::table::command::{
+    Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
+};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::InProxy;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::needs::partitions;
 use crate::state::keyspace::events::silently;
 use crate::state::keyspace::partition::{PARTITIONS, Sharding};
 use crate::store::db::Db;
@@ -30,12 +33,17 @@ const EVERYWHERE: &[&str] = &["request_policy:all_shards", "response_policy:all_
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("dbsize", 1, Group::Server, dbsize)
+        .in_proxy(InProxy::Passed)
+        .fact(Fact::RunsOnEach)
+        .fact(Fact::AskedOfEachNode)
         .spread(Spread::Partitions(Merge::Sum))
         .flags(flags([flag::READONLY, flag::FAST, flag::WHOLE]))
         .categories(category::KEYSPACE)
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .doc("1.0.0", "", "Returns the number of keys in the database."),
     command("flushall", -1, Group::Server, flushall)
+        .in_proxy(InProxy::Passed)
+        .fact(Fact::Flushes)
         .spread(Spread::Partitions(Merge::Same))
         .flags(ALL_AT_ONCE)
         .categories(category::KEYSPACE.or(category::DANGEROUS))
@@ -48,6 +56,8 @@ pub const COMMANDS: &[Command] = &[
         ])
         .doc("1.0.0", "[ASYNC | SYNC]", "Removes all keys from all databases."),
     command("flushdb", -1, Group::Server, flushdb)
+        .in_proxy(InProxy::Passed)
+        .fact(Fact::Flushes)
         .spread(Spread::Partitions(Merge::Same))
         .flags(ALL_AT_ONCE)
         .categories(category::KEYSPACE.or(category::DANGEROUS))
@@ -59,16 +69,23 @@ pub const COMMANDS: &[Command] = &[
         ])
         .doc("1.0.0", "[ASYNC | SYNC]", "Removes all keys from the current database."),
     row("keys", 2, keys)
+        .inspect(&Inspect { key_pattern: |args| args.get(1), ..Inspect::NONE })
+        .in_proxy(InProxy::Passed)
+        .fact(Fact::AskedOfEachNode)
         .spread(Spread::Partitions(Merge::Concat))
         .categories(category::KEYSPACE.or(category::DANGEROUS))
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .complexity("O(N)")
         .doc("1.0.0", "pattern", "Returns all key names that match a pattern."),
     row("randomkey", 1, randomkey)
+        .in_proxy(InProxy::Passed)
         .spread(Spread::Partitions(Merge::Random))
         .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
         .doc("1.0.0", "", "Returns a random key name from the database."),
     row("scan", -2, scan_)
+        .inspect(&Inspect { key_pattern: scan_pattern, ..Inspect::NONE })
+        .in_proxy(InProxy::Passed)
+        .fact(Fact::AskedOfEachNode)
         .spread(Spread::Cursor)
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .complexity("O(1) for each call")
@@ -79,6 +96,7 @@ pub const COMMANDS: &[Command] = &[
             "Iterates over the key names in the database.",
         ),
     command("swapdb", 3, Group::Server, swapdb)
+        .fact(Fact::Swaps)
         .spread(Spread::Partitions(Merge::Same))
         .flags(flags([ALL_AT_ONCE, flag::FAST]))
         .categories(category::KEYSPACE.or(category::DANGEROUS))
@@ -87,7 +105,7 @@ pub const COMMANDS: &[Command] = &[
         .doc("4.0.0", "index1 index2", "Swaps two databases."),
 ];
 
-const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Generic, run)
         .flags(flags([flag::READONLY, flag::WHOLE]))
         .categories(category::KEYSPACE)
@@ -128,7 +146,7 @@ pub(crate) fn flush(cx: &mut Cx, args: Args, dbs: Range<usize>) -> Result<(), Cm
     cx.keys.flush(dbs, in_thread);
     // As in Redis 8, a client that has the reply has also been told to empty its own cache.
     let is_awaited = !args.get(1).is_some_and(|word| is(word, "async"));
-    if is_awaited && cx.client.waiting == Waiting::Allowed && !cx.client.is_proxy {
+    if is_awaited && cx.client.request.waiting == Waiting::Allowed && !cx.client.is_peer() {
         cx.client.hear_less();
     }
     Ok(())
@@ -269,7 +287,7 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     })?;
     let range = partitions(cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
     // A client that receives redirections scans every node separately.
-    let is_alone = crate::engine::route::redirects(cx.state) && !cx.client.is_proxy;
+    let is_alone = crate::engine::place::redirect::redirects(cx.state) && !cx.client.is_peer();
     scan_partitions(cx, cursor, range, options.count, is_alone, |db, cursor, left, found| {
         db.scan(cursor, *left, |entry| {
             *left = left.saturating_sub(1);
@@ -326,7 +344,9 @@ pub(crate) fn walk_partitions(
             }
             // Another node serves this partition and continues from this cursor, or a transaction is changing it. If
             // nothing was visited, the node that forwarded the request must ask again.
-            cx.client.refused = cx.client.is_proxy && !went_on;
+            if !went_on {
+                cx.client.refuse();
+            }
             break;
         }
         went_on = true;
@@ -385,4 +405,10 @@ fn randomkey(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             None => {}
         }
     }
+}
+
+/// The pattern of a SCAN request, if its options are valid.
+fn scan_pattern(args: Args<'_>) -> Option<&[u8]> {
+    let at = (2..args.len().saturating_sub(1)).rfind(|at| parse::is(&args[*at], "match"))?;
+    args.get(at + 1)
 }

@@ -1,13 +1,17 @@
 //! DUMP, RESTORE and MIGRATE: serialised values for transfer to another key or server.
 
 use crate::config::{id, notify};
-use crate::engine::blocking::{self, Nothing, Timeout};
-use crate::engine::client::{BackgroundJob, Waiting};
-use crate::engine::command::{Command, Cx, Flags, Group, category, command, flag, flags};
+use crate::engine::client::Waiting;
+use crate::engine::client::job::{self, BackgroundJob};
+use crate::engine::encoding;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
-use crate::engine::spec;
-use crate::engine::{client, encoding};
+use crate::engine::run::blocking::{self, Nothing, Timeout};
+use crate::engine::table::command::{Command, Cx, Flags, Group, category, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::InProxy;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
 use crate::store::entry::{Entry, Extras, INLINE_MAX, Payload};
 use crate::store::rdb::{self, Leniency, RestoreError, Value};
 use shoal_protocol::resp::Args;
@@ -32,7 +36,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(category::KEYSPACE)
         .tips(&["nondeterministic_output"])
         .doc("2.6.0", "key", "Returns a serialized representation of the value stored at a key."),
-    command("migrate", -6, Group::Generic, migrate)
+    command("migrate", -6, Group::Generic, migrate).inspect(&Inspect { is_secret: |args, at| parse::follows(args, at, "auth", 1) || parse::follows(args, at, "auth2", 2), ..Inspect::NONE }).in_proxy(InProxy::Refused("send it to the server")).fact(Fact::Transfers)
         .flags(flag::WRITE)
         .keys(spec::MIGRATE)
         .categories(category::KEYSPACE.or(category::DANGEROUS))
@@ -50,13 +54,13 @@ pub const COMMANDS: &[Command] = &[
              [KEYS key [key ...]]",
             "Transfers keys to another server.",
         ),
-    command("restore", -4, Group::Generic, restore)
+    command("restore", -4, Group::Generic, restore).inspect(&Inspect::CONDITIONAL)
         .flags(flags([WRITE, flag::BY_RESULT]))
         .keys(spec::OVERWRITE)
         .categories(category::KEYSPACE.or(category::DANGEROUS))
         .history(RESTORE_HISTORY)
         .doc("2.6.0", RESTORE_SYNTAX, "Creates a key from the serialized representation of a value."),
-    command("restore-asking", -4, Group::Server, restore)
+    command("restore-asking", -4, Group::Server, restore).inspect(&Inspect::CONDITIONAL)
         .flags(flags([WRITE, flag::ASKING, flag::BY_RESULT]))
         .keys(spec::OVERWRITE)
         .categories(category::KEYSPACE.or(category::DANGEROUS))
@@ -73,9 +77,9 @@ fn dump(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-impl client::Migration {
-    fn parse(args: Args) -> Result<client::Migration, CmdError> {
-        let mut migration = client::Migration::default();
+impl job::Migration {
+    fn parse(args: Args) -> Result<job::Migration, CmdError> {
+        let mut migration = job::Migration::default();
         let mut keys = args.from(3).first(1);
         let mut at = 6;
         while at < args.len() {
@@ -126,14 +130,14 @@ impl client::Migration {
 /// The connection waits while `connection/migrate.rs` communicates with the other server. The partitions are not
 /// held meanwhile, because that would block all other clients.
 fn migrate(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let migration = client::Migration::parse(args)?;
-    if cx.client.waiting != Waiting::Allowed {
+    let migration = job::Migration::parse(args)?;
+    if cx.client.request.waiting != Waiting::Allowed {
         return Err(CmdError::new(
             "ERR MIGRATE is not allowed in transactions and scripts, which wait for nobody",
         ));
     }
     blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Null);
-    cx.client.errand = Some(BackgroundJob::Migrate(migration));
+    cx.client.request.errand = Some(BackgroundJob::Migrate(migration));
     Ok(())
 }
 
@@ -223,6 +227,6 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 // Released paths.
 #[doc(hidden)]
-pub use crate::engine::client::Migration;
+pub use crate::engine::client::job::Migration;
 #[doc(hidden)]
 pub use crate::engine::encoding::limits;

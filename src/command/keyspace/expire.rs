@@ -1,10 +1,11 @@
 //! Sets, reads and removes the expiry of keys.
 
 use crate::config::{id, notify};
-use crate::engine::command::{Command, Cx, Flags, Group, category, command, flag, flags};
 use crate::engine::error::CmdError;
 use crate::engine::parse::{self, Time, is};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Flags, Group, category, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::spec;
 use shoal_protocol::resp::Args;
 
 const READ: Flags = flags([flag::READONLY, flag::FAST]);
@@ -29,6 +30,7 @@ pub const COMMANDS: &[Command] = &[
         "Returns the expiration time of a key as a Unix timestamp.",
     ),
     command("persist", 2, Group::Generic, persist)
+        .fact(Fact::FitsItems)
         .flags(WRITE)
         .keys(spec::UPDATE)
         .categories(category::KEYSPACE)
@@ -60,12 +62,20 @@ pub const COMMANDS: &[Command] = &[
     ),
 ];
 
-const fn set(name: &'static str, run: crate::engine::command::Run) -> Command {
-    command(name, -3, Group::Generic, run).flags(WRITE).keys(spec::UPDATE).categories(category::KEYSPACE)
+const fn set(name: &'static str, run: crate::engine::table::command::Run) -> Command {
+    command(name, -3, Group::Generic, run)
+        .flags(WRITE)
+        .keys(spec::UPDATE)
+        .categories(category::KEYSPACE)
+        .fact(Fact::FitsItems)
 }
 
-const fn ask(name: &'static str, run: crate::engine::command::Run) -> Command {
-    command(name, 2, Group::Generic, run).flags(READ).keys(spec::READ).categories(category::KEYSPACE)
+const fn ask(name: &'static str, run: crate::engine::table::command::Run) -> Command {
+    command(name, 2, Group::Generic, run)
+        .flags(READ)
+        .keys(spec::READ)
+        .categories(category::KEYSPACE)
+        .fact(Fact::FitsItems)
 }
 
 /// EXPIRE key seconds [NX | XX | GT | LT]

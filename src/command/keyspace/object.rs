@@ -1,10 +1,9 @@
 //! OBJECT: metadata of a key's value.
 
 use crate::command::server::container;
-use crate::engine::command::reply_help;
-use crate::engine::command::{Command, Cx, Group, category, command, flag, flags};
 use crate::engine::error::CmdError;
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags, reply_help};
+use crate::engine::table::spec;
 use shoal_protocol::resp::Args;
 
 /// The commands of this family.
@@ -33,7 +32,7 @@ pub const COMMANDS: &[Command] = &[command("object", -2, Group::Generic, contain
         ),
     ])];
 
-const fn sub(name: &'static str, run: crate::engine::command::Run) -> Command {
+const fn sub(name: &'static str, run: crate::engine::table::command::Run) -> Command {
     command(name, 3, Group::Generic, run)
         .flags(flag::READONLY)
         .keys(spec::SUB_READ_META)

@@ -4,12 +4,12 @@
 //! may refer to keys in any partition, so a request with such a pattern enters all partitions (see [`spec`]).
 
 use crate::config::notify;
-use crate::engine::command::{Command, Cx, Group, category, command, flag, flags};
+use crate::engine::admit::permission;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
-use crate::engine::permission;
-use crate::engine::{spec, table};
+use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
+use crate::engine::table::{self, spec};
 use crate::memory::Growth;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::types::list::{End, List};
@@ -18,7 +18,7 @@ use crate::text::number::parse_f64;
 use shoal_protocol::resp::Args;
 use std::ops::Range;
 
-const COLLECTIONS: crate::engine::command::Categories =
+const COLLECTIONS: crate::engine::table::command::Categories =
     category::SET.or(category::SORTED_SET).or(category::LIST).or(category::DANGEROUS);
 
 /// The commands of this family.
@@ -294,9 +294,9 @@ fn sort(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         let row = table::by_number(table::number_of(cx.command));
         permission::may_read_all(cx.state, &cx.client.user, cx.client.db, row, args)
     };
-    let mut options = Options::parse(args, cx.command.name == "sort", reads_all)?;
+    let mut options = Options::parse(args, cx.command.flags.has(flag::WRITE), reads_all)?;
     let mut elements = Elements::default();
-    let (script, mut ranged) = (cx.client.in_script, false);
+    let (script, mut ranged) = (cx.client.request.in_script, false);
     if let Some(entry) = cx.keys.read(&args[1]) {
         if matches!(entry.value(), ValueRef::Object(Object::Set(_))) {
             if options.unsorted && (options.store.is_some() || script) {

@@ -3,13 +3,15 @@
 
 use super::{Several, popped_one_of_several};
 use crate::command::list;
-use crate::engine::blocking::{self, Nothing, Timeout};
 use crate::engine::client::Waiting;
-use crate::engine::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
 use crate::engine::encoding::list_limits;
-use crate::engine::error::CmdError;
-use crate::engine::inspect::Inspect;
-use crate::engine::{error, reply, spec};
+use crate::engine::error::{self, CmdError};
+use crate::engine::reply;
+use crate::engine::run::blocking::{self, Nothing, Timeout};
+use crate::engine::table::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
 use crate::store::partial::Part;
 use crate::store::types::list::{End, List};
 use shoal_protocol::resp::Args;
@@ -19,16 +21,16 @@ const MOVE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::BLOCKING]);
 
 const POPS_FIRST: Inspect = Inspect::popping(|_, _| Part::at(End::Front, 1));
 const POPS_LAST: Inspect = Inspect::popping(|_, _| Part::at(End::Back, 1));
-const POPS_SEVERAL: Inspect = Inspect::popping(|args, _| Several::part(args, 2));
+const POPS_SEVERAL: Inspect = Inspect::popping(|args, _| Several::part(args, 2)).with_timeout_first();
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("blmove", 6, Group::List, blmove).inspect(&list::MOVES).spread(Spread::Together).flags(MOVE).keys(spec::MOVE).doc(
+    command("blmove", 6, Group::List, blmove).edits(Edit::Move).inspect(&list::MOVES).spread(Spread::Together).flags(MOVE).keys(spec::MOVE).doc(
         "6.2.0",
         "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
         "Pops an element from a list, pushes it to another list and returns it. Blocks until an element is available otherwise. Deletes the list if the last element was moved.",
     ),
-    command("blmpop", -5, Group::List, blmpop).inspect(&POPS_SEVERAL)
+    command("blmpop", -5, Group::List, blmpop).edits(Edit::PopNamed).inspect(&POPS_SEVERAL)
         .flags(flags([flag::WRITE, flag::BLOCKING, flag::MOVABLE_KEYS]))
         .keys(spec::ACCESS_DELETE_COUNTED_SECOND)
         .complexity("O(N+M)")
@@ -37,7 +39,7 @@ pub const COMMANDS: &[Command] = &[
             "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
             "Pops the first element from one of multiple lists. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
         ),
-    command("blpop", -3, Group::List, blpop).inspect(&POPS_FIRST)
+    command("blpop", -3, Group::List, blpop).edits(Edit::Pop(End::Front)).inspect(&POPS_FIRST)
         .flags(POP)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(N)")
@@ -47,7 +49,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the first element in a list. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
         ),
-    command("brpop", -3, Group::List, brpop).inspect(&POPS_LAST)
+    command("brpop", -3, Group::List, brpop).edits(Edit::Pop(End::Back)).inspect(&POPS_LAST)
         .flags(POP)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(N)")
@@ -57,7 +59,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the last element in a list. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
         ),
-    command("brpoplpush", 4, Group::List, brpoplpush).inspect(&list::MOVES_LAST)
+    command("brpoplpush", 4, Group::List, brpoplpush).edits(Edit::MoveLast).inspect(&list::MOVES_LAST)
         .spread(Spread::Together)
         .flags(MOVE)
         .keys(spec::MOVE)
@@ -86,7 +88,7 @@ fn pop(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
     let limits = list_limits(cx.state);
     let keys = args.first(last).from(1);
     for key in keys {
-        let Some(list) = blocking::one_of_several::<List>(cx.keys, cx.client.waiting, key)? else {
+        let Some(list) = blocking::one_of_several::<List>(cx.keys, cx.client.request.waiting, key)? else {
             continue;
         };
         cx.out.array(2);
@@ -118,9 +120,11 @@ fn move_or_wait(cx: &mut Cx, args: Args, from: End, to: End, timeout: Timeout) -
     match list::move_element(cx, source, destination, from, to) {
         Ok(true) => {}
         // If blocking is not allowed, Redis replies with a null, but after a timeout with a null array.
-        Ok(false) if cx.client.waiting == Waiting::Denied => cx.out.null(),
+        Ok(false) if cx.client.request.waiting == Waiting::Denied => cx.out.null(),
         Ok(false) => blocking::wait(cx, args, [source], timeout, Nothing::Array),
-        Err(wrong) if !cx.client.waiting.has_waited() || wrong != error::WRONG_TYPE => return Err(wrong),
+        Err(wrong) if !cx.client.request.waiting.has_waited() || wrong != error::WRONG_TYPE => {
+            return Err(wrong);
+        }
         // After waiting, the request fails if only the destination is not a list, and else waits on.
         Err(wrong) => match cx.keys.update_as::<List>(source) {
             Ok(Some(_)) => cx.out.error(wrong.text()),

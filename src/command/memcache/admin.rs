@@ -5,9 +5,10 @@ use super::{MEMCACHED_VERSION, say};
 use crate::command::connection;
 use crate::command::server::debug;
 use crate::config::{Caller, id};
-use crate::engine::call::{self, RequestContext};
+use crate::engine::admit::permission;
+use crate::engine::context::RequestContext;
 use crate::engine::keys::{Keys, Routed};
-use crate::engine::permission;
+use crate::engine::settle;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::memcache::Count;
@@ -184,12 +185,14 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64) {
     context.state.memcache.flush_at(db, at_ms);
     if at_ms.is_none() {
         let mut keys = Keys::new(context.state, context.stats, Held::new(), Routed::new(), db, now_ms);
-        if let Some(cover) = context.client.cover {
-            keys.cover(cover, context.client.known);
+        if let Some(cover) = context.client.peer().and_then(|peer| peer.cover) {
+            keys.cover(cover, context.client.known());
         }
         flush(&mut keys);
-        context.client.refused |= keys.is_uncovered();
-        call::unlock(context, &mut keys);
+        if keys.is_uncovered() {
+            context.client.refuse();
+        }
+        settle::unlock(context, &mut keys);
     }
 }
 

@@ -3,7 +3,7 @@
 //! A request is refused if any Redis command that does the same is disabled or renamed: memcached clients have
 //! no way to give the new name.
 
-use crate::engine::call::RequestContext;
+use crate::engine::context::RequestContext;
 use shoal_protocol::memcache::binary::Request as Binary;
 use shoal_protocol::memcache::{Request, Verb};
 
@@ -27,7 +27,7 @@ pub(super) fn binary(context: &RequestContext, request: &Binary) -> bool {
 /// The client's own node has checked a request that it forwards.
 #[inline]
 fn applies(context: &RequestContext) -> bool {
-    !context.state.config.renamed().is_empty() && !context.client.is_proxy
+    !context.state.config.renamed().is_empty() && !context.client.is_peer()
 }
 
 fn is_any_renamed(context: &RequestContext, commands: Commands) -> bool {

@@ -6,7 +6,7 @@
 
 use super::stats::Form;
 use super::{Progress, is_full, meta};
-use crate::engine::call::{Flow, RequestContext};
+use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::text;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::PARTITIONS;

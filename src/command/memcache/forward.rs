@@ -5,10 +5,11 @@
 
 use super::Progress;
 use crate::cluster::metadata::NodeId;
-use crate::engine::call::RequestContext;
-use crate::engine::command::Merge;
+use crate::engine::context::RequestContext;
 use crate::engine::memcache::part;
-use crate::engine::route::{Caller, Forwarded, Part, Parts, Target, by_primary, owes};
+use crate::engine::place::forwarded::{Forwarded, Part, Parts, Requester, Target, by_primary};
+use crate::engine::place::owes;
+use crate::engine::table::command::Merge;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::memcache::Count;
 use crate::state::replication::staging::is_worth_staging;
@@ -22,14 +23,14 @@ use smallvec::smallvec;
 #[inline]
 pub(super) fn text(context: &mut RequestContext, request: &Request, raw: &[u8], progress: &Progress) -> bool {
     context.state.cluster.is_on()
-        && !context.client.is_proxy
+        && !context.client.is_peer()
         && route(context, request, raw, progress.answered())
 }
 
 #[cold]
 fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: usize) -> bool {
     let mut scratch = KeyScratch::default();
-    let earlier = context.client.forwarded.len();
+    let earlier = context.client.pipeline.forwarded.len();
     let is_forwarded = match request {
         Request::Get { keys, with_cas } => {
             let verb = if *with_cas { "gets" } else { "get" };
@@ -54,7 +55,9 @@ fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: 
     };
     if request.noreply() {
         // Not even a failure to forward is reported.
-        context.client.forwarded[earlier..].iter_mut().for_each(|forwarded| forwarded.is_silent = true);
+        context.client.pipeline.forwarded[earlier..]
+            .iter_mut()
+            .for_each(|forwarded| forwarded.is_silent = true);
     }
     is_forwarded
 }
@@ -62,7 +65,7 @@ fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: 
 /// Forwards a request of the binary protocol, like [`text`].
 #[inline]
 pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> bool {
-    context.state.cluster.is_on() && !context.client.is_proxy && route_binary(context, frame, raw)
+    context.state.cluster.is_on() && !context.client.is_peer() && route_binary(context, frame, raw)
 }
 
 #[cold]
@@ -112,7 +115,7 @@ fn one(context: &mut RequestContext, key: &[u8], raw: &[u8], writes: bool) -> bo
 /// line ends.
 fn remove(context: &mut RequestContext, key: &[u8]) -> bool {
     let elsewhere = one(context, key, &binary_delete(key), true);
-    if elsewhere && let Some(request) = context.client.forwarded.last_mut() {
+    if elsewhere && let Some(request) = context.client.pipeline.forwarded.last_mut() {
         (request.is_silent, request.is_counted) = (true, false);
     }
     elsewhere
@@ -181,7 +184,7 @@ fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8]) -> bool {
 
 fn push(context: &mut RequestContext, parts: Parts, merge: Merge) {
     let (mark, db) = (context.out.mark(), context.client.db);
-    context.client.is_owed |= owes(&context.state.cluster, &parts);
-    let caller = Caller { client: context.client.shared.id, ..Caller::default() };
-    context.client.forwarded.push(Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller));
+    context.client.pipeline.is_owed |= owes(&context.state.cluster, &parts);
+    let caller = Requester { client: context.client.shared.id, ..Requester::default() };
+    context.client.pipeline.forwarded.push(Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller));
 }

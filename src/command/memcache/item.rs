@@ -4,7 +4,8 @@
 
 use super::on_key;
 use crate::config::notify;
-use crate::engine::call::{Flow, RequestContext, make_room};
+use crate::engine::admit::memory::make_room;
+use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Longs, Purpose, text};
 use crate::engine::memcache::configured_limits;
 use crate::state::memcache::watchers::Topic;

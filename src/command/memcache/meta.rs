@@ -10,7 +10,8 @@
 use super::item::{self, Outcome, Storing, Uncounted, Version};
 use super::on_key;
 use crate::config::notify;
-use crate::engine::call::{Flow, RequestContext, make_room};
+use crate::engine::admit::memory::make_room;
+use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Purpose, text};
 use crate::state::keyspace::access::Recorder;
 use crate::state::memcache::Count;

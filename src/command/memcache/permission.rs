@@ -3,8 +3,8 @@
 //! The rules refer to Redis commands, so each request requires permission for the Redis command that does the
 //! same.
 
-use crate::engine::call::RequestContext;
-use crate::engine::permission;
+use crate::engine::admit::permission;
+use crate::engine::context::RequestContext;
 use crate::engine::table;
 use shoal_protocol::memcache::{KeyScratch, Request, Verb};
 use shoal_protocol::resp::OwnedArgs;

@@ -5,7 +5,7 @@
 
 use super::{MEMCACHED_VERSION, Progress, dump};
 use crate::config::id;
-use crate::engine::call::{Flow, RequestContext};
+use crate::engine::context::{Flow, RequestContext};
 use crate::memory;
 use crate::process::{self, CpuOf};
 use crate::state::State;

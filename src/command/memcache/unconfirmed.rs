@@ -1,10 +1,10 @@
 //! Lists the replies to memcached requests that are not confirmed yet: see `engine/unconfirmed.rs`.
 
 use super::Progress;
-use crate::engine::call::{Flow, RequestContext};
+use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::{binary_footprint, footprints};
-use crate::engine::route::Form;
-use crate::engine::unconfirmed::Before;
+use crate::engine::place::forwarded::Form;
+use crate::engine::settle::unconfirmed::Before;
 use shoal_protocol::memcache::Request;
 use shoal_protocol::memcache::binary::Frame;
 

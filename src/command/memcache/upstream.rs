@@ -1,8 +1,8 @@
 //! Leaves the memcached requests of a database in proxy mode to its servers: see `engine/upstream.rs`.
 
 use super::{Progress, say};
-use crate::engine::call::{Flow, RequestContext};
-use crate::engine::upstream::{Form, is_full, pass};
+use crate::engine::context::{Flow, RequestContext};
+use crate::engine::place::upstream::{Form, is_full, pass};
 use crate::state::memcache::Count;
 use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request};
@@ -63,8 +63,8 @@ pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) ->
 /// What becomes of any request, unless the connection is in proxy mode and has room for it.
 fn unless_proxied(context: &RequestContext) -> Option<Option<Flow>> {
     let client = &*context.client;
-    if client.is_proxy || !context.state.upstreams.is_proxied(client.db) {
-        return Some(client.proxied.is_some().then_some(Flow::Contended));
+    if client.is_peer() || !context.state.upstreams.is_proxied(client.db) {
+        return Some(client.pipeline.proxied.is_some().then_some(Flow::Contended));
     }
     is_full(client).then_some(Some(Flow::Contended))
 }

@@ -5,11 +5,13 @@ use crate::cluster::metadata::{Setting, Settings};
 use crate::command::server::container;
 use crate::command::server::shared_settings;
 use crate::engine::clock::Clock;
-use crate::engine::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
 use crate::engine::error::CmdError;
 use crate::engine::keys::Stray;
-use crate::engine::script_run::{self, Script, log};
-use crate::engine::spec;
+use crate::engine::run::script_run::{self, Script, log};
+use crate::engine::table::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::InProxy;
+use crate::engine::table::spec;
 use crate::script::library::Libraries;
 use crate::script::shebang::library_name;
 use crate::script::stateful::{Loans, Stateful};
@@ -29,11 +31,13 @@ const TO_ALL: &[&str] = &["request_policy:all_shards", "response_policy:all_succ
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("fcall", -3, Group::Scripting, fcall)
+        .fact(Fact::CallsFunction)
         .flags(RUN)
         .keys(spec::SCRIPT)
         .complexity("depends on the commands that are run")
         .doc("7.0.0", "function numkeys [key [key ...]] [arg [arg ...]]", "Invokes a function."),
     command("fcall_ro", -3, Group::Scripting, fcall_ro)
+        .fact(Fact::CallsFunction)
         .flags(RUN_READ_ONLY)
         .keys(spec::SCRIPT_READ)
         .complexity("depends on the commands that are run")
@@ -41,21 +45,23 @@ pub const COMMANDS: &[Command] = &[
     command("function", -2, Group::Scripting, container)
         .doc("7.0.0", "", "A container for function commands.")
         .subcommands(&[
-            command("function|delete", 3, Group::Scripting, function_delete).flags(CHANGE).tips(TO_ALL).doc(
-                "7.0.0",
-                "library-name",
-                "Deletes a library and its functions.",
-            ),
+            command("function|delete", 3, Group::Scripting, function_delete)
+                .in_proxy(InProxy::Passed)
+                .flags(CHANGE)
+                .tips(TO_ALL)
+                .doc("7.0.0", "library-name", "Deletes a library and its functions."),
             command("function|dump", 2, Group::Scripting, function_dump)
                 .flags(flags([flag::NOSCRIPT, flag::SCRIPT]))
                 .complexity("O(N)")
                 .doc("7.0.0", "", "Dumps all libraries into a serialized binary payload."),
             command("function|flush", -2, Group::Scripting, function_flush)
+                .in_proxy(InProxy::Passed)
                 .flags(CHANGE)
                 .tips(TO_ALL)
                 .complexity("O(N)")
                 .doc("7.0.0", "[ASYNC | SYNC]", "Deletes all libraries and functions."),
             command("function|help", 2, Group::Scripting, function_help)
+                .in_proxy(InProxy::Answered)
                 .flags(flags([flag::LOADING, flag::STALE]))
                 .doc("7.0.0", "", "Returns helpful text about the different subcommands."),
             command("function|kill", 2, Group::Scripting, function_kill)
@@ -64,6 +70,7 @@ pub const COMMANDS: &[Command] = &[
                 .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
                 .doc("7.0.0", "", "Terminates a function during execution."),
             command("function|list", -2, Group::Scripting, function_list)
+                .in_proxy(InProxy::Passed)
                 .flags(flags([flag::NOSCRIPT, flag::SCRIPT]))
                 .tips(&["nondeterministic_output_order"])
                 .complexity("O(N)")
@@ -72,11 +79,11 @@ pub const COMMANDS: &[Command] = &[
                     "[LIBRARYNAME library-name-pattern] [WITHCODE]",
                     "Returns information about all libraries.",
                 ),
-            command("function|load", -3, Group::Scripting, function_load).flags(ADD).tips(TO_ALL).doc(
-                "7.0.0",
-                "[REPLACE] function-code",
-                "Creates a library.",
-            ),
+            command("function|load", -3, Group::Scripting, function_load)
+                .in_proxy(InProxy::Passed)
+                .flags(ADD)
+                .tips(TO_ALL)
+                .doc("7.0.0", "[REPLACE] function-code", "Creates a library."),
             command("function|restore", -3, Group::Scripting, function_restore)
                 .flags(ADD)
                 .tips(TO_ALL)
@@ -87,6 +94,7 @@ pub const COMMANDS: &[Command] = &[
                     "Restores all libraries from a payload.",
                 ),
             command("function|stats", 2, Group::Scripting, function_stats)
+                .fact(Fact::RunsOnEach)
                 .flags(flags([flag::NOSCRIPT, flag::ALLOW_BUSY]))
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
                 .doc("7.0.0", "", "Returns information about a function during execution."),
@@ -557,7 +565,7 @@ fn function_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn function_stats(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let scripts = &cx.state.scripts;
     if scripts.slow(|slow| slow.is_some_and(|(slow, _)| !slow.is_function)) {
-        return Err(script_run::busy(cx.state, cx.client.is_proxy));
+        return Err(script_run::busy(cx.state, cx.client.is_peer()));
     }
     let out = &mut *cx.out;
     out.map(2);
@@ -596,7 +604,7 @@ fn function_kill(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// FUNCTION HELP
 fn function_help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    crate::engine::command::reply_help(
+    crate::engine::table::command::reply_help(
         cx.out,
         "FUNCTION",
         &[

@@ -9,10 +9,11 @@ use super::introspect::CATEGORY_NAMES;
 use super::shared_settings;
 use crate::cluster::metadata::{Setting, Settings};
 use crate::config::{Caller, UserLine, acl_file, id};
-use crate::engine::command::reply_help;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::admit::permission;
 use crate::engine::error::{self, CmdError, bad_subcommand};
-use crate::engine::permission;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
 use crate::engine::{parse, table};
 use crate::error::Error;
 use crate::state::State;
@@ -30,12 +31,18 @@ use std::sync::Arc;
 const OPEN: Flags = flags([flag::NOSCRIPT, flag::LOADING, flag::STALE]);
 const ADMIN: Flags = OPEN.or(flag::ADMIN);
 
-const fn sub(name: &'static str, arity: i32, flags: Flags, run: crate::engine::command::Run) -> Command {
+const fn sub(
+    name: &'static str,
+    arity: i32,
+    flags: Flags,
+    run: crate::engine::table::command::Run,
+) -> Command {
     command(name, arity, Group::Server, run).flags(flags)
 }
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[command("acl", -2, Group::Server, container)
+    .fact(Fact::OfSentinel)
     .doc("6.0.0", "", "A container for Access List Control commands.")
     .subcommands(&[
         sub("acl|cat", -2, OPEN, cat).doc(
@@ -44,6 +51,7 @@ pub const COMMANDS: &[Command] = &[command("acl", -2, Group::Server, container)
             "Lists the ACL categories, or the commands inside a category.",
         ),
         sub("acl|deluser", -3, ADMIN, deluser)
+            .inspect(&NAMES_USER)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .doc("6.0.0", "username [username ...]", "Deletes ACL users, and terminates their connections."),
         sub("acl|dryrun", -4, ADMIN, dryrun).doc(
@@ -57,6 +65,7 @@ pub const COMMANDS: &[Command] = &[command("acl", -2, Group::Server, container)
             "Generates a pseudorandom, secure password that can be used to identify ACL users.",
         ),
         sub("acl|getuser", 3, ADMIN, getuser)
+            .inspect(&NAMES_USER)
             .complexity("O(N)")
             .history(&[
                 ("6.2.0", "Added Pub/Sub channel patterns."),
@@ -79,6 +88,7 @@ pub const COMMANDS: &[Command] = &[command("acl", -2, Group::Server, container)
             .complexity("O(N)")
             .doc("6.0.0", "", "Reloads the rules from the configured ACL file."),
         sub("acl|log", -2, ADMIN, log)
+            .fact(Fact::RunsOnEach)
             .complexity("O(N)")
             .history(&[("7.2.0", "Added entry ID, timestamp created, and timestamp last updated.")])
             .doc("6.0.0", "[count | RESET]", "Lists recent security events generated due to ACL rules."),
@@ -87,6 +97,7 @@ pub const COMMANDS: &[Command] = &[command("acl", -2, Group::Server, container)
             .complexity("O(N)")
             .doc("6.0.0", "", "Saves the effective ACL rules in the configured ACL file."),
         sub("acl|setuser", -3, ADMIN, setuser)
+            .inspect(&NAMES_USER)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .complexity("O(N)")
             .history(&[
@@ -657,3 +668,6 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     );
     Ok(())
 }
+
+/// What the engine can ask about subcommands whose arguments tell of a user.
+const NAMES_USER: Inspect = Inspect { is_secret: |_, at| at > 1, ..Inspect::NONE };

@@ -2,12 +2,19 @@
 
 use super::shared_settings;
 use crate::cluster::capacity::Capacity;
+use crate::command::cache::must_be_empty;
+use crate::config::Config;
+use crate::config::cache::{Caches, is_setting};
 use crate::config::table::Id;
+use crate::config::upstream::has_password;
 use crate::config::{Caller, ConfigChange, SetError, acl_file, id, to_bytes};
 use crate::engine::client::Waiting;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
-use crate::engine::route::given_value;
+use crate::engine::parse;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::inspect::Redefinition;
 use crate::error::Error;
 use crate::state::State;
 use crate::state::clients::limits;
@@ -15,12 +22,13 @@ use shoal_protocol::resp::Args;
 
 const ADMIN: Flags = flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE]);
 
-const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Server, run).flags(ADMIN)
 }
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[command("config", -2, Group::Server, super::container)
+    .fact(Fact::RunsOnEach)
     .doc("2.0.0", "", "A container for server configuration commands.")
     .subcommands(&[
         sub("config|get", -3, get)
@@ -43,6 +51,7 @@ pub const COMMANDS: &[Command] = &[command("config", -2, Group::Server, super::c
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .doc("2.8.0", "", "Persists the effective configuration to file."),
         sub("config|set", -4, set)
+            .inspect(&OF_SET)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .complexity("O(N)")
             .history(&[("7.0.0", "Added the ability to set multiple parameters in one call.")])
@@ -76,8 +85,7 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if shared_settings::are_shared(&pairs) {
         shared_settings::must_be_known(cx.state)?;
     }
-    let moving = [id::SHARDED, id::CACHE].into_iter().find(|id| given_value(args, *id).is_some());
-    if let Some(directive) = moving.filter(|_| cx.client.waiting == Waiting::Denied) {
+    if let Some(directive) = moving_directive(args).filter(|_| cx.client.request.waiting == Waiting::Denied) {
         return Err(CmdError::with(format!("ERR {} cannot be changed in a transaction", directive.name())));
     }
     if is_password_of_another_node(cx.state, &pairs) {
@@ -190,7 +198,7 @@ fn rewrite(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// CONFIG HELP
 fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    crate::engine::command::reply_help(
+    crate::engine::table::command::reply_help(
         cx.out,
         "CONFIG",
         &[
@@ -205,4 +213,49 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         ],
     );
     Ok(())
+}
+
+/// What the engine can ask about CONFIG SET.
+const OF_SET: Inspect = Inspect {
+    is_secret,
+    refusal_on_each: |args| {
+        let is_shared = |name| parse::is(name, "requirepass") || shared_settings::are_shared(&[(name, b"")]);
+        let has_shared = args.iter().skip(2).step_by(2).any(is_shared);
+        has_shared.then_some("ERR all nodes share that directive: use CONFIG SET without CLUSTER EACH")
+    },
+    redefinition: Some(Redefinition {
+        applies: |args| moving_directive(args).is_some(),
+        must_be_empty: |state, args| {
+            let given =
+                given_value(args, id::CACHE).map(|value| Caches::parse(&String::from_utf8_lossy(value)));
+            let after = given.unwrap_or_else(|| Ok(state.config.named_caches())).ok()?;
+            must_be_empty(state, &after, given_value(args, id::SHARDED))
+        },
+        refusal: |args, why| {
+            let argument = moving_directive(args).unwrap_or(id::CACHE).name().into();
+            CmdError::with(format!("ERR {}", SetError::Refused { argument, reason: why.to_string().into() }))
+        },
+    }),
+    ..Inspect::NONE
+};
+
+/// The directive of a CONFIG SET that decides in which partitions keys lie, if it has one.
+fn moving_directive(args: Args) -> Option<Id> {
+    [id::SHARDED, id::CACHE].into_iter().find(|id| given_value(args, *id).is_some())
+}
+
+/// The value that a CONFIG SET request gives a `directive`, if any.
+fn given_value(args: Args<'_>, directive: Id) -> Option<&[u8]> {
+    let at = (2..args.len()).step_by(2).find(|at| parse::is(&args[*at], directive.name()))?;
+    args.get(at + 1)
+}
+
+fn is_secret(args: Args, at: usize) -> bool {
+    let has_unknown_setting =
+        || args[at].split(|byte| *byte == b' ').any(|word| word.contains(&b'=') && !is_setting(word));
+    at > 2 && at % 2 == 1 && Config::is_sensitive(&args[at - 1])
+        // A password after a user, without the quotes around both.
+        || at > 3 && at + 1 == args.len() && at.is_multiple_of(2) && Config::is_sensitive(&args[at - 2])
+        || has_password(&args[at])
+        || parse::follows(args, at, "cache", 1) && has_unknown_setting()
 }

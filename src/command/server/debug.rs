@@ -5,12 +5,12 @@
 
 use super::persistence;
 use crate::config::id;
-use crate::engine::client::{BackgroundJob, Client};
-use crate::engine::command::reply_help;
-use crate::engine::command::{Command, Cx, Group, Spread, command, flag, flags};
+use crate::engine::client::Client;
+use crate::engine::client::job::BackgroundJob;
 use crate::engine::error::{self, CmdError};
-use crate::engine::inspect::{self, Inspect};
 use crate::engine::parse;
+use crate::engine::table::command::{Command, Cx, Group, Spread, command, flag, flags, reply_help};
+use crate::engine::table::inspect::{self, Inspect};
 use crate::memory;
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
@@ -498,4 +498,4 @@ fn help(cx: &mut Cx) -> Result<(), CmdError> {
 
 // Released paths.
 #[doc(hidden)]
-pub use crate::engine::inspect::Reach;
+pub use crate::engine::table::inspect::Reach;

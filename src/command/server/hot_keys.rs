@@ -5,10 +5,10 @@
 use super::container;
 use super::info::line;
 use crate::command::cluster::{each, slots};
-use crate::engine::client::Survey;
-use crate::engine::command::{Command, Cx, Group, Run, command, flag, flags, reply_help};
+use crate::engine::client::job::Survey;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::engine::table::command::{Command, Cx, Group, Run, command, flag, flags, reply_help};
 use crate::state::keyspace::partition::SLOTS;
 use crate::state::stats::hot_keys::{Answer, Options, Order, Summary, Totals};
 use shoal_protocol::resp::{Args, Output};

@@ -11,10 +11,11 @@ use super::memory::Usage;
 use crate::cluster::metadata::Assignment;
 use crate::cluster::zones;
 use crate::config::id;
-use crate::engine::client_filter::{ClientKind, kind_of};
-use crate::engine::command::{Command, Cx, Group, category, command, flag, flags};
+use crate::engine::client::client_filter::{ClientKind, kind_of};
 use crate::engine::error::CmdError;
 use crate::engine::table;
+use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
+use crate::engine::table::facts::Fact;
 use crate::process::{self, CpuOf};
 use crate::script::{REDIS_VERSION, VALKEY_VERSION};
 use crate::state::acl::log::Reason;
@@ -29,6 +30,8 @@ use std::time::Duration;
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[command("info", -1, Group::Server, info)
+    .fact(Fact::OfSentinel)
+    .fact(Fact::RunsOnEach)
     .flags(flags([flag::LOADING, flag::STALE, flag::WHOLE]))
     .categories(category::DANGEROUS)
     .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])

@@ -2,9 +2,10 @@
 
 use super::syntax::{self, Argument, Shape};
 use crate::command::cluster::sentinel::port::offers;
-use crate::engine::command::{Command, Cx, Flags, Group, category, command, flag, flags};
 use crate::engine::error::{self, CmdError};
-use crate::engine::spec::{self, Begin, Find, KeySpec, Usage};
+use crate::engine::table::command::{Command, Cx, Flags, Group, category, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::spec::{self, Begin, Find, KeySpec, Usage};
 use crate::engine::table::{self, Row};
 use crate::text::glob::glob_match;
 use shoal_protocol::resp::{Args, Output};
@@ -13,6 +14,7 @@ const FLAGS: Flags = flags([flag::LOADING, flag::STALE]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[command("command", -1, Group::Server, command_)
+    .fact(Fact::OfSentinel)
     .flags(FLAGS)
     .categories(category::CONNECTION)
     .tips(ORDERLESS)
@@ -58,7 +60,7 @@ pub const COMMANDS: &[Command] = &[command("command", -1, Group::Server, command
 
 const ORDERLESS: &[&str] = &["nondeterministic_output_order"];
 
-const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Server, run).flags(FLAGS).categories(category::CONNECTION)
 }
 
@@ -227,7 +229,7 @@ fn docs(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// COMMAND HELP
 fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    crate::engine::command::reply_help(
+    crate::engine::table::command::reply_help(
         cx.out,
         "COMMAND",
         &[

@@ -2,9 +2,9 @@
 
 use super::container;
 use crate::config::id;
-use crate::engine::command::reply_help;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::CmdError;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
+use crate::engine::table::facts::Fact;
 use crate::engine::table::{self, Row};
 use crate::state::stats::histogram::Latencies;
 use crate::state::stats::latency::{Event, Sample};
@@ -14,7 +14,7 @@ use std::fmt::Write;
 const ADMIN: Flags = flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE]);
 const TIPS: &[&str] = &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"];
 
-const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Server, run).flags(ADMIN).tips(TIPS)
 }
 
@@ -23,6 +23,7 @@ const RESET_TIPS: &[&str] = &["request_policy:all_nodes", "response_policy:agg_s
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[command("latency", -2, Group::Server, container)
+    .fact(Fact::RunsOnEach)
     .doc("2.8.13", "", "A container for latency diagnostics commands.")
     .subcommands(&[
         sub("latency|doctor", 2, doctor).doc(

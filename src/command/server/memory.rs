@@ -1,10 +1,11 @@
 //! MEMORY: the memory use of the node and of keys.
 
 use super::container;
-use crate::engine::command::reply_help;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag};
 use crate::engine::error::{self, CmdError};
-use crate::engine::{parse, spec};
+use crate::engine::parse;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, reply_help};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::spec;
 use crate::process;
 use crate::state::State;
 use shoal_protocol::resp::Args;
@@ -12,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 const TIPS: &[&str] = &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
 
-const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Server, run)
 }
 
@@ -20,7 +21,7 @@ const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -
 pub const COMMANDS: &[Command] = &[command("memory", -2, Group::Server, container)
     .doc("4.0.0", "", "A container for memory diagnostics commands.")
     .subcommands(&[
-        sub("memory|doctor", 2, doctor).tips(TIPS).flags(flag::WHOLE).doc(
+        sub("memory|doctor", 2, doctor).fact(Fact::RunsOnEach).tips(TIPS).flags(flag::WHOLE).doc(
             "4.0.0",
             "",
             "Outputs a memory problems report.",
@@ -30,16 +31,17 @@ pub const COMMANDS: &[Command] = &[command("memory", -2, Group::Server, containe
             "",
             "Returns helpful text about the different subcommands.",
         ),
-        sub("memory|malloc-stats", 2, malloc_stats).tips(TIPS).complexity("O(N)").doc(
+        sub("memory|malloc-stats", 2, malloc_stats).fact(Fact::RunsOnEach).tips(TIPS).complexity("O(N)").doc(
             "4.0.0",
             "",
             "Returns the allocator statistics.",
         ),
         sub("memory|purge", 2, purge)
+            .fact(Fact::RunsOnEach)
             .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
             .complexity("O(N)")
             .doc("4.0.0", "", "Asks the allocator to release memory."),
-        sub("memory|stats", 2, stats).tips(TIPS).flags(flag::WHOLE).doc(
+        sub("memory|stats", 2, stats).fact(Fact::RunsOnEach).tips(TIPS).flags(flag::WHOLE).doc(
             "4.0.0",
             "",
             "Returns details about memory usage.",

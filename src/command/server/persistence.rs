@@ -2,47 +2,56 @@
 //! `persistence/` does the work.
 
 use super::info::line;
-use crate::engine::blocking::{self, Nothing, Timeout};
-use crate::engine::client::{BackgroundJob, Waiting};
-use crate::engine::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::client::Waiting;
+use crate::engine::client::job::BackgroundJob;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::engine::run::blocking::{self, Nothing, Timeout};
+use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::InProxy;
 use crate::state::snapshots::{Condition, Job, Purpose, has_rules};
 use crate::state::{State, unix_ms};
 use shoal_protocol::resp::Args;
 use std::sync::atomic::Ordering;
 
-const SAVING: crate::engine::command::Flags = flags([flag::ADMIN, flag::NOSCRIPT, flag::NO_ASYNC_LOADING]);
+const SAVING: crate::engine::table::command::Flags =
+    flags([flag::ADMIN, flag::NOSCRIPT, flag::NO_ASYNC_LOADING]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("bgrewriteaof", 1, Group::Server, bgrewriteaof).flags(SAVING).doc(
+    command("bgrewriteaof", 1, Group::Server, bgrewriteaof).in_proxy(InProxy::INCOMPLETE).flags(SAVING).doc(
         "1.0.0",
         "",
         "Compacts this node's append-only log in the background.",
     ),
     command("bgsave", -1, Group::Server, bgsave)
+        .in_proxy(InProxy::INCOMPLETE)
         .flags(SAVING)
         .history(&[("3.2.2", "Added the `SCHEDULE` option."), ("8.1.0", "Added the `CANCEL` option.")])
         .doc("1.0.0", "[SCHEDULE | CANCEL]", "Saves a snapshot of every node in the background."),
     command("lastsave", 1, Group::Server, lastsave)
+        .fact(Fact::RunsOnEach)
         .flags(flags([flag::LOADING, flag::STALE, flag::FAST]))
-        .categories(crate::engine::command::category::ADMIN.or(crate::engine::command::category::DANGEROUS))
+        .categories(
+            crate::engine::table::command::category::ADMIN
+                .or(crate::engine::table::command::category::DANGEROUS),
+        )
         .tips(&["nondeterministic_output"])
         .doc("1.0.0", "", "Returns the Unix timestamp of the last snapshot that was saved."),
-    command("save", 1, Group::Server, save).flags(SAVING.or(flag::NO_MULTI)).complexity("O(N)").doc(
-        "1.0.0",
-        "",
-        "Saves a snapshot of every node, and waits for that.",
-    ),
+    command("save", 1, Group::Server, save)
+        .in_proxy(InProxy::INCOMPLETE)
+        .flags(SAVING.or(flag::NO_MULTI))
+        .complexity("O(N)")
+        .doc("1.0.0", "", "Saves a snapshot of every node, and waits for that."),
     command("replconf", -1, Group::Server, replconf)
         .flags(flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::ALLOW_BUSY]))
         .doc("3.0.0", "[option value [option value ...]]", "Says what SYNC is to send."),
-    command("sync", 1, Group::Server, sync).flags(SAVING.or(flag::NO_MULTI)).complexity("O(N)").doc(
-        "1.0.0",
-        "",
-        "Sends one snapshot of all nodes, and closes the connection.",
-    ),
+    command("sync", 1, Group::Server, sync)
+        .in_proxy(InProxy::INCOMPLETE)
+        .flags(SAVING.or(flag::NO_MULTI))
+        .complexity("O(N)")
+        .doc("1.0.0", "", "Sends one snapshot of all nodes, and closes the connection."),
 ];
 
 /// Makes the client wait for `job`.
@@ -51,13 +60,13 @@ pub(crate) fn leave_to_task(cx: &mut Cx, args: Args, job: BackgroundJob) -> Resu
         return Err(error::NOT_IN_MULTI);
     }
     blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Null);
-    cx.client.errand = Some(job);
+    cx.client.request.errand = Some(job);
     Ok(())
 }
 
 /// Whether the client is a connection that can wait for a task.
 pub(super) fn may_wait(cx: &Cx) -> bool {
-    cx.client.waiting == Waiting::Allowed && !cx.client.is_proxy
+    cx.client.request.waiting == Waiting::Allowed && !cx.client.is_peer()
 }
 
 /// Answers FLUSHALL. With `save` set, a snapshot follows, so that the keys do not return after a crash.

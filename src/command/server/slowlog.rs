@@ -1,10 +1,10 @@
 //! SLOWLOG and COMMANDLOG: the most recent commands that were slow or had a large request or reply.
 
 use super::container;
-use crate::engine::command::reply_help;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
+use crate::engine::table::facts::Fact;
 use crate::state::State;
 use crate::state::stats::command_log::CommandLog;
 use shoal_protocol::resp::{Args, Output};
@@ -15,13 +15,14 @@ const LEN_TIPS: &[&str] = &["request_policy:all_nodes", "response_policy:agg_sum
 const GET_TIPS: &[&str] = &["request_policy:all_nodes", "nondeterministic_output"];
 const RESET_TIPS: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
-const fn sub(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Server, run).flags(ADMIN)
 }
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("slowlog", -2, Group::Server, container)
+        .fact(Fact::RunsOnEach)
         .doc("2.2.12", "", "A container for slow log commands.")
         .subcommands(&[
             sub("slowlog|get", -2, slowlog_get)
@@ -46,6 +47,7 @@ pub const COMMANDS: &[Command] = &[
             ),
         ]),
     command("commandlog", -2, Group::Server, container)
+        .fact(Fact::RunsOnEach)
         .doc("8.1.0", "", "A container for command log commands.")
         .subcommands(&[
             sub("commandlog|get", 4, commandlog_get).tips(GET_TIPS).complexity("O(N)").doc(

@@ -6,12 +6,13 @@
 
 use super::reply_all;
 use crate::config::notify;
-use crate::engine::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::encoding::set_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
-use crate::engine::{reply, spec};
+use crate::engine::reply;
+use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::spec;
 use crate::store::types::listpack::Element;
 use crate::store::types::set::{Set, SetLimits};
 use crate::store::value::Stored;
@@ -19,7 +20,7 @@ use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
 use std::collections::HashSet;
 
-const STORE: crate::engine::command::Flags = flags([flag::WRITE, flag::DENYOOM]);
+const STORE: crate::engine::table::command::Flags = flags([flag::WRITE, flag::DENYOOM]);
 
 const ORDERLESS: &[&str] = &["nondeterministic_output_order"];
 

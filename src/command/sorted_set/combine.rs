@@ -4,12 +4,12 @@
 //! order of size, as Redis does, because the order affects floating-point sums.
 
 use super::{open_members, reply_member, store};
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::encoding::sorted_set_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::spec;
 use crate::store::entry::ValueRef;
 use crate::store::types::listpack::Element;
 use crate::store::types::set::Set;
@@ -22,7 +22,7 @@ use std::collections::{HashMap, HashSet};
 const READ: Flags = flag::READONLY;
 const STORE: Flags = flags([flag::WRITE, flag::DENYOOM]);
 
-const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::SortedSet, run)
 }
 

@@ -1,12 +1,13 @@
 //! Commands that remove the members with the lowest or highest scores, optionally waiting for one.
 
 use super::members_gone;
-use crate::engine::blocking::{self, Nothing, Timeout};
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
-use crate::engine::inspect::Inspect;
 use crate::engine::parse::{self, is};
-use crate::engine::spec;
+use crate::engine::run::blocking::{self, Nothing, Timeout};
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
 use crate::store::partial::Part;
 use crate::store::types::list::End;
 use crate::store::types::zset::ZSet;
@@ -18,15 +19,15 @@ const WAIT: Flags = flags([flag::WRITE, flag::BLOCKING, flag::FAST]);
 const POPS_LOWEST: Inspect = Inspect::popping(|_, _| Part::at(End::Front, 1));
 const POPS_HIGHEST: Inspect = Inspect::popping(|_, _| Part::at(End::Back, 1));
 const POPS_MANY: Inspect = Inspect::popping(|args, _| part_of_many(args, 1));
-const WAITS_FOR_MANY: Inspect = Inspect::popping(|args, _| part_of_many(args, 2));
+const WAITS_FOR_MANY: Inspect = Inspect::popping(|args, _| part_of_many(args, 2)).with_timeout_first();
 
-const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::SortedSet, run)
 }
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    row("bzmpop", -5, bzmpop).inspect(&WAITS_FOR_MANY)
+    row("bzmpop", -5, bzmpop).edits(Edit::PopNamed).inspect(&WAITS_FOR_MANY)
         .flags(flags([flag::WRITE, flag::BLOCKING]))
         .keys(spec::ACCESS_DELETE_COUNTED_SECOND)
         .complexity("O(K)+O(M*log(N))")
@@ -35,7 +36,7 @@ pub const COMMANDS: &[Command] = &[
             "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
             "Removes and returns a member by score from one or more sorted sets. Blocks until a member is available otherwise. Deletes the sorted set if the last element was popped.",
         ),
-    row("bzpopmax", -3, bzpopmax).inspect(&POPS_HIGHEST)
+    row("bzpopmax", -3, bzpopmax).edits(Edit::Pop(End::Back)).inspect(&POPS_HIGHEST)
         .flags(WAIT)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(log(N))")
@@ -45,7 +46,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the member with the highest score from one or more sorted sets. Blocks until a member available otherwise. Deletes the sorted set if the last element was popped.",
         ),
-    row("bzpopmin", -3, bzpopmin).inspect(&POPS_LOWEST)
+    row("bzpopmin", -3, bzpopmin).edits(Edit::Pop(End::Front)).inspect(&POPS_LOWEST)
         .flags(WAIT)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(log(N))")
@@ -55,7 +56,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the member with the lowest score from one or more sorted sets. Blocks until a member is available otherwise. Deletes the sorted set if the last element was popped.",
         ),
-    row("zmpop", -4, zmpop).inspect(&POPS_MANY)
+    row("zmpop", -4, zmpop).edits(Edit::PopNamed).inspect(&POPS_MANY)
         .flags(flag::WRITE)
         .keys(spec::ACCESS_DELETE_COUNTED)
         .complexity("O(K)+O(M*log(N))")
@@ -64,12 +65,12 @@ pub const COMMANDS: &[Command] = &[
             "numkeys key [key ...] <MIN | MAX> [COUNT count]",
             "Returns the highest- or lowest-scoring members from one or more sorted sets after removing them. Deletes the sorted set if the last member was popped.",
         ),
-    row("zpopmax", -2, zpopmax).flags(POP).keys(spec::ACCESS_DELETE).complexity("O(M*log(N))").doc(
+    row("zpopmax", -2, zpopmax).edits(Edit::Pop(End::Back)).flags(POP).keys(spec::ACCESS_DELETE).complexity("O(M*log(N))").doc(
         "5.0.0",
         "key [count]",
         "Returns the highest-scoring members from a sorted set after removing them. Deletes the sorted set if the last member was popped.",
     ),
-    row("zpopmin", -2, zpopmin).flags(POP).keys(spec::ACCESS_DELETE).complexity("O(M*log(N))").doc(
+    row("zpopmin", -2, zpopmin).edits(Edit::Pop(End::Front)).flags(POP).keys(spec::ACCESS_DELETE).complexity("O(M*log(N))").doc(
         "5.0.0",
         "key [count]",
         "Returns the lowest-scoring members from a sorted set after removing them. Deletes the sorted set if the last member was popped.",
@@ -127,7 +128,7 @@ struct Pop {
 
 /// Removes members from the sorted set at `key` and replies with them; returns false if there are none.
 fn pop(cx: &mut Cx, key: &[u8], pop: Pop) -> Result<bool, CmdError> {
-    let found = blocking::one_of_several::<ZSet>(cx.keys, cx.client.waiting, key)?;
+    let found = blocking::one_of_several::<ZSet>(cx.keys, cx.client.request.waiting, key)?;
     let Some(zset) = found else { return Ok(false) };
     let Pop { highest, count, shape } = pop;
     let out = &mut *cx.out;

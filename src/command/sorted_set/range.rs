@@ -3,12 +3,12 @@
 //! Every range is first converted to a range of ranks, so each operation is a single call.
 
 use super::{members_gone, open_members, reply_member, store};
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::encoding::sorted_set_limits;
 use crate::engine::error::{self, CmdError};
-use crate::engine::inspect::Inspect;
 use crate::engine::parse::{self, is, operand};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::spec;
 use crate::store::types::zset::{AddOptions, Iter, LexRange, ScoreRange, ZSet};
 use shoal_protocol::resp::Args;
 use std::ops::Range;
@@ -17,7 +17,7 @@ const READ: Flags = flag::READONLY;
 const COUNT: Flags = flags([flag::READONLY, flag::FAST]);
 const REMOVE: Flags = flag::WRITE;
 
-const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::SortedSet, run)
 }
 
@@ -73,12 +73,12 @@ pub const COMMANDS: &[Command] = &[
             "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
             "Stores a range of members from sorted set in a key.",
         ),
-    row("zremrangebylex", 4, zremrangebylex).inspect(&Inspect { ranks_removed: |args, zset| ranks(By::Lex, args, zset), ..Inspect::NONE }).flags(REMOVE).keys(spec::DELETE).complexity("O(log(N)+M)").doc(
+    row("zremrangebylex", 4, zremrangebylex).edits(Edit::Ranks(|args, zset| ranks(By::Lex, args, zset))).flags(REMOVE).keys(spec::DELETE).complexity("O(log(N)+M)").doc(
         "2.8.9",
         "key min max",
         "Removes members in a sorted set within a lexicographical range. Deletes the sorted set if all members were removed.",
     ),
-    row("zremrangebyrank", 4, zremrangebyrank).inspect(&Inspect { ranks_removed: |args, zset| ranks(By::Rank, args, zset), ..Inspect::NONE })
+    row("zremrangebyrank", 4, zremrangebyrank).edits(Edit::Ranks(|args, zset| ranks(By::Rank, args, zset)))
         .flags(REMOVE)
         .keys(spec::DELETE)
         .complexity("O(log(N)+M)")
@@ -87,7 +87,7 @@ pub const COMMANDS: &[Command] = &[
             "key start stop",
             "Removes members in a sorted set within a range of indexes. Deletes the sorted set if all members were removed.",
         ),
-    row("zremrangebyscore", 4, zremrangebyscore).inspect(&Inspect { ranks_removed: |args, zset| ranks(By::Score, args, zset), ..Inspect::NONE })
+    row("zremrangebyscore", 4, zremrangebyscore).edits(Edit::Ranks(|args, zset| ranks(By::Score, args, zset)))
         .flags(REMOVE)
         .keys(spec::DELETE)
         .complexity("O(log(N)+M)")

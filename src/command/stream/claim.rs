@@ -4,11 +4,12 @@ use super::group::{existing, known_group, no_key_or_group, see_consumer};
 use super::read::ReadArgs;
 use super::{interval_end, reply_entry, reply_id, stream_id};
 use crate::command::stream;
-use crate::engine::command::{Command, Cx, Flags, Group as Family, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Flags, Group as Family, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::spec;
 use crate::store::types::stream::{Entry, Stream, StreamId};
 use shoal_protocol::resp::{Args, Output};
 use std::ops::Bound;
@@ -21,7 +22,7 @@ const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("xautoclaim", -6, Family::Stream, xautoclaim)
+    command("xautoclaim", -6, Family::Stream, xautoclaim).edits(Edit::Groups)
         .flags(WRITE)
         .keys(spec::DELETE)
         .tips(&["nondeterministic_output"])
@@ -31,7 +32,7 @@ pub const COMMANDS: &[Command] = &[
             "key group consumer min-idle-time start [COUNT count] [JUSTID]",
             "Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to as consumer group member.",
         ),
-    command("xclaim", -6, Family::Stream, xclaim)
+    command("xclaim", -6, Family::Stream, xclaim).edits(Edit::Groups)
         .flags(WRITE)
         .keys(spec::UPDATE)
         .tips(&["nondeterministic_output"])
@@ -41,7 +42,7 @@ pub const COMMANDS: &[Command] = &[
             "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
             "Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a consumer group member.",
         ),
-    command("xnack", -7, Family::Stream, xnack).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("xnack", -7, Family::Stream, xnack).edits(Edit::Groups).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "8.8.0",
         "key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]",
         "Releases claimed messages back to the group's PEL without acknowledging them, making them available for re-delivery.",

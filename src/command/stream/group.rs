@@ -5,12 +5,15 @@ use super::read::{self, ReadArgs};
 use super::{interval_end, no_group, reply_entry, reply_id, stream_id, stream_ids};
 use crate::command::stream;
 use crate::config::notify;
-use crate::engine::blocking::{self, Nothing};
-use crate::engine::command::{Command, Cx, Flags, Group as Family, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
-use crate::engine::spec;
+use crate::engine::run::blocking::{self, Nothing};
+use crate::engine::table::command::{Command, Cx, Flags, Group as Family, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
 use crate::store::types::stream::{Group, Stream, StreamId};
 use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
@@ -20,12 +23,12 @@ const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 /// The commands of this family.
 pub const COMMANDS: &[Command] =
     &[
-        command("xack", -4, Family::Stream, xack).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+        command("xack", -4, Family::Stream, xack).edits(Edit::Pending).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
             "5.0.0",
             "key group id [id ...]",
             "Returns the number of messages that were successfully acknowledged by the consumer group member of a stream.",
         ),
-        command("xackdel", -6, Family::Stream, xackdel)
+        command("xackdel", -6, Family::Stream, xackdel).edits(Edit::EntriesInGroups)
             .flags(WRITE)
             .keys(spec::UPDATE_DELETE)
             .complexity("O(N)")
@@ -37,7 +40,7 @@ pub const COMMANDS: &[Command] =
         command("xgroup", -2, Family::Stream, crate::command::server::container)
             .doc("5.0.0", "", "A container for consumer groups commands.")
             .subcommands(&[
-                command("xgroup|create", -5, Family::Stream, create)
+                command("xgroup|create", -5, Family::Stream, create).inspect(&Inspect::CONDITIONAL).edits(Edit::Groups)
                     .flags(flags([flag::WRITE, flag::DENYOOM]))
                     .keys(spec::SUB_INSERT)
                     .history(&[("7.0.0", "Added the `entries_read` named argument.")])
@@ -46,15 +49,15 @@ pub const COMMANDS: &[Command] =
                         "key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read]",
                         "Creates a consumer group.",
                     ),
-                command("xgroup|createconsumer", 5, Family::Stream, createconsumer)
+                command("xgroup|createconsumer", 5, Family::Stream, createconsumer).edits(Edit::Groups)
                     .flags(flags([flag::WRITE, flag::DENYOOM]))
                     .keys(spec::SUB_INSERT)
                     .doc("6.2.0", "key group consumer", "Creates a consumer in a consumer group."),
-                command("xgroup|delconsumer", 5, Family::Stream, delconsumer)
+                command("xgroup|delconsumer", 5, Family::Stream, delconsumer).edits(Edit::Groups)
                     .flags(flag::WRITE)
                     .keys(spec::SUB_DELETE)
                     .doc("5.0.0", "key group consumer", "Deletes a consumer from a consumer group."),
-                command("xgroup|destroy", 4, Family::Stream, destroy)
+                command("xgroup|destroy", 4, Family::Stream, destroy).edits(Edit::Groups)
                     .flags(flag::WRITE)
                     .keys(spec::SUB_DELETE)
                     .complexity("O(N)")
@@ -62,7 +65,7 @@ pub const COMMANDS: &[Command] =
                 command("xgroup|help", 2, Family::Stream, help)
                     .flags(flags([flag::LOADING, flag::STALE]))
                     .doc("5.0.0", "", "Returns helpful text about the different subcommands."),
-                command("xgroup|setid", -5, Family::Stream, setid)
+                command("xgroup|setid", -5, Family::Stream, setid).edits(Edit::Groups)
                     .flags(flag::WRITE)
                     .keys(spec::SUB_UPDATE)
                     .history(&[("7.0.0", "Added the optional `entries_read` argument.")])
@@ -83,7 +86,7 @@ pub const COMMANDS: &[Command] =
                 "key group [[IDLE min-idle-time] start end count [consumer]]",
                 "Returns the information and entries from a stream consumer group's pending entries list.",
             ),
-        command("xreadgroup", -7, Family::Stream, xreadgroup)
+        command("xreadgroup", -7, Family::Stream, xreadgroup).edits(Edit::Reader).fact(Fact::ChangesReadKeys)
             .flags(flags([flag::WRITE, flag::BLOCKING, flag::MOVABLE_KEYS, flag::NEEDS_KEY]))
             .keys(&[read::behind_streams(4)])
             .inspect(&read::OF_GROUP)
@@ -256,7 +259,7 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
         "    Set the current group ID and entries_read counter.",
     ];
-    crate::engine::command::reply_help(cx.out, "XGROUP", &lines);
+    crate::engine::table::command::reply_help(cx.out, "XGROUP", &lines);
     Ok(())
 }
 

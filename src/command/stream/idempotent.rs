@@ -1,9 +1,9 @@
 //! XIDMPRECORD, with which the logs of Redis rebuild what a stream remembers of idempotent producers.
 
 use super::stream_id;
-use crate::engine::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::spec;
 use crate::store::types::stream::Stream;
 use shoal_protocol::resp::Args;
 

@@ -1,10 +1,10 @@
 //! XINFO: information about a stream, its consumer groups and consumers.
 
 use super::{no_group, reply_entry, reply_id};
-use crate::engine::command::{Command, Cx, Group as Family, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Group as Family, command, flag, flags};
+use crate::engine::table::spec;
 use crate::store::types::stream::{Group, Stream, StreamId};
 use shoal_protocol::resp::{Args, Output};
 
@@ -232,6 +232,6 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         "STREAM <key> [FULL [COUNT <count>]",
         "    Show information about the stream.",
     ];
-    crate::engine::command::reply_help(cx.out, "XINFO", &lines);
+    crate::engine::table::command::reply_help(cx.out, "XINFO", &lines);
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! XREAD, and what it shares with XREADGROUP: the arguments, and what they need of a stream.
 
 use super::{reply_entry, stream_id};
-use crate::engine::blocking::{self, Nothing};
-use crate::engine::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
-use crate::engine::inspect::Inspect;
 use crate::engine::parse::{self, is, operand};
-use crate::engine::spec::{Begin, Find, KeySpec, Usage};
+use crate::engine::run::blocking::{self, Nothing};
+use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec::{Begin, Find, KeySpec, Usage};
 use crate::store::types::stream::{Stream, StreamId};
 use shoal_protocol::resp::{Args, Deferred, Output, OwnedArgs, Proto};
 use smallvec::SmallVec;
@@ -25,7 +25,7 @@ pub const COMMANDS: &[Command] = &[
     command("xread", -4, Group::Stream, xread)
         .flags(flags([flag::READONLY, flag::BLOCKING, flag::MOVABLE_KEYS]))
         .keys(&[behind_streams(1)])
-        .inspect(&Inspect { has_news: |stream, key, args| has_news(stream, key, args, false), ..Inspect::NONE })
+        .inspect(&Inspect { has_news: |stream, key, args| has_news(stream, key, args, false), timeout, ..Inspect::NONE })
         .complexity("O(N)")
         .doc(
             "5.0.0",
@@ -175,6 +175,7 @@ pub fn part_read(stream: &Stream, key: &[u8], request: Args) -> Option<Stream> {
 pub(super) const OF_GROUP: Inspect = Inspect {
     has_news: |stream, key, args| has_news(stream, key, args, true),
     group_read: group_reading_on,
+    timeout,
     ..Inspect::NONE
 };
 
@@ -206,7 +207,7 @@ fn unless_waited(
 fn xread(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let read = ReadArgs::parse(args, false)?;
     let mut after = Vec::with_capacity(read.ids.len());
-    let waited = cx.client.waiting.has_waited();
+    let waited = cx.client.request.waiting.has_waited();
     for (key, arg) in read.keys.iter().zip(read.ids) {
         let stream = unless_waited(cx.keys.read_as::<Stream>(key), waited)?;
         after.push(match arg {
@@ -261,6 +262,16 @@ fn xread(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
     }
     Ok(())
+}
+
+/// The time after BLOCK in XREAD or XREADGROUP, and its unit in seconds.
+fn timeout(args: Args<'_>) -> Option<(&[u8], f64)> {
+    let (mut at, mut time) = (1, None);
+    while let Some(word) = args.get(at).filter(|word| !parse::is(word, "streams")) {
+        time = if parse::is(word, "block") { args.get(at + 1) } else { time };
+        at += if parse::is(word, "group") { 3 } else { 1 };
+    }
+    Some((time?, 0.001))
 }
 
 #[cfg(test)]

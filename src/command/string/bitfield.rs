@@ -3,18 +3,21 @@
 
 use super::bitmap::{BAD_BIT_OFFSET, edit, max_bytes};
 use crate::config::notify;
-use crate::engine::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Text;
 use crate::engine::parse::{self, is};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
+use crate::engine::table::spec::Usage;
 use crate::store::types::bits::{FieldType, Overflow};
 use shoal_protocol::resp::{Args, Output};
 use smallvec::SmallVec;
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("bitfield", -2, Group::Bitmap, bitfield)
+    command("bitfield", -2, Group::Bitmap, bitfield).inspect(&Inspect { usage: Some(usage), ..Inspect::NONE }).edits(Edit::BitFields)
         .flags(flags([flag::WRITE, flag::DENYOOM]))
         .keys(spec::SET)
         .complexity("O(N)")
@@ -149,4 +152,10 @@ fn reply_field(out: &mut Output, value: Option<i64>) {
         Some(value) => out.int(value),
         None => out.null(),
     }
+}
+
+/// What a BITFIELD request does to its key.
+fn usage(args: Args) -> &'static [Usage] {
+    let writes = args.from(2).iter().any(|word| parse::is(word, "set") || parse::is(word, "incrby"));
+    if writes { &[Usage::RW, Usage::Access, Usage::Update] } else { &[Usage::RO, Usage::Access] }
 }

@@ -2,11 +2,12 @@
 //! `store/types/bits.rs`.
 
 use crate::config::{id, notify};
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::{Text, text};
 use crate::engine::parse::{self, is};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::Edit;
+use crate::engine::table::spec;
 use crate::memory;
 use crate::store::entry::Extras;
 use crate::store::types::bits::{self, Operation, Unit};
@@ -18,7 +19,7 @@ const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM]);
 /// The offset of a bit is invalid.
 pub(super) const BAD_BIT_OFFSET: CmdError = CmdError::new("ERR bit offset is not an integer or out of range");
 
-const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::Bitmap, run)
 }
 
@@ -54,7 +55,7 @@ pub const COMMANDS: &[Command] = &[
         "key offset",
         "Returns a bit value by offset.",
     ),
-    row("setbit", 4, setbit).flags(WRITE.or(flag::ONE_BIT)).keys(spec::ACCESS_UPDATE).doc(
+    row("setbit", 4, setbit).edits(Edit::Bit).flags(WRITE.or(flag::ONE_BIT)).keys(spec::ACCESS_UPDATE).doc(
         "2.2.0",
         "key offset value",
         "Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist.",

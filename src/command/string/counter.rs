@@ -3,11 +3,11 @@
 use super::Ttl;
 use crate::command::keyspace::expire::expire_now;
 use crate::config::notify;
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::text;
 use crate::engine::parse::{self, Time, is, operand};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::spec;
 use crate::store::entry::{Extras, Payload, ValueRef};
 use crate::text::long_double::LongDouble;
 use crate::text::number::parse_i64;

@@ -3,18 +3,18 @@
 //! The format and the arithmetic are in `store/types/hyperloglog.rs`. A dense sketch is modified in place.
 
 use crate::config::{id, notify};
-use crate::engine::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::error::CmdError;
 use crate::engine::keys::{Text, edit, text};
 use crate::engine::parse::is;
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::spec;
 use crate::store::entry::{Entry, Extras};
 use crate::store::types::hyperloglog::{self as hll, Corrupted, Encoding, Union};
 use shoal_protocol::resp::Args;
 
 const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM]);
 
-const fn row(name: &'static str, arity: i32, run: crate::engine::command::Run) -> Command {
+const fn row(name: &'static str, arity: i32, run: crate::engine::table::command::Run) -> Command {
     command(name, arity, Group::HyperLogLog, run)
 }
 

@@ -1,11 +1,11 @@
 //! LCS: the longest common subsequence of two strings. The algorithm is in `store/types/lcs.rs`.
 
 use crate::config::id;
-use crate::engine::command::{Command, Cx, Group, command, flag};
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::{Keys, Text, text};
 use crate::engine::parse::{self, is, operand};
-use crate::engine::spec;
+use crate::engine::table::command::{Command, Cx, Group, command, flag};
+use crate::engine::table::spec;
 use crate::store::types::lcs::{self, Match, Subsequence, TooLarge};
 use shoal_protocol::resp::{Args, Output};
 

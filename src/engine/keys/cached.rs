@@ -8,8 +8,8 @@
 //! removed again before anybody else can see it.
 
 use super::Keys;
-use crate::engine::command::{Command, flag};
-use crate::engine::parse::is;
+use crate::engine::table::command::{Command, flag};
+use crate::engine::table::facts::Fact;
 use crate::state::caches::{Rules, bit};
 use crate::state::transaction::TransactionId;
 use crate::store::db::Tombstone;
@@ -35,31 +35,14 @@ pub(crate) enum Purpose {
 impl Purpose {
     /// The purpose of a request.
     pub(crate) fn of(command: &Command, args: Args) -> Purpose {
-        let has_option = |from: usize, options: &[&str]| {
-            let mut words =
-                args.iter().skip(from).take_while(|word| !is(word, "tags") && !is(word, "fields"));
-            words.any(|word| options.iter().any(|option| is(word, option)))
-        };
-        let is_plain = match command.name {
-            "get" | "mget" => return Purpose::Read,
-            "set" => !has_option(3, &["nx", "ifne", "ifdne"]),
-            "msetex" => {
-                let count = crate::engine::parse::int(&args[1]).map_or(0, |count| count.max(0) as usize);
-                !has_option(count.saturating_mul(2).saturating_add(2), &["nx"])
-            }
-            "hsetex" => !has_option(2, &["fnx"]),
-            "zadd" | "geoadd" => {
-                // The options end at the first number.
-                let mut options = args
-                    .iter()
-                    .skip(2)
-                    .take_while(|word| word.iter().all(u8::is_ascii_alphabetic) && !is(word, "inf"));
-                !options.any(|word| is(word, "nx"))
-            }
-            "setnx" | "msetnx" | "hsetnx" | "restore" | "restore-asking" | "xgroup|create" => false,
-            // What a command takes from another key would be lost. `ITEM.SET` and the like have conditions.
-            name => command.flags.has(flag::DENYOOM) && command.keys.len() == 1 && !name.contains('.'),
-        };
+        if command.is(Fact::ReadsStrings) {
+            return Purpose::Read;
+        }
+        // What a command takes from another key would be lost.
+        let is_plain = command.flags.has(flag::DENYOOM)
+            && command.keys.len() == 1
+            && !command.is(Fact::UsesExtras)
+            && !(command.inspect.is_conditional)(args);
         if is_plain { Purpose::PlainWrite } else { Purpose::Other }
     }
 }

@@ -1,8 +1,8 @@
 //! Writes the effects of commands for the replicas of the held partitions.
 
 use super::Keys;
-use crate::engine::command::{Command, Databases};
 use crate::engine::replay;
+use crate::engine::table::command::{Command, Databases};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::Waits;
@@ -60,12 +60,12 @@ impl<'a> Keys<'a> {
     /// Whether the command sees expired keys, as a connection that imports data does, and replicas would not. Only all nodes
     /// of a cluster that follows a source can be told so.
     fn sees_more_than_replicas(&self) -> bool {
-        self.due_ms != self.now_ms && !self.state.import.is_following()
+        self.is_importing() && !self.state.import.is_following()
     }
 
     /// Whether the command has already run at another server, whose data is imported.
     pub(crate) fn is_importing(&self) -> bool {
-        self.due_ms == i64::MIN
+        self.sight == super::Sight::All
     }
 
     /// The time at which replicas run a command; its complement, which is negative, if they must see expired keys.

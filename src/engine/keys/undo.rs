@@ -6,10 +6,10 @@
 mod part;
 
 use super::Keys;
-use crate::engine::command::{Command, flag};
 use crate::engine::pubsub::Message;
-use crate::engine::script_run::Remote;
-use crate::engine::spec::Usage;
+use crate::engine::run::script_run::Remote;
+use crate::engine::table::command::{Command, flag};
+use crate::engine::table::spec::Usage;
 use crate::script::stateful::Loans;
 use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::PartitionSet;

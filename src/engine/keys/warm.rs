@@ -4,8 +4,8 @@
 //! the values in place, and afterwards has the keys that it wrote removed upstream.
 
 use super::Keys;
-use crate::engine::command::{Command, flag};
-use crate::engine::warm::visit_keys;
+use super::access::visit_keys;
+use crate::engine::table::command::{Command, flag};
 use crate::state::warm::{Access, Fetches, Job, Removal};
 use crate::store::hasher::hash;
 use shoal_protocol::resp::Args;

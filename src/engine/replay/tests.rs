@@ -6,7 +6,9 @@ use crate::cluster::metadata::tests::member;
 use crate::cluster::metadata::{self, Change, Metadata};
 use crate::command::memcache;
 use crate::config::{Config, notify};
-use crate::engine::call::{Flow, Prefetched, RequestContext, call};
+use crate::engine::call;
+use crate::engine::client::{Caller, Peer};
+use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::replication::follower::{Follower, Verdict, take_over};
 use crate::replication::reconciler::{self, Action, Pace, Reconciler};
 use crate::state::keyspace::expiry::Expiry;
@@ -50,11 +52,15 @@ fn run(state: &State, client: &mut Client, line: &str) -> Vec<u8> {
     out.take_bytes()
 }
 
-/// A proxy client for another node.
-fn peer(state: &State) -> Client {
-    let mut client = Client::new(state.clients.detached(), Arc::clone(state.acl.peer()));
-    client.is_proxy = true;
-    client
+/// A client for a peer's request, which was sent under the map of version `known`.
+fn peer(state: &State, known: u64, cover: Option<PartitionSet>) -> Client {
+    Client { caller: Caller::Peer(Peer { known, cover, ..Peer::default() }), ..Client::detached(state) }
+}
+
+/// Whether the last request of a peer was refused, and whether it has strayed.
+fn take_refusal(client: &mut Client) -> (bool, bool) {
+    let peer = client.peer_mut().expect("a peer");
+    (std::mem::take(&mut peer.refused), peer.strayed.take().is_some())
 }
 
 /// A node had lost a partition and regained it before a request reached it that was sent in its first epoch
@@ -63,7 +69,6 @@ fn peer(state: &State) -> Client {
 #[test]
 fn requests_from_an_earlier_epoch_are_refused() {
     let state = node(Role::Primary, None);
-    let mut client = peer(&state);
     let lines = ["SET a 1", "MSET a 1", "EVAL return{redis.call('incr','a')} 1 a"];
     for (since, known) in [(7, 6), (7, 7), (7, 8)] {
         state.keyspace.each(|_, partition| {
@@ -71,21 +76,20 @@ fn requests_from_an_earlier_epoch_are_refused() {
                 own.since = since;
             }
         });
-        client.known = known;
+        let mut client = peer(&state, known, None);
         for line in lines {
             let reply = run(&state, &mut client, line);
-            let is_run = !std::mem::take(&mut client.refused) && !reply.starts_with(b"-");
+            let is_run = !take_refusal(&mut client).0 && !reply.starts_with(b"-");
             assert_eq!(is_run, known >= since, "{line}: {}", reply.escape_ascii());
         }
         // A script that needs an undeclared key is left to the client's node in any epoch.
         assert!(run(&state, &mut client, "EVAL return{redis.call('incr','a')} 0").is_empty());
-        assert!(std::mem::take(&mut client.refused) && client.strayed.take().is_some());
+        assert_eq!(take_refusal(&mut client), (true, true));
         let mut cover = PartitionSet::default();
         cover.insert(partition_of(b"a"));
-        client.cover = Some(cover);
+        let mut client = peer(&state, known, Some(cover));
         drop(run(&state, &mut client, "FLUSHALL"));
-        assert_eq!(std::mem::take(&mut client.refused), known < since);
-        client.cover = None;
+        assert_eq!(client.is_refused(), known < since);
     }
 }
 
@@ -139,7 +143,7 @@ fn apply(state: &State, stream: &ReplicationStream) {
 fn a_replica_ends_up_as_its_primary_is() {
     let stream = ReplicationStream::new(2, 1);
     let (primary, replica) = (node(Role::Primary, Some(&stream)), node(Role::Replica, None));
-    let mut client = peer(&primary);
+    let mut client = peer(&primary, u64::MAX, None);
     let lines = [
         "SET a 1 EX 100",
         "INCR a",
@@ -216,7 +220,7 @@ fn a_replica_ends_up_as_its_primary_is() {
 fn a_pop_from_one_of_several_keys_is_replicated_as_such() {
     let stream = ReplicationStream::new(2, 1);
     let primary = node(Role::Primary, Some(&stream));
-    let mut client = peer(&primary);
+    let mut client = peer(&primary, u64::MAX, None);
     let many: String = (0..1000).map(|n| format!(" {n}")).collect();
     let scored: String = (0..1000).map(|n| format!(" {n} {n}")).collect();
     run(&primary, &mut client, &format!("RPUSH l{many}"));
@@ -234,7 +238,7 @@ fn a_pop_from_one_of_several_keys_is_replicated_as_such() {
 fn fields_hidden_by_readers_of_a_copy_stay_for_the_primary() {
     let stream = ReplicationStream::new(2, 1);
     let (primary, replica) = (node(Role::Primary, Some(&stream)), node(Role::Replica, None));
-    let mut client = peer(&primary);
+    let mut client = peer(&primary, u64::MAX, None);
     let many: String = (0..1000).map(|n| format!(" f{n} 5")).collect();
     run(&primary, &mut client, &format!("HSET h{many}"));
     run(&primary, &mut client, "HPEXPIRE h 100000 FIELDS 1 f0");
@@ -267,7 +271,7 @@ fn a_command_hides_many_due_fields_and_they_go_little_by_little_on_all_nodes() {
         let entry = Entry::new(b"h", Payload::Object(hash.into_object()), Extras::default());
         node.keyspace.enter(number).dbs[0].insert(entry, 0);
     }
-    let mut client = peer(&primary);
+    let mut client = peer(&primary, u64::MAX, None);
     let mut check = |line: &str, reply: &[u8]| {
         assert_eq!(run(&primary, &mut client, line), reply, "{line}");
         apply(&replica, &stream);
@@ -292,7 +296,7 @@ fn a_command_hides_many_due_fields_and_they_go_little_by_little_on_all_nodes() {
 #[test]
 fn contents_make_an_equal_partition() {
     let source = node(Role::Primary, None);
-    let mut client = peer(&source);
+    let mut client = peer(&source, u64::MAX, None);
     for line in
         ["SET a 1 PX 100000", "RPUSH l 1 2", "HSET h f v", "SADD s 1 2 x", "ZADD z 1 m", "XADD x 1-1 f v"]
     {
@@ -356,7 +360,7 @@ fn a_copy_is_synced_while_the_partition_changes() {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (primary, replica) = (node(Role::Primary, None), node(Role::Replica, None));
         let (stream, mut follower) = (ReplicationStream::new(2, 1), Follower::new(&replica, 1));
-        let mut client = peer(&primary);
+        let mut client = peer(&primary, u64::MAX, None);
         let number = partition_of(b"{t}");
         for key in 0..300 {
             drop(run(&primary, &mut client, &format!("SET {{t}}{key} {key}")));
@@ -527,7 +531,7 @@ fn replicas_are_flushed_by_their_primary_alone() {
     replica
         .keyspace
         .each(|_, partition| partition.replication.iter_mut().for_each(|own| own.is_whole = true));
-    drop(run(&primary, &mut peer(&primary), "SET a 1"));
+    drop(run(&primary, &mut peer(&primary, u64::MAX, None), "SET a 1"));
     let mut follower = Follower::new(&replica, 1);
     follow(&replica, &mut follower, &stream);
     let flush = |state: &State| {

@@ -8,12 +8,13 @@ use super::format::Damage;
 use super::{BUFFER_BYTES, Progress, may_cut, must_fit};
 use crate::command::script::function;
 use crate::config::{Config, id};
-use crate::engine::call::{self, Needs, RequestContext};
 use crate::engine::client::{Client, Waiting};
 use crate::engine::clock::Clock;
+use crate::engine::context::RequestContext;
 use crate::engine::keys::Routed;
-use crate::engine::needs::needs;
-use crate::engine::{parse, table};
+use crate::engine::table;
+use crate::engine::table::needs::{self, Needs, needs};
+use crate::engine::{parse, run};
 use crate::persistence::foreign;
 use crate::persistence::load::{self, Source};
 use crate::state::State;
@@ -254,7 +255,7 @@ impl<'s> Runner<'s> {
             .map_err(|_| format!("{} is an unknown command, or lacks arguments", quoted(&args[0])))?;
         match row.command.name {
             "select" => {
-                let db = call::selected(state, row.command, args);
+                let db = needs::selected(state, row.command, args);
                 self.client.db =
                     db.ok_or_else(|| format!("`databases` is too low for database {}", quoted(&args[1])))?;
                 return Ok(());
@@ -264,20 +265,20 @@ impl<'s> Runner<'s> {
         }
         let mut needs = needs(state.keyspace.sharding(), self.client.db, row.command, args, None);
         let (_claim, held) = loop {
-            match state.scripts.try_claim().and_then(|claim| Some((claim, call::enter(state, &mut needs)?))) {
+            match state.scripts.try_claim().and_then(|claim| Some((claim, run::enter(state, &mut needs)?))) {
                 Some(entered) => break entered,
                 None => std::thread::yield_now(),
             }
         };
-        self.client.waiting = Waiting::Denied;
+        self.client.request.waiting = Waiting::Denied;
         let (stats, client, out, clock) =
             (self.stats.worker(0), &mut self.client, &mut self.out, &mut Clock::new());
         let mut context = RequestContext { state, stats, client, out, clock, pause: None };
         let mut keys =
             context.keys(held, if let Needs::Keys(routed) = needs { routed } else { Routed::new() });
         // A later command may prolong a key that has expired by now.
-        keys.due_ms = i64::MIN;
-        let result = silently(|| call::execute(&mut context, row, args, &mut keys));
+        keys.see_expired();
+        let result = silently(|| run::execute(&mut context, row, args, &mut keys));
         drop(keys);
         self.out.clear();
         if let Err(error) = result {

@@ -1,6 +1,6 @@
 //! WATCH of keys that other nodes serve: remembers the present version of each, which EXEC has checked there.
 
-use crate::engine::distributed::Distributed;
+use crate::engine::place::distributed::Distributed;
 use crate::routing::network;
 use crate::routing::{PendingRequest, is_overdue, unserved_error};
 use crate::state::transaction::{Answer, Ask, WatchedKey};

@@ -3,7 +3,7 @@
 
 use super::Peer;
 use crate::cluster::link::{Frame, Sender};
-use crate::engine::call::Prefetched;
+use crate::engine::context::Prefetched;
 use crate::routing::header::{Kind, RequestHeader};
 use crate::transport::data::kind;
 use crate::upstream::warm::fetch_ahead;
@@ -27,11 +27,11 @@ impl Peer {
                 peer.is_held_up = true;
                 return false;
             }
-            peer.client.fetches = peer.fetches.remove(&asker).unwrap_or_default();
+            peer.client.request.fetches = peer.fetches.remove(&asker).unwrap_or_default();
         }
         let is_done = Peer::handle(this, peer, sender, frame, found);
-        if !peer.client.fetches.is_empty() {
-            let fetches = std::mem::take(&mut peer.client.fetches);
+        if !peer.client.request.fetches.is_empty() {
+            let fetches = std::mem::take(&mut peer.client.request.fetches);
             if !is_done || peer.waiting.contains_key(&asker) {
                 peer.fetches.insert(asker, fetches);
             }

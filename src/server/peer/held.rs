@@ -4,7 +4,7 @@
 //! travel in the same frame, so none waits longer for that. No answer waits for a replica that its request did not need.
 
 use crate::cluster::link::Sender;
-use crate::engine::report::Report;
+use crate::engine::record::report::Report;
 use crate::state::replication::Waits;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use std::future::poll_fn;

@@ -2,7 +2,7 @@
 
 use super::Peer;
 use crate::cluster::link::{Frame, Sender};
-use crate::engine::call::Prefetched;
+use crate::engine::context::Prefetched;
 use crate::replication::staging::{self, Prepared};
 use crate::routing;
 use crate::routing::header::{Kind, RequestHeader};

@@ -2,10 +2,11 @@
 
 use super::{NOT_BEFORE, Peer, large, reply, take_on};
 use crate::cluster::link::{Frame, Sender};
-use crate::engine::blocking;
-use crate::engine::call::{self, Flow, Prefetched, RequestContext};
+use crate::engine;
 use crate::engine::client::Client;
-use crate::engine::report;
+use crate::engine::context::{Flow, Prefetched, RequestContext};
+use crate::engine::record::report;
+use crate::engine::run::blocking;
 use crate::routing;
 use crate::routing::dedup::{Forgotten, recall};
 use crate::state::clients::client_flag;
@@ -38,13 +39,13 @@ impl Peer {
             sender.refuse(frame.id, NOT_BEFORE);
             return true;
         }
-        let mut client = Client::proxy(&self.worker.state);
+        let mut client = Client::for_peer(&self.worker.state);
         if let Err(refused) = take_on(&self.worker.state, self.node, &mut client, &asked.header) {
             refused.answer(sender, frame.id, &[routing::ANSWERED], &client.report);
             return true;
         }
         client.shared.set_flag(client_flag::REPORTS, client.report.is_on());
-        client.fetches = std::mem::take(&mut self.client.fetches);
+        client.request.fetches = std::mem::take(&mut self.client.request.fetches);
         let mut out = Output::new(asked.header.proto);
         let parser = &self.parser;
         let again = asked.header.again;
@@ -52,7 +53,7 @@ impl Peer {
             Ok(Some(flow)) => flow,
             Ok(None) => {
                 let run = |context: &mut RequestContext| {
-                    call::call(context, parser.args(asked.bytes), &Prefetched::default())
+                    engine::call(context, parser.args(asked.bytes), &Prefetched::default())
                 };
                 self.worker.with_site(&mut client, &mut out, |context| report::capture(context, false, run))
             }
@@ -61,13 +62,13 @@ impl Peer {
                 return true;
             }
         };
-        self.client.fetches = std::mem::take(&mut client.fetches);
+        self.client.request.fetches = std::mem::take(&mut client.request.fetches);
         blocking::wait_less(&mut client, Duration::from_millis(again.age_ms.into()));
         if flow != Flow::Next {
             self.is_held_up = matches!(flow, Flow::Reserved | Flow::Paused);
             return false;
         }
-        if client.refused {
+        if client.is_refused() {
             sender.refuse(frame.id, "moved");
             return true;
         }

@@ -1,6 +1,7 @@
 //! Holds clients' requests for a time (CLIENT PAUSE).
 
 use super::ClientShared;
+use crate::config::features::{Features, Switches};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,14 +25,19 @@ const ENDING: u8 = 3;
 /// The pause in force.
 #[derive(Default)]
 pub struct Pause {
-    /// Which requests are held, or that some have yet to continue. Every request checks this, so it may be
-    /// out of date once the time is up.
+    /// Which requests are held, or that some have yet to continue. It may be out of date once the time is up.
+    /// It changes under the lock of `held`.
     mode: AtomicU8,
     until_ms: AtomicI64,
     held: Mutex<BTreeMap<u64, Arc<ClientShared>>>,
+    switches: Switches,
 }
 
 impl Pause {
+    pub(crate) fn new(switches: Switches) -> Pause {
+        Pause { switches, ..Pause::default() }
+    }
+
     /// Whether a pause has begun that not all held requests have seen the end of; costs one load.
     #[inline]
     pub fn begun(&self) -> bool {
@@ -61,16 +67,14 @@ impl Pause {
         let mode = if current.is_some_and(|(mode, _)| mode == Paused::All) { Paused::All } else { mode };
         let until_ms = current.map_or(until_ms, |(_, until)| until_ms.max(until));
         self.until_ms.store(until_ms, Ordering::Relaxed);
-        self.mode.store(if mode == Paused::All { ALL } else { WRITES }, Ordering::Relaxed);
         // Requests that are held until the earlier end must check the new one.
-        self.wake();
+        self.change(&self.held.lock(), if mode == Paused::All { ALL } else { WRITES });
     }
 
     /// Ends the pause and lets all requests continue.
     pub fn end(&self) {
         let held = self.held.lock();
-        self.mode.store(if held.is_empty() { NONE } else { ENDING }, Ordering::Relaxed);
-        held.values().for_each(|client| client.wake());
+        self.change(&held, if held.is_empty() { NONE } else { ENDING });
     }
 
     /// Records a connection whose request is held, to wake it when the pause changes.
@@ -82,13 +86,16 @@ impl Pause {
     pub fn release(&self, id: u64) {
         let mut held = self.held.lock();
         held.remove(&id);
-        if held.is_empty() {
-            let _ = self.mode.compare_exchange(ENDING, NONE, Ordering::Relaxed, Ordering::Relaxed);
+        if held.is_empty() && self.mode.load(Ordering::Relaxed) == ENDING {
+            self.change(&held, NONE);
         }
     }
 
-    fn wake(&self) {
-        self.held.lock().values().for_each(|client| client.wake());
+    /// Sets the mode, and wakes the `held` connections.
+    fn change(&self, held: &BTreeMap<u64, Arc<ClientShared>>, mode: u8) {
+        self.mode.store(mode, Ordering::Relaxed);
+        self.switches.set(Features::PAUSE, mode != NONE);
+        held.values().for_each(|client| client.wake());
     }
 }
 

@@ -5,15 +5,14 @@
 //! Invariant: an excerpt is never stored in place of its value.
 
 use super::{Abort, Attempt, Pending, Reply, Request};
-use crate::engine::call;
 use crate::engine::client::Client;
-use crate::engine::command::{Group, flag};
 use crate::engine::keys::{Fetched, Needed, Routed};
-use crate::engine::needs;
-use crate::engine::needs::other_database;
 use crate::engine::replay::Replayer;
-use crate::engine::spec::Usage;
+use crate::engine::run;
 use crate::engine::table;
+use crate::engine::table::command::{Group, flag};
+use crate::engine::table::needs::other_database;
+use crate::engine::table::spec::Usage;
 use crate::state::keyspace::ScratchPartitions;
 use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::PartitionSet;
@@ -67,7 +66,7 @@ impl Attempt {
         let (command, args) = (request.row.command, request.args);
         let (mut needed, mut named) = (Needed::default(), Needed::default());
         if table::is_whole(command) {
-            needed.patterns.push(needs::key_pattern(command, args).unwrap_or(b"*").into());
+            needed.patterns.push((command.inspect.key_pattern)(args).unwrap_or(b"*").into());
         }
         for spec in command.keys {
             // If the arguments do not fit the specification, the command itself refuses them.
@@ -170,14 +169,15 @@ impl Attempt {
         }
         let mut client = Client::for_participant(state, self.id.node, &self.origin.caller);
         client.user = Arc::clone(&self.origin.user);
-        (client.db, client.in_script, client.waiting) = (request.db, request.in_script, request.waiting);
+        (client.db, client.request.in_script, client.request.waiting) =
+            (request.db, request.in_script, request.waiting);
         let mut out = resp::Output::new(request.proto);
         let ((held, fetched), events) = worker.with_site(&mut client, &mut out, |context| {
             let mut keys = context.keys(scratch.enter(), Routed::new()).copied(Fetched::new(needed));
             keys.set_time(self.now_ms);
             keys.run_in(self.id);
             recording(|| {
-                let _written = call::execute(context, request.row, request.args, &mut keys);
+                let _written = run::execute(context, request.row, request.args, &mut keys);
                 keys.into_copies()
             })
         });
@@ -196,7 +196,7 @@ impl Attempt {
             let number = self.sharding.partition_of(event.db, &event.key);
             changes.entry(number).or_insert_with(|| empty.clone()).events.push(event);
         }
-        self.would_wait = client.would_wait.take();
+        self.would_wait = client.request.would_wait.take();
         let reply = Reply { bytes: out.take_bytes(), nanos: state.cluster.now_ns() - began_ns };
         Ran { reply, changes, missed: fetched.into_missed(), has_put }
     }

@@ -2,15 +2,14 @@
 
 use super::copy::{copy_keys, touch_keys, wanted_of};
 use super::{Participant, is_unchanged, led};
-use crate::engine::call::{self, RequestContext};
+use crate::engine::admit::disk::{saves_key, saves_large_value};
 use crate::engine::client::Client;
-use crate::engine::encoding;
+use crate::engine::context::RequestContext;
 use crate::engine::keys::Routed;
-use crate::engine::needs::reach;
+use crate::engine::keys::tracking::Tracked;
 use crate::engine::replay::Replayer;
-use crate::engine::saving::{saves_key, saves_large_value};
-use crate::engine::table;
-use crate::engine::tracking::Tracked;
+use crate::engine::table::needs::reach;
+use crate::engine::{encoding, run, table};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet};
 use crate::state::replication::effect;
@@ -287,7 +286,7 @@ impl<'w> Running<'_, 'w, '_> {
             partitions = partitions.without(&partitions.without(&self.held));
         }
         let held = self.enter(partitions)?;
-        (self.context.client.db, self.context.client.in_script) = (call.db, call.in_script);
+        (self.context.client.db, self.context.client.request.in_script) = (call.db, call.in_script);
         self.context.out.proto = if call.resp3 { Proto::Resp3 } else { Proto::Resp2 };
         let mut keys = self.context.keys(held, Routed::new());
         keys.set_time(self.stepped.now_ms);
@@ -295,7 +294,7 @@ impl<'w> Running<'_, 'w, '_> {
             keys.cover(partitions, u64::MAX);
         }
         let began_ns = self.context.clock.now_ns();
-        let result = keys.undoably(row.command, args, |keys| call::execute(self.context, row, args, keys));
+        let result = keys.undoably(row.command, args, |keys| run::execute(self.context, row, args, keys));
         let (mut held, ready) = keys.into_held_and_ready();
         self.defer(&mut held, ready);
         self.leave(held);
@@ -320,7 +319,7 @@ impl<'w> Running<'_, 'w, '_> {
             for key in
                 wanted.keys.iter().filter(|key| state.keyspace.partition_of(db, key) == wanted.partition)
             {
-                let fetches = &mut self.context.client.fetches;
+                let fetches = &mut self.context.client.request.fetches;
                 partition.load((state, self.context.stats), (db, key), self.stepped.now_ms, fetches);
             }
         }

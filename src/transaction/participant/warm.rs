@@ -1,7 +1,7 @@
 //! Warm mode (`state/warm.rs`) at a participant: it waits for the fetches of keys before it reserves or watches them.
 
+use crate::engine::keys::access::visit_keys;
 use crate::engine::table;
-use crate::engine::warm::visit_keys;
 use crate::state::transaction::{Step, Work};
 use crate::state::unix_ms;
 use crate::state::warm::{Access, Fetches};

@@ -9,10 +9,12 @@ mod scratch;
 
 use super::memcached::{binary_flush, check_key, flush, parse_binary, parse_text};
 use super::{Fault, Step};
-use crate::engine::command::Group;
 use crate::engine::parse::is;
+use crate::engine::place::upstream::refusal;
 use crate::engine::table::Row;
-use crate::engine::upstream::refusal;
+use crate::engine::table::command::Group;
+use crate::engine::table::facts::Fact;
+use crate::engine::table::spec;
 use crate::upstream::Exchange;
 use items::{Change, Depth, Item};
 use scratch::Work;
@@ -49,25 +51,25 @@ pub(super) fn command<'a>(
     for spec in command.keys {
         spec.visit(args, &mut |at| keys.push(args[at].to_vec()));
     }
-    let is_lifetime = |word| ["ex", "px", "exat", "pxat"].iter().any(|unit| is(word, unit));
     let refuse = |why| Err(refusal(command, why).into());
-    let access = match command.name {
-        "flushdb" | "flushall" => return Ok(flush(exchange, 0, b"+OK\r\n".into())),
-        "get" | "mget" => Access::Read(Depth::Value),
-        "exists" | "touch" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime" => {
-            Access::Read(Depth::Whole)
-        }
-        "del" | "unlink" => Access::Remove,
-        "setex" | "psetex" | "mset" => Access::Replace,
-        "set" if args.len() == 3 || args.len() == 5 && is_lifetime(&args[3]) => Access::Replace,
-        "set" if args.from(3).iter().any(|word| is(word, "tags")) => return refuse("memcached has no tags"),
-        "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => Access::Update,
-        name if !matches!(command.group, Group::String | Group::Bitmap) || name.contains('.') => {
-            return refuse("a memcached pool takes only commands on strings and their lifetimes");
-        }
-        _ if !command.may_change() => Access::Read(Depth::Value),
-        _ if keys.len() > 1 => return refuse("memcached cannot change several keys at once"),
-        _ => Access::Update,
+    let is_on_strings =
+        matches!(command.group, Group::String | Group::Bitmap) && !command.is(Fact::UsesExtras);
+    let access = if command.is(Fact::Flushes) {
+        return Ok(flush(exchange, 0, b"+OK\r\n".into()));
+    } else if !is_on_strings && !command.is(Fact::FitsItems) {
+        return refuse("a memcached pool takes only commands on strings and their lifetimes");
+    } else if (command.inspect.replaces)(args) {
+        Access::Replace
+    } else if (command.inspect.has_tags)(args) {
+        return refuse("memcached has no tags");
+    } else if !command.may_change() {
+        Access::Read(if is_on_strings { Depth::Value } else { Depth::Whole })
+    } else if command.keys == spec::DELETE_ALL {
+        Access::Remove
+    } else if keys.len() > 1 {
+        return refuse("memcached cannot change several keys at once");
+    } else {
+        Access::Update
     };
     keys.iter().try_for_each(|key| check_key(key))?;
     plan(exchange, Work::Command(args, proto), keys, access)

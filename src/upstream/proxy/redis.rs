@@ -1,9 +1,10 @@
 //! Commands of RESP for servers that speak it. Replies pass unchanged, unless several servers answer together.
 
 use super::{Fault, Step, ask_all, by_target, parts, reply};
-use crate::engine::command::{Command, Group, Merge, Spread};
 use crate::engine::error::BAD_CURSOR;
 use crate::engine::table::Row;
+use crate::engine::table::command::{Command, Group, Merge, Spread};
+use crate::engine::table::facts::Fact;
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target, write_request};
 use shoal_protocol::resp::{Args, Output, OwnedArgs, frame_len, parse_i64, parse_u64};
 use std::rc::Rc;
@@ -205,7 +206,7 @@ async fn everywhere(
 ) -> Result<Vec<u8>, Fault> {
     let (mut words, mut request): (Vec<&[u8]>, _) = (args.iter().collect(), Vec::new());
     // The other databases of a cache's servers are not the cache's.
-    if command.name == "flushall" && pool.settings().db.is_some() {
+    if command.is(Fact::Flushes) && pool.settings().db.is_some() {
         words[0] = b"FLUSHDB";
     }
     write_request(&mut request, &words);

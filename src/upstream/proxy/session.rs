@@ -3,7 +3,6 @@
 use super::redis::{Queue, common_target, effect, outcome, queue_target, send_transaction};
 use super::{Fault, Step, reply};
 use crate::engine::table::Row;
-use crate::engine::upstream::blocking_time;
 use crate::upstream::exchange::{Private, is_deflection};
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Failure, Target};
 use shoal_protocol::resp::Args;
@@ -68,7 +67,7 @@ impl Session {
     ) -> Result<Step<'a>, Fault> {
         let target = common_target(shared.pool(), [(row.command, args)], None)?;
         let effect = effect(row.command);
-        let seconds = blocking_time(row.command, args)
+        let seconds = (row.command.inspect.timeout)(args)
             .and_then(|(time, unit)| Some(std::str::from_utf8(time).ok()?.parse::<f64>().ok()? * unit));
         let time = seconds
             .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())

@@ -1,9 +1,10 @@
 //! Starts the fetches of requests that queue behind one that waits for its own, so that a pipeline of misses takes one round
 //! trip.
 
+use crate::engine::keys::access::visit_keys;
 use crate::engine::memcache::configured_limits;
 use crate::engine::table;
-use crate::engine::warm::visit_keys;
+use crate::engine::table::facts::Fact;
 use crate::state::State;
 use crate::state::warm::{Access, Fetches};
 use crate::worker::codec::Protocol;
@@ -39,7 +40,7 @@ fn resp(db: usize, input: &[u8], mut want: impl FnMut(usize, &[u8])) -> Option<u
     let mut spans = [Span::default(); MAX_ARGUMENTS];
     let (count, len) = plain(input, 0, &mut spans)?;
     let args = Args::new(input, &spans[..count]);
-    let command = table::find(args).ok().filter(|row| row.command.name != "select")?.command;
+    let command = table::find(args).ok().filter(|row| !row.is(Fact::Selects))?.command;
     visit_keys(db, command, args, |db, key, access| {
         if access != Access::Replace {
             want(db, key);

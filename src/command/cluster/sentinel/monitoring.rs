@@ -5,9 +5,9 @@ use super::{check_name, names};
 use crate::command::cluster::view::View;
 use crate::command::server::info;
 use crate::config::id;
-use crate::engine::command::Cx;
 use crate::engine::error::CmdError;
 use crate::engine::parse;
+use crate::engine::table::command::Cx;
 use crate::text::glob::glob_match;
 use shoal_protocol::resp::Args;
 

@@ -2,34 +2,17 @@
 //!
 //! They run like those of any connection. The few that answer differently ask [`is_used_by`].
 
-use crate::engine::call::{self, Flow, Prefetched, RequestContext};
+use crate::engine;
+use crate::engine::admit::{self, permission};
 use crate::engine::client::Client;
+use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::engine::error::CmdError;
-use crate::engine::table::{self, Row};
-use crate::engine::{permission, rename};
+use crate::engine::table::command::Channels;
+use crate::engine::table::facts::Fact;
+use crate::engine::table::{self, Row, rename};
 use crate::state::clients::client_flag;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 
-/// The commands of a sentinel.
-const COMMANDS: [&str; 15] = [
-    "acl",
-    "auth",
-    "client",
-    "command",
-    "hello",
-    "info",
-    "ping",
-    "psubscribe",
-    "publish",
-    "punsubscribe",
-    "role",
-    "sentinel",
-    "shutdown",
-    "subscribe",
-    "unsubscribe",
-];
-/// Subcommands of these that a sentinel lacks.
-const LACKING: [&str; 3] = ["client|capa", "client|import-source", "client|no-touch"];
 /// The channel on which sentinels tell each other of themselves.
 const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 const ONLY_HELLO: CmdError = CmdError::new("ERR Only HELLO messages are accepted by Sentinel instances.");
@@ -42,9 +25,7 @@ pub(crate) fn is_used_by(client: &Client) -> bool {
 
 /// Whether the command of `row` exists for `client`.
 pub(crate) fn offers(client: &Client, row: &Row) -> bool {
-    let name = row.command.name;
-    !is_used_by(client)
-        || !LACKING.contains(&name) && name.split('|').next().is_some_and(|name| COMMANDS.contains(&name))
+    !is_used_by(client) || row.is(Fact::OfSentinel) && !row.is(Fact::NotOfSentinel)
 }
 
 /// Runs one request.
@@ -61,7 +42,9 @@ pub(crate) fn call(context: &mut RequestContext, args: Args) -> Flow {
             table::unknown_subcommand(container, &args[1])
         }
         (_, Some(row))
-            if row.command.name == "publish" && row.command.takes(args.len()) && may_publish(context) =>
+            if row.command.channels == Channels::First
+                && row.command.takes(args.len())
+                && may_publish(context) =>
         {
             match permission::admit(context, row, request) {
                 // Nodes know each other without such messages.
@@ -73,11 +56,10 @@ pub(crate) fn call(context: &mut RequestContext, args: Args) -> Flow {
                 Err(error) => error,
             }
         }
-        _ => return call::call(context, args, &Prefetched::default()),
+        _ => return engine::call(context, args, &Prefetched::default()),
     };
     // It counts for none of the node's commands.
-    call::reject(context, args.first(0), &refusal);
-    Flow::Next
+    admit::reject(context, args.first(0), &refusal)
 }
 
 /// Whether the connection may send more than the commands for subscribers.

@@ -1,7 +1,7 @@
 //! The section of INFO on databases. It counts the keys that DBSIZE counts, without waiting for another node.
 
-use crate::engine::command::Cx;
-use crate::engine::route::redirects;
+use crate::engine::place::redirect::redirects;
+use crate::engine::table::command::Cx;
 use crate::state::cluster::key_counts::{Counts, PartitionCount};
 use std::io::Write;
 

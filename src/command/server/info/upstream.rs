@@ -3,7 +3,7 @@
 use super::line;
 use crate::config::cache::MAX_CACHES;
 use crate::config::upstream::Mode;
-use crate::engine::command::Cx;
+use crate::engine::table::command::Cx;
 use crate::state::State;
 use std::collections::BTreeMap;
 use std::sync::Arc;

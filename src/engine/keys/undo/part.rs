@@ -1,9 +1,11 @@
-//! Which part of a large value a request may change in place. A command that is not known here gets the whole value
-//! saved, which is slow and right. Saving more than a command changes does no harm, except at the ends of a list.
+//! Which part of a large value a request may change in place. That follows from the [`Edit`] in its command's row.
+//! Saving more than a command changes does no harm, except at the ends of a list.
 
-use crate::engine::command::{Command, Group};
 use crate::engine::encoding;
 use crate::engine::parse::is;
+use crate::engine::table::command::flag;
+use crate::engine::table::command::{Command, Group};
+use crate::engine::table::facts::Edit;
 use crate::state::State;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::types::index_range;
@@ -44,21 +46,19 @@ pub(super) fn before(
 ) -> Before {
     let names = |step: usize| args.iter().skip(2).step_by(step);
     let part = match (entry.value(), command.group) {
-        (ValueRef::Shared(bytes), _) => of_string(command.name, args, bytes),
+        (ValueRef::Shared(bytes), _) => of_string(command.edit, args, bytes),
         (ValueRef::Inline(_) | ValueRef::Int(_), _) => None,
         (ValueRef::Object(_), _) if is_replaced => return Before::Parts(SmallVec::new()),
         (ValueRef::Object(Object::List(list)), Group::List) if list.as_listpack().is_none() => {
-            return of_list(command.name, args, at, list, encoding::limits(state).list)
-                .unwrap_or(Before::Whole);
+            return of_list(command, args, at, list, encoding::limits(state).list).unwrap_or(Before::Whole);
         }
         (ValueRef::Object(Object::Hash(hash)), Group::Hash) if hash.as_listpack().is_none() => {
-            Some(Part::of_hash(hash, names(if matches!(command.name, "hset" | "hmset") { 2 } else { 1 })))
+            Some(Part::of_hash(hash, names(if matches!(command.edit, Edit::Pairs) { 2 } else { 1 })))
         }
         (ValueRef::Object(Object::Set(set)), Group::Set) if set.encoding() == "hashtable" => {
-            match command.name {
-                "sadd" | "srem" | "smove" => Some(Part::of_set(set, names(1))),
-                // It saves the members that it has drawn.
-                "spop" => Some(Part::Nothing),
+            match command.edit {
+                Edit::Members => Some(Part::of_set(set, names(1))),
+                Edit::Drawn => Some(Part::Nothing),
                 _ => None,
             }
         }
@@ -82,15 +82,15 @@ fn number(arg: Option<&[u8]>) -> Option<usize> {
 }
 
 /// A copy of a long string shares its bytes, so it costs something only if they are then changed in place.
-fn of_string(command: &str, args: Args, bytes: &[u8]) -> Option<Part> {
+fn of_string(edit: Edit, args: Args, bytes: &[u8]) -> Option<Part> {
     let bits = |first: usize, count: usize| first / 8..first.saturating_add(count) / 8 + 1;
-    let ranges: Vec<Range<usize>> = match command {
-        "append" => Vec::new(),
-        "setrange" => {
+    let ranges: Vec<Range<usize>> = match edit {
+        Edit::Append => Vec::new(),
+        Edit::Bytes => {
             number(args.get(2)).map(|at| at..at.saturating_add(args[3].len())).into_iter().collect()
         }
-        "setbit" => number(args.get(2)).map(|at| bits(at, 1)).into_iter().collect(),
-        "bitfield" => {
+        Edit::Bit => number(args.get(2)).map(|at| bits(at, 1)).into_iter().collect(),
+        Edit::BitFields => {
             let field = |at: usize| {
                 let (width, offset) = (number(args[at].get(1..))?, args.get(at + 1)?);
                 match offset.strip_prefix(b"#") {
@@ -106,17 +106,17 @@ fn of_string(command: &str, args: Args, bytes: &[u8]) -> Option<Part> {
 }
 
 /// The count of LMPOP and ZMPOP, or of a pop from a single key.
-fn pop_count(command: &str, args: Args) -> Option<usize> {
+fn pop_count(command: &Command, args: Args) -> Option<usize> {
     let last = args.len() - 1;
-    let has_count = match command {
-        "lpop" | "rpop" | "zpopmin" | "zpopmax" => last == 2,
-        _ => command.ends_with("mpop") && is(&args[last - 1], "count"),
+    let has_count = match command.edit {
+        Edit::PopNamed => is(&args[last - 1], "count"),
+        _ => last == 2 && !command.flags.has(flag::BLOCKING),
     };
     if has_count { number(args.get(last)) } else { Some(1) }
 }
 
-fn of_list(command: &str, args: Args, at: usize, list: &List, limits: ListLimits) -> Option<Before> {
-    let len = list.len();
+fn of_list(command: &Command, args: Args, at: usize, list: &List, limits: ListLimits) -> Option<Before> {
+    let (len, may_block) = (list.len(), command.flags.has(flag::BLOCKING));
     let side = |arg: &[u8]| {
         [("left", End::Front), ("right", End::Back)]
             .into_iter()
@@ -127,36 +127,34 @@ fn of_list(command: &str, args: Args, at: usize, list: &List, limits: ListLimits
     let up_to =
         |index: usize| if index < len / 2 { (End::Front, index + 1) } else { (End::Back, len - index) };
     // For each end that changes, in order: how many elements there may change or go.
-    let ends: SmallVec<[(End, usize); 2]> = match command {
-        "lpush" | "lpushx" => smallvec![(End::Front, 0)],
-        "rpush" | "rpushx" => smallvec![(End::Back, 0)],
-        "lpop" | "blpop" => smallvec![(End::Front, pop_count(command, args)?)],
-        "rpop" | "brpop" => smallvec![(End::Back, pop_count(command, args)?)],
-        "lmpop" | "blmpop" => {
-            let keys_at = 1 + usize::from(command == "blmpop");
+    let ends: SmallVec<[(End, usize); 2]> = match command.edit {
+        Edit::Push(end) => smallvec![(end, 0)],
+        Edit::Pop(end) => smallvec![(end, pop_count(command, args)?)],
+        Edit::PopNamed => {
+            let keys_at = 1 + usize::from(may_block);
             let end = side(args.get(number(args.get(keys_at))?.checked_add(keys_at + 1)?)?)?;
             smallvec![(end, pop_count(command, args)?)]
         }
-        "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
-            let has_sides = command.ends_with("move");
+        Edit::Move | Edit::MoveLast => {
+            let has_sides = matches!(command.edit, Edit::Move);
             let (from, to) =
                 if has_sides { (side(&args[3])?, side(&args[4])?) } else { (End::Back, End::Front) };
             match (args[1] == args[2], at) {
                 (false, 1) => smallvec![(from, 1)],
                 (false, _) => smallvec![(to, 0)],
                 // With an invalid timeout nothing would move.
-                (true, _) if command.starts_with('b') => return None,
+                (true, _) if may_block => return None,
                 (true, 1) => smallvec![(from, 1), (to, 0)],
                 (true, _) => SmallVec::new(),
             }
         }
-        "ltrim" => {
+        Edit::Trim => {
             let kept = index_range(len, parse_i64(&args[2])?, parse_i64(&args[3])?);
             smallvec![(End::Front, kept.start), (End::Back, len - kept.end)]
         }
-        "lset" => list.resolve(parse_i64(&args[2])?).map(up_to).into_iter().collect(),
-        "linsert" => list.positions(&args[3], 1, 1, usize::MAX).into_iter().map(up_to).collect(),
-        "lrem" => {
+        Edit::Index => list.resolve(parse_i64(&args[2])?).map(up_to).into_iter().collect(),
+        Edit::Pivot => list.positions(&args[3], 1, 1, usize::MAX).into_iter().map(up_to).collect(),
+        Edit::Matches => {
             let count = parse_i64(&args[2])?;
             let most = usize::try_from(count.unsigned_abs()).ok().filter(|most| *most > 0);
             let found = list.positions(&args[3], count.signum() | 1, most.unwrap_or(usize::MAX), usize::MAX);
@@ -176,21 +174,21 @@ fn of_list(command: &str, args: Args, at: usize, list: &List, limits: ListLimits
     (total <= len / FEW_OF_LIST).then(|| Before::Parts(ends.into_iter().map(part).collect()))
 }
 
-fn of_zset(row: &Command, args: Args, zset: &ZSet) -> Option<Part> {
-    let command = row.name;
-    Some(match command {
-        "zadd" | "zincrby" | "zrem" | "geoadd" => Part::of_zset(zset, args.iter().skip(2)),
-        "zpopmin" | "zpopmax" | "bzpopmin" | "bzpopmax" | "zmpop" | "bzmpop" => {
-            let (len, count) = (zset.len(), pop_count(command, args)?.min(zset.len()));
-            let ends = [("max", 0..count), ("min", len - count..len)].into_iter();
-            Part::of_ranks(zset, ends.filter(|(other, _)| !command.ends_with(other)).map(|(_, ranks)| ranks))
-        }
-        _ => Part::of_ranks(zset, [(row.inspect.ranks_removed)(args, zset)?]),
+fn of_zset(command: &Command, args: Args, zset: &ZSet) -> Option<Part> {
+    let ends = || {
+        let (len, count) = (zset.len(), pop_count(command, args)?.min(zset.len()));
+        Some([0..count, len - count..len])
+    };
+    Some(match command.edit {
+        Edit::Members => Part::of_zset(zset, args.iter().skip(2)),
+        Edit::Pop(end) => Part::of_ranks(zset, [ends()?[usize::from(end == End::Back)].clone()]),
+        Edit::PopNamed => Part::of_ranks(zset, ends()?),
+        Edit::Ranks(removed) => Part::of_ranks(zset, [removed(args, zset)?]),
+        _ => return None,
     })
 }
 
-fn of_stream(row: &Command, args: Args, stream: &Stream) -> Option<Part> {
-    let command = row.name;
+fn of_stream(command: &Command, args: Args, stream: &Stream) -> Option<Part> {
     let has = |word: &str| args.iter().any(|arg| is(arg, word));
     let keep = |at: usize| {
         let is_length = is(&args[at], "maxlen");
@@ -201,22 +199,21 @@ fn of_stream(row: &Command, args: Args, stream: &Stream) -> Option<Part> {
         }
     };
     let ids = || -> Vec<StreamId> { args.iter().skip(2).filter_map(|arg| StreamId::parse(arg, 0)).collect() };
-    let checkpoint = match command {
+    let checkpoint = match command.edit {
         // Entries that are still pending stay, so the trim may go on anywhere.
-        "xadd" | "xtrim" if has("acked") => return None,
-        "xadd" | "xtrim" => {
+        Edit::Trim if has("acked") => return None,
+        Edit::Trim => {
             let keeps: Vec<Keep> = (2..args.len()).filter_map(keep).collect();
             stream.checkpoint(&keeps, &[], if has("delref") { Groups::All } else { Groups::None })
         }
-        "xdel" => stream.checkpoint(&[], &ids(), Groups::None),
-        "xdelex" | "xackdel" => stream.checkpoint(&[], &ids(), Groups::All),
-        "xack" => stream.checkpoint(&[], &ids(), Groups::Read(&args[2])),
-        "xreadgroup" => {
-            let group = (row.inspect.group_read)(args);
+        Edit::Entries => stream.checkpoint(&[], &ids(), Groups::None),
+        Edit::EntriesInGroups => stream.checkpoint(&[], &ids(), Groups::All),
+        Edit::Pending => stream.checkpoint(&[], &ids(), Groups::Read(&args[2])),
+        Edit::Reader => {
+            let group = (command.inspect.group_read)(args);
             stream.checkpoint(&[], &[], group.map_or(Groups::All, Groups::Read))
         }
-        "xsetid" | "xclaim" | "xautoclaim" | "xnack" => stream.checkpoint(&[], &[], Groups::All),
-        _ if command.starts_with("xgroup|") => stream.checkpoint(&[], &[], Groups::All),
+        Edit::Groups => stream.checkpoint(&[], &[], Groups::All),
         _ => return None,
     };
     Some(Part::Stream(Box::new(checkpoint)))

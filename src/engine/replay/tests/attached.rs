@@ -94,8 +94,7 @@ fn replicas_follow_also_during_a_full_sync_and_nothing_is_left_behind() {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (primary, replica) = (node(Role::Primary, None), node(Role::Replica, None));
         let (stream, mut follower) = (ReplicationStream::new(2, 1), Follower::new(&replica, 1));
-        let mut client = peer(&primary);
-        client.cover = Some(PartitionSet::from_iter([number]));
+        let mut client = peer(&primary, u64::MAX, Some(PartitionSet::from_iter([number])));
         // The strings that SETRANGE makes are large for parts of this size.
         stream.note_version(6);
         for step in 0..800 {
@@ -130,7 +129,7 @@ fn replicas_follow_also_during_a_full_sync_and_nothing_is_left_behind() {
 #[test]
 fn a_script_that_is_given_up_leaves_tags_and_locks_as_they_were() {
     let (mut rng, state) = (fastrand::Rng::with_seed(1), node(Role::Primary, None));
-    let mut client = peer(&state);
+    let mut client = peer(&state, u64::MAX, None);
     // What expires is not brought back, and a version may be given to a reader.
     let is_undone =
         |line: &&str| !line.contains("PX 1 ") && !line.contains("K 1 CREATE") && *line != "ITEM.GET K";
@@ -141,7 +140,7 @@ fn a_script_that_is_given_up_leaves_tags_and_locks_as_they_were() {
         let call = |_| format!("redis.pcall('{}');", any_of(&mut rng, &state, &lines).replace(' ', "','"));
         let script: String = (0..6).map(call).collect();
         run(&state, &mut client, &format!("EVAL {script}redis.call('get','elsewhere') 1 {{t}}"));
-        assert!(std::mem::take(&mut client.refused) && client.strayed.take().is_some(), "{script}");
+        assert_eq!(take_refusal(&mut client), (true, true), "{script}");
         assert_eq!(entries(&state), before, "{script}");
     }
 }

@@ -23,7 +23,7 @@ struct Pair {
 impl Pair {
     fn new() -> Pair {
         let (primary, replica) = (node(Role::Primary, None), node(Role::Replica, None));
-        let (client, follower) = (peer(&primary), Follower::new(&replica, 1));
+        let (client, follower) = (peer(&primary, u64::MAX, None), Follower::new(&replica, 1));
         let (stream, number) = (ReplicationStream::new(2, 1), partition_of(b"{t}"));
         Pair { primary, client, replica, follower, stream, number, largest: 0 }
     }

@@ -2,10 +2,11 @@
 
 use super::items::Item;
 use crate::config::Config;
-use crate::engine::call::{self, Flow, Prefetched, RequestContext};
 use crate::engine::client::Client;
 use crate::engine::clock::Clock;
+use crate::engine::context::{Flow, Prefetched, RequestContext};
 use crate::engine::keys::{Keys, Routed, text};
+use crate::engine::{self, settle};
 use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::store::entry::{Extras, Payload};
@@ -43,7 +44,7 @@ impl Scratch {
             config.set(name, value).expect("these are valid");
         }
         let state = State::new(config, 1, crate::command::server::acl::catalogue());
-        Scratch { client: Client::proxy(&state), clock: Clock::new(), state }
+        Scratch { client: Client::for_peer(&state), clock: Clock::new(), state }
     }
 }
 
@@ -68,7 +69,7 @@ pub(super) fn run(work: Work, keys: &[Vec<u8>], items: &[Option<Item>]) -> (Vec<
         let flow = match work {
             Work::Command(args, proto) => {
                 context.out.proto = proto;
-                call::call(context, args, &Prefetched::default())
+                engine::call(context, args, &Prefetched::default())
             }
             Work::Memcached(raw) => run_memcache::run_one(context, raw),
         };
@@ -90,7 +91,7 @@ fn with_key<R>(context: &mut RequestContext, key: &[u8], work: impl FnOnce(&mut 
     let mut keys =
         context.keys(Held::from_buf([(partition, state.keyspace.enter(partition))]), Routed::new());
     let result = work(&mut keys);
-    call::unlock(context, &mut keys);
+    settle::unlock(context, &mut keys);
     result
 }
 

@@ -1,0 +1,66 @@
+//! Admits the requests of both protocols, and words their refusals. `engine/admit/item.rs` decides for both.
+
+use super::{admin, binary, disabled, permission, say, writes};
+use crate::config::features::Features;
+use crate::engine::admit::item::{Demands, Obstacle, obstacle};
+use crate::engine::context::{Flow, RequestContext};
+use shoal_protocol::memcache::binary::{Frame, Status};
+use shoal_protocol::memcache::{Fault, KeyScratch, Request};
+
+/// The answer to a write while a source is followed (REPLICAOF).
+const READ_ONLY: &[u8] = b"SERVER_ERROR read only while importing\r\n";
+
+/// Refuses or holds a request of the text protocol; `None` if it may run.
+#[inline(never)]
+pub(super) fn text(context: &mut RequestContext, features: Features, request: &Request) -> Option<Flow> {
+    if features.any(Features::ACL) && context.client.needs_login() {
+        admin::authenticate(context, request);
+        return Some(Flow::Next);
+    }
+    let is_forbidden = features.any(Features::ACL) && !permission::admits(context, request)
+        || disabled::text(context, request);
+    let (sees_scripts, mut scratch) =
+        (!matches!(request, Request::Ignored | Request::Quit), KeyScratch::default());
+    let needs_data =
+        sees_scripts && !matches!(request, Request::Version | Request::Stats(_) | Request::MetaNoop);
+    let demands =
+        Demands { sees_scripts, needs_data, writes: writes(request), key: request.key(&mut scratch) };
+    let line = if is_forbidden {
+        Fault::Forbidden.line()
+    } else {
+        match obstacle(context, features, &demands)? {
+            Obstacle::SlowScript => Fault::Busy.line(),
+            Obstacle::Loading => Fault::Loading.line(),
+            Obstacle::Unsaved => Fault::Unsaved.line(),
+            Obstacle::ReadOnly => READ_ONLY,
+            Obstacle::FewCopies => Fault::FewCopies.line(),
+            Obstacle::Hold(flow) => return Some(flow),
+        }
+    };
+    say(context.out, request.noreply(), line);
+    Some(Flow::Next)
+}
+
+/// [`text`] for the binary protocol.
+#[inline(never)]
+pub(super) fn binary(context: &mut RequestContext, features: Features, frame: &Frame) -> Option<Flow> {
+    let (request, needs_data) = (&frame.request, !binary::is_free(&frame.request));
+    let demands =
+        Demands { sees_scripts: needs_data, needs_data, writes: binary::writes(request), key: request.key() };
+    // Users with limited permissions must use the text protocol.
+    if features.any(Features::ACL) && needs_data && !permission::is_unlimited(context) {
+        binary::refuse(context, frame, Status::AuthFailure);
+    } else if disabled::binary(context, request) {
+        binary::decline(context, frame, Status::AuthFailure);
+    } else {
+        match obstacle(context, features, &demands)? {
+            Obstacle::SlowScript => binary::refuse(context, frame, Status::Busy),
+            Obstacle::Loading => binary::decline(context, frame, Status::Loading),
+            Obstacle::Unsaved => binary::decline(context, frame, Status::Unsaved),
+            Obstacle::ReadOnly => binary::decline(context, frame, Status::NotStored),
+            Obstacle::FewCopies => binary::decline(context, frame, Status::FewCopies),
+            Obstacle::Hold(flow) => return Some(flow),
+        }
+    }
+    Some(Flow::Next)
+}

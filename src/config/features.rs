@@ -1,0 +1,81 @@
+//! One word of bits for the features that may keep a request from running, so that a request tests for all of them at once.
+//!
+//! Each part of a node that owns such a feature sets its bit. A bit only says that the feature has to be asked.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// A set of features.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Features(pub(crate) u32);
+
+impl Features {
+    /// The conditions of snapshots and the log, with one bit each (`state/snapshots.rs`).
+    pub(crate) const DISK: Features = Features(0xff);
+    /// `rename-command`.
+    pub(crate) const RENAMES: Features = Features(1 << 8);
+    /// `maxmemory`.
+    pub(crate) const MAXMEMORY: Features = Features(1 << 9);
+    /// A cache has a quota.
+    pub(crate) const QUOTAS: Features = Features(1 << 10);
+    /// A script has exceeded its time limit.
+    pub(crate) const SLOW_SCRIPT: Features = Features(1 << 11);
+    /// A source is followed (REPLICAOF), or the caller is an importer.
+    pub(crate) const IMPORT: Features = Features(1 << 12);
+    /// `min-replicas-to-write`.
+    pub(crate) const MIN_REPLICAS: Features = Features(1 << 13);
+    /// CLIENT PAUSE.
+    pub(crate) const PAUSE: Features = Features(1 << 14);
+    /// A database is or has been in proxy mode. After that has ended, connections may still have requests for the servers,
+    /// which later ones must not overtake.
+    pub(crate) const PROXY: Features = Features(1 << 15);
+    /// The caller has not logged in, or its user may not do everything.
+    pub(crate) const ACL: Features = Features(1 << 16);
+    /// The caller has subscriptions.
+    pub(crate) const SUBSCRIBED: Features = Features(1 << 17);
+    /// The caller is queueing a transaction.
+    pub(crate) const MULTI: Features = Features(1 << 18);
+
+    /// These, and `other` if `is_on`.
+    #[inline(always)]
+    pub(crate) const fn with(self, other: Features, is_on: bool) -> Features {
+        Features(self.0 | (other.0 * is_on as u32))
+    }
+
+    /// Whether any of `other` is among them.
+    #[inline(always)]
+    pub(crate) const fn any(self, other: Features) -> bool {
+        self.0 & other.0 != 0
+    }
+
+    /// Whether there are none, except perhaps `ignored` ones.
+    #[inline(always)]
+    pub(crate) const fn are_at_most(self, ignored: Features) -> bool {
+        self.0 & !ignored.0 == 0
+    }
+
+    /// The features that limit memory.
+    pub(crate) const MEMORY: Features = Features::MAXMEMORY.with(Features::QUOTAS, true);
+}
+
+/// The features that are on at a node. Clones share the word.
+#[derive(Clone, Default)]
+pub(crate) struct Switches(Arc<AtomicU32>);
+
+impl Switches {
+    /// The features that are on.
+    #[inline(always)]
+    pub(crate) fn on(&self) -> Features {
+        Features(self.0.load(Ordering::Acquire))
+    }
+
+    /// Switches a feature on or off; returns whether it was on.
+    pub(crate) fn set(&self, feature: Features, is_on: bool) -> bool {
+        let before = if is_on {
+            self.0.fetch_or(feature.0, Ordering::SeqCst)
+        } else {
+            self.0.fetch_and(!feature.0, Ordering::SeqCst)
+        };
+        Features(before).any(feature)
+    }
+}

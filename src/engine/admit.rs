@@ -1,0 +1,181 @@
+//! The stage that decides whether a request may run now. It is refused, held back, or goes on.
+//!
+//! Each feature that has a say has a bit in [`Features`], and is asked once in [`check`]. Scripts ask the same
+//! features for their commands (`script.rs`), and so do memcached's protocols (`item.rs`).
+
+pub(crate) mod disk;
+pub(crate) mod item;
+pub(crate) mod memory;
+pub mod min_replicas;
+mod pause;
+pub mod permission;
+pub(super) mod script;
+
+use super::client::{Client, Ending};
+use super::context::{Flow, RequestContext};
+use super::error::{self, CmdError};
+use super::run::{multi, script_run};
+use super::table::command::{Command, flag};
+use super::table::{self, Row};
+use super::{pubsub, record, settle};
+use crate::config::features::Features;
+use shoal_protocol::resp::{Args, Proto};
+
+/// What becomes of a request.
+pub(super) enum Admission {
+    /// It is queued or runs, as this command.
+    Run(&'static Row),
+    /// It has been refused, or is held back.
+    Stop(Flow),
+}
+
+/// Why a request does not go on.
+enum Stop {
+    Refuse(CmdError),
+    Hold(Flow),
+}
+
+impl From<CmdError> for Stop {
+    fn from(error: CmdError) -> Stop {
+        Stop::Refuse(error)
+    }
+}
+
+/// Decides on a request, whose row was `found` unless it is invalid.
+#[inline(always)]
+pub(super) fn request(
+    context: &mut RequestContext,
+    features: Features,
+    found: Option<&'static Row>,
+    args: Args,
+) -> Admission {
+    match found {
+        // Scripts always have to be told whether memory is used up.
+        Some(row) if features == Features::default() && !memory::concerns_scripts(row.command) => {
+            Admission::Run(row)
+        }
+        _ => decide(context, features, found, args),
+    }
+}
+
+#[inline(never)]
+fn decide(
+    context: &mut RequestContext,
+    features: Features,
+    found: Option<&'static Row>,
+    args: Args,
+) -> Admission {
+    match check(context, features, found, args) {
+        Ok(row) => Admission::Run(row),
+        Err(Stop::Hold(flow)) => Admission::Stop(flow),
+        Err(Stop::Refuse(_)) if args.is_empty() => Admission::Stop(Flow::Next),
+        Err(Stop::Refuse(_)) if is_http(&args[0]) => Admission::Stop(refuse_http(context)),
+        Err(Stop::Refuse(error)) => Admission::Stop(reject(context, args, &error)),
+    }
+}
+
+/// Asks the features, in the order in which their errors take precedence.
+#[inline(always)]
+fn check(
+    context: &mut RequestContext,
+    features: Features,
+    found: Option<&'static Row>,
+    args: Args,
+) -> Result<&'static Row, Stop> {
+    let is_full = features.any(Features::MEMORY) && memory::is_full_after_eviction(context, found)?;
+    let row = found.map_or_else(|| table::find(args), Ok)?;
+    let command = row.command;
+    if memory::concerns_scripts(command) {
+        context.client.request.script_oom = is_full;
+    }
+    if !is_full && features.are_at_most(Features::MAXMEMORY) {
+        return Ok(row);
+    }
+    if features.any(Features::MULTI) && command.flags.has(flag::NO_MULTI) {
+        return Err(error::NOT_IN_MULTI.into());
+    }
+    if features.any(Features::ACL) {
+        permission::admit(context, row, args)?;
+    }
+    if features.any(Features::SUBSCRIBED)
+        && context.out.proto == Proto::Resp2
+        && !context.client.is_peer()
+        && !pubsub::allowed_while_subscribed(command)
+    {
+        return Err(pubsub::not_while_subscribed(command).into());
+    }
+    if features.any(Features::SLOW_SCRIPT) && !command.flags.has(flag::ALLOW_BUSY) {
+        return Err(script_run::busy(context.state, context.client.is_peer()).into());
+    }
+    if features.any(Features::IMPORT)
+        && context.state.import.refuses(context.client.author.client)
+        && commands(context.client, command, args).any(|(command, _)| command.flags.has(flag::WRITE))
+    {
+        return Err(error::READ_ONLY.into());
+    }
+    if is_full || features.any(Features::QUOTAS) {
+        memory::admit(context, command, args, is_full)?;
+    }
+    if features.any(Features::MIN_REPLICAS) {
+        min_replicas::admit(context, command, args)?;
+    }
+    if features.any(Features::DISK) {
+        disk::admit(context, command, args)?;
+    }
+    if features.any(Features::PAUSE) {
+        pause::admit(context, command, args)?;
+    }
+    Ok(row)
+}
+
+/// What a request runs: its command and, for EXEC, the queued ones before it.
+fn commands<'a>(
+    client: &'a Client,
+    command: &'a Command,
+    args: Args<'a>,
+) -> impl Iterator<Item = (&'a Command, Args<'a>)> {
+    let queue = client.multi.iter().filter(|_| command.flags.has(flag::EXEC)).flat_map(|multi| &multi.queue);
+    queue.map(|(row, args)| (row.command, args.as_args())).chain([(command, args)])
+}
+
+/// Answers a request that does not run, and marks a transaction being queued as aborted.
+#[cold]
+pub(crate) fn reject(context: &mut RequestContext, args: Args, error: &CmdError) -> Flow {
+    context.client.request.progress = None;
+    if let Some(multi) = &mut context.client.multi {
+        multi.aborted = true;
+    }
+    let row = table::find_any_count(args);
+    if let Some(row) = row {
+        record::rejected(context.stats, context.client, row);
+    }
+    let reply = settle::Reply::begin(context);
+    if row.is_some_and(|row| row.command.flags.has(flag::EXEC)) {
+        // A refused EXEC ends its transaction.
+        multi::leave(context.state, context.client);
+        context.answer_error(&error::exec_refused(error));
+    } else {
+        context.answer_error(error);
+    }
+    reply.end(context, None);
+    Flow::Next
+}
+
+/// Whether a word starts an HTTP request, or is the header that all HTTP requests have. A web page can make a
+/// browser send such a request with commands in its body.
+#[cold]
+fn is_http(word: &[u8]) -> bool {
+    word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:")
+}
+
+/// Closes the connection of an HTTP client before it runs anything more, and without a word: the web page could
+/// read replies to what came before.
+#[cold]
+fn refuse_http(context: &mut RequestContext) -> Flow {
+    tracing::warn!(
+        "closing client {}, which speaks HTTP: somebody may have a browser send commands to this node",
+        context.client.shared.addr
+    );
+    context.client.ending = Ending::Now;
+    Flow::Next
+}

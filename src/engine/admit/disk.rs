@@ -1,0 +1,130 @@
+//! What it means for a request that the node loads or saves a snapshot, or cannot store changes.
+//!
+//! A member that cannot store changes still forwards them. Those for its own partitions wait while it hands these to a node
+//! that can, and are refused only if there is none, or that takes long.
+
+use super::{Stop, commands};
+use crate::cluster::disks;
+use crate::engine::context::{Flow, RequestContext};
+use crate::engine::error::{self, CmdError};
+use crate::engine::run::script_run::promises_no_writes;
+use crate::engine::table::command::{Command, flag};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::needs::{Needs, needs, reach};
+use crate::state::State;
+use crate::state::keyspace::Guard;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::snapshots::Condition;
+use shoal_protocol::resp::Args;
+
+/// Why a request of either protocol does not run.
+pub(crate) enum Obstacle {
+    Loading,
+    /// Its changes could not be stored.
+    Unsaved(CmdError),
+    /// It has to be tried again.
+    Wait,
+}
+
+/// What keeps a request from running, if anything does. If it writes, it does so in the partitions of `written`.
+#[cold]
+pub(crate) fn obstacle(state: &State, needs_data: bool, written: Option<PartitionSet>) -> Option<Obstacle> {
+    let snapshots = &state.snapshots;
+    if needs_data && snapshots.is_loading() {
+        return Some(Obstacle::Loading);
+    }
+    let waits = needs_data && snapshots.is(Condition::Held) || written.is_some() && snapshots.are_behind();
+    written.and_then(|written| obstacle_to_writes(state, written)).or(waits.then_some(Obstacle::Wait))
+}
+
+/// What keeps changes from `partitions` if this node cannot store them.
+#[cold]
+pub(crate) fn obstacle_to_writes(state: &State, partitions: PartitionSet) -> Option<Obstacle> {
+    let (error, cluster) = (failure(state)?, &state.cluster);
+    if !cluster.is_on() {
+        return Some(Obstacle::Unsaved(error));
+    }
+    let (map, me) = (cluster.map(), cluster.me());
+    partitions.iter().find(|number| map.primary(*number) == Some(me))?;
+    let has_heir = disks::writers(&map).any(|node| node != me) && !cluster.disk.is_hand_over_late();
+    Some(if has_heir { Obstacle::Wait } else { Obstacle::Unsaved(error) })
+}
+
+/// Refuses or delays a command.
+#[cold]
+pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
+    let (state, client) = (context.state, &*context.client);
+    let all = || commands(client, command, args);
+    let needs_data = all().any(|(command, _)| !command.flags.has(flag::LOADING));
+    let writes = all().any(|(command, _)| command.flags.has(flag::WRITE));
+    let written = || {
+        let (keyspace, mut written) = (&state.keyspace, PartitionSet::default());
+        for (command, args) in all() {
+            written.extend(&reach(keyspace.sharding(), client.db, keyspace.databases(), command, args));
+        }
+        let selects = all().any(|(command, _)| command.is(Fact::Selects));
+        if selects || written.is_empty() { PartitionSet::ALL } else { written }
+    };
+    // The partitions matter only if the disk fails, and a snapshot must not slow requests down.
+    let fails = state.log.is_failing() || state.snapshots.is(Condition::Failed);
+    let written = writes.then(|| if fails { written() } else { PartitionSet::ALL });
+    let may_write = |(command, args): (&Command, Args)| {
+        command.flags.has(flag::SCRIPT) && !promises_no_writes(state, command, args)
+    };
+    match obstacle(state, needs_data, written) {
+        Some(Obstacle::Loading) => return Err(error::LOADING.into()),
+        Some(Obstacle::Unsaved(error)) => return Err(error.into()),
+        Some(Obstacle::Wait) => return Err(Stop::Hold(Flow::Reserved)),
+        None => {}
+    }
+    let has_script = fails && all().any(may_write);
+    if has_script || command.is(Fact::HealthCheck) {
+        match obstacle_to_writes(state, PartitionSet::ALL) {
+            // A script is refused at its first write, but cannot wait there.
+            Some(Obstacle::Wait) if has_script => return Err(Stop::Hold(Flow::Reserved)),
+            // As in Redis, a health check fails while writes do.
+            Some(Obstacle::Unsaved(error)) if !has_script => return Err(error.into()),
+            _ => {}
+        }
+    }
+    if client.is_queueing(command) || !state.snapshots.is(Condition::Walking) {
+        return Ok(());
+    }
+    for (command, args) in all().filter(|request| request.0.flags.has(flag::WRITE) || may_write(*request)) {
+        if state.snapshots.are_behind() {
+            return Err(Stop::Hold(Flow::Reserved));
+        }
+        if saves_large_value(state, client.db, command, args) {
+            return Err(Stop::Hold(Flow::Contended));
+        }
+    }
+    Ok(())
+}
+
+/// The error for the writes of a script, if the node cannot store them and serves any partition.
+#[inline]
+pub(crate) fn refusal_of_writes(state: &State) -> Option<CmdError> {
+    failure(state).filter(|_| obstacle_to_writes(state, PartitionSet::ALL).is_some())
+}
+
+/// The error that says why the node cannot store changes, if it cannot.
+#[inline]
+fn failure(state: &State) -> Option<CmdError> {
+    if state.log.is_failing() {
+        return state.log.refusal().map(CmdError::with);
+    }
+    state.snapshots.refuse_writes(&state.config).then_some(error::UNSAVED)
+}
+
+/// Takes a step in saving the keys that a command names; returns whether there is more to do. The command itself would do
+/// it all at once, which keeps others waiting if a key is a large collection.
+pub(crate) fn saves_large_value(state: &State, db: usize, command: &Command, args: Args) -> bool {
+    let Needs::Keys(keys) = needs(state.keyspace.sharding(), db, command, args, None) else { return false };
+    keys.iter().any(|key| saves_key(state, key.partition, db, key.hash))
+}
+
+/// [`saves_large_value`] for the key of database `db` that has the hash `h` and lies in `partition`.
+pub(crate) fn saves_key(state: &State, partition: u8, db: usize, h: u32) -> bool {
+    let step = |mut partition: Guard<'_>| partition.dbs.get_mut(db).is_some_and(|db| db.preserve_some(h));
+    state.snapshots.is(Condition::Walking) && state.keyspace.try_enter(partition).is_none_or(step)
+}

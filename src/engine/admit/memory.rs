@@ -1,0 +1,81 @@
+//! Evicts keys before a request, and refuses it if it needs memory beyond `maxmemory` or the quota of its cache.
+
+use super::{Stop, commands};
+use crate::engine::context::{Flow, RequestContext};
+use crate::engine::error::{self, CmdError};
+use crate::engine::place;
+use crate::engine::table::Row;
+use crate::engine::table::command::{Command, flag};
+use crate::engine::table::needs::other_database;
+use crate::state::keyspace::evict::{self, Room};
+use shoal_protocol::resp::Args;
+
+/// Whether a command may run scripts. What these may do depends on the memory used when they begin.
+#[inline(always)]
+pub(super) fn concerns_scripts(command: &Command) -> bool {
+    command.flags.any(flag::SCRIPT.or(flag::EXEC))
+}
+
+/// Evicts keys if memory is used up, as every request does, also a read. True if there are none to evict.
+#[inline(always)]
+pub(super) fn is_full_after_eviction(context: &mut RequestContext, row: Option<&Row>) -> Result<bool, Stop> {
+    if !is_over(context) {
+        return Ok(false);
+    }
+    let grows = |row: &Row| row.command.flags.has(flag::DENYOOM) || concerns_scripts(row.command);
+    let has_room = evict_for(context, row.is_some_and(grows));
+    // The invalidations for evicted keys precede the reply. Nobody reads the mail of a client that acts for a peer.
+    if context.client.shared.has_mail() && !context.client.is_peer() {
+        return Err(Stop::Hold(Flow::Contended));
+    }
+    Ok(!has_room)
+}
+
+/// Refuses a request that needs memory although the node or its cache `is_full`, or that puts a key into another cache that is.
+#[inline]
+pub(super) fn admit(
+    context: &RequestContext,
+    command: &Command,
+    args: Args,
+    is_full: bool,
+) -> Result<(), CmdError> {
+    let (state, client) = (context.state, &*context.client);
+    // Queueing a command takes memory, whatever the command.
+    let needs_memory = || {
+        client.is_queueing(command)
+            || commands(client, command, args).any(|(command, _)| command.flags.has(flag::DENYOOM))
+    };
+    let other = other_database(command, args).map(|(db, _)| db);
+    let is_short = is_full && needs_memory()
+        || state.caches.limited() != 0 && other.is_some_and(|db| evict::is_used_up(state, db));
+    if is_short
+        && (client.multi.is_some() || !place::runs_elsewhere(context, command, args))
+        && !state.upstreams.is_proxied(client.db)
+    {
+        return Err(error::out_of_memory(state, other.filter(|_| !is_full).unwrap_or(client.present_db())));
+    }
+    Ok(())
+}
+
+/// Whether the node, or the cache that the connection uses, has more memory than it may.
+#[inline(always)]
+fn is_over(context: &RequestContext) -> bool {
+    evict::is_over_for(context.state, context.client.present_db())
+}
+
+/// Evicts keys for a write if necessary; false if memory is used up and nothing may be evicted.
+#[inline]
+pub(crate) fn make_room(context: &mut RequestContext) -> bool {
+    !is_over(context) || evict_for(context, true)
+}
+
+/// Evicts keys for a request that `grows` or does not; false if there are none to evict.
+#[cold]
+fn evict_for(context: &mut RequestContext, grows: bool) -> bool {
+    // Nothing is evicted during CLIENT PAUSE.
+    if context.state.pause.at(context.clock.unix_ms).is_some() {
+        return true;
+    }
+    let db = context.client.present_db();
+    evict::make_room_for(context.state, context.stats, context.clock.unix_ms, db, grows) != Room::None
+}

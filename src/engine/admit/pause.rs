@@ -1,0 +1,34 @@
+//! Holds requests back during CLIENT PAUSE.
+
+use super::{Stop, commands};
+use crate::engine::context::{Flow, RequestContext};
+use crate::engine::run::script_run::promises_no_writes;
+use crate::engine::table::command::{Command, flag};
+use crate::engine::table::facts::Fact;
+use crate::state::clients::pause::Paused;
+use shoal_protocol::resp::Args;
+
+#[cold]
+pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
+    let (state, client) = (context.state, &*context.client);
+    let changes = |(command, args): (&Command, Args)| {
+        command.flags.any(flag::WRITE | flag::MAY_REPLICATE) && !promises_no_writes(state, command, args)
+    };
+    if !client.is_unpaused && holds(context, || commands(client, command, args).any(changes)) {
+        return Err(Stop::Hold(Flow::Paused));
+    }
+    if command.is(Fact::Unblocks) {
+        // This client has continued. Two that do the same would otherwise wait for each other.
+        state.pause.release(client.shared.id);
+        // A paused request may be about to block, which is known only once it has continued.
+        if state.pause.is_ending(context.clock.unix_ms) {
+            return Err(Stop::Hold(Flow::Contended));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the pause holds a request that `writes` or does not.
+pub(super) fn holds(context: &RequestContext, writes: impl FnOnce() -> bool) -> bool {
+    context.state.pause.at(context.clock.unix_ms).is_some_and(|(paused, _)| paused == Paused::All || writes())
+}

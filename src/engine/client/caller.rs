@@ -1,0 +1,41 @@
+//! The kinds of callers, each with the state that only it has.
+
+use crate::engine::place::distributed::Distributed;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::replication::completions::Attempt;
+
+/// Who sends the requests of a client.
+pub enum Caller {
+    /// A connection, or this node itself.
+    Socket {
+        /// The database in which it began: that of a cache if it came by the cache's port, else 0.
+        first_db: usize,
+    },
+    /// The program that embeds the node, or the dashboard. It uses the commands' own names.
+    Embedded,
+    /// The importer, which writes what a source has sent (REPLICAOF).
+    Importer,
+    /// A node that has placed the request, for one of its clients. It runs here or is refused, and is never forwarded.
+    Peer(Peer),
+}
+
+/// What a node says about the request that it has sent, and what it is told besides the answer.
+pub struct Peer {
+    /// The version of the map under which the request was sent. One that arrives late may be meant for an earlier time in
+    /// which this node served its keys.
+    pub known: u64,
+    /// Which request it is, if its partition keeps a record of it.
+    pub attempt: Attempt,
+    /// For a request on the whole keyspace: the partitions it covers.
+    pub cover: Option<PartitionSet>,
+    /// Set if the request did not run, as this node does not serve its keys.
+    pub refused: bool,
+    /// Set with `refused` if the request has a script that needs keys of other partitions.
+    pub(crate) strayed: Option<Box<Distributed>>,
+}
+
+impl Default for Peer {
+    fn default() -> Peer {
+        Peer { known: u64::MAX, attempt: Attempt::default(), cover: None, refused: false, strayed: None }
+    }
+}

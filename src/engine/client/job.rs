@@ -1,0 +1,60 @@
+//! Work that a command leaves to a task, while its connection is blocked.
+
+use shoal_protocol::resp::OwnedArgs;
+use std::time::{Duration, Instant};
+
+/// A WAIT request, on which the connection is blocked.
+pub struct WaitRequest {
+    /// How many replicas must have the writes.
+    pub wanted: usize,
+    /// The deadline; `None` if it waits for ever.
+    pub deadline: Option<Instant>,
+}
+
+/// Work on other nodes or servers, done in a separate task while the connection is blocked.
+pub enum BackgroundJob {
+    /// WAIT: counts replicas.
+    Count(WaitRequest),
+    /// WAITAOF: counts the replicas whose logs are synced, and waits for those of the primaries if this says so.
+    CountLogged(WaitRequest, bool),
+    /// MIGRATE: transfers keys to another server.
+    Migrate(Migration),
+    /// SAVE and the like: saves or loads a snapshot.
+    Snapshot(crate::state::snapshots::Job),
+    /// SYNC: sends the client a snapshot.
+    Export,
+    /// CLUSTER EACH and the like: asks all nodes. The text is the address by which the client knows this one.
+    Survey(Survey, String),
+}
+
+/// What all nodes are asked for.
+pub enum Survey {
+    /// Their replies to a command.
+    Command(OwnedArgs),
+    /// Their part in HOTKEYS.
+    HotKeys(crate::state::stats::hot_keys::Order),
+    /// The lines of MONITOR.
+    Monitor,
+}
+
+/// The parameters of a MIGRATE request.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Migration {
+    /// The host of the destination server.
+    pub host: String,
+    /// The port of the destination server, unchecked: connecting to an invalid one fails.
+    pub port: String,
+    /// The database on the destination server.
+    pub db: i64,
+    /// Maximum time to wait for each reply of the destination server.
+    pub timeout: Duration,
+    /// The keys to transfer.
+    pub keys: Vec<Vec<u8>>,
+    /// Whether to keep the keys on this server.
+    pub copy: bool,
+    /// Whether to replace existing keys on the destination server.
+    pub replace: bool,
+    /// The credentials for the destination server: a password, or a user name and a password; empty if there
+    /// are none.
+    pub login: Vec<Vec<u8>>,
+}

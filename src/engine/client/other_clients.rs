@@ -1,0 +1,116 @@
+//! What CLIENT LIST, KILL and UNBLOCK leave to be done for the clients of other nodes.
+//!
+//! Such a command first deals with this node's clients, in its place in a pipeline or transaction. It writes a marker and
+//! its share of the reply. Before the connection sends or runs anything more, it asks the other nodes
+//! (`broadcast/clients.rs`) and replaces both with the whole reply. So no partition is held while a node is awaited, and it
+//! does not matter where the reply ends up in that of a transaction.
+
+use super::Client;
+use crate::cluster::metadata::NodeId;
+use crate::engine::place::redirect;
+use crate::engine::table::command::Cx;
+use crate::state::State;
+use crate::state::clients::{ClientShared, client_flag, first_id};
+use shoal_protocol::resp::{Args, Proto};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// What a connection has to do before its replies may leave.
+#[derive(Default)]
+pub(crate) struct OtherClients {
+    /// The requests for other nodes, in the order of their replies.
+    pub questions: Vec<Question>,
+    /// The clients that were killed or unblocked while they waited for a key of another node.
+    pub leaving: Vec<Leaving>,
+}
+
+/// A request that other nodes run on their own clients.
+pub(crate) struct Question {
+    /// Random bytes in the output, which this node's share of the reply follows, in RESP2.
+    pub marker: Vec<u8>,
+    pub args: Vec<Vec<u8>>,
+    pub nodes: Vec<NodeId>,
+    pub total: Total,
+    /// The protocol version of the whole reply.
+    pub proto: Proto,
+}
+
+/// How the shares of all nodes make one reply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Total {
+    /// Their lines, one after the other.
+    Lines,
+    /// The sum of their counts. Once it has reached `enough`, all clients that were meant are found, and silent nodes do
+    /// not matter.
+    Count { enough: Option<usize> },
+    /// OK if any has counted a client.
+    Found,
+}
+
+/// A client whose request may still wait at another node, and take an element there.
+pub(crate) struct Leaving {
+    client: Arc<ClientShared>,
+    /// How many commands it had finished.
+    commands: u64,
+}
+
+impl Leaving {
+    /// Whether that request is over. The client may already wait with the next one.
+    pub(crate) fn has_left(&self) -> bool {
+        !self.client.has_flag(client_flag::WAITS_ELSEWHERE)
+            || self.client.figures.commands.load(Relaxed) != self.commands
+    }
+}
+
+/// Holds the replies of `caller` until `client`, which it is about to kill or unblock, waits at no other node. Otherwise an
+/// element that the caller pushes next might still go to that client.
+pub(crate) fn await_leaving(caller: &mut Client, client: &Arc<ClientShared>) {
+    let commands = client.figures.commands.load(Relaxed);
+    if client.has_flag(client_flag::WAITS_ELSEWHERE) {
+        let leaving = Leaving { client: Arc::clone(client), commands };
+        caller.request.other_clients.get_or_insert_default().leaving.push(leaving);
+        caller.pipeline.is_barred = true;
+    }
+}
+
+/// Has the other nodes run `request`, as far as they may have clients with these `ids`, or any if there is no such limit.
+/// Returns true if there are such nodes: the command must then write its share of the reply in RESP2.
+pub(crate) fn ask(cx: &mut Cx, request: Args, ids: Option<&[u64]>, total: Total) -> bool {
+    // Cluster-aware clients ask every node themselves, and a sentinel is a server of its own.
+    if !cx.state.cluster.is_on()
+        || redirect::redirects(cx.state)
+        || cx.client.is_peer()
+        || cx.client.shared.has_flag(client_flag::SENTINEL)
+    {
+        return false;
+    }
+    let nodes = nodes_with(cx.state, ids);
+    if nodes.is_empty() {
+        return false;
+    }
+    let marker = format!("+{:032x}\r\n", fastrand::u128(..)).into_bytes();
+    cx.out.raw(&marker);
+    let args = request.iter().map(<[u8]>::to_vec).collect();
+    let question = Question { marker, args, nodes, total, proto: cx.out.proto };
+    cx.client.request.other_clients.get_or_insert_default().questions.push(question);
+    cx.client.pipeline.is_barred = true;
+    true
+}
+
+/// The other members that may have clients with these `ids`; all of them without `ids`.
+fn nodes_with(state: &State, ids: Option<&[u64]>) -> Vec<NodeId> {
+    let (map, me) = (state.cluster.map(), state.cluster.me());
+    let firsts: BTreeSet<u64> = map.members.keys().chain([&me]).map(|node| first_id(*node)).collect();
+    // An id below all ranges may be one that an earlier release gave out before its node was in a cluster.
+    let range_of = |id: &u64| firsts.range(..=*id).next_back().copied();
+    let ranges: Option<BTreeSet<u64>> = ids.and_then(|ids| ids.iter().map(range_of).collect());
+    let may_have = |node: &NodeId| ranges.as_ref().is_none_or(|ranges| ranges.contains(&first_id(*node)));
+    map.members.keys().copied().filter(|node| *node != me).filter(may_have).collect()
+}
+
+/// Whether `id` is one of those that another member gives out.
+pub(crate) fn is_of_another_node(state: &State, id: u64) -> bool {
+    let is_in_range = |node: NodeId| id >= first_id(node);
+    state.cluster.is_on() && nodes_with(state, Some(&[id])).into_iter().any(is_in_range)
+}

@@ -1,0 +1,103 @@
+//! The state of a connection's request in flight: what it keeps from one call to the next, or while it is blocked.
+
+use super::job::BackgroundJob;
+use super::other_clients::OtherClients;
+use crate::engine::keys::Located;
+use crate::engine::run::blocking::{Nothing, Timeout};
+use crate::engine::run::sliced::Progress;
+use crate::state::clients::waiting::Waiter;
+use crate::state::warm::Fetches;
+use shoal_protocol::resp::OwnedArgs;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The request in flight.
+#[derive(Default)]
+pub struct InFlight {
+    /// Set while it is blocked. No other request runs meanwhile.
+    pub blocked: Option<Blocked>,
+    /// Whether its commands may block.
+    pub waiting: Waiting,
+    /// Set if it found nothing and would block.
+    pub would_wait: Option<WouldWait>,
+    /// A blocked request whose keys are now served elsewhere. It runs again before any other.
+    pub again: Option<OwnedArgs>,
+    /// Work that must be started for it, as it is blocked.
+    pub errand: Option<BackgroundJob>,
+    /// How far it has come, if it runs in slices.
+    pub(crate) progress: Option<Box<Progress>>,
+    /// What is fetched from upstream for it, and for those after it.
+    pub(crate) fetches: Fetches,
+    /// What CLIENT LIST, KILL and UNBLOCK have left to be done before their replies may be sent.
+    pub(crate) other_clients: Option<Box<OtherClients>>,
+    /// What is known of its first key, if it is of memcached.
+    pub(crate) located: Option<Located>,
+    /// Whether it reads this node's copies.
+    pub reads_copy: bool,
+    /// Whether a script runs its current command.
+    pub in_script: bool,
+    /// Whether memory was used up when its script began.
+    pub script_oom: bool,
+    /// Whether messages are waiting that were sent before it ended subscriptions.
+    pub hears_less: bool,
+}
+
+/// A blocked request.
+pub struct Blocked {
+    /// Its entry in the queues of the keys.
+    pub waiter: Arc<Waiter>,
+    /// Its deadline; `None` if it waits for ever.
+    pub deadline: Option<Instant>,
+    /// When to send it again, if no key changes before.
+    pub again_at: Option<Instant>,
+    /// The reply at the deadline.
+    pub nothing: Nothing,
+    /// The timeout it was given.
+    pub timeout: Timeout,
+    /// Whether the client wants no reply (CLIENT REPLY).
+    pub is_silent: bool,
+}
+
+impl Blocked {
+    /// When the wait ends if no key changes.
+    pub fn due(&self) -> Option<Instant> {
+        self.deadline.into_iter().chain(self.again_at).min()
+    }
+}
+
+/// A request that found nothing and would block.
+pub struct WouldWait {
+    /// The request to run again.
+    pub request: OwnedArgs,
+    /// Its timeout; `None` if it waits for ever.
+    pub timeout: Option<Duration>,
+    /// The reply at the deadline.
+    pub nothing: Nothing,
+}
+
+/// What a blocking command does if it finds nothing to take.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Waiting {
+    /// It blocks.
+    #[default]
+    Allowed,
+    /// It answers at once, as in a transaction or a script.
+    Denied,
+    /// It stores in `Client::would_wait` that it would block; the caller then waits for it.
+    Noted {
+        /// Whether the request has already waited.
+        waited: bool,
+    },
+    /// It is already blocked, and this is an attempt to serve it.
+    Served {
+        /// Set if this attempt found nothing either.
+        again: bool,
+    },
+}
+
+impl Waiting {
+    /// Whether the request has already waited.
+    pub fn has_waited(self) -> bool {
+        matches!(self, Waiting::Served { .. } | Waiting::Noted { waited: true })
+    }
+}

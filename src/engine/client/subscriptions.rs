@@ -1,0 +1,61 @@
+//! The channels and patterns that a connection has subscribed to.
+
+use crate::state::pubsub::Kind;
+use std::collections::BTreeSet;
+
+/// The subscriptions of a connection. Sorted, so that leaving all of them is confirmed in an order that
+/// clients can expect.
+#[derive(Default)]
+pub struct Subscriptions {
+    channels: BTreeSet<Box<[u8]>>,
+    patterns: BTreeSet<Box<[u8]>>,
+    shards: BTreeSet<Box<[u8]>>,
+}
+
+impl Subscriptions {
+    fn of(&mut self, kind: Kind) -> &mut BTreeSet<Box<[u8]>> {
+        match kind {
+            Kind::Channel => &mut self.channels,
+            Kind::Pattern => &mut self.patterns,
+            Kind::Shard => &mut self.shards,
+        }
+    }
+
+    /// Adds a name; false if it is there already.
+    pub fn insert(&mut self, kind: Kind, name: &[u8]) -> bool {
+        self.of(kind).insert(name.into())
+    }
+
+    /// Removes a name; false if it is not there.
+    pub fn remove(&mut self, kind: Kind, name: &[u8]) -> bool {
+        self.of(kind).remove(name)
+    }
+
+    /// Removes all names of a kind.
+    pub fn take(&mut self, kind: Kind) -> Vec<Box<[u8]>> {
+        std::mem::take(self.of(kind)).into_iter().collect()
+    }
+
+    /// How many names of `kind` there are.
+    pub fn len(&self, kind: Kind) -> usize {
+        match kind {
+            Kind::Channel => self.channels.len(),
+            Kind::Pattern => self.patterns.len(),
+            Kind::Shard => self.shards.len(),
+        }
+    }
+
+    /// The count shown in confirmations, where channels and patterns are counted together.
+    pub fn counted_with(&self, kind: Kind) -> usize {
+        match kind {
+            Kind::Shard => self.shards.len(),
+            Kind::Channel | Kind::Pattern => self.channels.len() + self.patterns.len(),
+        }
+    }
+
+    /// Whether there are no subscriptions.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.channels.is_empty() && self.patterns.is_empty() && self.shards.is_empty()
+    }
+}

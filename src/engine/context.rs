@@ -1,0 +1,90 @@
+//! What all stages know of the request that is running, and what they tell its connection.
+
+use super::client::Client;
+use super::clock::Clock;
+use super::error::CmdError;
+use super::keys::{Keys, Located, Routed};
+use super::record;
+use super::table::Row;
+use crate::config::features::Features;
+use crate::state::State;
+use crate::state::keyspace::Held;
+use crate::state::stats::WorkerStats;
+use shoal_protocol::resp::Output;
+
+/// What the connection does after a call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+pub enum Flow {
+    /// Continue with the next request.
+    Next,
+    /// Nothing was done, as a lock was taken: let others run and call again with the same request.
+    Contended,
+    /// Nothing was done, as a script may run for long: call again on a separate stack, where it can pause.
+    OnStack,
+    /// Nothing was done, as a distributed transaction has reserved its keys, or these are being fetched from
+    /// upstream: call again once the client's fetches have ended or, without any, once a partition is released.
+    Reserved,
+    /// Nothing was done, as CLIENT PAUSE holds such requests: call again after the pause.
+    Paused,
+    /// Send the output, then call again with the same request.
+    Full,
+}
+
+/// The environment in which a request runs.
+pub struct RequestContext<'s, 'c> {
+    /// The node.
+    pub state: &'s State,
+    /// The worker's counters.
+    pub stats: &'s WorkerStats,
+    /// The connection.
+    pub client: &'c mut Client,
+    /// Its replies.
+    pub out: &'c mut Output,
+    /// The worker's clock.
+    pub clock: &'c mut Clock,
+    /// Lets the worker serve its other connections in the middle of this request, where that is possible. No
+    /// partition may be held meanwhile.
+    pub pause: Option<&'c dyn Fn()>,
+}
+
+impl<'s> RequestContext<'s, '_> {
+    /// The features that are on for the node and for the caller.
+    #[inline(always)]
+    pub(crate) fn features(&self) -> Features {
+        let client = &*self.client;
+        (self.state.config.switches.on())
+            .with(Features::ACL, !client.is_free())
+            .with(Features::MULTI, client.multi.is_some())
+            .with(Features::SUBSCRIBED, !client.subscriptions.is_empty())
+            .with(Features::IMPORT, client.is_importer())
+    }
+
+    /// The keys in the `held` partitions, as the connection sees them. `routed` is what routing has already
+    /// computed for them.
+    #[inline(always)]
+    pub fn keys(&self, held: Held<'s>, routed: Routed) -> Keys<'s> {
+        let client = &*self.client;
+        let mut keys = Keys::new(self.state, self.stats, held, routed, client.db, self.clock.unix_ms);
+        (keys.no_touch, keys.author) = (client.no_touch, client.author);
+        if client.imports && self.state.keeps_expired() {
+            keys.see_expired();
+        }
+        keys
+    }
+
+    /// Writes an error reply and counts the error by its code.
+    pub fn answer_error(&mut self, error: &CmdError) {
+        self.out.error(error.text());
+        record::error(self.state, self.stats, self.client, error.text(), false);
+    }
+}
+
+/// What has been computed for a request before it runs, if anything.
+#[derive(Clone, Copy, Default)]
+pub struct Prefetched {
+    /// The result of [`table::find`](super::table::find).
+    pub row: Option<&'static Row>,
+    /// Its first key.
+    pub key: Option<Located>,
+}

@@ -1,0 +1,35 @@
+//! What requests do with their keys, as far as warm mode (`state/warm.rs`) needs to know.
+
+use crate::engine::table::command::{Command, flag};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::needs::other_database;
+use crate::engine::table::spec::{self, Usage};
+use crate::state::warm::Access;
+use shoal_protocol::resp::Args;
+
+/// Visits the keys of a request in database `db`, each with its database. The keys of a script count as read: its commands
+/// say what they change.
+pub(crate) fn visit_keys(
+    db: usize,
+    command: &Command,
+    args: Args,
+    mut visit: impl FnMut(usize, &[u8], Access),
+) {
+    if command.is(Fact::Transfers) {
+        return;
+    }
+    let writes = command.flags.has(flag::WRITE) && !command.flags.has(flag::SCRIPT);
+    spec::visit(command, args, &mut |at, usage| {
+        let access = if !writes || usage.contains(&Usage::RO) && !command.is(Fact::ChangesReadKeys) {
+            Access::Read
+        } else if (command.inspect.replaces)(args) {
+            Access::Replace
+        } else {
+            Access::Update
+        };
+        args.get(at).into_iter().for_each(|key| visit(db, key, access));
+    });
+    if let Some((other, key)) = other_database(command, args) {
+        visit(other, key, Access::Update);
+    }
+}

@@ -1,0 +1,72 @@
+//! Where features attach to the keys of a request: once its partitions are locked, and around each of its commands.
+
+use super::{Keys, Purpose, tracking};
+use crate::engine::client::{Caller, Client};
+use crate::engine::context::Flow;
+use crate::engine::table::command::{Command, Spread};
+use shoal_protocol::resp::Args;
+
+/// What [`Keys::after_command`] compares with: in warm mode, the number of changes before the command.
+#[derive(Clone, Copy)]
+pub(in crate::engine) struct Before(Option<u64>);
+
+impl Keys<'_> {
+    /// Gets ready for a request that runs on this node; `None` unless it has to wait for keys from upstream.
+    #[inline(always)]
+    pub(in crate::engine) fn prepare(
+        &mut self,
+        client: &mut Client,
+        command: &Command,
+        args: Args,
+    ) -> Option<Flow> {
+        if self.state.upstreams.is_on()
+            && self.need_fetches(self.db, command, args, &mut client.request.fetches)
+        {
+            return Some(Flow::Reserved);
+        }
+        if let Caller::Peer(peer) = &client.caller {
+            if let Some(cover) = peer.cover {
+                self.cover(cover, peer.known);
+            }
+            if peer.attempt.request != 0 && matches!(command.spread, Spread::Keys(..)) {
+                self.answer_in_shares();
+            }
+        }
+        self.looks_only = std::mem::take(&mut client.request.reads_copy);
+        None
+    }
+
+    #[inline(always)]
+    pub(in crate::engine) fn before_command(
+        &mut self,
+        client: &mut Client,
+        command: &Command,
+        args: Args,
+    ) -> Before {
+        if self.is_cache() {
+            self.purpose = Purpose::of(command, args);
+        }
+        Before(self.state.upstreams.is_on().then(|| {
+            self.load_all(command, args, &mut client.request.fetches);
+            self.dirty
+        }))
+    }
+
+    #[inline(always)]
+    pub(in crate::engine) fn after_command(
+        &mut self,
+        client: &Client,
+        command: &Command,
+        args: Args,
+        before: Before,
+        has_succeeded: bool,
+    ) {
+        self.note_effects(command, args);
+        if let Some(before) = before.0.filter(|before| has_succeeded || self.dirty > *before) {
+            self.remove_all_upstream(command, args, self.dirty > before, &client.request.fetches);
+        }
+        if let Some(tracked) = &client.tracking {
+            tracking::remember(self, tracked, command, args);
+        }
+    }
+}

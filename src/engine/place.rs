@@ -1,0 +1,388 @@
+//! The stage that decides where a request runs: here, on one other node, on several, or at upstream servers.
+//!
+//! A request whose keys are all served by one other node goes there unmodified. If several nodes serve the
+//! keys, commands that Redis defines key by key (MGET, DEL, ...) are split. Commands on the whole keyspace go
+//! to all serving nodes. Requests that cannot be split without breaking their guarantees are
+//! [`distributed`] transactions.
+//!
+//! This module sends nothing: it leaves a [`Forwarded`] with the connection, which sends it, waits, and
+//! inserts the reply (`routing/mod.rs`).
+
+pub mod distributed;
+pub mod forwarded;
+pub(crate) mod merge;
+pub mod redirect;
+mod transaction;
+pub(crate) mod upstream;
+mod waves;
+mod whole;
+
+pub use transaction::forward_transaction;
+pub(super) use whole::{end_whole, tells_of_this_node};
+
+use super::client::Client;
+use super::context::{Flow, RequestContext};
+use super::record;
+use super::run::script_run;
+use super::table::command::{Command, Merge, Spread, flag};
+use super::table::facts::Fact;
+use super::table::needs::{Needs, moves_keys, needs};
+use super::table::spec::{KeySpec, Usage};
+use super::table::{self, Row};
+use crate::cluster::metadata::NodeId;
+use crate::state::State;
+use crate::state::caches::bit;
+use crate::state::clients::client_flag;
+use crate::state::cluster::{Cluster, Route};
+use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::Partition;
+use crate::state::replication::staging::is_worth_staging;
+use crate::state::replication::{Replication, Role};
+use distributed::{Distributed, runs_script};
+use forwarded::Requester;
+use shoal_protocol::resp::Args;
+use smallvec::smallvec;
+use waves::Turn;
+use whole::{shared, waits_for_transactions, whole};
+
+/// Forwards a request if it must not run here. Returns `None` if it may run here. The caller holds its
+/// partitions, `held`.
+#[inline(always)]
+pub fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>) -> Option<Flow> {
+    if context.state.cluster.is_on() { forward_in_turn(context, row, args, held) } else { None }
+}
+
+#[inline(never)]
+fn forward_in_turn(
+    context: &mut RequestContext,
+    row: &'static Row,
+    args: Args,
+    held: &Held<'_>,
+) -> Option<Flow> {
+    let asked = context.client.pipeline.forwarded.len();
+    match if asked > 0 { waves::turn(context, row, args, held) } else { Turn::Now } {
+        Turn::Now => {}
+        Turn::InWave(wave) => {
+            defer(context, row, args, held, wave);
+            return Some(Flow::Next);
+        }
+        Turn::Afterwards => return Some(Flow::Contended),
+    }
+    // Earlier replies would wait for this one, and the client may do nothing before it has read them.
+    if row.command.flags.has(flag::BLOCKING)
+        && !context.client.is_peer()
+        && (asked > 0 || !context.out.is_empty())
+    {
+        return Some(Flow::Full);
+    }
+    let flow = decide(context, row, args, held);
+    // A distributed request runs here and is shown to this node's monitors then.
+    if context.client.pipeline.forwarded.get(asked).is_some_and(|request| request.distributed.is_none()) {
+        record::passed_on(context, row, args);
+    }
+    if flow.is_none() && context.client.would_overtake(&context.state.cluster) {
+        context.client.request.reads_copy = false;
+        return Some(Flow::Contended);
+    }
+    flow
+}
+
+/// Forwards a request for one partition in a later `wave`, even if this node serves it.
+fn defer(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>, wave: u16) {
+    let (command, partition, was_owed) = (row.command, held[0].0, context.client.pipeline.is_owed);
+    note_written(context, command, held);
+    let mut part = Part::new(Target::Partition(partition), command, args);
+    part.is_recorded = command.may_change() && is_recorded(command);
+    push(context, smallvec![part], Merge::Only).wave = wave;
+    // Only later requests for the same partition have to wait for it.
+    context.client.pipeline.is_owed = was_owed;
+    context.client.pipeline.waves.note_deferred(partition, wave);
+    record::passed_on(context, row, args);
+}
+
+#[cold]
+fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>) -> Option<Flow> {
+    let command = row.command;
+    let wanders = if context.client.is_peer() { Some(false) } else { wanders(context, row, args) };
+    if wanders == Some(true) || !context.client.is_peer() && concerns_all_nodes(context.state, command, args)
+    {
+        push_distributed(context, Distributed::single(row, args));
+        return Some(Flow::Next);
+    }
+    if table::is_whole(command) || shared(command).is_some() {
+        if !context.client.is_peer()
+            && let Some((parts, merge)) = whole(context, row, args)
+        {
+            push(context, parts, merge);
+            // It may be sent again, and must not find what later requests have written.
+            context.client.pipeline.is_barred |= command.is(Fact::Sliced);
+            return Some(Flow::Next);
+        }
+        return waits_for_transactions(context, command, held).then_some(Flow::Reserved);
+    }
+    if held.is_empty() {
+        return None;
+    }
+    if held.iter().any(|(_, partition)| is_late(context.client, partition)) {
+        context.client.refuse();
+        return Some(Flow::Next);
+    }
+    note_written(context, command, held);
+    // MIGRATE reads its keys itself, wherever they are.
+    if command.is(Fact::Transfers) && !context.client.is_peer() {
+        let error = moved(context, command, args)?;
+        context.answer_error(&error);
+        return Some(Flow::Next);
+    }
+    let several = held.len() > 1 && Distributed::changes_several(row) && !context.client.is_peer();
+    let route = context.state.cluster.route(held);
+    if !matches!(route, Route::Here | Route::Reserved) && may_read_copies(context, command, held) {
+        context.client.request.reads_copy = true;
+        return None;
+    }
+    match route {
+        Route::Here | Route::At(_) | Route::Reserved
+            if several && context.state.cluster.is_any_copied(held) =>
+        {
+            push_distributed(context, Distributed::single(row, args));
+        }
+        Route::Here if is_staged(context, command, args, held) => {
+            let mut part = Part::new(Target::Partition(held[0].0), command, args);
+            part.is_recorded = is_recorded(command);
+            push(context, smallvec![part], Merge::Only);
+            context.client.pipeline.waves.note_forwarded(row, args, route);
+        }
+        Route::Here => return None,
+        Route::Reserved if is_held_for_long(held) => context.answer_error(&script_run::busy_elsewhere()),
+        Route::Reserved => return Some(Flow::Reserved),
+        _ if context.client.is_peer() => context.client.refuse(),
+        Route::At(_) if let Some(error) = moved(context, command, args) => {
+            context.answer_error(&error);
+        }
+        // The client's node handles shard channels, as it receives the messages of all nodes.
+        _ if super::pubsub::answers_by_messages(command) => return None,
+        _ if command.is(Fact::Watches) => {
+            // The command's function writes the error.
+            if context.client.multi.is_some() {
+                return None;
+            }
+            push_distributed(context, Distributed::watch(args));
+        }
+        Route::Nowhere if held.len() > 1 && !matches!(command.spread, Spread::Keys(..)) => {
+            push_distributed(context, Distributed::single(row, args));
+        }
+        Route::At(_) if held.len() > 1 && command.may_change() && is_spread(command, args) => {
+            scatter(context, command, args);
+        }
+        // What is popped would be lost with a node that dies before it answers: a forwarded request is only recorded if
+        // it concerns one partition.
+        Route::At(_) if held.len() > 1 && pops(command) => {
+            push_distributed(context, Distributed::single(row, args));
+        }
+        Route::At(_) | Route::Nowhere => {
+            let first = match (held.len() > 1)
+                .then(|| needs(context.state.keyspace.sharding(), context.client.db, command, args, None))
+            {
+                Some(Needs::Keys(routed)) => routed[0].partition,
+                _ => held[0].0,
+            };
+            let mut part = Part::new(Target::Partition(first), command, args);
+            part.is_recorded = held.len() == 1 && command.may_change() && is_recorded(command);
+            let untried = wanders.is_none().then(|| Distributed::called(row, args)).flatten();
+            push(context, smallvec![part], Merge::Only).untried = untried;
+            context.client.pipeline.is_barred |= untried.is_some();
+            context.client.pipeline.waves.note_forwarded(row, args, route);
+        }
+        Route::Scattered if is_spread(command, args) => scatter(context, command, args),
+        Route::Scattered => push_distributed(context, Distributed::single(row, args)),
+    }
+    Some(Flow::Next)
+}
+
+/// Whether a request is a script that uses keys beyond the partitions of those it declares, or that this node lacks;
+/// `None` if that is not known.
+fn wanders(context: &RequestContext, row: &Row, args: Args) -> Option<bool> {
+    let Some(called) = Distributed::called(row, args) else { return Some(false) };
+    if super::run::script_run::is_unknown(context.state, row.command, args) {
+        return Some(true);
+    }
+    // All keys of an unsharded database are in one partition.
+    let is_sharded = context.state.keyspace.sharding().home(context.client.db).is_none();
+    context.state.scripts.wanders(called).map(|wanders| wanders && is_sharded)
+}
+
+/// Whether a request changes which partitions hold the keys of a database, or the rules for them.
+fn concerns_all_nodes(state: &State, command: &Command, args: Args) -> bool {
+    moves_keys(state.keyspace.sharding(), command, args) || command.redefinition(args).is_some()
+}
+
+/// Has a script, or a transaction with one, run as a distributed transaction: it has strayed from its partitions.
+pub(super) fn strayed(context: &mut RequestContext, request: Distributed) {
+    if let Some(peer) = context.client.peer_mut() {
+        (peer.refused, peer.strayed) = (true, Some(Box::new(request)));
+    } else {
+        let script = request.requests.iter().position(|(row, _)| runs_script(row.command));
+        push_distributed(context, Distributed { shown: script.map_or(0, |at| at + 1), ..request });
+    }
+}
+
+/// Whether a script that has exceeded its time limit has reserved any of the `held` partitions.
+fn is_held_for_long(held: &Held<'_>) -> bool {
+    held.iter()
+        .any(|(_, partition)| partition.ledger().and_then(|own| own.holder()).is_some_and(|own| own.is_slow))
+}
+
+/// Whether a client's request for the `held` partitions of this node has arguments that are first staged at their replicas.
+/// That happens on the way of a forwarded request.
+#[inline]
+fn is_staged(context: &RequestContext, command: &Command, args: Args, held: &Held<'_>) -> bool {
+    is_worth_staging(args.extent())
+        && args.iter().any(|arg| is_worth_staging(arg.len()))
+        && !context.client.is_peer()
+        && command.flags.any(flag::WRITE.or(flag::SCRIPT))
+        && !command.flags.has(flag::BLOCKING)
+        && held.len() == 1
+        && context.state.cluster.is_any_copied(held)
+}
+
+/// Whether a request has keys and other nodes serve all of them.
+#[cold]
+pub fn runs_elsewhere(context: &RequestContext, command: &Command, args: Args) -> bool {
+    if context.client.is_peer() || !context.state.cluster.is_on() {
+        return false;
+    }
+    let (mut any, mut here) = (false, false);
+    for spec in command.keys {
+        spec.visit(args, &mut |at| {
+            any = true;
+            here |= context
+                .state
+                .cluster
+                .leads(context.state.keyspace.partition_of(context.client.db, &args[at]));
+        });
+    }
+    any && !here
+}
+
+/// Whether this node may answer a READONLY client from its copies: all needed partitions must be here,
+/// complete and in sync. A client that caches keys always reads from the primary: the primary tells it of
+/// changes, and it might otherwise cache an older value after that.
+fn may_read_copies(context: &RequestContext, command: &Command, held: &Held<'_>) -> bool {
+    if !context.client.shared.has_flag(client_flag::READONLY)
+        || context.client.tracking.is_some()
+        || command.may_change()
+        || command.flags.has(flag::BLOCKING)
+        || command.is(Fact::NeedsPrimary)
+        // Only the primary fetches from upstream.
+        || context.state.is_warming(context.client.db)
+        || context.state.caches.unreplicated() & bit(context.client.db) != 0
+        || !context.state.cluster.has_lease()
+    {
+        return false;
+    }
+    let (map, me) = (context.state.cluster.map(), context.state.cluster.me());
+    held.iter().all(|(number, partition)| {
+        partition.replication.as_ref().filter(|_| !partition.is_reserved()).is_some_and(|own| {
+            match own.role {
+                Role::Primary => true,
+                Role::Replica => own.is_whole && map.partitions[usize::from(*number)].in_sync.contains(&me),
+                Role::Promoting | Role::Demoting | Role::None => false,
+            }
+        })
+    })
+}
+
+/// Whether a peer sent a request when another node was primary, or this node in an earlier epoch, or has sent it again
+/// since. The client may have been told that the outcome is unknown and does not expect the request to run now.
+pub(crate) fn is_late(client: &Client, partition: &Partition) -> bool {
+    client.peer().is_some_and(|peer| {
+        let was_repeated = |own: &Replication| own.completions.is_late(peer.attempt);
+        partition.is_newer_than(peer.known) || partition.replication.as_deref().is_some_and(was_repeated)
+    })
+}
+
+/// Records for WAIT which partitions the connection may have written to.
+fn note_written(context: &mut RequestContext, command: &Command, held: &Held<'_>) {
+    if command.may_change() {
+        held.iter().for_each(|(partition, _)| context.client.written.insert(*partition));
+    }
+}
+
+/// Whether a command removes elements from its keys and returns them.
+fn pops(command: &Command) -> bool {
+    let takes =
+        |spec: &KeySpec| [Usage::Access, Usage::Delete].iter().all(|usage| spec.usage.contains(usage));
+    !command.keys.is_empty() && command.keys.iter().all(takes)
+}
+
+/// Whether a partition records what a command does: it does not record messages.
+fn is_recorded(command: &Command) -> bool {
+    !command.flags.has(flag::PUBSUB)
+}
+
+fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
+    let (mark, db, proto) = (context.out.mark(), context.client.db, context.out.proto);
+    let caller = Requester::of(context.client);
+    context.client.pipeline.is_owed |= owes(&context.state.cluster, &parts);
+    // Requests after a blocking one run once that is answered.
+    context.client.pipeline.is_barred |= parts.iter().any(|part| part.form.token().is_some());
+    // Large answers must not pile up here.
+    context.client.pipeline.is_barred |=
+        context.client.pipeline.is_filled_by(context.client.pipeline.forwarded.len());
+    context.client.pipeline.forwarded.push(Forwarded::new(mark, db, proto, parts, merge, caller));
+    // CLIENT CACHING applies only to the next command or transaction.
+    if let Some(tracked) = &mut context.client.tracking {
+        tracked.caching = false;
+    }
+    context.client.pipeline.forwarded.last_mut().expect("it was added")
+}
+
+/// Whether this node serves any of these parts. They run in order, once the whole batch has been looked at.
+pub fn owes(cluster: &Cluster, parts: &[Part]) -> bool {
+    parts.iter().any(|part| match part.target {
+        Target::Partition(partition) => cluster.leads(partition),
+        Target::Node(node) => node == cluster.me(),
+        Target::Partitions(partitions) => partitions.iter().any(|partition| cluster.leads(partition)),
+    })
+}
+
+fn push_distributed(context: &mut RequestContext, distributed: Distributed) {
+    push(context, Parts::new(), Merge::Only).distributed = Some(Box::new(distributed));
+    // Later requests may depend on its result.
+    context.client.pipeline.is_barred = true;
+}
+
+/// Whether nodes can answer a request together, each for its own keys.
+fn is_spread(command: &Command, args: Args) -> bool {
+    matches!(command.spread, Spread::Keys(stride, _) if (args.len() - 1).is_multiple_of(stride))
+}
+
+/// Splits a request by the nodes that serve its keys.
+fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
+    let Spread::Keys(stride, merge) = command.spread else { return };
+    let map = context.state.cluster.map();
+    let mut parts: Vec<(NodeId, Part)> = Vec::new();
+    let count = (args.len() - 1) / stride;
+    for key in 0..count {
+        let at = 1 + key * stride;
+        let partition = context.state.keyspace.partition_of(context.client.db, &args[at]);
+        let node = map.primary(partition).unwrap_or_default();
+        let found = parts.iter().position(|(other, _)| *other == node);
+        let index = found.unwrap_or_else(|| {
+            let part = Part::new(Target::Partition(partition), command, args.first(1));
+            parts.push((node, Part { is_recorded: command.may_change(), ..part }));
+            parts.len() - 1
+        });
+        let part = &mut parts[index].1;
+        (at..at + stride).for_each(|at| part.requests[0].push(&args[at]));
+        part.places.push(key);
+    }
+    push(context, parts.into_iter().map(|(_, part)| part).collect(), merge);
+}
+
+// Released paths.
+#[doc(hidden)]
+pub use {
+    forwarded::{Form, Forwarded, Part, Parts, Requester as Caller, Target, by_primary},
+    redirect::{moved, redirects, to_ask},
+};

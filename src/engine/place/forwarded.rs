@@ -1,0 +1,240 @@
+//! Requests that other nodes answer, as the connection keeps them until `routing/` sends them.
+
+use super::distributed::Distributed;
+use super::upstream::Proxied;
+use super::waves::Waves;
+use crate::cluster::metadata::{Metadata, NodeId};
+use crate::engine::client::Client;
+use crate::engine::table::command::{Command, Merge, flag};
+use crate::engine::table::facts::Fact;
+use crate::state::acl::User;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::pubsub::tracking::Tracker;
+use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto};
+use smallvec::{SmallVec, smallvec};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// How many bytes of answers a connection may wait for at once, judging by earlier ones.
+const MAX_ASKED_BYTES: usize = 16 << 20;
+
+/// The requests of a connection's batch that are answered elsewhere.
+pub struct Pipeline {
+    /// Those for other nodes, in the order of their replies.
+    pub forwarded: Vec<Forwarded>,
+    /// The version of the map before the first of them was routed. Requests that are routed by different maps may take
+    /// different ways to one key.
+    pub(crate) routed_under: u64,
+    /// In which order they are sent.
+    pub(crate) waves: Waves,
+    /// Whether one of them has a part for this node. Further requests must wait until that has run.
+    pub is_owed: bool,
+    /// Whether requests after the last one must wait for its answer.
+    pub is_barred: bool,
+    /// Those for upstream servers, whose replies follow.
+    pub(crate) proxied: Option<Box<Proxied>>,
+    /// The mean size of the answers to earlier ones, in bytes.
+    pub answer_bytes: usize,
+}
+
+impl Default for Pipeline {
+    fn default() -> Pipeline {
+        let (forwarded, routed_under, waves, is_owed, is_barred, proxied) = Default::default();
+        Pipeline { forwarded, routed_under, waves, is_owed, is_barred, proxied, answer_bytes: 1 << 20 }
+    }
+}
+
+impl Pipeline {
+    /// Whether the answers to so many `requests` are likely to take all the memory that they may.
+    pub(super) fn is_filled_by(&self, requests: usize) -> bool {
+        requests * self.answer_bytes > MAX_ASKED_BYTES
+    }
+}
+
+/// A request that is being answered elsewhere.
+pub struct Forwarded {
+    /// The position of its reply in the output.
+    pub mark: Mark,
+    /// The database.
+    pub db: usize,
+    /// The protocol version of its reply.
+    pub proto: Proto,
+    /// The requests to single nodes.
+    pub parts: Parts,
+    /// How to make one reply of the answers.
+    pub merge: Merge,
+    /// Whether the client wants no reply (CLIENT REPLY).
+    pub is_silent: bool,
+    /// Whether it counts as a request of the client once it is answered.
+    pub(crate) is_counted: bool,
+    /// It is sent once the requests of all earlier waves are answered: see `waves.rs`.
+    pub(crate) wave: u16,
+    /// The fingerprint of its script, if it is not known whether that keeps to its declared keys.
+    pub(crate) untried: Option<u64>,
+    /// Instead of parts: a request that runs here on keys that several nodes serve.
+    pub distributed: Option<Box<Distributed>>,
+    /// The client it is sent for.
+    pub caller: Requester,
+}
+
+impl Forwarded {
+    /// A request of the first wave that is answered and counted.
+    pub(crate) fn new(
+        mark: Mark,
+        db: usize,
+        proto: Proto,
+        parts: Parts,
+        merge: Merge,
+        caller: Requester,
+    ) -> Forwarded {
+        Forwarded {
+            mark,
+            db,
+            proto,
+            parts,
+            merge,
+            is_silent: false,
+            is_counted: true,
+            wave: 0,
+            untried: None,
+            distributed: None,
+            caller,
+        }
+    }
+}
+
+/// The client for which a request is forwarded.
+#[derive(Clone, Default)]
+pub struct Requester {
+    /// The connection's id.
+    pub client: u64,
+    /// The user whose rights apply to what the request runs; `None` if the connection may do everything.
+    pub user: Option<Arc<User>>,
+    /// The tracker that records the keys read, if the client caches them.
+    pub tracker: Option<Arc<Tracker>>,
+    /// Whether reads leave the access clock alone (CLIENT NO-TOUCH).
+    pub no_touch: bool,
+    /// Whether it imports another server's data (CLIENT IMPORT-SOURCE).
+    pub imports: bool,
+}
+
+impl Requester {
+    pub(in crate::engine) fn of(client: &Client) -> Requester {
+        let tracked = client.tracking.as_ref().filter(|tracked| tracked.is_wanted());
+        Requester {
+            client: client.shared.id,
+            user: (!client.is_free()).then(|| Arc::clone(&client.user)),
+            tracker: tracked.map(|tracked| Arc::clone(&tracked.tracker)),
+            no_touch: client.no_touch,
+            imports: client.imports,
+        }
+    }
+}
+
+/// The parts of a request: nearly always one.
+pub type Parts = SmallVec<[Part; 1]>;
+
+/// The part of a request that goes to one node.
+pub struct Part {
+    /// The receiver.
+    pub target: Target,
+    /// The request, or the queued requests of a transaction.
+    pub requests: SmallVec<[OwnedArgs; 1]>,
+    /// The kind of request.
+    pub form: Form,
+    /// Whether it changes nothing, so that it may be sent again if it is unknown whether it ran.
+    pub is_repeatable: bool,
+    /// Whether its partitions keep records of it: then it may be sent again, too, and runs only once.
+    pub is_recorded: bool,
+    /// For [`Merge::Places`]: the positions of this part's keys in the whole request.
+    pub places: Vec<usize>,
+}
+
+/// The kind of request in a [`Part`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Form {
+    /// A command.
+    Single,
+    /// A command that may block, with a token that identifies it meanwhile.
+    Blocking(u64),
+    /// A transaction.
+    Transaction,
+    /// A memcached request: the bytes as the client sent them.
+    Memcached,
+}
+
+impl Form {
+    /// The token of a request that may block.
+    pub fn token(self) -> Option<u64> {
+        if let Form::Blocking(token) = self { Some(token) } else { None }
+    }
+}
+
+/// The receiver of a [`Part`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target {
+    /// The primary of this partition.
+    Partition(u8),
+    /// The primary of these partitions, for these partitions only: so each is counted or flushed exactly once
+    /// even if it is moving.
+    Partitions(PartitionSet),
+    /// This node, whatever it serves.
+    Node(NodeId),
+}
+
+impl Target {
+    /// The partitions it names.
+    pub fn partitions(self) -> Vec<u8> {
+        match self {
+            Target::Partition(partition) => vec![partition],
+            Target::Partitions(partitions) => partitions.iter().collect(),
+            Target::Node(_) => Vec::new(),
+        }
+    }
+}
+
+/// Groups partitions by their primary according to `map`; `None` for those without a primary.
+pub fn by_primary(all: PartitionSet, map: &Metadata) -> BTreeMap<Option<NodeId>, PartitionSet> {
+    let mut shares: BTreeMap<Option<NodeId>, PartitionSet> = BTreeMap::new();
+    for partition in all.iter() {
+        shares.entry(map.primary(partition)).or_default().insert(partition);
+    }
+    shares
+}
+
+impl Part {
+    /// A part with a single request.
+    pub fn new(target: Target, command: &Command, args: Args) -> Part {
+        Part {
+            target,
+            requests: smallvec![OwnedArgs::from(args)],
+            form: if command.flags.has(flag::BLOCKING) {
+                Form::Blocking(fastrand::u64(..))
+            } else {
+                Form::Single
+            },
+            is_repeatable: !command.may_change() || command.is(Fact::Sliced),
+            is_recorded: false,
+            places: Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitions_are_shared_out_and_sent_as_they_are() {
+        let mut map = Metadata::default();
+        for partition in [0, 63, 64, 255] {
+            map.partitions[partition].in_sync = vec![1 + (partition as NodeId & 1)];
+        }
+        let mut all = PartitionSet::default();
+        [0, 63, 64, 100, 255].into_iter().for_each(|partition| all.insert(partition));
+        let shares = by_primary(all, &map);
+        let of = |node| shares[&node].iter().collect::<Vec<u8>>();
+        assert_eq!((of(None), of(Some(1)), of(Some(2))), (vec![100], vec![0, 64], vec![63, 255]));
+        assert_eq!(PartitionSet::from_bytes(&all.to_bytes()), all);
+    }
+}

@@ -1,0 +1,206 @@
+//! Merges the answers of several nodes, which are in RESP2, into one reply. Pure.
+
+use crate::engine::error::REPLY_TOO_LARGE;
+use crate::engine::scan;
+use crate::engine::table::command::Merge;
+use crate::memory;
+use crate::state::keyspace::partition::PARTITIONS;
+use redis_protocol::resp2::decode::decode as decode_reply;
+use redis_protocol::resp2::types::{OwnedFrame, Resp2Frame};
+use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
+
+/// While answers up to this size are merged, their elements count against `maxmemory`.
+const MAX_COUNTED_BYTES: usize = 64 << 10;
+/// Maximum steps of one SCAN: neighbouring partitions may lie on different nodes.
+const SCAN_STEPS: usize = 2 * PARTITIONS;
+
+/// The first answer that is an error, which is then the reply.
+pub(crate) fn take_error(answers: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
+    let at = answers.iter().position(|answer| answer.first() == Some(&b'-'))?;
+    Some(answers.swap_remove(at))
+}
+
+/// Merges `answers`, of which there is at least one. `parts` has the places of each one's keys in the request.
+pub(crate) fn merge(how: Merge, parts: &[&[usize]], proto: Proto, answers: Vec<Vec<u8>>) -> Vec<u8> {
+    let bytes = answers.iter().map(Vec::len).sum();
+    if answers.len() > 1 && !memory::may_copy(bytes) {
+        return [b"-", REPLY_TOO_LARGE.text(), b"\r\n"].concat();
+    }
+    // For the elements that are decoded, which are mostly too small to be set aside one by one.
+    let elements = memory::Aside::default();
+    elements.set(if bytes > MAX_COUNTED_BYTES { 2 * bytes } else { 0 });
+    memory::aside(|| combine(how, parts, proto, answers))
+}
+
+fn combine(how: Merge, parts: &[&[usize]], proto: Proto, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
+    let merge_frames: Option<MergeFrames> = match how {
+        Merge::Only | Merge::Scan(_) | Merge::Items | Merge::MoreItems => {
+            return answers.pop().unwrap_or_default();
+        }
+        Merge::Success => return success(answers),
+        Merge::Same => None,
+        Merge::Sum => Some(|out, _, frames| out.int(frames.iter().filter_map(as_int).sum())),
+        Merge::Random => Some(random),
+        Merge::Concat => Some(concat),
+        Merge::Union => Some(union),
+        Merge::Greatest => Some(|out, _, frames| by_place(out, frames, |numbers| numbers.max().unwrap_or(0))),
+        Merge::Counts => Some(|out, _, frames| by_place(out, frames, |numbers| numbers.sum())),
+        Merge::Figures => Some(figures),
+        Merge::Places => Some(places),
+    };
+    if let Some(error) = take_error(&mut answers) {
+        return error;
+    }
+    let Some(merge_frames) = merge_frames else { return answers.pop().unwrap_or_default() };
+    let frames: Vec<OwnedFrame> =
+        answers.iter().filter_map(|answer| Some(decode_reply(answer).ok()??.0)).collect();
+    let mut out = Output::new(proto);
+    merge_frames(&mut out, parts, &frames);
+    out.take_bytes()
+}
+
+/// Writes the reply that the decoded answers make, given the places of their keys.
+type MergeFrames = fn(&mut Output, &[&[usize]], &[OwnedFrame]);
+
+fn random(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
+    let some: Vec<&[u8]> = frames.iter().filter_map(OwnedFrame::as_bytes).collect();
+    match fastrand::choice(some) {
+        Some(bytes) => out.bulk(bytes),
+        None => out.null(),
+    }
+}
+
+fn concat(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
+    let all: Vec<&OwnedFrame> = frames.iter().flat_map(elements).collect();
+    out.array(all.len());
+    all.into_iter().for_each(|element| copy(out, element));
+}
+
+/// Writes a string, an integer, or an array of such.
+fn copy(out: &mut Output, frame: &OwnedFrame) {
+    match frame {
+        OwnedFrame::Integer(n) => out.int(*n),
+        OwnedFrame::Array(elements) => {
+            out.array(elements.len());
+            elements.iter().for_each(|element| copy(out, element));
+        }
+        _ => bulk(out, Some(frame)),
+    }
+}
+
+fn union(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
+    let mut all: Vec<&[u8]> = frames.iter().flat_map(elements).filter_map(OwnedFrame::as_bytes).collect();
+    all.sort_unstable();
+    all.dedup();
+    out.array(all.len());
+    all.into_iter().for_each(|element| out.bulk(element));
+}
+
+/// Combines the numbers at the same place of all arrays. Anything else is the same in all of them.
+fn by_place(out: &mut Output, frames: &[OwnedFrame], combine: fn(&mut dyn Iterator<Item = i64>) -> i64) {
+    let first = frames.first().map_or(&[][..], elements);
+    out.array(first.len());
+    for (at, element) in first.iter().enumerate() {
+        match element {
+            OwnedFrame::Integer(_) => {
+                out.int(combine(&mut frames.iter().filter_map(|frame| as_int(elements(frame).get(at)?))));
+            }
+            _ => bulk(out, Some(element)),
+        }
+    }
+}
+
+fn figures(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
+    let first = frames.first().map_or(&[][..], elements);
+    out.map(first.len() / 2);
+    for (at, pair) in first.chunks_exact(2).enumerate() {
+        let numbers = frames.iter().filter_map(|frame| as_int(elements(frame).get(2 * at + 1)?));
+        bulk(out, pair.first());
+        match as_int(&pair[1]) {
+            Some(_) if pair[0].as_bytes() == Some(b"memory") => out.int(numbers.max().unwrap_or(0)),
+            Some(_) => out.int(numbers.sum()),
+            None => bulk(out, pair.last()),
+        }
+    }
+}
+
+fn places(out: &mut Output, parts: &[&[usize]], frames: &[OwnedFrame]) {
+    let count = parts.iter().map(|part| part.len()).sum();
+    let mut places: Vec<Option<&OwnedFrame>> = vec![None; count];
+    for (part, frame) in parts.iter().zip(frames) {
+        for (place, element) in part.iter().zip(elements(frame)) {
+            places[*place] = Some(element);
+        }
+    }
+    out.array(count);
+    places.into_iter().for_each(|element| bulk(out, element));
+}
+
+/// The first answer that is no error; else the first error other than NOTBUSY and NOSCRIPT.
+fn success(mut answers: Vec<Vec<u8>>) -> Vec<u8> {
+    let is_error = |answer: &Vec<u8>| answer.first() == Some(&b'-');
+    let says_little = |answer: &Vec<u8>| answer.starts_with(b"-NOTBUSY") || answer.starts_with(b"-NOSCRIPT");
+    let best = answers.iter().position(|answer| !is_error(answer));
+    let best = best.or_else(|| answers.iter().position(|answer| !says_little(answer)));
+    answers.swap_remove(best.unwrap_or(0))
+}
+
+/// A SCAN that goes on from node to node, until it has found as many keys as it asks for.
+#[derive(Default)]
+pub(crate) struct Scanned {
+    cursor: Vec<u8>,
+    keys: Vec<OwnedFrame>,
+    steps: usize,
+}
+
+impl Scanned {
+    /// Adds a node's answer in RESP2; false if that is an error.
+    pub(crate) fn add(&mut self, answer: &[u8]) -> bool {
+        let Ok(Some((OwnedFrame::Array(both), _))) = decode_reply(answer) else { return false };
+        let Ok([OwnedFrame::BulkString(cursor), OwnedFrame::Array(keys)]) = <[_; 2]>::try_from(both) else {
+            return false;
+        };
+        self.keys.extend(keys);
+        (self.cursor, self.steps) = (cursor, self.steps + 1);
+        true
+    }
+
+    /// The partition at which the SCAN with these `args` goes on, and the request for it; `None` if it is done.
+    pub(crate) fn next(&self, args: Args) -> Option<(u8, OwnedArgs)> {
+        let has_enough = self.keys.len() >= scan::count(args) || self.steps >= SCAN_STEPS;
+        let cursor = scan::cursor(&self.cursor).ok().filter(|cursor| *cursor != 0 && !has_enough)?;
+        let next = [&args[0], &self.cursor].into_iter().chain(args.from(2)).collect();
+        Some((u8::try_from(cursor >> 32).ok()?, next))
+    }
+
+    /// The reply.
+    pub(crate) fn reply(&self, proto: Proto) -> Vec<u8> {
+        let mut out = Output::new(proto);
+        out.array(2);
+        out.bulk(&self.cursor);
+        out.array(self.keys.len());
+        self.keys.iter().for_each(|key| bulk(&mut out, Some(key)));
+        out.take_bytes()
+    }
+}
+
+fn as_int(frame: &OwnedFrame) -> Option<i64> {
+    match frame {
+        OwnedFrame::Integer(n) => Some(*n),
+        _ => None,
+    }
+}
+
+fn elements(frame: &OwnedFrame) -> &[OwnedFrame] {
+    match frame {
+        OwnedFrame::Array(elements) => elements,
+        _ => &[],
+    }
+}
+
+fn bulk(out: &mut Output, frame: Option<&OwnedFrame>) {
+    match frame.and_then(OwnedFrame::as_bytes) {
+        Some(bytes) => out.bulk(bytes),
+        None => out.null(),
+    }
+}

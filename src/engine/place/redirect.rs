@@ -1,0 +1,73 @@
+//! Sends cluster-aware clients to the node that serves their keys (`redirect moved`), instead of forwarding their requests.
+
+use crate::cluster::metadata::{Assignment, NodeId};
+use crate::config::id;
+use crate::engine::client::{Caller, Client};
+use crate::engine::context::RequestContext;
+use crate::engine::error::CmdError;
+use crate::engine::table::command::Command;
+use crate::state::State;
+use crate::state::clients::client_flag;
+use crate::state::keyspace::partition::{partition_of, slot};
+use shoal_protocol::resp::Args;
+use std::collections::BTreeSet;
+
+/// Whether requests for other nodes' keys are answered with a redirection instead of being forwarded.
+pub fn redirects(state: &State) -> bool {
+    state.cluster.is_on() && state.config.choice(id::REDIRECT) == "moved"
+}
+
+/// Whether `client` gets redirections.
+pub(in crate::engine) fn is_redirected(state: &State, client: &Client) -> bool {
+    matches!(client.caller, Caller::Socket { .. }) && redirects(state)
+}
+
+/// The redirection to the node that serves all keys of a request, if that is another node and redirections
+/// are on.
+pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<CmdError> {
+    // Clients know only of slots.
+    let is_unsharded = context.state.keyspace.sharding().home(context.client.present_db()).is_some();
+    // At the other node's own port, the client of a cache's port would be in another database.
+    if !is_redirected(context.state, context.client) || is_unsharded || context.client.first_db() != 0 {
+        return None;
+    }
+    let (mut first, mut partitions) = (None, Vec::new());
+    for spec in command.keys {
+        spec.visit(args, &mut |at| {
+            first.get_or_insert(at);
+            partitions.push(partition_of(&args[at]));
+        });
+    }
+    let cluster = &context.state.cluster;
+    let (first, map, lost) = (first?, cluster.map(), cluster.lost());
+    let to_ask = |partition: u8| to_ask(&map.partitions[usize::from(partition)], &lost).first().copied();
+    let node = to_ask(*partitions.first()?)?;
+    let is_elsewhere = node != cluster.me() && map.serves(node);
+    if !is_elsewhere || partitions.iter().any(|partition| to_ask(*partition) != Some(node)) {
+        return None;
+    }
+    let member = map.members.get(&node)?;
+    let port = member.client_port(context.client.shared.has_flag(client_flag::TLS));
+    Some(CmdError::with(format!("MOVED {} {}:{port}", slot(&args[first]), member.host)))
+}
+
+/// The nodes with complete copies of a partition, in the order in which clients should ask them: the primary
+/// first, unless it is `lost`. One of the others will soon take its place, and holds requests until then.
+pub fn to_ask(assignment: &Assignment, lost: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    let mut nodes = assignment.in_sync.clone();
+    nodes.sort_by_key(|node| lost.contains(node));
+    nodes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_primary_is_asked_first_unless_it_is_lost() {
+        let assignment = Assignment { in_sync: vec![3, 1, 2], ..Assignment::default() };
+        assert_eq!(to_ask(&assignment, &BTreeSet::from([1])), [3, 2, 1]);
+        assert_eq!(to_ask(&assignment, &BTreeSet::from([3])), [1, 2, 3]);
+        assert_eq!(to_ask(&assignment, &BTreeSet::from([1, 2, 3])), [3, 1, 2]);
+    }
+}

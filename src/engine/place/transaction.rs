@@ -1,0 +1,115 @@
+//! Decides where a transaction runs: here, on one other node, or as a distributed transaction.
+
+use super::distributed::{Distributed, runs_script};
+use super::forwarded::{Form, Part, Target};
+use super::waves::{self, Turn};
+use super::{
+    is_held_for_long, is_late, is_recorded, is_staged, note_written, push, push_distributed, wanders,
+};
+use crate::engine::client::Multi;
+use crate::engine::context::{Flow, RequestContext};
+use crate::engine::record;
+use crate::engine::run::script_run;
+use crate::engine::table::command::{Command, Group, Merge, flag};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::needs::{is_keyless, moves_keys};
+use crate::engine::table::{self, Row};
+use crate::state::cluster::Route;
+use crate::state::keyspace::Held;
+use smallvec::{SmallVec, smallvec};
+
+/// Forwards a transaction, or runs it across nodes, if it must not run here as it is.
+pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Option<Flow> {
+    if !context.state.cluster.is_on() {
+        return None;
+    }
+    let queued = || multi.queue.iter().map(|(row, args)| (*row, args.as_args()));
+    if !context.client.pipeline.forwarded.is_empty()
+        && queued().any(|(row, args)| waves::turn(context, row, args, held) != Turn::Now)
+    {
+        return Some(Flow::Contended);
+    }
+    let (state, is_proxy) = (context.state, context.client.is_peer());
+    let wandering: SmallVec<[Option<bool>; 2]> = queued()
+        .filter(|(row, _)| !is_proxy && runs_script(row.command))
+        .map(|(row, args)| wanders(context, row, args))
+        .collect();
+    // A script that strays makes the transaction run again, and a command without keys cannot be undone.
+    let wanders = wandering.contains(&Some(true))
+        || !wandering.is_empty() && queued().any(|(row, _)| is_keyless(row.command))
+        || !is_proxy && queued().any(|(row, args)| moves_keys(state.keyspace.sharding(), row.command, args));
+    if held.is_empty() && !wanders {
+        return context.client.would_overtake(&state.cluster).then_some(Flow::Contended);
+    }
+    if held.iter().any(|(_, partition)| is_late(context.client, partition)) {
+        context.client.refuse();
+        return Some(Flow::Next);
+    }
+    for (row, _) in &multi.queue {
+        note_written(context, row.command, held);
+    }
+    let watching = &context.client.watching;
+    let watches = !watching.keys.is_empty() || !watching.elsewhere.is_empty();
+    let route = state.cluster.route(held);
+    let writes = |row: &Row| row.command.flags.any(flag::WRITE | flag::SCRIPT);
+    let several = held.len() > 1
+        && queued().any(|(row, _)| writes(row))
+        && !is_proxy
+        && state.cluster.is_any_copied(held);
+    let stays = !wanders && !several && watching.elsewhere.is_empty();
+    let sent = stays
+        && watching.keys.is_empty()
+        && !wandering.contains(&None)
+        && !queued().any(|(row, _)| is_about_the_asker(row.command) || table::is_whole(row.command));
+    let stages =
+        sent && multi.queue.iter().any(|(row, args)| is_staged(context, row.command, args.as_args(), held));
+    match route {
+        Route::Reserved if is_held_for_long(held) => {
+            context.answer_error(&crate::engine::error::exec_refused(&script_run::busy_elsewhere()));
+        }
+        // A distributed transaction takes its turn among the others.
+        Route::Reserved if stays => return Some(Flow::Reserved),
+        Route::Here if stays && !stages => {
+            return context.client.would_overtake(&state.cluster).then_some(Flow::Contended);
+        }
+        _ if context.client.is_peer() => context.client.refuse(),
+        _ if !watches && queued().all(|(row, _)| is_keyless(row.command)) => {
+            return context.client.would_overtake(&state.cluster).then_some(Flow::Contended);
+        }
+        Route::Here | Route::At(_) | Route::Nowhere
+            if sent && (route != Route::Nowhere || held.len() == 1) =>
+        {
+            let part = Part {
+                target: Target::Partition(held[0].0),
+                requests: multi.queue.iter().map(|(_, args)| args.clone()).collect(),
+                form: Form::Transaction,
+                is_repeatable: !multi.queue.iter().any(|(row, _)| row.command.may_change()),
+                is_recorded: held.len() == 1 && multi.queue.iter().all(|(row, _)| is_recorded(row.command)),
+                places: Vec::new(),
+            };
+            push(context, smallvec![part], Merge::Only);
+            for (row, args) in queued() {
+                record::passed_on(context, row, args);
+                context.client.pipeline.waves.note_forwarded(row, args, route);
+            }
+        }
+        _ => {
+            let watching = std::mem::take(&mut context.client.watching);
+            push_distributed(context, Distributed::transaction(&multi.queue, watching));
+        }
+    }
+    Some(Flow::Next)
+}
+
+/// Whether a request is about its own connection or node. If it were forwarded in a transaction, it would
+/// subscribe or name the proxy client, or return that client's id.
+fn is_about_the_asker(command: &Command) -> bool {
+    match command.group {
+        Group::Connection | Group::Server => {
+            let is_on_keys = !command.keys.is_empty() || table::is_whole(command);
+            !is_on_keys && !command.is(Fact::Anywhere)
+        }
+        Group::PubSub => crate::engine::pubsub::answers_by_messages(command),
+        _ => false,
+    }
+}

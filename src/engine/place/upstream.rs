@@ -1,0 +1,269 @@
+//! Decides which requests of a database in proxy mode go to its servers, which this node answers, and which are refused.
+//!
+//! This module sends nothing: it leaves the requests with the connection, which has `upstream/proxy.rs` answer them at
+//! the end of its batch.
+//!
+//! Invariant: no request that concerns the keys of such a database runs here.
+
+use crate::engine::admit::{permission, reject};
+use crate::engine::client::{Client, ReplyMode};
+use crate::engine::context::{Flow, RequestContext};
+use crate::engine::error::CmdError;
+use crate::engine::parse::is;
+use crate::engine::record;
+use crate::engine::run::multi;
+use crate::engine::settle::Reply;
+use crate::engine::table::command::{Command, Databases, Group, Spread, flag};
+use crate::engine::table::facts::{Fact, InProxy};
+use crate::engine::table::inspect::Reach;
+use crate::engine::table::{self, Row, spec};
+use crate::state::State;
+use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto, Span};
+use std::ops::Range;
+
+/// The requests of a connection that upstream servers are to answer, in the order of their replies.
+pub(crate) struct Proxied {
+    pub requests: Vec<Request>,
+    /// The words of all of them.
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+}
+
+/// One of them.
+pub(crate) struct Request {
+    /// The position of its reply in the output.
+    pub mark: Mark,
+    pub db: usize,
+    pub proto: Proto,
+    /// Whether the client wants no reply.
+    pub is_silent: bool,
+    pub form: Form,
+    words: Range<usize>,
+}
+
+/// The kind of a [`Request`].
+pub(crate) enum Form {
+    Command(&'static Row),
+    /// A command that may block. It is the only request.
+    Blocking(&'static Row),
+    /// WATCH, and whether the connection watches keys already.
+    Watch(&'static Row, bool),
+    /// EXEC, its commands, and whether the connection watches keys.
+    Transaction(&'static Row, Vec<(&'static Row, OwnedArgs)>, bool),
+    /// A request of one of memcached's protocols, whose bytes are its only word.
+    Text,
+    Binary,
+}
+
+impl Form {
+    /// The command, if it is of RESP.
+    pub(crate) fn row(&self) -> Option<&'static Row> {
+        match *self {
+            Form::Command(row) | Form::Blocking(row) | Form::Watch(row, _) | Form::Transaction(row, ..) => {
+                Some(row)
+            }
+            Form::Text | Form::Binary => None,
+        }
+    }
+}
+
+impl Proxied {
+    /// The words of one of the requests.
+    pub(crate) fn args(&self, request: &Request) -> Args<'_> {
+        Args::new(&self.bytes, &self.spans[request.words.clone()])
+    }
+
+    /// Whether the request may block.
+    pub(crate) fn may_block(&self) -> bool {
+        matches!(self.requests[0].form, Form::Blocking(_))
+    }
+}
+
+/// Whether a connection has to wait for the replies of upstream servers before it asks for another.
+#[inline]
+pub(crate) fn is_full(client: &Client) -> bool {
+    let is_full =
+        |proxied: &Proxied| client.pipeline.is_filled_by(proxied.requests.len()) || proxied.may_block();
+    client.pipeline.proxied.as_deref().is_some_and(is_full)
+}
+
+/// Leaves a request with the connection.
+#[inline]
+pub(crate) fn pass<'a>(
+    context: &mut RequestContext,
+    form: Form,
+    words: impl IntoIterator<Item = &'a [u8]>,
+    is_silent: bool,
+) {
+    let (mark, db, proto) = (context.out.mark(), context.client.db, context.out.proto);
+    let proxied = context.client.pipeline.proxied.get_or_insert_with(|| {
+        Box::new(Proxied {
+            requests: Vec::with_capacity(8),
+            bytes: Vec::with_capacity(1024),
+            spans: Vec::with_capacity(48),
+        })
+    });
+    let first = proxied.spans.len();
+    for word in words {
+        proxied.spans.push(Span { start: proxied.bytes.len(), len: word.len() });
+        proxied.bytes.extend_from_slice(word);
+    }
+    proxied.requests.push(Request { mark, db, proto, is_silent, form, words: first..proxied.spans.len() });
+}
+
+/// Passes a request on, or refuses it, if it must not run or be queued here.
+#[inline(never)]
+pub(in crate::engine) fn intercept(
+    context: &mut RequestContext,
+    row: &'static Row,
+    args: Args,
+) -> Option<Flow> {
+    let (state, client, command) = (context.state, &*context.client, row.command);
+    if client.is_peer() {
+        return None;
+    }
+    if is_full(client) {
+        return Some(Flow::Contended);
+    }
+    let is_queued = client.is_queueing(command);
+    let form = match is_passed(state, client, command, args, is_queued) {
+        Err(error) => Err(error),
+        Ok(_) if is_queued => return None,
+        Ok(false) if command.flags.has(flag::EXEC) => transaction(context, row),
+        Ok(false) => Ok(None),
+        Ok(true) if command.group == Group::Transactions => {
+            Ok(Some(Form::Watch(row, std::mem::replace(&mut context.client.watching.is_upstream, true))))
+        }
+        Ok(true) if command.flags.has(flag::BLOCKING) && (command.inspect.timeout)(args).is_some() => {
+            // Earlier replies would wait for this one, and the client may do nothing before it has read them.
+            if client.pipeline.proxied.is_some()
+                || !client.pipeline.forwarded.is_empty()
+                || !context.out.is_empty()
+            {
+                return Some(Flow::Full);
+            }
+            Ok(Some(Form::Blocking(row)))
+        }
+        Ok(true) => Ok(Some(Form::Command(row))),
+    };
+    match form {
+        Ok(Some(form)) => {
+            record::passed_on(context, row, args);
+            let is_silent = context.client.replies != ReplyMode::On;
+            pass(context, form, args, is_silent);
+            Reply::begin(context).end(context, Some(row));
+            Some(Flow::Next)
+        }
+        // What runs here, such as PUBLISH or INFO, comes after the requests before it.
+        Ok(None) => (context.client.pipeline.proxied.is_some() && !command.is(Fact::AheadOfProxied))
+            .then_some(Flow::Contended),
+        Err(error) => Some(reject(context, args, &error)),
+    }
+}
+
+/// The form of an EXEC if it goes to the servers, which ends the transaction here.
+fn transaction(context: &mut RequestContext, exec: &'static Row) -> Result<Option<Form>, CmdError> {
+    let (state, client) = (context.state, &*context.client);
+    let Some(multi) = client.multi.as_ref().filter(|multi| !multi.aborted) else { return Ok(None) };
+    let (watching, is_proxied) = (&client.watching, state.upstreams.is_proxied(client.db));
+    let watches_here = !watching.keys.is_empty() || !watching.elsewhere.is_empty();
+    if is_proxied && watches_here || !is_proxied && watching.is_upstream {
+        return Err(refusal(exec.command, "the watched keys are not where the transaction would run"));
+    }
+    // The mode and the user's rights may have changed since the commands were queued.
+    for (row, args) in &multi.queue {
+        is_passed(state, client, row.command, args.as_args(), true)?;
+        if is_proxied {
+            permission::admit_queued(context, row, args.as_args())?;
+        }
+    }
+    if !is_proxied {
+        return Ok(None);
+    }
+    let is_watched = watching.is_upstream;
+    let queue = context.client.multi.take().map_or_else(Vec::new, |multi| multi.queue);
+    queue.iter().for_each(|(row, args)| record::passed_on(context, row, args.as_args()));
+    multi::leave(state, context.client);
+    Ok(Some(Form::Transaction(exec, queue, is_watched)))
+}
+
+/// Whether a request, which may be `is_queued` in a transaction, is for the servers.
+#[inline]
+fn is_passed(
+    state: &State,
+    client: &Client,
+    command: &Command,
+    args: Args,
+    is_queued: bool,
+) -> Result<bool, CmdError> {
+    let is_proxied = state.upstreams.is_proxied(client.db);
+    let refuse = |why| Err(refusal(command, why));
+    match command.databases {
+        Databases::None => {}
+        Databases::All if command.is(Fact::NamesCache) && command.may_change() => {
+            let is_of_servers =
+                state.caches.find(&args[2]).is_some_and(|cache| state.upstreams.is_proxied(cache.db));
+            return if is_of_servers || is_queued && is_proxied {
+                refuse("use FLUSHDB in the cache")
+            } else {
+                Ok(false)
+            };
+        }
+        Databases::All => {}
+        Databases::At(_) | Databases::Behind(..) => {
+            let named = command.named_databases(args, state.keyspace.databases());
+            let is_concerned = is_proxied && (!named.is_empty() || names_database(command, args))
+                || named.iter().any(|(_, db)| state.upstreams.is_proxied(*db));
+            if is_concerned && (is_queued || !command.is(Fact::Selects)) {
+                return refuse("it concerns another database");
+            }
+        }
+    }
+    if !is_proxied {
+        return Ok(false);
+    }
+    if command.keys.iter().any(|spec| spec.usage != spec::NO_KEY) {
+        let is_open =
+            || command.group == Group::Scripting || command.keys.iter().any(|spec| spec.is_open(args));
+        return if client.tracking.is_some() {
+            refuse("the servers' keys cannot be tracked")
+        } else if !client.is_free() && is_open() {
+            let text = "NOPERM in proxy mode, scripts and SORT's patterns need a user with all permissions";
+            Err(CmdError::new(text))
+        } else if let InProxy::Refused(why) = command.in_proxy {
+            refuse(why)
+        } else {
+            Ok(true)
+        };
+    }
+    match command.in_proxy {
+        _ if command.is(Fact::Anywhere) || command.group == Group::Transactions => Ok(false),
+        _ if is_queued => refuse("a transaction can only have commands on keys"),
+        InProxy::Passed => Ok(true),
+        InProxy::Answered => Ok(false),
+        InProxy::Refused(why) => refuse(why),
+        InProxy::RefusedIf(applies, why) if applies(args) => refuse(why),
+        _ if command.group == Group::Scripting
+            || matches!(command.spread, Spread::Slot | Spread::Cursor)
+            || table::is_whole(command) && command.flags.any(flag::READONLY | flag::WRITE)
+            || matches!((command.inspect.reach)(state, client, args), Reach::Key(_) | Reach::Partitions) =>
+        {
+            refuse("the data is at the upstream servers")
+        }
+        _ => Ok(false),
+    }
+}
+
+/// Whether a request names a database, even one that this node lacks.
+fn names_database(command: &Command, args: Args) -> bool {
+    match command.databases {
+        Databases::Behind(word, first) => (first..args.len()).any(|at| is(&args[at - 1], word)),
+        _ => true,
+    }
+}
+
+/// The error for a command that proxy mode cannot run.
+#[cold]
+pub(crate) fn refusal(command: &Command, why: &str) -> CmdError {
+    CmdError::with(format!("ERR '{}' is not available in proxy mode: {why}", command.name))
+}

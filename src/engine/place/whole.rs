@@ -1,0 +1,124 @@
+//! Requests on the whole keyspace, or for all nodes: which nodes answer them, and when they may run beside distributed
+//! transactions.
+
+use super::forwarded::{Part, Parts, Target, by_primary};
+use super::redirect::is_redirected;
+use crate::engine::context::RequestContext;
+use crate::engine::table;
+use crate::engine::table::Row;
+use crate::engine::table::command::{Command, Merge, Spread, flag};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Reach;
+use crate::engine::table::needs::{is_keyless, partition_of_slot, reach};
+use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::{Partition, PartitionSet};
+use shoal_protocol::resp::Args;
+use smallvec::smallvec;
+
+/// How long transactions are held back for a request on the whole keyspace that is about to be tried again, and for one
+/// that runs, in ns.
+const HOLD_BACK_NS: (u64, u64) = (5_000_000, 1_000_000_000);
+
+/// How the answers to a request that all nodes answer together are merged; `None` for other requests.
+pub(super) fn shared(command: &Command) -> Option<Merge> {
+    match command.spread {
+        Spread::Partitions(merge) | Spread::Nodes(merge) => Some(merge),
+        Spread::Apart
+        | Spread::Together
+        | Spread::Keys(..)
+        | Spread::Cursor
+        | Spread::Slot
+        | Spread::Subcommand => None,
+    }
+}
+
+/// The parts of a request on the whole keyspace, and how their answers are merged; `None` if this node
+/// answers it alone.
+pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Option<(Parts, Merge)> {
+    let (cluster, command) = (&context.state.cluster, row.command);
+    let redirects = is_redirected(context.state, context.client);
+    let part = |target| Part::new(target, command, args);
+    let in_partition = |partition| {
+        let is_here = redirects || cluster.leads(partition) && cluster.has_lease();
+        (!is_here).then(|| (smallvec![part(Target::Partition(partition))], Merge::Only))
+    };
+    let (keyspace, db) = (&context.state.keyspace, context.client.db);
+    let reached = || reach(keyspace.sharding(), db, keyspace.databases(), command, args);
+    let in_partitions = |merge| {
+        // Every node has clients that cache keys, and must hear of a write.
+        let partitions = Some(reached()).filter(|reached| !command.may_change() && !reached.is_empty());
+        let shares = by_primary(partitions.unwrap_or(PartitionSet::ALL), &cluster.map()).into_values();
+        Some((shares.map(|share| part(Target::Partitions(share))).collect(), merge))
+    };
+    let on_nodes = |merge| {
+        let nodes = cluster.serving_nodes();
+        let is_alone = nodes == [cluster.me()];
+        (!is_alone).then(|| (nodes.into_iter().map(|node| part(Target::Node(node))).collect(), merge))
+    };
+    // WAIT asks all nodes after a change on all nodes.
+    if shared(command) == Some(Merge::Same) || command.is(Fact::Sliced) {
+        context.client.written = PartitionSet::ALL;
+    }
+    match command.spread {
+        _ if redirects && row.is(Fact::AskedOfEachNode) => None,
+        Spread::Cursor => {
+            // The partition is the cursor's, or the first later one that may contain matching keys. An
+            // invalid cursor is refused here.
+            let cursor = crate::engine::scan::cursor(args.get(1)?).ok()?;
+            let partition = u8::try_from(cursor >> 32).ok()?.max(reached().iter().next()?);
+            let merge = Merge::Scan(crate::engine::scan::count(args));
+            Some((smallvec![part(Target::Partition(partition))], merge))
+        }
+        Spread::Slot => in_partition(partition_of_slot(keyspace.sharding(), args)?),
+        Spread::Subcommand => match (command.inspect.reach)(context.state, context.client, args) {
+            Reach::Node => None,
+            Reach::Key(key) => in_partition(keyspace.partition_of(db, key)),
+            Reach::Partitions => in_partitions(Merge::Same),
+            Reach::Nodes => on_nodes(Merge::Same),
+        },
+        Spread::Partitions(merge) => in_partitions(merge),
+        Spread::Nodes(merge) => on_nodes(merge),
+        Spread::Apart | Spread::Together | Spread::Keys(..) => None,
+    }
+}
+
+/// Whether a request on the whole keyspace has to wait for distributed transactions: a write for all, as they may be
+/// about to change keys, and a read for those that have. New ones are held back for it.
+pub(super) fn waits_for_transactions(context: &RequestContext, command: &Command, held: &Held<'_>) -> bool {
+    let writes = command.flags.has(flag::WRITE);
+    // SCAN ends before a partition that is being changed, and a request in slices waits for each by itself.
+    if !table::is_whole(command)
+        || command.is(Fact::Sliced)
+        || !writes && (is_keyless(command) || command.spread == Spread::Cursor)
+    {
+        return false;
+    }
+    let (state, cover) = (context.state, context.client.cover());
+    let is_in_use = |partition: &Partition| {
+        partition.is_changing() || writes && partition.is_led() && partition.is_reserved()
+    };
+    let is_taken =
+        |number| state.keyspace.try_enter(number).map_or(writes, |partition| is_in_use(&partition));
+    let waits = held.iter().any(|(_, partition)| is_in_use(partition))
+        || held.is_empty() && cover.iter().any(is_taken);
+    let (queue, now_ns) = (&state.cluster.reserving, state.cluster.now_ns());
+    if waits || queue.is_held_back(now_ns) {
+        queue.hold_back_until(now_ns + if waits { HOLD_BACK_NS.0 } else { HOLD_BACK_NS.1 });
+    }
+    waits
+}
+
+/// Lets transactions begin again after a request on the whole keyspace, unless it has to be sent again.
+pub(in crate::engine) fn end_whole(context: &RequestContext) {
+    let cluster = &context.state.cluster;
+    cluster.reserving.hold_back_until(if context.client.is_refused() {
+        cluster.now_ns() + HOLD_BACK_NS.0
+    } else {
+        0
+    });
+}
+
+/// Whether a request names no keys and reports only on this node, as INFO does.
+pub(crate) fn tells_of_this_node(command: &Command) -> bool {
+    command.keys.is_empty() && shared(command).is_none() && command.spread != Spread::Cursor
+}

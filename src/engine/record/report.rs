@@ -1,0 +1,439 @@
+//! What a forwarded request did and cost. The node that runs the request writes this down instead of counting it, and
+//! sends it with the answer; the client's node counts it, as if the request had run there.
+//!
+//! The request itself is counted once from its final answer, however many parts and attempts it took. So it is counted
+//! even if no report arrives.
+
+use super::{Cost, hot_keys};
+use crate::config::id;
+use crate::engine::client::{Client, Waiting};
+use crate::engine::context::RequestContext;
+use crate::engine::place::forwarded::{Form, Forwarded, Part};
+use crate::engine::table::command::{Merge, flag};
+use crate::engine::table::{self, Row};
+use crate::engine::{memcache, record};
+use crate::state::State;
+use crate::state::memcache::Count;
+use crate::state::stats::{Counter, WorkerStats};
+use serde::{Deserialize, Serialize};
+use shoal_protocol::resp::{Args, OwnedArgs};
+use smallvec::SmallVec;
+
+/// The arguments of a script's command are always reported if it takes this long, in us.
+const SLOW_US: u64 = 1000;
+/// The arguments of a script's command are always reported if it or its reply has this many bytes.
+const LARGE_BYTES: u64 = 1 << 20;
+/// An error is counted by its first word, if that is shorter than this.
+const CODE_BYTES: usize = 32;
+/// A buffer of events above this size is freed once it is empty.
+const MAX_IDLE_BYTES: usize = 256;
+
+/// How much of a request is reported.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Detail {
+    /// Nothing: it is counted where it runs.
+    #[default]
+    Off,
+    /// All that is counted, and the commands of scripts that are slow or large.
+    Figures,
+    /// Also all other commands of scripts.
+    Commands,
+}
+
+impl Detail {
+    /// What this node needs to know for its monitors and logs.
+    pub(crate) fn wanted(state: &State) -> Detail {
+        // A negative threshold becomes larger than any value.
+        let is_below = |directive, least| (state.config.int(directive) as u64) < least;
+        let wants_all = state.monitors.any()
+            || is_below(id::SLOWLOG_LOG_SLOWER_THAN, SLOW_US)
+            || is_below(id::COMMANDLOG_REQUEST_LARGER_THAN, LARGE_BYTES)
+            || is_below(id::COMMANDLOG_REPLY_LARGER_THAN, LARGE_BYTES);
+        if wants_all { Detail::Commands } else { Detail::Figures }
+    }
+}
+
+/// Something that happened while a request ran. Nodes exchange these: add variants only at the end.
+#[derive(Serialize, Deserialize)]
+enum Event<'a> {
+    /// The request, or a part of it, ran for this many ns.
+    Took(u64),
+    /// The request was refused before it ran.
+    Refused,
+    /// The error that answers the request is among the events.
+    ErrorIsCounted,
+    /// The next command of the transaction ran.
+    Queued { nanos: u64, reply: usize },
+    /// The next command of the transaction was refused.
+    QueuedRefused,
+    /// A script ran a command. The arguments may be left out.
+    Scripted { name: &'a str, nanos: u64, reply: usize, db: usize, args: Vec<&'a [u8]> },
+    /// A command of a script was refused.
+    ScriptedRefused(&'a str),
+    /// The command of the next event has failed.
+    Failed,
+    /// A command of a script or transaction got an error that begins like this.
+    Error { start: &'a [u8], is_made_up: bool },
+    /// The [`counter`] with this index grew.
+    Counted(usize, u64),
+}
+
+/// The events of the request that a client runs for another, or waits for.
+#[derive(Default)]
+pub(crate) struct Report {
+    /// How much is written down.
+    pub detail: Detail,
+    /// Whether the request has turned into a distributed transaction, which counts itself.
+    pub is_counted: bool,
+    events: Vec<u8>,
+}
+
+impl Report {
+    /// Whether requests are reported instead of counted.
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.detail != Detail::Off
+    }
+
+    /// Begins the report on another request.
+    pub(crate) fn begin(&mut self, detail: Detail) {
+        (self.detail, self.is_counted) = (detail, false);
+        self.events.clear();
+        self.events.shrink_to(MAX_IDLE_BYTES);
+    }
+
+    /// Adds the events of another report on the same request.
+    pub(crate) fn append(&mut self, other: &Report) {
+        self.events.extend_from_slice(&other.events);
+    }
+
+    /// Has the report, if one is wanted, appended to the answer for another node.
+    pub(crate) fn write(&self, mut append: impl FnMut(&[u8])) {
+        if self.is_on() {
+            let events = if u32::try_from(self.events.len()).is_ok() { &*self.events } else { &[] };
+            append(events);
+            append(&(events.len() as u32).to_le_bytes());
+        }
+    }
+
+    /// Adds the events at the end of another node's `answer`; returns the length of the rest.
+    pub(crate) fn read(&mut self, answer: &[u8]) -> usize {
+        let Some((rest, len)) = answer.split_last_chunk() else { return answer.len() };
+        let start = rest.len().saturating_sub(u32::from_le_bytes(*len) as usize);
+        self.events.extend_from_slice(&rest[start..]);
+        start
+    }
+
+    fn add(&mut self, event: &Event) {
+        postcard::to_io(event, &mut self.events)
+            .expect("a vector takes all bytes, and the lengths are known");
+    }
+
+    /// Notes that the request has run for `nanos` ns.
+    pub(crate) fn took(&mut self, nanos: u64) {
+        self.add(&Event::Took(nanos));
+    }
+}
+
+/// Whether the client's present command is part of a script or transaction.
+fn is_nested(client: &Client) -> bool {
+    client.request.in_script || client.request.waiting == Waiting::Denied
+}
+
+/// Writes down that a command ran.
+pub(super) fn ran(client: &mut Client, row: &Row, args: Args, Cost { nanos, reply }: Cost) {
+    let event = if client.request.in_script {
+        let is_notable = nanos / 1000 >= SLOW_US || args.extent().max(reply) as u64 >= LARGE_BYTES;
+        let args = if is_notable || client.report.detail == Detail::Commands {
+            args.iter().collect()
+        } else {
+            Vec::new()
+        };
+        Event::Scripted { name: row.command.name, nanos, reply, db: client.db, args }
+    } else if is_nested(client) {
+        Event::Queued { nanos, reply }
+    } else {
+        Event::Took(nanos)
+    };
+    client.report.add(&event);
+}
+
+/// Writes down that a command was refused.
+pub(super) fn rejected(client: &mut Client, row: &Row) {
+    let event = if client.request.in_script {
+        Event::ScriptedRefused(row.command.name)
+    } else if is_nested(client) {
+        Event::QueuedRefused
+    } else {
+        Event::Refused
+    };
+    client.report.add(&event);
+}
+
+/// Writes down that the command that is about to end has failed. Its error may have been counted already.
+pub(super) fn failed(client: &mut Client, is_counted: bool) {
+    if is_nested(client) {
+        client.report.add(&Event::Failed);
+    } else if is_counted {
+        client.report.add(&Event::ErrorIsCounted);
+    }
+}
+
+/// Writes down an error reply.
+pub(super) fn error(client: &mut Client, text: &[u8], is_made_up: bool) {
+    if is_nested(client) {
+        client.report.add(&Event::Error { start: &text[..text.len().min(CODE_BYTES)], is_made_up });
+    }
+}
+
+/// One of the counters that commands raise themselves, and that belong to the client's node.
+fn counter(stats: &WorkerStats, index: usize) -> Option<&Counter> {
+    match index {
+        0 => Some(&stats.hits),
+        1 => Some(&stats.misses),
+        _ => stats.memcache.all().get(index - 2),
+    }
+}
+
+/// Has `work` run a forwarded request, and moves what that has counted into the report, if there is to be one.
+pub(crate) fn capture<R>(
+    context: &mut RequestContext,
+    is_memcached: bool,
+    work: impl FnOnce(&mut RequestContext) -> R,
+) -> R {
+    if !context.client.report.is_on() {
+        return work(context);
+    }
+    let stats = context.stats;
+    let memcached = if is_memcached { stats.memcache.all() } else { &[] };
+    let before = (stats.hits.get(), stats.misses.get());
+    let memcached_before: Option<SmallVec<[u64; 32]>> =
+        is_memcached.then(|| memcached.iter().map(Counter::get).collect());
+    let result = work(context);
+    let mut note = |index: usize, counter: &Counter, before: u64| {
+        if let grown @ 1.. = counter.lower_to(before) {
+            context.client.report.add(&Event::Counted(index, grown));
+        }
+    };
+    note(0, &stats.hits, before.0);
+    note(1, &stats.misses, before.1);
+    for (index, (counter, before)) in
+        memcached.iter().zip(memcached_before.as_deref().unwrap_or_default()).enumerate()
+    {
+        note(2 + index, counter, *before);
+    }
+    result
+}
+
+/// Counts a forwarded request at its client's node, once it has got its `answer`. `queue` is what the client has
+/// queued, if it is a transaction.
+pub(crate) fn answered(
+    state: &State,
+    stats: &WorkerStats,
+    client: &mut Client,
+    request: &Forwarded,
+    queue: &[OwnedArgs],
+    answer: &[u8],
+) {
+    let mut report = std::mem::take(&mut client.report);
+    if request.is_counted {
+        let mut tally = Tally {
+            state,
+            stats,
+            client,
+            queue: queue.iter(),
+            nanos: 0,
+            has_failed: false,
+            is_refused: false,
+            is_error_counted: false,
+        };
+        let mut events = &*report.events;
+        // The memcached counters of each part include the request itself.
+        let once = [Count::Requests, Count::CmdFlush].map(|count| stats.memcache.of(count));
+        let before = once.map(Counter::get);
+        while let Ok((event, rest)) = postcard::take_from_bytes(events) {
+            tally.add(event);
+            events = rest;
+        }
+        for (counter, before) in once.into_iter().zip(before) {
+            counter.lower_to(before + 1);
+        }
+        // A request that has ended up blocked on this node is counted when it is served.
+        let is_blocked = tally.client.request.blocked.is_some()
+            && request.parts.iter().any(|part| part.form.token().is_some());
+        if !report.is_counted && !is_blocked {
+            tally.end(request, answer);
+        }
+    }
+    report.begin(Detail::Off);
+    client.report = report;
+}
+
+/// Counts the events of a request.
+struct Tally<'t> {
+    state: &'t State,
+    stats: &'t WorkerStats,
+    client: &'t mut Client,
+    /// The commands of a transaction that have not been counted yet.
+    queue: std::slice::Iter<'t, OwnedArgs>,
+    nanos: u64,
+    /// Whether the command of the next event has failed.
+    has_failed: bool,
+    is_refused: bool,
+    is_error_counted: bool,
+}
+
+impl Tally<'_> {
+    fn add(&mut self, event: Event) {
+        let (state, stats) = (self.state, self.stats);
+        match event {
+            Event::Took(nanos) => self.nanos = self.nanos.saturating_add(nanos),
+            Event::Refused => self.is_refused = true,
+            Event::ErrorIsCounted => self.is_error_counted = true,
+            Event::Queued { nanos, reply } => {
+                if let Some(args) = self.queue.next() {
+                    self.call_named(args.as_args(), Cost { nanos, reply });
+                }
+            }
+            Event::QueuedRefused => {
+                let row = self.queue.next().and_then(|args| table::find(args.as_args()).ok());
+                row.inspect(|row| stats.commands[row.id].rejected.add(1));
+            }
+            Event::Scripted { name, nanos, reply, db, args } => {
+                let Some(row) = table::by_name(name.as_bytes()) else { return };
+                let args: OwnedArgs = args.into_iter().collect();
+                self.count(row, args.as_args(), Cost { nanos, reply });
+                record::show_scripted(state, db, row.command, args.as_args());
+            }
+            Event::ScriptedRefused(name) => {
+                table::by_name(name.as_bytes()).inspect(|row| stats.commands[row.id].rejected.add(1));
+            }
+            Event::Failed => self.has_failed = true,
+            Event::Error { start, is_made_up } => record::error(state, stats, self.client, start, is_made_up),
+            Event::Counted(index, grown) => counter(stats, index).into_iter().for_each(|own| own.add(grown)),
+        }
+    }
+
+    fn call_named(&mut self, args: Args, cost: Cost) {
+        if let Ok(row) = table::find(args) {
+            self.call(row, args, cost);
+        }
+    }
+
+    /// Counts a command that the client has sent.
+    fn call(&mut self, row: &Row, args: Args, cost: Cost) {
+        self.count(row, args, cost);
+        hot_keys::count(self.state, &self.client.shared, row.command, args, cost);
+    }
+
+    fn count(&mut self, row: &Row, args: Args, cost: Cost) {
+        let Tally { state, stats, client, .. } = self;
+        stats.note_calls(row.id, 1, cost.nanos);
+        stats.commands[row.id].failed.add(std::mem::take(&mut self.has_failed).into());
+        client.commands += 1;
+        record::served(state, stats, &client.shared, row, args, cost);
+    }
+
+    /// Counts the request itself.
+    fn end(mut self, request: &Forwarded, answer: &[u8]) {
+        let Some(first) = request.parts.first() else { return };
+        let cost = Cost { nanos: self.nanos, reply: answer.len() };
+        let (state, stats) = (self.state, self.stats);
+        let joined;
+        let args = match first.form {
+            Form::Memcached => {
+                let extent = request.parts.iter().map(|part| part.requests[0].as_args()[0].len()).sum();
+                return record::memcached_answered(state, &self.client.shared, extent, cost, || {
+                    memcached_words(state, request)
+                });
+            }
+            Form::Transaction => {
+                // The answer was found in a record, or comes from a node that sends no reports.
+                while answer.starts_with(b"*")
+                    && let Some(args) = self.queue.next()
+                {
+                    self.call_named(args.as_args(), Cost { nanos: 0, reply: 0 });
+                }
+                joined = OwnedArgs::from_iter([b"exec".as_slice()]);
+                joined.as_args()
+            }
+            Form::Single | Form::Blocking(_) => {
+                let extent = request.parts.iter().map(|part| part.requests[0].as_args().extent()).sum();
+                if request.parts.len() > 1
+                    && !first.places.is_empty()
+                    && (state.monitors.tracks_keys() || record::is_notable(&state.config, extent, cost))
+                {
+                    joined = join(&request.parts);
+                    joined.as_args()
+                } else {
+                    first.requests[0].as_args()
+                }
+            }
+        };
+        let Ok(row) = table::find(args) else { return };
+        let error = answer.strip_prefix(b"-");
+        if let Some(text) = error.filter(|_| !self.is_error_counted) {
+            record::error(state, stats, self.client, text, row.command.flags.has(flag::SCRIPT));
+        }
+        if error.is_some() && self.is_refused {
+            stats.commands[row.id].rejected.add(1);
+        } else {
+            self.has_failed = error.is_some();
+            self.call(row, args, cost);
+        }
+    }
+}
+
+/// The request that was split by its keys into `parts`.
+fn join(parts: &[Part]) -> OwnedArgs {
+    let mut keys: Vec<(usize, Args)> = Vec::new();
+    for part in parts {
+        let args = part.requests[0].as_args().from(1);
+        let stride = args.len() / part.places.len().max(1);
+        keys.extend(
+            part.places.iter().enumerate().map(|(at, place)| (*place, args.from(at * stride).first(stride))),
+        );
+    }
+    keys.sort_unstable_by_key(|(place, _)| *place);
+    let name = parts[0].requests[0].as_args().first(1);
+    name.iter().chain(keys.iter().flat_map(|(_, args)| args.iter())).collect()
+}
+
+/// The words of a forwarded memcached request.
+fn memcached_words(state: &State, request: &Forwarded) -> OwnedArgs {
+    let words = |part: &Part| memcache::words_of_bytes(state, &part.requests[0].as_args()[0]);
+    if request.merge != Merge::Items {
+        return words(&request.parts[0]);
+    }
+    let (all, mut keys): (Vec<OwnedArgs>, Vec<(usize, &[u8])>) =
+        (request.parts.iter().map(words).collect(), Vec::new());
+    for (part, words) in request.parts.iter().zip(&all) {
+        let words = words.as_args();
+        keys.extend(
+            part.places.iter().copied().zip(words.from(words.len().saturating_sub(part.places.len()))),
+        );
+    }
+    keys.sort_unstable();
+    let head = all[0].as_args();
+    let head = head.first(head.len().saturating_sub(request.parts[0].places.len()));
+    head.iter().chain(keys.into_iter().map(|(_, key)| key)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_follows_its_answer() {
+        let (mut sent, mut received) = (Report::default(), Report::default());
+        let mut answer = b"+OK\r\n".to_vec();
+        sent.write(|bytes| answer.extend_from_slice(bytes));
+        assert_eq!(answer, b"+OK\r\n");
+        sent.begin(Detail::Figures);
+        sent.took(1234);
+        sent.write(|bytes| answer.extend_from_slice(bytes));
+        assert_eq!(received.read(&answer), 5);
+        assert!(matches!(postcard::from_bytes(&received.events), Ok(Event::Took(1234))));
+        assert_eq!([&b""[..], b"abc", b"\xff\xff\xff\xff"].map(|answer| received.read(answer)), [0, 3, 0]);
+    }
+}

@@ -1,0 +1,150 @@
+//! The stage that locks the partitions of a request and runs its command: alone, in a transaction (`multi.rs`, `exec.rs`), in a
+//! script (`scripted.rs`, `script_run.rs`), in slices (`sliced.rs`), or once a key is ready (`blocking.rs`).
+//!
+//! Locks are only tried. If one is taken, nothing is done, and the request is called again.
+
+pub mod blocking;
+pub(super) mod exec;
+pub mod multi;
+pub mod script_run;
+pub(super) mod scripted;
+pub(crate) mod sliced;
+
+use super::context::{Flow, RequestContext};
+use super::error::CmdError;
+use super::keys::{Keys, Located, Longs, Routed};
+use super::record::{self, Cost};
+use super::reply::run_bounded;
+use super::table::command::{Command, Cx, flag};
+use super::table::facts::Fact;
+use super::table::needs::{Needs, located, needs};
+use super::table::{self, Row};
+use crate::state::State;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::keyspace::{Held, Keyspace};
+use shoal_protocol::resp::Args;
+
+/// Locks the partitions of a request for `keys`, which must have none yet; `None` if it has them now.
+#[inline(always)]
+pub(super) fn lock<'s>(
+    context: &mut RequestContext<'s, '_>,
+    row: &'static Row,
+    args: Args,
+    first: Option<Located>,
+    keys: &mut Keys<'s>,
+) -> Option<Flow> {
+    let (state, command) = (context.state, row.command);
+    // In a cluster, the value is copied under the lock, as it must also be written for the replicas in order.
+    let longs = match args.get(1) {
+        Some(key) if command.flags.has(flag::KEEPS_STRINGS) && !state.cluster.is_on() => {
+            Longs::copy(&state.keyspace, key, args.extent(), args)
+        }
+        _ => Some(Longs::default()),
+    };
+    let Some(longs) = longs else { return Some(Flow::Contended) };
+    let sharding = state.keyspace.sharding();
+    match args.get(row.only_key) {
+        Some(key) if row.only_key > 0 && sharding.is_default() => {
+            let key = located(key, first);
+            let Some(guard) = state.keyspace.try_enter(key.partition) else { return Some(Flow::Contended) };
+            keys.hold_only(key, guard);
+        }
+        _ if command.is(Fact::Sliced) => return Some(sliced::call(context, row, args)),
+        _ if would_wait_for_script(state, command) => return Some(Flow::Contended),
+        _ => {
+            let mut needs = needs(sharding, context.client.db, command, args, first);
+            let Some(held) = enter(state, &mut needs) else { return Some(Flow::Contended) };
+            *keys = context.keys(held, if let Needs::Keys(routed) = needs { routed } else { Routed::new() });
+            keys.prefetch();
+        }
+    }
+    keys.bring(longs);
+    (state.keyspace.sharding() != sharding).then_some(Flow::Contended)
+}
+
+/// Whether a command that visits partitions one by one would wait for one that a script holds, and block the worker.
+#[inline]
+pub(crate) fn would_wait_for_script(state: &State, command: &Command) -> bool {
+    table::is_whole(command) && state.scripts.is_running() && !state.keyspace.is_free()
+}
+
+/// Runs a command of a script or a transaction, whose changes may have to be undone. No other keys may be routed.
+pub(super) fn inner<'s>(
+    context: &mut RequestContext<'s, '_>,
+    row: &'static Row,
+    args: Args,
+    keys: &mut Keys<'s>,
+) {
+    if keys.is_tentative() && !row.command.flags.has(flag::SCRIPT) {
+        keys.undoably(row.command, args, |keys| command(context, row, args, keys));
+    } else {
+        command(context, row, args, keys);
+    }
+    keys.forget_routed();
+}
+
+/// Runs a command whose partitions are locked, and records it.
+#[inline(always)]
+pub fn command<'s>(context: &mut RequestContext<'s, '_>, row: &'static Row, args: Args, keys: &mut Keys<'s>) {
+    let (mark, began_ns) = (context.out.mark(), context.clock.now_ns());
+    context.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
+    if let Err(error) = execute(context, row, args, keys) {
+        // It runs again, and counts then.
+        if keys.has_strayed() {
+            return;
+        }
+        record::failed(context, row, &error);
+    }
+    // Commands run by a script have read the clock in the meantime.
+    context.clock.lap();
+    let cost = Cost { nanos: context.clock.now_ns() - began_ns, reply: context.out.len_since(mark) };
+    record::count(context, row, cost);
+    record::ran(context, row, args, cost);
+}
+
+/// Runs a command whose partitions are locked, without recording it. An error has been written as its reply.
+#[inline(always)]
+pub(crate) fn execute<'s>(
+    context: &mut RequestContext<'s, '_>,
+    row: &'static Row,
+    args: Args,
+    keys: &mut Keys<'s>,
+) -> Result<(), CmdError> {
+    let (state, stats, command, mark, pause) =
+        (context.state, context.stats, row.command, context.out.mark(), context.pause);
+    let before = keys.before_command(context.client, command, args);
+    let (client, out, clock) = (&mut *context.client, &mut *context.out, &mut *context.clock);
+    let result =
+        run_bounded(&mut Cx { state, stats, client, keys: &mut *keys, out, clock, pause, command }, args);
+    keys.after_command(context.client, command, args, before, result.is_ok());
+    if let Err(error) = &result {
+        context.out.truncate(mark);
+        context.out.error(error.text());
+    }
+    result
+}
+
+/// Locks the partitions a command needs and records with its keys where each stands among them; `None` if one
+/// is taken.
+#[inline]
+pub(crate) fn enter<'a>(state: &'a State, needs: &mut Needs) -> Option<Held<'a>> {
+    let keyspace = &state.keyspace;
+    match needs {
+        Needs::Nothing => Some(Held::new()),
+        Needs::Keys(routed) => match &mut **routed {
+            [only] => {
+                let guard = keyspace.try_enter(only.partition)?;
+                Some(Held::from_buf([(only.partition, guard)]))
+            }
+            several => enter_several(keyspace, several),
+        },
+        Needs::All => keyspace.try_enter_every(),
+    }
+}
+
+fn enter_several<'a>(keyspace: &'a Keyspace, routed: &mut [Located]) -> Option<Held<'a>> {
+    let wanted: PartitionSet = routed.iter().map(|key| key.partition).collect();
+    let held = keyspace.try_enter_all(wanted.iter())?;
+    routed.iter_mut().for_each(|key| key.held_at = wanted.rank(key.partition));
+    Some(held)
+}

@@ -1,0 +1,471 @@
+//! Blocking commands: how a request starts to wait for a key, is served, and stops waiting.
+//!
+//! A blocking command's function first tries to take something. If there is nothing, it calls [`wait`] and
+//! writes no reply. In a transaction or a script it must not wait and answers at once, as if the time were
+//! up. When another command changes one of the keys, [`serve`] immediately runs the waiting request again,
+//! under the locks it needs, and mails its reply.
+
+use crate::engine::admit::permission;
+use crate::engine::client::{Blocked, Client, ReplyMode, Waiting, WouldWait};
+use crate::engine::context::RequestContext;
+use crate::engine::error::{self, CmdError};
+use crate::engine::keys::{Keys, Routed};
+use crate::engine::record::{self, Cost};
+use crate::engine::table::command::{Cx, Group, flag};
+use crate::engine::table::{self, needs};
+use crate::engine::{parse, run};
+use crate::state::State;
+use crate::state::clients::waiting::Waiter;
+use crate::state::clients::{Mail, Unblock, client_flag};
+use crate::state::keyspace::partition::{DbKey, Partition};
+use crate::state::replication::{Replication, Waits};
+use crate::state::stats::WorkerStats;
+use crate::store::entry::{Entry, ValueRef};
+use crate::store::hasher::hash;
+use crate::store::value::{Object, Stored};
+use crate::text::long_double::LongDouble;
+use hashbrown::HashSet;
+use shoal_protocol::resp::{Args, Output, OwnedArgs};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// The reply to a request that timed out.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Nothing {
+    /// A null array.
+    Array,
+    /// A null.
+    Null,
+    /// A zero.
+    Zero,
+    /// An array of two zeros.
+    Zeros,
+    /// The error that the key is locked.
+    Locked,
+}
+
+impl Nothing {
+    /// Writes this reply.
+    pub fn reply(self, out: &mut Output) {
+        match self {
+            Nothing::Array => out.null_array(),
+            Nothing::Null => out.null(),
+            Nothing::Zero => out.int(0),
+            Nothing::Locked => out.error(error::LOCKED.text()),
+            Nothing::Zeros => {
+                out.array(2);
+                out.int(0);
+                out.int(0);
+            }
+        }
+    }
+}
+
+/// The timeout of a blocking request.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeout {
+    /// The limit; `None` waits for ever.
+    pub limit: Option<Duration>,
+    /// The time after which the request may succeed even if no key has changed. It is then sent again.
+    pub again: Option<Duration>,
+    /// The position of the timeout among the arguments.
+    at: usize,
+    unit: Unit,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Unit {
+    Seconds,
+    Ms,
+}
+
+impl Timeout {
+    /// No limit, and no argument that would name one.
+    pub const NEVER: Timeout = Timeout { limit: None, again: None, at: 0, unit: Unit::Ms };
+
+    /// The deadline if the wait starts now; `None` if there is no limit.
+    pub fn deadline(self) -> Option<Instant> {
+        self.limit.and_then(|limit| Instant::now().checked_add(limit))
+    }
+}
+
+/// Parses the argument at `at` as a timeout in seconds, which may have a fraction; 0 waits for ever.
+pub fn timeout(args: Args, at: usize) -> Result<Timeout, CmdError> {
+    Ok(Timeout { limit: seconds(&args[at])?, again: None, at, unit: Unit::Seconds })
+}
+
+fn seconds(arg: &[u8]) -> Result<Option<Duration>, CmdError> {
+    let Ok(seconds) = parse::float(arg) else {
+        // Redis reads a long double, so it classifies numbers that exceed a double as negative or out of
+        // range.
+        let beyond = LongDouble::parse(arg).is_some_and(LongDouble::is_finite);
+        return Err(match arg.first() {
+            Some(b'-') if beyond => error::NEGATIVE_TIMEOUT,
+            _ if beyond => error::TIMEOUT_OUT_OF_RANGE,
+            _ => error::BAD_TIMEOUT,
+        });
+    };
+    if seconds < 0.0 {
+        return Err(error::NEGATIVE_TIMEOUT);
+    }
+    limit((seconds * 1000.0).ceil() as u64)
+}
+
+/// The limit for a timeout of `ms`; the Unix time at which it ends must fit in 64 bits.
+fn limit(ms: u64) -> Result<Option<Duration>, CmdError> {
+    match i64::try_from(ms).ok().and_then(|ms| ms.checked_add(crate::state::unix_ms())) {
+        Some(_) => Ok((ms > 0).then(|| Duration::from_millis(ms))),
+        None => Err(error::TIMEOUT_OUT_OF_RANGE),
+    }
+}
+
+/// Parses the argument at `at` as a timeout in whole ms; 0 waits for ever.
+pub fn timeout_ms(args: Args, at: usize) -> Result<Timeout, CmdError> {
+    let ms = parse::int(&args[at]).map_err(|_| error::BAD_TIMEOUT_MS)?;
+    let ms = u64::try_from(ms).map_err(|_| error::NEGATIVE_TIMEOUT)?;
+    Ok(Timeout { limit: limit(ms)?, again: None, at, unit: Unit::Ms })
+}
+
+/// Blocks the connection until a change of one of `keys` lets `request` succeed, or until `timeout`.
+///
+/// The caller holds the keys' partitions. Where waiting is not allowed, `nothing` is written at once.
+pub fn wait<'k>(
+    cx: &mut Cx,
+    request: Args,
+    keys: impl IntoIterator<Item = &'k [u8]>,
+    timeout: Timeout,
+    nothing: Nothing,
+) {
+    match &mut cx.client.request.waiting {
+        Waiting::Denied => return nothing.reply(cx.out),
+        Waiting::Served { again } => {
+            *again = true;
+            return;
+        }
+        Waiting::Noted { .. } => {
+            let request = OwnedArgs::from(request);
+            cx.client.request.would_wait = Some(WouldWait { request, timeout: timeout.limit, nothing });
+            return;
+        }
+        Waiting::Allowed => {}
+    }
+    let mut seen = HashSet::new();
+    let all: Vec<Box<[u8]>> = keys.into_iter().filter(|key| seen.insert(*key)).map(Box::from).collect();
+    let row = table::number_of(cx.command);
+    let (client, request) = (&*cx.client, OwnedArgs::from(request));
+    let mut waiter = Waiter::new(&client.shared, &client.user, cx.keys.db, cx.out.proto, row, request, all);
+    (waiter.attempt, waiter.author) =
+        (client.peer().map(|peer| peer.attempt).unwrap_or_default(), client.author);
+    let waiter = Arc::new(waiter);
+    for key in &waiter.keys {
+        cx.keys.with_partition(cx.keys.partition_of(key), |partition| partition.enqueue(&waiter, key));
+    }
+    count(cx.state, cx.client, 1);
+    *cx.client.shared.waiter.lock() = Some(Arc::clone(&waiter));
+    let deadline = timeout.deadline();
+    let again_at = timeout.again.and_then(|again| Instant::now().checked_add(again));
+    cx.client.request.blocked =
+        Some(Blocked { waiter, deadline, again_at, nothing, timeout, is_silent: false });
+}
+
+/// Adds `by` to the number of blocked clients. Clients of other nodes are counted there.
+fn count(state: &State, client: &Client, by: isize) {
+    if !client.shared.is_detached {
+        state.clients.blocked.fetch_add(by as usize, Ordering::Relaxed);
+    }
+}
+
+/// Shortens the wait of a request that was sent again by the time it had already waited.
+pub fn wait_less(client: &mut Client, by: Duration) {
+    if let Some(deadline) = client.request.blocked.as_mut().and_then(|blocked| blocked.deadline.as_mut()) {
+        *deadline = deadline.checked_sub(by).unwrap_or(*deadline).max(Instant::now());
+    }
+}
+
+/// Has a blocked read sent again at once if it now waits for something else than `request` says. The node of its client
+/// then knows the ids that `$` stood for, and no entry is missed if this one dies.
+pub(crate) fn pin_read(client: &Client, request: Args) {
+    let Some(Blocked { waiter, .. }) = &client.request.blocked else { return };
+    let is_read = !table::by_number(waiter.row).command.may_change();
+    if is_read && !waiter.request.as_args().iter().eq(request.iter()) {
+        waiter.send_on();
+    }
+}
+
+/// The request to send again for a blocked one, with the rest of its timeout.
+fn again(blocked: &Blocked) -> OwnedArgs {
+    let Blocked { waiter, deadline, timeout, .. } = blocked;
+    let mut request = OwnedArgs::new();
+    for (at, arg) in waiter.request.as_args().iter().enumerate() {
+        match deadline {
+            Some(deadline) if at == timeout.at => {
+                // A timeout of 0 would wait for ever.
+                let left = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
+                request.push(
+                    match timeout.unit {
+                        Unit::Seconds => left.as_secs_f64().to_string(),
+                        Unit::Ms => left.as_millis().to_string(),
+                    }
+                    .as_bytes(),
+                );
+            }
+            _ => request.push(arg),
+        }
+    }
+    request
+}
+
+/// The value of `key`, one of several keys to take from. A request that has already waited ignores keys of
+/// another type.
+pub fn one_of_several<'k, T: Stored>(
+    keys: &'k mut Keys<'_>,
+    waiting: Waiting,
+    key: &[u8],
+) -> Result<Option<&'k mut T>, CmdError> {
+    match keys.update_as::<T>(key) {
+        Err(wrong) if wrong == error::WRONG_TYPE && waiting.has_waited() => Ok(None),
+        found => found,
+    }
+}
+
+/// Serves the clients that wait for `ready` keys. The caller holds no partition.
+pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
+    let mut ready = VecDeque::from(ready);
+    while let Some((db, key)) = ready.pop_front() {
+        // Thousands may wait for what one of them takes, so look for one waiter at a time, after the last one
+        // that has to wait on.
+        let mut passed: Option<(usize, Arc<Waiter>)> = None;
+        loop {
+            let partition = context.state.keyspace.enter(context.state.keyspace.partition_of(db, &key));
+            let entry = partition.dbs[db].find(hash(&key), &key);
+            let hears = |waiter: &Waiter| is_news(waiter, &key, entry, context.clock.unix_ms);
+            let Some((at, waiter)) = partition.next_waiter(db, &key, passed.as_ref(), hears) else { break };
+            drop(partition);
+            let is_served = waiter.begin() && {
+                ready.extend(serve_one(context, &waiter));
+                waiter.is_over()
+            };
+            if !is_served {
+                passed = Some((at, waiter));
+            }
+        }
+    }
+}
+
+/// Whether the `entry` of `key` may let the waiter's request succeed. This check is a hundred times faster
+/// than running the request.
+fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>, now_ms: i64) -> bool {
+    let command = table::by_number(waiter.row).command;
+    let object = entry.and_then(|entry| match entry.value() {
+        ValueRef::Object(object) => Some(object),
+        _ => None,
+    });
+    // XREADGROUP must answer that its group has gone with the stream.
+    let needs_key = command.flags.has(flag::NEEDS_KEY);
+    match (command.group, object) {
+        (Group::Stream, Some(Object::Stream(found))) => {
+            (command.inspect.has_news)(found, key, waiter.request.as_args())
+        }
+        (Group::Stream, _) => needs_key,
+        (Group::List, object) => matches!(object, Some(Object::List(_))),
+        (Group::SortedSet, object) => matches!(object, Some(Object::ZSet(_))),
+        _ => (command.inspect.is_ready)(entry, now_ms),
+    }
+}
+
+/// Runs a waiter's request; returns the keys that it made ready for others.
+fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
+    let row = table::by_number(waiter.row);
+    let args = waiter.request.as_args();
+    let mut needs = needs::needs(context.state.keyspace.sharding(), waiter.db, row.command, args, None);
+    let mut held = loop {
+        match run::enter(context.state, &mut needs) {
+            Some(held) => break held,
+            None => std::thread::yield_now(),
+        }
+    };
+    // A partition that was handed over must no longer be changed here. And nobody would get what a request takes that has
+    // come again over another link.
+    let is_late = |own: &Replication| own.completions.is_late(waiter.attempt);
+    let may_run =
+        |partition: &Partition| partition.is_led() && !partition.replication.as_deref().is_some_and(is_late);
+    if !held.iter().all(|(_, partition)| may_run(partition)) {
+        waiter.wait_on();
+        waiter.send_on();
+        return Vec::new();
+    }
+    // When the reservation ends, the waiter is served.
+    if let Some((_, partition)) = held.iter_mut().find(|(_, partition)| partition.is_reserved()) {
+        waiter.keys.iter().for_each(|key| partition.with_ledger(|ledger| ledger.defer(waiter.db, key)));
+        waiter.wait_on();
+        return Vec::new();
+    }
+    // A script that pauses may yet undo all changes of its partitions. When it ends, the waiter is served.
+    let paused = held.iter_mut().filter(|(_, partition)| partition.is_paused);
+    if let Some(uncommitted) = paused.filter_map(|(_, partition)| partition.uncommitted.as_mut()).next() {
+        uncommitted.deferred.extend(waiter.keys.iter().map(|key| (waiter.db, key[..].into())));
+        waiter.wait_on();
+        return Vec::new();
+    }
+    let began_ns = context.clock.now_ns();
+    let mut out = Output::new(waiter.proto);
+    let mut client = Client::new(Arc::clone(&waiter.client), Arc::clone(&waiter.user));
+    (client.db, client.author) = (waiter.db, waiter.author);
+    client.request.waiting = Waiting::Served { again: false };
+    let mut keys =
+        Keys::new(context.state, context.stats, held, Routed::new(), waiter.db, context.clock.unix_ms);
+    let (state, stats) = (context.state, context.stats);
+    let (client_ref, clock) = (&mut client, &mut *context.clock);
+    let mut cx = Cx {
+        state,
+        stats,
+        client: client_ref,
+        keys: &mut keys,
+        out: &mut out,
+        clock,
+        pause: None,
+        command: row.command,
+    };
+    // The user's rights may have changed since the request was blocked.
+    let counts = &stats.commands[row.id];
+    let admitted = permission::admit_waiting(state, cx.client, row, args);
+    let is_admitted = admitted.is_ok();
+    let result = admitted.and_then(|()| crate::engine::reply::run_bounded(&mut cx, args));
+    keys.note_effects(row.command, args);
+    if keys.dirty > 0 && state.upstreams.is_on() {
+        keys.remove_all_upstream(row.command, args, true, &client.request.fetches);
+    }
+    let mut waits = Waits::default();
+    let waits_on = || result == Err(error::WRONG_TYPE) && !row.command.flags.has(flag::NEEDS_KEY);
+    let again = matches!(client.request.waiting, Waiting::Served { again: true }) || waits_on();
+    if again {
+        waiter.wait_on();
+        return keys.leave(&mut waits);
+    }
+    let is_counted = !waiter.client.has_flag(client_flag::REPORTS);
+    if let Err(error) = result {
+        out.clear();
+        out.error(error.text());
+        if is_counted {
+            state.count_error(stats, error.text());
+            let count = if is_admitted { &counts.failed } else { &counts.rejected };
+            count.add(1);
+        }
+    }
+    if is_admitted && is_counted {
+        context.clock.lap();
+        let cost = Cost { nanos: context.clock.now_ns() - began_ns, reply: out.len() };
+        stats.note_calls(row.id, 1, cost.nanos);
+        record::served(state, stats, &waiter.client, row, args, cost);
+        crate::engine::record::hot_keys::count(state, &waiter.client, row.command, args, cost);
+    }
+    for key in &waiter.keys {
+        keys.with_partition(keys.partition_of(key), |partition| partition.dequeue(waiter, key));
+    }
+    waiter.served();
+    if waiter.attempt.request != 0 {
+        keys.record(waiter.attempt, &out);
+    }
+    let ready = keys.leave(&mut waits);
+    waiter.client.send(Mail::Unblocked { reply: out.take_bytes(), waits });
+    ready
+}
+
+/// Removes a cancelled waiter from its queues, now or soon. The caller holds no partition.
+pub fn leave_queues(state: &State, waiter: &Arc<Waiter>) {
+    for (at, key) in waiter.keys.iter().enumerate() {
+        let (number, waiter) = (state.keyspace.partition_of(waiter.db, key), Arc::clone(waiter));
+        state.keyspace.work_in(number, move |partition| partition.dequeue(&waiter, &waiter.keys[at]));
+    }
+}
+
+/// Marks a connection as no longer blocked, once its waiter was served or has left its queues.
+pub fn end(state: &State, client: &mut Client) {
+    if client.request.blocked.take().is_some() {
+        *client.shared.waiter.lock() = None;
+        count(state, client, -1);
+    }
+}
+
+/// Ends the wait of a connection whose request must be sent again, and stores that request in `client`.
+pub fn ask_again(state: &State, client: &mut Client) {
+    if let Some(blocked) = &client.request.blocked {
+        leave_queues(state, &blocked.waiter);
+        client.request.again = Some(again(blocked));
+        if blocked.is_silent && client.replies == ReplyMode::On {
+            client.replies = ReplyMode::Skip;
+        }
+        end(state, client);
+    }
+}
+
+/// Ends a wait that is [due](Blocked::due): writes the reply to a request without result, which counts as a
+/// call, or has the request sent again. False if the request is being served at this moment.
+pub fn end_due(state: &State, stats: &WorkerStats, client: &mut Client, out: &mut Output) -> bool {
+    let Some(blocked) = &client.request.blocked else { return true };
+    if !blocked.waiter.cancel() {
+        return false;
+    }
+    if blocked.deadline.is_none_or(|deadline| Instant::now() < deadline) {
+        ask_again(state, client);
+        return true;
+    }
+    if !client.report.is_on() {
+        stats.note_calls(blocked.waiter.row, 1, 0);
+    }
+    if !blocked.is_silent {
+        blocked.nothing.reply(out);
+    }
+    leave(state, client);
+    true
+}
+
+/// Writes the reply to a request whose wait CLIENT UNBLOCK ends.
+pub fn answer_unblocked(
+    state: &State,
+    stats: &WorkerStats,
+    how: Unblock,
+    nothing: Nothing,
+    out: &mut Output,
+) {
+    match how {
+        Unblock::TimeUp => nothing.reply(out),
+        Unblock::Error => {
+            out.error(error::UNBLOCKED.text());
+            state.count_error(stats, error::UNBLOCKED.text());
+        }
+    }
+}
+
+/// Cancels a connection's wait; false if the request is being served at this moment.
+pub fn cancel(state: &State, client: &mut Client) -> bool {
+    let Some(blocked) = &client.request.blocked else { return true };
+    let cancelled = blocked.waiter.cancel();
+    if cancelled {
+        leave(state, client);
+    }
+    cancelled
+}
+
+/// Ends the wait of a connection whose waiter has been cancelled.
+pub fn leave(state: &State, client: &mut Client) {
+    if let Some(blocked) = &client.request.blocked {
+        leave_queues(state, &blocked.waiter);
+        end(state, client);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_must_end_in_time() {
+        assert_eq!(limit(0), Ok(None));
+        assert_eq!(limit(20), Ok(Some(Duration::from_millis(20))));
+        assert_eq!(limit(i64::MAX as u64), Err(error::TIMEOUT_OUT_OF_RANGE));
+        assert_eq!(limit(u64::MAX), Err(error::TIMEOUT_OUT_OF_RANGE));
+    }
+}

@@ -1,0 +1,45 @@
+//! The queue of a connection's MULTI, its end, and the keys that it watches.
+
+use crate::engine::client::{Client, Watching};
+use crate::engine::context::{Flow, RequestContext};
+use crate::engine::keys::Keys;
+use crate::engine::table::Row;
+use crate::engine::table::needs::selected;
+use crate::state::State;
+use shoal_protocol::resp::{Args, OwnedArgs};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Adds a request to the transaction that the client is queueing.
+#[inline(never)]
+pub(in crate::engine) fn queue(context: &mut RequestContext, row: &'static Row, args: Args) -> Flow {
+    let multi = context.client.multi.as_mut().expect("it is queueing");
+    multi.db = selected(context.state, row.command, args).unwrap_or(multi.db);
+    let owned = OwnedArgs::from(args);
+    multi.bytes += owned.memory();
+    multi.queue.push((row, owned));
+    context.out.simple("QUEUED");
+    Flow::Next
+}
+
+/// Discards the queued transaction and all watches.
+pub fn leave(state: &State, client: &mut Client) {
+    client.multi = None;
+    end_watches(state, std::mem::take(&mut client.watching));
+}
+
+/// Whether no watched key has changed or expired since WATCH. The caller must hold the partitions of these
+/// keys.
+pub fn watches_hold(watching: &Watching, keys: &Keys<'_>) -> bool {
+    let unchanged = |flag: &AtomicBool| !flag.load(Ordering::Relaxed);
+    unchanged(&watching.changed) && watching.keys.iter().all(|(db, key)| !keys.is_expired_in(*db, key))
+}
+
+/// Removes the watches of a connection, possibly with a delay. The caller must not hold a partition.
+pub fn end_watches(state: &State, watching: Watching) {
+    for (db, key) in watching.keys {
+        let changed = Arc::clone(&watching.changed);
+        let number = state.keyspace.partition_of(db, &key);
+        state.keyspace.work_in(number, move |partition| partition.unwatch(db, &key, &changed));
+    }
+}

@@ -1,0 +1,446 @@
+//! A run of a script: what the script may do to the node, and how its commands run.
+//!
+//! A script's commands run one after another. With the claim, on a single node, the script locks the partitions that
+//! they need. Otherwise it is confined to those of its declared keys, and given up if it *strays* from them
+//! (`scripted.rs`). In a distributed transaction it passes its commands on ([`Remote`]). The restrictions of a run
+//! (read-only, out of memory) are checked for each command, in Redis's order and with Redis's errors.
+
+use crate::config::id;
+use crate::engine::admit;
+use crate::engine::admit::permission;
+use crate::engine::client::Waiting;
+use crate::engine::context::RequestContext;
+use crate::engine::error::{self, CmdError};
+use crate::engine::keys::Stray;
+use crate::engine::place::distributed::runs_script;
+use crate::engine::table::command::{Command, Cx, flag};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::needs::{is_keyless, reach};
+use crate::engine::table::{self, Row, rename};
+use crate::engine::{record, run};
+use crate::script::shebang::ScriptFlags;
+use crate::script::shebang::script_flags;
+use crate::script::stateful::Stateful;
+use crate::script::{Host, Style, Verdict, Vm};
+use crate::state::State;
+use crate::state::keyspace::partition::slot;
+use crate::state::scripts::{Claim, Machines, Running, Slow};
+use crate::state::stats::WorkerStats;
+use crate::state::transaction::Expect;
+use crate::text::number::parse_i64;
+use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
+use std::borrow::Cow;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// How much time may pass before the script's duration is checked again, in ns.
+const LOOK_NS: u64 = 5_000_000;
+/// What a script is told whose run is given up. No client sees this.
+pub(crate) const GIVEN_UP: &str = "The script starts again.";
+
+/// The distributed transaction that runs a script's commands on keys. `suspend` lets others run until the script's task
+/// is woken.
+pub(crate) trait Remote {
+    /// The machines in which the script runs.
+    fn machines(&self) -> &Machines;
+    /// Whether the transaction has borrowed `library`.
+    fn has_borrowed(&self, library: &Arc<Stateful>) -> bool;
+    /// Runs a command; returns its reply and how long it ran in ns, unless it was only queued.
+    fn call(&self, call: RemoteCall, suspend: &dyn Fn()) -> Result<Option<(Vec<u8>, u64)>, Ended>;
+    /// Lets others run for a moment. `is_slow` says that the script has exceeded its time limit.
+    fn pause(&self, is_slow: bool, suspend: &dyn Fn()) -> Result<(), Ended>;
+    /// How long the script has waited for other transactions, in ms.
+    fn waited_ms(&self) -> i64;
+}
+
+/// A command of a script for [`Remote::call`].
+pub(crate) struct RemoteCall<'a> {
+    pub(crate) row: &'static Row,
+    pub(crate) args: Args<'a>,
+    pub(crate) db: usize,
+    pub(crate) proto: Proto,
+    pub(crate) expect: Expect,
+    /// Whether it is refused by a node that is out of memory.
+    pub(crate) needs_memory: bool,
+}
+
+/// The attempt to run a script is over, and the script has to end.
+pub(crate) struct Ended;
+
+/// The machines for a script, which may be part of a distributed transaction, on the worker with these `stats`.
+#[inline]
+pub(crate) fn machines<'a>(
+    state: &'a State,
+    stats: &WorkerStats,
+    remote: &'a Option<Rc<dyn Remote>>,
+) -> &'a Machines {
+    remote.as_ref().map_or_else(|| state.scripts.of_worker(stats.worker), |remote| remote.machines())
+}
+
+/// Takes the claim for a run that needs it and lacks it. If another request has it, the run is given up.
+fn claim<'s>(cx: &mut Cx<'s, '_>) -> Result<Option<Claim<'s>>, Ended> {
+    if !cx.keys.lacks_claim() {
+        return Ok(None);
+    }
+    let claim = cx.state.scripts.try_claim();
+    if claim.is_none() {
+        cx.keys.stray(Stray::Claim);
+    }
+    claim.map(Some).ok_or(Ended)
+}
+
+/// A script to run.
+pub struct Script<'a> {
+    /// Its virtual machine.
+    pub vm: &'a Vm,
+    /// The compiled function.
+    pub function: &'a mlua::RegistryKey,
+    /// Its name in errors: a digest, or a function's name.
+    pub name: &'a str,
+    /// Its declared flags.
+    pub flags: ScriptFlags,
+    /// How it receives keys and arguments.
+    pub style: Style,
+    /// Whether a read-only command called it.
+    pub read_only: bool,
+}
+
+/// The keys and arguments of `EVAL script numkeys key ... arg ...`.
+pub fn split<'a>(args: Args<'a>, not_a_number: &CmdError) -> Result<(Args<'a>, Args<'a>), CmdError> {
+    let count = parse_i64(&args[2]).ok_or_else(|| not_a_number.clone())?;
+    if count > args.len() as i64 - 3 {
+        return Err(CmdError::new("ERR Number of keys can't be greater than number of args"));
+    }
+    let Ok(count) = usize::try_from(count) else {
+        return Err(CmdError::new("ERR Number of keys can't be negative"));
+    };
+    Ok((args.from(3).first(count), args.from(3 + count)))
+}
+
+/// Shows a script to the monitors: before its commands, which are shown as they run, and even if it cannot run.
+pub fn show(cx: &Cx, request: Args) {
+    if cx.state.monitors.any() && !cx.client.is_peer() {
+        record::monitor(cx.state, cx.client, cx.command, request);
+    }
+}
+
+/// Runs a script and writes its result as the reply.
+pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) -> Result<(), CmdError> {
+    let flags = script.flags;
+    if !flags.compatible {
+        admit::script::declared(cx, flags, script.read_only, request)?;
+    }
+    if !cx.keys.is_tentative() {
+        cx.keys.grow_as_needed(cx.client.known());
+    }
+    let (state, remote) = (cx.state, cx.keys.remote());
+    let running = state.scripts.begin();
+    let (db, waiting, began_ms) = (cx.client.db, cx.client.request.waiting, cx.clock.unix_ms);
+    let looked_ns = cx.clock.now_ns();
+    cx.client.request.waiting = Waiting::Denied;
+    cx.client.request.in_script = true;
+    let mut reply = std::mem::take(cx.out);
+    let one_slot = !flags.compatible && !flags.allow_cross_slot && state.config.flag(id::CLUSTER_ENABLED);
+    let mut run = Run {
+        cx,
+        running,
+        remote,
+        proto: Proto::Resp2,
+        read_only: script.read_only || flags.no_writes,
+        allow_oom: !flags.compatible && flags.allow_oom,
+        one_slot,
+        slot: keys.get(0).filter(|_| one_slot).map(slot),
+        began_ms,
+        looked_ns,
+        script,
+        request,
+    };
+    let ended =
+        script.vm.call(&mut run, script.function, script.name, script.style, (keys, args), &mut reply);
+    drop(run);
+    *cx.out = reply;
+    cx.client.request.waiting = waiting;
+    cx.client.request.in_script = false;
+    cx.client.select(db);
+    cx.keys.db = db;
+    ended.map_err(|failure| CmdError::of_script(failure.text, failure.counted))
+}
+
+/// A script's access to the node while it runs.
+struct Run<'x, 's, 'c> {
+    cx: &'x mut Cx<'s, 'c>,
+    running: Running<'s>,
+    remote: Option<Rc<dyn Remote>>,
+    proto: Proto,
+    read_only: bool,
+    allow_oom: bool,
+    /// Whether all keys must hash to the same slot.
+    one_slot: bool,
+    /// The slot of the first key, if so.
+    slot: Option<u16>,
+    began_ms: i64,
+    /// The clock reading at the last check of the duration.
+    looked_ns: u64,
+    script: &'x Script<'x>,
+    request: Args<'x>,
+}
+
+impl Run<'_, '_, '_> {
+    /// Checks whether the script may run a command now, and returns its row.
+    fn admit(&mut self, args: Args) -> Result<&'static Row, Cow<'static, str>> {
+        let Some(row) = table::find_any_count(args) else {
+            return Err("ERR Unknown command called from script".into());
+        };
+        let command = row.command;
+        if !command.takes(args.len()) {
+            return Err("ERR Wrong number of args calling command from script".into());
+        }
+        if command.flags.has(flag::NOSCRIPT) && !self.cx.state.scripts.may_run_all() {
+            return Err("ERR This Redis command is not allowed from script".into());
+        }
+        permission::admit_scripted(self.cx.state, self.cx.client, row, args)?;
+        if self.read_only && command.flags.any(flag::WRITE | flag::MAY_REPLICATE) {
+            return Err("ERR Write commands are not allowed from read-only scripts.".into());
+        }
+        if command.flags.has(flag::WRITE) {
+            admit::script::write(self.cx, command, args, self.needs_memory(row), self.running.has_written())
+                .map_err(|error| String::from_utf8_lossy(error.text()).into_owned())?;
+        }
+        if self.one_slot {
+            self.stay_in_slot(row, args)?;
+        }
+        Ok(row)
+    }
+
+    /// Whether a command is refused if memory is used up: a script that has written is not stopped halfway.
+    fn needs_memory(&self, row: &Row) -> bool {
+        !self.allow_oom && row.command.flags.has(flag::DENYOOM) && !self.running.has_written()
+    }
+
+    /// Refuses keys that hash to another slot than the first.
+    fn stay_in_slot(&mut self, row: &Row, args: Args) -> Result<(), &'static str> {
+        let mut stays = true;
+        for spec in row.command.keys {
+            spec.visit(args, &mut |at| {
+                let own = slot(&args[at]);
+                stays &= *self.slot.get_or_insert(own) == own;
+            });
+        }
+        if stays {
+            Ok(())
+        } else {
+            Err("ERR Script attempted to access keys that do not hash to the same slot")
+        }
+    }
+
+    /// Runs a command. `expect` says what the script needs to know of it.
+    fn run(&mut self, args: Args, expect: Expect, out: &mut Output) -> Result<(), String> {
+        if self.cx.keys.has_strayed() {
+            return Err(GIVEN_UP.into());
+        }
+        let Ok(own) = rename::resolve(&self.cx.state.config, args) else {
+            return Err("ERR Unknown command called from script".into());
+        };
+        let args = own.as_ref().map_or(args, OwnedArgs::as_args);
+        let row = self.admit(args).inspect_err(|error| {
+            record::error(self.cx.state, self.cx.stats, self.cx.client, error.as_bytes(), false);
+            if let Some(row) = table::find_any_count(args) {
+                record::rejected(self.cx.stats, self.cx.client, row);
+            }
+        })?;
+        let (command, needs_memory) = (row.command, self.needs_memory(row));
+        let is_remote = self.remote.is_some() && self.cx.pause.is_some() && !is_keyless(command);
+        if !is_remote && !self.hold_partitions(row, args) {
+            self.cx.keys.stray(Stray::Partition);
+            return Err(GIVEN_UP.into());
+        }
+        // INFO and the like wait for each partition in turn.
+        let waits = table::is_whole(command) && is_keyless(command);
+        let _claim = if waits { claim(self.cx).map_err(|Ended| GIVEN_UP)? } else { None };
+        if command.flags.has(flag::WRITE) {
+            self.running.note_write();
+        }
+        let cx = &mut *self.cx;
+        let (state, stats, db, pause) = (cx.state, cx.stats, cx.client.db, cx.pause);
+        let mut context =
+            RequestContext { state, stats, client: &mut *cx.client, out, clock: &mut *cx.clock, pause: None };
+        let Some((remote, suspend)) = self.remote.as_ref().zip(pause).filter(|_| is_remote) else {
+            run::inner(&mut context, row, args, &mut *cx.keys);
+            return Ok(());
+        };
+        let call = RemoteCall { row, args, db, proto: context.out.proto, expect, needs_memory };
+        let reply = remote.call(call, suspend).inspect_err(|Ended| cx.keys.stray(Stray::Partition));
+        note_remote(&mut context, row, args, reply.map_err(|Ended| GIVEN_UP)?);
+        Ok(())
+    }
+
+    /// Has the partitions that a command needs locked; false if the script may not have them, or is killed meanwhile.
+    #[inline]
+    fn hold_partitions(&mut self, row: &Row, args: Args) -> bool {
+        let (keys, keyspace) = (&mut *self.cx.keys, &self.cx.state.keyspace);
+        match args.get(row.only_key) {
+            Some(key) if row.only_key > 0 && keys.route_only(key) => return true,
+            _ => keys.forget_routed(),
+        }
+        let needed = reach(keyspace.sharding(), self.cx.client.db, keyspace.databases(), row.command, args);
+        needed.iter().all(|partition| {
+            self.cx.keys.holds(partition) || !self.cx.keys.is_tentative() && self.await_partition(partition)
+        })
+    }
+
+    /// Locks another partition. A long script may have it: the wait counts as running time, so this one pauses, too.
+    fn await_partition(&mut self, partition: u8) -> bool {
+        let mut goes_on = true;
+        while goes_on && !self.cx.keys.try_hold(partition) {
+            self.running.note_waiting(true);
+            self.cx.clock.lap();
+            goes_on = self.interrupt() == Verdict::Continue;
+        }
+        self.running.note_waiting(false);
+        goes_on
+    }
+
+    /// Records that the script has exceeded its time limit, if it has; returns whether that is new.
+    fn note_overrun(&mut self) -> bool {
+        let cx = &mut *self.cx;
+        let threshold = cx.state.config.int(id::BUSY_REPLY_THRESHOLD);
+        let waited_ms = self.remote.as_ref().map_or(0, |remote| remote.waited_ms());
+        let ran_ms = cx.clock.unix_ms - self.began_ms - waited_ms;
+        if self.running.has_overrun() || threshold <= 0 || ran_ms < threshold {
+            return false;
+        }
+        let is_function = self.script.style == Style::Function;
+        tracing::warn!(
+            "Slow script detected: still in execution after {ran_ms} milliseconds. You can try killing the script using the {} \
+             command. Script name is: {}.",
+            if is_function { "FUNCTION KILL" } else { "SCRIPT KILL" },
+            self.script.name,
+        );
+        let (name, request) = (self.script.name.to_string(), OwnedArgs::from(self.request));
+        self.running.overrun(Slow { is_function, name, request, began_ms: self.began_ms });
+        true
+    }
+}
+
+/// Writes and counts the `reply` to a command that a distributed transaction has run, or queued.
+fn note_remote(context: &mut RequestContext, row: &Row, args: Args, reply: Option<(Vec<u8>, u64)>) {
+    let (bytes, nanos) = reply.unwrap_or_else(|| (b"+OK\r\n".to_vec(), 0));
+    context.out.raw(&bytes);
+    record::answered(context, row, args, &bytes, nanos, false);
+    record::show_scripted(context.state, context.client.db, row.command, args);
+}
+
+impl Host for Run<'_, '_, '_> {
+    fn is_script(&self) -> bool {
+        true
+    }
+
+    fn call(&mut self, args: Args<'_>, out: &mut Output) -> Result<(), String> {
+        self.run(args, Expect::Reply, out)
+    }
+
+    fn call_unread(&mut self, args: Args<'_>, raises: bool, out: &mut Output) -> Result<(), String> {
+        self.run(args, if raises { Expect::Success } else { Expect::Nothing }, out)
+    }
+
+    fn may_run(&mut self, args: Args<'_>) -> Option<bool> {
+        let row = table::find_any_count(args)?;
+        Some(permission::check(self.cx.state, &self.cx.client.user, self.cx.client.db, row, args).is_ok())
+    }
+
+    fn proto(&self) -> Proto {
+        self.proto
+    }
+
+    fn set_proto(&mut self, proto: Proto) {
+        self.proto = proto;
+    }
+
+    fn log(&mut self, level: i64, text: &str) {
+        log(level, text);
+    }
+
+    fn count_error(&mut self, text: &[u8]) {
+        record::error(self.cx.state, self.cx.stats, self.cx.client, text, true);
+    }
+
+    fn is_due(&self) -> bool {
+        self.cx.clock.now_ns() - self.looked_ns > LOOK_NS
+            || self.cx.keys.has_strayed()
+            || self.running.is_killed()
+    }
+
+    fn interrupt(&mut self) -> Verdict {
+        self.looked_ns = self.cx.clock.now_ns();
+        self.cx.clock.look();
+        // Pause only from the second check on: by then, requests that began before the node was known to be
+        // busy are done.
+        let is_slow = !self.note_overrun() && self.running.has_overrun();
+        let cx = &mut *self.cx;
+        let goes_on = !cx.keys.has_strayed()
+            && match (&self.remote, cx.pause) {
+                (Some(remote), Some(suspend)) => remote.pause(is_slow, suspend).is_ok(),
+                // Another node may serve the keys afterwards.
+                (None, Some(pause)) if is_slow => cx.keys.pause(pause),
+                _ => true,
+            };
+        if !goes_on {
+            cx.keys.stray(Stray::Partition);
+            return Verdict::Kill(GIVEN_UP);
+        }
+        if !self.running.is_killed() {
+            return Verdict::Continue;
+        }
+        match self.script.style {
+            Style::Script => Verdict::Kill("Script killed by user with SCRIPT KILL."),
+            Style::Function => Verdict::Kill("Script killed by user with FUNCTION KILL."),
+        }
+    }
+}
+
+/// Writes a line of a script's log; `level` is a script's log level.
+pub fn log(level: i64, text: &str) {
+    match level {
+        0 => tracing::debug!("{text}"),
+        1 | 2 => tracing::info!("{text}"),
+        _ => tracing::warn!("{text}"),
+    }
+}
+
+/// The error for other clients while a script exceeds its time. Clients of other nodes are told which node is
+/// busy.
+pub fn busy(state: &State, is_proxy: bool) -> CmdError {
+    let is_function = state.scripts.slow(|slow| slow.is_some_and(|(slow, _)| slow.is_function));
+    let cluster = &state.cluster;
+    let at = if is_proxy { format!(" at node {}", cluster.map().name(cluster.me())) } else { String::new() };
+    error::busy(&at, if is_function { "FUNCTION" } else { "SCRIPT" })
+}
+
+/// The error for a request on keys that a script of another node holds, which exceeds its time.
+pub(crate) fn busy_elsewhere() -> CmdError {
+    error::busy(" on these keys", "SCRIPT")
+}
+
+/// Whether a request runs a script that is declared as read-only.
+pub(crate) fn promises_no_writes(state: &State, command: &Command, args: Args) -> bool {
+    let flags = if !runs_script(command) {
+        None
+    } else if command.is(Fact::CallsDigest) {
+        let scripts = state.scripts.eval();
+        scripts.as_ref().and_then(|scripts| scripts.find(&args[1])).map(|(_, script)| script.flags)
+    } else if command.is(Fact::CallsFunction) {
+        let libraries = state.scripts.functions();
+        let name = std::str::from_utf8(&args[1]).unwrap_or_default();
+        libraries.as_ref().and_then(|libraries| libraries.find(name)).map(|function| function.flags)
+    } else {
+        script_flags(&args[1]).ok().map(|(flags, _)| flags)
+    };
+    flags.is_some_and(|flags| flags.no_writes)
+}
+
+/// Whether a request is to run a script by a digest that is unknown on this node.
+pub(crate) fn is_unknown(state: &State, command: &Command, args: Args) -> bool {
+    command.is(Fact::CallsDigest)
+        && args[1].len() == 40
+        && state.scripts.eval().as_ref().is_none_or(|scripts| scripts.find(&args[1]).is_none())
+}

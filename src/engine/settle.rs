@@ -1,0 +1,134 @@
+//! The stage that ends a request: it unlocks the partitions, and notes what must hold before the reply may leave. The
+//! connection waits for these [`Conditions`], and repairs the replies if they fail (`unconfirmed.rs`).
+
+pub(crate) mod unconfirmed;
+
+use super::client::{Caller, ReplyMode};
+use super::context::RequestContext;
+use super::keys::Keys;
+use super::place;
+use super::run::blocking;
+use super::table::Row;
+use super::table::facts::Fact;
+use crate::state::cluster::{LeaseCheck, SettingsProposal};
+use crate::state::replication::Waits;
+use crate::state::replication::completions::Attempt;
+use shoal_protocol::resp::Mark;
+use std::sync::Arc;
+
+/// What must hold before replies may be sent.
+#[derive(Default)]
+pub struct Conditions {
+    /// What replicas must acknowledge.
+    pub waits: Waits,
+    /// Changes that all nodes must have agreed on.
+    pub asked: Vec<Arc<SettingsProposal>>,
+    /// The version of this node's subscriptions that other nodes must know.
+    pub interest: Option<u64>,
+    /// The lease under which data was read.
+    pub lease: LeaseCheck,
+}
+
+impl Conditions {
+    /// Whether there are none.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.waits.is_empty() && self.asked.is_empty() && self.interest.is_none() && !self.lease.is_due
+    }
+
+    /// Adds those of further replies.
+    pub fn append(&mut self, more: Conditions) {
+        self.waits.append(more.waits);
+        self.asked.extend(more.asked);
+        self.interest = self.interest.max(more.interest);
+        self.lease.is_due |= more.lease.is_due;
+    }
+}
+
+/// Ends a request whose command has run with these `keys`.
+#[inline(always)]
+pub(super) fn answer(context: &mut RequestContext, row: &Row, keys: &mut Keys) {
+    if let Caller::Peer(peer) = &mut context.client.caller {
+        peer.refused |= keys.is_uncovered();
+        if row.only_key == 0 && peer.cover.is_some() {
+            place::end_whole(context);
+        }
+    }
+    unlock(context, keys);
+    end_caching(context, row);
+}
+
+/// Records the answer to a peer's request, which is all of the output, and [releases](release) the partitions.
+#[inline(always)]
+pub(crate) fn unlock(context: &mut RequestContext, keys: &mut Keys) {
+    // A request that waits has no answer yet, whatever it has changed.
+    if let Caller::Peer(peer) = &context.client.caller
+        && peer.attempt.request != 0
+        && context.client.request.blocked.is_none()
+    {
+        let is_followed = peer.attempt.is_followed && !peer.refused;
+        keys.record(Attempt { is_followed, ..peer.attempt }, context.out);
+    }
+    release(context, keys);
+}
+
+/// Unlocks the partitions and serves the clients that waited for the changed keys.
+#[inline(always)]
+pub(super) fn release(context: &mut RequestContext, keys: &mut Keys) {
+    // Commands on whole partitions have already unlocked them.
+    context.client.conditions.lease.is_due |=
+        context.state.cluster.is_on() && (keys.is_holding() || keys.dirty > 0);
+    if let Some(ready) = keys.unlock(&mut context.client.conditions.waits) {
+        blocking::serve(context, ready);
+    }
+    context.state.settle_tracking();
+}
+
+/// CLIENT CACHING applies only to the next command or transaction, other CLIENT commands not counted.
+#[inline]
+pub(super) fn end_caching(context: &mut RequestContext, row: &Row) {
+    if let Some(tracked) = &mut context.client.tracking
+        && context.client.multi.is_none()
+        && !row.is(Fact::KeepsCaching)
+    {
+        tracked.caching = false;
+    }
+}
+
+/// The reply to one request: where it begins in the output, and among the forwarded requests.
+pub(super) struct Reply {
+    mark: Mark,
+    asked: usize,
+}
+
+impl Reply {
+    #[inline(always)]
+    pub(super) fn begin(context: &RequestContext) -> Reply {
+        Reply { mark: context.out.mark(), asked: context.client.pipeline.forwarded.len() }
+    }
+
+    /// Drops it if the client does not want it (CLIENT REPLY). The answers to subscribing are messages, and stay.
+    #[inline(always)]
+    pub(super) fn end(self, context: &mut RequestContext, row: Option<&Row>) {
+        if context.client.replies != ReplyMode::On {
+            self.take_back(context, row);
+        }
+    }
+
+    #[cold]
+    fn take_back(self, context: &mut RequestContext, row: Option<&Row>) {
+        let client = &mut *context.client;
+        if !row.is_some_and(|row| row.is(Fact::Subscribes)) {
+            context.out.truncate(self.mark);
+            for request in &mut client.pipeline.forwarded[self.asked..] {
+                (request.is_silent, request.mark) = (true, self.mark);
+            }
+            client.request.blocked.iter_mut().for_each(|blocked| blocked.is_silent = true);
+        }
+        client.replies = match client.replies {
+            ReplyMode::SkipNext => ReplyMode::Skip,
+            ReplyMode::Skip => ReplyMode::On,
+            lasting @ (ReplyMode::On | ReplyMode::Off) => lasting,
+        };
+    }
+}

@@ -1,0 +1,137 @@
+//! What sets a few commands apart, beyond what COMMAND INFO tells. The stages ask a row for these facts and never compare its
+//! name, so a new command needs only its row.
+
+use crate::store::types::list::End;
+use crate::store::types::zset::ZSet;
+use shoal_protocol::resp::Args;
+use std::ops::Range;
+
+/// Something that is true of a command.
+#[derive(Clone, Copy)]
+pub(crate) enum Fact {
+    /// Selects the database that it names.
+    Selects,
+    /// Swaps the databases that it names.
+    Swaps,
+    /// Removes all keys of its databases.
+    Flushes,
+    /// Its argument after the subcommand names a cache, whose database it uses.
+    NamesCache,
+    /// Removes that cache, whose keys must go first.
+    DropsCache,
+    /// Watches its keys.
+    Watches,
+    /// Sends its keys to another server. It reads and removes them by other commands, wherever they are.
+    Transfers,
+    /// Runs in slices, outside transactions and scripts.
+    Sliced,
+    /// Calls a script by its digest.
+    CallsDigest,
+    /// Calls a function of a library.
+    CallsFunction,
+    /// Reads strings and nothing else, so it may get stale ones.
+    ReadsStrings,
+    /// Changes keys that COMMAND INFO calls read-only, as in Redis.
+    ChangesReadKeys,
+    /// Uses versions, locks or tags. So it is never a plain write, and memcached cannot run it.
+    UsesExtras,
+    /// Needs no more of a key than memcached has, although it works on all types.
+    FitsItems,
+    /// A replica cannot answer it, although it only reads.
+    NeedsPrimary,
+    /// Reads the partition of an argument that is no key.
+    NamesPartition,
+    /// Cluster-aware clients send it to every node and combine the answers themselves.
+    AskedOfEachNode,
+    /// CLUSTER EACH may run it.
+    RunsOnEach,
+    /// Its reply is the same on any node and for any client.
+    Anywhere,
+    /// Fails while writes do, as clients check a server's health with it.
+    HealthCheck,
+    /// Subscribes or unsubscribes. It answers with messages, which are sent even if the client has disabled replies.
+    Subscribes,
+    /// Is allowed on a RESP2 connection with subscriptions.
+    WhileSubscribed,
+    /// Unblocks another client.
+    Unblocks,
+    /// Does not use up CLIENT CACHING.
+    KeepsCaching,
+    /// In proxy mode, it need not wait for the replies to earlier requests.
+    AheadOfProxied,
+    /// It exists on `sentinel-port`.
+    OfSentinel,
+    /// It does not, although its container does.
+    NotOfSentinel,
+}
+
+/// What proxy mode does with a command.
+#[derive(Clone, Copy)]
+pub(crate) enum InProxy {
+    /// What follows from its keys and its spread.
+    ByKeys,
+    /// This node answers it.
+    Answered,
+    /// The servers answer it, although it has no keys.
+    Passed,
+    /// It is refused, for this reason.
+    Refused(&'static str),
+    /// It is refused if its arguments are such.
+    RefusedIf(fn(Args) -> bool, &'static str),
+}
+
+impl InProxy {
+    /// For commands that write out all keys.
+    pub(crate) const INCOMPLETE: InProxy = InProxy::Refused("it would leave out the servers' keys");
+}
+
+/// Which part of a large value a command may change in place, so that only this is saved for an undo (`keys/undo/part.rs`).
+#[derive(Clone, Copy)]
+pub(crate) enum Edit {
+    /// Any. The whole value is saved, which is slow and right. Of a hash, only the fields among the arguments.
+    Any,
+    /// Nothing but the length of a string.
+    Append,
+    /// The bytes at an offset.
+    Bytes,
+    /// The bit at an offset.
+    Bit,
+    /// The bit fields among the arguments.
+    BitFields,
+    /// The fields of a hash, which alternate with their values.
+    Pairs,
+    /// The members among the arguments.
+    Members,
+    /// The members that the command draws, and saves itself.
+    Drawn,
+    /// The members of a sorted set that have these ranks.
+    Ranks(fn(Args, &ZSet) -> Option<Range<usize>>),
+    /// An end to which it adds.
+    Push(End),
+    /// An end from which it takes. The lowest scores are at the front.
+    Pop(End),
+    /// The end that the request names after its keys, from which it takes.
+    PopNamed,
+    /// The ends that the request names, between which it moves an element.
+    Move,
+    /// The back of its source, and the front of its destination.
+    MoveLast,
+    /// What lies outside a range of a list, or beyond the limit of a stream.
+    Trim,
+    /// The element at an index.
+    Index,
+    /// The place of a pivot.
+    Pivot,
+    /// The elements that equal an argument.
+    Matches,
+    /// The entries whose ids are among the arguments.
+    Entries,
+    /// These, and what any group knows of them.
+    EntriesInGroups,
+    /// What one group knows of them.
+    Pending,
+    /// What the group that reads knows.
+    Reader,
+    /// What any group knows.
+    Groups,
+}

@@ -1,0 +1,112 @@
+//! Questions that the engine asks about a request without running it. Only its command can parse the arguments, so the few
+//! commands concerned name functions in their rows.
+
+use super::spec::Usage;
+use crate::engine::client::Client;
+use crate::engine::error::CmdError;
+use crate::state::State;
+use crate::store::entry::Entry;
+use crate::store::partial::Part;
+use crate::store::types::stream::Stream;
+use shoal_protocol::resp::Args;
+
+/// The functions of one command. For all others, the engine assumes the most expensive case.
+#[derive(Clone, Copy)]
+pub(crate) struct Inspect {
+    /// Whether a stream, stored at a key, may have entries for a waiting request.
+    pub(crate) has_news: fn(&Stream, &[u8], Args) -> bool,
+    /// Whether the entry of a key, at this Unix time in ms, may let any other waiting request succeed.
+    pub(crate) is_ready: fn(Option<&Entry>, i64) -> bool,
+    /// The only group whose state a request changes, by reading on.
+    pub(crate) group_read: fn(Args<'_>) -> Option<&[u8]>,
+    /// The part that a request uses of the key at an argument position, unless it needs whole values. Only that travels
+    /// between nodes, so the command must describe its changes with [`Keys::replay_as`](crate::engine::keys::Keys::replay_as).
+    pub(crate) part_used: Option<fn(Args, usize) -> Part>,
+    /// Whether a request takes from the first of its keys that has elements, and ignores those after it.
+    pub(crate) takes_from_first: bool,
+    /// Which nodes run a request, if that depends on the subcommand.
+    pub(crate) reach: for<'a> fn(&State, &Client, Args<'a>) -> Reach<'a>,
+    /// What a request does to its key, if that depends on its options.
+    pub(crate) usage: Option<fn(Args) -> &'static [Usage]>,
+    /// Whether a request writes only if its key, field or member is missing or differs. Tombstones do not stop it.
+    pub(crate) is_conditional: fn(Args) -> bool,
+    /// Whether a request stores strings without needing what was there, not even for its reply.
+    pub(crate) replaces: fn(Args) -> bool,
+    /// Whether a request may set tags.
+    pub(crate) has_tags: fn(Args) -> bool,
+    /// Whether the argument at a position is a password or reveals access rights.
+    pub(crate) is_secret: fn(Args, usize) -> bool,
+    /// The pattern of the keys that a request on the whole keyspace lists.
+    pub(crate) key_pattern: fn(Args<'_>) -> Option<&[u8]>,
+    /// For a command that may block: the timeout, and its unit in seconds; `None` if the request does not block.
+    pub(crate) timeout: fn(Args<'_>) -> Option<(&[u8], f64)>,
+    /// Why CLUSTER EACH does not run a request, if there is more to say than that it runs only others.
+    pub(crate) refusal_on_each: fn(Args) -> Option<&'static str>,
+    pub(crate) redefinition: Option<Redefinition>,
+}
+
+/// The functions of a command that may set the sharding or the caches. No key may be written until all nodes know of that.
+#[derive(Clone, Copy)]
+pub(crate) struct Redefinition {
+    /// Whether a request does.
+    pub(crate) applies: fn(Args) -> bool,
+    /// The databases whose keys would lie elsewhere afterwards, so that they must have none. `None` if the request is
+    /// invalid, or changes nothing.
+    pub(crate) must_be_empty: fn(&State, Args) -> Option<Vec<usize>>,
+    /// The error for a request that the cluster cannot carry out, for a reason.
+    pub(crate) refusal: fn(Args, &str) -> CmdError,
+}
+
+impl Inspect {
+    /// The answers for a command that knows no better.
+    pub(crate) const NONE: Inspect = Inspect {
+        has_news: |_, _, _| true,
+        is_ready: |entry, _| entry.is_some(),
+        group_read: |_| None,
+        part_used: None,
+        takes_from_first: false,
+        reach: |_, _, _| Reach::Node,
+        usage: None,
+        is_conditional: |_| false,
+        replaces: |_| false,
+        has_tags: |_| false,
+        is_secret: |_, _| false,
+        key_pattern: |_| None,
+        timeout: |args| Some((args.get(args.len() - 1)?, 1.0)),
+        refusal_on_each: |_| None,
+        redefinition: None,
+    };
+
+    /// The answers for a command that writes only what is missing.
+    pub(crate) const CONDITIONAL: Inspect = Inspect { is_conditional: |_| true, ..Inspect::NONE };
+
+    /// The answers for a command that always stores strings, whatever was there.
+    pub(crate) const REPLACING: Inspect = Inspect { replaces: |_| true, ..Inspect::NONE };
+
+    /// The answers for a command that uses these parts of its keys.
+    pub(crate) const fn using(part_used: fn(Args, usize) -> Part) -> Inspect {
+        Inspect { part_used: Some(part_used), ..Inspect::NONE }
+    }
+
+    /// The answers for a command that takes this part from the first of its keys that has elements.
+    pub(crate) const fn popping(part_used: fn(Args, usize) -> Part) -> Inspect {
+        Inspect { takes_from_first: true, ..Inspect::using(part_used) }
+    }
+
+    /// These answers, for a command whose timeout is its first argument, and not its last.
+    pub(crate) const fn with_timeout_first(self) -> Inspect {
+        Inspect { timeout: |args| Some((args.get(1)?, 1.0)), ..self }
+    }
+}
+
+/// Which nodes run a subcommand.
+pub enum Reach<'a> {
+    /// The client's node.
+    Node,
+    /// The node that serves this key.
+    Key(&'a [u8]),
+    /// All nodes, each for the keys that it serves.
+    Partitions,
+    /// All nodes, as it is about all keys.
+    Nodes,
+}
