@@ -6,7 +6,6 @@
 
 mod aside;
 mod limit;
-mod loan;
 mod mimalloc;
 
 pub use self::mimalloc::Mimalloc;
@@ -14,7 +13,6 @@ pub(crate) use self::mimalloc::{Heap, Occupancy};
 pub(crate) use aside::{Aside, aside, bytes_aside};
 pub use limit::has_room;
 pub(crate) use limit::{Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies};
-pub(crate) use loan::{Loan, is_worth_lending, keep_lent};
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -203,34 +201,15 @@ impl<A: GlobalAlloc> Counting<A> {
     /// As for [`GlobalAlloc::dealloc`].
     #[inline(never)]
     unsafe fn dealloc_large(&self, at: *mut u8, layout: Layout) {
-        if layout.size() >= loan::MIN_BYTES && loan::free_view(at) {
-            return;
-        }
         let mark = unmark(at, layout.size());
         count(-(taken(layout.size()) as i64));
         drop(mark);
         // SAFETY: the caller upholds the contract of `A`.
         unsafe { self.0.dealloc(at, layout) }
     }
-
-    /// # Safety
-    /// As for [`GlobalAlloc::realloc`].
-    #[cold]
-    unsafe fn realloc_view(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the caller promises a valid size, and both blocks have the bytes that are copied.
-        unsafe {
-            let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
-            if !moved.is_null() {
-                moved.copy_from_nonoverlapping(at, size.min(layout.size()));
-                loan::free_view(at);
-            }
-            moved
-        }
-    }
 }
 
-// SAFETY: every call is passed to `A` unchanged, unless it concerns a view (`memory/loan.rs`), which lies within another
-// block. Counting neither allocates nor panics.
+// SAFETY: every call is passed to `A` unchanged. Counting neither allocates nor panics.
 unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the contract of `A`.
@@ -253,10 +232,6 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if layout.size() >= loan::MIN_BYTES && loan::is_view(at) {
-            // SAFETY: the contract is the same.
-            return unsafe { self.realloc_view(at, layout, size) };
-        }
         let mark = unmark(at, layout.size());
         // SAFETY: the caller upholds the contract of `A`.
         let moved = unsafe { self.0.realloc(at, layout, size) };

@@ -1,4 +1,4 @@
-//! Asks other nodes for their share of CLIENT LIST, KILL and UNBLOCK (`engine/other_clients.rs`), and adds the shares up.
+//! Asks other nodes for their share of CLIENT LIST, KILL and UNBLOCK (`engine/client/other_clients.rs`), and adds the shares up.
 //!
 //! No lease and no majority is needed. A list leaves out the nodes that do not answer: job queues must find the remaining
 //! workers during a failure. KILL and UNBLOCK fail if such a node may have a client that is meant, unless its process is

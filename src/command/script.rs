@@ -6,6 +6,7 @@ use super::server::container;
 use crate::cluster::metadata::Member;
 use crate::engine::error::{self, CmdError};
 use crate::engine::run::script_run::{self, Script};
+use crate::engine::table;
 use crate::engine::table::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
@@ -193,14 +194,12 @@ fn run(
 
 /// The digest in a request that runs a script by digest; `None` for other requests.
 pub fn digest(request: Args<'_>) -> Option<&[u8]> {
-    let name = request.get(0)?;
-    let by_digest = [&b"evalsha"[..], b"evalsha_ro"].iter().any(|other| name.eq_ignore_ascii_case(other));
-    request.get(1).filter(|_| by_digest && request.len() > 2)
+    request.get(1).filter(|_| table::find(request).is_ok_and(|row| row.is(Fact::CallsDigest)))
 }
 
 /// Replaces the digest in a request with the source of the script.
 pub fn with_source(request: Args, source: &[u8]) -> OwnedArgs {
-    let read_only = request[0].len() > "evalsha".len();
+    let read_only = table::find(request).is_ok_and(|row| row.command.flags.has(flag::READONLY));
     let mut own = OwnedArgs::new();
     own.push(if read_only { b"EVAL_RO" } else { b"EVAL" });
     own.push(source);

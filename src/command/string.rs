@@ -263,19 +263,20 @@ struct SetOptions<'a> {
 }
 
 impl<'a> SetOptions<'a> {
-    fn parse(args: Args<'a>, from: usize, now_ms: i64, command: &str) -> Result<Self, CmdError> {
+    fn parse(args: Args<'a>, from: usize, now_ms: i64, command: &Command) -> Result<Self, CmdError> {
         let mut options =
             SetOptions { condition: Condition::Always, get: false, ttl: Ttl::Clear, tags: None };
         // An option with the same unit may be repeated, and the last one counts; a different one is an error.
         let mut expiry: Option<(Time, &[u8])> = None;
-        let mut at = from;
+        // MSETEX has fewer options.
+        let (mut at, is_set) = (from, command.keys == spec::SET);
         while at < args.len() {
             let word = &args[at];
             let condition = if is(word, "nx") {
                 Some(Condition::Absent)
             } else if is(word, "xx") {
                 Some(Condition::Present)
-            } else if command == "set" {
+            } else if is_set {
                 Condition::compare(&args, &mut at)?
             } else {
                 None
@@ -288,7 +289,7 @@ impl<'a> SetOptions<'a> {
                     return Err(error::SYNTAX);
                 }
                 options.condition = condition;
-            } else if is(word, "get") && command == "set" {
+            } else if is(word, "get") && is_set {
                 options.get = true;
             } else if is(word, "keepttl") && expiry.is_none() {
                 options.ttl = Ttl::Keep;
@@ -297,7 +298,7 @@ impl<'a> SetOptions<'a> {
                 && options.ttl != Ttl::Keep
             {
                 expiry = Some((time, operand(&args, &mut at)?));
-            } else if is(word, "tags") && command == "set" && options.tags.is_none() {
+            } else if is(word, "tags") && is_set && options.tags.is_none() {
                 options.tags = Some(super::tag::option(&args, &mut at)?);
             } else {
                 return Err(error::SYNTAX);
@@ -305,7 +306,7 @@ impl<'a> SetOptions<'a> {
             at += 1;
         }
         if let Some((time, amount)) = expiry {
-            options.ttl = Ttl::At(time.positive_to_unix_ms(amount, now_ms, command)?);
+            options.ttl = Ttl::At(time.positive_to_unix_ms(amount, now_ms, command.name)?);
         }
         Ok(options)
     }
@@ -319,7 +320,7 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         cx.out.ok();
         return Ok(());
     }
-    let options = SetOptions::parse(args, 3, cx.keys.now_ms, "set")?;
+    let options = SetOptions::parse(args, 3, cx.keys.now_ms, cx.command)?;
     if options.get {
         match cx.keys.read(key) {
             Some(entry) => reply_text(cx.out, entry)?,
@@ -501,7 +502,7 @@ fn msetex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let count = count.ok_or(CmdError::new("ERR invalid numkeys value"))?;
     let end = Some(count as usize * 2 + 2).filter(|end| *end <= args.len());
     let end = end.ok_or(CmdError::new("ERR wrong number of key-value pairs"))?;
-    let options = SetOptions::parse(args, end, cx.keys.now_ms, "msetex")?;
+    let options = SetOptions::parse(args, end, cx.keys.now_ms, cx.command)?;
     let pairs = args.first(end).from(2);
     let free = |present: bool, cx: &mut Cx| pairs.iter().step_by(2).all(|key| cx.keys.exists(key) == present);
     let holds = match options.condition {

@@ -137,7 +137,7 @@ fn tag_scan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 /// TAG.DEL <ANY | ALL> tag [tag ...], in a transaction or script. Otherwise it runs in slices
-/// (`engine/call/sliced.rs`).
+/// (`engine/run/sliced.rs`).
 fn tag_del(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let selection = Selection::to_remove(cx.state, cx.client, cx.command, args)?;
     let (partitions, mut budget) = (cx.state.keyspace.sharding().partitions(cx.keys.db), usize::MAX);

@@ -1,6 +1,6 @@
 //! One word of bits for the features that may keep a request from running, so that a request tests for all of them at once.
 //!
-//! Each part of a node that owns such a feature sets its bit. A bit only says that the feature has to be asked.
+//! Each part of a node that owns such a feature sets its bit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,4 +1,4 @@
-//! Completes the replies to CLIENT LIST, KILL and UNBLOCK with what other nodes say: see `engine/other_clients.rs`.
+//! Completes the replies to CLIENT LIST, KILL and UNBLOCK with what other nodes say: see `engine/client/other_clients.rs`.
 
 use super::Connection;
 use crate::broadcast::clients::{self, Share};

@@ -5,7 +5,7 @@ use super::{Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, note_too_much};
 use crate::config::id;
 use crate::engine::client::Ending;
 use crate::engine::context::RequestContext;
-use crate::memory::{Loan, is_worth_lending};
+use crate::store::prepared::{Loan, MIN_LENT_BYTES};
 use crate::worker::Buffers;
 use crate::worker::codec::Turn;
 use crate::worker::mail;
@@ -59,7 +59,7 @@ impl Connection {
             // The input may become the value of a huge string: it gets room for that and some options, and no more.
             let is_one_string = missing > READ_ON_BYTES && !self.waits() && self.codec.parsed() < start / 8;
             let is_last_step =
-                is_one_string && is_worth_lending(start + missing) && missing <= step + step / 8;
+                is_one_string && start + missing >= MIN_LENT_BYTES && missing <= step + step / 8;
             self.input.reserve_exact(if is_last_step { missing + READ_ON_BYTES } else { step });
         }
         let polled = self.stream.poll_append(&mut Context::from_waker(&self.waker), &mut self.input);

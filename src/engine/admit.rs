@@ -1,7 +1,7 @@
 //! The stage that decides whether a request may run now. It is refused, held back, or goes on.
 //!
-//! Each feature that has a say has a bit in [`Features`], and is asked once in [`check`]. Scripts ask the same
-//! features for their commands (`script.rs`), and so do memcached's protocols (`item.rs`).
+//! Each feature that has a say has a bit in [`Features`], and is asked once in [`check`]. Those that concern the commands of
+//! scripts are also asked in `script.rs`, and those that concern memcached's protocols in `item.rs`.
 
 pub(crate) mod disk;
 pub(crate) mod item;
@@ -65,10 +65,12 @@ fn decide(
     found: Option<&'static Row>,
     args: Args,
 ) -> Admission {
+    if args.is_empty() {
+        return Admission::Stop(Flow::Next);
+    }
     match check(context, features, found, args) {
         Ok(row) => Admission::Run(row),
         Err(Stop::Hold(flow)) => Admission::Stop(flow),
-        Err(Stop::Refuse(_)) if args.is_empty() => Admission::Stop(Flow::Next),
         Err(Stop::Refuse(_)) if is_http(&args[0]) => Admission::Stop(refuse_http(context)),
         Err(Stop::Refuse(error)) => Admission::Stop(reject(context, args, &error)),
     }
@@ -82,7 +84,10 @@ fn check(
     found: Option<&'static Row>,
     args: Args,
 ) -> Result<&'static Row, Stop> {
-    let is_full = features.any(Features::MEMORY) && memory::is_full_after_eviction(context, found)?;
+    let is_over = features.any(Features::MEMORY) && memory::is_over(context);
+    let is_full = is_over && !memory::evict_before(context, found)?;
+    // Eviction takes time.
+    let features = if is_over { context.features() } else { features };
     let row = found.map_or_else(|| table::find(args), Ok)?;
     let command = row.command;
     if memory::concerns_scripts(command) {

@@ -237,7 +237,7 @@ impl Client {
         self.peer().and_then(|peer| peer.cover).unwrap_or(PartitionSet::ALL)
     }
 
-    /// Tells a peer that this node does not serve the keys of its request. Other callers' requests are placed again.
+    /// Tells a peer that this node does not serve the keys of its request. Does nothing for other callers.
     pub(crate) fn refuse(&mut self) {
         self.peer_mut().into_iter().for_each(|peer| peer.refused = true);
     }
@@ -246,6 +246,11 @@ impl Client {
     #[inline]
     pub fn is_refused(&self) -> bool {
         self.peer().is_some_and(|peer| peer.refused)
+    }
+
+    /// Whether the requests that a peer has sent behind this one must not run before it has the answer.
+    pub(crate) fn bars_followers(&self) -> bool {
+        self.peer().is_some_and(|peer| peer.refused || peer.is_unrecorded)
     }
 
     /// The database in which it began.

@@ -4,15 +4,15 @@
 //! |---|---|---|
 //! | [`table`] | Which command is it, and what does it need? | `rename-command` |
 //! | [`admit`] | May it run now? | **ACLs**, `maxmemory` and the **quotas** of caches, subscribers' limits, a slow script, REPLICAOF, `min-replicas-to-write`, snapshots and failing disks, CLIENT PAUSE |
-//! | [`place`] | Where does it run? | proxy mode, forwarding, redirections, distributed transactions |
-//! | [`run`] | Which partitions does it lock, and does it block? | MULTI, scripts, blocking commands |
+//! | [`run`] | Which partitions does it lock? Later: does it block? | MULTI, scripts, blocking commands |
+//! | [`place`] | Where does it run? | forwarding, redirections, distributed transactions; before the locks, proxy mode |
 //! | [`keys`] | What happens to its keys before and after? | **warm mode**, the rules of caches, expiry, undo, effects for replicas and the log, events, client-side caching |
 //! | [`record`] | What is counted? | command statistics, the **slow log**, LATENCY, MONITOR, HOTKEYS |
 //! | [`settle`] | When may its reply leave? | records for retries, the lease, replicas, the log, CLIENT REPLY |
 //!
-//! Nothing here waits. A request that cannot go on does nothing and says why ([`Flow`]), and its connection calls again.
-//! Commands in a transaction or script are admitted one by one and enter at [`run`]. Requests of memcached's protocols take
-//! the same stages from `command/memcache.rs`. Replicas apply changes with [`replay`].
+//! A request that cannot go on does nothing and says why ([`Flow`]), and its connection calls again. The commands of a
+//! transaction are admitted when they are queued and again at EXEC, those of a script as it calls them. memcached's requests
+//! have no rows: `command/memcache.rs` leads them through `admit`, `keys` and `settle`. Replicas apply changes with [`replay`].
 //!
 //! The commands themselves are in `command/`. They work with [`table::command::Cx`], [`keys`], [`parse`] and [`error`].
 
@@ -39,7 +39,7 @@ pub(crate) mod tagged;
 use crate::config::features::Features;
 use admit::Admission;
 use context::{Flow, Prefetched, RequestContext};
-use keys::{Keys, Located, Routed};
+use keys::{Keys, Located, Longs, Routed};
 use shoal_protocol::resp::Args;
 use table::Row;
 use table::command::flag;
@@ -48,11 +48,18 @@ use table::command::flag;
 pub fn call(context: &mut RequestContext, args: Args, prefetched: &Prefetched) -> Flow {
     let features = context.features();
     if features.any(Features::RENAMES) {
-        return table::rename::call(context, args, |context, own| {
-            call_by_own_name(context, features, own, &Prefetched::default())
-        });
+        match table::rename::resolve_for(&context.state.config, &context.client.caller, args) {
+            Ok(None) => {}
+            Ok(Some(own)) => return call_renamed(context, features, own.as_args()),
+            Err(error) => return admit::reject(context, args, &error),
+        }
     }
     call_by_own_name(context, features, args, prefetched)
+}
+
+#[cold]
+fn call_renamed(context: &mut RequestContext, features: Features, own: Args) -> Flow {
+    call_by_own_name(context, features, own, &Prefetched::default())
 }
 
 #[inline(always)]
@@ -104,6 +111,7 @@ fn under_locks<'s>(
     first: Option<Located>,
     execute: impl FnOnce(&mut RequestContext<'s, '_>, &mut Keys<'s>) -> Flow,
 ) -> Flow {
+    let Some(longs) = Longs::of_request(context.state, row.command, args) else { return Flow::Contended };
     // Filled in place: moving what has just been stored in parts makes the processor wait.
     let mut keys = context.keys(Default::default(), Routed::new());
     if let Some(flow) = run::lock(context, row, args, first, &mut keys) {
@@ -113,7 +121,7 @@ fn under_locks<'s>(
     if let Some(flow) = place::forward(context, row, args, keys.held()) {
         return flow;
     }
-    if let Some(flow) = keys.prepare(context.client, row.command, args) {
+    if let Some(flow) = keys.prepare(context.client, row.command, args, longs) {
         return flow;
     }
     match execute(context, &mut keys) {

@@ -18,7 +18,7 @@ mod waves;
 mod whole;
 
 pub use transaction::forward_transaction;
-pub(super) use whole::{end_whole, tells_of_this_node};
+pub(super) use whole::{changes_at_once, end_whole, tells_of_this_node};
 
 use super::client::Client;
 use super::context::{Flow, RequestContext};
@@ -34,8 +34,8 @@ use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::clients::client_flag;
 use crate::state::cluster::{Cluster, Route};
-use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
+use crate::state::keyspace::{Guard, Held};
 use crate::state::replication::staging::is_worth_staging;
 use crate::state::replication::{Replication, Role};
 use distributed::{Distributed, runs_script};
@@ -116,6 +116,16 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             push(context, parts, merge);
             // It may be sent again, and must not find what later requests have written.
             context.client.pipeline.is_barred |= command.is(Fact::Sliced);
+            return Some(Flow::Next);
+        }
+        // If it changed only those partitions that are still here, it would change them again when it is sent anew.
+        let is_gone = |(number, partition): &(u8, Guard)| {
+            context.client.cover().contains(*number)
+                && (!partition.is_led() || is_late(context.client, partition))
+        };
+        if context.client.is_peer() && changes_at_once(command) && held.iter().any(is_gone) {
+            context.client.refuse();
+            end_whole(context);
             return Some(Flow::Next);
         }
         return waits_for_transactions(context, command, held).then_some(Flow::Reserved);

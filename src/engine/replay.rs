@@ -348,7 +348,7 @@ fn read_put(state: &State, reader: &mut Reader<'_>, kind: u8, now_ms: i64) -> Op
             Value::Object(object) => Payload::Object(object),
             Value::String(_) => return None,
         },
-        _ if value.len() > INLINE_MAX => Payload::Shared(Arc::new(value.to_vec())),
+        _ if value.len() > INLINE_MAX => Payload::Shared(Arc::new(value.to_vec().into())),
         PUT_RAW => Payload::Inline(value),
         _ => Payload::string(value),
     };

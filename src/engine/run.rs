@@ -12,7 +12,7 @@ pub(crate) mod sliced;
 
 use super::context::{Flow, RequestContext};
 use super::error::CmdError;
-use super::keys::{Keys, Located, Longs, Routed};
+use super::keys::{Keys, Located, Routed};
 use super::record::{self, Cost};
 use super::reply::run_bounded;
 use super::table::command::{Command, Cx, flag};
@@ -34,14 +34,6 @@ pub(super) fn lock<'s>(
     keys: &mut Keys<'s>,
 ) -> Option<Flow> {
     let (state, command) = (context.state, row.command);
-    // In a cluster, the value is copied under the lock, as it must also be written for the replicas in order.
-    let longs = match args.get(1) {
-        Some(key) if command.flags.has(flag::KEEPS_STRINGS) && !state.cluster.is_on() => {
-            Longs::copy(&state.keyspace, key, args.extent(), args)
-        }
-        _ => Some(Longs::default()),
-    };
-    let Some(longs) = longs else { return Some(Flow::Contended) };
     let sharding = state.keyspace.sharding();
     match args.get(row.only_key) {
         Some(key) if row.only_key > 0 && sharding.is_default() => {
@@ -55,10 +47,8 @@ pub(super) fn lock<'s>(
             let mut needs = needs(sharding, context.client.db, command, args, first);
             let Some(held) = enter(state, &mut needs) else { return Some(Flow::Contended) };
             *keys = context.keys(held, if let Needs::Keys(routed) = needs { routed } else { Routed::new() });
-            keys.prefetch();
         }
     }
-    keys.bring(longs);
     (state.keyspace.sharding() != sharding).then_some(Flow::Contended)
 }
 

@@ -62,12 +62,12 @@ pub(super) fn answer(context: &mut RequestContext, row: &Row, keys: &mut Keys) {
 #[inline(always)]
 pub(crate) fn unlock(context: &mut RequestContext, keys: &mut Keys) {
     // A request that waits has no answer yet, whatever it has changed.
-    if let Caller::Peer(peer) = &context.client.caller
+    if let Caller::Peer(peer) = &mut context.client.caller
         && peer.attempt.request != 0
         && context.client.request.blocked.is_none()
     {
         let is_followed = peer.attempt.is_followed && !peer.refused;
-        keys.record(Attempt { is_followed, ..peer.attempt }, context.out);
+        peer.is_unrecorded = !keys.record(Attempt { is_followed, ..peer.attempt }, context.out);
     }
     release(context, keys);
 }

@@ -5,6 +5,7 @@ use crate::engine::table;
 use crate::engine::table::command::flag;
 use crate::state::keyspace::partition::Sharding;
 use crate::state::replication::staging::{Argument, is_worth_staging};
+use crate::store::long::Long;
 use crate::store::prepared;
 use crate::worker::Worker;
 use shoal_protocol::memcache::{self, binary};
@@ -54,7 +55,7 @@ pub(crate) fn of_memcached(sharding: Sharding, db: usize, raw: &[u8]) -> Option<
 
 /// A large argument that a command can store without copying it, here and at the replicas, until this is dropped.
 pub(crate) struct Prepared {
-    text: Arc<Vec<u8>>,
+    text: Arc<Long>,
     _staged: Option<Arc<Argument>>,
 }
 
@@ -68,13 +69,13 @@ impl Drop for Prepared {
 pub(crate) async fn prepare(worker: &Worker, partition: u8, bytes: &[u8]) -> Prepared {
     let mut text = Vec::with_capacity(bytes.len());
     copy_slowly(bytes, &mut text).await;
-    let text = Arc::new(text);
+    let text = Arc::new(Long::from(text));
     let staged = stage(worker, partition, Arc::clone(&text)).await;
     prepared::offer(&text);
     Prepared { text, _staged: staged }
 }
 
-async fn stage(worker: &Worker, partition: u8, bytes: Arc<Vec<u8>>) -> Option<Arc<Argument>> {
+async fn stage(worker: &Worker, partition: u8, bytes: Arc<Long>) -> Option<Arc<Argument>> {
     let argument = loop {
         if let Some(mut guard) = worker.state.keyspace.try_enter(partition) {
             break guard.replication.as_mut()?.stage(partition, bytes)?;

@@ -1,7 +1,7 @@
 //! Forwarding: sends requests to the nodes that serve their keys, waits, and puts the answers in place of the
 //! replies.
 //!
-//! All requests that one batch of a connection forwards are sent at once, or in waves (`engine/waves.rs`); the answers
+//! All requests that one batch of a connection forwards are sent at once, or in waves (`engine/place/waves.rs`); the answers
 //! are awaited in order.
 //! While no node serves a key (its primary is dead, or the partition is moving), the request is held and sent
 //! again under the next map, up to a deadline (`pending.rs`). A request that may have run is sent again only if it
@@ -128,13 +128,14 @@ pub(crate) async fn answer(
         places.sort_by_key(|place| forwarded[*place].wave);
         forwarded.sort_by_key(|request| request.wave);
     }
-    let (mut rest, mut bytes, mut after_wave) = (&mut forwarded[..], 0, 0);
-    let (mut wave, mut asked, mut sent, mut numbers) = (None, Vec::new(), 0, Numbers::new(worker, 0));
+    let (mut rest, mut bytes, mut unsent) = (&mut forwarded[..], 0, places.len());
+    let (mut asked, mut sent, mut numbers) = (Vec::new(), 0, Numbers::new(worker, 0));
     for place in places.iter().copied() {
-        if wave.replace(rest[0].wave) != Some(rest[0].wave) {
-            let len = rest.partition_point(|request| Some(request.wave) == wave);
+        if unsent == rest.len() {
+            let wave = &rest[..rest.partition_point(|request| request.wave == rest[0].wave)];
+            let len = run::sendable(&worker.state, wave);
             ((asked, numbers), sent) = (ask_all(worker, &rest[..len], client.pipeline.routed_under), 0);
-            after_wave = rest.len() - len;
+            unsent -= len;
         }
         let (request, later) = std::mem::take(&mut rest).split_first_mut().expect("one for each place");
         let (own, queue) = (&mut asked[sent..sent + request.parts.len()], queues.remove(&place));
@@ -149,7 +150,7 @@ pub(crate) async fn answer(
                     note_changes(&worker.state, distributed, &mut answered.footprints);
                 }
                 // Nothing is sent to a node behind a request that was not.
-                let on_their_way = if own.iter().any(Option::is_some) { rest.len() - after_wave } else { 0 };
+                let on_their_way = if own.iter().any(Option::is_some) { rest.len() - unsent } else { 0 };
                 let mut pending = PendingRequest {
                     worker,
                     client,
@@ -228,7 +229,7 @@ fn ask_all<'w>(
             let sent = sender.and_then(|sender| {
                 let is_followed = is_followed && sender.peer().version >= AWAITED_SINCE_VERSION;
                 let run = numbers.run(asked.len(), part, is_followed, began, map.version);
-                send(worker, sender, request, part, run, known.is_some()).ok()
+                send(worker, sender, request, part, run.for_node(sender, part)?, known.is_some()).ok()
             });
             *link = sender.filter(|_| sent.is_some());
             asked.push(sent);

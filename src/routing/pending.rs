@@ -116,7 +116,8 @@ impl PendingRequest<'_> {
         if let Target::Partitions(partitions) = part.target {
             return Box::pin(self.resolve_shares(part, partitions, answer)).await;
         }
-        let digest = script::digest(part.requests[0].as_args()).filter(|_| answer.starts_with(b"-NOSCRIPT "));
+        let digest =
+            answer.starts_with(b"-NOSCRIPT ").then(|| script::digest(part.requests[0].as_args())).flatten();
         let Some(digest) = digest else { return answer };
         let Some(source) = self.find_script(digest).await else {
             return answer;
@@ -197,7 +198,7 @@ impl PendingRequest<'_> {
                             Err(error) => Err(error),
                         }
                     }
-                    Some(node) => self.ask_once(node, part, run, seen).await,
+                    Some(node) => self.ask_once(node, part, &mut run, seen).await,
                     None => Err(CallError::Full),
                 },
             };
@@ -223,7 +224,9 @@ impl PendingRequest<'_> {
                 After::Each => return Box::pin(self.resolve_each(part)).await,
                 After::Recall => {
                     run.attempt.before += 1;
-                    if part.places.len() > 1 && run.attempt.before == 1 {
+                    if run.attempt.before == 1
+                        && (part.places.len() > 1 || matches!(part.target, Target::Partitions(_)))
+                    {
                         return Box::pin(self.resolve_recorded(part, run)).await;
                     }
                 }
@@ -277,7 +280,7 @@ impl PendingRequest<'_> {
             _ if part_only_reads(part) && !matches!(part.target, Target::Node(_)) => {
                 After::Unknown(Cause::Overtaken)
             }
-            _ if part.is_recorded => After::Recall,
+            _ if run.attempt.request != 0 => After::Recall,
             _ if !matches!(part.target, Target::Node(_)) => After::Unknown(Cause::Unrecorded),
             // A message for the subscribers there. Whoever still is one may have heard it, and nobody waits for their
             // number: programs that get an error subscribe anew and miss messages meanwhile.
@@ -288,13 +291,22 @@ impl PendingRequest<'_> {
     }
 
     /// Sends a part to `node` and waits for the answer. `seen` is the version of the map that names the node.
-    async fn ask_once(&mut self, node: NodeId, part: &Part, run: Run, seen: u64) -> Result<Bytes, CallError> {
+    async fn ask_once(
+        &mut self,
+        node: NodeId,
+        part: &Part,
+        run: &mut Run,
+        seen: u64,
+    ) -> Result<Bytes, CallError> {
         let sender = link(self.worker, node).await.ok_or(CallError::Full)?;
+        *run = run
+            .for_node(&sender, part)
+            .ok_or(CallError::Refused(Bytes::from_static(FORGOTTEN.as_bytes())))?;
         let asked = if large::is_large(part) {
-            let reply = Box::pin(large::send(self.worker, &sender, self.request, part, run)).await?;
-            Asked::new(&sender, reply, run)
+            let reply = Box::pin(large::send(self.worker, &sender, self.request, part, *run)).await?;
+            Asked::new(&sender, reply, *run)
         } else {
-            send(self.worker, &sender, self.request, part, run, false)?
+            send(self.worker, &sender, self.request, part, *run, false)?
         };
         await_reply(self.worker, part, asked, seen, &mut self.client.report).await
     }
@@ -361,8 +373,16 @@ impl PendingRequest<'_> {
 
     /// Gets the answer to a part that may have run by asking each partition what its record says.
     async fn resolve_recorded(&mut self, part: &Part, run: Run) -> Vec<u8> {
+        let alone = |partition| {
+            let target = Target::Partitions(PartitionSet::from_iter([partition]));
+            Part { target, requests: part.requests.clone(), places: Vec::new(), ..*part }
+        };
+        let parts = match part.target {
+            Target::Partitions(all) => all.iter().map(alone).collect(),
+            _ => group_by_partition(self.split_by_key(part)),
+        };
         let mut answers = Vec::new();
-        for one in group_by_partition(self.split_by_key(part)) {
+        for one in parts {
             answers.push(self.resolve_run(&one, run, None).await);
         }
         merge(self.request, proto(self.request), answers)

@@ -1,8 +1,11 @@
 //! The attempts to have a part run, and which parts of a batch get a record (`state/replication/completions.rs`).
 
 use super::dedup::Again;
+use super::header::AWAITED_SINCE_VERSION;
+use crate::cluster::link::Sender;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
-use crate::engine::table::footprint::{self, Footprint, part_only_reads, partitions_of};
+use crate::engine::table;
+use crate::engine::table::footprint::{self, Footprint, Footprints, part_only_reads, partitions_of};
 use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::cluster::awaited::Ticket;
@@ -26,13 +29,25 @@ impl Run {
     /// Where to look for the record of `part`, and for how long it has been waiting.
     pub(super) fn again(self, part: &Part) -> Again {
         let age_ms = || self.began.elapsed().as_millis() as u32;
+        let recorded_in = |partition| Again { partition, age_ms: age_ms(), first_known: Some(self.version) };
         match part.target {
-            Target::Partition(partition) if self.attempt.before > 0 => {
-                Again { partition, age_ms: age_ms(), first_known: Some(self.version) }
+            Target::Partition(partition) if self.attempt.before > 0 => recorded_in(partition),
+            // Such a part is sent again for one partition at a time.
+            Target::Partitions(only) if self.attempt.before > 0 => {
+                recorded_in(only.iter().next().unwrap_or(0))
             }
             _ if part.form.token().is_some() => Again { age_ms: age_ms(), ..Again::default() },
             _ => Again::default(),
         }
+    }
+
+    /// This run for the node at the other end of `sender`; `None` if that cannot tell whether `part` has run. Nodes of
+    /// protocol 6 keep no records of requests on all keys.
+    pub(super) fn for_node(self, sender: &Sender, part: &Part) -> Option<Run> {
+        if sender.peer().version >= AWAITED_SINCE_VERSION || !matches!(part.target, Target::Partitions(_)) {
+            return Some(self);
+        }
+        (self.attempt.before == 0).then(|| Run { attempt: Attempt::default(), ..self })
     }
 }
 
@@ -84,6 +99,40 @@ impl Drop for Numbers<'_> {
     }
 }
 
+/// How many of `requests` may be on their way at once. A change waits for the answers to earlier reads of its keys that no
+/// record can hold: if these were sent again, they would see it.
+pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
+    if requests.len() < 2 || requests.iter().flat_map(|request| &request.parts).all(|part| part.is_repeatable)
+    {
+        return requests.len();
+    }
+    let (mut unrecorded, mut footprints) = (Footprints::default(), Vec::new());
+    for (at, request) in requests.iter().enumerate() {
+        let db = request.db;
+        for part in request.parts.iter().filter(|part| !matches!(part.target, Target::Node(_))) {
+            footprints.clear();
+            if !part_only_reads(part) {
+                if !unrecorded.is_empty() {
+                    footprint::of_part(state, part, &mut footprints);
+                }
+                if unrecorded.meet(&footprints) {
+                    return at;
+                }
+            // A cache without replicas would pay for this with every pipeline, and loses its keys with its node anyway.
+            } else if is_replicated(state, db)
+                && !is_recordable(state, db, part, partitions_of(state, db, part))
+            {
+                match state.keyspace.sharding().home(db) {
+                    Some(_) => footprints.push(Footprint::All),
+                    None => footprint::of_part(state, part, &mut footprints),
+                }
+                unrecorded.add(&footprints);
+            }
+        }
+    }
+    requests.len()
+}
+
 /// The indexes of the parts of `requests` that are [followed](Attempt::is_followed), in descending order: the reads that
 /// come before a change of their partition, and the changes that come before any request for one of theirs.
 pub(super) fn followed(state: &State, requests: &[Forwarded]) -> Vec<usize> {
@@ -115,21 +164,29 @@ pub(super) fn followed(state: &State, requests: &[Forwarded]) -> Vec<usize> {
 fn is_recordable(state: &State, db: usize, part: &Part, partitions: PartitionSet) -> bool {
     // The items of a `get`, and the partitions of a command on all keys, are locked one by one.
     let is_read_at_once = || {
+        if part.form == Form::Single
+            && table::find(part.requests[0].as_args()).is_ok_and(|row| row.only_key > 0)
+        {
+            return true;
+        }
         let mut footprints = Vec::new();
         footprint::of_part(state, part, &mut footprints);
         !footprints.contains(&Footprint::All) && (footprints.len() == 1 || part.form != Form::Memcached)
     };
     matches!(part.target, Target::Partition(only) if partitions == PartitionSet::from_iter([only]))
         // The values of a cache without replicas go to no other node, nor to the log.
-        && state.caches.unreplicated() & bit(db) == 0
+        && is_replicated(state, db)
         && (part.is_recorded || is_read_at_once())
+}
+
+fn is_replicated(state: &State, db: usize) -> bool {
+    state.caches.unreplicated() & bit(db) == 0
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::engine::table;
     use crate::engine::table::command::Merge;
     use crate::state::keyspace::partition::partition_of;
     use shoal_protocol::resp::{Mark, OwnedArgs, Proto};

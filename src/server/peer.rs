@@ -485,7 +485,7 @@ impl Peer {
         // The lease is checked for when the data was read, however long the answer then waits: see `settle`.
         self.lease.is_due |= flow == Flow::Next && !self.client.is_refused();
         self.is_held_up = matches!(flow, Flow::Reserved | Flow::Paused);
-        if self.client.is_refused() {
+        if self.client.bars_followers() {
             self.note_refused(asker);
         }
         conclude(&self.worker, sender, id, &mut self.client, &mut self.out, flow, &mut self.held)
@@ -497,7 +497,7 @@ impl Peer {
         sender.refuse(id, NOT_UNDERSTOOD);
     }
 
-    /// Records that a request of a connection was refused.
+    /// Records that a request of a connection was refused, or may have to run again for another reason.
     fn note_refused(&mut self, client: u64) {
         // Nothing tells this node when one of these connections closes.
         const MAX_REFUSED: usize = 10_000;
@@ -550,7 +550,7 @@ impl Peer {
             if let Some(peer) = this.upgrade() {
                 let mut peer = peer.borrow_mut();
                 peer.running.remove(&asker);
-                if client.is_refused() {
+                if client.bars_followers() {
                     peer.note_refused(asker);
                 }
             }
@@ -624,8 +624,7 @@ fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHead
         name => client.user = state.acl.user(name).ok_or(Refused::User)?,
     }
     let RequestHeader { cover, known, attempt, .. } = *asked;
-    client.caller =
-        client::Caller::Peer(client::Peer { cover, known, attempt, refused: false, strayed: None });
+    client.caller = client::Caller::Peer(client::Peer { cover, known, attempt, ..client::Peer::default() });
     client.tracking = None;
     client.no_touch = asked.flags & NO_TOUCH != 0;
     client.imports = asked.flags & IMPORTS != 0;
@@ -655,9 +654,9 @@ fn conclude(
     flow: Flow,
     held: &mut Held,
 ) -> bool {
-    if let Some(peer) = client.peer().filter(|peer| peer.refused) {
+    if let Some(peer) = client.peer_mut().filter(|peer| peer.refused) {
         out.clear();
-        sender.refuse(id, if peer.strayed.is_some() { STRAYS } else { "moved" });
+        sender.refuse(id, if peer.strayed.take().is_some() { STRAYS } else { "moved" });
         client.conditions.waits = Waits::default();
         return true;
     }

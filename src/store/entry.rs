@@ -19,6 +19,7 @@ use super::attachment::Attachment;
 use super::prefetch::prefetch;
 use super::table::Keyed;
 use super::value::Object;
+use crate::store::long::Long;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
@@ -91,7 +92,7 @@ struct Header {
 }
 
 const _: () = assert!(size_of::<Header>() == HEADER);
-const _: () = assert!(size_of::<Arc<Vec<u8>>>() == 8 && align_of::<Object>() <= 8);
+const _: () = assert!(size_of::<Arc<Long>>() == 8 && align_of::<Object>() <= 8);
 
 /// The value to store in an entry.
 pub enum Payload<'a> {
@@ -100,7 +101,7 @@ pub enum Payload<'a> {
     /// A string that is a canonical decimal integer.
     Int(i64),
     /// A long string.
-    Shared(Arc<Vec<u8>>),
+    Shared(Arc<Long>),
     /// A value of any other type.
     Object(Object),
 }
@@ -153,7 +154,7 @@ pub enum ValueRef<'a> {
     /// A string held as an integer.
     Int(i64),
     /// A long string.
-    Shared(&'a Arc<Vec<u8>>),
+    Shared(&'a Arc<Long>),
     /// A value of any other type.
     Object(&'a Object),
 }
@@ -350,7 +351,7 @@ impl Entry {
                     ptr::copy_nonoverlapping(bytes.as_ptr(), to, bytes.len());
                 }
                 Payload::Int(n) => self.at_mut::<i64>(header.word_at()).write(n),
-                Payload::Shared(bytes) => self.at_mut::<Arc<Vec<u8>>>(header.word_at()).write(bytes),
+                Payload::Shared(bytes) => self.at_mut::<Arc<Long>>(header.word_at()).write(bytes),
                 Payload::Object(object) => self.at_mut::<Object>(header.object_at(key_len)).write(object),
             }
         }
@@ -368,7 +369,7 @@ impl Entry {
                     ValueRef::Inline(std::slice::from_raw_parts(at, header.value_len as usize))
                 }
                 Tag::Int => ValueRef::Int(self.at::<i64>(header.word_at()).read()),
-                Tag::Shared => ValueRef::Shared(&*self.at::<Arc<Vec<u8>>>(header.word_at())),
+                Tag::Shared => ValueRef::Shared(&*self.at::<Arc<Long>>(header.word_at())),
                 Tag::Object => ValueRef::Object(&*self.at::<Object>(header.object_at(self.key().len()))),
             }
         }
@@ -390,7 +391,7 @@ impl Entry {
             return None;
         }
         // SAFETY: the tag says that an `Arc` lies there.
-        let bytes = Arc::make_mut(unsafe { &mut *self.at_mut::<Arc<Vec<u8>>>(header.word_at()) });
+        let bytes = Arc::make_mut(unsafe { &mut *self.at_mut::<Arc<Long>>(header.word_at()) }).to_mut();
         make_room(bytes, more);
         Some(bytes)
     }
@@ -704,7 +705,7 @@ impl Entry {
         unsafe {
             match header.tag {
                 Tag::Inline | Tag::Int => {}
-                Tag::Shared => ptr::drop_in_place(self.at_mut::<Arc<Vec<u8>>>(header.word_at())),
+                Tag::Shared => ptr::drop_in_place(self.at_mut::<Arc<Long>>(header.word_at())),
                 Tag::Object => ptr::drop_in_place(self.at_mut::<Object>(header.object_at(self.key().len()))),
             }
         }

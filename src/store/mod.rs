@@ -7,6 +7,7 @@ pub mod digest;
 pub mod entry;
 pub mod hasher;
 pub(crate) mod journal;
+pub mod long;
 pub mod partial;
 pub mod prefetch;
 pub(crate) mod prepared;

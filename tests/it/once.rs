@@ -127,6 +127,45 @@ fn a_removal_that_found_nothing_does_not_remove_what_came_after_it() {
     assert_eq!((&stored, say(&mut client, "EXISTS {a}key {a}item")), (b"STORED\r\n", Value::Int(2)));
 }
 
+/// No record could hold these answers, so their clients got UNKNOWN.
+#[test]
+fn wide_and_long_reads_do_not_see_the_writes_that_follow_them() {
+    let (roles, long) = (Roles::of_tag(), format!("withheld{}", "x".repeat(2 << 20)));
+    let [primary, _, other] = roles.nodes();
+    let (mut observer, beside) = (primary.connect(), key_at(primary, "beside"));
+    let (mut wide, mut deep) = (other.connect(), other.connect());
+    observer.call(&["MSET", "{a}long", &long, "{a}short", "old", &beside, "old"]).expect("a reply");
+    roles.speeds()[0].trap("withheld", FOR_EVER);
+    send(&mut deep, &["INCR {a}deep", "GET {a}long", "SET {a}long new"]);
+    eventually("it has arrived", || text(&say(&mut observer, "GET {a}deep")) == "1");
+    send(&mut wide, &["INCR {a}wide", &format!("MGET {{a}}short {beside}"), "SET {a}short new"]);
+    eventually("it has arrived", || text(&say(&mut observer, "GET {a}wide")) == "1");
+    signal(primary, "KILL");
+    assert_eq!(replies(&mut wide, 3), [":1", "[\"old\" \"old\"]", "+OK"]);
+    assert!(replies(&mut deep, 3) == [":1", &format!("\"{long}\""), "+OK"], "{}", roles.cluster.logs());
+    assert_eq!(say(&mut wide, "MGET {a}long {a}short").to_string(), "[\"new\" \"new\"]");
+}
+
+/// Their clients got UNKNOWN. Sent again without a record, they would remove later writes, or swap back.
+#[test]
+fn a_flush_and_a_swap_run_once() {
+    for (request, later) in [("FLUSHALL", "[:0 :1]"), ("SWAPDB 0 1", "[:1 :1]")] {
+        let roles = Roles::of_tag();
+        let [primary, replica, other] = roles.nodes();
+        let (mut client, mut observer) = (other.connect(), replica.connect());
+        let mut at_primary = primary.connect();
+        say(&mut at_primary, "SET {a}earlier withheld");
+        roles.speeds()[0].trap("withheld", FOR_EVER);
+        send(&mut client, &["GET {a}earlier", request]);
+        eventually("it has run", || say(&mut at_primary, "EXISTS {a}earlier") == Value::Int(0));
+        say(&mut observer, "SET {a}later 1");
+        signal(primary, "KILL");
+        assert_eq!(replies(&mut client, 1), ["+OK"], "{}", roles.cluster.logs());
+        send(&mut client, &["MULTI", "SELECT 1", "EXISTS {a}earlier", "SELECT 0", "EXISTS {a}later", "EXEC"]);
+        assert_eq!(replies(&mut client, 6)[5].replace("+OK ", ""), later);
+    }
+}
+
 /// A new consumer got an empty reply, and a reader of `$` missed what was added before it had asked again.
 #[test]
 fn blocked_requests_go_on_waiting_and_miss_nothing() {

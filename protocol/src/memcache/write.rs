@@ -4,6 +4,7 @@
 //! Classic replies are fixed lines and `VALUE` blocks. A meta reply is a code followed by flags in the order
 //! of the request; it is written with a [`MetaLine`]. Error messages are in [`Fault`](super::Fault).
 
+use crate::resp::Shareable;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -47,7 +48,7 @@ pub fn value(out: &mut Output, key: &[u8], flags: u32, cas: Option<u64>, data: &
 
 /// Writes a value as [`value`] does, but sends a large one from the store's memory.
 #[inline]
-pub fn value_shared(out: &mut Output, key: &[u8], flags: u32, cas: Option<u64>, data: &Arc<Vec<u8>>) {
+pub fn value_shared(out: &mut Output, key: &[u8], flags: u32, cas: Option<u64>, data: &Arc<impl Shareable>) {
     value_line(out, key, flags, cas, data.len());
     out.raw_shared(data);
     out.raw(LINE_END);
@@ -209,7 +210,7 @@ impl<'o> MetaLine<'o> {
 
     /// Completes the line and writes the value, sending a large one from the store's memory.
     #[inline]
-    pub fn end_with_shared(self, data: &Arc<Vec<u8>>) {
+    pub fn end_with_shared(self, data: &Arc<impl Shareable>) {
         self.out.raw(LINE_END);
         self.out.raw_shared(data);
         self.out.raw(LINE_END);

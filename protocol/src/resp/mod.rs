@@ -21,4 +21,4 @@ pub use number::{parse_i64, parse_u64};
 pub use parse::{Limits, ParseError, Parsed, RequestParser, plain};
 pub use read::{FrameScanner, Reply, ReplyError, frame_len};
 pub use words::words;
-pub use write::{Chunks, Deferred, Mark, Output, Proto, reserve_with};
+pub use write::{Chunks, Deferred, Mark, Output, Proto, Shareable, reserve_with};

@@ -15,7 +15,10 @@ pub use growth::reserve_with;
 
 use growth::{Growth, buffer};
 use std::collections::VecDeque;
+use std::fmt::Debug;
 use std::io::IoSlice;
+use std::ops::Deref;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use super::double::{format_double, format_human_double};
@@ -31,12 +34,17 @@ pub enum Proto {
     Resp3,
 }
 
+/// Bytes that a reply can refer to instead of copying them, such as a `Vec<u8>`.
+pub trait Shareable: Deref<Target = [u8]> + Debug + Send + Sync + RefUnwindSafe + 'static {}
+
+impl<T: Deref<Target = [u8]> + Debug + Send + Sync + RefUnwindSafe + 'static> Shareable for T {}
+
 /// A shared value that is sent without copying it.
 #[derive(Debug, Clone)]
 struct Shared {
     /// The value is sent before the byte at this offset in `buf`.
     at: usize,
-    data: Arc<Vec<u8>>,
+    data: Arc<dyn Shareable>,
 }
 
 /// The unsent replies of a connection.
@@ -147,7 +155,7 @@ impl Output {
     }
 
     /// Writes a bulk string without copying it if it is long.
-    pub fn bulk_shared(&mut self, value: &Arc<Vec<u8>>) {
+    pub fn bulk_shared(&mut self, value: &Arc<impl Shareable>) {
         self.count(b'$', value.len());
         self.raw_shared(value);
         self.raw(b"\r\n");
@@ -284,12 +292,12 @@ impl Output {
     }
 
     /// Writes encoded bytes without copying them if they are many, for example a message to many connections.
-    pub fn raw_shared(&mut self, bytes: &Arc<Vec<u8>>) {
+    pub fn raw_shared(&mut self, bytes: &Arc<impl Shareable>) {
         if bytes.len() < Self::SHARE_MIN {
             self.raw(bytes);
         } else {
             self.shared_left += bytes.len();
-            self.shared.push_back(Shared { at: self.buf.len(), data: Arc::clone(bytes) });
+            self.shared.push_back(Shared { at: self.buf.len(), data: Arc::clone(bytes) as _ });
         }
     }
 

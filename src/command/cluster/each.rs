@@ -3,10 +3,8 @@
 use super::view::View;
 use crate::command::server::persistence;
 use crate::engine::admit::permission;
-use crate::engine::client::Caller;
 use crate::engine::client::job::{BackgroundJob, Survey};
 use crate::engine::error::CmdError;
-use crate::engine::parse;
 use crate::engine::table::Row;
 use crate::engine::table::command::Cx;
 use crate::engine::table::facts::Fact;
@@ -15,8 +13,7 @@ use shoal_protocol::resp::{Args, OwnedArgs};
 
 /// CLUSTER EACH command [arg ...]
 pub(super) fn each(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let is_embedded = matches!(cx.client.caller, Caller::Embedded);
-    let renamed = if is_embedded { None } else { rename::resolve(&cx.state.config, args.from(2))? };
+    let renamed = rename::resolve_for(&cx.state.config, &cx.client.caller, args.from(2))?;
     let request = renamed.unwrap_or_else(|| OwnedArgs::from(args.from(2)));
     let row = table::find(request.as_args())?;
     permission::admit_waiting(cx.state, cx.client, row, request.as_args())?;
@@ -42,8 +39,8 @@ fn check(row: &Row, args: Args) -> Result<(), CmdError> {
 /// Whether an argument of CLUSTER EACH is a secret of the request in it, or may be.
 pub(super) fn is_secret(args: Args, at: usize) -> bool {
     // Requests of this kind could be nested to any depth.
-    let is_nested = args.get(3).is_some_and(|word| parse::is(word, "each"));
-    let inner = table::find(args.from(2)).ok().filter(|_| !is_nested);
+    let own = table::find(args).ok().map(|row| row.id);
+    let inner = table::find(args.from(2)).ok().filter(|row| Some(row.id) != own);
     at > 2 && inner.is_none_or(|row| (row.command.inspect.is_secret)(args.from(2), at - 2))
 }
 

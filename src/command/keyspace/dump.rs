@@ -211,7 +211,7 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let text;
     let payload = match value {
-        Value::String(long) if long.len() > INLINE_MAX => Payload::Shared(Arc::new(long)),
+        Value::String(long) if long.len() > INLINE_MAX => Payload::Shared(Arc::new(long.into())),
         Value::String(short) => {
             text = short;
             Payload::string(&text)

@@ -4,7 +4,7 @@ use super::{admin, binary, disabled, permission, say, writes};
 use crate::config::features::Features;
 use crate::engine::admit::item::{Demands, Obstacle, obstacle};
 use crate::engine::context::{Flow, RequestContext};
-use shoal_protocol::memcache::binary::{Frame, Status};
+use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request};
 
 /// The answer to a write while a source is followed (REPLICAOF).
@@ -25,6 +25,7 @@ pub(super) fn text(context: &mut RequestContext, features: Features, request: &R
         sees_scripts && !matches!(request, Request::Version | Request::Stats(_) | Request::MetaNoop);
     let demands =
         Demands { sees_scripts, needs_data, writes: writes(request), key: request.key(&mut scratch) };
+    let is_flush = matches!(request, Request::FlushAll { .. });
     let line = if is_forbidden {
         Fault::Forbidden.line()
     } else {
@@ -32,6 +33,10 @@ pub(super) fn text(context: &mut RequestContext, features: Features, request: &R
             Obstacle::SlowScript => Fault::Busy.line(),
             Obstacle::Loading => Fault::Loading.line(),
             Obstacle::Unsaved => Fault::Unsaved.line(),
+            // That `flush_all` is disabled is the more lasting reason.
+            Obstacle::ReadOnly | Obstacle::FewCopies if is_flush && admin::keeps_items(context.state) => {
+                return None;
+            }
             Obstacle::ReadOnly => READ_ONLY,
             Obstacle::FewCopies => Fault::FewCopies.line(),
             Obstacle::Hold(flow) => return Some(flow),
@@ -47,6 +52,7 @@ pub(super) fn binary(context: &mut RequestContext, features: Features, frame: &F
     let (request, needs_data) = (&frame.request, !binary::is_free(&frame.request));
     let demands =
         Demands { sees_scripts: needs_data, needs_data, writes: binary::writes(request), key: request.key() };
+    let is_flush = matches!(request, BinaryRequest::FlushAll { .. });
     // Users with limited permissions must use the text protocol.
     if features.any(Features::ACL) && needs_data && !permission::is_unlimited(context) {
         binary::refuse(context, frame, Status::AuthFailure);
@@ -57,6 +63,9 @@ pub(super) fn binary(context: &mut RequestContext, features: Features, frame: &F
             Obstacle::SlowScript => binary::refuse(context, frame, Status::Busy),
             Obstacle::Loading => binary::decline(context, frame, Status::Loading),
             Obstacle::Unsaved => binary::decline(context, frame, Status::Unsaved),
+            Obstacle::ReadOnly | Obstacle::FewCopies if is_flush && admin::keeps_items(context.state) => {
+                return None;
+            }
             Obstacle::ReadOnly => binary::decline(context, frame, Status::NotStored),
             Obstacle::FewCopies => binary::decline(context, frame, Status::FewCopies),
             Obstacle::Hold(flow) => return Some(flow),

@@ -13,6 +13,7 @@ use crate::state::memcache::{Count, PrefixCounts};
 use crate::state::stats::WorkerStats;
 use crate::state::warm::Access;
 use crate::store::entry::{Entry, Extras, Mark, Marks, Payload, ValueRef};
+use crate::store::long::Long;
 use shoal_protocol::memcache::{Fault, Limits, Verb, expires_at};
 use shoal_protocol::resp::Output;
 use std::sync::Arc;
@@ -113,7 +114,7 @@ pub(super) struct Found<'v> {
 /// A value to be sent to a client.
 pub(super) enum Value<'v> {
     Bytes(&'v [u8]),
-    Shared(&'v Arc<Vec<u8>>),
+    Shared(&'v Arc<Long>),
 }
 
 /// Passes the item at `key` to `send`; returns whether it exists. `touches`: whether to count the read as a

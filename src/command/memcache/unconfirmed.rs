@@ -1,4 +1,4 @@
-//! Lists the replies to memcached requests that are not confirmed yet: see `engine/unconfirmed.rs`.
+//! Lists the replies to memcached requests that are not confirmed yet: see `engine/settle/unconfirmed.rs`.
 
 use super::Progress;
 use crate::engine::context::{Flow, RequestContext};

@@ -1,4 +1,4 @@
-//! Leaves the memcached requests of a database in proxy mode to its servers: see `engine/upstream.rs`.
+//! Leaves the memcached requests of a database in proxy mode to its servers: see `engine/place/upstream.rs`.
 
 use super::{Progress, say};
 use crate::engine::context::{Flow, RequestContext};

@@ -4,6 +4,7 @@ use super::{reply_entry, stream_id};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::run::blocking::{self, Nothing};
+use crate::engine::table;
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec::{Begin, Find, KeySpec, Usage};
@@ -151,7 +152,7 @@ fn group_reading_on(request: Args<'_>) -> Option<&[u8]> {
 /// The part of `stream`, stored at `key`, that an XREAD or XREADGROUP request reads; `None` if it may need
 /// everything, or there is no request.
 pub fn part_read(stream: &Stream, key: &[u8], request: Args) -> Option<Stream> {
-    let with_group = is(request.get(0)?, "xreadgroup");
+    let with_group = table::find(request).ok()?.command.may_change();
     let read = ReadArgs::parse(request, with_group).ok()?;
     let group = read.group.map(|(group, _)| group);
     let (mut least, mut count) = (stream.last_id, 0usize);

@@ -7,6 +7,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::keys::text;
 use crate::engine::parse::{self, Time, is, operand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
 use crate::store::entry::{Extras, Payload, ValueRef};
 use crate::text::long_double::LongDouble;
@@ -18,32 +19,32 @@ const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("decr", 2, Group::String, decr).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    command("decr", 2, Group::String, decr).fact(Fact::Counts).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "1.0.0",
         "key",
         "Decrements the integer value of a key by one. Uses 0 as initial value if the key doesn't exist.",
     ),
-    command("decrby", 3, Group::String, decrby).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    command("decrby", 3, Group::String, decrby).fact(Fact::Counts).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "1.0.0",
         "key decrement",
         "Decrements a number from the integer value of a key. Uses 0 as initial value if the key doesn't exist.",
     ),
-    command("incr", 2, Group::String, incr).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    command("incr", 2, Group::String, incr).fact(Fact::Counts).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "1.0.0",
         "key",
         "Increments the integer value of a key by one. Uses 0 as initial value if the key doesn't exist.",
     ),
-    command("incrby", 3, Group::String, incrby).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    command("incrby", 3, Group::String, incrby).fact(Fact::Counts).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "1.0.0",
         "key increment",
         "Increments the integer value of a key by a number. Uses 0 as initial value if the key doesn't exist.",
     ),
-    command("incrbyfloat", 3, Group::String, incrbyfloat).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    command("incrbyfloat", 3, Group::String, incrbyfloat).fact(Fact::Counts).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "2.6.0",
         "key increment",
         "Increment the floating point value of a key by a number. Uses 0 as initial value if the key doesn't exist.",
     ),
-    command("increx", -2, Group::String, increx).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    command("increx", -2, Group::String, increx).fact(Fact::Counts).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "8.8.0",
         "key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
         "Increments the numeric value of a key by a number and sets its expiration time. Uses 0 as initial value if the key doesn't exist.",

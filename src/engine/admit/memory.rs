@@ -16,19 +16,16 @@ pub(super) fn concerns_scripts(command: &Command) -> bool {
     command.flags.any(flag::SCRIPT.or(flag::EXEC))
 }
 
-/// Evicts keys if memory is used up, as every request does, also a read. True if there are none to evict.
-#[inline(always)]
-pub(super) fn is_full_after_eviction(context: &mut RequestContext, row: Option<&Row>) -> Result<bool, Stop> {
-    if !is_over(context) {
-        return Ok(false);
-    }
+/// Evicts keys, as every request does that finds memory used up, also a read. False if there are none to evict.
+#[cold]
+pub(super) fn evict_before(context: &mut RequestContext, row: Option<&Row>) -> Result<bool, Stop> {
     let grows = |row: &Row| row.command.flags.has(flag::DENYOOM) || concerns_scripts(row.command);
     let has_room = evict_for(context, row.is_some_and(grows));
     // The invalidations for evicted keys precede the reply. Nobody reads the mail of a client that acts for a peer.
     if context.client.shared.has_mail() && !context.client.is_peer() {
         return Err(Stop::Hold(Flow::Contended));
     }
-    Ok(!has_room)
+    Ok(has_room)
 }
 
 /// Refuses a request that needs memory although the node or its cache `is_full`, or that puts a key into another cache that is.
@@ -59,7 +56,7 @@ pub(super) fn admit(
 
 /// Whether the node, or the cache that the connection uses, has more memory than it may.
 #[inline(always)]
-fn is_over(context: &RequestContext) -> bool {
+pub(super) fn is_over(context: &RequestContext) -> bool {
     evict::is_over_for(context.state, context.client.present_db())
 }
 

@@ -30,12 +30,21 @@ pub struct Peer {
     pub cover: Option<PartitionSet>,
     /// Set if the request did not run, as this node does not serve its keys.
     pub refused: bool,
+    /// Set if the request has run, and would have to run again if its answer were lost, although it is followed.
+    pub(crate) is_unrecorded: bool,
     /// Set with `refused` if the request has a script that needs keys of other partitions.
     pub(crate) strayed: Option<Box<Distributed>>,
 }
 
 impl Default for Peer {
     fn default() -> Peer {
-        Peer { known: u64::MAX, attempt: Attempt::default(), cover: None, refused: false, strayed: None }
+        Peer {
+            known: u64::MAX,
+            attempt: Attempt::default(),
+            cover: None,
+            refused: false,
+            is_unrecorded: false,
+            strayed: None,
+        }
     }
 }

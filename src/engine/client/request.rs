@@ -83,7 +83,7 @@ pub enum Waiting {
     Allowed,
     /// It answers at once, as in a transaction or a script.
     Denied,
-    /// It stores in `Client::would_wait` that it would block; the caller then waits for it.
+    /// It stores in [`InFlight::would_wait`] that it would block; the caller then waits for it.
     Noted {
         /// Whether the request has already waited.
         waited: bool,

@@ -107,17 +107,21 @@ impl<'a> Keys<'a> {
     }
 
     /// Records the answer to a request of another node's client, all of `out`, with what the request has changed. One
-    /// that has changed nothing can run again, unless it [is followed](Attempt::is_followed).
-    pub fn record(&mut self, attempt: Attempt, out: &Output) {
+    /// that has changed nothing can run again, unless it [is followed](Attempt::is_followed). False if it is,
+    /// and its answer is too long for a record.
+    pub fn record(&mut self, attempt: Attempt, out: &Output) -> bool {
+        let (cover, mut is_recorded) = (self.rare.as_ref().and_then(|rare| rare.cover), true);
         let shares = self.rare.as_ref().and_then(|rare| rare.shares.as_ref());
         let is_one = self.held.len() == 1;
         for (number, partition) in &mut self.held {
-            let Some(own) = &mut partition.replication else { continue };
+            let is_covered = cover.is_none_or(|cover| cover.contains(*number));
+            let Some(own) = partition.replication.as_mut().filter(|_| is_covered) else { continue };
             let has_changed = self.dirty > 0 || !own.effects().is_empty();
-            if has_changed || attempt.is_followed {
+            if !has_changed && out.len() > MAX_READ_BYTES {
+                is_recorded = !attempt.is_followed;
+            } else if has_changed || attempt.is_followed {
                 let join = || Cow::Owned(out.chunks().collect::<Vec<_>>().concat());
                 let answer = match (out.contiguous(), shares) {
-                    _ if !has_changed && out.len() > MAX_READ_BYTES => None,
                     (Some([b':', ..]), Some(shares)) if !is_one => {
                         let share = shares.get(number).copied().unwrap_or_default();
                         Some(Cow::Owned(format!(":{share}\r\n").into_bytes()))
@@ -130,6 +134,7 @@ impl<'a> Keys<'a> {
                 own.tidy_completions(&self.state.cluster);
             }
         }
+        is_recorded
     }
 
     /// Ends a command, transaction or script: sends its effects, and adds to `waits` what its answer has to

@@ -1,8 +1,9 @@
 //! Where features attach to the keys of a request: once its partitions are locked, and around each of its commands.
 
-use super::{Keys, Purpose, tracking};
+use super::{Keys, Longs, Purpose, tracking};
 use crate::engine::client::{Caller, Client};
 use crate::engine::context::Flow;
+use crate::engine::place::changes_at_once;
 use crate::engine::table::command::{Command, Spread};
 use shoal_protocol::resp::Args;
 
@@ -18,6 +19,7 @@ impl Keys<'_> {
         client: &mut Client,
         command: &Command,
         args: Args,
+        longs: Longs,
     ) -> Option<Flow> {
         if self.state.upstreams.is_on()
             && self.need_fetches(self.db, command, args, &mut client.request.fetches)
@@ -28,11 +30,15 @@ impl Keys<'_> {
             if let Some(cover) = peer.cover {
                 self.cover(cover, peer.known);
             }
-            if peer.attempt.request != 0 && matches!(command.spread, Spread::Keys(..)) {
+            if peer.attempt.request != 0
+                && (matches!(command.spread, Spread::Keys(..)) || changes_at_once(command))
+            {
                 self.answer_in_shares();
             }
         }
         self.looks_only = std::mem::take(&mut client.request.reads_copy);
+        self.bring(longs);
+        self.prefetch();
         None
     }
 

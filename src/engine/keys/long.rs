@@ -2,10 +2,14 @@
 //! would block all others for that time.
 
 use super::Keys;
+use crate::engine::table::command::{Command, flag};
+use crate::state::State;
 use crate::state::keyspace::Keyspace;
 use crate::state::keyspace::partition::partition_of;
 use crate::store::entry::Payload;
+use crate::store::long::Long;
 use crate::store::prepared;
+use shoal_protocol::resp::Args;
 use std::sync::Arc;
 
 /// Length in bytes above which copying takes longer than most commands.
@@ -13,9 +17,19 @@ const LONG: usize = 16 * 1024;
 
 /// Copies made in advance.
 #[derive(Default)]
-pub struct Longs(Vec<(*const [u8], Arc<Vec<u8>>)>);
+pub struct Longs(Vec<(*const [u8], Arc<Long>)>);
 
 impl Longs {
+    /// [`Longs::copy`] for a request, if its command stores strings as they were sent.
+    #[inline(always)]
+    pub(in crate::engine) fn of_request(state: &State, command: &Command, args: Args) -> Option<Longs> {
+        // In a cluster, the value is copied under the lock, as it must also be written for the replicas in order.
+        if args.extent() > LONG && command.flags.has(flag::KEEPS_STRINGS) && !state.cluster.is_on() {
+            return Longs::copy_each(&state.keyspace, &args[1], args);
+        }
+        Some(Longs::default())
+    }
+
     /// Copies the long ones among the strings `sent` for `key`, which take `extent` bytes together. `None` if
     /// the partition is locked, as the copies would be useless.
     #[inline]
@@ -61,7 +75,7 @@ impl Keys<'_> {
     }
 
     #[cold]
-    fn take_copy(&mut self, sent: &[u8]) -> Option<Arc<Vec<u8>>> {
+    fn take_copy(&mut self, sent: &[u8]) -> Option<Arc<Long>> {
         let Longs(longs) = &mut self.rare.as_mut()?.longs;
         let at = longs.iter().position(|(of, _)| std::ptr::eq(*of, sent))?;
         Some(longs.swap_remove(at).1)

@@ -48,7 +48,7 @@ pub fn text(entry: &Entry) -> Result<Text<'_>, CmdError> {
 fn raw_payload(bytes: &mut Vec<u8>) -> Payload<'_> {
     match bytes.len() {
         ..=INLINE_MAX => Payload::Inline(bytes),
-        _ => Payload::Shared(Arc::new(std::mem::take(bytes))),
+        _ => Payload::Shared(Arc::new(std::mem::take(bytes).into())),
     }
 }
 

@@ -29,15 +29,15 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     {
         return Some(Flow::Contended);
     }
-    let (state, is_proxy) = (context.state, context.client.is_peer());
+    let (state, is_peer) = (context.state, context.client.is_peer());
     let wandering: SmallVec<[Option<bool>; 2]> = queued()
-        .filter(|(row, _)| !is_proxy && runs_script(row.command))
+        .filter(|(row, _)| !is_peer && runs_script(row.command))
         .map(|(row, args)| wanders(context, row, args))
         .collect();
     // A script that strays makes the transaction run again, and a command without keys cannot be undone.
     let wanders = wandering.contains(&Some(true))
         || !wandering.is_empty() && queued().any(|(row, _)| is_keyless(row.command))
-        || !is_proxy && queued().any(|(row, args)| moves_keys(state.keyspace.sharding(), row.command, args));
+        || !is_peer && queued().any(|(row, args)| moves_keys(state.keyspace.sharding(), row.command, args));
     if held.is_empty() && !wanders {
         return context.client.would_overtake(&state.cluster).then_some(Flow::Contended);
     }
@@ -54,7 +54,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     let writes = |row: &Row| row.command.flags.any(flag::WRITE | flag::SCRIPT);
     let several = held.len() > 1
         && queued().any(|(row, _)| writes(row))
-        && !is_proxy
+        && !is_peer
         && state.cluster.is_any_copied(held);
     let stays = !wanders && !several && watching.elsewhere.is_empty();
     let sent = stays

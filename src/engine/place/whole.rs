@@ -32,6 +32,11 @@ pub(super) fn shared(command: &Command) -> Option<Merge> {
     }
 }
 
+/// Whether a command changes all partitions of a node under their locks, as a flush does. Each records that it has run.
+pub(in crate::engine) fn changes_at_once(command: &Command) -> bool {
+    command.flags.has(flag::WRITE.or(flag::ATOMIC)) && command.spread == Spread::Partitions(Merge::Same)
+}
+
 /// The parts of a request on the whole keyspace, and how their answers are merged; `None` if this node
 /// answers it alone.
 pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Option<(Parts, Merge)> {
@@ -48,7 +53,8 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
         // Every node has clients that cache keys, and must hear of a write.
         let partitions = Some(reached()).filter(|reached| !command.may_change() && !reached.is_empty());
         let shares = by_primary(partitions.unwrap_or(PartitionSet::ALL), &cluster.map()).into_values();
-        Some((shares.map(|share| part(Target::Partitions(share))).collect(), merge))
+        let is_recorded = changes_at_once(command);
+        Some((shares.map(|share| Part { is_recorded, ..part(Target::Partitions(share)) }).collect(), merge))
     };
     let on_nodes = |merge| {
         let nodes = cluster.serving_nodes();

@@ -409,10 +409,10 @@ pub fn log(level: i64, text: &str) {
 
 /// The error for other clients while a script exceeds its time. Clients of other nodes are told which node is
 /// busy.
-pub fn busy(state: &State, is_proxy: bool) -> CmdError {
+pub fn busy(state: &State, is_peer: bool) -> CmdError {
     let is_function = state.scripts.slow(|slow| slow.is_some_and(|(slow, _)| slow.is_function));
     let cluster = &state.cluster;
-    let at = if is_proxy { format!(" at node {}", cluster.map().name(cluster.me())) } else { String::new() };
+    let at = if is_peer { format!(" at node {}", cluster.map().name(cluster.me())) } else { String::new() };
     error::busy(&at, if is_function { "FUNCTION" } else { "SCRIPT" })
 }
 

@@ -104,8 +104,7 @@ impl Before {
     /// [`Before::new`] for the RESP request `args`.
     #[inline]
     pub(crate) fn command(context: &mut RequestContext, args: Args) -> Before {
-        let is_exec =
-            context.client.multi.is_some() && args.get(0).is_some_and(|name| is_exec(context.state, name));
+        let is_exec = context.client.multi.is_some() && is_exec(context, args);
         Before {
             transaction: is_exec.then(|| Transaction::of(context.state.keyspace.sharding(), context.client)),
             ..Before::new(context)
@@ -239,10 +238,13 @@ impl Before {
     }
 }
 
-/// Whether clients call EXEC by this name.
-fn is_exec(state: &State, name: &[u8]) -> bool {
-    let renamed = state.config.renamed().iter().rfind(|(own, _)| own.eq_ignore_ascii_case("exec"));
-    name.eq_ignore_ascii_case(renamed.map_or(b"exec", |(_, new)| new.as_bytes()))
+/// Whether a request is EXEC, by whatever name.
+fn is_exec(context: &RequestContext, args: Args) -> bool {
+    let name = args.first(args.len().min(1));
+    rename::resolve_for(&context.state.config, &context.client.caller, name).is_ok_and(|own| {
+        let row = table::find_any_count(own.as_ref().map_or(name, OwnedArgs::as_args));
+        row.is_some_and(|row| row.command.flags.has(flag::EXEC))
+    })
 }
 
 impl Transaction {

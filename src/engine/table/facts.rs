@@ -31,6 +31,8 @@ pub(crate) enum Fact {
     CallsFunction,
     /// Reads strings and nothing else, so it may get stale ones.
     ReadsStrings,
+    /// Reads a string as a number, which memcached may have padded.
+    Counts,
     /// Changes keys that COMMAND INFO calls read-only, as in Redis.
     ChangesReadKeys,
     /// Uses versions, locks or tags. So it is never a plain write, and memcached cannot run it.

@@ -10,7 +10,7 @@ use crate::engine::{memcache, table};
 use crate::state::State;
 use crate::state::keyspace::partition::{PartitionSet, Sharding, partition_of};
 use hashbrown::HashSet;
-use shoal_protocol::resp::Args;
+use shoal_protocol::resp::{Args, OwnedArgs};
 
 /// Something that a request reads or changes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -86,15 +86,9 @@ pub(crate) fn only_reads(command: &Command) -> bool {
 
 /// Whether a part changes no data.
 pub(crate) fn part_only_reads(part: &Part) -> bool {
-    let reads = |args: Args| table::find(args).is_ok_and(|row| only_reads(row.command));
-    // Only scripts are read-only without being repeatable, and their names end in `_RO`.
-    let may_be = |args: Args| args[0].last().is_some_and(|last| last.eq_ignore_ascii_case(&b'o'));
+    let reads = |args: &OwnedArgs| table::find(args.as_args()).is_ok_and(|row| only_reads(row.command));
     part.is_repeatable
-        || match (part.form, &*part.requests) {
-            (Form::Single, [args]) => may_be(args.as_args()) && reads(args.as_args()),
-            (Form::Transaction, requests) => requests.iter().all(|args| reads(args.as_args())),
-            _ => false,
-        }
+        || part.form != Form::Memcached && part.form.token().is_none() && part.requests.iter().all(reads)
 }
 
 /// The footprints of several requests.

@@ -4,28 +4,24 @@
 //! among themselves.
 
 use crate::config::{Config, to_bytes};
-use crate::engine::admit;
 use crate::engine::client::Caller;
-use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::CmdError;
 use crate::engine::table;
 use crate::error::Error;
 use shoal_protocol::resp::{Args, OwnedArgs};
 
-/// Calls `run` with a client's request under its command's own name, or refuses it.
-#[cold]
-pub(in crate::engine) fn call(
-    context: &mut RequestContext,
+/// [`resolve`] for a request of `caller`.
+pub(crate) fn resolve_for(
+    config: &Config,
+    caller: &Caller,
     args: Args,
-    run: impl FnOnce(&mut RequestContext, Args) -> Flow,
-) -> Flow {
-    let own = match (&context.client.caller, resolve(&context.state.config, args)) {
-        // A source knows nothing of the names here.
-        (Caller::Peer(_) | Caller::Embedded, _) | (Caller::Importer, Err(_)) => None,
-        (Caller::Socket { .. } | Caller::Importer, Ok(own)) => own,
-        (Caller::Socket { .. }, Err(error)) => return admit::reject(context, args, &error),
-    };
-    run(context, own.as_ref().map_or(args, OwnedArgs::as_args))
+) -> Result<Option<OwnedArgs>, CmdError> {
+    match caller {
+        Caller::Socket { .. } => resolve(config, args),
+        // A source may use either name.
+        Caller::Importer => Ok(resolve(config, args).unwrap_or_default()),
+        Caller::Peer(_) | Caller::Embedded => Ok(None),
+    }
 }
 
 /// The request with the command's original name; `None` if it already uses that.

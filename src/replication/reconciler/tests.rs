@@ -44,7 +44,7 @@ impl Fixture {
 
     /// Assigns a copy to node 2 that is finished only after a part has been acknowledged.
     fn begin_long_copy(&mut self, partition: u8) {
-        let value = Payload::Shared(Arc::new(vec![b'x'; 8 * Pace::default().part()]));
+        let value = Payload::Shared(Arc::new(vec![b'x'; 8 * Pace::default().part()].into()));
         self.state.keyspace.enter(partition).dbs[0].insert(Entry::new(b"k", value, Extras::default()), 0);
         self.begin_copy(partition);
     }
@@ -389,7 +389,7 @@ fn a_replica_is_filled_little_by_little_before_its_partition_is_served() {
     let mut one = Fixture::new();
     one.copy(3);
     for key in 0..40u8 {
-        let value = Payload::Shared(Arc::new(vec![b'x'; 200_000]));
+        let value = Payload::Shared(Arc::new(vec![b'x'; 200_000].into()));
         let extras = Extras { expires_at: None, client_flags: 0, cas: 0 };
         one.state.keyspace.enter(3).dbs[0].insert(Entry::new(&[key], value, extras), 0);
     }

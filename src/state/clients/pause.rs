@@ -38,7 +38,7 @@ impl Pause {
         Pause { switches, ..Pause::default() }
     }
 
-    /// Whether a pause has begun that not all held requests have seen the end of; costs one load.
+    /// Whether a pause has begun that not all held requests have seen the end of.
     #[inline]
     pub fn begun(&self) -> bool {
         self.mode.load(Ordering::Relaxed) != NONE

@@ -11,6 +11,7 @@ use super::{Db, is_stale};
 use crate::memory::aside;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::hasher::hash;
+use crate::store::long::Long;
 use crate::store::rdb::file::{self, Access, Record, Style};
 use crate::store::table::{Keyed, Segments, Table};
 use hashbrown::HashSet;
@@ -46,7 +47,7 @@ enum Piece {
     /// A database's number and whole records.
     Records(Vec<u8>),
     /// The same, but for the string that ends the last record. It `is_held` if the entry is about to let go of it.
-    Text { head: Vec<u8>, record: Record, text: Arc<Vec<u8>>, is_held: bool },
+    Text { head: Vec<u8>, record: Record, text: Arc<Long>, is_held: bool },
     /// A table that was dropped.
     Orphan(Box<Db>),
 }

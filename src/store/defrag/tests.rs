@@ -110,7 +110,7 @@ fn every_type_is_moved_in_steps_and_stays_as_it_was() {
 
 #[test]
 fn what_is_not_sparse_or_is_shared_stays_where_it_is() {
-    let (mut db, text) = (Db::default(), Arc::new(vec![b'x'; 5000]));
+    let (mut db, text) = (Db::default(), Arc::new(vec![b'x'; 5000].into()));
     put(&mut db, b"key", Payload::Shared(Arc::clone(&text)));
     let address = |db: &Db| db.iter().map(Entry::address).next();
     let (before, mut idle) = (address(&db), Mover::new(|_| false));

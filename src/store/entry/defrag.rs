@@ -2,6 +2,7 @@
 
 use super::{Entry, Tag};
 use crate::store::defrag::Mover;
+use crate::store::long::Long;
 use std::sync::Arc;
 
 /// The size of a shared string's own allocation: two counters and a vector.
@@ -17,10 +18,10 @@ impl Entry {
             return;
         }
         // SAFETY: the tag says that an `Arc` lies there.
-        let shared = unsafe { &mut *self.at_mut::<Arc<Vec<u8>>>(header.word_at()) };
+        let shared = unsafe { &mut *self.at_mut::<Arc<Long>>(header.word_at()) };
         let Some(bytes) = Arc::get_mut(shared) else { return };
-        mover.vec(bytes);
-        // SAFETY: the vector lies in the allocation of the `Arc`.
+        bytes.own_mut().into_iter().for_each(|bytes| mover.vec(bytes));
+        // SAFETY: the string lies in the allocation of the `Arc`.
         if unsafe { mover.wants(std::ptr::from_ref(bytes).cast(), SHARED_BYTES) } {
             *shared = Arc::new(std::mem::take(bytes));
         }

@@ -90,7 +90,7 @@ fn a_change_of_a_long_string_leaves_a_reply_alone() {
 #[test]
 fn a_large_string_that_grows_keeps_little_spare() {
     const LEN: usize = 8 << 20;
-    let mut entry = Entry::new(b"k", Payload::Shared(Arc::new(vec![b'a'; LEN])), Extras::default());
+    let mut entry = Entry::new(b"k", Payload::Shared(Arc::new(vec![b'a'; LEN].into())), Extras::default());
     for _ in 0..3 {
         let bytes = entry.shared_mut(10).expect("shared");
         bytes.extend([b'b'; 10]);

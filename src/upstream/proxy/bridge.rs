@@ -9,8 +9,8 @@ mod scratch;
 
 use super::memcached::{binary_flush, check_key, flush, parse_binary, parse_text};
 use super::{Fault, Step};
-use crate::engine::parse::is;
 use crate::engine::place::upstream::refusal;
+use crate::engine::table;
 use crate::engine::table::Row;
 use crate::engine::table::command::Group;
 use crate::engine::table::facts::Fact;
@@ -185,7 +185,7 @@ async fn update_in_turn(exchange: Exchange, work: Work<'_>, keys: Vec<Vec<u8>>) 
 /// Whether the `work` is INCR, DECR or one of their variants.
 fn is_arithmetic(work: Work<'_>) -> bool {
     let Work::Command(args, _) = work else { return false };
-    args[0].get(..4).is_some_and(|start| is(start, "incr") || is(start, "decr"))
+    table::find(args).is_ok_and(|row| row.is(Fact::Counts))
 }
 
 /// Fetches the items, runs the `work` and writes its changes back. If another change comes between, begins again `until`

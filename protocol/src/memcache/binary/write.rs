@@ -1,5 +1,6 @@
 //! Writes replies of the binary protocol: a 24-byte header, then extras, key and value.
 
+use crate::resp::Shareable;
 use std::sync::Arc;
 
 use super::{HEADER, Status, Tag};
@@ -92,7 +93,7 @@ pub fn item_shared(
     flags: u32,
     cas: u64,
     key: Option<&[u8]>,
-    data: &Arc<Vec<u8>>,
+    data: &Arc<impl Shareable>,
 ) {
     item(out, tag, flags, cas, key, data.len());
     out.raw_shared(data);

@@ -205,7 +205,12 @@ fn entries_refer_to_staged_arguments() {
     let value = "v".repeat((1 << 20) + 1);
     let stage = |pair: &Pair| {
         let mut partition = pair.primary.keyspace.enter(pair.number);
-        partition.replication.as_mut().unwrap().stage(pair.number, Arc::new(value.clone().into())).unwrap()
+        partition
+            .replication
+            .as_mut()
+            .unwrap()
+            .stage(pair.number, Arc::new(value.clone().into_bytes().into()))
+            .unwrap()
     };
     let argument = stage(&pair);
     for _ in argument.send() {

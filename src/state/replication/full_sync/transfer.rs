@@ -11,6 +11,7 @@ use crate::state::replication::effect::{bytes, number};
 use crate::state::replication::staging::{Shape, kind, write_adopt, write_head, write_text};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::journal::{Changes, Journal, Name, unique_number};
+use crate::store::long::Long;
 use crate::store::rdb;
 use crate::store::types::stream::{Group, Stream, StreamId};
 use crate::store::value::Object;
@@ -161,8 +162,8 @@ fn write_begin(shape: Shape, out: &mut Vec<u8>) -> u64 {
 pub(super) struct Text {
     staged: u64,
     /// The replica has `new` up to `at`, and `old` from there on.
-    old: Arc<Vec<u8>>,
-    new: Arc<Vec<u8>>,
+    old: Arc<Long>,
+    new: Arc<Long>,
     at: usize,
 }
 

@@ -8,6 +8,7 @@ use crate::state::replication::effect::{self, bytes, number};
 use crate::state::replication::{Head, Record, Replication, ReplicationStream};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::journal::unique_number;
+use crate::store::long::Long;
 use crate::store::prepared::MIN_BYTES;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +25,7 @@ pub(crate) fn is_worth_staging(len: usize) -> bool {
 /// An argument that is being staged. The replicas drop it when this is dropped.
 pub(crate) struct Argument {
     number: u64,
-    bytes: Arc<Vec<u8>>,
+    bytes: Arc<Long>,
     /// The streams to the replicas, each with the header for its records.
     streams: Vec<(Arc<ReplicationStream>, Head)>,
     /// Whether all parts are in the streams.
@@ -67,7 +68,7 @@ impl Drop for Argument {
 
 impl Replication {
     /// Begins to stage `bytes` at the replicas of this partition; `None` unless there are some, and all are connected.
-    pub(crate) fn stage(&mut self, partition: u8, bytes: Arc<Vec<u8>>) -> Option<Arc<Argument>> {
+    pub(crate) fn stage(&mut self, partition: u8, bytes: Arc<Long>) -> Option<Arc<Argument>> {
         if self.replicas.is_empty() || self.replicas.iter().any(|replica| !replica.stream.is_connected()) {
             return None;
         }
@@ -102,7 +103,7 @@ impl Replication {
     fn refer_to(&mut self, bytes: &[u8]) -> Option<u64> {
         let argument = self
             .staged_of(bytes.len())
-            .find(|argument| std::ptr::eq(&argument.bytes[..], bytes) || *argument.bytes == bytes)?;
+            .find(|argument| std::ptr::eq(&argument.bytes[..], bytes) || **argument.bytes == *bytes)?;
         let number = argument.number;
         self.referred.push(argument);
         Some(number)

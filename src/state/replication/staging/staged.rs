@@ -7,6 +7,7 @@ use crate::state::keyspace::partition::Partition;
 use crate::state::replication::effect::Reader;
 use crate::store::entry::Payload;
 use crate::store::hasher::hash;
+use crate::store::long::Long;
 use crate::store::rdb;
 use crate::store::types::Limits;
 use crate::store::types::hash::Hash;
@@ -32,7 +33,7 @@ pub(crate) struct Staged {
 }
 
 enum Value {
-    Text(Arc<Vec<u8>>),
+    Text(Arc<Long>),
     /// A set, hash or sorted set.
     Table(Object),
     /// Nodes, by their stamps.
@@ -132,7 +133,7 @@ impl Staged {
         else {
             return None;
         };
-        let text = Arc::make_mut(text);
+        let text = Arc::make_mut(text).to_mut();
         text.truncate(len);
         if len > text.capacity() {
             text.try_reserve_exact((len - text.len()).checked_add(SPARE_BYTES)?).ok()?;
@@ -178,7 +179,7 @@ impl Staged {
         }
         let first = args.iter().map(|(staged, _)| *staged).find(|staged| *staged != 0)?;
         let Value::Text(text) = self.values.remove(&first)? else { return None };
-        let mut bytes = Arc::unwrap_or_clone(text);
+        let mut bytes = std::mem::take(Arc::unwrap_or_clone(text).to_mut());
         let (len, mut spans) = (bytes.len(), Vec::with_capacity(args.len()));
         for (staged, arg) in args {
             let arg = match self.values.get(&staged) {
@@ -199,7 +200,7 @@ impl Staged {
     /// Takes back what [`Staged::lend`] has returned.
     pub(crate) fn give_back(&mut self, Arguments { first: (number, len), mut bytes, .. }: Arguments) {
         bytes.truncate(len);
-        self.values.insert(number, Value::Text(Arc::new(bytes)));
+        self.values.insert(number, Value::Text(Arc::new(bytes.into())));
     }
 }
 

@@ -117,7 +117,7 @@ impl<'a> Encoded<'a> {
             (kind::STRING, _) => reader.string().map(|text| match text.len() {
                 ..=INLINE_MAX if own.is_raw => Entry::new(&key, Payload::Inline(&text), extras),
                 ..=INLINE_MAX => Entry::new(&key, Payload::string(&text), extras),
-                _ => Entry::new(&key, Payload::Shared(Arc::new(text.into_owned())), extras),
+                _ => Entry::new(&key, Payload::Shared(Arc::new(text.into_owned().into())), extras),
             }),
             (kind::STREAM_2, Some(rest)) => streams::read_exact(&mut reader, rest)
                 .map(|stream| of_object(Object::Stream(Box::new(stream)))),
