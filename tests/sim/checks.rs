@@ -73,10 +73,10 @@ pub fn after_serving(w: &mut World, at: usize, key: &[u8]) {
     assert_eq!(known, node.id, "two nodes answer in epoch {epoch} of partition {number}");
 }
 
-/// Checks that a node has run a forwarded request for `key` in no later epoch than was known when it was
+/// Checks that a node has run a forwarded request in no later epoch than was known when it was
 /// sent. A client that no longer waits relies on this.
-pub fn after_serving_late(w: &World, at: usize, key: &[u8], known: Known) {
-    let number = partition_of(key);
+pub fn after_serving_late(w: &World, at: usize, known: Known) {
+    let number = known.again.partition;
     let epoch = w.nodes[at].state.keyspace.enter(number).replication.as_ref().map_or(0, |own| own.epoch);
     assert!(
         epoch <= known.epoch,

@@ -1,12 +1,12 @@
 //! Simulated clients: each sends one request after another to the node it is connected to, and records
 //! requests and replies.
 
-use crate::data::{self, Said};
+use crate::connection;
+use crate::data::Said;
 use crate::history::{Call, Kind, Op};
 use crate::world::{MS, Setting, World};
 use shoal::state::keyspace::partition::partition_of;
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
 /// Time in ns after which a client gives up waiting.
 const PATIENCE: u64 = 15_000 * MS;
@@ -80,7 +80,7 @@ fn next(w: &mut World, client: usize) {
 pub fn ask(w: &mut World, client: usize, home: usize, key: usize, call: Call) {
     let number = w.clients.next;
     w.clients.next += 1;
-    let request = Rc::new(call.request(&w.clients.keys[key].name));
+    let request = call.request(&w.clients.keys[key].name);
     let asked = w.now;
     let history = &mut w.clients.keys[key].history;
     history.push(Op { call, asked, heard: None });
@@ -92,7 +92,7 @@ pub fn ask(w: &mut World, client: usize, home: usize, key: usize, call: Call) {
             let back = w.rng.u64(MS / 20..MS);
             w.after(back, move |w| heard(w, number, said));
         };
-        data::execute(w, home, request, Box::new(done));
+        connection::execute(w, home, request.split(' ').collect(), done);
     });
     w.after(PATIENCE, move |w| heard(w, number, Said::Unknown));
 }

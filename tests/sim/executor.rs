@@ -5,8 +5,7 @@
 //! and timers, which are carried out afterwards. So a process that has ended sends nothing, whatever its destructors do.
 
 use crate::consensus::place;
-use crate::data::CONNECT;
-use crate::network::{self, Body, ConnId, Heard, Kind, Waiting};
+use crate::network::{self, Body, CONNECT, ConnId, Heard, Kind, Waiting};
 use crate::world::{self, MS, World};
 use crate::{faults, node, planted};
 use shoal::cluster::link::VERSIONS;
@@ -225,7 +224,7 @@ pub fn serve(w: &mut World, at: usize, conn: ConnId, id: u64, ask: Ask) {
     if let Ask::Recall { decider, .. } = ask
         && delay > 0
     {
-        crate::data::crowd_records(w, at, decider);
+        faults::crowd_records(w, at, decider);
     }
     w.on_node(at, delay, move |w| {
         let executor = &w.nodes[at].executor;
@@ -247,6 +246,8 @@ fn brief(ask: &Ask, answer: &Answer) -> String {
     };
     match answer {
         Answer::Stepped(stepped) => format!("{ask} -> changed {:?}", Vec::from_iter(stepped.changed.iter())),
+        // Versions are derived from the real time.
+        Answer::Seen(_) => format!("{ask} -> Seen"),
         other => format!("{ask} -> {other:?}"),
     }
 }

@@ -6,6 +6,7 @@ use crate::network::ConnId;
 use crate::world::{MS, World};
 use crate::{leaving, network, node, stories, transfers};
 use shoal::cluster::metadata::Change;
+use shoal::state::replication::completions::FOREIGN_BYTES;
 use shoal::state::transaction::{Ask, FORGET_DELAY_NS};
 use std::sync::Arc;
 
@@ -111,6 +112,31 @@ pub fn ambush(w: &mut World, conn: ConnId, at: usize, ask: &Ask) {
         }
         _ => network::break_off(w, conn),
     });
+}
+
+/// Now and then, breaks the link `conn` just as node `at` would send an answer over it, or ends that node. Returns whether
+/// it did. That is likelier for a request that `was_blocked`, as there are fewer.
+pub fn lose_answer(w: &mut World, conn: ConnId, at: usize, was_blocked: bool) -> bool {
+    if !w.setting.loses_answers || !w.trouble || !w.chance(if was_blocked { 15 } else { 3 }) {
+        return false;
+    }
+    w.note(|| format!("an answer of n{at} is lost"));
+    network::break_off(w, conn);
+    if w.chance(10) {
+        w.after(0, move |w| crash(w, at));
+    }
+    true
+}
+
+/// Has a partition at node `at` record so much, as a busy one does, that it drops all that it may.
+pub fn crowd_records(w: &mut World, at: usize, partition: u8) {
+    node::set_clock(w, at);
+    let state = Arc::clone(&w.nodes[at].state);
+    let Some(own) = &mut state.keyspace.enter(partition).replication else { return };
+    for _ in 0..2 {
+        own.completions.add(w.rng.u64(2..) & !1, Some(&vec![0; FOREIGN_BYTES]));
+        own.tidy_completions(&state.cluster);
+    }
 }
 
 fn pause(w: &mut World, at: usize, duration: u64) {

@@ -29,6 +29,13 @@ pub enum Call {
     Sum,
     /// Copies the value to a neighbouring key.
     Copy,
+    /// The key's share of a flush.
+    Flush,
+    /// A transaction that makes the [usual change](Call::write) under a watch, after a read had the reply `seen`.
+    Watched {
+        kind: Kind,
+        seen: Vec<u8>,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -77,9 +84,10 @@ impl Call {
         }
     }
 
-    pub fn request(&self, key: &str) -> Vec<Vec<u8>> {
-        let line = match self {
-            Call::Nothing => unreachable!("never asked"),
+    pub fn request(&self, key: &str) -> String {
+        match self {
+            Call::Nothing | Call::Flush => unreachable!("{self:?} is no command on a key"),
+            Call::Watched { kind, .. } => Call::write(*kind).request(key),
             Call::Set(n) => format!("SET {key} {n}"),
             Call::Get => format!("GET {key}"),
             Call::Del => format!("DEL {key}"),
@@ -89,8 +97,7 @@ impl Call {
             Call::Range => format!("LRANGE {key} 0 -1"),
             Call::Sum => format!("BITOP XOR {{{key}}}:sum {{{key}}}:sum {key}"),
             Call::Copy => format!("COPY {key} {{{key}}}:copy REPLACE"),
-        };
-        line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
+        }
     }
 
     /// The new contents after the operation, and its reply.
@@ -101,6 +108,11 @@ impl Call {
         match self {
             Call::Nothing | Call::Sum => (contents.clone(), String::new()),
             Call::Copy => (contents.clone(), format!(":{}\r\n", u8::from(*contents != Contents::None))),
+            Call::Flush => (Contents::None, "+OK\r\n".into()),
+            Call::Watched { kind, seen } if Call::read(*kind).apply(contents).1.as_bytes() == seen => {
+                Call::write(*kind).apply(contents)
+            }
+            Call::Watched { .. } => (contents.clone(), "*-1\r\n".into()),
             Call::Set(n) => (Contents::Text(n.to_string()), "+OK\r\n".into()),
             Call::Get if *contents == Contents::None => (Contents::None, "$-1\r\n".into()),
             Call::Get => (contents.clone(), bulk(text)),
@@ -198,6 +210,18 @@ mod tests {
         assert_eq!(explain(&[set(1, 0, 10), set(2, 5, 15), get("$1\r\n1\r\n", 20, 21)]), Ok(()));
         assert_eq!(explain(&[set(1, 0, 10), set(2, 11, 15), get("$1\r\n1\r\n", 20, 21)]), Err(2));
         assert_eq!(explain(&[set(1, 0, 10), get("$-1\r\n", 11, 12)]), Err(1));
+    }
+
+    #[test]
+    fn a_flush_removes_what_was_written_before_it_and_breaks_watches() {
+        let [one, flush] = [(Call::Incr, 0, ":1\r\n"), (Call::Flush, 2, "+OK\r\n")]
+            .map(|(call, asked, reply)| op(call, asked, Some((asked + 1, reply))));
+        let after = |call, reply| explain(&[one.clone(), flush.clone(), op(call, 4, Some((5, reply)))]);
+        let watched = |seen: &str| Call::Watched { kind: Kind::Counter, seen: seen.into() };
+        assert_eq!(after(Call::Incr, ":1\r\n"), Ok(()));
+        assert_eq!(after(Call::Incr, ":2\r\n"), Err(2));
+        assert_eq!(after(watched("$-1\r\n"), ":1\r\n"), Ok(()));
+        assert_eq!(after(watched("$1\r\n1\r\n"), ":1\r\n"), Err(2));
     }
 
     #[test]

@@ -1,28 +1,45 @@
 //! Simulates a whole cluster in one thread from a single seed: real partitions, commands, metadata, leases
 //! and replication on a virtual clock and network, while nodes pause, crash, join and leave and the network
-//! is partitioned. Further runs add distributed transactions, or have an operator instead of faults.
+//! is partitioned. Further runs add distributed transactions, pipelines, watches, blocking pops and flushes, or have an
+//! operator instead of faults.
 //!
 //! `SHOAL_SIM_SEEDS=n` runs n seeds, `SHOAL_SIM_SEED=s` only seed s, `SHOAL_SIM_TRACE=n` prints the last n
-//! events before a failure. The properties that must hold are in `checks.rs` and `transfers.rs`.
+//! events before a failure. The properties that must hold are in `checks.rs`, `transfers.rs` and `lists.rs`.
 
 mod checks;
 mod clients;
+mod connection;
 mod consensus;
 mod data;
 mod disks;
+mod distribute;
 mod executor;
 mod faults;
+mod flushes;
 mod history;
 mod leaving;
+mod lists;
 mod network;
 mod node;
 mod operator;
+mod peer;
 mod planted;
+mod routing;
+mod sessions;
 mod snapshots;
 mod stories;
+mod streams;
 mod transfers;
 mod world;
 
+/// The checker of strict serializability, which also judges real processes.
+#[path = "../it/histories"]
+mod histories {
+    #[allow(dead_code, reason = "some outcomes occur only with real processes")]
+    pub mod checker;
+}
+
+use sessions::Workload;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -41,6 +58,7 @@ struct Report {
     answered: u64,
     unanswered: u64,
     transactions: u64,
+    sessions: sessions::Counts,
     excused: u64,
     settled_ms: u64,
 }
@@ -86,6 +104,7 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
     }
     faults::begin(&mut w);
     transfers::begin(&mut w);
+    sessions::begin(&mut w);
     w.run_ms(trouble_ms);
     if w.chance(5) {
         faults::split(&mut w);
@@ -101,6 +120,7 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
         assert!(waits < 200, "calls are not answered");
     }
     transfers::end(&mut w);
+    sessions::end(&mut w);
     // Every key must be writable, and every node must accept requests for every key.
     let unanswered = w.clients.unanswered;
     let living: Vec<usize> = (0..w.nodes.len()).filter(|at| w.nodes[*at].alive).collect();
@@ -134,6 +154,7 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
         answered: w.clients.answered,
         unanswered: w.clients.unanswered,
         transactions: w.transfers.answered(),
+        sessions: w.sessions.counts,
         excused: w.checks.excused.iter().filter(|excused| **excused).count() as u64,
         settled_ms,
     }
@@ -176,6 +197,16 @@ fn transactions_hold_under_all_faults() {
 }
 
 #[test]
+fn pipelines_watches_and_pops_are_strictly_serializable_under_all_faults() {
+    run_seeds(|seed| Setting::with_workload(seed, Workload::Lists), 10);
+}
+
+#[test]
+fn flushes_hold_under_all_faults() {
+    run_seeds(|seed| Setting::with_workload(seed, Workload::Flushes), 10);
+}
+
+#[test]
 fn nothing_is_lost_with_disks_when_all_nodes_lose_power() {
     run_seeds(|seed| Setting { has_disks: true, ..Setting::of(seed) }, 30);
 }
@@ -213,6 +244,7 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
                     total.answered += report.answered;
                     total.unanswered += report.unanswered;
                     total.transactions += report.transactions;
+                    total.sessions.add(report.sessions);
                     total.excused += report.excused;
                     total.settled_ms = total.settled_ms.max(report.settled_ms);
                 }
@@ -224,7 +256,9 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
 
 #[test]
 fn one_seed_gives_one_run() {
-    for setting in (1..=3).map(Setting::of).chain([Setting::with_accounts(1)]) {
+    let with_workloads =
+        [Workload::Lists, Workload::Flushes].map(|workload| Setting::with_workload(1, workload));
+    for setting in (1..=3).map(Setting::of).chain([Setting::with_accounts(1)]).chain(with_workloads) {
         let seed = setting.seed;
         assert_eq!(run(setting.clone()), run(setting), "seed {seed}");
     }

@@ -5,6 +5,7 @@
 //! retransmission, until the cut ends or the connection breaks. When a connection breaks, messages under way
 //! are lost, and each end notices at a different time.
 
+use crate::routing::Request;
 use crate::world::{MS, World};
 use bytes::Bytes;
 use shoal::cluster::lead::Asker;
@@ -18,6 +19,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
+/// How long a node tries to open a data link, in ns.
+pub const CONNECT: u64 = 500 * MS;
 /// Duration in ms after which a cut breaks the connections across it.
 const SILENCE_MS: u64 = 3000;
 
@@ -28,6 +31,8 @@ pub struct Known {
     pub epoch: u64,
     pub attempt: Attempt,
     pub again: Again,
+    /// Whether it was sent behind another request of its connection, and may run only if that one did.
+    pub follows: bool,
     /// For how long it was held up on its way, in ns.
     pub held_ns: u64,
 }
@@ -40,7 +45,7 @@ pub enum Body {
     Positions(Vec<Question>),
     Join(Member, u64),
     /// A client's request for a partition, with the metadata known when it was sent.
-    Forward(Rc<Vec<Vec<u8>>>, Known),
+    Forward(Request, Known),
     /// Records of a replication stream.
     Replication(Bytes),
     /// What a hint holder is to keep of another node's stream.
@@ -59,6 +64,8 @@ pub enum Answer {
     Reply(Rc<Vec<u8>>),
     /// The request was sent again, and may have run before.
     Forgotten,
+    /// The request was blocked, and must wait at the node that serves its keys now.
+    SentOn,
     TwoPhase(transaction::Answer),
 }
 

@@ -6,6 +6,7 @@ use crate::data::DataPlane;
 use crate::executor::{self, Executor};
 use crate::network::{self, Answer, Body, ConnId, Heard, Kind, Waiting};
 use crate::planted::Fault;
+use crate::streams::{self, Streams};
 use crate::world::{MS, World};
 use shoal::cluster::lead::{Asker, LateAnswers, Leader, choose_voters};
 use shoal::cluster::lease::LEASE_MS;
@@ -55,6 +56,7 @@ pub struct Node {
     /// The connections opened by this node.
     pub links: BTreeMap<(usize, bool), ConnId>,
     pub data: DataPlane,
+    pub streams: Streams,
     pub executor: Executor,
     pub is_leaving: bool,
     /// Whether it is to be drained.
@@ -137,7 +139,8 @@ fn process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64) -> 
         incarnation,
         // Keys are few and small here, so copies are transferred in many small parts.
         copies: Reconciler::new(id, incarnation, Pace::new(24)),
-        data: DataPlane::new(&state),
+        data: DataPlane::new(),
+        streams: Streams::default(),
         executor: Executor::new(consensus::place(id), &state),
         state,
         leader: Leader::default(),
@@ -222,6 +225,7 @@ pub fn stop(w: &mut World, at: usize) {
     network::lose_process(w, at, life);
     crate::clients::lose_process(w, at);
     crate::transfers::lose_process(w, at);
+    crate::sessions::lose_process(w, at);
     crate::checks::after_end(w);
 }
 
@@ -261,13 +265,13 @@ fn tell(w: &mut World, at: usize) {
 
 fn begin(w: &mut World, at: usize) {
     consensus::begin(w, at);
-    if w.setting.accounts > 0 {
+    if w.setting.accounts > 0 || w.setting.workload.is_some() {
         executor::begin(w, at);
     }
     if w.setting.persistence.is_some() {
         crate::snapshots::begin(w, at);
     }
-    crate::data::tell_awaited(w, at);
+    crate::routing::tell_awaited(w, at);
     w.on_node(at, 0, move |w| beat(w, at));
     w.on_node(at, MS, move |w| look(w, at));
     w.on_node(at, 2 * MS, move |w| care(w, at));
@@ -381,8 +385,8 @@ pub fn handle(w: &mut World, at: usize, conn: ConnId, id: u64, body: Body) {
                 network::reply(w, conn, id, admitted.then_some(Answer::Done));
             });
         }
-        Body::Forward(request, known) => crate::data::serve(w, at, conn, id, &request, known),
-        Body::Replication(records) => crate::data::take_records(w, at, conn, id, records),
+        Body::Forward(request, known) => crate::peer::serve(w, at, conn, id, request, known),
+        Body::Replication(records) => streams::take_records(w, at, conn, id, records),
         Body::TwoPhase(ask) => executor::serve(w, at, conn, id, ask),
         Body::Hint(message) => {
             let (from, now_ns) = (w.net.maker(conn) as NodeId + 1, clock(w, at));
@@ -536,7 +540,7 @@ pub fn follow(w: &mut World, at: usize) {
     let actions = node.copies.adopt(&node.state, map, now_ns);
     w.note(|| format!("n{at} adopts {version}"));
     carry_out(w, at, actions);
-    crate::data::look_at_map(w, at);
+    crate::routing::look_at_map(w, at);
     let soon = w.rng.u64(..MS / 4);
     w.on_node(at, soon, move |w| care_once(w, at));
 }
@@ -558,7 +562,7 @@ fn care_once(w: &mut World, at: usize) {
 fn carry_out(w: &mut World, at: usize, actions: Vec<Action>) {
     for action in actions {
         match action {
-            Action::Send(stream) => crate::data::begin_stream(w, at, stream),
+            Action::Send(stream) => streams::begin_stream(w, at, stream),
             Action::Propose(reason, change) => propose_for(w, at, reason, change),
             Action::AskPositions { node, questions } => ask_positions(w, at, node, questions),
         }

@@ -2,7 +2,8 @@
 //!
 //! Steps that need the log's thread, a transaction over all partitions or a program are left to `tests/it/operator.rs`.
 
-use crate::data::{self, Said};
+use crate::connection;
+use crate::data::Said;
 use crate::world::{Setting, Trace, World};
 use crate::{consensus, faults, leaving, node, snapshots};
 use shoal::cluster::metadata::{Change, Standing};
@@ -141,7 +142,7 @@ impl Site for Simulated {
                     other => Value::Error(format!("{other:?}").into_bytes()),
                 });
             };
-            self.w.on_node(at, 0, move |w| data::execute(w, at, Rc::new(request), Box::new(done)));
+            self.w.on_node(at, 0, move |w| connection::execute(w, at, request.iter().collect(), done));
         }
         let deadline_ms = self.now_ms() + PATIENCE_MS;
         while replies.borrow().contains(&None) && self.now_ms() < deadline_ms {

@@ -2,12 +2,14 @@
 //! simulated parts, which do not know of them.
 
 use crate::network::Known;
+use crate::sessions::Workload;
 use crate::world::{MS, Setting, Trace, World};
 use shoal::cluster::hint_holders;
 use shoal::cluster::metadata::{Change, Metadata};
+use shoal::engine::client::Watching;
 use shoal::state::keyspace::partition::partition_of;
 use shoal::state::replication::{Record, Replication, ReplicationStream, Role, Waits};
-use shoal::state::transaction::{Answer, Ask};
+use shoal::state::transaction::{Answer, Ask, Seen};
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -53,10 +55,22 @@ pub enum Fault {
     IgnoresLostReservation,
     /// A coordinator believes that a transaction is aborted, however long its question was on the way.
     BelievesLateAnswers,
+    /// A watched key counts as unchanged once its partition has another primary.
+    MissesWatchedChanges,
+    /// No record is kept of what a blocked request takes.
+    ForgetsServedPops,
+    /// A blocked request stays at a node that no longer serves its keys.
+    SleepsThroughMoves,
+    /// A read whose answer was lost is run again, whatever follows it in its pipeline.
+    RepeatsFollowedReads,
+    /// A request is run although the one before it in its pipeline was refused.
+    PassesRefusedRequests,
+    /// A replica skips the entries of flushes.
+    MissesFlushes,
 }
 
 /// For each bug, the number of seeds within which it must be found, and words of the expected failure.
-const FAULTS: [(Fault, u64, &[&str]); 18] = [
+const FAULTS: [(Fault, u64, &[&str]); 24] = [
     (Fault::AcknowledgesEarly, 60, &["no order explains"]),
     (Fault::OutstaysItsLease, 60, &["at once"]),
     (Fault::PromotesAnyone, 60, &["no order explains"]),
@@ -75,6 +89,12 @@ const FAULTS: [(Fault, u64, &[&str]); 18] = [
     (Fault::RetriesDecisions, 60, &["in its journals", "audit"]),
     (Fault::IgnoresLostReservation, 100, &["in its journals", "audit"]),
     (Fault::BelievesLateAnswers, 100, &["in its journals"]),
+    (Fault::MissesWatchedChanges, 60, &["Cycle", "Interleaved"]),
+    (Fault::ForgetsServedPops, 60, &["Lost", "Overtaken"]),
+    (Fault::SleepsThroughMoves, 60, &["is still blocked"]),
+    (Fault::RepeatsFollowedReads, 60, &["precedes in a pipeline"]),
+    (Fault::PassesRefusedRequests, 60, &["precedes in a pipeline"]),
+    (Fault::MissesFlushes, 60, &["partition"]),
 ];
 
 /// Has a busy partition drop its records while a retry is held up, so that the age that it states is too low.
@@ -84,6 +104,17 @@ pub fn turn_records_over(w: &mut World, at: usize, known: Known) {
         let since_ns = state.cluster.now_ns().saturating_sub(known.held_ns * 9 / 10);
         let mut partition = state.keyspace.enter(known.again.partition);
         partition.replication.iter_mut().for_each(|own| own.completions.restart(since_ns));
+    }
+}
+
+/// Drops the watches of keys whose partitions have begun another epoch, as far as node `at` knows.
+pub fn miss_watched_changes(w: &World, at: usize, watching: &mut Watching) {
+    if w.setting.planted == Some(Fault::MissesWatchedChanges) {
+        let map = w.nodes[at].state.cluster.map();
+        watching.elsewhere.retain(|watched| {
+            let (Seen::Absent { epoch, .. } | Seen::Version { epoch, .. }) = watched.seen;
+            epoch >= map.partitions[usize::from(partition_of(&watched.key))].epoch
+        });
     }
 }
 
@@ -180,6 +211,13 @@ fn find(fault: Fault, seed: u64) -> Option<String> {
         | Fault::BelievesLateAnswers
         | Fault::RetriesDecisions
         | Fault::IgnoresLostReservation => Setting { is_long: false, ..Setting::with_accounts(seed) },
+        Fault::MissesWatchedChanges
+        | Fault::ForgetsServedPops
+        | Fault::SleepsThroughMoves
+        | Fault::RepeatsFollowedReads
+        | Fault::PassesRefusedRequests => Setting::with_workload(seed, Workload::Lists),
+        Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
+        Fault::RunsTwice | Fault::TrustsTheClock => Setting { loses_answers: true, ..Setting::of(seed) },
         _ => Setting::of(seed),
     };
     let mut setting = Setting { planted: Some(fault), ..usual };

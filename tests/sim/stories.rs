@@ -3,9 +3,8 @@
 use crate::consensus::place;
 use crate::history::Call;
 use crate::world::{MS, World};
-use crate::{checks, clients, data, faults, network};
+use crate::{checks, clients, connection, faults, network};
 use shoal::cluster::metadata::{Assignment, Change};
-use std::rc::Rc;
 
 /// How long a story waits for a new primary, in ns.
 const PATIENCE: u64 = 2500 * MS;
@@ -72,8 +71,8 @@ fn lose_primary(w: &mut World, cast: Cast) {
     if w.chance(30) {
         // More than other replicas remember, so that this one needs a full sync.
         let key = format!("{{{}}}:ballast", w.clients.keys[cast.key].name);
-        let request = Rc::new(vec![b"SET".to_vec(), key.into_bytes(), vec![b'x'; 40_000]]);
-        w.on_node(cast.primary, 0, move |w| data::execute(w, cast.primary, request, Box::new(|_, _| {})));
+        let request = ["SET", &key, &"x".repeat(40_000)].into_iter().collect();
+        w.on_node(cast.primary, 0, move |w| connection::execute(w, cast.primary, request, |_, _| {}));
     }
     write_and_die(w, cast, cast.primary, move |w| {
         if cast.heir == cast.last {

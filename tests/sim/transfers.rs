@@ -10,24 +10,19 @@
 //!
 //! Only the last holds if all in-sync copies of an account were lost.
 
-use crate::checks;
 use crate::consensus::place;
-use crate::data::{self, Said};
+use crate::data::Said;
 use crate::world::{MS, Setting, World};
-use shoal::engine::client::{Client, Watching};
+use crate::{checks, connection, distribute};
+use shoal::engine::client::Watching;
 use shoal::engine::distributed::Distributed;
 use shoal::engine::table;
 use shoal::state::keyspace::partition::{Partition, partition_of};
-use shoal::transaction::coordinator::{Coordinator, Outcome};
-use shoal_protocol::resp::{OwnedArgs, Proto};
-use std::rc::Rc;
-use std::sync::Arc;
+use shoal_protocol::resp::OwnedArgs;
 
 const CLIENTS: usize = 3;
 /// The length of a number in a journal.
 const DIGITS: usize = 6;
-/// Maximum time in ms for the last transactions to end, and then for their decisions to be forgotten.
-const ENDS_MS: u64 = 30_000;
 
 /// A transfer on undeclared keys that loses updates unless it is isolated.
 const SCRIPT: &str = "
@@ -148,19 +143,7 @@ fn ask(w: &mut World, at: usize, order: Order) {
     let number = w.transfers.ops.len();
     w.transfers.ops.push(Op { order, owner: (at, w.nodes[at].life), asked: w.now, heard: None });
     let request = request(w, order, number);
-    w.on_node(at, 0, move |w| {
-        let node = &w.nodes[at];
-        let net = node.executor.net();
-        let mut client = Client::new(node.state.clients.detached(), Arc::clone(node.state.acl.peer()));
-        let run =
-            async move { Coordinator::new(&net, &mut client, Proto::Resp2, None).run(&request, false).await };
-        node.executor.spawn(run, move |w, outcome| match outcome {
-            Outcome::Answered(reply) => heard(w, number, Said::Reply(reply)),
-            Outcome::Unserved(_) => heard(w, number, Said::Nobody),
-            Outcome::Unknown => heard(w, number, Said::Unknown),
-            Outcome::Waits { .. } => panic!("{order:?} does not block"),
-        });
-    });
+    w.on_node(at, 0, move |w| distribute::coordinate(w, at, request, move |w, said| heard(w, number, said)));
 }
 
 fn heard(w: &mut World, number: usize, said: Said) {
@@ -175,13 +158,13 @@ fn heard(w: &mut World, number: usize, said: Said) {
     go_on(w);
 }
 
-/// Has node `at` send more writes to `partition` than that keeps records of.
+/// Has node `at` send more writes to `partition` than that keeps records of, if it has an account.
 pub fn flood(w: &mut World, at: usize, partition: u8) {
     let account = w.transfers.accounts.iter().find(|name| partition_of(name.as_bytes()) == partition);
-    let key = format!("{{{}}}:ballast", account.expect("transactions only use the partitions of accounts"));
-    let request = Rc::new(vec![b"INCR".to_vec(), key.into_bytes()]);
+    let Some(account) = account else { return };
+    let request = OwnedArgs::from_iter(["INCR", &format!("{{{account}}}:ballast")]);
     for (nth, request) in (0..).zip(std::iter::repeat_n(request, 300)) {
-        w.on_node(at, 100 * MS + nth * MS / 5, move |w| data::execute(w, at, request, Box::new(|_, _| {})));
+        w.on_node(at, 100 * MS + nth * MS / 5, move |w| connection::execute(w, at, request, |_, _| {}));
     }
 }
 
@@ -202,18 +185,21 @@ pub fn end(w: &mut World) {
     if w.setting.accounts == 0 {
         return;
     }
-    wait_while(w, |w| {
-        open(w).or_else(|| kept(w, |partition| partition.is_reserved() || partition.is_dirty()))
-    });
+    w.run_while(|w| open(w).or_else(|| unfinished(w)));
     if w.setting.is_long {
-        wait_while(w, |w| kept(w, |partition| partition.ledger().is_some()));
+        w.run_while(|w| kept(w, |partition| partition.ledger().is_some()));
     }
     crate::settle(w, crate::SETTLES_MS);
     let living: Vec<usize> = (0..w.nodes.len()).filter(|at| w.nodes[*at].alive).collect();
     let answered = w.transfers.answered() + living.len() as u64;
     living.into_iter().for_each(|at| ask(w, at, Order::Audit));
-    wait_while(w, open);
+    w.run_while(|w| open(w));
     assert_eq!(w.transfers.answered(), answered, "not all audits are served");
+}
+
+/// Describes a partition in which a distributed transaction has not ended.
+pub fn unfinished(w: &World) -> Option<String> {
+    kept(w, |partition| partition.is_reserved() || partition.is_dirty())
 }
 
 /// Describes a partition of a living node that `keeps` something.
@@ -223,14 +209,6 @@ fn kept(w: &World, keeps: fn(&Partition) -> bool) -> Option<String> {
             (0..w.setting.partitions as u8).find(|number| keeps(&node.state.keyspace.enter(*number)))?;
         Some(format!("partition {number} of n{at} keeps {:?}", node.state.keyspace.enter(number).ledger()))
     })
-}
-
-fn wait_while(w: &mut World, obstacle: impl Fn(&World) -> Option<String>) {
-    let until = w.now + ENDS_MS * MS;
-    while let Some(why) = obstacle(w) {
-        assert!(w.now < until, "transactions do not end: {why}");
-        w.run_ms(100);
-    }
 }
 
 /// Checks the journals, and the replies that clients received.

@@ -7,9 +7,11 @@
 use crate::checks::Checks;
 use crate::clients::Clients;
 use crate::consensus::Group;
+use crate::lists::Lists;
 use crate::network::Network;
 use crate::node::Node;
 use crate::planted::Fault;
+use crate::sessions::{Sessions, Workload};
 use crate::transfers::Transfers;
 use shoal::state::transaction::TransactionId;
 use shoal_testkit::operator::Persistence;
@@ -21,6 +23,9 @@ use std::sync::LazyLock;
 
 /// A millisecond in ns.
 pub const MS: u64 = 1_000_000;
+
+/// Maximum time in ms for the last requests to end, or for the decisions of transactions to be forgotten.
+const ENDS_MS: u64 = 30_000;
 
 /// An action to be run later.
 pub type Task = Box<dyn FnOnce(&mut World)>;
@@ -37,6 +42,10 @@ pub struct Setting {
     pub keys: usize,
     /// Number of accounts for distributed transactions, which run only if there are any.
     pub accounts: usize,
+    /// What the clients of `sessions.rs` do, if there are any.
+    pub workload: Option<Workload>,
+    /// Whether links often break just as an answer is due.
+    pub loses_answers: bool,
     /// Whether the run lasts until decisions of transactions are forgotten, which makes it costly.
     pub is_long: bool,
     /// Duration of the phase with faults, in ms.
@@ -64,6 +73,8 @@ impl Setting {
             clients: rng.usize(3..=6),
             keys: rng.usize(4..=12),
             accounts: 0,
+            workload: None,
+            loses_answers: false,
             is_long: false,
             trouble_ms: rng.u64(3000..9000),
             pause_ms: rng.u64(200..2000),
@@ -85,6 +96,18 @@ impl Setting {
             accounts: 3 + seed as usize % 4,
             is_long: seed.is_multiple_of(5),
             clients: 1,
+            partitions: usual.partitions.min(8),
+            ..usual
+        }
+    }
+
+    /// A run in which most clients have a `workload`.
+    pub fn with_workload(seed: u64, workload: Workload) -> Setting {
+        let usual = Setting::of(seed);
+        Setting {
+            workload: Some(workload),
+            loses_answers: true,
+            clients: if workload == Workload::Flushes { 3 } else { 1 },
             partitions: usual.partitions.min(8),
             ..usual
         }
@@ -157,6 +180,8 @@ pub struct World {
     pub group: Group,
     pub clients: Clients,
     pub transfers: Transfers,
+    pub sessions: Sessions,
+    pub lists: Lists,
     pub checks: Checks,
     /// The transactions that a decider has called aborted, for a planted bug.
     pub aborted: BTreeSet<TransactionId>,
@@ -179,6 +204,8 @@ impl World {
             clients: Clients::new(&setting),
             aborted: BTreeSet::new(),
             transfers: Transfers::new(&setting),
+            sessions: Sessions::default(),
+            lists: Lists::default(),
             checks: Checks::new(setting.partitions),
             trouble: true,
             setting,
@@ -239,6 +266,15 @@ impl World {
             crate::checks::after_task(self, place);
         }
         self.now = until;
+    }
+
+    /// Advances the time for as long as there is an `obstacle`, which must go away in time.
+    pub fn run_while(&mut self, obstacle: impl Fn(&mut World) -> Option<String>) {
+        let until = self.now + ENDS_MS * MS;
+        while let Some(why) = obstacle(self) {
+            assert!(self.now < until, "it does not end: {why}");
+            self.run_ms(100);
+        }
     }
 
     /// A random time between two bounds in ms, in ns.

@@ -1,0 +1,92 @@
+//! Requests on keys of several partitions, and watches of keys that another node serves.
+//!
+//! The coordinator and the participants are the real ones. This file stands in for `routing/distribute.rs`. A blocked
+//! request does not wait in the queues of its keys as it does there, but releases them and tries again after a while.
+
+use crate::data::Said;
+use crate::routing::DEADLINE;
+use crate::world::World;
+use shoal::cluster::metadata::NodeId;
+use shoal::engine::client::Client;
+use shoal::engine::distributed::Distributed;
+use shoal::engine::multi;
+use shoal::state::keyspace::partition::partition_of;
+use shoal::state::transaction::{Answer, Ask, WatchedKey};
+use shoal::transaction::coordinator::{Coordinator, Outcome};
+use shoal::transaction::{Net, participant};
+use shoal_protocol::resp::Proto;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Delay before a blocked request checks its keys again.
+const RECHECK: Duration = Duration::from_millis(100);
+/// Delay before another attempt to reach a partition's primary.
+const AGAIN: Duration = Duration::from_millis(20);
+
+/// Has node `at` run a `request` as a distributed transaction.
+pub fn coordinate(w: &World, at: usize, request: Distributed, then: impl FnOnce(&mut World, Said) + 'static) {
+    let net = w.nodes[at].executor.net();
+    let run = async move {
+        let (mut client, mut has_waited) = (Client::detached(&net.worker().state), false);
+        let said = loop {
+            let outcome =
+                Coordinator::new(&net, &mut client, Proto::Resp2, None).run(&request, has_waited).await;
+            let (id, reserved) = match outcome {
+                Outcome::Answered(reply) => break Said::Reply(reply),
+                Outcome::Unserved(_) => break Said::Nobody,
+                Outcome::Unknown => break Said::Unknown,
+                Outcome::Waits { id, reserved, .. } => (id, reserved),
+            };
+            for (node, partitions) in reserved {
+                let release = ask(Rc::clone(&net), node, Ask::Release { id, partitions });
+                net.spawn(Box::pin(async { drop(release.await) }));
+            }
+            net.sleep(RECHECK).await;
+            has_waited = true;
+        };
+        multi::end_watches(&net.worker().state, request.watching);
+        said
+    };
+    w.nodes[at].executor.spawn(run, then);
+}
+
+/// Has node `at` find out the present state of `keys`; `None` if no node serves one of them for too long.
+pub fn watch(
+    w: &World,
+    at: usize,
+    mut keys: Vec<WatchedKey>,
+    then: impl FnOnce(&mut World, Option<Vec<WatchedKey>>) + 'static,
+) {
+    let net = w.nodes[at].executor.net();
+    let run = async move {
+        let cluster = &net.worker().state.cluster;
+        let until_ns = cluster.now_ns() + DEADLINE;
+        for watched in &mut keys {
+            let partition = partition_of(&watched.key);
+            let look = Ask::Look { partition, db: 0, keys: vec![watched.key.clone()] };
+            watched.seen = loop {
+                let primary = cluster.map().primary(partition);
+                if let Some(node) = primary
+                    && let Answer::Seen(seen) = ask(Rc::clone(&net), node, look.clone()).await
+                {
+                    break seen[0];
+                }
+                if cluster.now_ns() > until_ns {
+                    return None;
+                }
+                net.sleep(AGAIN).await;
+            };
+        }
+        Some(keys)
+    };
+    w.nodes[at].executor.spawn(run, then);
+}
+
+/// Asks a node, which may be this one.
+async fn ask(net: Net, node: NodeId, what: Ask) -> Answer {
+    if node == net.worker().state.cluster.me() {
+        participant::answer(&net, what).await
+    } else {
+        net.send(node, what).await
+    }
+}

@@ -1,0 +1,82 @@
+//! Clients that flush the keys of `clients.rs`, and that change these in transactions, with and without WATCH.
+//!
+//! A flush is not atomic across nodes, so nothing is promised about several keys. Each request becomes an operation in the
+//! history of every key that it concerns, and some order must explain each of these histories (`history.rs`).
+
+use crate::data::Said;
+use crate::history::{Call, Op};
+use crate::sessions::{self, Session};
+use crate::world::World;
+use shoal_testkit::value;
+
+/// The longest pauses between two flushes, and between two transactions of a client, in ms.
+const FLUSH_PAUSE_MS: u64 = 400;
+const PAUSE_MS: u64 = 100;
+
+pub fn begin(w: &mut World) {
+    sessions::go_on(w, FLUSH_PAUSE_MS, flush);
+    sessions::go_on(w, PAUSE_MS, change_two);
+    sessions::go_on(w, PAUSE_MS, change_watched);
+}
+
+fn flush(w: &mut World, session: Session) {
+    let line = ["FLUSHALL", "FLUSHDB"][w.rng.usize(..2)];
+    sessions::send(w, session, vec![line.into()], |w, (_, replies)| {
+        // A flush that finds no node for some keys has still removed others.
+        let reply = if let Said::Reply(reply) = &replies.all[0] { Some(&reply[..]) } else { None };
+        (0..w.clients.keys.len()).for_each(|key| record(w, key, Call::Flush, replies.sent, reply));
+        sessions::go_on(w, FLUSH_PAUSE_MS, flush);
+    });
+}
+
+fn change_two(w: &mut World, session: Session) {
+    let count = w.clients.keys.len();
+    let first = w.rng.usize(..count);
+    let keys = [first, (first + w.rng.usize(1..count)) % count];
+    let calls = keys.map(|key| (key, Call::write(w.clients.keys[key].kind)));
+    transact(w, session, calls.into(), change_two);
+}
+
+fn change_watched(w: &mut World, session: Session) {
+    let key = w.rng.usize(..w.clients.keys.len());
+    let (name, kind) = (&w.clients.keys[key].name, w.clients.keys[key].kind);
+    let lines = vec![format!("WATCH {name}"), Call::read(kind).request(name)];
+    sessions::send(w, session, lines, move |w, (session, replies)| {
+        let [Said::Reply(_), Said::Reply(seen)] = &replies.all[..] else {
+            return sessions::go_on(w, PAUSE_MS, change_watched);
+        };
+        record(w, key, Call::read(kind), replies.sent, Some(seen));
+        let call = Call::Watched { kind, seen: seen.clone() };
+        sessions::think(w, move |w| transact(w, session, vec![(key, call)], change_watched));
+    });
+}
+
+/// Runs `calls` on different keys in a transaction, which ends a `round`.
+fn transact(w: &mut World, session: Session, calls: Vec<(usize, Call)>, round: fn(&mut World, Session)) {
+    let commands = calls.iter().map(|(key, call)| call.request(&w.clients.keys[*key].name));
+    let lines = ["MULTI".into()].into_iter().chain(commands).chain(["EXEC".into()]).collect();
+    sessions::send(w, session, lines, move |w, (_, replies)| {
+        match replies.all.last().expect("EXEC has an outcome") {
+            Said::Nobody => {}
+            Said::Unknown => {
+                calls.into_iter().for_each(|(key, call)| record(w, key, call, replies.sent, None))
+            }
+            // A watch may take a key for changed that is not.
+            Said::Reply(reply) if reply == b"*-1\r\n" && matches!(calls[0].1, Call::Watched { .. }) => {}
+            Said::Reply(reply) => {
+                let mut rest =
+                    reply.strip_prefix(format!("*{}\r\n", calls.len()).as_bytes()).expect("an array");
+                for (key, call) in calls {
+                    let (_, len) = value::decode(rest).ok().flatten().expect("a reply");
+                    record(w, key, call, replies.sent, rest.split_off(..len));
+                }
+            }
+        }
+        sessions::go_on(w, PAUSE_MS, round);
+    });
+}
+
+/// Adds an operation that has ended now to the history of a key.
+fn record(w: &mut World, key: usize, call: Call, asked: u64, reply: Option<&[u8]>) {
+    w.clients.keys[key].history.push(Op { call, asked, heard: reply.map(|reply| (w.now, reply.to_vec())) });
+}

@@ -1,0 +1,253 @@
+//! Clients that append unique elements to lists and read them, in pipelines, transactions and watched transactions. They also
+//! push to queues, on which other clients block without a timeout. What must hold:
+//!
+//! - The history is strictly serializable, and keeps the order of each pipeline for each key. Queues hand out every element
+//!   once, and in order. `tests/it/histories/checker.rs` checks that, unless all in-sync copies of a partition were lost.
+//! - In the end, no client stays blocked on a queue that has an element.
+
+use crate::checks;
+use crate::consensus::place;
+use crate::data::Said;
+use crate::histories::checker::{self, Element, End, Key, Operation, Outcome, Step};
+use crate::sessions::{self, Session};
+use crate::world::World;
+use shoal::state::keyspace::partition::partition_of;
+use shoal_testkit::{Value, value};
+
+/// How many lists are in use at a time, and after how many elements the oldest gives way: reads stay short.
+const LISTS: usize = 4;
+const ELEMENTS_PER_LIST: usize = 40;
+const QUEUES: usize = 3;
+/// The longest pause between two rounds of a client, in ms.
+const PAUSE_MS: u64 = 100;
+
+#[derive(Default)]
+pub struct Lists {
+    history: Vec<Operation>,
+    /// How many elements have been given out.
+    elements: Element,
+}
+
+/// The commands for some steps, of which the last one's reply tells their results.
+struct Request {
+    steps: Vec<Step>,
+    lines: Vec<String>,
+    /// Whether it follows a WATCH. Its first step is then the earlier read of the watched list, which must still hold.
+    is_watched: bool,
+}
+
+/// The key with this `number` of a `kind`. It lies beside a key of `clients.rs`, at which stories aim their faults.
+fn name(w: &World, kind: &str, number: Key) -> String {
+    format!("{{{}}}:{kind}{number}", w.clients.keys[number % w.clients.keys.len()].name)
+}
+
+impl Request {
+    fn plain(w: &World, step: Step) -> Request {
+        Request { lines: vec![command(w, &step)], steps: vec![step], is_watched: false }
+    }
+
+    /// A transaction of random steps, which prefer `list`.
+    fn multi(w: &mut World, list: Key) -> Request {
+        let steps: Vec<Step> = (0..w.rng.usize(1..4)).map(|_| any_step(w, list)).collect();
+        let commands = steps.iter().map(|step| command(w, step));
+        let lines = ["MULTI".into()].into_iter().chain(commands).chain(["EXEC".into()]).collect();
+        Request { steps, lines, is_watched: false }
+    }
+
+    /// Enters the results in `reply` into the steps.
+    fn note(&mut self, reply: &Value) -> Outcome {
+        let steps = match reply {
+            Value::NullArray if self.is_watched => return Outcome::Refused,
+            _ => &mut self.steps[usize::from(self.is_watched)..],
+        };
+        let replies = if self.lines.len() > 1 { reply.items() } else { std::slice::from_ref(reply) };
+        assert_eq!(steps.len(), replies.len(), "{:?}: {reply}", self.lines);
+        for (step, reply) in steps.iter_mut().zip(replies) {
+            match step {
+                Step::Append { len, .. } => *len = Some(reply.int().expect("a length") as usize),
+                Step::Read { seen, .. } => *seen = Some(reply.items().iter().map(element).collect()),
+                Step::Push { .. } => {}
+                Step::Pop { got, .. } => *got = Some(element(reply.items().last().unwrap_or(reply))),
+            }
+        }
+        Outcome::Done
+    }
+}
+
+fn command(w: &World, step: &Step) -> String {
+    match step {
+        Step::Append { list, element, .. } => format!("RPUSH {} {element}", name(w, "list", *list)),
+        Step::Read { list, .. } => format!("LRANGE {} 0 -1", name(w, "list", *list)),
+        Step::Push { queue, element } => format!("RPUSH {} {element}", name(w, "queue", *queue)),
+        Step::Pop { .. } => unreachable!("pops are requests of their own"),
+    }
+}
+
+fn element(reply: &Value) -> Element {
+    let number = reply.text().and_then(|text| String::from_utf8_lossy(text).parse().ok());
+    number.unwrap_or_else(|| panic!("{reply} is no element"))
+}
+
+fn decode(reply: &[u8]) -> Value {
+    value::decode(reply).ok().flatten().expect("a reply").0
+}
+
+fn new_element(w: &mut World) -> Element {
+    w.lists.elements += 1;
+    w.lists.elements
+}
+
+fn oldest_list(w: &World) -> Key {
+    w.lists.elements as usize / ELEMENTS_PER_LIST
+}
+
+fn any_list(w: &mut World) -> Key {
+    oldest_list(w) + w.rng.usize(..LISTS)
+}
+
+/// A random step. Many concern the `favorite` list, so that the order within a pipeline matters.
+fn any_step(w: &mut World, favorite: Key) -> Step {
+    let list = if w.chance(60) { favorite } else { any_list(w) };
+    match w.rng.u32(..100) {
+        0..12 => Step::Push { queue: w.rng.usize(..QUEUES), element: new_element(w) },
+        12..60 => Step::Append { list, element: new_element(w), len: None },
+        _ => Step::Read { list, seen: None },
+    }
+}
+
+pub fn begin(w: &mut World) {
+    for round in [pipeline, pipeline, pipeline, watched, watched, pop, pop, pop] {
+        sessions::go_on(w, PAUSE_MS, round);
+    }
+}
+
+fn pipeline(w: &mut World, session: Session) {
+    let list = any_list(w);
+    let mut requests = Vec::new();
+    for _ in 0..w.rng.usize(1..7) {
+        requests.push(if w.chance(12) {
+            Request::multi(w, list)
+        } else {
+            let step = any_step(w, list);
+            Request::plain(w, step)
+        });
+    }
+    perform(w, session, requests, |w, _| sessions::go_on(w, PAUSE_MS, pipeline));
+}
+
+/// Watches and reads a list, and runs a transaction if that has not changed.
+fn watched(w: &mut World, session: Session) {
+    let list = any_list(w);
+    let watch = Request {
+        steps: Vec::new(),
+        lines: vec![format!("WATCH {}", name(w, "list", list))],
+        is_watched: false,
+    };
+    let requests = vec![watch, Request::plain(w, Step::Read { list, seen: None })];
+    perform(w, session, requests, move |w, session| {
+        let [.., watch, read] = &w.lists.history[..] else { unreachable!("both were just added") };
+        if [watch.outcome, read.outcome] != [Outcome::Done; 2] {
+            return sessions::go_on(w, PAUSE_MS, watched);
+        }
+        let read = read.steps[0].clone();
+        sessions::think(w, move |w| {
+            let mut request = Request { is_watched: true, ..Request::multi(w, list) };
+            request.steps.insert(0, read);
+            perform(w, session, vec![request], |w, _| sessions::go_on(w, PAUSE_MS, watched));
+        });
+    });
+}
+
+fn pop(w: &mut World, session: Session) {
+    let (first, second) = (w.rng.usize(..QUEUES), w.rng.usize(..QUEUES));
+    let queue = name(w, "queue", first);
+    let line = match w.rng.u32(..100) {
+        0..50 => format!("BLPOP {queue} 0"),
+        50..60 => format!("BLPOP {queue} {} 0", name(w, "queue", second)),
+        60..85 => format!("BLMOVE {queue} {} LEFT RIGHT 0", name(w, "kept", first)),
+        _ => format!("BLMOVE {queue} {} LEFT RIGHT 0", name(w, "kept", second)),
+    };
+    let steps = vec![Step::Pop { keeps: line.starts_with("BLMOVE"), got: None }];
+    let request = Request { steps, lines: vec![line], is_watched: false };
+    perform(w, session, vec![request], |w, _| sessions::go_on(w, PAUSE_MS, pop));
+}
+
+/// Sends `requests` in one pipeline, and adds them to the history.
+fn perform(
+    w: &mut World,
+    session: Session,
+    requests: Vec<Request>,
+    then: impl FnOnce(&mut World, Session) + 'static,
+) {
+    let lines = requests.iter().flat_map(|request| request.lines.clone()).collect();
+    sessions::send(w, session, lines, |w, (session, replies)| {
+        let (history, mut all) = (&mut w.lists.history, replies.all.into_iter());
+        let first = history.len();
+        for mut request in requests {
+            let outcome = match all.nth(request.lines.len() - 1).expect("each command has an outcome") {
+                Said::Reply(_) if request.steps.is_empty() => Outcome::Done,
+                Said::Reply(reply) => request.note(&decode(&reply)),
+                Said::Nobody => Outcome::Refused,
+                Said::Unknown => Outcome::Unknown,
+            };
+            let Request { steps, lines, .. } = request;
+            let is_shared = |list| steps.iter().any(|step| step.list() == Some(list));
+            let shares_a_list =
+                |earlier: &usize| history[*earlier].steps.iter().filter_map(Step::list).any(is_shared);
+            let follows = (first..history.len()).filter(shares_a_list).collect();
+            let (sent_us, answered_us) = (replies.sent / 1000, w.now / 1000);
+            history.push(Operation { note: lines.join(", "), steps, follows, sent_us, answered_us, outcome });
+        }
+        then(w, session);
+    });
+}
+
+/// Serves the clients that are still blocked, and checks the history.
+pub fn end(w: &mut World) {
+    w.run_while(|w| {
+        let open = w.sessions.open().next()?.to_string();
+        let queue = (0..QUEUES).find(|queue| open.split(' ').nth(1) == Some(&name(w, "queue", *queue)));
+        // A further push would also wake a client that has missed an earlier one.
+        if let Some(queue) =
+            queue.filter(|queue| open.starts_with("BL") && is_missing(w, &name(w, "queue", *queue)))
+            && let Some(session) = sessions::connect(w)
+        {
+            let push = Step::Push { queue, element: new_element(w) };
+            perform(w, session, vec![Request::plain(w, push)], |_, _| {});
+        }
+        Some(format!("{open} is still blocked"))
+    });
+    sessions::await_all(w);
+    let names = |kind, count| (0..count).map(|number| name(w, kind, number)).collect::<Vec<_>>();
+    let keys =
+        [names("queue", QUEUES), names("kept", QUEUES), names("list", oldest_list(w) + LISTS)].concat();
+    let session = sessions::connect(w).expect("the cluster has settled");
+    let lines = keys.iter().map(|key| format!("LRANGE {key} 0 -1")).collect();
+    sessions::send(w, session, lines, |w, (_, replies)| check(w, &replies.all));
+    sessions::await_all(w);
+}
+
+/// Whether the primary of `key` lacks it.
+fn is_missing(w: &World, key: &str) -> bool {
+    let partition = partition_of(key.as_bytes());
+    let lacks = |node| !checks::contents(w, place(node), partition).1.contains_key(key.as_bytes());
+    w.group.last().primary(partition).is_some_and(lacks)
+}
+
+/// Checks the history against the final `contents` of the queues, of what was moved out of them, and of the lists.
+fn check(w: &World, contents: &[Said]) {
+    let elements = |said: &Said| match said {
+        Said::Reply(reply) => decode(reply).items().iter().map(element).collect::<Vec<_>>(),
+        other => panic!("not all is served: {other:?}"),
+    };
+    let all: Vec<_> = contents.iter().map(elements).collect();
+    let end = End {
+        queued: all[..QUEUES].concat(),
+        kept: all[QUEUES..2 * QUEUES].concat(),
+        lists: all.into_iter().skip(2 * QUEUES).enumerate().collect(),
+    };
+    if !w.checks.excused.contains(&true) {
+        let found = checker::check(&w.lists.history, &end);
+        assert!(found.is_empty(), "the history has anomalies: {:?}", &found[..found.len().min(3)]);
+    }
+}
