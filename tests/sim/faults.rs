@@ -117,7 +117,8 @@ pub fn ambush(w: &mut World, conn: ConnId, at: usize, ask: &Ask) {
 /// Now and then, breaks the link `conn` just as node `at` would send an answer over it, or ends that node. Returns whether
 /// it did. That is likelier for a request that `was_blocked`, as there are fewer.
 pub fn lose_answer(w: &mut World, conn: ConnId, at: usize, was_blocked: bool) -> bool {
-    if !w.setting.loses_answers || !w.trouble || !w.chance(if was_blocked { 15 } else { 3 }) {
+    let percent = w.setting.lost_answers * if was_blocked { 4 } else { 1 };
+    if percent == 0 || !w.trouble || !w.chance(percent) {
         return false;
     }
     w.note(|| format!("an answer of n{at} is lost"));

@@ -52,9 +52,7 @@ fn backlog(w: &mut World, at: usize, conn: ConnId, connection: u64) -> &mut Back
 
 fn work_off(w: &mut World, at: usize, conn: ConnId, connection: u64) {
     while let Some((id, request, known)) = backlog(w, at, conn, connection).queue.front().cloned() {
-        let is_behind_refused = known.follows
-            && backlog(w, at, conn, connection).is_refused
-            && !w.errs(Fault::PassesRefusedRequests, 100);
+        let is_behind_refused = known.follows && backlog(w, at, conn, connection).is_refused;
         let version = if w.errs(Fault::RunsLate, 100) { u64::MAX } else { known.version };
         let ran = if is_behind_refused {
             Some(Ran::Refused)

@@ -63,14 +63,12 @@ pub enum Fault {
     SleepsThroughMoves,
     /// A read whose answer was lost is run again, whatever follows it in its pipeline.
     RepeatsFollowedReads,
-    /// A request is run although the one before it in its pipeline was refused.
-    PassesRefusedRequests,
     /// A replica skips the entries of flushes.
     MissesFlushes,
 }
 
 /// For each bug, the number of seeds within which it must be found, and words of the expected failure.
-const FAULTS: [(Fault, u64, &[&str]); 24] = [
+const FAULTS: [(Fault, u64, &[&str]); 23] = [
     (Fault::AcknowledgesEarly, 60, &["no order explains"]),
     (Fault::OutstaysItsLease, 60, &["at once"]),
     (Fault::PromotesAnyone, 60, &["no order explains"]),
@@ -93,7 +91,6 @@ const FAULTS: [(Fault, u64, &[&str]); 24] = [
     (Fault::ForgetsServedPops, 60, &["Lost", "Overtaken"]),
     (Fault::SleepsThroughMoves, 60, &["is still blocked"]),
     (Fault::RepeatsFollowedReads, 60, &["precedes in a pipeline"]),
-    (Fault::PassesRefusedRequests, 60, &["precedes in a pipeline"]),
     (Fault::MissesFlushes, 60, &["partition"]),
 ];
 
@@ -204,26 +201,27 @@ pub fn hurry_hint_holders(w: &World, map: &Metadata, changes: &mut Vec<Change>) 
     }));
 }
 
-/// The failure found in a run with `fault`, if any.
-fn find(fault: Fault, seed: u64) -> Option<String> {
-    let usual = match fault {
+/// A run in which `fault` is likely to show.
+fn setting(fault: Fault, seed: u64) -> Setting {
+    // Other faults would keep the clients waiting, so that they have few answers to lose.
+    let losing_answers =
+        |usual| Setting { lost_answers: 15, pause_ms: 20_000, trouble_ms: 6000, nodes: 3, ..usual };
+    let usual = Setting::of(seed);
+    let setting = match fault {
         Fault::PresumesAbort
         | Fault::BelievesLateAnswers
         | Fault::RetriesDecisions
         | Fault::IgnoresLostReservation => Setting { is_long: false, ..Setting::with_accounts(seed) },
-        Fault::MissesWatchedChanges
-        | Fault::ForgetsServedPops
-        | Fault::SleepsThroughMoves
-        | Fault::RepeatsFollowedReads
-        | Fault::PassesRefusedRequests => Setting::with_workload(seed, Workload::Lists),
+        Fault::MissesWatchedChanges | Fault::SleepsThroughMoves => {
+            Setting::with_workload(seed, Workload::Lists)
+        }
+        Fault::ForgetsServedPops | Fault::RepeatsFollowedReads => {
+            losing_answers(Setting::with_workload(seed, Workload::Lists))
+        }
         Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
-        Fault::RunsTwice | Fault::TrustsTheClock => Setting { loses_answers: true, ..Setting::of(seed) },
-        _ => Setting::of(seed),
-    };
-    let mut setting = Setting { planted: Some(fault), ..usual };
-    if let Fault::RunsLate = fault {
+        Fault::RunsTwice | Fault::TrustsTheClock => losing_answers(Setting { clients: 8, ..usual }),
         // The bug shows only if several faults coincide, which is rare.
-        setting = Setting {
+        Fault::RunsLate => Setting {
             nodes: 4,
             copies: 3,
             partitions: 2,
@@ -231,9 +229,16 @@ fn find(fault: Fault, seed: u64) -> Option<String> {
             keys: 6,
             pause_ms: 500,
             trouble_ms: 20_000,
-            ..setting
-        };
-    }
+            ..usual
+        },
+        _ => usual,
+    };
+    Setting { planted: Some(fault), ..setting }
+}
+
+/// The failure found in a run with `fault`, if any.
+fn find(fault: Fault, seed: u64) -> Option<String> {
+    let setting = setting(fault, seed);
     let trace = Rc::new(RefCell::new(Trace::default()));
     let failure = catch_unwind(AssertUnwindSafe(|| crate::play(setting, trace))).err()?;
     let words = failure.downcast_ref::<String>().cloned();

@@ -44,8 +44,8 @@ pub struct Setting {
     pub accounts: usize,
     /// What the clients of `sessions.rs` do, if there are any.
     pub workload: Option<Workload>,
-    /// Whether links often break just as an answer is due.
-    pub loses_answers: bool,
+    /// For how many forwarded requests in a hundred the link breaks just as their answer is due.
+    pub lost_answers: u32,
     /// Whether the run lasts until decisions of transactions are forgotten, which makes it costly.
     pub is_long: bool,
     /// Duration of the phase with faults, in ms.
@@ -74,7 +74,7 @@ impl Setting {
             keys: rng.usize(4..=12),
             accounts: 0,
             workload: None,
-            loses_answers: false,
+            lost_answers: 0,
             is_long: false,
             trouble_ms: rng.u64(3000..9000),
             pause_ms: rng.u64(200..2000),
@@ -106,7 +106,7 @@ impl Setting {
         let usual = Setting::of(seed);
         Setting {
             workload: Some(workload),
-            loses_answers: true,
+            lost_answers: [2, 4, 12][seed as usize % 3],
             clients: if workload == Workload::Flushes { 3 } else { 1 },
             partitions: usual.partitions.min(8),
             ..usual
