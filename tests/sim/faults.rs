@@ -23,8 +23,11 @@ pub fn begin(w: &mut World) {
 
 /// Causes the next fault, which is one of the [`stories`] in `percent` of the cases.
 fn next(w: &mut World, percent: u32) {
-    if w.trouble && !(w.chance(percent) && stories::tell(w)) {
-        strike(w);
+    let only_stories = w.setting.tells_only_stories;
+    if w.trouble && !((only_stories || w.chance(percent)) && stories::tell(w)) {
+        if !only_stories {
+            strike(w);
+        }
         go_on(w);
     }
 }

@@ -5,16 +5,16 @@
 //! moment after the request or never. The check searches for an order in which every reply matches the
 //! contents of the key.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     Text,
     Counter,
     List,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Call {
     /// The operation was certainly not executed.
     Nothing,
@@ -144,13 +144,32 @@ impl Call {
     }
 }
 
+/// For each operation without a reply, the latest earlier one that no reply can tell from it. It is enough to try these in
+/// the order of their requests, and trying all orders of many would take hours.
+fn twins(ops: &[&Op]) -> Vec<Option<usize>> {
+    let replies = ops.iter().filter_map(|op| std::str::from_utf8(&op.heard.as_ref()?.1).ok());
+    let seen: HashSet<&str> = replies.flat_map(|reply| reply.split(|c: char| !c.is_ascii_digit())).collect();
+    // Of a value that nobody has read, only the length shows.
+    let blurred =
+        |n: &u64| if seen.contains(&*n.to_string()) { *n } else { u64::MAX - n.to_string().len() as u64 };
+    let look = |call: &Call| match call {
+        Call::Set(n) => Call::Set(blurred(n)),
+        Call::Append(n) => Call::Append(blurred(n)),
+        Call::Push(n) => Call::Push(blurred(n)),
+        other => other.clone(),
+    };
+    let mut latest = HashMap::new();
+    let twin = |(at, op): (usize, &&Op)| op.heard.is_none().then(|| latest.insert(look(&op.call), at))?;
+    ops.iter().enumerate().map(twin).collect()
+}
+
 /// Whether some order explains the replies; otherwise returns the length of the longest partial explanation.
 pub fn explain(history: &[Op]) -> Result<(), usize> {
     // A read without a reply gives no information.
     let mut ops: Vec<&Op> = history.iter().filter(|op| op.heard.is_some() || !op.call.is_read()).collect();
     ops.sort_by_key(|op| op.asked);
     let answered = ops.iter().filter(|op| op.heard.is_some()).count();
-    let mut seen = HashSet::new();
+    let (twins, mut seen) = (twins(&ops), HashSet::new());
     let mut stack = vec![(vec![0u64; ops.len().div_ceil(64)], 0, 0, Contents::None)];
     let mut longest = 0;
     while let Some((done, mut first, explained, contents)) = stack.pop() {
@@ -177,7 +196,7 @@ pub fn explain(history: &[Op]) -> Result<(), usize> {
             }
         }
         for (at, op) in ops.iter().enumerate().take(end).skip(first).rev() {
-            if is_done(at) || op.asked > until {
+            if is_done(at) || op.asked > until || twins[at].is_some_and(|twin| !is_done(twin)) {
                 continue;
             }
             let (next, reply) = op.call.apply(&contents);
@@ -222,6 +241,15 @@ mod tests {
         assert_eq!(after(Call::Incr, ":2\r\n"), Err(2));
         assert_eq!(after(watched("$-1\r\n"), ":1\r\n"), Ok(()));
         assert_eq!(after(watched("$1\r\n1\r\n"), ":1\r\n"), Err(2));
+    }
+
+    #[test]
+    fn many_unanswered_operations_are_tried_in_one_order_unless_they_were_read() {
+        let lost: Vec<Op> = (100..140).map(|n| op(Call::Push(n), n, None)).collect();
+        let after = |call, reply| explain(&[&lost[..], &[op(call, 200, Some((201, reply)))]].concat());
+        assert_eq!(after(Call::Push(0), ":41\r\n"), Ok(()));
+        assert_eq!(after(Call::Push(0), ":42\r\n"), Err(0));
+        assert_eq!(after(Call::Range, "*2\r\n$3\r\n120\r\n$3\r\n130\r\n"), Ok(()));
     }
 
     #[test]

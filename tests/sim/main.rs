@@ -88,17 +88,23 @@ fn hash_seed() -> u64 {
     number("SHOAL_SIM_HASH").unwrap_or(1)
 }
 
-fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
+/// A world whose nodes have just started.
+fn start(setting: Setting, trace: Rc<RefCell<Trace>>) -> World {
     shoal::store::hasher::seed([hash_seed(); 4]);
-    let trouble_ms = setting.trouble_ms;
-    let mut w = World::new(setting, Rc::clone(&trace));
+    let mut w = World::new(setting, trace);
     node::found(&mut w);
     for _ in 1..w.setting.nodes {
         node::join(&mut w);
     }
+    w
+}
+
+fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
+    let trouble_ms = setting.trouble_ms;
+    let mut w = start(setting, Rc::clone(&trace));
     clients::begin(&mut w);
     // Some runs start with a settled cluster, others while it is still forming.
-    if w.chance(70) {
+    if w.setting.tells_only_stories || w.chance(70) {
         let waited = settle(&mut w, SETTLES_MS);
         w.note(|| format!("settled after {waited} ms"));
     }
@@ -106,7 +112,7 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
     transfers::begin(&mut w);
     sessions::begin(&mut w);
     w.run_ms(trouble_ms);
-    if w.chance(5) {
+    if !w.setting.tells_only_stories && w.chance(5) {
         faults::split(&mut w);
         w.run_ms(faults::SPLIT_MS);
     }
@@ -198,12 +204,21 @@ fn transactions_hold_under_all_faults() {
 
 #[test]
 fn pipelines_watches_and_pops_are_strictly_serializable_under_all_faults() {
-    run_seeds(|seed| Setting::with_workload(seed, Workload::Lists), 10);
+    run_seeds(
+        |seed| Setting { has_disks: seed.is_multiple_of(4), ..Setting::with_workload(seed, Workload::Lists) },
+        10,
+    );
 }
 
 #[test]
 fn flushes_hold_under_all_faults() {
-    run_seeds(|seed| Setting::with_workload(seed, Workload::Flushes), 10);
+    run_seeds(
+        |seed| Setting {
+            has_disks: seed.is_multiple_of(4),
+            ..Setting::with_workload(seed, Workload::Flushes)
+        },
+        10,
+    );
 }
 
 #[test]

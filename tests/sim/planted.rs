@@ -67,31 +67,35 @@ pub enum Fault {
     MissesFlushes,
 }
 
-/// For each bug, the number of seeds within which it must be found, and words of the expected failure.
-const FAULTS: [(Fault, u64, &[&str]); 23] = [
-    (Fault::AcknowledgesEarly, 60, &["no order explains"]),
-    (Fault::OutstaysItsLease, 60, &["at once"]),
-    (Fault::PromotesAnyone, 60, &["no order explains"]),
-    (Fault::KeepsEpochs, 60, &["two nodes answer in epoch"]),
-    (Fault::AppliesTwice, 60, &["partition", "no order explains"]),
-    (Fault::LeavesOut, 60, &["partition", "no order explains"]),
-    (Fault::RunsLate, 150, &["is run in epoch"]),
-    (Fault::WithholdsHints, 200, &["no order explains"]),
-    (Fault::RunsTwice, 60, &["no order explains"]),
-    (Fault::TrustsTheClock, 200, &["no order explains"]),
-    (Fault::StandsInBeforeTheEpoch, 200, &["no order explains"]),
-    (Fault::StandsInDuringFullSync, 200, &["no order explains"]),
-    (Fault::RelabelsEntries, 200, &["no order explains"]),
-    (Fault::HurriesHintHolders, 200, &["no order explains"]),
-    (Fault::PresumesAbort, 100, &["in its journals", "audit"]),
-    (Fault::RetriesDecisions, 60, &["in its journals", "audit"]),
-    (Fault::IgnoresLostReservation, 100, &["in its journals", "audit"]),
-    (Fault::BelievesLateAnswers, 100, &["in its journals"]),
-    (Fault::MissesWatchedChanges, 60, &["Cycle", "Interleaved"]),
-    (Fault::ForgetsServedPops, 60, &["Lost", "Overtaken"]),
-    (Fault::SleepsThroughMoves, 60, &["is still blocked"]),
-    (Fault::RepeatsFollowedReads, 60, &["precedes in a pipeline"]),
-    (Fault::MissesFlushes, 60, &["partition"]),
+/// Within how many seeds each bug must be found. Its [`setting`] should let at least one seed in ten find it: then no change
+/// of timing or of the order of random draws makes all of them miss it.
+const SEEDS: u64 = 100;
+
+/// Each bug, and words of the expected failure.
+const FAULTS: [(Fault, &[&str]); 23] = [
+    (Fault::AcknowledgesEarly, &["no order explains"]),
+    (Fault::OutstaysItsLease, &["at once"]),
+    (Fault::PromotesAnyone, &["no order explains"]),
+    (Fault::KeepsEpochs, &["two nodes answer in epoch"]),
+    (Fault::AppliesTwice, &["partition", "no order explains"]),
+    (Fault::LeavesOut, &["partition", "no order explains"]),
+    (Fault::RunsLate, &["is run in epoch"]),
+    (Fault::WithholdsHints, &["no order explains"]),
+    (Fault::RunsTwice, &["no order explains"]),
+    (Fault::TrustsTheClock, &["no order explains"]),
+    (Fault::StandsInBeforeTheEpoch, &["no order explains"]),
+    (Fault::StandsInDuringFullSync, &["no order explains"]),
+    (Fault::RelabelsEntries, &["no order explains"]),
+    (Fault::HurriesHintHolders, &["no order explains"]),
+    (Fault::PresumesAbort, &["in its journals", "audit"]),
+    (Fault::RetriesDecisions, &["in its journals", "audit"]),
+    (Fault::IgnoresLostReservation, &["in its journals", "audit"]),
+    (Fault::BelievesLateAnswers, &["in its journals"]),
+    (Fault::MissesWatchedChanges, &["kind: Cycle", "kind: Interleaved"]),
+    (Fault::ForgetsServedPops, &["kind: Lost"]),
+    (Fault::SleepsThroughMoves, &["is still blocked"]),
+    (Fault::RepeatsFollowedReads, &["precedes in a pipeline"]),
+    (Fault::MissesFlushes, &["partition"]),
 ];
 
 /// Has a busy partition drop its records while a retry is held up, so that the age that it states is too low.
@@ -207,11 +211,26 @@ fn setting(fault: Fault, seed: u64) -> Setting {
     let losing_answers =
         |usual| Setting { lost_answers: 15, pause_ms: 20_000, trouble_ms: 6000, nodes: 3, ..usual };
     let usual = Setting::of(seed);
+    let for_story = |nodes, copies| Setting {
+        nodes,
+        copies,
+        partitions: 4,
+        pause_ms: 1500,
+        trouble_ms: 5000,
+        tells_only_stories: true,
+        ..usual
+    };
     let setting = match fault {
         Fault::PresumesAbort
         | Fault::BelievesLateAnswers
         | Fault::RetriesDecisions
-        | Fault::IgnoresLostReservation => Setting { is_long: false, ..Setting::with_accounts(seed) },
+        | Fault::IgnoresLostReservation => Setting {
+            is_long: false,
+            nodes: 3,
+            pause_ms: 20_000,
+            trouble_ms: 4000,
+            ..Setting::with_accounts(seed)
+        },
         Fault::MissesWatchedChanges | Fault::SleepsThroughMoves => {
             Setting::with_workload(seed, Workload::Lists)
         }
@@ -220,6 +239,12 @@ fn setting(fault: Fault, seed: u64) -> Setting {
         }
         Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
         Fault::RunsTwice | Fault::TrustsTheClock => losing_answers(Setting { clients: 8, ..usual }),
+        // These need one of the stories, and a cluster that suits it.
+        Fault::StandsInBeforeTheEpoch
+        | Fault::HurriesHintHolders
+        | Fault::WithholdsHints
+        | Fault::PromotesAnyone => for_story(3, 2),
+        Fault::StandsInDuringFullSync | Fault::RelabelsEntries => for_story(5, 3),
         // The bug shows only if several faults coincide, which is rare.
         Fault::RunsLate => Setting {
             nodes: 4,
@@ -236,30 +261,31 @@ fn setting(fault: Fault, seed: u64) -> Setting {
     Setting { planted: Some(fault), ..setting }
 }
 
-/// The failure found in a run with `fault`, if any.
-fn find(fault: Fault, seed: u64) -> Option<String> {
-    let setting = setting(fault, seed);
+/// The failure of a run with `fault`, if it has any of these `words`. A bug may also make something else fail first.
+fn find(fault: Fault, words: &[&str], seed: u64) -> Option<String> {
     let trace = Rc::new(RefCell::new(Trace::default()));
-    let failure = catch_unwind(AssertUnwindSafe(|| crate::play(setting, trace))).err()?;
-    let words = failure.downcast_ref::<String>().cloned();
-    words.or_else(|| failure.downcast_ref::<&str>().map(ToString::to_string))
+    let failure = catch_unwind(AssertUnwindSafe(|| crate::play(setting(fault, seed), trace))).err()?;
+    let what = failure.downcast_ref::<String>()?;
+    words
+        .iter()
+        .any(|words| what.contains(words))
+        .then(|| what.chars().take_while(|c| *c != '\n').take(150).collect())
 }
 
 #[test]
 fn planted_faults_are_found() {
-    // With a name, counts how many of the usual seeds find that bug.
+    // With a name, counts how many seeds find that bug.
     if let Ok(name) = std::env::var("SHOAL_SIM_PLANTED") {
-        let (fault, ..) =
-            FAULTS.into_iter().find(|(fault, ..)| format!("{fault:?}") == name).expect("a bug's name");
-        let count = crate::number("SHOAL_SIM_SEEDS").unwrap_or(200);
-        let found: Vec<u64> = (1..=count).filter(|seed| find(fault, *seed).is_some()).collect();
+        let (fault, words) =
+            FAULTS.into_iter().find(|(fault, _)| format!("{fault:?}") == name).expect("a bug's name");
+        let count = crate::number("SHOAL_SIM_SEEDS").unwrap_or(SEEDS);
+        let found: Vec<u64> = (1..=count).filter(|seed| find(fault, words, *seed).is_some()).collect();
         println!("{fault:?} is found by {} of {count} seeds: {found:?}", found.len());
         return assert!(!found.is_empty());
     }
-    for (fault, within, words) in FAULTS {
-        let found = (1..=within).find_map(|seed| Some((seed, find(fault, seed)?)));
-        let Some((seed, what)) = found else { panic!("{fault:?} is not found by {within} seeds") };
-        println!("{fault:?} is found by seed {seed}: {}", what.lines().next().unwrap_or_default());
-        assert!(words.iter().any(|words| what.contains(words)), "{fault:?}, seed {seed}: {what}");
+    for (fault, words) in FAULTS {
+        let found = (1..=SEEDS).find_map(|seed| Some((seed, find(fault, words, seed)?)));
+        let Some((seed, what)) = found else { panic!("{fault:?} is not found by {SEEDS} seeds") };
+        println!("{fault:?} is found by seed {seed}: {what}");
     }
 }

@@ -52,6 +52,8 @@ pub struct Setting {
     pub trouble_ms: u64,
     /// Maximum pause between two faults, in ms.
     pub pause_ms: u64,
+    /// Whether the faults begin in a settled cluster, and are all of `stories.rs`.
+    pub tells_only_stories: bool,
     /// Whether the nodes keep their data on disks: see `disks.rs`.
     pub has_disks: bool,
     /// How they do that in a run with an operator, where they also have all kinds of cache: see `operator.rs`.
@@ -78,6 +80,7 @@ impl Setting {
             is_long: false,
             trouble_ms: rng.u64(3000..9000),
             pause_ms: rng.u64(200..2000),
+            tells_only_stories: false,
             has_disks: false,
             persistence: None,
             planted: None,
