@@ -3,10 +3,15 @@
 //! A flush is not atomic across nodes, so nothing is promised about several keys. Each request becomes an operation in the
 //! history of every key that it concerns, and some order must explain each of these histories (`history.rs`).
 
+use crate::consensus::place;
 use crate::data::Said;
 use crate::history::{Call, Op};
+use crate::network::Known;
+use crate::peer::{self, Ran};
+use crate::routing::Request;
 use crate::sessions::{self, Session};
-use crate::world::World;
+use crate::world::{Setting, World};
+use crate::{checks, connection};
 use shoal_testkit::value;
 
 /// The longest pauses between two flushes, and between two transactions of a client, in ms.
@@ -79,4 +84,22 @@ fn transact(w: &mut World, session: Session, calls: Vec<(usize, Call)>, round: f
 /// Adds an operation that has ended now to the history of a key.
 fn record(w: &mut World, key: usize, call: Call, asked: u64, reply: Option<&[u8]>) {
     w.clients.keys[key].history.push(Op { call, asked, heard: reply.map(|reply| (w.now, reply.to_vec())) });
+}
+
+/// A node got a flush for two partitions while it served only one. It emptied that one and refused the request, which was
+/// sent again and again. So a single FLUSHALL removed a key three times, each time after a client had written it anew.
+#[test]
+fn a_flush_that_is_refused_removes_nothing() {
+    let mut w = crate::start(Setting { nodes: 2, partitions: 2, ..Setting::of(1) }, Default::default());
+    crate::settle(&mut w, crate::SETTLES_MS);
+    let (key, partition) = (w.clients.keys[0].name.clone(), w.clients.keys[0].partition);
+    let at = place(w.group.last().primary(partition).expect("the cluster has settled"));
+    w.on_node(at, 0, move |w| {
+        connection::execute(w, at, ["SET", &key, "1"].into_iter().collect(), |_, _| {});
+        let flush = Request::flush(w, 0, &["FLUSHALL"].into_iter().collect());
+        let ran = peer::run(w, at, &flush, Known { version: u64::MAX, ..Known::default() }, true);
+        assert!(matches!(ran, Some(Ran::Refused)), "the other node serves the other partition");
+    });
+    w.run_ms(100);
+    assert_eq!(checks::contents(&w, at, partition).1.len(), 1);
 }

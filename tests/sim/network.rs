@@ -25,7 +25,7 @@ pub const CONNECT: u64 = 500 * MS;
 const SILENCE_MS: u64 = 3000;
 
 /// The version of the map, and the epoch of the partition in it, with which a request was sent, and which attempt that was.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Known {
     pub version: u64,
     pub epoch: u64,

@@ -126,6 +126,11 @@ impl Keys<'_> {
     /// The memory of a cache with a quota always goes to that thread, and counts as freed as soon as it has left the
     /// cache. Otherwise the databases without a quota would be charged for it meanwhile, and evict.
     pub fn flush(&mut self, dbs: Range<usize>, in_thread: bool) {
+        // A request that is refused is sent again, and would then also remove what was written meanwhile.
+        self.each_partition(|_, _| {});
+        if self.is_uncovered() {
+            return;
+        }
         let (mut tables, mut forgotten) = (Vec::new(), 0);
         // This also covers keys of other nodes, which invalidate them as well, and clients that have
         // disconnected since.
