@@ -12,9 +12,9 @@ use crate::data::{self, RESERVED, Said, Then};
 use crate::routing::{self, Request};
 use crate::world::World;
 use crate::{distribute, planted};
-use shoal::engine::call::Flow;
 use shoal::engine::client::{Client, Multi, Watching};
-use shoal::engine::distributed::{Distributed, RequestKind};
+use shoal::engine::context::Flow;
+use shoal::engine::place::distributed::{Distributed, RequestKind};
 use shoal_protocol::resp::OwnedArgs;
 use std::collections::VecDeque;
 
@@ -50,7 +50,7 @@ fn run_batch(w: &mut World, mut this: Connection) {
     let (at, first) = (this.at, this.replies.len());
     let mut client = Client::detached(&w.nodes[at].state);
     (client.multi, client.watching) = (this.multi.take(), std::mem::take(&mut this.watching));
-    while let Some(command) = this.input.front().filter(|_| !client.is_barred) {
+    while let Some(command) = this.input.front().filter(|_| !client.pipeline.is_barred) {
         if command.as_args()[0].starts_with(b"FLUSH") {
             assert!(this.replies.is_empty(), "a flush comes first in its pipeline");
             let flush = Request::flush(w, this.id, command);
@@ -59,12 +59,12 @@ fn run_batch(w: &mut World, mut this: Connection) {
                 go_on(w, Connection { replies, ..this })
             });
         }
-        let asked = client.forwarded.len();
+        let asked = client.pipeline.forwarded.len();
         let (flow, reply) = data::call(w, at, &mut client, command);
         if flow != Flow::Next {
             break;
         }
-        if client.blocked.is_some() {
+        if client.request.blocked.is_some() {
             assert!(this.replies.is_empty(), "a pop comes first in its pipeline");
             return data::wait(w, at, client, |w, said| {
                 if let Some(said) = said {
@@ -76,7 +76,11 @@ fn run_batch(w: &mut World, mut this: Connection) {
         }
         this.input.pop_front();
         // `Nobody` keeps the place of an answer from elsewhere.
-        this.replies.push(if client.forwarded.len() == asked { Said::Reply(reply) } else { Said::Nobody });
+        this.replies.push(if client.pipeline.forwarded.len() == asked {
+            Said::Reply(reply)
+        } else {
+            Said::Nobody
+        });
     }
     (this.multi, this.watching) = (client.multi.take(), std::mem::take(&mut client.watching));
     if this.replies.len() == first {
@@ -89,8 +93,8 @@ fn run_batch(w: &mut World, mut this: Connection) {
 fn await_nodes(w: &mut World, mut this: Connection, mut client: Client, first: usize) {
     let (at, waits) = (this.at, std::mem::take(&mut client.conditions.waits));
     // A distributed request ends its batch.
-    let distributed = client.forwarded.last_mut().and_then(|request| request.distributed.take());
-    let parts = client.forwarded.drain(..).flat_map(|request| request.parts);
+    let distributed = client.pipeline.forwarded.last_mut().and_then(|request| request.distributed.take());
+    let parts = client.pipeline.forwarded.drain(..).flat_map(|request| request.parts);
     let requests = parts.map(|part| Request::new(this.id, part)).collect();
     routing::answer(w, at, requests, move |w, answers| {
         data::confirm(w, at, waits, move |w, arrived| {

@@ -5,10 +5,11 @@ use crate::network::ConnId;
 use crate::planted::{self, Fault};
 use crate::world::{MS, World};
 use crate::{checks, executor, peer, routing, streams};
-use shoal::engine::blocking;
-use shoal::engine::call::{self, Flow, Prefetched, RequestContext};
+use shoal::engine;
 use shoal::engine::client::Client;
 use shoal::engine::clock::Clock;
+use shoal::engine::context::{Flow, Prefetched, RequestContext};
+use shoal::engine::run::blocking;
 use shoal::state::clients::Mail;
 use shoal::state::replication::Waits;
 use shoal_protocol::resp::{Output, OwnedArgs};
@@ -67,14 +68,16 @@ fn db_of(command: &OwnedArgs) -> usize {
 
 /// Has the engine of node `at` run, queue, forward or refuse a command of `client`. Returns what it has replied.
 pub fn call(w: &mut World, at: usize, client: &mut Client, command: &OwnedArgs) -> (Flow, Vec<u8>) {
-    let (node, mut out, asked) = (&mut w.nodes[at], Output::default(), client.forwarded.len());
+    let (node, mut out, asked) = (&mut w.nodes[at], Output::default(), client.pipeline.forwarded.len());
     client.db = db_of(command);
     let (state, clock) = (&*node.state, &mut node.data.clock);
     let mut context =
         RequestContext { state, stats: state.stats.worker(0), client, out: &mut out, clock, pause: None };
-    let flow = call::call(&mut context, command.as_args(), &Prefetched::default());
-    let has_run =
-        flow == Flow::Next && !client.refused && client.multi.is_none() && client.forwarded.len() == asked;
+    let flow = engine::call(&mut context, command.as_args(), &Prefetched::default());
+    let has_run = flow == Flow::Next
+        && !client.is_refused()
+        && client.multi.is_none()
+        && client.pipeline.forwarded.len() == asked;
     if let Some(key) = keys_of(command).next().filter(|_| has_run) {
         checks::after_serving(w, at, key);
         let mut waits = std::mem::take(&mut client.conditions.waits);

@@ -10,9 +10,9 @@ use crate::planted::{self, Fault};
 use crate::routing::Request;
 use crate::world::World;
 use crate::{checks, faults};
-use shoal::engine::call::Flow;
 use shoal::engine::client::Client;
-use shoal::engine::route::{Form, Target};
+use shoal::engine::context::Flow;
+use shoal::engine::place::forwarded::{Form, Target};
 use shoal::routing::dedup::{Forgotten, recall};
 use shoal::state::replication::completions::Attempt;
 use shoal_protocol::resp::{Output, OwnedArgs};
@@ -68,7 +68,7 @@ fn work_off(w: &mut World, at: usize, conn: ConnId, connection: u64) {
         if matches!(ran, Ran::Answered(..)) {
             checks::after_serving_late(w, at, known);
         }
-        let is_blocked = matches!(&ran, Ran::Answered(_, client) if client.blocked.is_some());
+        let is_blocked = matches!(&ran, Ran::Answered(_, client) if client.request.blocked.is_some());
         finish(w, at, ran, move |w, heard| match heard {
             Heard::Answer(_) if faults::lose_answer(w, conn, at, is_blocked) => {}
             Heard::Answer(answer) => network::reply(w, conn, id, Some(answer)),
@@ -82,16 +82,17 @@ fn work_off(w: &mut World, at: usize, conn: ConnId, connection: u64) {
 /// comes `over_link`, as no other answer can get lost.
 pub fn run(w: &mut World, at: usize, request: &Request, known: Known, over_link: bool) -> Option<Ran> {
     planted::turn_records_over(w, at, known);
-    let mut client = Box::new(Client::detached(&w.nodes[at].state));
-    (client.is_proxy, client.known, client.attempt) = (true, known.version, known.attempt);
+    let mut client = Box::new(Client::for_peer(&w.nodes[at].state));
+    let peer = client.peer_mut().expect("it acts for peers");
+    (peer.known, peer.attempt) = (known.version, known.attempt);
     if let Target::Partitions(cover) = request.target {
-        client.cover = Some(cover);
+        peer.cover = Some(cover);
     }
     let (mut out, forgets) = (Output::default(), w.errs(Fault::RunsTwice, 100));
     let recalled =
         if forgets { Ok(None) } else { recall(&w.nodes[at].state, &mut client, &mut out, known.again) };
     if !over_link || request.form.token().is_some() && w.errs(Fault::ForgetsServedPops, 100) {
-        client.attempt = Attempt::default();
+        *attempt_of(&mut client) = Attempt::default();
     }
     let (flow, reply) = match recalled {
         Ok(Some(flow)) => (flow, out.take_bytes()),
@@ -100,10 +101,14 @@ pub fn run(w: &mut World, at: usize, request: &Request, known: Known, over_link:
     };
     match flow {
         Flow::Reserved => None,
-        Flow::Next if client.refused => Some(Ran::Refused),
+        Flow::Next if client.is_refused() => Some(Ran::Refused),
         Flow::Next => Some(Ran::Answered(reply, client)),
         other => panic!("{other:?}, though nobody else is in a partition"),
     }
+}
+
+fn attempt_of(client: &mut Client) -> &mut Attempt {
+    &mut client.peer_mut().expect("it acts for peers").attempt
 }
 
 fn call_all(w: &mut World, at: usize, client: &mut Client, request: &Request) -> (Flow, Vec<u8>) {
@@ -111,11 +116,11 @@ fn call_all(w: &mut World, at: usize, client: &mut Client, request: &Request) ->
         return data::call(w, at, client, &request.commands[0]);
     }
     // Only EXEC is an attempt.
-    let attempt = std::mem::take(&mut client.attempt);
+    let attempt = std::mem::take(attempt_of(client));
     for command in [OwnedArgs::from_iter(["MULTI"])].iter().chain(request.commands.iter()) {
         assert_eq!(data::call(w, at, client, command).0, Flow::Next);
     }
-    client.attempt = attempt;
+    *attempt_of(client) = attempt;
     data::call(w, at, client, &OwnedArgs::from_iter(["EXEC"]))
 }
 
@@ -126,7 +131,7 @@ pub fn finish(w: &mut World, at: usize, ran: Ran, then: impl FnOnce(&mut World, 
     match ran {
         Ran::Refused => then(w, Heard::Refused),
         Ran::Forgotten => then(w, Heard::Answer(Answer::Forgotten)),
-        Ran::Answered(_, client) if client.blocked.is_some() => {
+        Ran::Answered(_, client) if client.request.blocked.is_some() => {
             data::wait(w, at, *client, move |w, said| match said {
                 Some(Said::Reply(reply)) if has_lease(w) => then(w, answer(reply)),
                 Some(_) => then(w, Heard::Unknown),

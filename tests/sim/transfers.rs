@@ -15,7 +15,7 @@ use crate::data::Said;
 use crate::world::{MS, Setting, World};
 use crate::{checks, connection, distribute};
 use shoal::engine::client::Watching;
-use shoal::engine::distributed::Distributed;
+use shoal::engine::place::distributed::Distributed;
 use shoal::engine::table;
 use shoal::state::keyspace::partition::{Partition, partition_of};
 use shoal_protocol::resp::OwnedArgs;
