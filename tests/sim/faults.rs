@@ -6,6 +6,7 @@ use crate::network::ConnId;
 use crate::world::{MS, World};
 use crate::{leaving, network, node, stories, transfers};
 use shoal::cluster::metadata::Change;
+use shoal::state::replication::completions::FOREIGN_BYTES;
 use shoal::state::transaction::{Ask, FORGET_DELAY_NS};
 use std::sync::Arc;
 
@@ -22,8 +23,11 @@ pub fn begin(w: &mut World) {
 
 /// Causes the next fault, which is one of the [`stories`] in `percent` of the cases.
 fn next(w: &mut World, percent: u32) {
-    if w.trouble && !(w.chance(percent) && stories::tell(w)) {
-        strike(w);
+    let only_stories = w.setting.tells_only_stories;
+    if w.trouble && !((only_stories || w.chance(percent)) && stories::tell(w)) {
+        if !only_stories {
+            strike(w);
+        }
         go_on(w);
     }
 }
@@ -111,6 +115,32 @@ pub fn ambush(w: &mut World, conn: ConnId, at: usize, ask: &Ask) {
         }
         _ => network::break_off(w, conn),
     });
+}
+
+/// Now and then, breaks the link `conn` just as node `at` would send an answer over it, or ends that node. Returns whether
+/// it did. That is likelier for a request that `was_blocked`, as there are fewer.
+pub fn lose_answer(w: &mut World, conn: ConnId, at: usize, was_blocked: bool) -> bool {
+    let percent = w.setting.lost_answers * if was_blocked { 4 } else { 1 };
+    if percent == 0 || !w.trouble || !w.chance(percent) {
+        return false;
+    }
+    w.note(|| format!("an answer of n{at} is lost"));
+    network::break_off(w, conn);
+    if w.chance(10) {
+        w.after(0, move |w| crash(w, at));
+    }
+    true
+}
+
+/// Has a partition at node `at` record so much, as a busy one does, that it drops all that it may.
+pub fn crowd_records(w: &mut World, at: usize, partition: u8) {
+    node::set_clock(w, at);
+    let state = Arc::clone(&w.nodes[at].state);
+    let Some(own) = &mut state.keyspace.enter(partition).replication else { return };
+    for _ in 0..2 {
+        own.completions.add(w.rng.u64(2..) & !1, Some(&vec![0; FOREIGN_BYTES]));
+        own.tidy_completions(&state.cluster);
+    }
 }
 
 fn pause(w: &mut World, at: usize, duration: u64) {

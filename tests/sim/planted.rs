@@ -2,12 +2,14 @@
 //! simulated parts, which do not know of them.
 
 use crate::network::Known;
+use crate::sessions::Workload;
 use crate::world::{MS, Setting, Trace, World};
 use shoal::cluster::hint_holders;
 use shoal::cluster::metadata::{Change, Metadata};
+use shoal::engine::client::Watching;
 use shoal::state::keyspace::partition::partition_of;
 use shoal::state::replication::{Record, Replication, ReplicationStream, Role, Waits};
-use shoal::state::transaction::{Answer, Ask};
+use shoal::state::transaction::{Answer, Ask, Seen};
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -53,28 +55,47 @@ pub enum Fault {
     IgnoresLostReservation,
     /// A coordinator believes that a transaction is aborted, however long its question was on the way.
     BelievesLateAnswers,
+    /// A watched key counts as unchanged once its partition has another primary.
+    MissesWatchedChanges,
+    /// No record is kept of what a blocked request takes.
+    ForgetsServedPops,
+    /// A blocked request stays at a node that no longer serves its keys.
+    SleepsThroughMoves,
+    /// A read whose answer was lost is run again, whatever follows it in its pipeline.
+    RepeatsFollowedReads,
+    /// A replica skips the entries of flushes.
+    MissesFlushes,
 }
 
-/// For each bug, the number of seeds within which it must be found, and words of the expected failure.
-const FAULTS: [(Fault, u64, &[&str]); 18] = [
-    (Fault::AcknowledgesEarly, 60, &["no order explains"]),
-    (Fault::OutstaysItsLease, 60, &["at once"]),
-    (Fault::PromotesAnyone, 60, &["no order explains"]),
-    (Fault::KeepsEpochs, 60, &["two nodes answer in epoch"]),
-    (Fault::AppliesTwice, 60, &["partition", "no order explains"]),
-    (Fault::LeavesOut, 60, &["partition", "no order explains"]),
-    (Fault::RunsLate, 150, &["is run in epoch"]),
-    (Fault::WithholdsHints, 200, &["no order explains"]),
-    (Fault::RunsTwice, 60, &["no order explains"]),
-    (Fault::TrustsTheClock, 200, &["no order explains"]),
-    (Fault::StandsInBeforeTheEpoch, 200, &["no order explains"]),
-    (Fault::StandsInDuringFullSync, 200, &["no order explains"]),
-    (Fault::RelabelsEntries, 200, &["no order explains"]),
-    (Fault::HurriesHintHolders, 200, &["no order explains"]),
-    (Fault::PresumesAbort, 100, &["in its journals", "audit"]),
-    (Fault::RetriesDecisions, 60, &["in its journals", "audit"]),
-    (Fault::IgnoresLostReservation, 100, &["in its journals", "audit"]),
-    (Fault::BelievesLateAnswers, 100, &["in its journals"]),
+/// Within how many seeds each bug must be found. Its [`setting`] should let at least one seed in ten find it: then no change
+/// of timing or of the order of random draws makes all of them miss it.
+const SEEDS: u64 = 100;
+
+/// Each bug, and words of the expected failure.
+const FAULTS: [(Fault, &[&str]); 23] = [
+    (Fault::AcknowledgesEarly, &["no order explains"]),
+    (Fault::OutstaysItsLease, &["at once"]),
+    (Fault::PromotesAnyone, &["no order explains"]),
+    (Fault::KeepsEpochs, &["two nodes answer in epoch"]),
+    (Fault::AppliesTwice, &["partition", "no order explains"]),
+    (Fault::LeavesOut, &["partition", "no order explains"]),
+    (Fault::RunsLate, &["is run in epoch"]),
+    (Fault::WithholdsHints, &["no order explains"]),
+    (Fault::RunsTwice, &["no order explains"]),
+    (Fault::TrustsTheClock, &["no order explains"]),
+    (Fault::StandsInBeforeTheEpoch, &["no order explains"]),
+    (Fault::StandsInDuringFullSync, &["no order explains"]),
+    (Fault::RelabelsEntries, &["no order explains"]),
+    (Fault::HurriesHintHolders, &["no order explains"]),
+    (Fault::PresumesAbort, &["in its journals", "audit"]),
+    (Fault::RetriesDecisions, &["in its journals", "audit"]),
+    (Fault::IgnoresLostReservation, &["in its journals", "audit"]),
+    (Fault::BelievesLateAnswers, &["in its journals"]),
+    (Fault::MissesWatchedChanges, &["kind: Cycle", "kind: Interleaved"]),
+    (Fault::ForgetsServedPops, &["kind: Lost"]),
+    (Fault::SleepsThroughMoves, &["is still blocked"]),
+    (Fault::RepeatsFollowedReads, &["precedes in a pipeline"]),
+    (Fault::MissesFlushes, &["partition"]),
 ];
 
 /// Has a busy partition drop its records while a retry is held up, so that the age that it states is too low.
@@ -84,6 +105,17 @@ pub fn turn_records_over(w: &mut World, at: usize, known: Known) {
         let since_ns = state.cluster.now_ns().saturating_sub(known.held_ns * 9 / 10);
         let mut partition = state.keyspace.enter(known.again.partition);
         partition.replication.iter_mut().for_each(|own| own.completions.restart(since_ns));
+    }
+}
+
+/// Drops the watches of keys whose partitions have begun another epoch, as far as node `at` knows.
+pub fn miss_watched_changes(w: &World, at: usize, watching: &mut Watching) {
+    if w.setting.planted == Some(Fault::MissesWatchedChanges) {
+        let map = w.nodes[at].state.cluster.map();
+        watching.elsewhere.retain(|watched| {
+            let (Seen::Absent { epoch, .. } | Seen::Version { epoch, .. }) = watched.seen;
+            epoch >= map.partitions[usize::from(partition_of(&watched.key))].epoch
+        });
     }
 }
 
@@ -173,19 +205,48 @@ pub fn hurry_hint_holders(w: &World, map: &Metadata, changes: &mut Vec<Change>) 
     }));
 }
 
-/// The failure found in a run with `fault`, if any.
-fn find(fault: Fault, seed: u64) -> Option<String> {
-    let usual = match fault {
+/// A run in which `fault` is likely to show.
+fn setting(fault: Fault, seed: u64) -> Setting {
+    // Other faults would keep the clients waiting, so that they have few answers to lose.
+    let losing_answers =
+        |usual| Setting { lost_answers: 15, pause_ms: 20_000, trouble_ms: 6000, nodes: 3, ..usual };
+    let usual = Setting::of(seed);
+    let for_story = |nodes, copies| Setting {
+        nodes,
+        copies,
+        partitions: 4,
+        pause_ms: 1500,
+        trouble_ms: 5000,
+        tells_only_stories: true,
+        ..usual
+    };
+    let setting = match fault {
         Fault::PresumesAbort
         | Fault::BelievesLateAnswers
         | Fault::RetriesDecisions
-        | Fault::IgnoresLostReservation => Setting { is_long: false, ..Setting::with_accounts(seed) },
-        _ => Setting::of(seed),
-    };
-    let mut setting = Setting { planted: Some(fault), ..usual };
-    if let Fault::RunsLate = fault {
+        | Fault::IgnoresLostReservation => Setting {
+            is_long: false,
+            nodes: 3,
+            pause_ms: 20_000,
+            trouble_ms: 4000,
+            ..Setting::with_accounts(seed)
+        },
+        Fault::MissesWatchedChanges | Fault::SleepsThroughMoves => {
+            Setting::with_workload(seed, Workload::Lists)
+        }
+        Fault::ForgetsServedPops | Fault::RepeatsFollowedReads => {
+            losing_answers(Setting::with_workload(seed, Workload::Lists))
+        }
+        Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
+        Fault::RunsTwice | Fault::TrustsTheClock => losing_answers(Setting { clients: 8, ..usual }),
+        // These need one of the stories, and a cluster that suits it.
+        Fault::StandsInBeforeTheEpoch
+        | Fault::HurriesHintHolders
+        | Fault::WithholdsHints
+        | Fault::PromotesAnyone => for_story(3, 2),
+        Fault::StandsInDuringFullSync | Fault::RelabelsEntries => for_story(5, 3),
         // The bug shows only if several faults coincide, which is rare.
-        setting = Setting {
+        Fault::RunsLate => Setting {
             nodes: 4,
             copies: 3,
             partitions: 2,
@@ -193,30 +254,38 @@ fn find(fault: Fault, seed: u64) -> Option<String> {
             keys: 6,
             pause_ms: 500,
             trouble_ms: 20_000,
-            ..setting
-        };
-    }
+            ..usual
+        },
+        _ => usual,
+    };
+    Setting { planted: Some(fault), ..setting }
+}
+
+/// The failure of a run with `fault`, if it has any of these `words`. A bug may also make something else fail first.
+fn find(fault: Fault, words: &[&str], seed: u64) -> Option<String> {
     let trace = Rc::new(RefCell::new(Trace::default()));
-    let failure = catch_unwind(AssertUnwindSafe(|| crate::play(setting, trace))).err()?;
-    let words = failure.downcast_ref::<String>().cloned();
-    words.or_else(|| failure.downcast_ref::<&str>().map(ToString::to_string))
+    let failure = catch_unwind(AssertUnwindSafe(|| crate::play(setting(fault, seed), trace))).err()?;
+    let what = failure.downcast_ref::<String>()?;
+    words
+        .iter()
+        .any(|words| what.contains(words))
+        .then(|| what.chars().take_while(|c| *c != '\n').take(150).collect())
 }
 
 #[test]
 fn planted_faults_are_found() {
-    // With a name, counts how many of the usual seeds find that bug.
+    // With a name, counts how many seeds find that bug.
     if let Ok(name) = std::env::var("SHOAL_SIM_PLANTED") {
-        let (fault, ..) =
-            FAULTS.into_iter().find(|(fault, ..)| format!("{fault:?}") == name).expect("a bug's name");
-        let count = crate::number("SHOAL_SIM_SEEDS").unwrap_or(200);
-        let found: Vec<u64> = (1..=count).filter(|seed| find(fault, *seed).is_some()).collect();
+        let (fault, words) =
+            FAULTS.into_iter().find(|(fault, _)| format!("{fault:?}") == name).expect("a bug's name");
+        let count = crate::number("SHOAL_SIM_SEEDS").unwrap_or(SEEDS);
+        let found: Vec<u64> = (1..=count).filter(|seed| find(fault, words, *seed).is_some()).collect();
         println!("{fault:?} is found by {} of {count} seeds: {found:?}", found.len());
         return assert!(!found.is_empty());
     }
-    for (fault, within, words) in FAULTS {
-        let found = (1..=within).find_map(|seed| Some((seed, find(fault, seed)?)));
-        let Some((seed, what)) = found else { panic!("{fault:?} is not found by {within} seeds") };
-        println!("{fault:?} is found by seed {seed}: {}", what.lines().next().unwrap_or_default());
-        assert!(words.iter().any(|words| what.contains(words)), "{fault:?}, seed {seed}: {what}");
+    for (fault, words) in FAULTS {
+        let found = (1..=SEEDS).find_map(|seed| Some((seed, find(fault, words, seed)?)));
+        let Some((seed, what)) = found else { panic!("{fault:?} is not found by {SEEDS} seeds") };
+        println!("{fault:?} is found by seed {seed}: {what}");
     }
 }
