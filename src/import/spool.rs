@@ -85,6 +85,7 @@ impl Spool {
 impl Read for Spool {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let Some(first) = self.parts.front() else { return Ok(0) };
+        debug_assert!(self.taken < first.len(), "an empty part would look like the end");
         let len = first.read(self.taken, buf)?;
         (self.taken, self.len) = (self.taken + len as u64, self.len - len as u64);
         if self.taken == first.len() {

@@ -70,6 +70,7 @@ impl Recycled {
                 freed += crate::memory::taken(size);
             }
         }
+        debug_assert_eq!(self.bytes.get(), 0, "a list of kept blocks was cut short");
         freed
     }
 }

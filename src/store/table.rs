@@ -545,6 +545,7 @@ impl<T: Keyed> Table<T> {
         }
         let old = new & (self.mask >> 1) as usize;
         let full = std::mem::take(&mut self.segments[old]);
+        debug_assert!(full.tags.is_sorted());
         let bit = (self.mask >> 1) + 1;
         let goes_up = |item: &T| hash(item.key()) & bit != 0;
         let up: Vec<bool> = full.items.iter().map(goes_up).collect();

@@ -139,6 +139,7 @@ impl std::ops::Add for LongDouble {
         }
         // `self` now has its top bit set, or both have the smallest exponent. One bit is left for the carry;
         // the other bits of the 128 are below the mantissas, so that cancellation loses nothing.
+        debug_assert!(mantissa_a >> 63 == 1 || exponent_a == MIN_EXPONENT);
         let large = u128::from(mantissa_a) << 63;
         let shift = (exponent_a - exponent_b).unsigned_abs();
         let full = u128::from(mantissa_b) << 63;

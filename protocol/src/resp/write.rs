@@ -470,6 +470,7 @@ impl Output {
     /// Records that the next `count` bytes were sent.
     pub fn advance(&mut self, count: usize) {
         assert!(count <= self.len(), "more bytes sent than there were");
+        debug_assert_eq!(self.shared.is_empty(), self.shared_left == 0);
         if count == self.len() {
             return self.clear();
         }

@@ -30,6 +30,12 @@ impl Catalogue {
     /// A catalogue of `commands`, in the order of their numbers, and of at most 64 `categories`.
     pub fn new(commands: Vec<Named>, categories: &'static [&'static str]) -> Catalogue {
         assert!(categories.len() <= 64, "categories are bits of a number");
+        debug_assert!(
+            commands.iter().enumerate().all(|(number, named)| {
+                commands[number + 1..][..named.subcommands].iter().all(|next| next.subcommands == 0)
+            }),
+            "subcommands follow their container"
+        );
         let by_name = commands.iter().enumerate().map(|(number, named)| (named.name, number)).collect();
         Catalogue { commands, by_name, categories }
     }

@@ -87,11 +87,13 @@ impl Waiter {
 
     /// Ends an attempt that found nothing: the request keeps waiting.
     pub fn wait_on(&self) {
+        debug_assert_eq!(self.state.load(Ordering::Relaxed), SERVING);
         self.state.store(WAITING, Ordering::Release);
     }
 
     /// Ends an attempt that answered the request.
     pub fn served(&self) {
+        debug_assert_eq!(self.state.load(Ordering::Relaxed), SERVING);
         self.state.store(DONE, Ordering::Release);
     }
 

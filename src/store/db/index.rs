@@ -76,6 +76,7 @@ impl Index {
             index.placeholders += usize::from(lock.is_placeholder);
         }
         if index.tags.is_empty() && index.locks.is_empty() {
+            debug_assert_eq!(index.placeholders, 0, "a placeholder without a lock");
             *this = None;
         }
     }

@@ -460,6 +460,7 @@ impl Hash {
     /// Converts a listpack to a table and returns the table.
     fn make_table(&mut self) -> &mut Fields {
         if let Form::Listpack(listpack) = &self.form {
+            debug_assert!(listpack.len().is_multiple_of(2), "a name without a value");
             let (mut names, mut values) = (itoa::Buffer::new(), itoa::Buffer::new());
             let mut fields = Fields::default();
             for (name, value) in Pairs(listpack.iter()) {

@@ -175,6 +175,7 @@ impl IntSet {
     }
 
     fn write_len(&mut self, len: usize) {
+        debug_assert_eq!(self.offset(len), self.bytes.len());
         let len = u32::try_from(len).expect("owners convert long before 2^32 members");
         self.bytes[4..HEADER].copy_from_slice(&len.to_le_bytes());
     }

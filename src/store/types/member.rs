@@ -64,7 +64,9 @@ impl<H: Copy> Member<H> {
             let data = length.add(length_bytes(bytes.len()));
             data.copy_from_nonoverlapping(NonNull::from(bytes).cast(), bytes.len());
         }
-        Member { start, head: PhantomData }
+        let member = Member { start, head: PhantomData };
+        debug_assert_eq!(member.allocated_bytes(), layout.size(), "it would be freed with another size");
+        member
     }
 
     /// The head: data belonging to the member.

@@ -392,6 +392,7 @@ impl Stream {
             self.give_back();
         }
         self.len -= 1;
+        debug_assert_eq!(self.nodes.is_empty(), self.len == 0);
         self.max_deleted_id = self.max_deleted_id.max(id);
         true
     }

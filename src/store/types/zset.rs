@@ -633,6 +633,7 @@ impl Large {
         let alias = unsafe { member.alias() };
         self.members.insert_new(h, member);
         self.order.insert(Entry { score, member: alias });
+        debug_assert_eq!(self.members.len(), self.order.len());
     }
 
     /// Removes a member from the table after its entry was removed from the tree.
@@ -640,6 +641,7 @@ impl Large {
         self.journal.note(member);
         let gone = self.members.remove(member).expect("table and tree agree");
         self.member_bytes -= gone.allocated_bytes();
+        debug_assert_eq!(self.members.len(), self.order.len(), "the tree still refers to the member");
     }
 }
 

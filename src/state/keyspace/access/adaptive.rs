@@ -125,6 +125,7 @@ impl Adaptive {
         turnover.steps += rounded / step_bytes;
         if let ticks @ 1.. = turnover.steps / STEPS_PER_TICK {
             turnover.steps %= STEPS_PER_TICK;
+            debug_assert_eq!(self.lead.load(Relaxed), turnover.timeline.lead() as u32);
             turnover.timeline.gain(ticks as i64, turnover.second);
             self.lead.store(turnover.timeline.lead() as u32, Relaxed);
         }

@@ -27,6 +27,7 @@ impl Timeline {
 
     /// Adds `ticks` to the lead in `second`, which is no earlier than that of the last call.
     pub(super) fn gain(&mut self, ticks: i64, second: i64) {
+        debug_assert!(ticks > 0 && self.0.last().is_none_or(|last| last.second <= second), "marks ascend");
         let lead = self.lead() + ticks;
         self.0.pop_if(|last| last.second == second);
         self.0.push(Mark { second, lead });

@@ -167,6 +167,7 @@ pub(super) fn score(entry: &Entry, order: Order, clock: AccessClock, now_ms: i64
 
 /// Puts `new`, with the hash of its `entry`, into the pool if it is better than the worst one there, or the pool has space.
 fn offer(pool: &mut Vec<Candidate>, new: Candidate, entry: &Entry) {
+    debug_assert!(pool.last().is_none_or(|other| other.policy == new.policy));
     let at = pool.partition_point(|other| other.score < new.score);
     if at == 0 && pool.len() == POOL {
         return;

@@ -1,7 +1,8 @@
 //! Which databases are sharded. The keys of a sharded database lie in the partitions of their slots; an unsharded one
 //! keeps all its keys in one partition, its *home*, and so behaves as a single Redis does.
 //!
-//! Invariant: the sharding of a database changes only while it is empty and all partitions are locked.
+//! Invariant: the sharding of a database changes only while all partitions are locked, and those that this node leads
+//! have none of its keys.
 
 use super::partition_of;
 use std::ops::RangeInclusive;

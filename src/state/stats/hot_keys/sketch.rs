@@ -38,6 +38,7 @@ impl Sketch {
             let mut bounds: Vec<u64> = self.keys.values().map(|own| own.counted + own.missed).collect();
             let floor = *bounds.select_nth_unstable(CAPACITY / 2).1;
             self.keys.retain(|_, own| own.counted + own.missed > floor);
+            debug_assert!(floor >= self.floor, "a key that was dropped earlier may be heavier");
             self.floor = floor;
         }
         self.keys.insert(key.into(), Weight { counted: weight, missed: self.floor });

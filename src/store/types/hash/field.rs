@@ -59,7 +59,9 @@ impl Field {
         block.extend_from_slice(name);
         block.extend_from_slice(value);
         let block = Box::into_raw(block.into_boxed_slice());
-        Field(NonNull::new(block.cast()).expect("a box is never null"))
+        let field = Field(NonNull::new(block.cast()).expect("a box is never null"));
+        debug_assert_eq!(field.parts().total(), block.len(), "it would be freed with another size");
+        field
     }
 
     pub(super) fn name(&self) -> &[u8] {

@@ -189,6 +189,8 @@ impl Fields {
         if !self.table.with_hash(h).any(|field| field.expiry_ms() == Some(expiry_ms)) {
             self.due.remove(&(expiry_ms, h));
         }
+        debug_assert!(self.due.len() <= self.expiring, "a pair has outlived its fields");
+        debug_assert_eq!(self.due.is_empty(), self.expiring == 0);
     }
 
     /// Offers its allocations; returns whether it is done.

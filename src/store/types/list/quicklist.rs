@@ -257,6 +257,7 @@ impl Quicklist {
 
     fn insert_listpack(&mut self, nth: usize, listpack: Listpack) {
         let count = listpack.len();
+        debug_assert!(count > 0, "an empty listpack");
         self.len += count;
         self.bytes += listpack.byte_len();
         self.nodes.insert(nth, Node { listpack, count, stamp: Stamp::default() });
@@ -266,6 +267,7 @@ impl Quicklist {
         let node = self.nodes.remove(nth).expect("a listpack of the quicklist");
         self.len -= node.count;
         self.bytes -= node.listpack.byte_len();
+        debug_assert!(!self.nodes.is_empty() || (self.len, self.bytes) == (0, 0), "the sums have drifted");
         self.shrink();
         node.listpack
     }

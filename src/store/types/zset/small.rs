@@ -101,9 +101,11 @@ impl Small {
 
     /// Inserts a member that is not in the set.
     pub fn insert(&mut self, member: &[u8], score: f64) {
+        debug_assert!(!score.is_nan());
         let Place { rank, position } = self.place_for(member, score);
         self.members.insert_before(position, member);
         self.scores.splice(rank..rank, Some(score));
+        debug_assert_eq!(self.members.len(), self.scores.len());
     }
 
     /// Changes the score of `member`, which is at `place`.
@@ -128,6 +130,7 @@ impl Small {
     pub fn remove_ranks(&mut self, ranks: Range<usize>) {
         self.members.remove_range(ranks.start as isize, ranks.len());
         self.scores.splice(ranks, None);
+        debug_assert_eq!(self.members.len(), self.scores.len());
     }
 
     /// The ranks of the first score that is not below `range`, and of the first that is above it.

@@ -69,6 +69,7 @@ impl ScoreTree {
 
     /// Inserts an entry that is not in the tree.
     pub fn insert(&mut self, entry: Entry) {
+        debug_assert!(!entry.score.is_nan());
         if let Some(right) = self.root.insert(entry) {
             let left = mem::replace(&mut self.root, Node::empty());
             let mut root = Inner::default();
