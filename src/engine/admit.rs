@@ -41,7 +41,7 @@ impl From<CmdError> for Stop {
     }
 }
 
-/// Decides on a request, whose row was `found` unless it is invalid.
+/// Decides on a request, whose row may have been `found` already.
 #[inline(always)]
 pub(super) fn request(
     context: &mut RequestContext,
@@ -68,7 +68,7 @@ fn decide(
     if args.is_empty() {
         return Admission::Stop(Flow::Next);
     }
-    match check(context, features, found, args) {
+    match check(context, features, found.or_else(|| table::find(args).ok()), args) {
         Ok(row) => Admission::Run(row),
         Err(Stop::Hold(flow)) => Admission::Stop(flow),
         Err(Stop::Refuse(_)) if is_http(&args[0]) => Admission::Stop(refuse_http(context)),

@@ -52,12 +52,16 @@ impl<'s> RequestContext<'s, '_> {
     /// The features that are on for the node and for the caller.
     #[inline(always)]
     pub(crate) fn features(&self) -> Features {
-        let client = &*self.client;
-        (self.state.config.switches.on())
-            .with(Features::ACL, !client.is_free())
-            .with(Features::MULTI, client.multi.is_some())
-            .with(Features::SUBSCRIBED, !client.subscriptions.is_empty())
-            .with(Features::IMPORT, client.is_importer())
+        let (node, client) = (self.state.config.switches.on(), &*self.client);
+        // Branches that are never taken cost less than computing each bit.
+        if client.is_free()
+            && client.multi.is_none()
+            && client.subscriptions.is_empty()
+            && !client.is_importer()
+        {
+            return node;
+        }
+        with_those_of(client, node)
     }
 
     /// The keys in the `held` partitions, as the connection sees them. `routed` is what routing has already
@@ -78,6 +82,14 @@ impl<'s> RequestContext<'s, '_> {
         self.out.error(error.text());
         record::error(self.state, self.stats, self.client, error.text(), false);
     }
+}
+
+#[inline(never)]
+fn with_those_of(client: &Client, node: Features) -> Features {
+    node.with(Features::ACL, !client.is_free())
+        .with(Features::MULTI, client.multi.is_some())
+        .with(Features::SUBSCRIBED, !client.subscriptions.is_empty())
+        .with(Features::IMPORT, client.is_importer())
 }
 
 /// What has been computed for a request before it runs, if anything.

@@ -326,6 +326,15 @@ impl<'a> Keys<'a> {
         self.rare.take()?.end(waits)
     }
 
+    /// Drops keys that have been [unlocked](Keys::unlock). Mostly they own nothing, and a drop would only find that out.
+    #[inline(always)]
+    pub(super) fn end(self) {
+        debug_assert!(self.held.is_empty() && self.rare.is_none());
+        if !self.held.spilled() && !self.routed.spilled() {
+            std::mem::forget(self);
+        }
+    }
+
     #[inline(always)]
     fn count_memory(&mut self) {
         if self.state.counted_databases() != 0 {
@@ -425,9 +434,9 @@ impl<'a> Keys<'a> {
     /// [`Keys::place`] of a key that is about to change in place, which a snapshot saves first.
     #[inline(always)]
     fn place_to_change(&mut self, key: &[u8]) -> Option<(usize, Place)> {
-        let (at, h) = self.enter_at(key);
+        let (at, h, seen) = self.locate(key);
         self.held[at].1.dbs[self.db].preserve(h);
-        self.place_in(at, h, key)
+        self.place_in(at, h, seen, key)
     }
 
     /// Whether `key` exists. Counts no hit or miss.
@@ -561,12 +570,6 @@ impl<'a> Keys<'a> {
         if is(self.at) { Some(self.at) } else { is(self.at + 1).then_some(self.at + 1) }
     }
 
-    /// Where the entry of the routed key accessed last seemed to be; meaningless for any other key.
-    #[inline(always)]
-    fn seen(&self) -> Place {
-        self.routed.get(self.at).map_or(Place::NOWHERE, |key| key.seen)
-    }
-
     /// The index of `key`'s partition among those held, and the key's hash.
     #[inline]
     fn held_at(&self, key: &[u8]) -> Option<(usize, u32)> {
@@ -596,29 +599,41 @@ impl<'a> Keys<'a> {
     /// The index of `key`'s partition among those held, and the key's hash. Scripts lock a missing partition.
     #[inline(always)]
     fn enter_at(&mut self, key: &[u8]) -> (usize, u32) {
-        if let Some(at) = self.routed_at(key) {
-            self.at = at;
-            return (self.routed[at].held_at as usize, self.routed[at].hash);
+        let (at, h, _) = self.locate(key);
+        (at, h)
+    }
+
+    /// [`Keys::enter_at`], and where the key's entry seemed to be.
+    #[inline(always)]
+    fn locate(&mut self, key: &[u8]) -> (usize, u32, Place) {
+        match self.routed.get(self.at) {
+            Some(last) if last.is(key) => (last.held_at.into(), last.hash, last.seen),
+            _ => self.locate_another(key),
         }
-        match self.search(key) {
-            Some(found) => found,
-            None => self.enter_more(key),
+    }
+
+    fn locate_another(&mut self, key: &[u8]) -> (usize, u32, Place) {
+        if let Some(next) = self.routed.get(self.at + 1).filter(|next| next.is(key)) {
+            self.at += 1;
+            return (next.held_at.into(), next.hash, next.seen);
         }
+        let (at, h) = self.search(key).unwrap_or_else(|| self.enter_more(key));
+        (at, h, Place::NOWHERE)
     }
 
     /// Where `key` lies, if it has not expired: the index of its partition, and the place in its table.
     /// Removes an expired entry.
     #[inline(always)]
     fn place(&mut self, key: &[u8]) -> Option<(usize, Place)> {
-        let (at, h) = self.enter_at(key);
-        self.place_in(at, h, key)
+        let (at, h, seen) = self.locate(key);
+        self.place_in(at, h, seen, key)
     }
 
     /// [`Keys::place`] of a key with hash `h` in the held partition `at`.
     #[inline(always)]
-    fn place_in(&mut self, at: usize, h: u32, key: &[u8]) -> Option<(usize, Place)> {
+    fn place_in(&mut self, at: usize, h: u32, seen: Place, key: &[u8]) -> Option<(usize, Place)> {
         let db = &self.held[at].1.dbs[self.db];
-        let place = db.locate_near(h, key, self.seen())?;
+        let place = db.locate_near(h, key, seen)?;
         if db.at(place)?.is_expired(self.due_ms) {
             self.expire(key);
             return None;

@@ -45,32 +45,37 @@ use table::Row;
 use table::command::flag;
 
 /// Runs one request.
+#[inline(always)]
 pub fn call(context: &mut RequestContext, args: Args, prefetched: &Prefetched) -> Flow {
     let features = context.features();
     if features.any(Features::RENAMES) {
-        match table::rename::resolve_for(&context.state.config, &context.client.caller, args) {
-            Ok(None) => {}
-            Ok(Some(own)) => return call_renamed(context, features, own.as_args()),
-            Err(error) => return admit::reject(context, args, &error),
-        }
+        return call_renamed(context, features, args, prefetched);
     }
     call_by_own_name(context, features, args, prefetched)
 }
 
 #[cold]
-fn call_renamed(context: &mut RequestContext, features: Features, own: Args) -> Flow {
-    call_by_own_name(context, features, own, &Prefetched::default())
+fn call_renamed(
+    context: &mut RequestContext,
+    features: Features,
+    args: Args,
+    prefetched: &Prefetched,
+) -> Flow {
+    match table::rename::resolve_for(&context.state.config, &context.client.caller, args) {
+        Ok(None) => call_by_own_name(context, features, args, prefetched),
+        Ok(Some(own)) => call_by_own_name(context, features, own.as_args(), &Prefetched::default()),
+        Err(error) => admit::reject(context, args, &error),
+    }
 }
 
-#[inline(always)]
+#[inline(never)]
 fn call_by_own_name(
     context: &mut RequestContext,
     features: Features,
     args: Args,
     prefetched: &Prefetched,
 ) -> Flow {
-    let found = prefetched.row.or_else(|| table::find(args).ok());
-    let row = match admit::request(context, features, found, args) {
+    let row = match admit::request(context, features, prefetched.row, args) {
         Admission::Run(row) => row,
         Admission::Stop(flow) => return flow,
     };
@@ -89,6 +94,8 @@ fn call_by_own_name(
         run::exec::call(context, row, args)
     } else if flags.has(flag::SCRIPT) {
         run::scripted::call(context, row, args, prefetched.key)
+    } else if Longs::are_copied_ahead(context.state, row.command, args) {
+        run::with_long_strings(context, row, args, prefetched.key)
     } else {
         under_locks(context, row, args, prefetched.key, |context, keys| {
             run::command(context, row, args, keys);
@@ -111,7 +118,6 @@ fn under_locks<'s>(
     first: Option<Located>,
     execute: impl FnOnce(&mut RequestContext<'s, '_>, &mut Keys<'s>) -> Flow,
 ) -> Flow {
-    let Some(longs) = Longs::of_request(context.state, row.command, args) else { return Flow::Contended };
     // Filled in place: moving what has just been stored in parts makes the processor wait.
     let mut keys = context.keys(Default::default(), Routed::new());
     if let Some(flow) = run::lock(context, row, args, first, &mut keys) {
@@ -121,7 +127,7 @@ fn under_locks<'s>(
     if let Some(flow) = place::forward(context, row, args, keys.held()) {
         return flow;
     }
-    if let Some(flow) = keys.prepare(context.client, row.command, args, longs) {
+    if let Some(flow) = keys.prepare(context.client, row.command, args) {
         return flow;
     }
     match execute(context, &mut keys) {
@@ -131,6 +137,7 @@ fn under_locks<'s>(
             return unfinished;
         }
     }
+    keys.end();
     Flow::Next
 }
 

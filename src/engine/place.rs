@@ -118,12 +118,10 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             context.client.pipeline.is_barred |= command.is(Fact::Sliced);
             return Some(Flow::Next);
         }
-        // If it changed only those partitions that are still here, it would change them again when it is sent anew.
-        let is_gone = |(number, partition): &(u8, Guard)| {
-            context.client.cover().contains(*number)
-                && (!partition.is_led() || is_late(context.client, partition))
+        let is_late_in = |(number, partition): &(u8, Guard)| {
+            context.client.cover().contains(*number) && is_late(context.client, partition)
         };
-        if context.client.is_peer() && changes_at_once(command) && held.iter().any(is_gone) {
+        if changes_at_once(command) && held.iter().any(is_late_in) {
             context.client.refuse();
             end_whole(context);
             return Some(Flow::Next);

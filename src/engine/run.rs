@@ -12,7 +12,7 @@ pub(crate) mod sliced;
 
 use super::context::{Flow, RequestContext};
 use super::error::CmdError;
-use super::keys::{Keys, Located, Routed};
+use super::keys::{Keys, Located, Longs, Routed};
 use super::record::{self, Cost};
 use super::reply::run_bounded;
 use super::table::command::{Command, Cx, flag};
@@ -50,6 +50,24 @@ pub(super) fn lock<'s>(
         }
     }
     (state.keyspace.sharding() != sharding).then_some(Flow::Contended)
+}
+
+/// Runs a request that stores long strings, which are copied before its partitions are locked.
+#[cold]
+pub(super) fn with_long_strings(
+    context: &mut RequestContext,
+    row: &'static Row,
+    args: Args,
+    first: Option<Located>,
+) -> Flow {
+    let Some(longs) = Longs::copy(&context.state.keyspace, &args[1], args.extent(), args) else {
+        return Flow::Contended;
+    };
+    super::under_locks(context, row, args, first, |context, keys| {
+        keys.bring(longs);
+        command(context, row, args, keys);
+        Flow::Next
+    })
 }
 
 /// Whether a command that visits partitions one by one would wait for one that a script holds, and block the worker.

@@ -37,6 +37,10 @@ impl Row {
         Row { command, id, only_key: spec::only_key(command.keys), subcommands, container: None }
     }
 
+    pub(crate) fn is_subcommand(&self) -> bool {
+        self.container.is_some()
+    }
+
     /// Whether a fact is true of its command, or of that command's container.
     pub(crate) fn is(&self, fact: Fact) -> bool {
         self.command.is(fact) || self.container.is_some_and(|container| container.is(fact))

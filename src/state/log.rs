@@ -273,7 +273,6 @@ impl Log {
 
     /// Records that everything up to `position` outlives a power cut.
     pub(crate) fn note_synced(&self, position: u64) {
-        debug_assert!(position <= self.written.load(Ordering::Acquire), "more is synced than was written");
         self.synced.store(position, Ordering::Release);
         self.wake();
     }

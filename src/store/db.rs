@@ -259,14 +259,15 @@ impl Db {
         clock: impl FnOnce(Option<u32>) -> u32,
         now_ms: i64,
     ) -> Previous {
-        self.put_tagged(h, key, payload, (extras, Some(Tags::NONE)), clock, now_ms)
+        self.put_tagged((h, Place::NOWHERE), key, payload, (extras, Some(Tags::NONE)), clock, now_ms)
     }
 
     /// [`Db::put`] with tags; with `None`, the key keeps those that it has. It always keeps its lock.
+    /// Its entry was recently `seen` at a place.
     #[inline]
     pub(crate) fn put_tagged(
         &mut self,
-        h: u32,
+        (h, seen): (u32, Place),
         key: &[u8],
         payload: Payload<'_>,
         (extras, tags): (Extras, Option<Tags>),
@@ -281,32 +282,33 @@ impl Db {
         self.preserve(h);
         self.versioned |= extras.cas != 0;
         self.lend_key(h, key);
-        let (before, previous) = match self.table.find_hashed_mut(h, key) {
-            Some(entry) => {
-                let before = entry.expires_at();
-                let mut previous = entry.displace().map_or(Previous::String, Previous::Object);
-                if entry.is_attached() || !attachment.is_empty() {
-                    if entry.is_placeholder() {
-                        previous = Previous::Nothing;
+        let (before, previous) =
+            match self.table.locate_near(h, key, seen).and_then(|place| self.table.at_mut(place)) {
+                Some(entry) => {
+                    let before = entry.expires_at();
+                    let mut previous = entry.displace().map_or(Previous::String, Previous::Object);
+                    if entry.is_attached() || !attachment.is_empty() {
+                        if entry.is_placeholder() {
+                            previous = Previous::Nothing;
+                        }
+                        attached::renew(&mut self.index, h, entry, tags, now_ms);
                     }
-                    attached::renew(&mut self.index, h, entry, tags, now_ms);
+                    let clock = clock(Some(entry.clock()));
+                    entry.assign(payload, extras);
+                    entry.set_clock(clock);
+                    (before, previous)
                 }
-                let clock = clock(Some(entry.clock()));
-                entry.assign(payload, extras);
-                entry.set_clock(clock);
-                (before, previous)
-            }
-            None => {
-                let mut entry = Entry::with_attachment(key, payload, extras, attachment);
-                if !attachment.is_empty() {
-                    Index::update(&mut self.index, h, Attachment::NONE, attachment);
+                None => {
+                    let mut entry = Entry::with_attachment(key, payload, extras, attachment);
+                    if !attachment.is_empty() {
+                        Index::update(&mut self.index, h, Attachment::NONE, attachment);
+                    }
+                    entry.set_clock(clock(None));
+                    self.weigh_in(&entry);
+                    self.table.insert_new(h, entry);
+                    (None, Previous::Nothing)
                 }
-                entry.set_clock(clock(None));
-                self.weigh_in(&entry);
-                self.table.insert_new(h, entry);
-                (None, Previous::Nothing)
-            }
-        };
+            };
         if let Previous::Nothing = previous {
             self.take_remains(h, key);
         }

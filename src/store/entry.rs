@@ -296,6 +296,7 @@ impl Entry {
         self.fill(header, key_len, payload, extras);
     }
 
+    #[inline]
     fn shape(key: &[u8], payload: &Payload<'_>, extras: Extras, is_attached: bool) -> Header {
         let (tag, value_len) = match payload {
             Payload::Inline(bytes) => {
@@ -341,6 +342,7 @@ impl Entry {
     }
 
     /// Writes the fields and the value described by `header`, which is already in place.
+    #[inline]
     fn fill(&mut self, header: Header, key_len: usize, payload: Payload<'_>, extras: Extras) {
         self.write_extras(header, extras);
         // SAFETY: as in `write_extras`.
@@ -699,6 +701,7 @@ impl Entry {
             .expect("an entry is smaller than the address space")
     }
 
+    #[inline]
     fn drop_value(&mut self) {
         let header = *self.header();
         // SAFETY: the tag says what the value is; the caller overwrites or frees it next.

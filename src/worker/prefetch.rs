@@ -20,6 +20,7 @@ use crate::store::hasher::hash;
 use crate::store::table::Step;
 use crate::store::value::Object;
 use crate::text::number::parse_i64;
+use arrayvec::ArrayVec;
 use shoal_protocol::memcache;
 use shoal_protocol::resp::{Args, Span, plain};
 use smallvec::SmallVec;
@@ -74,7 +75,7 @@ pub struct Ahead<'a> {
     /// The present input, and those that follow.
     inputs: &'a [Input],
     spans: [Span; SPANS],
-    found: SmallVec<[Found; AHEAD]>,
+    found: ArrayVec<Found, AHEAD>,
     /// How many of them have been passed.
     passed: usize,
     /// Whether scripts can run in this turn. Otherwise one ends it, and what follows is looked at in the next.
@@ -99,7 +100,7 @@ impl<'a> Ahead<'a> {
             bytes,
             inputs,
             spans: [Span::default(); SPANS],
-            found: SmallVec::new(),
+            found: ArrayVec::new(),
             passed: 0,
             runs_scripts: false,
         }
@@ -155,7 +156,7 @@ impl<'a> Ahead<'a> {
 
     /// Finds the requests from `at` on, up to the first that is unusual or for which there is no room.
     fn find(&mut self, mut db: usize, mut at: usize) -> Option<()> {
-        let (mut inputs, mut first) = (self.inputs, 0);
+        let (mut inputs, mut first, mut last) = (self.inputs, 0, None);
         while self.found.len() < AHEAD {
             while at == inputs[0].range.end {
                 inputs = &inputs[1..];
@@ -166,7 +167,15 @@ impl<'a> Ahead<'a> {
                 Protocol::Resp => {
                     let (count, end) = plain(bytes, at, &mut self.spans[first..])?;
                     let args = Args::new(bytes, &self.spans[first..first + count]);
-                    let (row, key) = row_and_key(args);
+                    // Requests in a row are often of one command.
+                    let head = head(&bytes[at..], self.spans[first], at);
+                    let row = match last {
+                        Some((known, row)) if head == Some(known) => Some(row),
+                        _ => table::find(args).ok().inspect(|row| {
+                            last = head.filter(|_| !row.is_subcommand()).map(|head| (head, *row));
+                        }),
+                    };
+                    let key = first_key(row, args);
                     Found {
                         at,
                         end,
@@ -256,15 +265,24 @@ impl Expected {
 pub(crate) fn peek_resp(bytes: &[u8]) -> Option<(Option<&'static table::Row>, Option<&[u8]>)> {
     let mut spans = [Span::default(); 8];
     let (count, _) = plain(bytes, 0, &mut spans)?;
-    let (row, key) = row_and_key(Args::new(bytes, &spans[..count]));
+    let args = Args::new(bytes, &spans[..count]);
+    let row = table::find(args).ok();
+    let key = first_key(row, args);
     Some((row, key.map(|key| &bytes[spans[key].start..][..spans[key].len])))
 }
 
-/// The row of a request's command, and which of the arguments is its first key.
+/// The position of the first key of a request, if it is valid and has one.
 #[inline(always)]
-fn row_and_key(args: Args) -> (Option<&'static table::Row>, Option<usize>) {
-    let row = table::find(args).ok();
-    (row, row.and_then(|row| row.first_key(args)).filter(|key| *key < args.len()))
+fn first_key(row: Option<&table::Row>, args: Args) -> Option<usize> {
+    row?.first_key(args).filter(|key| *key < args.len())
+}
+
+/// The bytes of a `request` up to the end of its `name`, as a number, if they are few. They include the number of
+/// arguments, so they decide on its row, unless that is a subcommand's. It begins at the offset `at`.
+#[inline(always)]
+fn head(request: &[u8], name: Span, at: usize) -> Option<u128> {
+    let spare = size_of::<u128>().checked_sub(name.start + name.len - at)?;
+    Some(u128::from_le_bytes(*request.first_chunk()?) << (8 * spare))
 }
 
 /// Prefetches the entries of up to [`AHEAD`] requests, whose arguments are `spans` of `bytes`.
@@ -397,6 +415,27 @@ mod tests {
             expected.push("PING".into());
         }
         assert_eq!(lines(&wire), (expected, wire.len()));
+    }
+
+    #[test]
+    fn a_request_gets_its_own_row_whatever_came_before() {
+        let lines = [
+            "GET a", "GET b", "GET a b", "SET a b", "SET a", "GETEX a", "ACL LOG", "ACL LIST", "ACL NONE",
+            "get a", "GEO a",
+        ];
+        let wire =
+            lines.map(|line| shoal_testkit::resp::encode(&line.split(' ').collect::<Vec<_>>())).concat();
+        let (state, (bytes, inputs)) = (state(), inputs(&[&wire]));
+        let (mut ahead, mut at) = (Ahead::new(&bytes, &inputs), 0);
+        for line in lines {
+            let next = ahead.next(&state, 0, at).expect("it is plain");
+            assert_eq!(
+                next.foreseen.row.map(|row| row.id),
+                table::find(next.args).ok().map(|row| row.id),
+                "{line}"
+            );
+            at = next.end;
+        }
     }
 
     #[test]

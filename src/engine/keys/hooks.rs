@@ -1,6 +1,6 @@
 //! Where features attach to the keys of a request: once its partitions are locked, and around each of its commands.
 
-use super::{Keys, Longs, Purpose, tracking};
+use super::{Keys, Purpose, tracking};
 use crate::engine::client::{Caller, Client};
 use crate::engine::context::Flow;
 use crate::engine::place::changes_at_once;
@@ -19,7 +19,6 @@ impl Keys<'_> {
         client: &mut Client,
         command: &Command,
         args: Args,
-        longs: Longs,
     ) -> Option<Flow> {
         if self.state.upstreams.is_on()
             && self.need_fetches(self.db, command, args, &mut client.request.fetches)
@@ -37,7 +36,6 @@ impl Keys<'_> {
             }
         }
         self.looks_only = std::mem::take(&mut client.request.reads_copy);
-        self.bring(longs);
         self.prefetch();
         None
     }

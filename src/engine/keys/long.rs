@@ -20,14 +20,11 @@ const LONG: usize = 16 * 1024;
 pub struct Longs(Vec<(*const [u8], Arc<Long>)>);
 
 impl Longs {
-    /// [`Longs::copy`] for a request, if its command stores strings as they were sent.
+    /// Whether a request may have strings to [copy](Longs::copy).
     #[inline(always)]
-    pub(in crate::engine) fn of_request(state: &State, command: &Command, args: Args) -> Option<Longs> {
+    pub(in crate::engine) fn are_copied_ahead(state: &State, command: &Command, args: Args) -> bool {
         // In a cluster, the value is copied under the lock, as it must also be written for the replicas in order.
-        if args.extent() > LONG && command.flags.has(flag::KEEPS_STRINGS) && !state.cluster.is_on() {
-            return Longs::copy_each(&state.keyspace, &args[1], args);
-        }
-        Some(Longs::default())
+        command.flags.has(flag::KEEPS_STRINGS) && args.extent() > LONG && !state.cluster.is_on()
     }
 
     /// Copies the long ones among the strings `sent` for `key`, which take `extent` bytes together. `None` if

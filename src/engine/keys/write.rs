@@ -31,7 +31,7 @@ impl Keys<'_> {
         tags: Option<Tags>,
     ) {
         let (recorder, now_ms, db) = (self.recorder(), self.now_ms, self.db);
-        let (at, h) = self.enter_at(key);
+        let (at, h, seen) = self.locate(key);
         if self.is_cache() {
             self.note_put(at, h, key);
         }
@@ -41,7 +41,10 @@ impl Keys<'_> {
             Some(old) => recorder.next(old, extras.expires_at.is_some(), now_ms),
             None => recorder.fresh(now_ms),
         };
-        match (self.held[at].1.dbs[db].put_tagged(h, key, payload, (extras, tags), clock, now_ms), stand_in) {
+        match (
+            self.held[at].1.dbs[db].put_tagged((h, seen), key, payload, (extras, tags), clock, now_ms),
+            stand_in,
+        ) {
             (Previous::Nothing, _) => {
                 if recorder.is_adaptive() {
                     recorder.created(&mut self.held[at].1.dbs[db], h, key, now_ms);
