@@ -118,10 +118,12 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             context.client.pipeline.is_barred |= command.is(Fact::Sliced);
             return Some(Flow::Next);
         }
-        let is_late_in = |(number, partition): &(u8, Guard)| {
-            context.client.cover().contains(*number) && is_late(context.client, partition)
+        // A request that is refused must have done nothing, not even in warm mode: it is sent again.
+        let is_gone = |(number, partition): &(u8, Guard)| {
+            context.client.cover().contains(*number)
+                && (!partition.is_led() || is_late(context.client, partition))
         };
-        if changes_at_once(command) && held.iter().any(is_late_in) {
+        if context.client.is_peer() && changes_at_once(command) && held.iter().any(is_gone) {
             context.client.refuse();
             end_whole(context);
             return Some(Flow::Next);

@@ -12,7 +12,6 @@ use super::table::Row;
 use super::table::facts::Fact;
 use crate::state::cluster::{LeaseCheck, SettingsProposal};
 use crate::state::replication::Waits;
-use crate::state::replication::completions::Attempt;
 use shoal_protocol::resp::Mark;
 use std::sync::Arc;
 
@@ -64,10 +63,10 @@ pub(crate) fn unlock(context: &mut RequestContext, keys: &mut Keys) {
     // A request that waits has no answer yet, whatever it has changed.
     if let Caller::Peer(peer) = &mut context.client.caller
         && peer.attempt.request != 0
+        && !peer.refused
         && context.client.request.blocked.is_none()
     {
-        let is_followed = peer.attempt.is_followed && !peer.refused;
-        peer.is_unrecorded = !keys.record(Attempt { is_followed, ..peer.attempt }, context.out);
+        peer.is_unrecorded = !keys.record(peer.attempt, context.out);
     }
     release(context, keys);
 }

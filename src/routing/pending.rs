@@ -20,13 +20,13 @@ use crate::engine::run::sliced;
 use crate::engine::table;
 use crate::engine::table::command::Merge;
 use crate::engine::table::facts::Fact;
-use crate::engine::table::footprint::{self, Footprints, part_only_reads};
+use crate::engine::table::footprint::{self, Footprints, part_changes, part_only_reads};
 use crate::engine::table::needs::reach;
 use crate::state::State;
 use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::transport::CONNECT_TIMEOUT;
-use crate::transport::data::{FORGOTTEN, NOT_UNDERSTOOD, STRAYS, link};
+use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD, STRAYS, link};
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use crate::worker::proxy::REQUEST_TIMEOUT;
@@ -65,6 +65,8 @@ pub(crate) struct PendingRequest<'a> {
 enum After {
     /// Send it again: it has not run, or changes nothing.
     Again,
+    /// Send it again at once: it was refused only for a request before it, which is answered by now.
+    Now,
     /// Ask for each key separately: it has not run.
     Each,
     /// Ask for the answer that may be recorded.
@@ -221,6 +223,7 @@ impl PendingRequest<'_> {
             }
             match self.after(part, run, &error) {
                 After::Again => {}
+                After::Now => continue,
                 After::Each => return Box::pin(self.resolve_each(part)).await,
                 After::Recall => {
                     run.attempt.before += 1;
@@ -266,6 +269,7 @@ impl PendingRequest<'_> {
             }
             CallError::Refused(why) if why == NOT_UNDERSTOOD => After::Fail(UNREADABLE),
             CallError::Refused(why) if why == FORGOTTEN => After::Unknown(Cause::Forgotten),
+            CallError::Refused(why) if why == NOT_BEFORE => After::Now,
             // Its keys may now be served by several nodes.
             CallError::Refused(_) if part.places.len() > 1 && !may_have_run => After::Each,
             error if error.is_harmless() => After::Again,
@@ -382,8 +386,13 @@ impl PendingRequest<'_> {
             _ => group_by_partition(self.split_by_key(part)),
         };
         let mut answers = Vec::new();
-        for one in parts {
-            answers.push(self.resolve_run(&one, run, None).await);
+        for one in &parts {
+            let answer = self.resolve_run(one, run, None).await;
+            // The merge would put the values of a read at the places of the whole request.
+            if parts.len() == 1 || answer == UNKNOWN {
+                return answer;
+            }
+            answers.push(answer);
         }
         merge(self.request, proto(self.request), answers)
     }
@@ -471,7 +480,7 @@ fn is_followed_by_change(state: &State, request: &Forwarded, part: &Part, later:
         is_in_one && matches!(change.target, Target::Partition(partition) if !read.reach(partition))
     };
     let parts = later.iter().flat_map(|other| other.parts.iter().map(|part| (other.db, part)));
-    parts.filter(|(_, part)| !is_apart(part) && !part_only_reads(part)).any(|(db, change)| {
+    parts.filter(|(_, part)| !is_apart(part) && part_changes(part)).any(|(db, change)| {
         footprints.clear();
         footprint::of_part(state, change, &mut footprints);
         is_unsharded && db == request.db || read.meet(&footprints)

@@ -5,7 +5,7 @@ use super::header::AWAITED_SINCE_VERSION;
 use crate::cluster::link::Sender;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::table;
-use crate::engine::table::footprint::{self, Footprint, Footprints, part_only_reads, partitions_of};
+use crate::engine::table::footprint::{self, Footprint, Footprints, part_changes, partitions_of};
 use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::cluster::awaited::Ticket;
@@ -102,8 +102,7 @@ impl Drop for Numbers<'_> {
 /// How many of `requests` may be on their way at once. A change waits for the answers to earlier reads of its keys that no
 /// record can hold: if these were sent again, they would see it.
 pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
-    if requests.len() < 2 || requests.iter().flat_map(|request| &request.parts).all(|part| part.is_repeatable)
-    {
+    if requests.len() < 2 || !requests.iter().flat_map(|request| &request.parts).any(part_changes) {
         return requests.len();
     }
     let (mut unrecorded, mut footprints) = (Footprints::default(), Vec::new());
@@ -111,7 +110,7 @@ pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
         let db = request.db;
         for part in request.parts.iter().filter(|part| !matches!(part.target, Target::Node(_))) {
             footprints.clear();
-            if !part_only_reads(part) {
+            if part_changes(part) {
                 if !unrecorded.is_empty() {
                     footprint::of_part(state, part, &mut footprints);
                 }
@@ -139,13 +138,13 @@ pub(super) fn followed(state: &State, requests: &[Forwarded]) -> Vec<usize> {
     let parts =
         || requests.iter().flat_map(|request| request.parts.iter().map(move |part| (request.db, part)));
     let mut followed = Vec::new();
-    if requests.len() < 2 || parts().all(|(_, part)| part.is_repeatable) {
+    if requests.len() < 2 || !parts().any(|(_, part)| part_changes(part)) {
         return followed;
     }
     let (mut changed, mut used) = (PartitionSet::default(), PartitionSet::default());
     for (nth, (db, part)) in (0..parts().count()).rev().zip(parts().rev()) {
         let partitions = partitions_of(state, db, part);
-        if part_only_reads(part) {
+        if !part_changes(part) {
             if changed.intersects(&partitions) && is_recordable(state, db, part, partitions) {
                 followed.push(nth);
             }

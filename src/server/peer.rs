@@ -37,7 +37,7 @@ use crate::state::replication::Waits;
 use crate::state::transaction::Ask;
 use crate::state::warm::Fetches;
 use crate::transaction::participant;
-use crate::transport::data::{FORGOTTEN, NOT_UNDERSTOOD, STRAYS, kind};
+use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD, STRAYS, kind};
 use crate::transport::{Purpose, accept, admit, log_refused_link};
 use crate::worker::Worker;
 use crate::worker::prefetch::{Expected, peek_resp};
@@ -57,8 +57,6 @@ use tokio::net::TcpStream;
 const TOKEN: usize = 8;
 /// How many requests one round tries at most in vain. The next round begins with those that it left out.
 const TRIES: usize = 64;
-/// Why a request is refused if an earlier one of its connection was.
-const NOT_BEFORE: &str = "what came before it was not run";
 
 /// Serves a data link that a peer has opened.
 pub(crate) async fn serve(worker: Rc<Worker>, stream: std::net::TcpStream, is_relayed: bool) {

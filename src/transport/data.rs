@@ -68,6 +68,8 @@ pub(crate) const NOT_UNDERSTOOD: &str = "a request that cannot be understood";
 
 /// The reason a node gives for refusing a request that is sent again, if it may have run.
 pub(crate) const FORGOTTEN: &str = "a request that may have run";
+/// Why a request is refused if an earlier one of its connection was.
+pub(crate) const NOT_BEFORE: &str = "what came before it was not run";
 
 /// The reason a node gives for refusing a script that needs keys beyond the partitions of those it declares.
 pub(crate) const STRAYS: &str = "a script that strays";

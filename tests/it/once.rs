@@ -146,6 +146,26 @@ fn wide_and_long_reads_do_not_see_the_writes_that_follow_them() {
     assert_eq!(say(&mut wide, "MGET {a}long {a}short").to_string(), "[\"new\" \"new\"]");
 }
 
+/// The recorded share of an MGET was merged twice, which lost a value. And a read was sent again although TAG.DEL, which may
+/// be sent again itself, had removed its key.
+#[test]
+fn recorded_reads_keep_their_values_and_their_places() {
+    let roles = Roles::of_tag();
+    let [primary, replica, other] = roles.nodes();
+    let (mut scattered, mut tagged, mut observer) = (other.connect(), other.connect(), primary.connect());
+    let elsewhere = key_at(replica, "elsewhere");
+    say(&mut observer, &format!("MSET {elsewhere} 0 {{a}}1 withheld {{a}}2 2"));
+    say(&mut observer, "SET {a}tagged 3 TAGS 1 tag");
+    roles.speeds()[0].trap("withheld", FOR_EVER);
+    send(&mut scattered, &[&format!("MGET {elsewhere} {{a}}1 {{a}}2"), "SET {a}1 new"]);
+    eventually("both have run", || text(&say(&mut observer, "GET {a}1")) == "new");
+    send(&mut tagged, &["GET {a}tagged", "TAG.DEL ANY tag"]);
+    eventually("both have run", || say(&mut observer, "EXISTS {a}tagged") == Value::Int(0));
+    signal(primary, "KILL");
+    assert_eq!(replies(&mut scattered, 2), ["[\"0\" \"withheld\" \"2\"]", "+OK"]);
+    assert_eq!(replies(&mut tagged, 2)[0], "\"3\"");
+}
+
 /// Their clients got UNKNOWN. Sent again without a record, they would remove later writes, or swap back.
 #[test]
 fn a_flush_and_a_swap_run_once() {
@@ -156,7 +176,11 @@ fn a_flush_and_a_swap_run_once() {
         let mut at_primary = primary.connect();
         say(&mut at_primary, "SET {a}earlier withheld");
         roles.speeds()[0].trap("withheld", FOR_EVER);
-        send(&mut client, &["GET {a}earlier", request]);
+        // No answer gets past that to this read.
+        let mut reader = other.connect();
+        send(&mut reader, &["GET {a}earlier", "INCR {a}reads"]);
+        eventually("it is read", || say(&mut at_primary, "EXISTS {a}reads") == Value::Int(1));
+        send(&mut client, &[request]);
         eventually("it has run", || say(&mut at_primary, "EXISTS {a}earlier") == Value::Int(0));
         say(&mut observer, "SET {a}later 1");
         signal(primary, "KILL");

@@ -4,6 +4,7 @@
 //! the other way round.
 
 use super::command::{Command, flag};
+use super::facts::Fact;
 use crate::engine::keys::Located;
 use crate::engine::place::forwarded::{Form, Part, Target};
 use crate::engine::{memcache, table};
@@ -89,6 +90,13 @@ pub(crate) fn part_only_reads(part: &Part) -> bool {
     let reads = |args: &OwnedArgs| table::find(args.as_args()).is_ok_and(|row| only_reads(row.command));
     part.is_repeatable
         || part.form != Form::Memcached && part.form.token().is_none() && part.requests.iter().all(reads)
+}
+
+/// Whether a part may change data. TAG.DEL does, although it may be sent again like a read.
+pub(crate) fn part_changes(part: &Part) -> bool {
+    let is_sliced = || table::find(part.requests[0].as_args()).is_ok_and(|row| row.is(Fact::Sliced));
+    !part_only_reads(part)
+        || matches!(part.target, Target::Partitions(_)) && part.form == Form::Single && is_sliced()
 }
 
 /// The footprints of several requests.
