@@ -218,7 +218,11 @@ pub fn copies_are_alike(w: &World) {
         let contents: Vec<_> =
             a.in_sync.iter().map(|id| contents(w, consensus::place(*id), number)).collect();
         for (id, copy) in a.in_sync.iter().zip(&contents) {
-            assert_eq!(*copy, contents[0], "partition {number} at {id} and at {}", a.in_sync[0]);
+            assert_eq!(
+                *copy, contents[0],
+                "copies differ: partition {number} at {id} and at {}",
+                a.in_sync[0]
+            );
         }
     }
 }

@@ -7,6 +7,9 @@
 
 use std::collections::{HashMap, HashSet};
 
+/// Maximum number of states of a search, which might otherwise run for hours and use up the memory.
+const MAX_STATES: usize = 1_000_000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     Text,
@@ -164,6 +167,7 @@ fn twins(ops: &[&Op]) -> Vec<Option<usize>> {
 }
 
 /// Whether some order explains the replies; otherwise returns the length of the longest partial explanation.
+/// Panics if it cannot tell within [`MAX_STATES`].
 pub fn explain(history: &[Op]) -> Result<(), usize> {
     // A read without a reply gives no information.
     let mut ops: Vec<&Op> = history.iter().filter(|op| op.heard.is_some() || !op.call.is_read()).collect();
@@ -177,6 +181,7 @@ pub fn explain(history: &[Op]) -> Result<(), usize> {
         if explained == answered {
             return Ok(());
         }
+        assert!(seen.len() <= MAX_STATES, "the search gives up after {longest} of {answered} answers");
         let is_done = |at: usize| done[at / 64] >> (at % 64) & 1 == 1;
         while is_done(first) {
             first += 1;
@@ -201,6 +206,10 @@ pub fn explain(history: &[Op]) -> Result<(), usize> {
             }
             let (next, reply) = op.call.apply(&contents);
             if op.heard.as_ref().is_some_and(|(_, heard)| *heard != reply.as_bytes()) {
+                continue;
+            }
+            // If it has neither a reply nor an effect, it may as well never have run.
+            if op.heard.is_none() && next == contents {
                 continue;
             }
             let mut done = done.clone();
@@ -250,6 +259,14 @@ mod tests {
         assert_eq!(after(Call::Push(0), ":41\r\n"), Ok(()));
         assert_eq!(after(Call::Push(0), ":42\r\n"), Err(0));
         assert_eq!(after(Call::Range, "*2\r\n$3\r\n120\r\n$3\r\n130\r\n"), Ok(()));
+    }
+
+    #[test]
+    fn unanswered_operations_without_an_effect_are_not_tried() {
+        let watched = |n| Call::Watched { kind: Kind::Counter, seen: format!("$2\r\n{n}\r\n").into() };
+        let lost = (10..50).map(|n| op(watched(n), n, None));
+        let history: Vec<Op> = lost.chain([op(Call::Incr, 60, Some((61, ":2\r\n")))]).collect();
+        assert_eq!(explain(&history), Err(0));
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Clients that append unique elements to lists and read them, in pipelines, transactions and watched transactions. They also
 //! push to queues, on which other clients block without a timeout. What must hold:
 //!
-//! - The history is strictly serializable, and keeps the order of each pipeline for each key. Queues hand out every element
-//!   once, and in order. `tests/it/histories/checker.rs` checks that, unless all in-sync copies of a partition were lost.
+//! - The history is strictly serializable, and keeps the order of each pipeline for each list. Queues hand out every element
+//!   once, and in order; the order of two pushes in a pipeline is checked only within a transaction.
+//!   `tests/it/histories/checker.rs` checks that, unless all in-sync copies of a partition were lost.
 //! - In the end, no client stays blocked on a queue that has an element.
 
 use crate::checks;
@@ -161,13 +162,13 @@ fn watched(w: &mut World, session: Session) {
 fn pop(w: &mut World, session: Session) {
     let (first, second) = (w.rng.usize(..QUEUES), w.rng.usize(..QUEUES));
     let queue = name(w, "queue", first);
-    let line = match w.rng.u32(..100) {
-        0..50 => format!("BLPOP {queue} 0"),
-        50..60 => format!("BLPOP {queue} {} 0", name(w, "queue", second)),
-        60..85 => format!("BLMOVE {queue} {} LEFT RIGHT 0", name(w, "kept", first)),
-        _ => format!("BLMOVE {queue} {} LEFT RIGHT 0", name(w, "kept", second)),
+    let (queues, line) = match w.rng.u32(..100) {
+        0..50 => (vec![first], format!("BLPOP {queue} 0")),
+        50..60 => (vec![first, second], format!("BLPOP {queue} {} 0", name(w, "queue", second))),
+        60..85 => (vec![first], format!("BLMOVE {queue} {} LEFT RIGHT 0", name(w, "kept", first))),
+        _ => (vec![first], format!("BLMOVE {queue} {} LEFT RIGHT 0", name(w, "kept", second))),
     };
-    let steps = vec![Step::Pop { keeps: line.starts_with("BLMOVE"), got: None }];
+    let steps = vec![Step::Pop { queues, keeps: line.starts_with("BLMOVE"), got: None }];
     let request = Request { steps, lines: vec![line], is_watched: false };
     perform(w, session, vec![request], |w, _| sessions::go_on(w, PAUSE_MS, pop));
 }

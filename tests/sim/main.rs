@@ -243,6 +243,7 @@ fn seeds(count: u64) -> std::ops::Range<u64> {
 /// Runs the [`seeds`] on two threads.
 fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
     let seeds = seeds(count);
+    let has_default_seeds = seeds == (1..1 + count);
     let (first, count) = (seeds.start, seeds.end - seeds.start);
     let next = AtomicU64::new(first);
     let total = std::sync::Mutex::new(Report::default());
@@ -266,7 +267,11 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) {
             });
         }
     });
-    println!("{count} seeds from {first}: {:?}", total.lock().expect("no thread failed"));
+    let total = total.into_inner().expect("no thread failed");
+    println!("{count} seeds from {first}: {total:?}");
+    if let Some(workload) = setting(first).workload.filter(|_| has_default_seeds) {
+        assert!(total.sessions.covers(workload), "too little was tested: {:?}", total.sessions);
+    }
 }
 
 #[test]

@@ -1,8 +1,11 @@
 //! Runs the requests that other nodes have forwarded.
 //!
 //! The commands, the queues of blocked clients, the records of answers and the refusal of late requests are the real ones.
-//! This file stands in for `server/peer.rs`. Unlike that, it never notices the end of a link: what came over it may still
-//! run, and stays blocked.
+//! This file stands in for `server/peer.rs`, and differs from it in that:
+//!
+//! - It never notices the end of a link: what came over it may still run, and stays blocked.
+//! - It does not bar a client's later requests behind an answer that is too long for a record.
+//! - It gets changes that `run::sendable` would have held back (see `routing.rs`).
 
 use crate::data::{self, RESERVED, Said};
 use crate::network::{self, Answer, ConnId, Heard, Known};
@@ -88,7 +91,9 @@ pub fn run(w: &mut World, at: usize, request: &Request, known: Known, over_link:
     if let Target::Partitions(cover) = request.target {
         peer.cover = Some(cover);
     }
-    let (mut out, forgets) = (Output::default(), w.errs(Fault::RunsTwice, 100));
+    let is_flush = matches!(request.target, Target::Partitions(_));
+    let forgets = w.errs(Fault::RunsTwice, 100) || is_flush && w.errs(Fault::FlushesTwice, 100);
+    let mut out = Output::default();
     let recalled =
         if forgets { Ok(None) } else { recall(&w.nodes[at].state, &mut client, &mut out, known.again) };
     if !over_link || request.form.token().is_some() && w.errs(Fault::ForgetsServedPops, 100) {

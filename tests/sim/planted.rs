@@ -37,6 +37,8 @@ pub enum Fault {
     WithholdsHints,
     /// A request that is sent again is run without a look at the records.
     RunsTwice,
+    /// As `RunsTwice`, but only for flushes, so that no other request gives it away.
+    FlushesTwice,
     /// Only the latest records are kept, and the age that a request had when it was sent again decides whether it may run.
     TrustsTheClock,
     /// Hint holders stand in for a replica that lacks the first entry of the epoch.
@@ -72,16 +74,17 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 23] = [
+const FAULTS: [(Fault, &[&str]); 24] = [
     (Fault::AcknowledgesEarly, &["no order explains"]),
     (Fault::OutstaysItsLease, &["at once"]),
     (Fault::PromotesAnyone, &["no order explains"]),
     (Fault::KeepsEpochs, &["two nodes answer in epoch"]),
-    (Fault::AppliesTwice, &["partition", "no order explains"]),
-    (Fault::LeavesOut, &["partition", "no order explains"]),
+    (Fault::AppliesTwice, &["copies differ", "no order explains"]),
+    (Fault::LeavesOut, &["copies differ", "no order explains"]),
     (Fault::RunsLate, &["is run in epoch"]),
     (Fault::WithholdsHints, &["no order explains"]),
     (Fault::RunsTwice, &["no order explains"]),
+    (Fault::FlushesTwice, &["no order explains"]),
     (Fault::TrustsTheClock, &["no order explains"]),
     (Fault::StandsInBeforeTheEpoch, &["no order explains"]),
     (Fault::StandsInDuringFullSync, &["no order explains"]),
@@ -95,7 +98,7 @@ const FAULTS: [(Fault, &[&str]); 23] = [
     (Fault::ForgetsServedPops, &["kind: Lost"]),
     (Fault::SleepsThroughMoves, &["is still blocked"]),
     (Fault::RepeatsFollowedReads, &["precedes in a pipeline"]),
-    (Fault::MissesFlushes, &["partition"]),
+    (Fault::MissesFlushes, &["copies differ", "no order explains"]),
 ];
 
 /// Has a busy partition drop its records while a retry is held up, so that the age that it states is too low.
@@ -238,6 +241,7 @@ fn setting(fault: Fault, seed: u64) -> Setting {
             losing_answers(Setting::with_workload(seed, Workload::Lists))
         }
         Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
+        Fault::FlushesTwice => losing_answers(Setting::with_workload(seed, Workload::Flushes)),
         Fault::RunsTwice | Fault::TrustsTheClock => losing_answers(Setting { clients: 8, ..usual }),
         // These need one of the stories, and a cluster that suits it.
         Fault::StandsInBeforeTheEpoch

@@ -1,7 +1,12 @@
 //! Forwards the requests of a batch to the nodes that serve their keys, and sends them again under newer maps.
 //!
 //! The numbers of requests, and which of them are still awaited, are the real ones. The rest stands in for `routing/mod.rs`,
-//! `routing/pending.rs` and `routing/run.rs`, and follows their rules; it compares partitions where they compare keys.
+//! `routing/pending.rs` and `routing/run.rs`, and differs from them in that:
+//!
+//! - It compares partitions where they compare keys.
+//! - It lacks `run::sendable`: a change does not wait for earlier reads that no record can hold. If the answer to such a read
+//!   is lost, its outcome is unknown.
+//! - Nothing is barred behind an answer that is too long for a record (see `peer.rs`).
 
 use crate::consensus::place;
 use crate::data::{self, Said, Then};
@@ -54,13 +59,11 @@ impl Request {
         }
     }
 
-    /// A flush of all partitions.
+    /// A flush of all partitions, each of which records it.
     pub fn flush(w: &World, connection: u64, command: &OwnedArgs) -> Request {
         let (all, row) = ((0..w.setting.partitions as u8).collect(), table::find(command.as_args()));
-        Request::new(
-            connection,
-            Part::new(Target::Partitions(all), row.expect("a command").command, command.as_args()),
-        )
+        let part = Part::new(Target::Partitions(all), row.expect("a command").command, command.as_args());
+        Request::new(connection, Part { is_recorded: true, ..part })
     }
 
     /// The partition whose primary is asked.
@@ -81,6 +84,10 @@ struct Pending {
     attempt: Attempt,
     /// Whether it is a read that was sent before a change of its keys, and so must not run again.
     is_overtaken: bool,
+    /// The partitions of a flush that are yet to be asked for their records.
+    unasked: Vec<u8>,
+    /// Whether one of those that were asked could not tell.
+    is_in_doubt: bool,
     began: u64,
     first_known: u64,
     until: u64,
@@ -113,7 +120,17 @@ impl Pending {
             attempt.request = if w.errs(Fault::TrustsTheClock, 100) { w.rng.u64(1..) } else { number };
         }
         let (is_overtaken, until) = (is_exposed && request.is_repeatable, w.now + DEADLINE);
-        Pending { request, ticket, attempt, is_overtaken, began: w.now, first_known, until }
+        Pending {
+            request,
+            ticket,
+            attempt,
+            is_overtaken,
+            unasked: Vec::new(),
+            is_in_doubt: false,
+            began: w.now,
+            first_known,
+            until,
+        }
     }
 
     /// Which attempt this is, and what is known by `map`.
@@ -234,6 +251,10 @@ fn after(w: &mut World, at: usize, mut this: Pending, heard: Heard, done: Then<S
                 this.until = w.now + DEADLINE;
             }
             this.attempt.before += 1;
+            if let (1, Target::Partitions(all)) = (this.attempt.before, this.request.target) {
+                this.unasked = all.iter().collect();
+                return resolve_recorded(w, at, this, done);
+            }
             resolve_again(w, at, this, done);
         }
         Heard::Unknown => end(w, at, this, Said::Unknown, done),
@@ -249,9 +270,20 @@ fn resolve_again(w: &mut World, at: usize, this: Pending, done: Then<Said>) {
     w.on_node(at, soon, move |w| resolve(w, at, this, done));
 }
 
-fn end(w: &mut World, at: usize, this: Pending, said: Said, done: Then<Said>) {
+/// Asks the next partition of a flush that may have run. It answers from its record, or is flushed now.
+fn resolve_recorded(w: &mut World, at: usize, mut this: Pending, done: Then<Said>) {
+    this.request.target = Target::Partitions(PartitionSet::from_iter([this.unasked.remove(0)]));
+    this.attempt.before = 1;
+    w.on_node(at, 0, move |w| resolve(w, at, this, done));
+}
+
+fn end(w: &mut World, at: usize, mut this: Pending, said: Said, done: Then<Said>) {
+    this.is_in_doubt |= said == Said::Unknown;
+    if !this.unasked.is_empty() {
+        return resolve_recorded(w, at, this, done);
+    }
     w.nodes[at].state.cluster.awaited.end(&this.ticket, 0);
-    done(w, said);
+    done(w, if this.is_in_doubt { Said::Unknown } else { said });
 }
 
 /// Whether several nodes serve the partitions of a request.

@@ -34,6 +34,8 @@ struct Open {
     owner: (usize, u64),
     sent: u64,
     lines: Vec<String>,
+    /// Whether its client watched keys when it was sent.
+    is_watched: bool,
     then: Then<(Session, Replies)>,
 }
 
@@ -45,6 +47,7 @@ pub struct Counts {
     pops: u64,
     flushes: u64,
     broken_watches: u64,
+    committed_watches: u64,
 }
 
 impl Counts {
@@ -54,14 +57,28 @@ impl Counts {
         self.pops += more.pops;
         self.flushes += more.flushes;
         self.broken_watches += more.broken_watches;
+        self.committed_watches += more.committed_watches;
     }
 
-    fn note(&mut self, line: &str, said: &Said) {
+    /// Whether all that `workload` is meant to test has occurred.
+    pub fn covers(&self, workload: Workload) -> bool {
+        let own = match workload {
+            Workload::Lists => self.pops,
+            Workload::Flushes => self.flushes,
+        };
+        own > 0 && self.broken_watches > 0 && self.committed_watches > 0
+    }
+
+    fn note(&mut self, line: &str, said: &Said, is_watched: bool) {
         let Said::Reply(reply) = said else { return self.unanswered += 1 };
         self.answered += 1;
         self.pops += u64::from(line.starts_with("BL"));
         self.flushes += u64::from(line.starts_with("FLUSH"));
-        self.broken_watches += u64::from(reply == b"*-1\r\n");
+        if is_watched && line == "EXEC" {
+            let is_broken = reply == b"*-1\r\n";
+            self.broken_watches += u64::from(is_broken);
+            self.committed_watches += u64::from(!is_broken);
+        }
     }
 }
 
@@ -143,7 +160,8 @@ pub fn send(
 ) {
     let (number, input) = (w.sessions.next, lines.iter().map(|line| line.split(' ').collect()).collect());
     w.sessions.next += 1;
-    w.sessions.open.insert(number, Open { owner, sent: w.now, lines, then: Box::new(then) });
+    let is_watched = !watching.keys.is_empty() || !watching.elsewhere.is_empty();
+    w.sessions.open.insert(number, Open { owner, sent: w.now, lines, is_watched, then: Box::new(then) });
     let there = w.rng.u64(MS / 20..MS);
     if w.nodes[owner.0].life != owner.1 {
         return w.after(there, move |w| heard(w, number, Watching::default(), Vec::new()));
@@ -158,7 +176,7 @@ pub fn send(
 
 /// Ends a pipeline. The outcome of the commands that `all` has no reply to is unknown.
 fn heard(w: &mut World, number: u64, watching: Watching, mut all: Vec<Said>) {
-    let Some(Open { owner, sent, lines, then }) = w.sessions.open.remove(&number) else { return };
+    let Some(Open { owner, sent, lines, is_watched, then }) = w.sessions.open.remove(&number) else { return };
     all.resize(lines.len(), Said::Unknown);
     for (line, said) in lines.iter().zip(&all) {
         let text = match said {
@@ -167,7 +185,7 @@ fn heard(w: &mut World, number: u64, watching: Watching, mut all: Vec<Said>) {
         };
         w.note(|| format!("pipeline {number} at n{}: {line} -> {text}", owner.0));
         assert!(!text.starts_with('-') && !text.contains("\\n-"), "{line}: {text}");
-        w.sessions.counts.note(line, said);
+        w.sessions.counts.note(line, said, is_watched);
     }
     then(w, (Session { owner, watching }, Replies { sent, all }));
 }

@@ -10,7 +10,7 @@
 mod graph;
 mod tests;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use graph::Graph;
 
@@ -28,8 +28,8 @@ pub enum Step {
     Read { list: Key, seen: Option<Vec<Element>> },
     /// Appends to a queue.
     Push { queue: Key, element: Element },
-    /// Waits for the first element of any of some queues. If it `keeps` that, it moves it to [`End::kept`].
-    Pop { keeps: bool, got: Option<Element> },
+    /// Waits for the first element of any of `queues`. If it `keeps` that, it moves it to [`End::kept`].
+    Pop { queues: Vec<Key>, keeps: bool, got: Option<Element> },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,7 +75,7 @@ pub enum Kind {
     Failed,
     /// An acknowledged write is missing.
     Lost,
-    /// A write has run twice, or an element was popped twice.
+    /// A write or a move has run twice, or an element was popped twice.
     Doubled,
     /// A write that was refused has taken effect.
     NotRefused,
@@ -127,6 +127,21 @@ struct Checker<'a> {
     found: Vec<Anomaly>,
 }
 
+/// The places in the history of the push and the pop of an element.
+#[derive(Clone, Copy)]
+struct Passage {
+    push: usize,
+    /// `None` if the element is still in its queue.
+    pop: Option<usize>,
+}
+
+impl Passage {
+    /// When its pop was sent. An element that is left counts as popped last.
+    fn pop_sent_us(self, history: &[Operation]) -> u64 {
+        self.pop.map_or(u64::MAX, |pop| history[pop].sent_us)
+    }
+}
+
 impl Step {
     fn written(&self) -> Option<Element> {
         match self {
@@ -160,7 +175,7 @@ impl<'a> Checker<'a> {
         let writers = steps(history).filter_map(|(at, step)| Some((step.written()?, (at, step.list()))));
         let places = end.lists.values().flat_map(|list| list.iter().copied().zip(0..));
         let handed = steps(history).filter_map(|(_, step)| match step {
-            Step::Pop { keeps: false, got } => got.as_ref(),
+            Step::Pop { keeps: false, got, .. } => got.as_ref(),
             _ => None,
         });
         let mut times = HashMap::new();
@@ -242,52 +257,82 @@ impl<'a> Checker<'a> {
                 self.report(Kind::Doubled, format!("{element} was popped twice"), &[other, at]);
             }
         }
-        let (mut missing, mut excuses, mut queues) = (Vec::new(), 0, BTreeMap::<Key, Vec<_>>::new());
+        let (mut missing, mut queues) = (BTreeMap::<Key, Vec<_>>::new(), BTreeMap::<Key, Vec<_>>::new());
+        let left: HashSet<&Element> = self.end.queued.iter().collect();
         for (at, step) in steps(history) {
             match step {
-                Step::Push { element, .. } if self.times(*element) == 0 && self.has_run(at) => {
-                    missing.push(at)
+                Step::Push { queue, element } if self.times(*element) == 0 && self.has_run(at) => {
+                    missing.entry(*queue).or_default().push(at)
                 }
-                Step::Push { queue, element } => {
-                    queues
-                        .entry(*queue)
-                        .or_default()
-                        .extend(poppers.get(element).map(|popper| (at, *popper)));
+                Step::Push { queue, element } if poppers.contains_key(element) || left.contains(element) => {
+                    let pop = poppers.get(element).copied();
+                    queues.entry(*queue).or_default().push(Passage { push: at, pop });
                 }
-                Step::Pop { keeps: true, got: Some(element) } if !self.end.kept.contains(element) => {
+                Step::Pop { keeps: true, got: Some(element), .. } if !self.end.kept.contains(element) => {
                     self.report(Kind::Lost, format!("{element} has not arrived"), &[at]);
                 }
-                // Its client may have been sent an element.
-                Step::Pop { keeps: false, .. } if !history[at].is_certain() => excuses += 1,
                 _ => {}
             }
         }
-        if missing.len() > excuses {
-            self.report(Kind::Lost, format!("only {excuses} pops may have taken these elements"), &missing);
+        let unclaimed: Vec<_> = self.end.kept.iter().filter(|kept| !poppers.contains_key(*kept)).collect();
+        let excuses = uncertain_pops(history, true).count();
+        if unclaimed.len() > excuses {
+            self.report(Kind::Doubled, format!("only {excuses} pops may have moved {unclaimed:?}"), &[]);
         }
-        queues.into_values().for_each(|pairs| self.check_first_come(pairs));
+        self.check_missing(&missing);
+        queues.into_values().for_each(|passages| self.check_first_come(passages));
     }
 
-    /// `pairs` are the push and the pop of elements of one queue.
-    fn check_first_come(&mut self, mut pairs: Vec<(usize, usize)>) {
+    /// Checks that each element that is `missing` from a queue may have gone to the client of another uncertain pop on that
+    /// queue. By Hall's theorem that is so unless some set of queues misses more elements than it has such pops.
+    fn check_missing(&mut self, missing: &BTreeMap<Key, Vec<usize>>) {
+        let mut sets = vec![Vec::new()];
+        for queue in missing.keys() {
+            sets.extend(sets.clone().into_iter().map(|set| [set, vec![*queue]].concat()));
+        }
+        for set in sets {
+            let pushes: Vec<usize> = set.iter().flat_map(|queue| &missing[queue]).copied().collect();
+            let names_one = |queues: &&[Key]| queues.iter().any(|queue| set.contains(queue));
+            let excuses = uncertain_pops(self.history, false).filter(names_one).count();
+            if pushes.len() > excuses {
+                let what = format!("only {excuses} pops may have taken these elements from queues {set:?}");
+                return self.report(Kind::Lost, what, &pushes);
+            }
+        }
+    }
+
+    /// `passages` are those of one queue, in the order of the history. Pushes are ordered by real time and within an
+    /// operation, but not by their pipeline.
+    fn check_first_come(&mut self, mut passages: Vec<Passage>) {
+        for together in passages.chunk_by(|one, other| one.push == other.push) {
+            for (nth, later) in together.iter().enumerate() {
+                together[..nth].iter().for_each(|earlier| self.check_behind(*earlier, *later));
+            }
+        }
         let history = self.history;
         let mut pushed: Vec<_> =
-            pairs.iter().copied().filter(|(push, _)| history[*push].is_certain()).collect();
-        pushed.sort_by_key(|(push, _)| history[*push].answered_us);
-        pairs.sort_by_key(|(push, _)| history[*push].sent_us);
+            passages.iter().copied().filter(|one| history[one.push].is_certain()).collect();
+        pushed.sort_by_key(|one| history[one.push].answered_us);
+        passages.sort_by_key(|one| history[one.push].sent_us);
         // Of the elements that were there before the present push began, the one whose pop began last.
         let (mut pushed, mut latest) = (pushed.into_iter().peekable(), None);
-        for (push, pop) in pairs {
-            let is_earlier =
-                |(other, _): &(usize, usize)| history[*other].answered_us < history[push].sent_us;
+        for later in passages {
+            let is_earlier = |other: &Passage| history[other.push].answered_us < history[later.push].sent_us;
             while let Some(earlier) = pushed.next_if(is_earlier) {
-                latest = latest.into_iter().chain([earlier]).max_by_key(|(_, pop)| history[*pop].sent_us);
+                latest = latest.into_iter().chain([earlier]).max_by_key(|one| one.pop_sent_us(history));
             }
-            if let Some((first, late)) =
-                latest.filter(|(_, late)| history[pop].answered_us < history[*late].sent_us)
-            {
-                self.report(Kind::Overtaken, "two pushes and their pops".into(), &[first, push, pop, late]);
+            if let Some(earlier) = latest {
+                self.check_behind(earlier, later);
             }
+        }
+    }
+
+    /// Checks that the element that was pushed `later` has not left its queue first.
+    fn check_behind(&mut self, earlier: Passage, later: Passage) {
+        let Some(pop) = later.pop else { return };
+        if self.history[pop].answered_us < earlier.pop_sent_us(self.history) {
+            let shown: Vec<_> = [earlier.push, later.push, pop].into_iter().chain(earlier.pop).collect();
+            self.report(Kind::Overtaken, "two pushes and their pops".into(), &shown);
         }
     }
 
@@ -347,6 +392,16 @@ impl<'a> Checker<'a> {
             }
         }
     }
+}
+
+/// The queues of each pop that may have taken an element without telling: of those that keep it, or of the others.
+fn uncertain_pops(history: &[Operation], keeping: bool) -> impl Iterator<Item = &[Key]> {
+    steps(history).filter_map(move |(at, step)| match step {
+        Step::Pop { queues, keeps, .. } if *keeps == keeping && !history[at].is_certain() => {
+            Some(&queues[..])
+        }
+        _ => None,
+    })
 }
 
 /// The elements that clients have got from queues, with the places of their operations.

@@ -201,10 +201,12 @@ impl Request {
         Request { form: Form::Multi, commands: commands.collect(), steps }
     }
 
-    /// A script that declares the keys of its first `declared` steps.
-    fn script(steps: Vec<Step>, declared: usize) -> Request {
-        // A node remembers which scripts have used undeclared keys, and runs them in another way.
-        let source = if declared < steps.len() { format!("{SCRIPT} -- strays") } else { SCRIPT.into() };
+    /// A script that declares the keys of its first `declared` steps, for this `place` in a pipeline.
+    fn script(steps: Vec<Step>, declared: usize, place: usize) -> Request {
+        // A node remembers which scripts have used undeclared keys, and runs them in another way. Until one has, its calls
+        // go to their nodes at once, in no order for undeclared keys. So a pipeline must not have such a script twice.
+        let source =
+            if declared < steps.len() { format!("{SCRIPT} -- strays {place}") } else { SCRIPT.into() };
         let mut command = vec!["EVAL".into(), source, declared.to_string()];
         command.extend(steps[..declared].iter().map(|step| operands(step).0));
         for (key, element) in steps.iter().map(operands) {
@@ -273,8 +275,8 @@ impl Session {
                 self.connection = Client::connect(*addr).ok().map(|client| Connection { client, node, life });
             }
             let requests = match self.rng.u8(..10) {
-                0..3 => vec![self.request()],
-                3..6 => (0..self.rng.usize(2..7)).map(|_| self.request()).collect(),
+                0..3 => vec![self.request(0)],
+                3..6 => (0..self.rng.usize(2..7)).map(|place| self.request(place)).collect(),
                 6 => self.watched().into_iter().collect(),
                 _ => vec![self.pop()],
             };
@@ -296,13 +298,13 @@ impl Session {
         (0..self.rng.usize(1..5)).map(|_| self.step()).collect()
     }
 
-    fn request(&mut self) -> Request {
+    fn request(&mut self, place: usize) -> Request {
         match self.rng.u8(..8) {
             0 => Request::multi(self.steps()),
             1 => {
                 let steps = self.steps();
                 let declared = if self.rng.bool() { steps.len() } else { self.rng.usize(..steps.len()) };
-                Request::script(steps, declared)
+                Request::script(steps, declared, place)
             }
             _ => Request::plain(self.step()),
         }
@@ -310,15 +312,16 @@ impl Session {
 
     fn pop(&mut self) -> Request {
         let first = self.rng.usize(..QUEUES);
-        let (one, other) = (queue(first), queue((first + 1) % QUEUES));
-        let (keeps, line) = match self.rng.u8(..3) {
-            0 => (true, format!("BLMOVE {one} {KEPT} LEFT RIGHT 0.05")),
-            1 => (false, format!("BLPOP {one} 0.05")),
-            _ => (false, format!("BLPOP {one} {other} 0.05")),
+        let second = (first + 1) % QUEUES;
+        let (one, other) = (queue(first), queue(second));
+        let (queues, keeps, line) = match self.rng.u8(..3) {
+            0 => (vec![first], true, format!("BLMOVE {one} {KEPT} LEFT RIGHT 0.05")),
+            1 => (vec![first], false, format!("BLPOP {one} 0.05")),
+            _ => (vec![first, second], false, format!("BLPOP {one} {other} 0.05")),
         };
         Request {
             form: Form::Plain,
-            steps: vec![Step::Pop { keeps, got: None }],
+            steps: vec![Step::Pop { queues, keeps, got: None }],
             commands: vec![words(&line)],
         }
     }

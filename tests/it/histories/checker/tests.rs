@@ -24,7 +24,15 @@ fn push(element: Element) -> Step {
 }
 
 fn pop(element: Element) -> Step {
-    Step::Pop { keeps: false, got: Some(element) }
+    Step::Pop { queues: vec![0], keeps: false, got: Some(element) }
+}
+
+fn moved(element: Element) -> Step {
+    Step::Pop { queues: vec![0], keeps: true, got: Some(element) }
+}
+
+fn unknown_pop(queues: &[Key], keeps: bool) -> Operation {
+    with(Outcome::Unknown, &[Step::Pop { queues: queues.to_vec(), keeps, got: None }])
 }
 
 fn kinds(history: &[Operation], end: &End) -> Vec<Kind> {
@@ -117,14 +125,52 @@ fn queues_hand_out_each_element_once_and_in_order() {
     assert_eq!(check(&[done(4, 5, &[pop(1)])], &[1, 2], &[]), [Kind::Doubled]);
     assert_eq!(check(&[done(4, 6, &[pop(2)]), done(5, 7, &[pop(1)])], &[], &[]), []);
     assert_eq!(check(&[done(4, 5, &[pop(2)]), done(6, 7, &[pop(1)])], &[], &[]), [Kind::Overtaken]);
-    assert_eq!(check(&[done(0, 1, &[pop(2)])], &[1], &[]), [Kind::Cycle]);
+    assert_eq!(check(&[done(4, 5, &[pop(2)])], &[1], &[]), [Kind::Overtaken]);
+    assert_eq!(check(&[done(0, 1, &[pop(1)]), done(0, 1, &[pop(2)])], &[], &[]), [Kind::Cycle]);
 
-    let unknown = |keeps| with(Outcome::Unknown, &[Step::Pop { keeps, got: None }]);
+    let unknown = |keeps| unknown_pop(&[0], keeps);
     assert_eq!(check(&[], &[2], &[]), [Kind::Lost]);
     assert_eq!(check(&[unknown(false)], &[2], &[]), []);
     assert_eq!(check(&[unknown(true)], &[2], &[]), [Kind::Lost]);
     assert_eq!(check(&[unknown(true)], &[2], &[1]), []);
-    assert_eq!(check(&[done(4, 5, &[Step::Pop { keeps: true, got: Some(1) }])], &[1, 2], &[]), [Kind::Lost]);
+    assert_eq!(check(&[done(4, 5, &[moved(1)])], &[1, 2], &[]), [Kind::Lost]);
+}
+
+/// A BLMOVE moves 1 and loses its answer. It is sent again, and moves and returns 2.
+#[test]
+fn a_move_does_not_run_twice() {
+    let history = [done(0, 1, &[push(1), push(2)]), done(2, 3, &[moved(2)])];
+    let end = End { kept: vec![1, 2], ..End::default() };
+    let beside = |other| kinds(&[&history[..], &[other]].concat(), &end);
+    assert_eq!(kinds(&history, &end), [Kind::Doubled]);
+    assert_eq!(beside(unknown_pop(&[0], false)), [Kind::Doubled]);
+    assert_eq!(beside(unknown_pop(&[0], true)), []);
+    assert_eq!(beside(done(2, 3, &[moved(1)])), []);
+}
+
+#[test]
+fn an_unknown_pop_excuses_one_element_of_its_own_queues() {
+    let pushes = done(0, 1, &[push(1), Step::Push { queue: 1, element: 2 }]);
+    let check =
+        |one, other| found(&[pushes.clone(), unknown_pop(one, false), unknown_pop(other, false)], &[]);
+    assert_eq!(check(&[0], &[1]), []);
+    assert_eq!(check(&[0, 1], &[0]), []);
+    assert_eq!(check(&[0], &[0]), [Kind::Lost]);
+    assert_eq!(check(&[0, 1], &[2]), [Kind::Lost]);
+}
+
+#[test]
+fn pushes_of_one_transaction_keep_their_order_and_concurrent_ones_have_none() {
+    let check = |pushes: &[Operation], popped, left| {
+        kinds(
+            &[pushes, &[done(2, 3, &[pop(popped)])]].concat(),
+            &End { queued: vec![left], ..End::default() },
+        )
+    };
+    let together = [done(0, 1, &[push(1), push(2)])];
+    assert_eq!(check(&together, 1, 2), []);
+    assert_eq!(check(&together, 2, 1), [Kind::Overtaken]);
+    assert_eq!(check(&[done(0, 1, &[push(1)]), done(0, 1, &[push(2)])], 2, 1), []);
 }
 
 #[test]
