@@ -326,13 +326,11 @@ impl<'a> Keys<'a> {
         self.rare.take()?.end(waits)
     }
 
-    /// Drops keys that have been [unlocked](Keys::unlock). Mostly they own nothing, and a drop would only find that out.
+    /// Whether keys that have been [unlocked](Keys::unlock) have no memory either, as is usual.
     #[inline(always)]
-    pub(super) fn end(self) {
+    pub(super) fn own_nothing(&self) -> bool {
         debug_assert!(self.held.is_empty() && self.rare.is_none());
-        if !self.held.spilled() && !self.routed.spilled() {
-            std::mem::forget(self);
-        }
+        !self.held.spilled() && !self.routed.spilled()
     }
 
     #[inline(always)]

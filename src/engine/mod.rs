@@ -137,7 +137,10 @@ fn under_locks<'s>(
             return unfinished;
         }
     }
-    keys.end();
+    // A drop would only find that out, at some cost.
+    if keys.own_nothing() {
+        std::mem::forget(keys);
+    }
     Flow::Next
 }
 

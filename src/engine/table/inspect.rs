@@ -10,6 +10,9 @@ use crate::store::partial::Part;
 use crate::store::types::stream::Stream;
 use shoal_protocol::resp::Args;
 
+/// The argument that is a timeout, and its unit in seconds.
+type Timeout<'a> = (&'a [u8], f64);
+
 /// The functions of one command. For all others, the engine assumes the most expensive case.
 #[derive(Clone, Copy)]
 pub(crate) struct Inspect {
@@ -38,8 +41,8 @@ pub(crate) struct Inspect {
     pub(crate) is_secret: fn(Args, usize) -> bool,
     /// The pattern of the keys that a request on the whole keyspace lists.
     pub(crate) key_pattern: fn(Args<'_>) -> Option<&[u8]>,
-    /// For a command that may block: the timeout, and its unit in seconds; `None` if the request does not block.
-    pub(crate) timeout: fn(Args<'_>) -> Option<(&[u8], f64)>,
+    /// For a command that may block: its timeout; `None` if the request does not block.
+    pub(crate) timeout: fn(Args<'_>) -> Option<Timeout<'_>>,
     /// Why CLUSTER EACH does not run a request, if there is more to say than that it runs only others.
     pub(crate) refusal_on_each: fn(Args) -> Option<&'static str>,
     pub(crate) redefinition: Option<Redefinition>,
