@@ -41,7 +41,7 @@ fn a_killed_node_loses_nothing_acknowledged() {
 /// for the one that was missing, and returned other items' values.
 #[test]
 fn an_unknown_outcome_is_told_or_closes_the_connection() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_with(3, &["--cache", "loose db=1 replicated=no"]);
     let [one, victim, other] = &cluster.nodes[..] else { panic!("three were started") };
     let text = |node: &Server, line: &str| {
         let reply = node.connect().line(line).expect("a reply");
@@ -51,17 +51,25 @@ fn an_unknown_outcome_is_told_or_closes_the_connection() {
     let (mut told, mut cut) = (one.connect(), other.connect());
     let binary = memcache_binary::Client::connect(one.memcached_addr()).expect("a connection");
     let [flush, version] = [0x08, 0x0b].map(|opcode| Packet::request(opcode, b"", b"", b""));
-    // There is no record of a request on whole partitions. The second time there is a link.
-    [&mut told, &mut cut].into_iter().for_each(|client| drop(client.line("FLUSHALL").expect("a reply")));
+    // There is no record of `flush_all`, nor of a read in a cache without replicas. The second time there is a link.
+    let key = (0..).map(|i| format!("key{i}")).find(|key| serves(victim, key)).expect("it serves some");
+    for client in [&mut told, &mut cut] {
+        assert_eq!(client.line("SELECT 1").expect("a reply").to_string(), "+OK");
+        assert_eq!(client.line(&format!("SET {key} 0")).expect("a reply").to_string(), "+OK");
+    }
     signal(victim, "STOP");
-    [&mut told, &mut cut].into_iter().for_each(|client| client.send(&["FLUSHALL"]).expect("sent"));
+    for client in [&mut told, &mut cut] {
+        client.send_raw(format!("GET {key}\r\nSET {key} 1\r\n").as_bytes()).expect("sent");
+    }
     let answers = std::thread::spawn(move || binary.last_words(&[flush.bytes(), version.bytes()].concat()));
     std::thread::sleep(Duration::from_millis(100));
     signal(victim, "KILL");
     assert_eq!(answers.join().expect("no panic").expect("it closes"), []);
     assert!(told.recv().expect("a reply").to_string().starts_with("-UNKNOWN "));
     assert!(cut.closes());
-    assert!(text(other, "INFO cluster").contains("shoal_unknown_outcomes:unrecorded=1,forgotten=0,"));
+    assert!(
+        text(other, "INFO cluster").contains("shoal_unknown_outcomes:unrecorded=0,forgotten=0,overtaken=1,")
+    );
 }
 
 /// Clients of other nodes were told that the outcome was unknown. Worker processes that waited for jobs ended.
