@@ -8,6 +8,7 @@ pub mod memcache_binary;
 pub mod network;
 pub mod notation;
 pub mod operator;
+mod ports;
 pub mod resp;
 pub mod server;
 mod temp_dir;

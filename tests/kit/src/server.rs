@@ -3,15 +3,14 @@
 //! Invariant: a [`Server`] accepts requests when its constructor returns; when it is dropped, its process has
 //! ended and its directory is removed. Well-known ports are never used.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+pub use crate::ports::free_port;
 use crate::{TempDir, memcache, resp};
 
 /// Maximum time until a server answers its first request.
@@ -209,17 +208,6 @@ impl Place {
         command.args(["--bind", &self.addr.ip().to_string(), "--port", &self.addr.port().to_string()]);
         command.args(["--memcached-port", "0", "--cluster-port", &self.cluster_port.to_string()]);
         command.arg("--dir").arg(&self.dir).env("NO_COLOR", "1");
-    }
-}
-
-/// A port that is currently free and has not been returned to this process before.
-pub fn free_port() -> io::Result<u16> {
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    loop {
-        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
-        if GIVEN.lock().unwrap_or_else(PoisonError::into_inner).insert(port) {
-            return Ok(port);
-        }
     }
 }
 
