@@ -129,6 +129,12 @@ impl<'a> Coordinator<'a> {
             };
             self.client.select(db);
             self.learned.extend(&attempt.reached);
+            // A client that is refused must not find what is left of its script, which may count as slow.
+            if matches!(abort, Abort::NoMemory | Abort::Unsaved)
+                && let Some(release) = attempt.abort()
+            {
+                release.await;
+            }
             drop(attempt);
             match abort {
                 Abort::Conflict => net.sleep(Duration::ZERO).await,

@@ -454,6 +454,22 @@ fn a_script_without_end_can_be_ended_wherever_it_runs() {
     });
 }
 
+/// A script on keys of several nodes exceeded its time limit, and then had to start again, as a command that was only queued
+/// had failed. It met the reservations of its own first run, and its client got BUSY: Symfony could not flush a large tag.
+#[test]
+fn a_slow_script_that_starts_again_does_not_find_itself_busy() {
+    let directives = ["--workers", "1", "--busy-reply-threshold", "20", "--cluster-lease-time", "5000"];
+    let cluster = Cluster::start_with(2, &directives);
+    let [here, there] = [0, 1].map(|at| key_at(&cluster.nodes[at], "word"));
+    set(&cluster, &["SET", &there, "text"]);
+    let script = "local function ms() local now = redis.call('TIME') return now[1] * 1000 + now[2] / 1000 end
+        local first, began = redis.call('GET', KEYS[1]), ms()
+        while ms() < began + 800 do end
+        redis.call('INCR', KEYS[2])";
+    let reply = answered(cluster.nodes[0].connect().call(&["EVAL", script, "2", &here, &there])).to_string();
+    assert!(reply.starts_with("-ERR value is not an integer"), "{reply}{}", cluster.logs());
+}
+
 /// A link ended after five seconds of silence, which is also how long a script may run before its worker answers
 /// others again. On a busy machine, the client of another node got UNKNOWN for such a script, and always if
 /// busy-reply-threshold was longer.

@@ -14,8 +14,8 @@ use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet};
 use crate::state::replication::effect;
 use crate::state::transaction::{
-    Answer, Call, CopiedKeys, End, Expect, Output, PartitionChange, Step, Stepped, TransactionId, Values,
-    Wanted, Work,
+    Answer, Call, CopiedKeys, End, Expect, Holder, Output, PartitionChange, Step, Stepped, TransactionId,
+    Values, Wanted, Work,
 };
 use crate::store::hasher::hash;
 use crate::transaction::foresight::number_in;
@@ -110,7 +110,9 @@ impl<'w> Participant<'w> {
         let mut obstacle = (!is_first || is_held_back).then_some(Obstacle::Older);
         for (_, partition) in &held {
             let holder = partition.ledger().and_then(|ledger| ledger.holder());
-            if partition.is_paused || holder.is_some_and(|holder| holder.is_slow) {
+            // An earlier attempt at the same request has ended, and its release is on its way.
+            let is_earlier = |holder: Holder| holder.id.node == step.id.node && holder.age == step.age;
+            if partition.is_paused || holder.is_some_and(|holder| holder.is_slow && !is_earlier(holder)) {
                 return Some(Err(Answer::Slow));
             }
             let is_closing = partition.replication.as_ref().is_some_and(|own| own.is_closing);
