@@ -8,6 +8,7 @@
 
 mod commit;
 mod copies;
+mod fetched;
 mod submit;
 
 pub(super) use commit::Committed;
@@ -24,6 +25,7 @@ use crate::state::replication::completions;
 use crate::state::transaction::coordinated::Running;
 use crate::state::transaction::{Answer, Ask, Caller, End, Expect, Output, Step, TransactionId, Work};
 use crate::state::{State, unix_ms};
+use fetched::FetchedCopies;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -83,6 +85,7 @@ pub(super) struct Attempt {
     pub would_wait: Option<WouldWait>,
     /// The libraries whose state its functions may change.
     pub loans: Loans,
+    fetched: FetchedCopies,
     /// Whether some node may have prepared a change.
     may_be_prepared: bool,
     running: Rc<Running>,
@@ -132,6 +135,7 @@ impl Attempt {
             waited_ns: 0,
             would_wait: None,
             loans: Loans::default(),
+            fetched: FetchedCopies::default(),
             may_be_prepared: false,
             running: Rc::new(state.cluster.coordinated.begin(id.number)),
             origin,
@@ -145,6 +149,7 @@ impl Attempt {
             nodes: std::mem::take(&mut self.nodes),
             would_wait: self.would_wait.take(),
             loans: std::mem::take(&mut self.loans),
+            fetched: std::mem::take(&mut self.fetched),
             running: Rc::clone(&self.running),
             ..*self
         }
@@ -325,6 +330,8 @@ impl Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
-        self.abort();
+        if let Some(release) = self.abort() {
+            self.net().spawn(release);
+        }
     }
 }

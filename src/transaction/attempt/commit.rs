@@ -10,7 +10,7 @@ use super::{Abort, Attempt, Member};
 use crate::cluster::metadata::NodeId;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, End, FORGET_DELAY_NS, PartitionChange, TransactionId};
-use crate::transaction::{ANSWER_TIMEOUT, Net, RETRY_DELAY, ask, ask_primary, join_all, within};
+use crate::transaction::{ANSWER_TIMEOUT, Net, RETRY_DELAY, Task, ask, ask_primary, join_all, within};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -147,8 +147,8 @@ impl Attempt {
         nodes.iter().zip(answers).try_for_each(|(node, answer)| self.note_answer(*node, answer))
     }
 
-    /// Has all changes undone and all partitions released, in the background.
-    pub(super) fn abort(&mut self) {
+    /// What undoes all changes and releases all partitions, if there are any.
+    pub(in crate::transaction) fn abort(&mut self) -> Option<Task<'static, ()>> {
         let mut all: Vec<(NodeId, PartitionSet)> = Vec::new();
         for (node, member) in std::mem::take(&mut self.nodes) {
             let mut partitions = member.held;
@@ -157,11 +157,11 @@ impl Attempt {
             all.extend((!partitions.is_empty()).then_some((node, partitions)));
         }
         if all.is_empty() {
-            return;
+            return None;
         }
         let (net, id, running) = (Rc::clone(self.net()), self.id, Rc::clone(&self.running));
         let may_be_prepared = self.may_be_prepared;
-        self.net().spawn(Box::pin(async move {
+        Some(Box::pin(async move {
             if may_be_prepared {
                 finish(&net, id, all, false).await;
             } else {
@@ -173,7 +173,7 @@ impl Attempt {
                 join_all(all.into_iter().map(release)).await;
             }
             drop(running);
-        }));
+        }))
     }
 }
 

@@ -21,6 +21,7 @@ use crate::state::transaction::{Ask, CopiedKeys, Output, PartitionChange, Values
 use crate::transaction::ask;
 use shoal_protocol::resp;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// After a command that ran for this long, in ns, other nodes may have taken this worker for dead.
@@ -92,6 +93,7 @@ impl Attempt {
             changes.into_iter().filter(|_| self.would_wait.is_none()).collect::<Vec<_>>()
         {
             let (node, _) = self.enlist(PartitionSet::from_iter([partition])).await?[0];
+            self.fetched.forget(PartitionSet::from_iter([partition]));
             let member = self.enlisted(node);
             member.changing.insert(partition);
             // A node that is full may still give away what it has.
@@ -109,7 +111,7 @@ impl Attempt {
         request: &Request<'_>,
         needed: &Needed,
         values: &Values,
-    ) -> Result<Vec<CopiedKeys>, Abort> {
+    ) -> Result<Vec<Rc<CopiedKeys>>, Abort> {
         let Request { row, args, db, .. } = *request;
         let mut all: BTreeMap<u8, Wanted> = BTreeMap::new();
         let keys = needed.keys.iter().map(|key| (db, &**key)).chain(other_database(row.command, args));
@@ -133,24 +135,37 @@ impl Attempt {
         }
         let named = row.command.named_databases(args, self.state().keyspace.databases());
         let dbs: Vec<usize> = named.into_iter().map(|(_, other)| other).chain([db]).collect();
-        let (shares, mut slots) = (self.enlist(all.keys().copied().collect()).await?, Vec::new());
+        let shares = self.enlist(all.keys().copied().collect()).await?;
+        let is_kept = *values == Values::Whole && needed.patterns.is_empty();
+        let (mut copies, mut asked) = (Vec::with_capacity(all.len()), Vec::new());
         for (partition, mut wanted) in all {
             let (node, _) =
                 shares.iter().find(|(_, share)| share.contains(partition)).expect("it was enlisted");
             (wanted.partition, wanted.reads.db, wanted.reads.no_touch) =
                 (partition, db, self.origin.caller.no_touch);
             wanted.applies_rules = true;
-            slots.push(self.queue(*node, Work::Copy { wanted, values: values.clone(), dbs: dbs.clone() }));
+            if let Some(fetched) = self.fetched.find(&wanted, &dbs).filter(|_| is_kept) {
+                copies.push(fetched);
+                continue;
+            }
+            let keys = is_kept.then(|| wanted.keys.clone());
+            asked.push((
+                self.queue(*node, Work::Copy { wanted, values: values.clone(), dbs: dbs.clone() }),
+                keys,
+            ));
         }
-        self.flush(|node| shares.iter().any(|(other, _)| *other == node)).await?;
-        let copies = slots.into_iter().map(|slot| match self.output(slot) {
-            Some(Output::Copies(copies)) => Ok(copies),
-            _ => Err(Abort::Unserved),
-        });
-        copies.collect()
+        self.flush(|node| asked.iter().any(|(slot, _)| slot.node == node)).await?;
+        for (slot, keys) in asked {
+            let Some(Output::Copies(fetched)) = self.output(slot) else { return Err(Abort::Unserved) };
+            let fetched = Rc::new(fetched);
+            keys.into_iter().for_each(|keys| self.fetched.keep(keys, &dbs, &fetched));
+            copies.push(fetched);
+        }
+        copies.sort_unstable_by_key(|copy| copy.partition);
+        Ok(copies)
     }
 
-    fn run_on_scratch(&mut self, request: &Request, needed: &Needed, copies: &[CopiedKeys]) -> Ran {
+    fn run_on_scratch(&mut self, request: &Request, needed: &Needed, copies: &[Rc<CopiedKeys>]) -> Ran {
         let worker = self.origin.net.worker();
         let (state, stats, began_ns) = (&*worker.state, worker.stats(), worker.state.cluster.now_ns());
         // There must be at least one partition to look into.

@@ -118,6 +118,7 @@ impl Attempt {
     fn call(&mut self, node: NodeId, partitions: PartitionSet, request: &Request, args: OwnedArgs) -> Slot {
         // Events are published once the transaction is decided, as changes are.
         let tells_misses = self.state().config.int(id::NOTIFY_KEYSPACE_EVENTS) & notify::KEY_MISS != 0;
+        self.fetched.forget(partitions);
         let member = self.enlisted(node);
         member.needs_memory |= request.needs_memory;
         member.writes |= request.writes();

@@ -2,6 +2,7 @@
 
 use super::answer;
 use crate::cluster::metadata::NodeId;
+use crate::process::until_due_at;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{
     ASK_OUTCOME_DELAY_NS, Answer, Ask, COORDINATOR_TIMEOUT_NS, FORGET_DELAY_NS, TELL_OUTCOME_DELAY_NS,
@@ -39,7 +40,7 @@ pub async fn keep(net: Net) {
     // The transactions whose coordinators are being asked.
     let asked = Rc::new(RefCell::new(BTreeSet::new()));
     loop {
-        net.sleep(SWEEP_INTERVAL).await;
+        net.sleep(until_due_at(SWEEP_INTERVAL, net.worker().state.cluster.now_ns())).await;
         if !net.worker().state.cluster.is_on() {
             continue;
         }
