@@ -20,6 +20,20 @@ pub fn uptime_ns() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
+/// The time until periodic work with this `interval` is due. All such work is due at multiples of its interval, so that an idle
+/// thread wakes up once for all of it: waking up costs more than most of that work.
+pub(crate) fn until_due(interval: Duration) -> Duration {
+    until_due_at(interval, uptime_ns())
+}
+
+/// [`until_due`] when [`uptime_ns`] is `now_ns`.
+pub(crate) fn until_due_at(interval: Duration, now_ns: u64) -> Duration {
+    let interval_ns = interval.as_nanos() as u64;
+    // What is nearly due has just been done.
+    let lead_ns = interval_ns / 10;
+    Duration::from_nanos(lead_ns + interval_ns - (now_ns + lead_ns) % interval_ns)
+}
+
 /// The resident memory of the process, in bytes.
 pub fn resident() -> usize {
     resident_and_of_files().0

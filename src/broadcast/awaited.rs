@@ -3,6 +3,7 @@
 
 use super::Announcer;
 use crate::cluster::metadata::NodeId;
+use crate::process::until_due;
 use crate::state::State;
 use crate::transport::data::kind;
 use crate::worker::Worker;
@@ -19,7 +20,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let (mut announcer, cluster) = (Announcer::default(), &worker.state.cluster);
     let (mut told, mut told_at, mut seen) = (Default::default(), Instant::now(), 0);
     loop {
-        let _ = timeout(INTERVAL, cluster.awaited.urgent.wait_for(|now| now != seen)).await;
+        let _ = timeout(until_due(INTERVAL), cluster.awaited.urgent.wait_for(|now| now != seen)).await;
         seen = cluster.awaited.urgent.get();
         if !cluster.is_on() {
             continue;

@@ -2,8 +2,10 @@
 
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
+use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::key_counts::{Counts, PartitionCount};
+use crate::state::keyspace::partition::PartitionSet;
 use crate::transport::data::{kind, link};
 use crate::worker::Worker;
 use std::collections::BTreeMap;
@@ -12,7 +14,7 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_local};
 
 /// How often the keys are counted.
-const INTERVAL: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Sends the counts whenever they have changed, as long as the node runs.
 pub(crate) async fn run(worker: Rc<Worker>) {
@@ -21,7 +23,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let mut told: BTreeMap<NodeId, Sender> = BTreeMap::new();
     let mut connecting: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(until_due(INTERVAL)).await;
         if !state.cluster.is_on() {
             continue;
         }
@@ -55,17 +57,20 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 
 /// Updates the `counts` of the partitions that this node serves, unless they are locked; returns whether any has changed.
 fn recount(state: &State, counts: &mut Counts) -> bool {
-    let mut has_changed = false;
+    let (mut has_changed, mut led) = (false, PartitionSet::ALL);
     for number in 0..=u8::MAX {
         let Some(mut partition) = state.keyspace.try_enter(number) else { continue };
-        if partition.is_led() {
-            let count = PartitionCount::of(&mut partition);
-            has_changed |= counts.get(&number) != Some(&count);
+        if !partition.is_led() {
+            led = led.without(&PartitionSet::from_iter([number]));
+            continue;
+        }
+        let count = PartitionCount::of(&mut partition);
+        if counts.get(&number) != Some(&count) {
+            has_changed = true;
             counts.insert(number, count);
-        } else {
-            counts.remove(&number);
         }
     }
+    counts.retain(|number, _| led.contains(*number));
     has_changed
 }
 

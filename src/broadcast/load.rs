@@ -2,6 +2,7 @@
 
 use super::Announcer;
 use crate::cluster::metadata::NodeId;
+use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::load::{Load, Storage, free_disk_bytes};
 use crate::transport::data::kind;
@@ -21,7 +22,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let mut seen = 0;
     loop {
         // Whether partitions are served is told at once.
-        let _ = timeout(INTERVAL, state.cluster.loads.waiting_changed(seen)).await;
+        let _ = timeout(until_due(INTERVAL), state.cluster.loads.waiting_changed(seen)).await;
         seen = state.cluster.loads.waiting_changes();
         if state.cluster.is_on() {
             let storage = Storage::of(state, state.cluster.disk.free_bytes());
@@ -38,7 +39,7 @@ async fn measure_disk(state: Arc<State>) {
             let measure = move || state.cluster.disk.note_free_bytes(free_disk_bytes(&state.config));
             let _ = tokio::task::spawn_blocking(measure).await;
         }
-        sleep(INTERVAL).await;
+        sleep(until_due(INTERVAL)).await;
     }
 }
 

@@ -4,6 +4,7 @@
 use crate::cluster::metadata::Member;
 use crate::command::cluster::sentinel;
 use crate::config::id;
+use crate::process::until_due;
 use crate::state::State;
 use crate::worker::Worker;
 use std::future::poll_fn;
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 const CHANNEL: &[u8] = b"+switch-master";
 /// How often `sentinel-port` is compared with what the other nodes know of it.
-const PORT_INTERVAL: Duration = Duration::from_millis(250);
+const PORT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Announces this node in place of each one that goes, for ever.
 pub(crate) async fn run(worker: Rc<Worker>) {
@@ -33,7 +34,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 pub(crate) async fn share_port(worker: Rc<Worker>) {
     let (config, cluster) = (&worker.state.config, &worker.state.cluster);
     loop {
-        tokio::time::sleep(PORT_INTERVAL).await;
+        tokio::time::sleep(until_due(PORT_INTERVAL)).await;
         let port = u16::try_from(config.int(id::SENTINEL_PORT)).ok().filter(|port| *port != 0);
         if cluster.has_lease() && sentinel::port_of(&cluster.map(), cluster.me()) != port {
             let value = port.map(|port| port.to_string().into_bytes());

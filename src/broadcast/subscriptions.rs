@@ -11,7 +11,7 @@ use crate::cluster::metadata::NodeId;
 use crate::state::State;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::pubsub::Kind;
-use crate::state::pubsub::remote_subscribers::{Interest, Notification, RemoteSubscriber};
+use crate::state::pubsub::remote_subscribers::{INTEREST_TIMEOUT, Interest, Notification, RemoteSubscriber};
 use crate::transport::data::{NOT_UNDERSTOOD, connect, kind};
 use crate::worker::Worker;
 use std::cell::RefCell;
@@ -24,8 +24,6 @@ use tokio::time::{sleep, timeout};
 
 /// Delay before a new attempt to subscribe to a node.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// How long a client waits until other nodes know its interests.
-const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Subscribes to all serving nodes, for ever.
 pub(crate) async fn run(worker: Rc<Worker>) {
@@ -77,11 +75,15 @@ async fn listen_to(worker: &Rc<Worker>, node: NodeId) {
     let hearing = link.run(|_, frame| hear(&worker.state, node, &frame));
     let telling = async {
         let mut seen = None;
+        // Clients may have subscribed before this node had a cluster. From now on `node` believes what it is told of that, so
+        // further ones wait for it.
+        worker.state.note_interest();
+        subscribers.note_told(node, Some(0));
         loop {
             if let Some(seen) = seen {
                 poll_fn(|task| subscribers.poll_wanted(seen, task)).await;
             }
-            let (interest, version) = subscribers.wanted();
+            let (interest, version) = subscribers.wanted_with_channels();
             let Ok(interest) = postcard::to_stdvec(&interest) else { return };
             if sender.request(kind::LISTEN, &interest).await.is_err() {
                 return;
@@ -96,8 +98,10 @@ async fn listen_to(worker: &Rc<Worker>, node: NodeId) {
         }
     };
     tokio::select! {
-        end = hearing => tracing::debug!("nothing is heard of node {node:016x} any more: {end}"),
+        // After a stall, news must leave before any other sign of life.
+        biased;
         () = telling => {}
+        end = hearing => tracing::debug!("nothing is heard of node {node:016x} any more: {end}"),
     }
     subscribers.note_told(node, None);
     forget_node(&worker.state, node);
@@ -166,7 +170,8 @@ pub(crate) fn listen(
     sender: &Sender,
     frame: &Frame,
 ) {
-    let Ok(interest) = postcard::from_bytes::<Interest>(&frame.payload) else {
+    // Nodes of protocol 6 neither send nor read the channels, which follow.
+    let Ok((interest, channels)) = postcard::take_from_bytes::<Interest>(&frame.payload) else {
         return sender.refuse(frame.id, NOT_UNDERSTOOD);
     };
     let state = &worker.state;
@@ -176,6 +181,9 @@ pub(crate) fn listen(
         subscriber
     });
     state.remote_subscribers.set(subscriber, &interest, &state.tracking);
+    state
+        .remote_subscribers
+        .set_channels(subscriber, postcard::from_bytes(channels).unwrap_or(PartitionSet::ALL));
     sender.reply(frame.id, &[]);
 }
 

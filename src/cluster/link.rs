@@ -6,8 +6,9 @@
 //! not answered.
 //!
 //! One task per link ([`Link::run`]) does all reading and writing; any task with a [`Sender`] adds frames to
-//! its queue. Everything queued before the task runs is sent in one write, and all complete frames of one
-//! read are handled before the next write. A request needs no task, timer or allocation of its own.
+//! its queue. Everything queued before the task runs, or during a worker's turn, is sent in one write, and all complete
+//! frames of one read are handled before the next write. A request needs no task, timer or allocation of its own, and
+//! those with the same header share a frame ([`Bundle`]).
 //!
 //! Large answers travel in parts between other frames, and so do large requests whose order does not matter.
 //!
@@ -23,6 +24,7 @@
 //! This module does not know what frames mean. Invariant: every request ends with an answer or an error, as
 //! long as the link's task runs or is dropped.
 
+mod bundle;
 mod connection;
 mod error;
 mod frame;
@@ -33,8 +35,11 @@ mod resume;
 mod route;
 #[cfg(test)]
 mod tests;
+mod turn;
 mod wire;
 
+pub(crate) use bundle::BUNDLES_SINCE_VERSION;
+pub use bundle::Bundle;
 pub use connection::Connection;
 pub use error::LinkError;
 pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
@@ -42,6 +47,7 @@ pub use handshake::{Identity, Peer, VERSIONS};
 pub(crate) use parts::LARGE_BYTES;
 pub use queue::{CallError, Limits, Reply, Sender};
 pub use route::{Route, Steering};
+pub(crate) use turn::WorkerTurn;
 pub use wire::{Tls, Wire};
 
 use bytes::BytesMut;
@@ -76,6 +82,12 @@ pub trait Handler {
     /// Handles a frame, as described at [`Link::run`].
     fn handle(&mut self, sender: &Sender, frame: Frame);
 
+    /// Handles at least the first request of `bundle`, and passes those that it has handled.
+    fn handle_bundle(&mut self, sender: &Sender, bundle: &mut Bundle) {
+        bundle.requests().for_each(|(id, _)| sender.refuse(id, "this link takes no bundles"));
+        bundle.pass(bundle.bytes().len());
+    }
+
     /// Ends a batch, before anything is written.
     fn end(&mut self, _sender: &Sender) {}
 }
@@ -103,8 +115,9 @@ pub struct Link {
     /// On the connecting side, while the connection is direct.
     probe: Option<Probe>,
     input: BytesMut,
-    /// Whether `input` may have complete frames.
+    /// Whether `input` may have complete frames, and the requests that come before these.
     is_left: bool,
+    bundle: Option<Bundle>,
     incoming: parts::Incoming,
     /// The data being written, and how much of it the kernel has accepted.
     output: Vec<u8>,
@@ -132,6 +145,7 @@ impl Link {
             stream: connection.wire,
             input: BytesMut::new(),
             is_left: false,
+            bundle: None,
             incoming: parts::Incoming::default(),
             output: Vec::new(),
             output_at: 0,
@@ -176,9 +190,9 @@ impl Link {
     }
 
     fn turn(&mut self, cx: &mut Context<'_>, handler: &mut impl Handler) -> Poll<LinkError> {
-        let mut moved = false;
+        let (mut moved, writes) = (false, !WorkerTurn::holds(cx));
         for _ in 0..ROUNDS {
-            moved = match self.read(cx, handler).and_then(|read| Ok(read | self.write(cx)?)) {
+            moved = match self.read(cx, handler).and_then(|read| Ok(read | (writes && self.write(cx)?))) {
                 Ok(moved) => moved,
                 Err(error) => return Poll::Ready(error),
             };
@@ -315,30 +329,42 @@ impl Link {
     /// Handles the frames that have arrived, until the peer has too many unread answers: a few bytes may ask for
     /// gigabytes.
     fn handle_all(&mut self, handler: &mut impl Handler) -> Result<(), LinkError> {
-        let shared = self.sender.shared();
         self.is_left = false;
-        while let Some(mut frame) = frame::take(&mut self.input).map_err(LinkError::TooLarge)? {
-            if frame.kind == frame::PART {
-                let Some(whole) = self.incoming.take(&frame).map_err(LinkError::TooLarge)? else { continue };
-                frame = whole;
-            }
-            match frame.kind {
-                frame::REPLY => shared.complete(frame.id, Ok(frame.payload)),
-                frame::REFUSAL => shared.complete(frame.id, Err(CallError::Refused(frame.payload))),
-                frame::LOST => shared.complete(frame.id, Err(CallError::Unknown(Arc::new(LinkError::Lost)))),
-                frame::PING => shared.append_own(frame::PONG, 0),
-                frame::RECEIVED => self.resume.note_receipt(frame.id),
-                kind if kind < FIRST_OWN_KIND => handler.handle(&self.sender, frame),
-                // A PONG, or a frame kind of a later version.
-                _ => {}
-            }
-            if self.clogged() {
-                self.is_left = true;
-                break;
-            }
+        while !self.is_left {
+            let may_have_answered = if let Some(bundle) = &mut self.bundle {
+                handler.handle_bundle(&self.sender, bundle);
+                self.bundle.take_if(|bundle| bundle.is_empty());
+                true
+            } else {
+                let Some(frame) = frame::take(&mut self.input).map_err(LinkError::TooLarge)? else { break };
+                self.handle(frame, handler).map_err(LinkError::TooLarge)?
+            };
+            self.is_left = may_have_answered && self.clogged();
         }
         handler.end(&self.sender);
         Ok(())
+    }
+
+    /// Handles one frame; returns whether it went to `handler`.
+    #[inline]
+    fn handle(&mut self, mut frame: Frame, handler: &mut impl Handler) -> Result<bool, TooLarge> {
+        if frame.kind == frame::PART {
+            let Some(whole) = self.incoming.take(&frame)? else { return Ok(false) };
+            frame = whole;
+        }
+        let (shared, is_for_handler) = (self.sender.shared(), frame.kind < FIRST_OWN_KIND);
+        match frame.kind {
+            frame::REPLY => shared.complete(frame.id, Ok(frame.payload)),
+            frame::REFUSAL => shared.complete(frame.id, Err(CallError::Refused(frame.payload))),
+            frame::LOST => shared.complete(frame.id, Err(CallError::Unknown(Arc::new(LinkError::Lost)))),
+            frame::PING => shared.append_own(frame::PONG, 0),
+            frame::RECEIVED => self.resume.note_receipt(frame.id),
+            frame::BUNDLE => self.bundle = Some(Bundle::new(frame)?).filter(|bundle| !bundle.is_empty()),
+            _ if is_for_handler => handler.handle(&self.sender, frame),
+            // A PONG, or a frame kind of a later version.
+            _ => {}
+        }
+        Ok(is_for_handler)
     }
 
     /// Whether the peer has so many unread answers that its requests must wait.

@@ -188,7 +188,7 @@ fn send(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
 }
 
 /// Whether PUBLISH runs only on this node, which must then pass the message to the others. This is the case
-/// in scripts and transactions; otherwise the request itself is sent to all nodes.
+/// in scripts and transactions; otherwise the request itself is sent to the nodes that may have subscribers.
 fn is_alone(cx: &Cx) -> bool {
     cx.state.cluster.is_on() && (cx.client.request.in_script || cx.client.request.waiting == Waiting::Denied)
 }

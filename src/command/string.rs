@@ -29,6 +29,8 @@ const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
 const SLOW_WRITE: Flags = flags([flag::WRITE, flag::DENYOOM]);
 const KEEP: Flags = WRITE.or(flag::KEEPS_STRINGS);
 const SLOW_KEEP: Flags = SLOW_WRITE.or(flag::KEEPS_STRINGS);
+/// Replicas put the result straight into their tables, which is less work than running the command.
+const PUT: Flags = SLOW_KEEP.or(flag::BY_RESULT);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
@@ -117,13 +119,13 @@ pub const COMMANDS: &[Command] = &[
             "key value [key value ...]",
             "Atomically modifies the string values of one or more keys only when all keys don't exist.",
         ),
-    command("psetex", 4, Group::String, psetex).inspect(&Inspect::REPLACING).flags(SLOW_KEEP).keys(spec::OVERWRITE).doc(
+    command("psetex", 4, Group::String, psetex).inspect(&Inspect::REPLACING).flags(PUT).keys(spec::OVERWRITE).doc(
         "2.6.0",
         "key milliseconds value",
         "Sets both string value and expiration time in milliseconds of a key. The key is created if it doesn't exist.",
     ),
     command("set", -3, Group::String, set).inspect(&options::OF_SET)
-        .flags(SLOW_KEEP)
+        .flags(PUT)
         .keys(spec::SET)
         .history(&[
             ("2.6.12", "Added the `EX`, `PX`, `NX` and `XX` options."),
@@ -138,7 +140,7 @@ pub const COMMANDS: &[Command] = &[
             "key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] [TAGS tag-count tag [tag ...]]",
             "Sets the string value of a key, ignoring its type. The key is created if it doesn't exist.",
         ),
-    command("setex", 4, Group::String, setex).inspect(&Inspect::REPLACING).flags(SLOW_KEEP).keys(spec::OVERWRITE).doc(
+    command("setex", 4, Group::String, setex).inspect(&Inspect::REPLACING).flags(PUT).keys(spec::OVERWRITE).doc(
         "2.0.0",
         "key seconds value",
         "Sets the string value and expiration time of a key. Creates the key if it doesn't exist.",

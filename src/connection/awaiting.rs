@@ -1,5 +1,6 @@
 //! Waits for other nodes before a connection's replies are sent: for their answers to forwarded requests, for
-//! replicas, and for what all nodes must know. Also waits for the append-only log, and for upstream servers.
+//! replicas, and for what all nodes must know. Also waits for the append-only log, and for upstream servers. The usual waits
+//! come here only if they fail or last (`parking.rs`).
 
 use super::socket::Stream;
 use super::{Connection, READ_ON_BYTES, note_too_much};
@@ -36,6 +37,7 @@ const KILLED_TIMEOUT: Duration = Duration::from_millis(500);
 impl Connection {
     /// Waits for other nodes, sends the output and continues according to how the turn ended.
     pub(super) async fn await_nodes(&mut self) -> Turn {
+        self.was_parked = false;
         if let Some(proxied) = self.client.pipeline.proxied.take() {
             Box::pin(self.await_upstream(&proxied)).await;
         }
@@ -212,7 +214,7 @@ impl Connection {
             self.client.pipeline.forwarded.iter().filter_map(|request| request.distributed.as_ref());
         let may_wait = distributed.any(|distributed| distributed.may_wait());
         let shared = Arc::clone(&self.client.shared);
-        let answered = routing::answer(&self.worker, &mut self.client, answered, until);
+        let answered = routing::answer(&self.worker, &mut self.client, self.flight.take(), answered, until);
         if tokens.is_empty() && !may_wait {
             answered.await;
             return true;

@@ -4,11 +4,14 @@
 //! caches, and leaves it unable to predict the return from any function that was entered before. A request that comes
 //! alone also waits for each memory access on the way to its entry. So one task of each worker makes the system calls
 //! in flat loops, and runs the requests in between like those of one pipeline. This is batch scheduling (Larus and
-//! Parkes, 2002). A connection's own task only waits, and takes over whatever cannot be done at once.
+//! Parkes, 2002). A connection's own task only waits, and takes over whatever cannot be done at once or be
+//! parked (`parking.rs`). Batches that follow each other form a [`WorkerTurn`], so other nodes get one message for all.
 //!
 //! Invariant: connections run in the order in which their input was noticed, and none waits for input of another.
 
 use super::Shared;
+use super::parking::Parking;
+use crate::cluster::link::WorkerTurn;
 use crate::worker::Worker;
 use crate::worker::codec::Turn;
 use crate::worker::prefetch::{Ahead, Input};
@@ -18,7 +21,7 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 use tokio::task::coop::has_budget_remaining;
 
 /// How many connections take their steps together at most. The first waits for its replies until all have run.
@@ -34,6 +37,7 @@ pub struct Batches {
     waiting: RefCell<VecDeque<Shared>>,
     /// Wakes the task that serves them, if it has nothing to do.
     waker: Cell<Option<Waker>>,
+    parking: Parking,
 }
 
 /// The connections that take their steps together now.
@@ -47,18 +51,24 @@ struct Batch {
     /// Those that have run and are about to send, each with its part of `replies`.
     senders: Vec<(Shared, Range<usize>)>,
     replies: Vec<u8>,
+    /// The seats of parked connections that are about to be looked at.
+    woken: Vec<usize>,
+    turn: Option<WorkerTurn>,
 }
 
 impl Batches {
     /// The batches of `worker`, and the task that serves them for ever.
     pub fn new(worker: Rc<Worker>) -> (Rc<Batches>, impl Future<Output = ()>) {
-        let batches = Rc::new(Batches { worker, waiting: RefCell::default(), waker: Cell::new(None) });
+        let (waiting, waker, parking) = Default::default();
+        let batches = Rc::new(Batches { worker, waiting, waker, parking });
         let batch = Batch {
             members: Vec::with_capacity(MAX_MEMBERS),
             bytes: vec![0; 2 * READ_SIZE].into(),
             inputs: Vec::with_capacity(MAX_MEMBERS),
             senders: Vec::with_capacity(MAX_MEMBERS),
             replies: Vec::new(),
+            woken: Vec::new(),
+            turn: None,
         };
         (Rc::clone(&batches), batches.serve(batch))
     }
@@ -72,26 +82,52 @@ impl Batches {
     }
 
     async fn serve(self: Rc<Self>, mut batch: Batch) {
+        let this = Rc::clone(&self);
+        tokio::task::spawn_local(async move { this.parking.sweep(&this.worker.state.cluster).await });
         loop {
-            poll_fn(|task| {
-                if self.waiting.borrow().is_empty() {
-                    self.waker.set(Some(task.waker().clone()));
-                    return Poll::Pending;
-                }
-                Poll::Ready(())
-            })
-            .await;
+            poll_fn(|task| self.poll_work(task, &mut batch.woken)).await;
+            if !batch.woken.is_empty() {
+                batch.resume(&self.parking);
+            }
+            if self.worker.state.cluster.is_on() && !self.waiting.borrow().is_empty() {
+                batch.turn.get_or_insert_with(WorkerTurn::begin);
+            }
             let bytes = batch.read(&mut self.waiting.borrow_mut());
-            batch.run().await;
+            batch.run(&self.parking).await;
             batch.send();
-            if bytes > READ_SIZE / 2 {
-                // That took long, and other nodes may wait for this worker.
+            let (took_long, is_more) = (bytes > READ_SIZE / 2, !self.waiting.borrow().is_empty());
+            batch.turn.take_if(|turn| took_long || !is_more || turn.is_long());
+            if took_long {
+                // Other nodes may wait for this worker.
                 tokio::task::yield_now().await;
-            } else if !self.waiting.borrow().is_empty() {
+            } else if is_more {
                 // This renews tokio's budget.
                 queue_up().await;
             }
         }
+    }
+
+    /// Ready once a connection has input, or a seat is woken. Puts such seats into `woken`.
+    fn poll_work(&self, task: &mut Context<'_>, woken: &mut Vec<usize>) -> Poll<()> {
+        if self.parking.has_guests() {
+            self.parking.poll_woken(task, woken);
+        }
+        if woken.is_empty() && self.waiting.borrow().is_empty() {
+            self.waker.set(Some(task.waker().clone()));
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    }
+
+    /// Parks a connection whose own task has run its turn; false if that task has to wait instead.
+    pub(super) fn park(&self, connection: &Shared) -> bool {
+        let was_empty = !self.parking.has_guests();
+        let is_parked = self.parking.park(connection);
+        // The task of the batches does not listen to the seats while all are free.
+        if let Some(waker) = (is_parked && was_empty).then(|| self.waker.take()).flatten() {
+            waker.wake();
+        }
+        is_parked
     }
 }
 
@@ -118,7 +154,7 @@ impl Batch {
     }
 
     /// Runs what the members have read, and lets those go whose replies are not held.
-    async fn run(&mut self) {
+    async fn run(&mut self, parking: &Parking) {
         let mut ahead = Ahead::new(&self.bytes, &self.inputs);
         for (connection, read) in self.members.drain(..) {
             let start = self.replies.len();
@@ -130,6 +166,9 @@ impl Batch {
                 self.senders.push((connection, start..self.replies.len()));
                 continue;
             }
+            if turn == Turn::AwaitNodes && parking.park(&connection) {
+                continue;
+            }
             // Before the next one runs, its task has to run a script, to queue it, or to take it off all queues.
             let is_urgent =
                 matches!(turn, Turn::OnStack | Turn::Paused | Turn::Close) || connection.borrow().has_ended;
@@ -137,9 +176,30 @@ impl Batch {
             drop(connection);
             if is_urgent {
                 queue_up().await;
+                self.turn.take_if(|turn| turn.is_long());
             }
         }
         self.inputs.clear();
+    }
+
+    /// Completes and sends the replies of the parked connections that were woken, unless they still wait.
+    fn resume(&mut self, parking: &Parking) {
+        for at in 0..self.woken.len() {
+            let start = self.replies.len();
+            let Some((connection, turn)) = parking.resume(self.woken[at], &mut self.replies) else {
+                continue;
+            };
+            if self.replies.len() > start {
+                self.senders.push((connection, start..self.replies.len()));
+            } else {
+                connection.borrow_mut().leave_batch(turn);
+            }
+            if self.senders.len() == MAX_MEMBERS {
+                self.send();
+            }
+        }
+        self.woken.clear();
+        self.send();
     }
 
     /// Sends the replies that are held, and lets their connections go.

@@ -12,6 +12,7 @@ mod ending;
 mod export;
 mod migrate;
 mod other_clients;
+mod parking;
 pub(crate) mod pipe;
 pub(crate) mod socket;
 mod turn;
@@ -23,6 +24,7 @@ use crate::engine::client::{Blocked, Client, Ending};
 use crate::engine::run::blocking;
 use crate::memory;
 use crate::persistence;
+use crate::routing::flight::Flight;
 use crate::routing::network;
 use crate::state::clients::limits;
 use crate::state::clients::{ClientShared, client_flag};
@@ -81,7 +83,7 @@ pub struct Connection {
     full: bool,
     /// Whether the client has closed its sending direction, but may still read.
     has_ended: bool,
-    /// Whether it waits for a batch, or is part of one.
+    /// Whether it waits for a batch, is part of one, or is parked.
     is_joined: bool,
     /// Wakes the connection's task.
     waker: Waker,
@@ -89,6 +91,9 @@ pub struct Connection {
     next: Option<Turn>,
     /// How the turn ended whose output is waiting for other nodes.
     after: Turn,
+    /// Whether its task has to go on with a wait for which it was parked, and the requests that were sent for that.
+    was_parked: bool,
+    flight: Option<Box<Flight>>,
 }
 
 /// Why the connection's task stops acting on an event.
@@ -135,6 +140,8 @@ impl Connection {
             waker: Waker::noop().clone(),
             next: None,
             after: Turn::Done,
+            was_parked: false,
+            flight: None,
         }
     }
 
@@ -204,6 +211,10 @@ impl Connection {
             return Poll::Pending;
         }
         let event = std::task::ready!(connection.poll_event(task));
+        if matches!(event, Event::Ended(Turn::AwaitNodes)) {
+            drop(connection);
+            return if batches.park(this) { Poll::Pending } else { Poll::Ready(event) };
+        }
         if !matches!(event, Event::Readable) {
             return Poll::Ready(event);
         }

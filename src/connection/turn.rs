@@ -186,7 +186,7 @@ impl Connection {
     }
 
     /// Sends the replies of a `turn` that has run, unless they have to wait for other nodes or may be `held`.
-    fn conclude(&mut self, turn: Turn, buffers: &mut Buffers, held: Option<&mut Vec<u8>>) -> Turn {
+    pub(super) fn conclude(&mut self, turn: Turn, buffers: &mut Buffers, held: Option<&mut Vec<u8>>) -> Turn {
         if self.input.is_empty() {
             self.codec.shrink(MAX_IDLE_BUFFER_BYTES);
         }

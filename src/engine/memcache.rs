@@ -4,10 +4,12 @@ use super::place::forwarded::{Form, Part, Target};
 use super::record;
 use super::table::footprint::Footprint;
 use crate::config::id;
+use crate::engine::place::forwarded;
 use crate::state::State;
 use shoal_protocol::memcache::binary::{self, Frame};
 use shoal_protocol::memcache::{KeyScratch, Limits, Request, RequestParser, Verb};
 use shoal_protocol::resp::OwnedArgs;
+use shoal_protocol::resp::{Args, Span};
 use smallvec::smallvec;
 
 /// The limits that requests are parsed with.
@@ -52,8 +54,15 @@ pub(crate) fn read_again(state: &State, raw: &[u8]) -> Option<Part> {
 
 /// The part that sends the request in `raw` to `target`.
 pub(crate) fn part(target: Target, raw: &[u8], is_repeatable: bool) -> Part {
-    let requests = smallvec![OwnedArgs::from_iter([raw])];
-    Part { target, requests, form: Form::Memcached, is_repeatable, is_recorded: false, places: Vec::new() }
+    let request = forwarded::copy(Args::new(raw, &[Span { start: 0, len: raw.len() }]), None);
+    Part {
+        target,
+        requests: smallvec![request],
+        form: Form::Memcached,
+        is_repeatable,
+        is_recorded: false,
+        places: Vec::new(),
+    }
 }
 
 /// The words of the request of either protocol that is in `raw`, for display to administrators.

@@ -63,7 +63,10 @@ fn call_renamed(
 ) -> Flow {
     match table::rename::resolve_for(&context.state.config, &context.client.caller, args) {
         Ok(None) => call_by_own_name(context, features, args, prefetched),
-        Ok(Some(own)) => call_by_own_name(context, features, own.as_args(), &Prefetched::default()),
+        Ok(Some(own)) => {
+            context.client.request.len = None;
+            call_by_own_name(context, features, own.as_args(), &Prefetched::default())
+        }
         Err(error) => admit::reject(context, args, &error),
     }
 }

@@ -41,9 +41,14 @@ use crate::state::replication::{Replication, Role};
 use distributed::{Distributed, runs_script};
 use forwarded::Requester;
 use shoal_protocol::resp::Args;
-use smallvec::smallvec;
+use smallvec::{SmallVec, smallvec};
 use waves::Turn;
 use whole::{shared, waits_for_transactions, whole};
+
+/// How many requests a pipeline gets room for once it has more than a few.
+const USUAL_PIPELINE: usize = 16;
+/// The most room that a part of a request gets before its keys are known, in bytes.
+const MAX_GUESSED_BYTES: usize = 16 << 10;
 
 /// Forwards a request if it must not run here. Returns `None` if it may run here. The caller holds its
 /// partitions, `held`.
@@ -100,7 +105,6 @@ fn defer(context: &mut RequestContext, row: &'static Row, args: Args, held: &Hel
     record::passed_on(context, row, args);
 }
 
-#[cold]
 fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>) -> Option<Flow> {
     let command = row.command;
     let wanders = if context.client.is_peer() { Some(false) } else { wanders(context, row, args) };
@@ -196,10 +200,11 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
                 Some(Needs::Keys(routed)) => routed[0].partition,
                 _ => held[0].0,
             };
-            let mut part = Part::new(Target::Partition(first), command, args);
+            let request = forwarded::copy(args, context.client.request.len);
+            let mut part = Part::of_command(Target::Partition(first), command, request);
             part.is_recorded = held.len() == 1 && command.may_change() && is_recorded(command);
             let untried = wanders.is_none().then(|| Distributed::called(row, args)).flatten();
-            push(context, smallvec![part], Merge::Only).untried = untried;
+            push(context, Parts::from_buf([part]), Merge::Only).untried = untried;
             context.client.pipeline.is_barred |= untried.is_some();
             context.client.pipeline.waves.note_forwarded(row, args, route);
         }
@@ -290,7 +295,7 @@ fn may_read_copies(context: &RequestContext, command: &Command, held: &Held<'_>)
     {
         return false;
     }
-    let (map, me) = (context.state.cluster.map(), context.state.cluster.me());
+    let (map, me) = (context.state.cluster.local_map(), context.state.cluster.me());
     held.iter().all(|(number, partition)| {
         partition.replication.as_ref().filter(|_| !partition.is_reserved()).is_some_and(|own| {
             match own.role {
@@ -330,6 +335,7 @@ fn is_recorded(command: &Command) -> bool {
     !command.flags.has(flag::PUBSUB)
 }
 
+#[inline]
 fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
     let (mark, db, proto) = (context.out.mark(), context.client.db, context.out.proto);
     let caller = Requester::of(context.client);
@@ -339,6 +345,9 @@ fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c 
     // Large answers must not pile up here.
     context.client.pipeline.is_barred |=
         context.client.pipeline.is_filled_by(context.client.pipeline.forwarded.len());
+    if context.client.pipeline.forwarded.len() == USUAL_PIPELINE / 4 {
+        context.client.pipeline.forwarded.reserve_exact(USUAL_PIPELINE / 4 * 3);
+    }
     context.client.pipeline.forwarded.push(Forwarded::new(mark, db, proto, parts, merge, caller));
     // CLIENT CACHING applies only to the next command or transaction.
     if let Some(tracked) = &mut context.client.tracking {
@@ -370,24 +379,29 @@ fn is_spread(command: &Command, args: Args) -> bool {
 /// Splits a request by the nodes that serve its keys.
 fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
     let Spread::Keys(stride, merge) = command.spread else { return };
-    let map = context.state.cluster.map();
-    let mut parts: Vec<(NodeId, Part)> = Vec::new();
+    let map = context.state.cluster.local_map();
+    let (mut nodes, mut parts) = (SmallVec::<[NodeId; 8]>::new(), Parts::new());
     let count = (args.len() - 1) / stride;
+    // Each part gets room for half as much again as its share, so that few of them have to grow.
+    let members = map.members.len().max(1);
+    let (keys, bytes) =
+        ((count * 3 / 2 / members + 1).min(count), (args.extent() * 3 / 2 / members).min(MAX_GUESSED_BYTES));
     for key in 0..count {
         let at = 1 + key * stride;
         let partition = context.state.keyspace.partition_of(context.client.db, &args[at]);
         let node = map.primary(partition).unwrap_or_default();
-        let found = parts.iter().position(|(other, _)| *other == node);
-        let index = found.unwrap_or_else(|| {
-            let part = Part::new(Target::Partition(partition), command, args.first(1));
-            parts.push((node, Part { is_recorded: command.may_change(), ..part }));
-            parts.len() - 1
+        let index = nodes.iter().position(|other| *other == node).unwrap_or_else(|| {
+            let mut part = Part::new(Target::Partition(partition), command, args.first(1));
+            part.requests[0].reserve(keys * stride, bytes);
+            parts.push(Part { is_recorded: command.may_change(), places: Vec::with_capacity(keys), ..part });
+            nodes.push(node);
+            nodes.len() - 1
         });
-        let part = &mut parts[index].1;
+        let part = &mut parts[index];
         (at..at + stride).for_each(|at| part.requests[0].push(&args[at]));
         part.places.push(key);
     }
-    push(context, parts.into_iter().map(|(_, part)| part).collect(), merge);
+    push(context, parts, merge);
 }
 
 // Released paths.

@@ -29,7 +29,8 @@ use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
 use crate::store::hasher::hash;
 use crate::store::rdb::{self, Value};
 use crate::store::table::Keyed;
-use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
+use shoal_protocol::resp::{Args, Output, Proto, Span};
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 mod staged;
@@ -54,6 +55,8 @@ pub(crate) fn replayed_in(sharding: Sharding, db: usize, command: &Command, args
 pub struct Replayer {
     client: Client,
     out: Output,
+    /// Made at its first use, and taken out meanwhile: setting a clock takes longer than applying a change.
+    clock: Option<Clock>,
     /// The client whose changes these are.
     pub author: Author,
     /// Whether it writes effects of its own for what it applies. A replica in full sync may lack the keys that the given
@@ -69,7 +72,7 @@ impl Replayer {
     /// Creates a replayer for `state`.
     pub fn new(state: &State) -> Replayer {
         let client = Client::detached(state);
-        Replayer { client, out: Output::new(Proto::Resp2), author: NOBODY, records: false }
+        Replayer { client, out: Output::new(Proto::Resp2), clock: None, author: NOBODY, records: false }
     }
 
     /// Applies the effects of one entry to a locked partition. Publishes nothing, as the primary does that.
@@ -147,28 +150,41 @@ impl Replayer {
         &mut self,
         state: &'s State,
         stats: &'s WorkerStats,
+        held: Held<'s>,
+        effects: &[u8],
+    ) -> Option<Held<'s>> {
+        let mut clock = self.clock.take().unwrap_or_default();
+        clock.sync();
+        let held = self.apply_at(state, stats, held, &mut clock, effects);
+        self.clock = Some(clock);
+        held
+    }
+
+    fn apply_at<'s>(
+        &mut self,
+        state: &'s State,
+        stats: &'s WorkerStats,
         mut held: Held<'s>,
+        clock: &mut Clock,
         effects: &[u8],
     ) -> Option<Held<'s>> {
         let mut reader = Reader(effects);
-        let mut clock = Clock::new();
         while let Some(kind) = reader.byte() {
             match kind {
                 COMMAND => {
                     let db = reader.db(state)?;
                     clock.unix_ms = reader.number()? as i64;
-                    let mut args = OwnedArgs::new();
+                    let mut spans = SmallVec::<[Span; 8]>::new();
                     for _ in 0..reader.number()? {
-                        args.push(reader.bytes()?);
+                        let len = reader.bytes()?.len();
+                        spans.push(Span { start: effects.len() - reader.0.len() - len, len });
                     }
-                    held = self.run(state, stats, held, &mut clock, db, args.as_args())?;
+                    held = self.run(state, stats, held, clock, db, Args::new(effects, &spans))?;
                 }
                 PUT_TEXT | PUT_RAW | PUT_OBJECT => {
                     let (db, entry) = read_put(state, &mut reader, kind, clock.unix_ms)?;
                     state.versions.observe(held[0].0, entry.cas());
-                    held[0].1.save_copy_of_remains(db, hash(entry.key()), entry.key());
-                    self.remove(state, &mut held[0].1, db, entry.key());
-                    held[0].1.dbs[db].insert(entry, clock.unix_ms);
+                    self.put(state, &mut held[0].1, db, entry, clock.unix_ms);
                 }
                 ATTACH => {
                     let (number, partition) = &mut held[0];
@@ -231,7 +247,9 @@ impl Replayer {
                     let (id, commit) = (reader.transaction()?, reader.byte()? == 1);
                     let prepared = held[0].1.with_ledger(|ledger| ledger.finish(id))?;
                     if commit {
-                        held = self.apply_all(state, stats, held, &prepared.change.effects)?;
+                        let own_ms = clock.unix_ms;
+                        held = self.apply_at(state, stats, held, clock, &prepared.change.effects)?;
+                        clock.unix_ms = own_ms;
                     }
                 }
                 DECIDE => {
@@ -249,7 +267,7 @@ impl Replayer {
                     let id = reader.transaction()?;
                     held[0].1.with_ledger(|ledger| ledger.forget(id));
                 }
-                _ => held = self.apply_staged(state, stats, held, &mut clock, kind, &mut reader)?,
+                _ => held = self.apply_staged(state, stats, held, clock, kind, &mut reader)?,
             }
         }
         Some(held)
@@ -292,6 +310,17 @@ impl Replayer {
         let held = keys.into_held();
         self.out.clear();
         Some(held)
+    }
+
+    /// Gives the key of `entry` that value.
+    fn put(&self, state: &State, partition: &mut Partition, db: usize, entry: Entry, now_ms: i64) {
+        // A transaction has to save what there was, under the key.
+        if partition.uncommitted.is_some() || self.records {
+            partition.save_copy_of_remains(db, hash(entry.key()), entry.key());
+            self.remove(state, partition, db, entry.key());
+        }
+        let old = partition.dbs[db].insert(entry, now_ms);
+        drop(old.and_then(|old| state.lazyfree.dispose_entry(old, true)));
     }
 
     /// Removes `key`, which may be about to get a new value.

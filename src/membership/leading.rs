@@ -10,10 +10,11 @@ use crate::cluster::lease;
 use crate::cluster::link::Peer;
 use crate::cluster::metadata::{Change, NodeId, Standing};
 use crate::config::id;
+use crate::process::until_due;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// How often a node requests a lease.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
@@ -27,6 +28,8 @@ const OVERLAP_DELAY: Duration = Duration::from_millis(25);
 const LEASE_TIMEOUT: Duration = Duration::from_millis(225);
 /// How often a leader checks its members.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
+/// How often any other member checks that it is still part of the group.
+const FOLLOWER_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The outcome of a request for a lease.
 struct Renewal {
@@ -152,16 +155,17 @@ impl Membership {
     pub(super) async fn confirm_leadership(self: Rc<Self>) {
         let Some(consensus) = self.consensus() else { return };
         let mut statuses = consensus.status();
-        let mut look = interval(CHECK_INTERVAL);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut led, mut proving, mut latest_ns) = (0, JoinSet::new(), 0);
         loop {
             // Leases that earlier leaders granted may still be valid. They count from the moment when this
             // node knows that it leads.
             let is_new =
                 |status: &consensus::Status| status.role == consensus::Role::Leader && status.term != led;
+            // One that has just been deposed has yet to resign.
+            let leads =
+                statuses.borrow().role == consensus::Role::Leader || self.leader.borrow().has_proved();
             tokio::select! {
-                _ = look.tick() => {}
+                () = sleep(until_due(if leads { CHECK_INTERVAL } else { FOLLOWER_INTERVAL })) => {}
                 Ok(_) = statuses.wait_for(is_new) => {}
             }
             let status = statuses.borrow().clone();
@@ -209,10 +213,12 @@ impl Membership {
     /// Makes the changes that this node wants as the leader.
     pub(super) async fn propose_plan(self: Rc<Self>) {
         let Some(consensus) = self.consensus() else { return };
-        let mut look = interval(CHECK_INTERVAL);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut statuses = consensus.status();
         loop {
-            look.tick().await;
+            if statuses.wait_for(|status| status.role == consensus::Role::Leader).await.is_err() {
+                return;
+            }
+            sleep(until_due(CHECK_INTERVAL)).await;
             if self.leader.borrow().has_proved() {
                 self.look_after_members(&consensus).await;
             }

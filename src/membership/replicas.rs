@@ -3,6 +3,7 @@
 use super::leading::HEARTBEAT_INTERVAL;
 use super::{Failure, Membership, POLL_INTERVAL, decode, encode, kind, news};
 use crate::cluster::metadata::{Change, NodeId, Outcome};
+use crate::process::until_due;
 use crate::replication::follower;
 use crate::replication::reconciler::{self, Action, Awaited, Position, Question, Reason, Reconciler};
 use crate::server::jobs::Job;
@@ -61,7 +62,7 @@ impl Membership {
                 () = awaited.any() => {}
                 // With a new leader, changes that failed are proposed again.
                 Ok(_) = status.wait_for(|status| status.leader.is_some() && status.leader != leader) => {}
-                () = sleep(if is_busy { POLL_INTERVAL } else { IDLE_POLL_INTERVAL }) => {}
+                () = sleep(if is_busy { POLL_INTERVAL } else { until_due(IDLE_POLL_INTERVAL) }) => {}
             }
             seen = cluster.version();
             leader = status.borrow().leader.or(leader);

@@ -6,6 +6,7 @@ use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::metadata::{Change, Member, NodeId, Outcome};
 use crate::cluster::returning::{self, Has, Holdings};
 use crate::persistence::spare;
+use crate::process::until_due;
 use crate::replication::reconciler::Inventory;
 use crate::state::keyspace::partition::PartitionSet;
 use std::rc::Rc;
@@ -88,7 +89,7 @@ impl Membership {
     /// As the leader, looks for members that are back without their `dir` and do not join, as the first node has no `join`.
     pub(super) async fn find_wiped(self: Rc<Self>) {
         loop {
-            sleep(WIPED_INTERVAL).await;
+            sleep(until_due(WIPED_INTERVAL)).await;
             let map = self.map();
             let is_suspect = |member: &&Member| {
                 self.leader.borrow().has_proved()

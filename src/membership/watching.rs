@@ -2,6 +2,7 @@
 
 use super::{Membership, encode, kind};
 use crate::cluster::metadata::NodeId;
+use crate::process::until_due;
 use crate::replication::reconciler::Question;
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ impl Membership {
                 }
             }
             asked.join_all().await;
-            sleep(WATCH_INTERVAL).await;
+            sleep(until_due(WATCH_INTERVAL)).await;
         }
     }
 

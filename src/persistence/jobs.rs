@@ -5,6 +5,7 @@ use super::session::{BUSY, CANCELLED};
 use super::{kept, reload, stop};
 use crate::command::cluster::health::Health;
 use crate::config::id;
+use crate::process::until_due;
 use crate::state::clients::waiting::Waiter;
 use crate::state::import::Phase;
 use crate::state::snapshots::{Condition, Job, Purpose, has_rules};
@@ -146,7 +147,7 @@ async fn cancel(state: &State) -> Result<&'static str, String> {
 pub(crate) async fn run(worker: Rc<Worker>) {
     let (state, mut calm) = (&worker.state, Calm::default());
     loop {
-        if let Ok(requests) = timeout(RULES_INTERVAL, state.snapshots.requests.receive()).await {
+        if let Ok(requests) = timeout(until_due(RULES_INTERVAL), state.snapshots.requests.receive()).await {
             let outcome = save_next(&worker, state.own_purpose()).await;
             requests.into_iter().for_each(|answer| answer(outcome.clone()));
         }

@@ -2,6 +2,7 @@
 //! `state/keyspace/evict.rs`.
 
 use crate::cluster::metadata::NodeId;
+use crate::process::until_due;
 use crate::state::keyspace::evict::{self, Room, Scope};
 use crate::state::unix_ms;
 use crate::transport::data::{kind, link};
@@ -14,10 +15,8 @@ const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sends such requests as long as the node runs.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let mut interval = tokio::time::interval(EVICTION_INTERVAL);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        interval.tick().await;
+        tokio::time::sleep(until_due(EVICTION_INTERVAL)).await;
         if !worker.state.cluster.is_on() {
             continue;
         }

@@ -71,7 +71,7 @@ impl Follower {
             Some(own) if own.role != Role::Replica => return Verdict::Wrong,
             Some(_) => {}
         }
-        let map = state.cluster.map();
+        let map = state.cluster.local_map();
         // Partitions get their roles before the map is published.
         if map.partitions[usize::from(head.partition)].epoch < head.epoch {
             return Verdict::Early;

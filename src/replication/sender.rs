@@ -8,7 +8,7 @@
 //! A frame that ends a full sync is answered only once the copy is on disk. Clients must not wait for that, so an empty
 //! frame follows it, whose answer acknowledges its records.
 
-use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender};
+use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender, WorkerTurn};
 use crate::cluster::metadata::NodeId;
 use crate::state::replication::ReplicationStream;
 use crate::state::replication::hints::{Hint, HintSender};
@@ -56,6 +56,7 @@ pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
         hints: HintSender::new(worker.state.cluster.me(), Arc::clone(&stream)),
         hinted: Vec::new(),
         checks,
+        is_resting: false,
         stream: Arc::clone(&stream),
         worker: Rc::clone(&worker),
     };
@@ -92,7 +93,9 @@ struct Sending {
     hints: HintSender,
     /// Unanswered messages to hint holders, with their numbers.
     hinted: Vec<(NodeId, u64, Reply)>,
+    /// They rest while the node has all records.
     checks: Interval,
+    is_resting: bool,
 }
 
 impl Sending {
@@ -146,7 +149,7 @@ impl Sending {
 
     /// Sends the next frame; returns false if there is none, or no room for it.
     fn send(&mut self, task: &mut Context<'_>) -> Result<bool, CallError> {
-        if self.under_way.len() >= UNDER_WAY || !self.stream.has(self.in_parts) {
+        if self.under_way.len() >= UNDER_WAY || !self.stream.has(self.in_parts) || WorkerTurn::holds(task) {
             return Ok(false);
         }
         let Poll::Ready(frame) = self.stream.poll_frame(self.sent, task) else { return Ok(false) };
@@ -183,10 +186,12 @@ impl Sending {
 
     /// Has hint holders keep what the node does not acknowledge.
     fn hint(&mut self, task: &mut Context<'_>) {
-        while self.checks.poll_tick(task).is_ready() {
-            self.stream.note_turn();
-            let over = self.hints.tick(&self.worker.state.cluster);
-            over.iter().for_each(|hint| drop(self.send_hint(hint)));
+        if self.is_resting && self.stream.behind() > 0 {
+            self.check();
+            self.checks.reset_after(CHECK_INTERVAL * 3 / 2);
+        }
+        while !self.is_resting && self.checks.poll_tick(task).is_ready() {
+            self.check();
         }
         if !self.hints.is_on() {
             return self.hinted.clear();
@@ -212,6 +217,14 @@ impl Sending {
                 }
             }
         }
+    }
+
+    /// Looks whether the node answers.
+    fn check(&mut self) {
+        self.stream.note_turn();
+        let over = self.hints.tick(&self.worker.state.cluster);
+        over.iter().for_each(|hint| drop(self.send_hint(hint)));
+        self.is_resting = !self.hints.is_on() && self.stream.behind() == 0;
     }
 
     fn send_hint(&self, hint: &Hint) -> Option<Reply> {

@@ -1,9 +1,13 @@
 //! The header of a request that is forwarded to another node. The request itself follows it.
+//!
+//! In a bundle, one header stands for all requests, and each has only what is its own: its connection, its number and its
+//! place in its pipeline.
 
 use super::dedup::Again;
 use crate::engine::record::report::Detail;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::completions::Attempt;
+use bytes::Buf;
 use shoal_protocol::resp::Proto;
 
 /// Flag: the keys that the request reads are tracked for the client.
@@ -67,6 +71,8 @@ pub(crate) struct RequestHeader<'h> {
 impl<'h> RequestHeader<'h> {
     /// Length of the header without the first version, the user's name and the partitions, which follow in this order.
     pub const LEN: usize = 4 + 8 + 1 + 1 + 1 + 8 + 8 + 1 + 1 + 4 + 2;
+    /// Length of what each request of a bundle has of its own.
+    pub const OWN_LEN: usize = 1 + 8 + 8;
     /// Offset of the client's id.
     const CLIENT_AT: usize = 4 + 8 + 1 + 1 + 1;
 
@@ -81,6 +87,47 @@ impl<'h> RequestHeader<'h> {
 
     /// Appends the header to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.fixed());
+        if let Some(version) = self.again.first_known {
+            out.extend_from_slice(&version.to_le_bytes());
+        }
+        out.extend_from_slice(self.user);
+        if let Some(partitions) = self.cover {
+            out.extend_from_slice(&partitions.to_bytes());
+        }
+    }
+
+    /// Whether the request can be part of a bundle: it is sent for the first time, and is restricted to no partitions.
+    #[inline]
+    pub fn fits_bundle(&self) -> bool {
+        self.attempt.before == 0 && self.again == Again::default() && self.cover.is_none()
+    }
+
+    /// For a request that [fits](RequestHeader::fits_bundle): the header of its bundle, up to the user's name, and what it has
+    /// of its own.
+    #[inline]
+    pub fn split(&self) -> ([u8; RequestHeader::LEN], [u8; RequestHeader::OWN_LEN]) {
+        let (attempt, again) = Default::default();
+        let shared =
+            RequestHeader { flags: self.flags & !FOLLOWS, client: 0, attempt, again, cover: None, ..*self };
+        let mut own = [self.flags & FOLLOWS | if self.attempt.is_followed { IS_FOLLOWED } else { 0 }; _];
+        own[1..9].copy_from_slice(&self.client.to_le_bytes());
+        own[9..].copy_from_slice(&self.attempt.request.to_le_bytes());
+        (shared.fixed(), own)
+    }
+
+    /// The header of the request that has this header's bundle, and `own`.
+    #[inline]
+    pub fn with_own(&self, own: &[u8; RequestHeader::OWN_LEN]) -> RequestHeader<'h> {
+        let mut own = &own[..];
+        let (flags, client, request) = (own.get_u8(), own.get_u64_le(), own.get_u64_le());
+        let attempt = Attempt { request, before: 0, is_followed: flags & IS_FOLLOWED != 0 };
+        RequestHeader { flags: self.flags | flags & FOLLOWS, client, attempt, ..*self }
+    }
+
+    /// The part that every header has.
+    #[inline(always)]
+    fn fixed(&self) -> [u8; RequestHeader::LEN] {
         let kind = match (self.kind, self.cover) {
             (Kind::Single, None) => 0,
             (Kind::Transaction, _) => 1,
@@ -103,16 +150,7 @@ impl<'h> RequestHeader<'h> {
         put(&[self.attempt.before, self.again.partition]);
         put(&self.again.age_ms.to_le_bytes());
         put(&(self.user.len() as u16).to_le_bytes());
-        out.extend_from_slice(&fixed);
-        if let Some(version) = self.again.first_known {
-            out.extend_from_slice(&version.to_le_bytes());
-        }
-        if !self.user.is_empty() {
-            out.extend_from_slice(self.user);
-        }
-        if let Some(partitions) = self.cover {
-            out.extend_from_slice(&partitions.to_bytes());
-        }
+        fixed
     }
 
     /// Splits a forwarded request into its header and the request itself.
@@ -181,6 +219,28 @@ impl<'h> RequestHeader<'h> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_requests_of_a_bundle_get_their_headers_back() {
+        let header = |flags, client, request, is_followed| RequestHeader {
+            db: 3,
+            known: 1 << 40,
+            proto: Proto::Resp3,
+            kind: Kind::Single,
+            flags: REPORTS | flags,
+            client,
+            attempt: Attempt { request, before: 0, is_followed },
+            again: Again::default(),
+            user: b"alice",
+            cover: None,
+        };
+        let sent = [header(0, 7, 0, false), header(FOLLOWS, u64::MAX, 1 << 50, true)];
+        let head = [&sent[0].split().0[..], b"alice"].concat();
+        for header in sent {
+            assert!(header.fits_bundle() && head.starts_with(&header.split().0));
+            assert_eq!(RequestHeader::read(&head).unwrap().0.with_own(&header.split().1), header);
+        }
+    }
 
     #[test]
     fn a_header_is_read_as_it_was_written() {

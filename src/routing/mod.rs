@@ -2,13 +2,14 @@
 //! replies.
 //!
 //! All requests that one batch of a connection forwards are sent at once, or in waves (`engine/place/waves.rs`); the answers
-//! are awaited in order.
+//! are awaited in order. As long as they are plain and nothing fails, `flight.rs` does that without this module's futures.
 //! While no node serves a key (its primary is dead, or the partition is moving), the request is held and sent
 //! again under the next map, up to a deadline (`pending.rs`). A request that may have run is sent again only if it
 //! changes nothing, or if its partition would know that it has run (`state/replication/completions.rs`).
 
 pub mod dedup;
 pub(crate) mod distribute;
+pub(crate) mod flight;
 pub(crate) mod header;
 pub(crate) mod here;
 mod large;
@@ -21,7 +22,7 @@ mod size;
 
 pub(crate) use pending::PendingRequest;
 
-use crate::cluster::link::{CallError, Reply, Sender};
+use crate::cluster::link::{BUNDLES_SINCE_VERSION, CallError, Reply, Sender};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::command::script;
@@ -30,7 +31,7 @@ use crate::engine::client::{Client, Ending};
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary};
 use crate::engine::record::report::{self, Detail, Report};
-use crate::engine::settle::unconfirmed::Answered;
+use crate::engine::settle::unconfirmed::{Answered, Inserts};
 use crate::engine::table::command::{Merge, flag};
 use crate::engine::table::footprint::{self, Footprint};
 use crate::state::State;
@@ -41,11 +42,12 @@ use crate::worker::codec::MEMCACHED_ERROR;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use bytes::Bytes;
 use dedup::Again;
+use flight::Flight;
 use header::{
     AWAITED_SINCE_VERSION, FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS,
 };
 use run::{Numbers, Run};
-use shoal_protocol::resp::{Limits, Mark, Output, OwnedArgs, Proto};
+use shoal_protocol::resp::{Limits, Output, OwnedArgs, Proto};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -74,6 +76,9 @@ pub(crate) const UNCONFIRMED: &[u8] =
 /// Start of the client's reply when no node served the keys for too long; the reason follows.
 const UNSERVED: &[u8] = b"-CLUSTERDOWN no node serves these keys at present";
 
+/// The parts that were sent together; `None` for one that could not be sent.
+type Asks = SmallVec<[Option<Asked>; 1]>;
+
 /// A request in flight.
 pub(crate) struct Asked {
     /// The node it was sent to.
@@ -89,15 +94,15 @@ impl Asked {
 }
 
 /// Has everything that `client` forwarded `answered`. Requests whose keys no node serves wait up to `until`. Time that
-/// a node took to answer extends `until`.
+/// a node took to answer extends `until`. If the requests have been sent, `flight` has them.
 pub(crate) async fn answer(
     worker: &Rc<Worker>,
     client: &mut Client,
+    flight: Option<Box<Flight>>,
     answered: &mut Answered,
     until: &mut Instant,
 ) {
-    let mut forwarded = std::mem::take(&mut client.pipeline.forwarded);
-    (client.pipeline.is_owed, client.pipeline.waves) = Default::default();
+    let mut forwarded = client.pipeline.take();
     if !crate::broadcast::settings::known(worker, client, *until).await {
         client.ending = Ending::Now;
         return;
@@ -119,8 +124,7 @@ pub(crate) async fn answer(
             requests.for_each(|args| remember_elsewhere(&worker.state, tracker, args.as_args()));
         }
     }
-    let mut inserts: Vec<(Mark, Bytes)> =
-        forwarded.iter().map(|request| (request.mark, Bytes::new())).collect();
+    let mut inserts: Inserts = forwarded.iter().map(|request| (request.mark, Bytes::new())).collect();
     // The places of the requests, in the order in which they run.
     let mut places: SmallVec<[usize; 16]> = (0..forwarded.len()).collect();
     let has_waves = forwarded.iter().any(|request| request.wave > 0);
@@ -129,7 +133,11 @@ pub(crate) async fn answer(
         forwarded.sort_by_key(|request| request.wave);
     }
     let (mut rest, mut bytes, mut unsent) = (&mut forwarded[..], 0, places.len());
-    let (mut asked, mut sent, mut numbers) = (Vec::new(), 0, Numbers::new(worker, 0));
+    let (mut asked, mut sent, mut numbers) = (Asks::new(), 0, Numbers::new(worker, 0));
+    if let Some(flight) = flight {
+        Flight { asked, numbers, .. } = *flight;
+        unsent = 0;
+    }
     for place in places.iter().copied() {
         if unsent == rest.len() {
             let wave = &rest[..rest.partition_point(|request| request.wave == rest[0].wave)];
@@ -174,14 +182,7 @@ pub(crate) async fn answer(
             }
         };
         numbers.note_answer(&answer);
-        count(worker, client, request, queue.as_deref(), &answer);
-        // A script that has failed may have stopped before it reached an undeclared key.
-        if let Some(called) = request.untried.filter(|_| !answer.starts_with(b"-")) {
-            worker.state.scripts.note_wandering(called, false);
-        }
-        if !request.is_silent {
-            inserts[place].1 = size::keep(client, request, answer, &mut bytes);
-        }
+        inserts[place].1 = account(worker, client, request, queue.as_deref(), answer, &mut bytes);
     }
     if has_waves {
         let mut placed: Vec<_> = places.into_iter().zip(forwarded).collect();
@@ -189,8 +190,7 @@ pub(crate) async fn answer(
         forwarded = placed.into_iter().map(|(_, request)| request).collect();
         answered.unconfirmed.sort_unstable();
     }
-    client.pipeline.answer_bytes =
-        (bytes / inserts.len().max(1)).max(client.pipeline.answer_bytes / 2).max(64);
+    note_sizes(client, bytes, inserts.len());
     if inserts.iter().any(|(_, answer)| is_error(answer, b"-UNKNOWN ")) && closes_unknown(worker) {
         client.ending = Ending::Now;
     }
@@ -200,13 +200,9 @@ pub(crate) async fn answer(
 /// Sends the parts of these requests without waiting, as far as links take them. If the map is another than that of
 /// version `routed_under`, nothing is sent: the keys of one part may have several primaries, and later requests for some
 /// of them would arrive first.
-fn ask_all<'w>(
-    worker: &'w Worker,
-    requests: &[Forwarded],
-    routed_under: u64,
-) -> (Vec<Option<Asked>>, Numbers<'w>) {
-    let (map, began, mut asked) =
-        (worker.state.cluster.map(), Instant::now(), Vec::with_capacity(requests.len()));
+fn ask_all(worker: &Rc<Worker>, requests: &[Forwarded], routed_under: u64) -> (Asks, Numbers) {
+    let (map, began, mut asked) = (worker.state.cluster.local_map(), Instant::now(), Asks::new());
+    asked.reserve(requests.len());
     let mut numbers = Numbers::new(worker, requests.iter().map(|request| request.parts.len()).sum());
     let (links, mut followed) = (worker.links.borrow(), run::followed(&worker.state, requests));
     // The nodes that were to be sent something, with their links as long as they were sent everything. Later requests
@@ -238,18 +234,31 @@ fn ask_all<'w>(
     (asked, numbers)
 }
 
-/// Counts a request that has got its `answer`. `queue` is what the client has queued, if that is not what was sent.
-fn count(
+/// Counts a request that has got its `answer`, and returns what its client gets, which is added to the bytes `held` for the
+/// batch. `queue` is what the client has queued, if that is not what was sent.
+#[inline]
+fn account(
     worker: &Worker,
     client: &mut Client,
     request: &Forwarded,
     queue: Option<&[OwnedArgs]>,
-    answer: &[u8],
-) {
+    answer: Bytes,
+    held: &mut usize,
+) -> Bytes {
     let sent =
         request.parts.first().filter(|part| part.form == Form::Transaction).map(|part| &*part.requests);
     let queue = queue.or(sent).unwrap_or_default();
-    report::answered(&worker.state, worker.stats(), client, request, queue, answer);
+    report::answered(&worker.state, worker.stats(), client, request, queue, &answer);
+    // A script that has failed may have stopped before it reached an undeclared key.
+    if let Some(called) = request.untried.filter(|_| !answer.starts_with(b"-")) {
+        worker.state.scripts.note_wandering(called, false);
+    }
+    if request.is_silent { Bytes::new() } else { size::keep(client, request, answer, held) }
+}
+
+/// Notes that `count` answers had so many `bytes`, as the next ones are likely to be as long.
+fn note_sizes(client: &mut Client, bytes: usize, count: usize) {
+    client.pipeline.answer_bytes = (bytes / count.max(1)).max(client.pipeline.answer_bytes / 2).max(64);
 }
 
 /// Appends what a distributed transaction may change.
@@ -265,15 +274,17 @@ fn note_changes(state: &State, distributed: &Distributed, all: &mut Vec<Footprin
 
 /// Puts the answers in their places among the replies.
 pub(crate) fn insert(answered: Answered, client: &mut Client, out: &mut Output) {
-    let Answered { requests: mut forwarded, answers, .. } = answered;
-    if forwarded.is_empty() {
-        return;
+    if !answered.requests.is_empty() {
+        out.splice(&answered.answers);
+        keep_room(client, answered.requests);
     }
-    out.splice(&answers);
-    // The next batch is likely to be as long.
-    if forwarded.capacity() <= MAX_KEPT_REQUESTS && client.pipeline.forwarded.is_empty() {
-        forwarded.clear();
-        client.pipeline.forwarded = forwarded;
+}
+
+/// Keeps the room of a few `answered` requests, as the next batch is likely to be as long.
+fn keep_room(client: &mut Client, mut answered: Vec<Forwarded>) {
+    answered.clear();
+    if answered.capacity() <= MAX_KEPT_REQUESTS && client.pipeline.forwarded.is_empty() {
+        client.pipeline.forwarded = answered;
     }
 }
 
@@ -296,6 +307,7 @@ fn extend_deadline(until: &mut Instant, began: Instant, answer: &[u8]) {
 }
 
 /// Whether an answer begins with `error`, in RESP or in memcached's text protocol.
+#[inline]
 fn is_error(answer: &[u8], error: &[u8]) -> bool {
     answer.starts_with(error)
         || answer.strip_prefix(MEMCACHED_ERROR).is_some_and(|rest| rest.starts_with(&error[1..]))
@@ -311,9 +323,15 @@ fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut R
         return None;
     }
     match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(Ok(answer)) if !answer.starts_with(b"-NOSCRIPT ") => Some(without_report(answer, report)),
+        Poll::Ready(Ok(answer)) if is_final(&answer) => Some(without_report(answer, report)),
         _ => None,
     }
+}
+
+/// Whether the answer of a node goes to the client as it is, and calls for nothing else.
+#[inline]
+fn is_final(answer: &[u8]) -> bool {
+    !answer.starts_with(b"-NOSCRIPT ") && !is_error(answer, b"-UNKNOWN ")
 }
 
 /// Moves the report at the end of an answer into `report`.
@@ -369,18 +387,26 @@ fn send(
     follows: bool,
 ) -> Result<Asked, CallError> {
     let header = header(worker, sender, request, part, run, if follows { FOLLOWS } else { 0 })?;
-    let size =
-        header.user.len() + part.requests.iter().map(|args| args.as_args().extent() + 64).sum::<usize>();
+    let size = part.requests.iter().map(|args| args.as_args().extent() + 64).sum::<usize>();
+    let write = |out: &mut Vec<u8>| match &*part.requests {
+        [raw] if part.form == Form::Memcached => out.extend_from_slice(&raw.as_args()[0]),
+        requests => requests.iter().for_each(|args| args.write_request(out)),
+    };
     let token = part.form.token();
-    let kind = if token.is_some() { kind::BLOCKING } else { kind::FORWARD };
-    let reply = sender.try_request_with(kind, 8 + RequestHeader::LEN + size, |out| {
-        token.inspect(|token| out.extend_from_slice(&token.to_le_bytes()));
-        header.write(out);
-        match &*part.requests {
-            [raw] if part.form == Form::Memcached => out.extend_from_slice(&raw.as_args()[0]),
-            requests => requests.iter().for_each(|args| args.as_args().write_request(out)),
-        }
-    })?;
+    let reply = if token.is_none() && header.fits_bundle() && sender.peer().version >= BUNDLES_SINCE_VERSION {
+        let (shared, own) = header.split();
+        sender.try_request_bundled([&shared, header.user], size, |out| {
+            out.extend_from_slice(&own);
+            write(out);
+        })?
+    } else {
+        let kind = if token.is_some() { kind::BLOCKING } else { kind::FORWARD };
+        sender.try_request_with(kind, 8 + RequestHeader::LEN + header.user.len() + size, |out| {
+            token.inspect(|token| out.extend_from_slice(&token.to_le_bytes()));
+            header.write(out);
+            write(out);
+        })?
+    };
     Ok(Asked::new(sender, reply, run))
 }
 

@@ -462,7 +462,7 @@ fn is_flush(request: &Forwarded) -> bool {
 
 /// The node that serves the part under the current map.
 fn serving_node(worker: &Worker, part: &Part) -> Option<NodeId> {
-    node_of(&worker.state.cluster.map(), part)
+    node_of(&worker.state.cluster.local_map(), part)
 }
 
 /// Whether the client has already sent changes to the same keys, or the same unsharded database, after this part of

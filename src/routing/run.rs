@@ -12,6 +12,7 @@ use crate::state::cluster::awaited::Ticket;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::completions::Attempt;
 use crate::worker::Worker;
+use std::rc::Rc;
 use std::time::Instant;
 
 /// The attempts to have a part run.
@@ -52,8 +53,8 @@ impl Run {
 }
 
 /// Numbers for the parts that are sent together. Their records are kept until this is dropped.
-pub(super) struct Numbers<'w> {
-    worker: &'w Worker,
+pub(super) struct Numbers {
+    worker: Rc<Worker>,
     count: usize,
     /// `None` until a part needs a number.
     ticket: Option<Ticket>,
@@ -61,10 +62,10 @@ pub(super) struct Numbers<'w> {
     answer_bytes: usize,
 }
 
-impl<'w> Numbers<'w> {
+impl Numbers {
     /// For at most `count` parts.
-    pub(super) fn new(worker: &'w Worker, count: usize) -> Numbers<'w> {
-        Numbers { worker, count, ticket: None, answer_bytes: 0 }
+    pub(super) fn new(worker: &Rc<Worker>, count: usize) -> Numbers {
+        Numbers { worker: Rc::clone(worker), count, ticket: None, answer_bytes: 0 }
     }
 
     /// Counts an answer, which its record holds as well.
@@ -91,7 +92,7 @@ impl<'w> Numbers<'w> {
     }
 }
 
-impl Drop for Numbers<'_> {
+impl Drop for Numbers {
     fn drop(&mut self) {
         if let Some(ticket) = &self.ticket {
             self.worker.state.cluster.awaited.end(ticket, self.answer_bytes);
@@ -109,6 +110,11 @@ pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
     for (at, request) in requests.iter().enumerate() {
         let db = request.db;
         for part in request.parts.iter().filter(|part| !matches!(part.target, Target::Node(_))) {
+            let has_one_record =
+                part.is_recorded && part.places.len() <= 1 && matches!(part.target, Target::Partition(_));
+            if has_one_record && unrecorded.is_empty() {
+                continue;
+            }
             footprints.clear();
             if part_changes(part) {
                 if !unrecorded.is_empty() {

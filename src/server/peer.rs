@@ -5,20 +5,20 @@
 //! A node that does not serve the requested keys refuses and does nothing: the sender has a newer map by
 //! then, or soon will.
 
+mod bundled;
 mod fetching;
 mod held;
 mod large;
 mod waiting;
 
 use crate::broadcast::{awaited, load, monitor, settings, subscriptions, survey};
-use crate::cluster::link::{Frame, Handler, LARGE_BYTES, Sender};
+use crate::cluster::link::{BUNDLES_SINCE_VERSION, Bundle, Frame, Handler, LARGE_BYTES, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::cluster::recovery;
 use crate::engine;
 use crate::engine::client;
 use crate::engine::client::Client;
 use crate::engine::context::{Flow, Prefetched, RequestContext};
-use crate::engine::keys::Located;
 use crate::engine::keys::tracking::Tracked;
 use crate::engine::record::report::{self, Report};
 use crate::engine::run::sliced::Progress;
@@ -40,10 +40,9 @@ use crate::transaction::participant;
 use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD, STRAYS, kind};
 use crate::transport::{Purpose, accept, admit, log_refused_link};
 use crate::worker::Worker;
-use crate::worker::prefetch::{Expected, peek_resp};
+use crate::worker::prefetch::Next;
 use crate::worker::run_memcache;
 use held::Held;
-use shoal_protocol::memcache;
 use shoal_protocol::resp::{Output, OwnedArgs, RequestParser};
 use std::cell::RefCell;
 use std::collections::hash_map::Entry;
@@ -71,7 +70,7 @@ pub(crate) async fn serve(worker: Rc<Worker>, stream: std::net::TcpStream, is_re
     let node = link.peer().node;
     let peer = Rc::new(RefCell::new(Peer::new(Rc::clone(&worker), node)));
     let applier = Rc::new(Applier::new(Rc::clone(&worker), node));
-    let receiver = Receiver { worker, node, peer: Rc::clone(&peer), applier, expected: Expected::default() };
+    let receiver = Receiver { worker, node, peer: Rc::clone(&peer), applier };
     let end = link.run_with(receiver).await;
     tracing::debug!("a link from node {node:016x} has ended: {end}");
     peer.borrow_mut().leave();
@@ -83,20 +82,11 @@ struct Receiver {
     node: NodeId,
     peer: Rc<RefCell<Peer>>,
     applier: Rc<Applier>,
-    /// The forwarded requests of the present batch.
-    expected: Expected,
 }
 
 impl Handler for Receiver {
-    fn begin<'f>(&mut self, frames: impl Iterator<Item = (u8, &'f [u8])>) {
-        self.expected.clear();
-        // The frames after a large one may be moved elsewhere.
-        for (kind, payload) in frames.take_while(|(_, payload)| payload.len() < LARGE_BYTES) {
-            if kind == kind::FORWARD && !RequestHeader::is_alone(payload) {
-                let (db, found) = look_at(payload).unwrap_or_default();
-                self.expected.add_request(&self.worker.state, payload, db, found);
-            }
-        }
+    fn handle_bundle(&mut self, sender: &Sender, bundle: &mut Bundle) {
+        bundled::take(&self.peer, sender, bundle);
     }
 
     fn handle(&mut self, sender: &Sender, frame: Frame) {
@@ -128,38 +118,17 @@ impl Handler for Receiver {
             kind::FORWARD if RequestHeader::is_alone(&frame.payload) => {
                 tokio::task::spawn_local(large::take(Rc::clone(&self.peer), sender.clone(), frame));
             }
-            kind::FORWARD => {
-                let found = self.expected.begin_request(&self.worker.state, &frame.payload);
-                Peer::take(&self.peer, sender, frame, &found);
-            }
-            _ => Peer::take(&self.peer, sender, frame, &Prefetched::default()),
+            _ => Peer::take(&self.peer, sender, frame),
         }
     }
 
     fn end(&mut self, sender: &Sender) {
-        self.peer.borrow_mut().end_batch(sender);
+        let mut peer = self.peer.borrow_mut();
+        peer.end_batch(sender);
+        peer.subscriber
+            .iter()
+            .for_each(|subscriber| subscriber.note_heard(self.worker.state.cluster.now_ns()));
     }
-}
-
-/// The database of a forwarded request, and what can be found out about it if it is an ordinary one.
-fn look_at(payload: &[u8]) -> Option<(usize, Prefetched)> {
-    let (header, bytes) = RequestHeader::read(payload)?;
-    let (row, key) = if header.kind == Kind::Memcached {
-        (None, Some(memcache::peek(bytes)?.0))
-    } else {
-        peek_resp(bytes)?
-    };
-    Some((header.db as usize, Prefetched { row, key: key.map(Located::new) }))
-}
-
-/// A request forwarded by another node.
-struct Request<'f> {
-    header: RequestHeader<'f>,
-    /// The request's bytes, to which the parser's arguments refer. Memcached's requests and transactions do
-    /// not use the parser's arguments.
-    bytes: &'f [u8],
-    /// The requests of a transaction.
-    requests: Vec<OwnedArgs>,
 }
 
 /// Why a request is not run.
@@ -230,6 +199,8 @@ struct Peer {
     /// Whether the last request could not run because a distributed transaction has reserved its keys, or because
     /// clients are paused.
     is_held_up: bool,
+    /// The bytes of the answers since somebody last set this to 0.
+    answered_bytes: usize,
     /// Whether the clock has been read for the current batch of requests.
     is_begun: bool,
     /// The lease under which the answers of the current batch were read.
@@ -257,6 +228,7 @@ impl Peer {
             fetches: HashMap::new(),
             running: HashSet::new(),
             is_held_up: false,
+            answered_bytes: 0,
             is_begun: false,
             lease: LeaseCheck::default(),
             refused: HashSet::new(),
@@ -265,7 +237,7 @@ impl Peer {
     }
 
     /// Runs a frame now, or queues it behind earlier ones of the same connection.
-    fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, frame: Frame, found: &Prefetched) {
+    fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, frame: Frame) {
         let mut peer = this.borrow_mut();
         if frame.kind == kind::CANCEL
             && let Some(at) = peer.backlog.iter().position(|(_, _, other)| is_about(&frame, other))
@@ -275,16 +247,28 @@ impl Peer {
             return sender.refuse(other.id, "cancelled");
         }
         let client = peer.client_of(&frame);
-        let waits = peer.running.contains(&client) || peer.waiting.contains_key(&client);
-        if waits {
-            peer.fetch_ahead(client, &frame);
+        if peer.is_waiting(client)
+            || !peer.with_fetches(client, |peer| Peer::handle(this, peer, sender, &frame))
+        {
+            peer.queue(this, client, sender, frame);
         }
-        if waits || !Peer::try_handle(this, &mut peer, client, sender, &frame, found) {
-            peer.backlog.push_back((client, sender.clone(), frame));
-            *peer.waiting.entry(client).or_default() += 1;
-            if peer.backlog.len() == 1 {
-                tokio::task::spawn_local(Peer::work_off(Rc::clone(this)));
-            }
+    }
+
+    /// Whether an earlier request of the peer's connection `client` is unfinished, and later ones have to wait for it.
+    #[inline]
+    fn is_waiting(&self, client: u64) -> bool {
+        self.running.contains(&client) || self.waiting.contains_key(&client)
+    }
+
+    /// Has a frame of that connection handled later.
+    fn queue(&mut self, this: &Rc<RefCell<Peer>>, client: u64, sender: &Sender, frame: Frame) {
+        if self.is_waiting(client) {
+            self.fetch_ahead(client, &frame);
+        }
+        self.backlog.push_back((client, sender.clone(), frame));
+        *self.waiting.entry(client).or_default() += 1;
+        if self.backlog.len() == 1 {
+            tokio::task::spawn_local(Peer::work_off(Rc::clone(this)));
         }
     }
 
@@ -306,8 +290,7 @@ impl Peer {
                     tried.push_back((client, sender, frame));
                 } else if tries == TRIES {
                     peer.backlog.push_back((client, sender, frame));
-                } else if Peer::try_handle(&this, &mut peer, client, &sender, &frame, &Prefetched::default())
-                {
+                } else if peer.with_fetches(client, |peer| Peer::handle(&this, peer, &sender, &frame)) {
                     peer.waits_less(client);
                     peer.end_batch(&sender);
                     // Requests behind a paused script wait, too.
@@ -351,24 +334,15 @@ impl Peer {
     }
 
     /// Handles a frame; false if it must be tried again.
-    fn handle(
-        this: &Rc<RefCell<Peer>>,
-        peer: &mut Peer,
-        sender: &Sender,
-        frame: &Frame,
-        found: &Prefetched,
-    ) -> bool {
+    fn handle(this: &Rc<RefCell<Peer>>, peer: &mut Peer, sender: &Sender, frame: &Frame) -> bool {
         match frame.kind {
-            kind::FORWARD => {
-                if !peer.progress.is_empty() {
-                    peer.client.request.progress = peer.progress.remove(&frame.id);
+            kind::FORWARD => match RequestHeader::read(&frame.payload) {
+                Some((header, bytes)) => peer.run(this, sender, frame.id, &header, bytes, None),
+                None => {
+                    peer.refuse_unread(sender, frame.id);
+                    true
                 }
-                let is_done = peer.run(this, sender, frame, found);
-                if let Some(progress) = peer.client.request.progress.take().filter(|_| !is_done) {
-                    peer.progress.insert(frame.id, progress);
-                }
-                is_done
-            }
+            },
             kind::BLOCKING => peer.begin_blocking(this, sender, frame),
             kind::CANCEL => {
                 let token = frame.payload.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
@@ -426,62 +400,90 @@ impl Peer {
         }
     }
 
-    fn run(&mut self, this: &Rc<RefCell<Peer>>, sender: &Sender, frame: &Frame, found: &Prefetched) -> bool {
-        let Some(asked) = self.read(&frame.payload) else {
-            self.refuse_unread(sender, frame.id);
+    /// Runs the request `id`, which has these `bytes` and may have been `found` in them; false if it must be tried again.
+    #[inline]
+    fn run(
+        &mut self,
+        this: &Rc<RefCell<Peer>>,
+        sender: &Sender,
+        id: u64,
+        header: &RequestHeader,
+        bytes: &[u8],
+        found: Option<Next>,
+    ) -> bool {
+        if !self.progress.is_empty() {
+            self.client.request.progress = self.progress.remove(&id);
+        }
+        let is_done = self.run_slice(this, sender, id, header, bytes, found);
+        if let Some(progress) = self.client.request.progress.take().filter(|_| !is_done) {
+            self.progress.insert(id, progress);
+        }
+        is_done
+    }
+
+    fn run_slice(
+        &mut self,
+        this: &Rc<RefCell<Peer>>,
+        sender: &Sender,
+        id: u64,
+        header: &RequestHeader,
+        bytes: &[u8],
+        found: Option<Next>,
+    ) -> bool {
+        let Some(requests) =
+            (if found.is_some() { Some(Vec::new()) } else { self.parse(header.kind, bytes) })
+        else {
+            self.refuse_unread(sender, id);
             return true;
         };
-        if self.is_behind_refused(&asked.header) {
-            sender.refuse(frame.id, NOT_BEFORE);
+        if self.is_behind_refused(header) {
+            sender.refuse(id, NOT_BEFORE);
             return true;
         }
-        if let Err(refused) = take_on(&self.worker.state, self.node, &mut self.client, &asked.header) {
-            self.note_refused(asked.header.client);
-            refused.answer(sender, frame.id, &[], &self.client.report);
+        if let Err(refused) = take_on(&self.worker.state, self.node, &mut self.client, header) {
+            self.note_refused(header.client);
+            refused.answer(sender, id, &[], &self.client.report);
             return true;
         }
-        self.out.proto = asked.header.proto;
+        self.client.report.may_be_brief = sender.peer().version >= BUNDLES_SINCE_VERSION;
+        self.out.proto = header.proto;
         let begins = !std::mem::replace(&mut self.is_begun, true);
         self.lease.begin(&self.worker.state.cluster);
-        match recall(&self.worker.state, &mut self.client, &mut self.out, asked.header.again) {
+        match recall(&self.worker.state, &mut self.client, &mut self.out, header.again) {
             Ok(None) => {}
-            Ok(Some(flow)) => return self.finish(sender, frame.id, asked.header.client, flow),
+            Ok(Some(flow)) => return self.finish(sender, id, header.client, flow),
             Err(Forgotten) => {
-                sender.refuse(frame.id, FORGOTTEN);
+                sender.refuse(id, FORGOTTEN);
                 return true;
             }
         }
         let (worker, client, out, parser) = (&self.worker, &mut self.client, &mut self.out, &self.parser);
-        let run = |context: &mut RequestContext| match asked.header.kind {
-            Kind::Memcached => run_memcache::run_one(context, asked.bytes),
-            Kind::Transaction => routing::here::run_all(context, true, &asked.requests),
-            Kind::Single => engine::call(context, parser.args(asked.bytes), found),
+        let args = || found.as_ref().map_or_else(|| parser.args(bytes), |found| found.args);
+        let foreseen = found.as_ref().map_or(&Prefetched { row: None, key: None }, |found| found.foreseen);
+        let run = |context: &mut RequestContext| match header.kind {
+            Kind::Memcached => run_memcache::run_one(context, bytes),
+            Kind::Transaction => routing::here::run_all(context, true, &requests),
+            Kind::Single => engine::call(context, args(), foreseen),
         };
-        let run = |context: &mut RequestContext| {
-            report::capture(context, asked.header.kind == Kind::Memcached, run)
-        };
-        let flow = if begins {
-            worker.with_site(client, out, run)
-        } else {
-            worker.with_site_in_batch(client, out, run)
-        };
-        if flow == Flow::OnStack {
-            let is_transaction = asked.header.kind == Kind::Transaction;
-            let requests = if is_transaction {
-                asked.requests
-            } else {
-                vec![OwnedArgs::from(self.parser.args(asked.bytes))]
-            };
-            let client = asked.header.client;
-            return self.run_on_stack(this, sender, frame.id, client, is_transaction, requests);
+        if begins {
+            worker.buffers.borrow_mut().clock.sync();
         }
-        self.finish(sender, frame.id, asked.header.client, flow)
+        let is_memcached = header.kind == Kind::Memcached;
+        let flow =
+            worker.with_site_in_batch(client, out, |context| report::capture(context, is_memcached, run));
+        if flow == Flow::OnStack {
+            let is_transaction = header.kind == Kind::Transaction;
+            let requests = if is_transaction { requests } else { vec![OwnedArgs::from(args())] };
+            return self.run_on_stack(this, sender, id, header.client, is_transaction, requests);
+        }
+        self.finish(sender, id, header.client, flow)
     }
 
     /// Answers a request that has run for the present client; false if it must be tried again.
     fn finish(&mut self, sender: &Sender, id: u64, asker: u64, flow: Flow) -> bool {
         // The lease is checked for when the data was read, however long the answer then waits: see `settle`.
         self.lease.is_due |= flow == Flow::Next && !self.client.is_refused();
+        self.answered_bytes += self.out.len();
         self.is_held_up = matches!(flow, Flow::Reserved | Flow::Paused);
         if self.client.bars_followers() {
             self.note_refused(asker);
@@ -572,12 +574,11 @@ impl Peer {
         self.held.end(sender);
     }
 
-    /// Decodes a forwarded request.
-    fn read<'f>(&mut self, payload: &'f [u8]) -> Option<Request<'f>> {
-        let (header, bytes) = RequestHeader::read(payload)?;
+    /// Parses the `bytes` of a request. Returns the commands of a transaction; the parser has the arguments of a single one.
+    fn parse(&mut self, kind: Kind, bytes: &[u8]) -> Option<Vec<OwnedArgs>> {
         let limits = routing::limits(&self.worker.state);
         let mut requests = Vec::new();
-        match header.kind {
+        match kind {
             Kind::Memcached => {}
             Kind::Transaction => {
                 let mut rest = bytes;
@@ -589,7 +590,7 @@ impl Peer {
             }
             Kind::Single => drop(self.parser.parse(bytes, &limits).ok()??),
         }
-        Some(Request { header, bytes, requests })
+        Some(requests)
     }
 
     /// Cleans up after the link has ended: cancels everything that waits.

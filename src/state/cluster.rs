@@ -27,7 +27,9 @@ use atomic_waker::AtomicWaker;
 use contact::Contact;
 use lease::Lease;
 use parking_lot::{Mutex, RwLock};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -35,12 +37,39 @@ use std::task::{Context, Poll};
 /// How long a node with a lease may lack a newer map, in ns.
 const MAP_NS: u64 = 1_000_000_000;
 
+/// The latest stamp that a map has got. A process may have several nodes.
+static STAMPS: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    /// The map that this thread has last used, with its stamp.
+    static LOCAL_MAP: RefCell<Option<(u64, LocalMap)>> = const { RefCell::new(None) };
+}
+
+/// A map whose references are counted by one thread.
+#[derive(Clone)]
+pub(crate) struct LocalMap(Rc<Padded>);
+
+/// Keeps the count of references off the cache lines of other threads.
+#[repr(align(128))]
+struct Padded(Arc<Metadata>);
+
+impl std::ops::Deref for LocalMap {
+    type Target = Metadata;
+
+    #[inline]
+    fn deref(&self) -> &Metadata {
+        &self.0.0
+    }
+}
+
 /// The cluster as this node sees it.
 #[derive(Default)]
 pub struct Cluster {
     on: AtomicBool,
     me: AtomicU64,
     map: RwLock<Arc<Metadata>>,
+    /// Tells that map from all others of the process; 0 for the first, which is empty. It changes under the map's lock.
+    stamp: AtomicU64,
     /// The version of the map, readable without locking the map.
     version: EventCount,
     lease: Lease,
@@ -217,6 +246,24 @@ impl Cluster {
         Arc::clone(&self.map.read())
     }
 
+    /// The current map, for requests. Unlike [`Cluster::map`], this writes nothing that other threads read.
+    #[inline]
+    pub(crate) fn local_map(&self) -> LocalMap {
+        let stamp = self.stamp.load(Ordering::Acquire);
+        let local = LOCAL_MAP.try_with(|local| match &mut *local.borrow_mut() {
+            Some((known, map)) if *known == stamp => map.clone(),
+            local => local.insert(self.stamped_map()).1.clone(),
+        });
+        // A thread of a program that embeds the node may read while it ends.
+        local.unwrap_or_else(|_| self.stamped_map().1)
+    }
+
+    #[cold]
+    fn stamped_map(&self) -> (u64, LocalMap) {
+        let map = self.map.read();
+        (self.stamp.load(Ordering::Acquire), LocalMap(Rc::new(Padded(Arc::clone(&map)))))
+    }
+
     /// The version of the map.
     pub fn version(&self) -> u64 {
         self.version.get()
@@ -230,7 +277,10 @@ impl Cluster {
             old.primary().is_some() && old.primary() != new.primary() && !new.was_handed_over
         });
         self.failovers.fetch_add(has_failed_over.into(), Ordering::Relaxed);
-        *self.map.write() = map;
+        let mut current = self.map.write();
+        *current = map;
+        self.stamp.store(STAMPS.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Release);
+        drop(current);
         self.version.set(version);
     }
 
@@ -317,7 +367,7 @@ impl Cluster {
 
     /// What is known of the requests that the members wait for.
     pub(crate) fn senders(&self) -> awaited::Senders {
-        self.awaited.senders(&self.map())
+        self.awaited.senders(&self.local_map())
     }
 
     /// Prevents further distributed transactions from starting here.
@@ -439,7 +489,7 @@ impl Cluster {
         if here {
             return if self.has_lease() { Route::Here } else { Route::Nowhere };
         }
-        let map = self.map.read();
+        let map = self.local_map();
         let mut at = None;
         for (partition, _) in held {
             let Some(primary) = map.primary(*partition) else { return Route::Nowhere };
@@ -456,7 +506,7 @@ impl Cluster {
 
     /// Whether other nodes have copies of any of the `held` partitions.
     pub fn is_any_copied(&self, held: &Held<'_>) -> bool {
-        let map = self.map.read();
+        let map = self.local_map();
         let copies = |partition: u8| &map.partitions[usize::from(partition)];
         held.iter()
             .any(|(partition, _)| copies(*partition).in_sync.len() + copies(*partition).joining.len() > 1)
@@ -464,12 +514,12 @@ impl Cluster {
 
     /// Whether this node is the primary of `partition`, according to its map.
     pub fn leads(&self, partition: u8) -> bool {
-        !self.is_on() || self.map.read().primary(partition) == Some(self.me())
+        !self.is_on() || self.local_map().primary(partition) == Some(self.me())
     }
 
     /// The nodes that serve clients.
     pub fn serving_nodes(&self) -> Vec<NodeId> {
-        self.map.read().serving_nodes().collect()
+        self.local_map().serving_nodes().collect()
     }
 }
 

@@ -273,10 +273,13 @@ impl State {
     /// Publishes to other nodes what this node's clients are interested in, if that has changed; returns its
     /// version.
     pub fn note_interest(&self) -> u64 {
-        self.remote_subscribers.want(pubsub::remote_subscribers::Interest {
-            events: self.pubsub.hears_events(),
-            messages: !self.pubsub.is_empty(),
-            prefixes: self.tracking.own_prefixes(),
+        self.remote_subscribers.want_with(|| {
+            let interest = pubsub::remote_subscribers::Interest {
+                events: self.pubsub.hears_events(),
+                messages: !self.pubsub.is_empty(),
+                prefixes: self.tracking.own_prefixes(),
+            };
+            (interest, self.pubsub.wanted_channels())
         })
     }
 

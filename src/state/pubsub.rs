@@ -4,10 +4,12 @@
 //! Publishing takes only a read lock, so it may be done while partitions are held: the events of one key are
 //! sent in the order they happened.
 
+mod channels;
 pub mod remote_subscribers;
 pub mod tracking;
 
 use super::clients::{ClientShared, Mail, client_flag};
+use super::keyspace::partition::PartitionSet;
 use crate::store::hasher::hash;
 use crate::text::glob::glob_match;
 use hashbrown::HashMap;
@@ -40,6 +42,7 @@ pub struct PubSub {
     count: AtomicUsize,
     /// The number of subscriptions that may receive keyspace events.
     for_events: AtomicUsize,
+    by_partition: channels::Channels,
     /// Locked while a message is sent, by channel: all receivers get the messages of a channel in the same order.
     sending: [Mutex<()>; 32],
 }
@@ -101,6 +104,7 @@ impl PubSub {
             Kind::Pattern => self.patterns.write().entry(name.into()).or_default().push(client),
         }
         self.count.fetch_add(1, Ordering::Relaxed);
+        self.by_partition.add(kind, name);
         self.for_events.fetch_add(usize::from(hears_events(kind, name)), Ordering::Relaxed);
     }
 
@@ -126,7 +130,18 @@ impl PubSub {
             }
         }
         self.count.fetch_sub(1, Ordering::Relaxed);
+        self.by_partition.remove(kind, name);
         self.for_events.fetch_sub(usize::from(hears_events(kind, name)), Ordering::Relaxed);
+    }
+
+    /// The partitions of the channels whose messages this node wants: see `pubsub/channels.rs`.
+    pub(crate) fn wanted_channels(&self) -> PartitionSet {
+        self.by_partition.wanted()
+    }
+
+    /// Call this once a second. Returns whether fewer channels may be wanted now.
+    pub(crate) fn age(&self) -> bool {
+        self.by_partition.age()
     }
 
     /// Whether any subscription may receive keyspace events.

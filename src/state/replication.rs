@@ -37,6 +37,9 @@ use std::sync::{Arc, Weak};
 /// acknowledged at once.
 const FAR_BEHIND: u64 = 16 * 1024;
 
+/// For how many changed keys a partition keeps room between two commands.
+const MAX_KEPT_CHANGES: usize = 4;
+
 /// A node's role for a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
@@ -192,6 +195,22 @@ impl Replication {
     /// Takes the keys that changed since the last call.
     pub fn take_changed(&mut self) -> Vec<DbKey> {
         each_once(std::mem::take(&mut self.changed))
+    }
+
+    /// Forgets the keys that changed, as the replicas are told of them otherwise.
+    pub(crate) fn forget_changed(&mut self) {
+        self.changed.clear();
+        self.changed.shrink_to(MAX_KEPT_CHANGES);
+    }
+
+    /// Calls `tell` with each key that changed, and forgets them.
+    #[inline]
+    pub(crate) fn drain_changed(&mut self, mut tell: impl FnMut(&mut Replication, usize, &[u8])) {
+        let changed = self.take_changed();
+        changed.iter().for_each(|(db, key)| tell(self, *db, key));
+        debug_assert!(self.changed.is_empty(), "telling of a change changes nothing");
+        self.changed = changed;
+        self.forget_changed();
     }
 
     /// The keys that changed since [`Replication::take_changed`], some of them more than once.

@@ -8,6 +8,7 @@
 use crate::config::id;
 use crate::memory::{self, Heap, Occupancy};
 use crate::process;
+use crate::process::until_due;
 use crate::state::State;
 use crate::store::db::Visit;
 use crate::store::defrag::Mover;
@@ -61,7 +62,7 @@ pub(crate) async fn run(state: Arc<State>, role: Role) {
     let (mut surveyed, mut surveyed_at) = (Look::default(), Instant::now());
     let mut is_freeing = false;
     loop {
-        sleep(if is_freeing { FREEING_INTERVAL } else { LOOK_INTERVAL }).await;
+        sleep(if is_freeing { FREEING_INTERVAL } else { until_due(LOOK_INTERVAL) }).await;
         let look = this.look();
         is_freeing = role == Role::Worker && look.used + (16 << 10) < previous.used;
         previous = look;

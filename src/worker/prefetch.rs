@@ -201,7 +201,7 @@ impl<'a> Ahead<'a> {
     }
 }
 
-/// The keys of requests that are about to run one after the other, for another node.
+/// The keys of changes that are about to be applied one after the other, for another node.
 #[derive(Default)]
 pub struct Expected {
     requests: Vec<Found>,
@@ -216,30 +216,6 @@ impl Expected {
     pub fn add(&mut self, state: &State, key: Option<(usize, &[u8])>) {
         let (db, key) = key.filter(|(db, _)| *db < state.keyspace.databases()).unzip();
         self.requests.push(Found::of_key(db.unwrap_or_default(), key));
-    }
-
-    /// Adds a forwarded request with this `payload` for database `db`, and what was `found` in it. The payload must stay
-    /// where it is until the next [`Expected::clear`].
-    #[inline]
-    pub(crate) fn add_request(&mut self, state: &State, payload: &[u8], db: usize, found: Prefetched) {
-        let (db, foreseen) = if db < state.keyspace.databases() { (db, found) } else { Default::default() };
-        self.requests.push(Found { at: payload.as_ptr().addr(), foreseen, ..Found::of_key(db, None) });
-    }
-
-    /// [`Expected::begin_next`] for the request with this `payload`, if that is the next. Returns what is known of it.
-    #[inline]
-    pub(crate) fn begin_request(&mut self, state: &State, payload: &[u8]) -> Prefetched {
-        if self.requests.get(self.begun).is_none_or(|next| next.at != payload.as_ptr().addr()) {
-            return Prefetched::default();
-        }
-        self.begin_next(state);
-        self.requests[self.begun - 1].foreseen
-    }
-
-    /// Forgets all requests.
-    pub(crate) fn clear(&mut self) {
-        self.requests.clear();
-        (self.begun, self.fetched) = (0, 0);
     }
 
     /// Call this before each request runs. It prefetches only for the next few: the processor would forget the
@@ -257,18 +233,6 @@ impl Expected {
         }
         self.begun = self.fetched.min(self.begun + 1);
     }
-}
-
-/// The row and the first key of the RESP request at the start of `bytes`; `None` unless it is [`plain`] and
-/// has few arguments.
-#[inline]
-pub(crate) fn peek_resp(bytes: &[u8]) -> Option<(Option<&'static table::Row>, Option<&[u8]>)> {
-    let mut spans = [Span::default(); 8];
-    let (count, _) = plain(bytes, 0, &mut spans)?;
-    let args = Args::new(bytes, &spans[..count]);
-    let row = table::find(args).ok();
-    let key = first_key(row, args);
-    Some((row, key.map(|key| &bytes[spans[key].start..][..spans[key].len])))
 }
 
 /// The position of the first key of a request, if it is valid and has one.
@@ -452,7 +416,10 @@ mod tests {
             ("UNKNOWN a", None),
         ] {
             let wire = shoal_testkit::resp::encode(&line.split(' ').collect::<Vec<_>>());
-            assert_eq!(peek_resp(&wire).and_then(|(_, key)| key), key.map(str::as_bytes), "{line}");
+            let (bytes, inputs) = inputs(&[&wire]);
+            let mut ahead = Ahead::new(&bytes, &inputs);
+            let Next { args, foreseen, .. } = ahead.next(&state(), 0, 0).expect("it is plain");
+            assert_eq!(first_key(foreseen.row, args).map(|at| &args[at]), key.map(str::as_bytes), "{line}");
         }
     }
 

@@ -84,7 +84,9 @@ fn call_unconfirmed(context: &mut RequestContext, request: &Next, raw: &[u8]) ->
         }
     }
     let before = Before::command(context, request.args);
+    context.client.request.len = request.foreseen.row.map(|_| raw.len());
     let flow = engine::call(context, request.args, request.foreseen);
+    context.client.request.len = None;
     before.ran_command(context, request.foreseen.row, request.args, raw);
     flow
 }

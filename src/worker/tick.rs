@@ -4,6 +4,7 @@ use super::Worker;
 use crate::command::memcache;
 use crate::config::id;
 use crate::memory::Collector;
+use crate::process::{until_due, uptime_ns};
 use crate::state::State;
 use crate::state::clients::limits;
 use crate::state::keyspace::evict::{self, Room, Scope};
@@ -32,12 +33,13 @@ const CALM_TICKS: u64 = 3 * TICKS_PER_SECOND;
 
 /// Runs the housekeeping of `worker`, one of `workers`, for ever.
 pub async fn run(worker: Rc<Worker>, workers: usize) {
-    let mut interval = tokio::time::interval(Duration::from_millis(1000 / TICKS_PER_SECOND));
     let (mut ticks, mut memory) = (0u64, Collector::default());
     let mut map_version = 0;
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut is_first = true;
     loop {
-        interval.tick().await;
+        if !std::mem::take(&mut is_first) {
+            tokio::time::sleep(until_due(Duration::from_millis(1000 / TICKS_PER_SECOND))).await;
+        }
         let (state, began) = (&worker.state, Instant::now());
         let resting = state.housekeeping_paused_by.load(Ordering::Relaxed) != 0;
         memcache::flush_due(state, worker.stats());
@@ -54,6 +56,9 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
                 if std::mem::replace(&mut map_version, version) == version {
                     state.end_allowances();
                 }
+            }
+            if ticks.is_multiple_of(TICKS_PER_SECOND) && state.pubsub.age() {
+                state.note_interest();
             }
             if !resting && ticks.is_multiple_of(TICKS_PER_SECOND) {
                 limits::sweep(state, worker.stats(), unix_ms());
@@ -138,25 +143,26 @@ fn take_figures(state: &State) {
 /// Removes due keys in the partitions of `worker`, pausing regularly so that nothing else waits long. Returns
 /// the time spent.
 async fn expire(worker: &Worker, workers: usize) -> Duration {
-    let (mut worked, mut turn) = (Duration::ZERO, Duration::ZERO);
+    let (mut worked, mut began_ns, mut now_ms) = (Duration::ZERO, uptime_ns(), unix_ms());
+    let since = |began_ns| Duration::from_nanos(uptime_ns() - began_ns);
     for partition in (worker.index..PARTITIONS).step_by(workers) {
         let mut more = true;
         while more {
-            let began = Instant::now();
-            more = expire_some(worker, partition as u8);
-            turn += began.elapsed();
+            more = expire_some(worker, partition as u8, now_ms);
+            let turn = since(began_ns);
             if more || turn >= TURN_TIMEOUT {
-                worked += std::mem::take(&mut turn);
+                worked += turn;
                 tokio::task::yield_now().await;
+                (began_ns, now_ms) = (uptime_ns(), unix_ms());
             }
         }
     }
-    worked + turn
+    worked + since(began_ns)
 }
 
-/// Removes some due keys of a partition; returns whether there are more.
-fn expire_some(worker: &Worker, partition: u8) -> bool {
-    let mut expiry = Expiry::new(&worker.state, worker.stats(), unix_ms());
+/// Removes some keys of a partition that are due at `now_ms`; returns whether there are more.
+fn expire_some(worker: &Worker, partition: u8, now_ms: i64) -> bool {
+    let mut expiry = Expiry::new(&worker.state, worker.stats(), now_ms);
     // Leave a locked partition for the next tick.
     let Some(mut guard) = worker.state.keyspace.try_enter(partition) else { return false };
     let more = expiry.remove_due(partition, &mut guard, LOOKS);

@@ -3,6 +3,7 @@
 mod admin_port;
 mod admission;
 mod append_log;
+mod batches;
 mod caches;
 mod cluster;
 mod cluster_admin;

@@ -165,8 +165,9 @@ impl ExactSizeIterator for ArgsIter<'_> {}
 impl FusedIterator for ArgsIter<'_> {}
 
 /// Arguments that own their bytes, in two allocations regardless of their number.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, Eq)]
 pub struct OwnedArgs {
+    /// The arguments one after the other, or the whole request as it came. Only then does the first not begin at 0.
     bytes: Vec<u8>,
     spans: Vec<Span>,
 }
@@ -193,6 +194,39 @@ impl OwnedArgs {
         self.spans.push(Span { start, len: self.bytes.len().saturating_sub(start) });
     }
 
+    /// Replaces the arguments by a copy of `args`. If they were parsed from an array of bulk strings, `request_len` may give
+    /// the length of that request, which is then copied as a whole and [written](OwnedArgs::write_request) as it came.
+    #[inline]
+    pub fn assign(&mut self, args: Args<'_>, request_len: Option<usize>) {
+        self.clear();
+        let start = |len| (args.spans.last().map(|last| last.start + last.len + 2))?.checked_sub(len);
+        let Some((start, len)) = request_len.and_then(start).zip(request_len) else {
+            self.bytes.reserve_exact(args.spans.iter().map(|span| span.len).sum());
+            self.spans.reserve_exact(args.len());
+            return self.extend(args);
+        };
+        debug_assert_eq!(args.bytes[start], b'*', "the length is that of another request");
+        self.bytes.extend_from_slice(&args.bytes[start..][..len]);
+        self.spans.extend(args.spans.iter().map(|span| Span { start: span.start - start, len: span.len }));
+    }
+
+    /// Appends the arguments to `out` as a request: an array of bulk strings.
+    #[inline]
+    pub fn write_request(&self, out: &mut Vec<u8>) {
+        match (self.spans.first(), self.spans.last()) {
+            (Some(first), Some(last)) if first.start > 0 && last.start + last.len < self.bytes.len() => {
+                out.extend_from_slice(&self.bytes)
+            }
+            _ => self.as_args().write_request(out),
+        }
+    }
+
+    /// Makes room for `count` further arguments of `bytes` bytes altogether.
+    pub fn reserve(&mut self, count: usize, bytes: usize) {
+        self.spans.reserve(count);
+        self.bytes.reserve(bytes);
+    }
+
     /// Removes all arguments but keeps the memory.
     pub fn clear(&mut self) {
         self.bytes.clear();
@@ -208,6 +242,12 @@ impl OwnedArgs {
     /// Bytes allocated on the heap, including spare capacity.
     pub fn memory(&self) -> usize {
         self.bytes.capacity() + self.spans.capacity() * size_of::<Span>()
+    }
+}
+
+impl PartialEq for OwnedArgs {
+    fn eq(&self, other: &OwnedArgs) -> bool {
+        self.as_args() == other.as_args()
     }
 }
 
@@ -256,6 +296,24 @@ mod tests {
         assert_eq!(args.first(9), args);
         assert_eq!(OwnedArgs::from(args.from(2)).as_args(), args.from(2));
         assert_eq!(format!("{args:?}"), r#"["SET", "key", "", "v\\r\\n"]"#);
+    }
+
+    #[test]
+    fn a_copy_is_written_as_its_request_came_until_it_is_changed() {
+        let wire = b"junk*2\r\n$03\r\nGET\r\n$1\r\nk\r\nmore";
+        let spans = [Span { start: 13, len: 3 }, Span { start: 22, len: 1 }];
+        let (args, mut owned) = (Args::new(wire, &spans), OwnedArgs::from_iter(["old"]));
+        let written = |owned: &OwnedArgs| {
+            let mut out = Vec::new();
+            owned.write_request(&mut out);
+            out
+        };
+        owned.assign(args, None);
+        assert_eq!(written(&owned), b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
+        owned.assign(args, Some(21));
+        assert_eq!((written(&owned), &owned), (wire[4..25].to_vec(), &OwnedArgs::from(args)));
+        owned.push(b"");
+        assert_eq!(written(&owned), b"*3\r\n$3\r\nGET\r\n$1\r\nk\r\n$0\r\n\r\n");
     }
 
     #[test]

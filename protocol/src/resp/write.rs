@@ -393,6 +393,9 @@ impl Output {
     /// Inserts bytes at marks, which must be in ascending order and made since the last
     /// [`advance`](Self::advance).
     pub fn splice(&mut self, inserts: &[(Mark, impl AsRef<[u8]>)]) {
+        if inserts.first().is_none_or(|(first, _)| *first == self.mark()) {
+            return inserts.iter().for_each(|(_, bytes)| self.raw(bytes.as_ref()));
+        }
         let more: usize = inserts.iter().map(|(_, bytes)| bytes.as_ref().len()).sum();
         let new = buffer(self.buf.len() + more);
         let old = std::mem::replace(&mut self.buf, new);

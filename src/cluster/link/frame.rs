@@ -38,6 +38,8 @@ pub(super) const PONG: u8 = 0xf1;
 pub(super) const RECEIVED: u8 = 0xf2;
 /// A part of the large frame with the number `id`: see [`parts`](super::parts).
 pub(super) const PART: u8 = 0xf3;
+/// Requests that share a header of `id` bytes: see [`bundle`](super::bundle).
+pub(super) const BUNDLE: u8 = 0xf4;
 /// The outcome of the request `id` is unknown, and will stay so.
 pub(super) const LOST: u8 = 0xfd;
 /// The request `id` was refused; the payload says why.
@@ -86,6 +88,7 @@ pub fn limit(kind: u8) -> usize {
 }
 
 /// Appends a frame whose payload `fill` appends. If the frame is too large, nothing is appended.
+#[inline]
 pub fn append(out: &mut Vec<u8>, kind: u8, id: u64, fill: impl FnOnce(&mut Vec<u8>)) -> Result<(), TooLarge> {
     let start = out.len();
     aside(|| {
@@ -97,16 +100,24 @@ pub fn append(out: &mut Vec<u8>, kind: u8, id: u64, fill: impl FnOnce(&mut Vec<u
         out.truncate(start);
         return Err(TooLarge { kind, length });
     }
-    out[start..start + 8].copy_from_slice(&(length as u64).to_le_bytes());
+    set_length(out, start);
     Ok(())
+}
+
+/// Has the frame that begins at `start` end where `out` does.
+#[inline]
+pub(super) fn set_length(out: &mut [u8], start: usize) {
+    let length = (out.len() - start - HEADER) as u64;
+    out[start..start + 8].copy_from_slice(&length.to_le_bytes());
 }
 
 /// Appends the header of a frame whose payload has `length` bytes.
 #[inline]
 pub(super) fn append_header(out: &mut Vec<u8>, length: usize, kind: u8, id: u64) {
-    out.extend_from_slice(&(length as u64).to_le_bytes());
-    out.push(kind);
-    out.extend_from_slice(&id.to_le_bytes());
+    let mut header = [kind; HEADER];
+    header[..8].copy_from_slice(&(length as u64).to_le_bytes());
+    header[9..].copy_from_slice(&id.to_le_bytes());
+    out.extend_from_slice(&header);
 }
 
 /// Takes the first frame off `input`; returns `None` while it is incomplete, after reserving space for the

@@ -8,14 +8,15 @@
 //! accepted. So when the link ends, a request has either certainly not been sent ([`CallError::NotSent`]), or
 //! its outcome is unknown.
 //!
-//! Invariant: exactly one [`Reply`] owns a slot, and returns it when dropped; an id is never reused, so a
+//! Invariant: exactly one [`Reply`] owns a slot, and returns it once it has the answer or is dropped; an id is never reused, so a
 //! late answer is ignored.
 
+use super::bundle;
 use super::frame::{self, FIRST_OWN_KIND, LOST, REFUSAL, REPLY, TooLarge};
 use super::parts::{LARGE_BYTES, Outgoing, PART_BYTES};
 use super::{LinkError, Peer};
 use bytes::{Buf, BufMut, Bytes};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -100,6 +101,7 @@ pub(super) struct Shared {
 struct State {
     /// Frames that the link's task has not fetched yet.
     out: Vec<u8>,
+    bundle: bundle::Open,
     /// Frames that are sent in parts, one with each fetch, and how many of them are answers.
     large: Outgoing,
     large_answers: usize,
@@ -135,13 +137,16 @@ enum Answer {
 /// The answer to a request. Dropping it discards the answer, but the request is still carried out.
 pub struct Reply {
     shared: Arc<Shared>,
-    slot: u32,
+    /// Its slot, until it has taken the answer from there.
+    slot: Option<u32>,
+    answer: Option<Result<Bytes, CallError>>,
 }
 
 impl Sender {
     pub(super) fn new(peer: Peer, limits: Limits) -> Sender {
         let state = State {
             out: Vec::new(),
+            bundle: bundle::Open::default(),
             large: Outgoing::default(),
             large_answers: 0,
             appended: 0,
@@ -184,6 +189,23 @@ impl Sender {
         self.begin_request(kind, size, |state, id| Ok((state.append(kind, id, fill)?, state.appended)))
     }
 
+    /// Queues a request like [`Sender::try_request_with`], in one bundle with those before it that have the same `head`. The
+    /// request must not be large, and the peer must know bundles.
+    #[inline]
+    pub(crate) fn try_request_bundled(
+        &self,
+        head: [&[u8]; 2],
+        size: usize,
+        fill: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<Reply, CallError> {
+        self.begin_request(0, size, |state, id| {
+            let before = state.out.len();
+            state.bundle.append(&mut state.out, head, id, fill);
+            state.appended += (state.out.len() - before) as u64;
+            Ok((state.task.take(), state.appended))
+        })
+    }
+
     /// Queues a request like [`Sender::try_request`]. A large one is sent in parts, and later
     /// frames may overtake it.
     pub(crate) fn try_request_in_parts(&self, kind: u8, payload: Bytes) -> Result<Reply, CallError> {
@@ -220,7 +242,7 @@ impl Sender {
         }
         drop(state);
         wake_up(wake);
-        Ok(Reply { shared: Arc::clone(&self.shared), slot })
+        Ok(Reply { shared: Arc::clone(&self.shared), slot: Some(slot), answer: None })
     }
 
     /// Sends a request, waiting for space in the queue if necessary, and returns the answer.
@@ -363,6 +385,7 @@ impl State {
         id: u64,
         fill: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Option<Waker>, CallError> {
+        self.bundle.close();
         let before = self.out.len();
         frame::append(&mut self.out, kind, id, fill).map_err(CallError::TooLarge)?;
         self.appended += (self.out.len() - before) as u64;
@@ -395,6 +418,7 @@ impl State {
 }
 
 impl Shared {
+    #[inline]
     fn check_room(&self, state: &State, size: usize, request: bool) -> Result<(), CallError> {
         if let Some(why) = &state.closed {
             return Err(CallError::NotSent(Arc::clone(why)));
@@ -404,6 +428,22 @@ impl Shared {
         let full = backlog > self.limits.queue / 2 && backlog + size > self.limits.queue;
         let taken = state.slots.len() - state.free.len();
         if full || (request && taken >= self.limits.in_flight) { Err(CallError::Full) } else { Ok(()) }
+    }
+
+    /// Frees a slot, and returns its answer if that has come.
+    #[inline]
+    fn give_back(&self, mut state: MutexGuard<'_, State>, number: u32) -> Option<Result<Bytes, CallError>> {
+        let slot = &mut state.slots[number as usize];
+        slot.generation = slot.generation.wrapping_add(1);
+        let answer = std::mem::replace(&mut slot.answer, Answer::Free);
+        state.free.push(number);
+        let call = state.starved && state.backlog() <= self.limits.queue / 2;
+        state.starved &= !call;
+        drop(state);
+        if call {
+            self.room.notify_waiters();
+        }
+        if let Answer::Here(answer) = answer { Some(answer) } else { None }
     }
 
     pub(super) fn limits(&self) -> &Limits {
@@ -422,6 +462,7 @@ impl Shared {
         if let Some(why) = &state.closed {
             return Err(Arc::clone(why));
         }
+        state.bundle.close();
         let has_part = !state.large.is_empty();
         if has_part {
             state.append_part();
@@ -459,6 +500,7 @@ impl Shared {
     }
 
     /// Delivers an answer to the task that awaits it.
+    #[inline]
     pub(super) fn complete(&self, id: u64, answer: Result<Bytes, CallError>) {
         let mut state = self.state.lock();
         let Some(slot) = state.awaiting(id) else { return };
@@ -491,14 +533,14 @@ impl Shared {
         }
         let why = Arc::new(why);
         state.closed = Some(Arc::clone(&why));
-        (state.out, state.large) = Default::default();
+        (state.out, state.bundle, state.large) = Default::default();
         let written = state.written;
         let mut wakers = Vec::from_iter(state.task.take());
         for slot in &mut state.slots {
             if let Answer::Awaited(waker) = &mut slot.answer {
                 wakers.extend(waker.take());
                 let why = Arc::clone(&why);
-                // An incomplete frame counts as not sent: the peer waits for the rest of it.
+                // An incomplete request counts as not sent: the peer waits for the rest of it.
                 let left = slot.end <= written;
                 slot.answer =
                     Answer::Here(Err(if left { CallError::Unknown(why) } else { CallError::NotSent(why) }));
@@ -519,44 +561,48 @@ pub(super) struct Fetched {
     pub(super) has_part: bool,
 }
 
+impl Reply {
+    /// Ready with the answer, which stays here.
+    #[inline]
+    pub(crate) fn poll_ref(&mut self, cx: &mut Context<'_>) -> Poll<&Result<Bytes, CallError>> {
+        if let Some(slot) = self.slot {
+            let mut state = self.shared.state.lock();
+            if let Answer::Awaited(waker) = &mut state.slots[slot as usize].answer {
+                if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+                    *waker = Some(cx.waker().clone());
+                }
+                return Poll::Pending;
+            }
+            (self.slot, self.answer) = (None, self.shared.give_back(state, slot));
+        }
+        Poll::Ready(self.answer.as_ref().expect("a reply is not polled once its answer was taken"))
+    }
+
+    /// Takes the answer that [`Reply::poll_ref`] has shown, unless that is an error. Do not poll this reply afterwards.
+    #[inline]
+    pub(crate) fn take(&mut self) -> Option<Bytes> {
+        self.answer.take_if(|answer| answer.is_ok())?.ok()
+    }
+}
+
 impl Future for Reply {
     type Output = Result<Bytes, CallError>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut state = self.shared.state.lock();
-        let slot = &mut state.slots[self.slot as usize];
-        match &mut slot.answer {
-            Answer::Awaited(waker) => {
-                if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
-                    *waker = Some(cx.waker().clone());
-                }
-                Poll::Pending
-            }
-            Answer::Here(answer) => Poll::Ready(answer.clone()),
-            Answer::Free => unreachable!("a slot is given back when its reply is dropped"),
-        }
+        self.get_mut().poll_ref(cx).map(Clone::clone)
     }
 }
 
 impl Drop for Reply {
+    #[inline]
     fn drop(&mut self) {
-        let mut state = self.shared.state.lock();
-        let slot = &mut state.slots[self.slot as usize];
-        slot.generation = slot.generation.wrapping_add(1);
-        let answer = std::mem::replace(&mut slot.answer, Answer::Free);
-        state.free.push(self.slot);
-        let call = state.starved && state.backlog() <= self.shared.limits.queue / 2;
-        if call {
-            state.starved = false;
-        }
-        drop(state);
-        drop(answer);
-        if call {
-            self.shared.room.notify_waiters();
+        if let Some(slot) = self.slot {
+            self.shared.give_back(self.shared.state.lock(), slot);
         }
     }
 }
 
+#[inline]
 fn wake_up(waker: Option<Waker>) {
     if let Some(waker) = waker {
         waker.wake();

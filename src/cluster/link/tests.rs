@@ -120,6 +120,59 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[test]
+fn nothing_is_written_during_a_turn() {
+    run(async {
+        let (m, turn) = (meet(Limits::default()).await, WorkerTurn::begin());
+        let mut replies = Vec::new();
+        for sent in 1..=3 {
+            replies.push(m.client.try_request(ECHO, b"text").unwrap());
+            yield_now().await;
+            assert!(m.client.backlog() >= sent * (frame::HEADER + 4));
+        }
+        drop(turn);
+        for reply in replies {
+            assert_eq!(reply.await.unwrap(), "text");
+        }
+    });
+}
+
+/// Echoes one request of a bundle at a time, after its header.
+struct OneByOne;
+
+impl Handler for OneByOne {
+    fn handle(&mut self, sender: &Sender, frame: Frame) {
+        sender.reply(frame.id, &frame.payload);
+    }
+
+    fn handle_bundle(&mut self, sender: &Sender, bundle: &mut Bundle) {
+        let (id, at) = bundle.requests().next().unwrap();
+        sender.reply(id, &[bundle.head(), &bundle.bytes()[at.clone()]].concat().repeat(1000));
+        bundle.pass(at.end);
+    }
+}
+
+#[test]
+fn bundled_requests_are_all_answered_although_their_answers_fill_the_queue() {
+    run(async {
+        let (client, server) = pair(Limits { queue: 100_000, ..Limits::default() }).await;
+        let sender = client.sender();
+        spawn_local(client.run(|_, _| {}));
+        spawn_local(server.run_with(OneByOne));
+        let ask = |n: usize| match n % 100 {
+            99 => (sender.try_request(ECHO, b"between"), "between".to_string()),
+            _ => {
+                let reply =
+                    sender.try_request_bundled([b"he", b"ad"], 8, |out| out.extend(n.to_string().bytes()));
+                (reply, format!("head{n}").repeat(1000))
+            }
+        };
+        for (reply, expected) in (0..500).map(ask).collect::<Vec<_>>() {
+            assert_eq!(reply.unwrap().await.unwrap(), expected);
+        }
+    });
+}
+
+#[test]
 fn requests_are_answered_in_any_order() {
     run(async {
         let m = meet(Limits::default()).await;

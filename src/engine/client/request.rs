@@ -30,6 +30,9 @@ pub struct InFlight {
     pub(crate) fetches: Fetches,
     /// What CLIENT LIST, KILL and UNBLOCK have left to be done before their replies may be sent.
     pub(crate) other_clients: Option<Box<OtherClients>>,
+    /// Its length, if it has come as a plain array of bulk strings and may be forwarded as it is. Whoever has it placed with other
+    /// arguments than those that were parsed must clear this.
+    pub(crate) len: Option<usize>,
     /// What is known of its first key, if it is of memcached.
     pub(crate) located: Option<Located>,
     /// Whether it reads this node's copies.

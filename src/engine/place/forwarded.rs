@@ -11,12 +11,49 @@ use crate::state::acl::User;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::pubsub::tracking::Tracker;
 use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How many bytes of answers a connection may wait for at once, judging by earlier ones.
 const MAX_ASKED_BYTES: usize = 16 << 20;
+
+/// How many copies of requests a thread keeps the memory of, and up to which size.
+const MAX_SPARES: usize = 1024;
+const MAX_SPARE_BYTES: usize = 2 << 10;
+
+thread_local! {
+    /// The memory of requests that were answered, for the next ones.
+    static SPARES: RefCell<Vec<OwnedArgs>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Frees the memory that this thread keeps for further requests.
+pub(crate) fn free_spares() {
+    SPARES.take();
+}
+
+/// A copy of `args` to be forwarded: see [`OwnedArgs::assign`].
+#[inline]
+pub(crate) fn copy(args: Args, request_len: Option<usize>) -> OwnedArgs {
+    let mut copy = SPARES.try_with(|spares| spares.borrow_mut().pop()).ok().flatten().unwrap_or_default();
+    copy.assign(args, request_len);
+    copy
+}
+
+/// Takes the memory of `answered` requests, and keeps it until [`free_spares`].
+pub(crate) fn recycle(answered: &mut [Forwarded]) {
+    SPARES.with_borrow_mut(|spares| {
+        for part in answered.iter_mut().flat_map(|request| &mut *request.parts) {
+            if let [only] = &mut *part.requests
+                && only.memory() <= MAX_SPARE_BYTES
+                && spares.len() < MAX_SPARES
+            {
+                spares.push(std::mem::take(only));
+            }
+        }
+    });
+}
 
 /// The requests of a connection's batch that are answered elsewhere.
 pub struct Pipeline {
@@ -45,6 +82,13 @@ impl Default for Pipeline {
 }
 
 impl Pipeline {
+    /// Takes the forwarded requests, to have them answered.
+    #[inline]
+    pub(crate) fn take(&mut self) -> Vec<Forwarded> {
+        (self.is_owed, self.waves) = Default::default();
+        std::mem::take(&mut self.forwarded)
+    }
+
     /// Whether the answers to so many `requests` are likely to take all the memory that they may.
     pub(super) fn is_filled_by(&self, requests: usize) -> bool {
         requests * self.answer_bytes > MAX_ASKED_BYTES
@@ -79,6 +123,7 @@ pub struct Forwarded {
 
 impl Forwarded {
     /// A request of the first wave that is answered and counted.
+    #[inline]
     pub(crate) fn new(
         mark: Mark,
         db: usize,
@@ -119,6 +164,7 @@ pub struct Requester {
 }
 
 impl Requester {
+    #[inline]
     pub(in crate::engine) fn of(client: &Client) -> Requester {
         let tracked = client.tracking.as_ref().filter(|tracked| tracked.is_wanted());
         Requester {
@@ -205,14 +251,17 @@ pub fn by_primary(all: PartitionSet, map: &Metadata) -> BTreeMap<Option<NodeId>,
 impl Part {
     /// A part with a single request.
     pub fn new(target: Target, command: &Command, args: Args) -> Part {
+        Part::of_command(target, command, copy(args, None))
+    }
+
+    /// A part with a single `request` of `command`.
+    #[inline]
+    pub(super) fn of_command(target: Target, command: &Command, request: OwnedArgs) -> Part {
+        let blocks = command.flags.has(flag::BLOCKING);
         Part {
             target,
-            requests: smallvec![OwnedArgs::from(args)],
-            form: if command.flags.has(flag::BLOCKING) {
-                Form::Blocking(fastrand::u64(..))
-            } else {
-                Form::Single
-            },
+            requests: SmallVec::from_buf([request]),
+            form: if blocks { Form::Blocking(fastrand::u64(..)) } else { Form::Single },
             is_repeatable: !command.may_change() || command.is(Fact::Sliced),
             is_recorded: false,
             places: Vec::new(),

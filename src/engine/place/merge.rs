@@ -5,6 +5,7 @@ use crate::engine::scan;
 use crate::engine::table::command::Merge;
 use crate::memory;
 use crate::state::keyspace::partition::PARTITIONS;
+use crate::text::number::parse_i64;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::{OwnedFrame, Resp2Frame};
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
@@ -38,31 +39,33 @@ fn combine(how: Merge, parts: &[&[usize]], proto: Proto, mut answers: Vec<Vec<u8
             return answers.pop().unwrap_or_default();
         }
         Merge::Success => return success(answers),
-        Merge::Same => None,
-        Merge::Sum => Some(|out, _, frames| out.int(frames.iter().filter_map(as_int).sum())),
+        Merge::Same | Merge::Places => None,
+        Merge::Sum => Some(|out, frames| out.int(frames.iter().filter_map(as_int).sum())),
         Merge::Random => Some(random),
         Merge::Concat => Some(concat),
         Merge::Union => Some(union),
-        Merge::Greatest => Some(|out, _, frames| by_place(out, frames, |numbers| numbers.max().unwrap_or(0))),
-        Merge::Counts => Some(|out, _, frames| by_place(out, frames, |numbers| numbers.sum())),
+        Merge::Greatest => Some(|out, frames| by_place(out, frames, |numbers| numbers.max().unwrap_or(0))),
+        Merge::Counts => Some(|out, frames| by_place(out, frames, |numbers| numbers.sum())),
         Merge::Figures => Some(figures),
-        Merge::Places => Some(places),
     };
     if let Some(error) = take_error(&mut answers) {
         return error;
+    }
+    if how == Merge::Places {
+        return places(parts, proto, &answers);
     }
     let Some(merge_frames) = merge_frames else { return answers.pop().unwrap_or_default() };
     let frames: Vec<OwnedFrame> =
         answers.iter().filter_map(|answer| Some(decode_reply(answer).ok()??.0)).collect();
     let mut out = Output::new(proto);
-    merge_frames(&mut out, parts, &frames);
+    merge_frames(&mut out, &frames);
     out.take_bytes()
 }
 
-/// Writes the reply that the decoded answers make, given the places of their keys.
-type MergeFrames = fn(&mut Output, &[&[usize]], &[OwnedFrame]);
+/// Writes the reply that the decoded answers make.
+type MergeFrames = fn(&mut Output, &[OwnedFrame]);
 
-fn random(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
+fn random(out: &mut Output, frames: &[OwnedFrame]) {
     let some: Vec<&[u8]> = frames.iter().filter_map(OwnedFrame::as_bytes).collect();
     match fastrand::choice(some) {
         Some(bytes) => out.bulk(bytes),
@@ -70,7 +73,7 @@ fn random(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
     }
 }
 
-fn concat(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
+fn concat(out: &mut Output, frames: &[OwnedFrame]) {
     let all: Vec<&OwnedFrame> = frames.iter().flat_map(elements).collect();
     out.array(all.len());
     all.into_iter().for_each(|element| copy(out, element));
@@ -88,7 +91,7 @@ fn copy(out: &mut Output, frame: &OwnedFrame) {
     }
 }
 
-fn union(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
+fn union(out: &mut Output, frames: &[OwnedFrame]) {
     let mut all: Vec<&[u8]> = frames.iter().flat_map(elements).filter_map(OwnedFrame::as_bytes).collect();
     all.sort_unstable();
     all.dedup();
@@ -110,7 +113,7 @@ fn by_place(out: &mut Output, frames: &[OwnedFrame], combine: fn(&mut dyn Iterat
     }
 }
 
-fn figures(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
+fn figures(out: &mut Output, frames: &[OwnedFrame]) {
     let first = frames.first().map_or(&[][..], elements);
     out.map(first.len() / 2);
     for (at, pair) in first.chunks_exact(2).enumerate() {
@@ -124,16 +127,31 @@ fn figures(out: &mut Output, _: &[&[usize]], frames: &[OwnedFrame]) {
     }
 }
 
-fn places(out: &mut Output, parts: &[&[usize]], frames: &[OwnedFrame]) {
-    let count = parts.iter().map(|part| part.len()).sum();
-    let mut places: Vec<Option<&OwnedFrame>> = vec![None; count];
-    for (part, frame) in parts.iter().zip(frames) {
-        for (place, element) in part.iter().zip(elements(frame)) {
-            places[*place] = Some(element);
+/// Puts the elements of the `answers`, which are arrays of strings, at the places of their keys. They are copied as they are.
+fn places(parts: &[&[usize]], proto: Proto, answers: &[Vec<u8>]) -> Vec<u8> {
+    let null: &[u8] = if proto == Proto::Resp3 { b"_\r\n" } else { b"$-1\r\n" };
+    let mut places = vec![null; parts.iter().map(|part| part.len()).sum()];
+    for (part, answer) in parts.iter().zip(answers) {
+        let mut rest = line(answer).map_or(&[][..], |(_, start)| &answer[start..]);
+        for place in *part {
+            let Some((len, start)) = line(rest) else { break };
+            let end = len.map_or(start, |len| len.saturating_add(start + 2));
+            let Some((element, after)) = rest.split_at_checked(end) else { break };
+            (places[*place], rest) = (if len.is_some() { element } else { null }, after);
         }
     }
-    out.array(count);
-    places.into_iter().for_each(|element| bulk(out, element));
+    let mut digits = itoa::Buffer::new();
+    let head = [b"*", digits.format(places.len()).as_bytes(), b"\r\n"];
+    let mut reply = Vec::with_capacity(head.iter().chain(&places).map(|piece| piece.len()).sum());
+    head.iter().chain(&places).for_each(|piece| reply.extend_from_slice(piece));
+    reply
+}
+
+/// The number in the line at the start of `bytes`, unless it is negative, and the length of that line.
+#[inline]
+fn line(bytes: &[u8]) -> Option<(Option<usize>, usize)> {
+    let end = bytes.iter().position(|byte| *byte == b'\r')?;
+    Some((usize::try_from(parse_i64(bytes.get(1..end)?)?).ok(), bytes.len().min(end + 2)))
 }
 
 /// The first answer that is no error; else the first error other than NOTBUSY and NOSCRIPT.
@@ -202,5 +220,19 @@ fn bulk(out: &mut Output, frame: Option<&OwnedFrame>) {
     match frame.and_then(OwnedFrame::as_bytes) {
         Some(bytes) => out.bulk(bytes),
         None => out.null(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strings_keep_their_bytes_and_get_their_places() {
+        let answers =
+            [&b"*3\r\n$4\r\n\r\n$1\r\n$-1\r\n$0\r\n\r\n"[..], b"*1\r\n$1\r\nb\r\n"].map(<[u8]>::to_vec);
+        let merged = |proto| merge(Merge::Places, &[&[0, 2, 3], &[1]], proto, answers.to_vec());
+        assert_eq!(merged(Proto::Resp2), b"*4\r\n$4\r\n\r\n$1\r\n$1\r\nb\r\n$-1\r\n$0\r\n\r\n");
+        assert_eq!(merged(Proto::Resp3), b"*4\r\n$4\r\n\r\n$1\r\n$1\r\nb\r\n_\r\n$0\r\n\r\n");
     }
 }

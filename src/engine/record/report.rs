@@ -3,6 +3,8 @@
 //!
 //! The request itself is counted once from its final answer, however many parts and attempts it took. So it is counted
 //! even if no report arrives.
+//!
+//! Most requests have nothing to report but their time, hits and misses. These are written as a *brief* report of fixed size.
 
 use super::{Cost, hot_keys};
 use crate::config::id;
@@ -25,6 +27,8 @@ const SLOW_US: u64 = 1000;
 const LARGE_BYTES: u64 = 1 << 20;
 /// An error is counted by its first word, if that is shorter than this.
 const CODE_BYTES: usize = 32;
+/// A report ends with the length of its events in four bytes. From this number on, they are the end of a brief report instead.
+const BRIEF: u32 = 0xffff_0000;
 /// A buffer of events above this size is freed once it is empty.
 const MAX_IDLE_BYTES: usize = 256;
 
@@ -85,6 +89,11 @@ pub(crate) struct Report {
     pub detail: Detail,
     /// Whether the request has turned into a distributed transaction, which counts itself.
     pub is_counted: bool,
+    /// Whether the node that gets it can read a brief one.
+    pub may_be_brief: bool,
+    /// For how many ns the request has run, and its hits and misses. The rest is in `events`.
+    nanos: u64,
+    found: [u64; 2],
     events: Vec<u8>,
 }
 
@@ -96,30 +105,61 @@ impl Report {
     }
 
     /// Begins the report on another request.
+    #[inline]
     pub(crate) fn begin(&mut self, detail: Detail) {
-        (self.detail, self.is_counted) = (detail, false);
-        self.events.clear();
-        self.events.shrink_to(MAX_IDLE_BYTES);
-    }
-
-    /// Adds the events of another report on the same request.
-    pub(crate) fn append(&mut self, other: &Report) {
-        self.events.extend_from_slice(&other.events);
-    }
-
-    /// Has the report, if one is wanted, appended to the answer for another node.
-    pub(crate) fn write(&self, mut append: impl FnMut(&[u8])) {
-        if self.is_on() {
-            let events = if u32::try_from(self.events.len()).is_ok() { &*self.events } else { &[] };
-            append(events);
-            append(&(events.len() as u32).to_le_bytes());
+        (self.detail, self.is_counted, self.may_be_brief) = (detail, false, false);
+        (self.nanos, self.found) = (0, [0; 2]);
+        if !self.events.is_empty() {
+            self.events.clear();
+            self.events.shrink_to(MAX_IDLE_BYTES);
         }
     }
 
-    /// Adds the events at the end of another node's `answer`; returns the length of the rest.
+    /// Adds another report on the same request.
+    pub(crate) fn append(&mut self, other: &Report) {
+        self.add_figures(other.nanos, other.found);
+        self.events.extend_from_slice(&other.events);
+    }
+
+    #[inline]
+    fn add_figures(&mut self, nanos: u64, found: [u64; 2]) {
+        self.took(nanos);
+        self.found = [self.found[0] + found[0], self.found[1] + found[1]];
+    }
+
+    /// Has the report, if one is wanted, appended to the answer for another node.
+    #[inline]
+    pub(crate) fn write(&self, mut append: impl FnMut(&[u8])) {
+        let [hits, misses] = self.found;
+        let fits = self.events.is_empty() && self.nanos < 1 << 32 && hits.max(misses) < 1 << 8;
+        if fits && self.may_be_brief && self.is_on() {
+            append(&((u64::from(BRIEF) | misses << 8 | hits) << 32 | self.nanos).to_le_bytes());
+        } else if self.is_on() {
+            self.write_events(&mut append);
+        }
+    }
+
+    fn write_events(&self, append: &mut dyn FnMut(&[u8])) {
+        let mut room = [0; 48];
+        let figures =
+            (Event::Took(self.nanos), Event::Counted(0, self.found[0]), Event::Counted(1, self.found[1]));
+        let figures = postcard::to_slice(&figures, &mut room).expect("there is room for three numbers");
+        let events = if self.events.len() + figures.len() < BRIEF as usize { &*self.events } else { &[] };
+        append(events);
+        append(figures);
+        append(&((events.len() + figures.len()) as u32).to_le_bytes());
+    }
+
+    /// Adds the report at the end of another node's `answer`; returns the length of the rest.
+    #[inline]
     pub(crate) fn read(&mut self, answer: &[u8]) -> usize {
-        let Some((rest, len)) = answer.split_last_chunk() else { return answer.len() };
-        let start = rest.len().saturating_sub(u32::from_le_bytes(*len) as usize);
+        let Some((rest, end)) = answer.split_last_chunk() else { return answer.len() };
+        let len = u32::from_le_bytes(*end);
+        if let Some((rest, nanos)) = rest.split_last_chunk().filter(|_| len >= BRIEF) {
+            self.add_figures(u32::from_le_bytes(*nanos).into(), [end[0].into(), end[1].into()]);
+            return rest.len();
+        }
+        let start = rest.len().saturating_sub(len as usize);
         self.events.extend_from_slice(&rest[start..]);
         start
     }
@@ -130,8 +170,9 @@ impl Report {
     }
 
     /// Notes that the request has run for `nanos` ns.
+    #[inline]
     pub(crate) fn took(&mut self, nanos: u64) {
-        self.add(&Event::Took(nanos));
+        self.nanos = self.nanos.saturating_add(nanos);
     }
 }
 
@@ -153,7 +194,7 @@ pub(super) fn ran(client: &mut Client, row: &Row, args: Args, Cost { nanos, repl
     } else if is_nested(client) {
         Event::Queued { nanos, reply }
     } else {
-        Event::Took(nanos)
+        return client.report.took(nanos);
     };
     client.report.add(&event);
 }
@@ -196,6 +237,7 @@ fn counter(stats: &WorkerStats, index: usize) -> Option<&Counter> {
 }
 
 /// Has `work` run a forwarded request, and moves what that has counted into the report, if there is to be one.
+#[inline]
 pub(crate) fn capture<R>(
     context: &mut RequestContext,
     is_memcached: bool,
@@ -205,22 +247,18 @@ pub(crate) fn capture<R>(
         return work(context);
     }
     let stats = context.stats;
-    let memcached = if is_memcached { stats.memcache.all() } else { &[] };
     let before = (stats.hits.get(), stats.misses.get());
     let memcached_before: Option<SmallVec<[u64; 32]>> =
-        is_memcached.then(|| memcached.iter().map(Counter::get).collect());
+        is_memcached.then(|| stats.memcache.all().iter().map(Counter::get).collect());
     let result = work(context);
-    let mut note = |index: usize, counter: &Counter, before: u64| {
-        if let grown @ 1.. = counter.lower_to(before) {
-            context.client.report.add(&Event::Counted(index, grown));
+    let report = &mut context.client.report;
+    report.add_figures(0, [stats.hits.lower_to(before.0), stats.misses.lower_to(before.1)]);
+    if let Some(before) = &memcached_before {
+        for (index, (counter, before)) in stats.memcache.all().iter().zip(before).enumerate() {
+            if let grown @ 1.. = counter.lower_to(*before) {
+                report.add(&Event::Counted(2 + index, grown));
+            }
         }
-    };
-    note(0, &stats.hits, before.0);
-    note(1, &stats.misses, before.1);
-    for (index, (counter, before)) in
-        memcached.iter().zip(memcached_before.as_deref().unwrap_or_default()).enumerate()
-    {
-        note(2 + index, counter, *before);
     }
     result
 }
@@ -242,21 +280,15 @@ pub(crate) fn answered(
             stats,
             client,
             queue: queue.iter(),
-            nanos: 0,
+            nanos: report.nanos,
             has_failed: false,
             is_refused: false,
             is_error_counted: false,
         };
-        let mut events = &*report.events;
-        // The memcached counters of each part include the request itself.
-        let once = [Count::Requests, Count::CmdFlush].map(|count| stats.memcache.of(count));
-        let before = once.map(Counter::get);
-        while let Ok((event, rest)) = postcard::take_from_bytes(events) {
-            tally.add(event);
-            events = rest;
-        }
-        for (counter, before) in once.into_iter().zip(before) {
-            counter.lower_to(before + 1);
+        stats.hits.add(report.found[0]);
+        stats.misses.add(report.found[1]);
+        if !report.events.is_empty() {
+            tally.add_all(&report.events);
         }
         // A request that has ended up blocked on this node is counted when it is served.
         let is_blocked = tally.client.request.blocked.is_some()
@@ -284,6 +316,19 @@ struct Tally<'t> {
 }
 
 impl Tally<'_> {
+    fn add_all(&mut self, mut events: &[u8]) {
+        // The memcached counters of each part include the request itself.
+        let once = [Count::Requests, Count::CmdFlush].map(|count| self.stats.memcache.of(count));
+        let before = once.map(Counter::get);
+        while let Ok((event, rest)) = postcard::take_from_bytes(events) {
+            self.add(event);
+            events = rest;
+        }
+        for (counter, before) in once.into_iter().zip(before) {
+            counter.lower_to(before + 1);
+        }
+    }
+
     fn add(&mut self, event: Event) {
         let (state, stats) = (self.state, self.stats);
         match event {
@@ -435,5 +480,23 @@ mod tests {
         assert_eq!(received.read(&answer), 5);
         assert!(matches!(postcard::from_bytes(&received.events), Ok(Event::Took(1234))));
         assert_eq!([&b""[..], b"abc", b"\xff\xff\xff\xff"].map(|answer| received.read(answer)), [0, 3, 0]);
+    }
+
+    #[test]
+    fn a_report_is_brief_only_if_its_figures_fit() {
+        for (nanos, found, is_brief) in [
+            (u32::MAX.into(), [255, 254], true),
+            (1 << 32, [0, 0], false),
+            (1, [256, 0], false),
+            (1, [0, 256], false),
+        ] {
+            let sent =
+                Report { detail: Detail::Figures, may_be_brief: true, nanos, found, ..Report::default() };
+            let (mut answer, mut received) = (b":1\r\n".to_vec(), Report::default());
+            sent.write(|bytes| answer.extend_from_slice(bytes));
+            assert_eq!(received.read(&answer), 4);
+            let figures = if is_brief { (nanos, found) } else { (0, [0, 0]) };
+            assert_eq!(((received.nanos, received.found), received.events.is_empty()), (figures, is_brief));
+        }
     }
 }

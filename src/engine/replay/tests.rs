@@ -22,6 +22,7 @@ use crate::store::entry::Mark;
 use crate::store::hasher::hash;
 use crate::store::types::hash::{Hash, HashLimits};
 use crate::store::value::Stored;
+use shoal_protocol::resp::OwnedArgs;
 
 /// A node with `role` in every partition. Its changes are replicated to `stream`, if given.
 fn node(role: Role, stream: Option<&Arc<ReplicationStream>>) -> State {

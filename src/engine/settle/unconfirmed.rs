@@ -275,13 +275,16 @@ impl Transaction {
     }
 }
 
+/// Answers, each with its place in the output.
+pub(crate) type Inserts = SmallVec<[(Mark, Bytes); 1]>;
+
 /// The answers to the forwarded requests of a batch.
 #[derive(Default)]
 pub(crate) struct Answered {
     /// The requests.
     pub requests: Vec<Forwarded>,
     /// The answer to each, and its place in the output.
-    pub answers: Vec<(Mark, Bytes)>,
+    pub answers: Inserts,
     /// The indexes of those that this node has answered itself, and has yet to confirm; ascending.
     pub unconfirmed: Vec<usize>,
     /// What the distributed transactions among them may have changed.

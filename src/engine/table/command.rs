@@ -432,7 +432,7 @@ pub mod flag {
     pub const WHOLE: Flags = Flags(1 << 24);
     /// Internal, with WHOLE: enters all partitions at once even outside EXEC.
     pub const ATOMIC: Flags = Flags(1 << 25);
-    /// Internal: has a random result, so replicas receive the result instead of the command.
+    /// Internal: replicas receive the result instead of the command, as they must if it is random.
     pub const BY_RESULT: Flags = Flags(1 << 26);
     /// Internal: EXEC, which runs the queued commands.
     pub const EXEC: Flags = Flags(1 << 27);

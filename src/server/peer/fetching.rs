@@ -2,38 +2,28 @@
 //! connections, so the fetches of each are kept here while it has requests in the backlog.
 
 use super::Peer;
-use crate::cluster::link::{Frame, Sender};
-use crate::engine::context::Prefetched;
+use crate::cluster::link::Frame;
 use crate::routing::header::{Kind, RequestHeader};
 use crate::transport::data::kind;
 use crate::upstream::warm::fetch_ahead;
 use crate::worker::codec::Protocol;
-use std::cell::RefCell;
-use std::rc::Rc;
 
 impl Peer {
-    /// [`Peer::handle`] with the fetches of the frame's connection, `asker`.
+    /// Has `handle` try a request with the fetches of its connection, `asker`; false if it must be tried again.
     #[inline]
-    pub(super) fn try_handle(
-        this: &Rc<RefCell<Peer>>,
-        peer: &mut Peer,
-        asker: u64,
-        sender: &Sender,
-        frame: &Frame,
-        found: &Prefetched,
-    ) -> bool {
-        if !peer.fetches.is_empty() {
-            if peer.fetches.get_mut(&asker).is_some_and(|fetches| !fetches.have_ended()) {
-                peer.is_held_up = true;
+    pub(super) fn with_fetches(&mut self, asker: u64, handle: impl FnOnce(&mut Peer) -> bool) -> bool {
+        if !self.fetches.is_empty() {
+            if self.fetches.get_mut(&asker).is_some_and(|fetches| !fetches.have_ended()) {
+                self.is_held_up = true;
                 return false;
             }
-            peer.client.request.fetches = peer.fetches.remove(&asker).unwrap_or_default();
+            self.client.request.fetches = self.fetches.remove(&asker).unwrap_or_default();
         }
-        let is_done = Peer::handle(this, peer, sender, frame, found);
-        if !peer.client.request.fetches.is_empty() {
-            let fetches = std::mem::take(&mut peer.client.request.fetches);
-            if !is_done || peer.waiting.contains_key(&asker) {
-                peer.fetches.insert(asker, fetches);
+        let is_done = handle(self);
+        if !self.client.request.fetches.is_empty() {
+            let fetches = std::mem::take(&mut self.client.request.fetches);
+            if !is_done || self.waiting.contains_key(&asker) {
+                self.fetches.insert(asker, fetches);
             }
         }
         is_done

@@ -2,7 +2,6 @@
 
 use super::Peer;
 use crate::cluster::link::{Frame, Sender};
-use crate::engine::context::Prefetched;
 use crate::replication::staging::{self, Prepared};
 use crate::routing;
 use crate::routing::header::{Kind, RequestHeader};
@@ -34,7 +33,7 @@ pub(super) async fn take(peer: Rc<RefCell<Peer>>, sender: Sender, frame: Frame) 
     // Without a link, the peer is about to send the request again.
     if sender.closed().is_none() {
         let payload = Bytes::from_owner(Request { payload: frame.payload, _staged: staged });
-        Peer::take(&peer, &sender, Frame { payload, ..frame }, &Prefetched::default());
+        Peer::take(&peer, &sender, Frame { payload, ..frame });
         peer.borrow_mut().end_batch(&sender);
     }
 }

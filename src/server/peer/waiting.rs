@@ -9,6 +9,7 @@ use crate::engine::record::report;
 use crate::engine::run::blocking;
 use crate::routing;
 use crate::routing::dedup::{Forgotten, recall};
+use crate::routing::header::RequestHeader;
 use crate::state::clients::client_flag;
 use crate::transport::data::FORGOTTEN;
 use crate::worker::proxy::{Waited, wait};
@@ -31,29 +32,31 @@ impl Peer {
             Some((token, request)) => (u64::from_le_bytes(*token), request),
             None => (0, &[][..]),
         };
-        let Some(asked) = self.read(request) else {
+        let read = RequestHeader::read(request);
+        let Some((header, bytes)) = read.filter(|(header, bytes)| self.parse(header.kind, bytes).is_some())
+        else {
             self.refuse_unread(sender, frame.id);
             return true;
         };
-        if self.is_behind_refused(&asked.header) {
+        if self.is_behind_refused(&header) {
             sender.refuse(frame.id, NOT_BEFORE);
             return true;
         }
         let mut client = Client::for_peer(&self.worker.state);
-        if let Err(refused) = take_on(&self.worker.state, self.node, &mut client, &asked.header) {
+        if let Err(refused) = take_on(&self.worker.state, self.node, &mut client, &header) {
             refused.answer(sender, frame.id, &[routing::ANSWERED], &client.report);
             return true;
         }
         client.shared.set_flag(client_flag::REPORTS, client.report.is_on());
         client.request.fetches = std::mem::take(&mut self.client.request.fetches);
-        let mut out = Output::new(asked.header.proto);
+        let mut out = Output::new(header.proto);
         let parser = &self.parser;
-        let again = asked.header.again;
+        let again = header.again;
         let flow = match recall(&self.worker.state, &mut client, &mut out, again) {
             Ok(Some(flow)) => flow,
             Ok(None) => {
                 let run = |context: &mut RequestContext| {
-                    engine::call(context, parser.args(asked.bytes), &Prefetched::default())
+                    engine::call(context, parser.args(bytes), &Prefetched::default())
                 };
                 self.worker.with_site(&mut client, &mut out, |context| report::capture(context, false, run))
             }
@@ -72,7 +75,7 @@ impl Peer {
             sender.refuse(frame.id, "moved");
             return true;
         }
-        blocking::pin_read(&client, self.parser.args(asked.bytes));
+        blocking::pin_read(&client, self.parser.args(bytes));
         self.proxies.insert(token, Arc::clone(&client.shared));
         let (worker, sender, id) = (Rc::clone(&self.worker), sender.clone(), frame.id);
         let this = Rc::downgrade(this);

@@ -37,7 +37,7 @@ impl PartitionCount {
     pub(crate) fn of(partition: &mut Partition) -> PartitionCount {
         let epoch = partition.replication.as_ref().map_or(0, |own| own.epoch);
         let counts =
-            partition.dbs.iter().enumerate().filter(|(_, keys)| !keys.is_empty()).map(|(db, keys)| DbCount {
+            partition.dbs.used().enumerate().filter(|(_, keys)| !keys.is_empty()).map(|(db, keys)| DbCount {
                 db,
                 keys: keys.key_count(),
                 volatile: keys.volatile_len() - keys.placeholders(),

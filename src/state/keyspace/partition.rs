@@ -176,15 +176,14 @@ impl Partition {
 
     /// Writes the current state of all changed keys to the replicas' effects.
     pub fn note_states(&mut self) {
-        let Some(mut replication) = self.replication.take() else { return };
-        for (db, key) in replication.take_changed() {
-            replication.note_told(db, &key);
-            match self.dbs[db].find(crate::store::hasher::hash(&key), &key) {
+        let Some(replication) = &mut self.replication else { return };
+        replication.drain_changed(|replication, db, key| {
+            replication.note_told(db, key);
+            match self.dbs[db].find(crate::store::hasher::hash(key), key) {
                 Some(entry) => replication.write_put(db, entry),
-                None => effect::write_remove(replication.effects(), db, &key),
+                None => effect::write_remove(replication.effects(), db, key),
             }
-        }
-        self.replication = Some(replication);
+        });
     }
 
     /// Records these keys as changed, then does the same as [`Partition::note_states`].

@@ -11,6 +11,7 @@
 
 use super::tracking::{Mode, Tracker, Tracking};
 use crate::cluster::metadata::NodeId;
+use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use atomic_waker::AtomicWaker;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
@@ -18,10 +19,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 /// The maximum size of a remote subscriber's queue, in bytes. A node that falls further behind starts over,
 /// knowing that it missed notifications.
 const MAX_QUEUE_BYTES: usize = 32 << 20;
+
+/// A node answers a SUBSCRIBE after this long even if another has not confirmed that it knows of it.
+pub(crate) const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
+/// So what a node has said of its channels counts only this long after the last sign of life from it, in ns.
+const TRUSTED_NS: u64 = INTEREST_TIMEOUT.as_nanos() as u64 / 4 * 3;
+
+/// The first message after this long without any goes to all nodes, in ns.
+const QUIET_NS: u64 = 1_000_000_000;
 
 /// What the clients of a node are interested in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +89,8 @@ pub struct RemoteSubscriber {
     waker: AtomicWaker,
     /// Whether the subscriber fell behind, or its link is gone.
     is_closed: AtomicBool,
+    /// When its link last brought anything.
+    heard_ns: AtomicU64,
 }
 
 #[derive(Default)]
@@ -88,6 +100,11 @@ struct Queue {
 }
 
 impl RemoteSubscriber {
+    /// Notes that all which its link has brought up to `now_ns` has been taken in.
+    pub(crate) fn note_heard(&self, now_ns: u64) {
+        self.heard_ns.store(now_ns, Ordering::Release);
+    }
+
     /// Queues a notification.
     pub fn tell(&self, notification: Notification) {
         let mut queue = self.queue.lock();
@@ -119,6 +136,8 @@ struct Open {
     subscriber: Arc<RemoteSubscriber>,
     events: bool,
     messages: bool,
+    /// The partitions of the channels whose messages it may want.
+    channels: PartitionSet,
     /// Tracks keys that the node's clients read here; created for the first of them.
     reader: Option<Arc<Tracker>>,
     /// Listens to changes of keys with certain prefixes.
@@ -147,11 +166,13 @@ pub struct RemoteSubscribers {
     open: RwLock<Vec<Open>>,
     /// The number of subscribers that want events.
     for_events: AtomicUsize,
-    wanted: Mutex<Interest>,
+    wanted: Mutex<(Interest, PartitionSet)>,
     version: AtomicU64,
     /// The version of this node's interest that each node it listens to knows.
     told: Mutex<BTreeMap<NodeId, u64>>,
     waiters: Mutex<Vec<Waker>>,
+    /// About when a client of this node has last published a message.
+    published_ns: AtomicU64,
 }
 
 impl RemoteSubscribers {
@@ -159,9 +180,17 @@ impl RemoteSubscribers {
 
     /// Sets what the clients of this node are interested in; returns the version of this interest.
     pub fn want(&self, interest: Interest) -> u64 {
+        let channels = if interest.messages { PartitionSet::ALL } else { PartitionSet::default() };
+        self.want_with(|| (interest, channels))
+    }
+
+    /// [`RemoteSubscribers::want`] for what `find` returns, with the partitions of the channels. One caller at a time looks, so
+    /// that an older finding never replaces a newer one.
+    pub(crate) fn want_with(&self, find: impl FnOnce() -> (Interest, PartitionSet)) -> u64 {
         let mut wanted = self.wanted.lock();
-        if *wanted != interest {
-            *wanted = interest;
+        let found = find();
+        if *wanted != found {
+            *wanted = found;
             self.version.fetch_add(1, Ordering::AcqRel);
             drop(wanted);
             self.wake();
@@ -171,6 +200,12 @@ impl RemoteSubscribers {
 
     /// What the clients of this node are interested in, and its version.
     pub fn wanted(&self) -> (Interest, u64) {
+        let ((interest, _), version) = self.wanted_with_channels();
+        (interest, version)
+    }
+
+    /// [`RemoteSubscribers::wanted`], with the partitions of the channels.
+    pub(crate) fn wanted_with_channels(&self) -> ((Interest, PartitionSet), u64) {
         let wanted = self.wanted.lock();
         (wanted.clone(), self.version.load(Ordering::Acquire))
     }
@@ -226,11 +261,13 @@ impl RemoteSubscribers {
             queue: Mutex::default(),
             waker: AtomicWaker::new(),
             is_closed: AtomicBool::new(false),
+            heard_ns: AtomicU64::new(0),
         });
         let mut open = Open {
             subscriber: Arc::clone(&subscriber),
             events: false,
             messages: false,
+            channels: PartitionSet::ALL,
             reader: None,
             listener: None,
         };
@@ -263,6 +300,36 @@ impl RemoteSubscribers {
             Some(_) => {}
             None => before.iter().for_each(|listener| tracking.stop(listener)),
         }
+    }
+
+    /// Sets the partitions of the channels whose messages a subscriber may want.
+    pub(crate) fn set_channels(&self, subscriber: &Arc<RemoteSubscriber>, channels: PartitionSet) {
+        let mut all = self.open.write();
+        all.iter_mut()
+            .filter(|open| Arc::ptr_eq(&open.subscriber, subscriber))
+            .for_each(|open| open.channels = channels);
+    }
+
+    /// Notes that a client publishes a message; returns whether none has for a while. A program may then have just subscribed
+    /// at another node, without waiting for the reply, and the news of that be on its way.
+    pub(crate) fn ends_quiet(&self, now_ns: u64) -> bool {
+        let quiet_ns = now_ns.saturating_sub(self.published_ns.load(Ordering::Relaxed));
+        // Workers seldom write what they share.
+        if quiet_ns > QUIET_NS / 16 {
+            self.published_ns.store(now_ns, Ordering::Relaxed);
+        }
+        quiet_ns > QUIET_NS
+    }
+
+    /// Whether it is certain that no client of `node` has been told that it listens to `channel`.
+    pub(crate) fn is_unwanted(&self, node: NodeId, channel: &[u8], now_ns: u64) -> bool {
+        let all = self.open.read();
+        all.iter().rfind(|open| open.subscriber.node == node).is_some_and(|open| {
+            let heard_ns = open.subscriber.heard_ns.load(Ordering::Acquire);
+            now_ns.saturating_sub(heard_ns) < TRUSTED_NS
+                && !open.subscriber.is_closed.load(Ordering::Acquire)
+                && !open.channels.contains(partition_of(channel))
+        })
     }
 
     /// Removes a subscriber. If its node has another one, that one takes over its keys and prefixes.
@@ -356,6 +423,23 @@ mod tests {
         assert!(!subscribers.want_events());
         subscribers.tell_event(b"c", b"4");
         assert!(notifications(&subscriber).is_empty());
+    }
+
+    #[test]
+    fn a_node_is_spared_a_message_only_while_its_word_is_recent() {
+        let (subscribers, tracking, now_ns) =
+            (RemoteSubscribers::default(), Tracking::default(), 10 * TRUSTED_NS);
+        let spared = |after_ns| {
+            [b"news", b"jobs"].map(|channel| subscribers.is_unwanted(7, channel, now_ns + after_ns))
+        };
+        assert_eq!(spared(0), [false; 2]);
+        let subscriber = subscribers.open(7, &tracking);
+        subscriber.note_heard(now_ns);
+        assert_eq!(spared(0), [false; 2], "a node of protocol 6 names no channels");
+        subscribers.set_channels(&subscriber, PartitionSet::from_iter([partition_of(b"news")]));
+        assert_eq!([spared(TRUSTED_NS - 1), spared(TRUSTED_NS)], [[false, true], [false; 2]]);
+        subscribers.open(7, &tracking);
+        assert_eq!(spared(0), [false; 2]);
     }
 
     /// A second reader remembered a key before the first one had registered the tracker: a change in between

@@ -3,7 +3,8 @@
 //! A command whose keys are all in one partition is its own effect: a replica runs it again with the
 //! primary's clock and, given the same contents, gets the same result. All others (keys in several
 //! partitions, random choices, memcached requests, expiry, eviction) are replicated by their results: each
-//! key's new value, or its removal. `engine/replay.rs` applies what is written here.
+//! key's new value, or its removal. So is SET, whose result is as short and less work to apply.
+//! `engine/replay.rs` applies what is written here.
 //!
 //! Nodes agree on a version of the format when they connect. The append-only log stores effects, so the layout of a kind
 //! never changes.

@@ -159,7 +159,7 @@ impl Partition {
         if own.is_syncing() || own.has_staged() {
             return self.note_command_with_care(db, now_ms, args, keys());
         }
-        own.take_changed();
+        own.forget_changed();
         effect::write_command(own.effects(), db, now_ms, args);
     }
 

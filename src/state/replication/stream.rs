@@ -56,12 +56,9 @@ impl Record {
             Record::Begin(head) => (3, head),
         };
         out.reserve(RECORD_HEAD + effects.len());
+        let numbers = [head.epoch, head.sequence, head.stream, head.origin, effects.len() as u64];
         out.extend_from_slice(&[kind, head.partition]);
-        out.extend_from_slice(&head.epoch.to_le_bytes());
-        out.extend_from_slice(&head.sequence.to_le_bytes());
-        out.extend_from_slice(&head.stream.to_le_bytes());
-        out.extend_from_slice(&head.origin.to_le_bytes());
-        out.extend_from_slice(&(effects.len() as u64).to_le_bytes());
+        out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
         out.extend_from_slice(effects);
     }
 
@@ -336,7 +333,8 @@ impl ReplicationStream {
         queue.large.push_back((end, bytes));
     }
 
-    /// Records that the task which sends the stream has had a turn. It does so regularly, unless its thread is held up.
+    /// Records that the task which sends the stream has had a turn. It does so regularly while records are unacknowledged, unless its
+    /// thread is held up.
     pub(crate) fn note_turn(&self) {
         self.turns.fetch_add(1, Ordering::Relaxed);
     }
@@ -416,6 +414,7 @@ impl ReplicationStream {
     /// Ends all waits for this node: the control plane no longer counts it as in sync.
     pub fn release(&self) {
         self.ack(u64::MAX);
+        self.sender.wake();
     }
 
     /// Marks the stream as lost: this node is no longer primary, and cannot know whether unacknowledged
@@ -423,6 +422,7 @@ impl ReplicationStream {
     pub fn lose(&self) {
         self.lost.store(true, Ordering::Release);
         self.wake(|_| true);
+        self.sender.wake();
     }
 
     /// Marks the stream as broken: its records do not arrive, and the receiving node must be cut off.

@@ -73,6 +73,11 @@ impl Dbs {
         std::iter::once(&self.first).chain(&self.others).chain(std::iter::repeat(&*UNUSED)).take(self.count)
     }
 
+    /// All of them in order, but for those at the end that have never been changed.
+    pub(crate) fn used(&self) -> impl Iterator<Item = &Db> {
+        std::iter::once(&self.first).chain(&self.others)
+    }
+
     /// All of them in order, to change them, but for those at the end that have never been changed.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Db> {
         self.touch_all();
@@ -111,7 +116,9 @@ impl Dbs {
 
     /// The numbers of those for which [`Db::awaits_expiry`] holds.
     pub fn awaiting_expiry(&mut self) -> Vec<usize> {
-        let may_await = (0..self.count()).filter(|number| *number == 0 || self.changed & bit(*number) != 0);
+        // The others have never been changed.
+        let may_await =
+            (0..=self.others.len()).filter(|number| *number == 0 || self.changed & bit(*number) != 0);
         let awaiting: Vec<usize> = may_await.filter(|number| self[*number].awaits_expiry()).collect();
         self.changed = awaiting.iter().fold(0, |bits, number| bits | bit(*number));
         awaiting

@@ -1,0 +1,156 @@
+//! Tests of what nodes do together for many clients, and of the messages that they spare each other.
+
+use std::time::Duration;
+
+use shoal_testkit::resp::{Client, encode};
+use shoal_testkit::{Server, Value};
+
+use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::text;
+
+/// No node is taken for dead on a busy machine, and one worker has all clients.
+const STEADY: [&str; 4] = ["--workers", "1", "--cluster-lease-time", "5000"];
+
+fn line(client: &mut Client, request: &str) -> String {
+    client.line(request).expect("a reply").to_string()
+}
+
+fn figure(node: &Server, name: &str) -> u64 {
+    let info = text(&node.connect().line("INFO stats").expect("a reply"));
+    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    value.and_then(|value| value.parse().ok()).expect("a number")
+}
+
+/// The requests of many connections travel under one header. Each must still run in its own database, with its own rights,
+/// and be answered in its own protocol, whatever its size and its spelling.
+#[test]
+fn clients_that_ask_at_once_get_their_own_answers() {
+    let cluster = Cluster::start_with(3, &STEADY);
+    let node = &cluster.nodes[0];
+    assert_eq!(line(&mut node.connect(), "ACL SETUSER narrow on >word ~own:* +@all"), "+OK");
+    let (clients, keys, rounds) = (70, 6, 3);
+    let mut all: Vec<Client> = (0..clients)
+        .map(|at| {
+            let mut client =
+                Client::connect_resp(node.resp_addr(), 2 + (at / 3 % 2) as u8).expect("a connection");
+            assert_eq!(line(&mut client, &format!("SELECT {}", at / 2 % 3)), "+OK");
+            if at % 5 == 0 {
+                assert_eq!(line(&mut client, "AUTH narrow word"), "+OK");
+            }
+            client
+        })
+        .collect();
+    let value = |at: usize, key: usize| format!("{at}/{key}\r\n").repeat([1, 30, 3000][(at + key) % 3]);
+    let absent: Vec<Value> =
+        all.iter_mut().map(|client| client.line("GET own:none").expect("a reply")).collect();
+    let before = ["keyspace_hits", "keyspace_misses"].map(|name| figure(node, name));
+    for round in 1..=rounds {
+        for (at, client) in all.iter_mut().enumerate() {
+            let mut pipeline = Vec::new();
+            for key in 0..keys {
+                let name = format!("own:{at}:{key}");
+                pipeline.extend(encode(&["SET", &name, &value(at, key)]));
+                pipeline.extend(encode(&["GET", &name]));
+                pipeline.extend(format!("INCR {name}:count\r\nGET {name}:none\r\n").bytes());
+            }
+            client.send_raw(&pipeline).expect("sent");
+        }
+        for (at, client) in all.iter_mut().enumerate() {
+            for key in 0..keys {
+                let [set, got, count, none] = [(); 4].map(|()| client.recv().expect("a reply"));
+                assert_eq!((set.to_string(), count.int()), ("+OK".into(), Some(round)), "{}", cluster.logs());
+                assert_eq!((text(&got), &none), (value(at, key), &absent[at]));
+            }
+        }
+    }
+    let reads = (clients * keys) as u64 * rounds as u64;
+    assert_eq!(
+        ["keyspace_hits", "keyspace_misses"].map(|name| figure(node, name)),
+        before.map(|count| count + reads)
+    );
+    let mut other = cluster.nodes[1].connect();
+    for at in 0..clients {
+        line(&mut other, &format!("SELECT {}", at / 2 % 3));
+        assert_eq!(line(&mut other, &format!("EXISTS own:{at}:0 own:{at}:1 own:{at}:2")), ":3");
+    }
+}
+
+/// A request that has to wait at another node holds up none that has come with it, and runs once however long it waits.
+#[test]
+fn a_request_that_waits_holds_up_no_other_of_its_message() {
+    let cluster = Cluster::start_with(2, &STEADY);
+    let key = key_at(&cluster.nodes[1], "count");
+    let mut admin = cluster.nodes[1].connect();
+    assert_eq!(line(&mut admin, "CLIENT PAUSE 600000 WRITE"), "+OK");
+    let mut clients: Vec<Client> = (0..20).map(|_| cluster.nodes[0].connect()).collect();
+    for (at, client) in clients.iter_mut().enumerate() {
+        client.send(&[if at % 2 == 0 { "INCR" } else { "EXISTS" }, &key]).expect("sent");
+    }
+    for client in clients.iter_mut().skip(1).step_by(2) {
+        assert_eq!(client.recv().expect("a reply").int(), Some(0));
+    }
+    // Meanwhile the waits go from the batch to the connections' own tasks.
+    assert_eq!(clients[0].recv_within(Duration::from_millis(400)).expect("a connection"), None);
+    assert_eq!(line(&mut admin, "CLIENT UNPAUSE"), "+OK");
+    let mut counts: Vec<_> =
+        clients.iter_mut().step_by(2).filter_map(|client| client.recv().ok()?.int()).collect();
+    counts.sort_unstable();
+    assert_eq!(counts, (1..=10).collect::<Vec<_>>());
+}
+
+/// Every PUBLISH asked every node. Here, one that is paused would hold it.
+#[test]
+fn messages_go_only_to_nodes_that_have_subscribers_for_them() {
+    let cluster = Cluster::start_with(3, &STEADY);
+    let [mut listener, mut bystander] = [1, 2].map(|at| cluster.nodes[at].connect());
+    line(&mut listener, "SUBSCRIBE news");
+    line(&mut bystander, "SUBSCRIBE jobs");
+    assert_eq!(line(&mut cluster.nodes[2].connect(), "CLIENT PAUSE 600000 WRITE"), "+OK");
+    // A node gets everything while its subscriptions are new.
+    cluster.await_that("the paused node is asked", || {
+        let mut publisher = cluster.nodes[0].connect();
+        publisher.send(&["PUBLISH", "news", "text"]).expect("sent");
+        let reply = publisher.recv_within(Duration::from_millis(300)).expect("a connection");
+        reply.inspect(|reply| assert_eq!(reply.int(), Some(1))).is_some()
+    });
+    assert!(listener.recv().expect("a message").to_string().contains("text"));
+    assert_eq!(line(&mut cluster.nodes[2].connect(), "CLIENT UNPAUSE"), "+OK");
+    // Whoever has been told that it listens misses nothing, from the first message on.
+    let mut publisher = cluster.nodes[0].connect();
+    for (node, subscribe, publish) in [(2, "SSUBSCRIBE", "SPUBLISH"), (1, "PSUBSCRIBE", "PUBLISH")] {
+        let mut late = cluster.nodes[node].connect();
+        assert_eq!(line(&mut publisher, &format!("{publish} late first")), ":0");
+        line(&mut late, &format!("{subscribe} late"));
+        assert_eq!(line(&mut publisher, &format!("{publish} late second")), ":1");
+        assert!(late.recv().expect("a message").to_string().contains("second"));
+    }
+}
+
+/// A transaction keeps the values that it has fetched from other nodes. Each command must still see all earlier ones.
+#[test]
+fn a_value_that_was_fetched_is_not_used_once_it_has_changed() {
+    let cluster = Cluster::start_with(2, &STEADY);
+    let [here, there] = [0, 1].map(|at| key_at(&cluster.nodes[at], "set"));
+    let steps = [
+        ("SADD THERE a b", 2),
+        ("SUNIONSTORE HERE THERE", 2),
+        ("SUNIONSTORE HERE THERE", 2),
+        ("SADD THERE c", 1),
+        ("SUNIONSTORE HERE THERE", 3),
+        ("SMOVE THERE HERE a", 1),
+        ("SINTERCARD 2 HERE THERE", 2),
+        ("SDIFFSTORE THERE HERE THERE", 1),
+        ("SINTERCARD 2 HERE THERE", 1),
+        ("COPY THERE HERE DB 1", 1),
+        ("COPY THERE HERE DB 1", 0),
+        ("UNLINK THERE", 1),
+        ("SINTERCARD 2 HERE THERE", 0),
+    ];
+    let mut client = cluster.nodes[0].connect();
+    assert_eq!(line(&mut client, "MULTI"), "+OK");
+    for (request, _) in steps {
+        assert_eq!(line(&mut client, &request.replace("THERE", &there).replace("HERE", &here)), "+QUEUED");
+    }
+    let replies = client.line("EXEC").expect("a reply");
+    assert_eq!(Vec::from_iter(replies.items().iter().map(Value::int)), steps.map(|(_, reply)| Some(reply)));
+}
