@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator test-history lint lint-scripts bench-compare bench-compare-quick bench-targets instructions record-instructions fuzz fuzz-files miri
+.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator test-history lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions fuzz fuzz-files miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
@@ -76,17 +76,18 @@ lint:
 	python3 .ci/licences
 	if command -v cargo-deny >/dev/null; then .ci/deny; else echo "cargo-deny is not installed: advisories were not looked up"; fi
 
-# The shell, Python and JavaScript of the tests, and the dashboard. Needs shellcheck, and installs ruff and eslint.
-lint-scripts: target/tools/ruff/bin/ruff
+# The shell, Python and JavaScript of the tests, and the dashboard. Needs shellcheck, and installs ruff, mypy and eslint.
+lint-scripts: target/tools/python/bin/ruff
 	shellcheck -x .ci/run tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* tests/it/packages/machine.sh
-	$< check --no-cache tests/clients/recipes benches/instructions.py
-	$< format --no-cache --check --line-length 110 tests/clients/recipes benches/instructions.py
+	$< check --no-cache tests/clients/recipes benches/*.py
+	$< format --no-cache --check --line-length 110 tests/clients/recipes benches/*.py
+	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py
 	tests/clients/run --install
 	tests/clients/node/node_modules/.bin/eslint -c tests/clients/node/eslint.config.mjs tests/clients src/admin/page
 
-target/tools/ruff/bin/ruff:
-	python3 -m venv target/tools/ruff
-	target/tools/ruff/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8
+target/tools/python/bin/ruff:
+	python3 -m venv target/tools/python
+	target/tools/python/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
 
 # Full: about half an hour. Wants the servers that the tests compare with, and nothing else running. CHARTS=docs/charts
 # draws the charts of docs/performance.md.
@@ -95,17 +96,25 @@ COMPARE := PATH="$$PATH:$(CURDIR)/target/tools/bin" cargo run --release --packag
 
 bench-compare:
 	cargo build --profile dist
+	tests/clients/run --install
 	$(COMPARE) all --charts $(CHARTS)
 	cargo bench --profile dist --bench embedded
 
 bench-compare-quick:
 	cargo build --profile dist
+	tests/clients/run --install
 	$(COMPARE) all --quick
 
-# Only the headline figures: six minutes.
+# Only the headline figures: ten minutes.
 bench-targets:
 	cargo build --profile dist
+	tests/clients/run --install
 	$(COMPARE) targets --charts $(CHARTS)
+
+# The instructions and the messages that three nodes take per request; needs valgrind, and root for real-time scheduling.
+bench-counts:
+	cargo build --release
+	benches/cluster_counts.py target/release/shoal
 
 # The instructions that a node takes per request, against benches/instructions.txt; needs valgrind. This counts in the tests'
 # build, so it shows work that was added, but not what the optimiser makes of it.

@@ -31,6 +31,8 @@ TOLERANCE = 0.03
 KEYS = 96
 ROUNDS = 3
 PATIENCE_S = 180
+# Below the ports that the system gives to other sockets, which could take one before the node has started.
+UNUSED_PORTS = iter(range(12_000, 22_000))
 
 # None of these calls another, which would switch counting off again.
 COUNTED = [
@@ -39,7 +41,10 @@ COUNTED = [
     "shoal::connection::turn::<impl shoal::connection::Connection>::run",
     "shoal::connection::turn::<impl shoal::connection::Connection>::conclude",
     "shoal::connection::awaiting::<impl shoal::connection::Connection>::await_nodes::{{closure}}",
-    "<shoal::server::peer::Receiver as shoal::cluster::link::Handler>::begin",
+    "shoal::routing::flight::Flight::takes",
+    "shoal::routing::flight::Flight::begin",
+    "shoal::routing::flight::Flight::end",
+    "shoal::server::peer::bundled::take",
     "shoal::server::peer::Peer::take",
     "shoal::server::peer::held::Group::send::{{closure}}",
     "shoal::replication::receiver::Applier::work_off::{{closure}}",
@@ -47,6 +52,8 @@ COUNTED = [
 CLOCK = {"shoal::engine::clock::Clock::read_ns", "shoal::engine::clock::Clock::resync"}
 # ECHO makes callgrind write its counts to the next file.
 MARK = "shoal::command::connection::echo"
+CALLGRIND = ["--collect-atstart=no", "--compress-strings=no", "--compress-pos=no", f"--dump-before={MARK}"]
+CALLGRIND += [f"--toggle-collect={function}" for function in COUNTED]
 
 VALUE = "x" * 64
 LIMITER = (
@@ -134,9 +141,11 @@ class Client:
 
 
 def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+    for port in UNUSED_PORTS:
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            return port
+    raise OSError("no port is free")
 
 
 def await_result(what, attempt):
@@ -149,16 +158,14 @@ def await_result(what, attempt):
 
 
 class Node:
-    """A node with one worker, which ends with `stack`."""
+    """A node with one worker, which ends with `stack`. It runs under callgrind if that is given `options`."""
 
-    def __init__(self, stack, shoal, directives, is_counted):
+    def __init__(self, stack, shoal, directives, options):
         self.shoal, self.marks = shoal, 0
         self.dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.port, self.memcached_port = free_port(), free_port()
-        callgrind = ["valgrind", "--tool=callgrind", "--callgrind-out-file=counts", "--collect-atstart=no"]
-        callgrind += ["--compress-strings=no", "--compress-pos=no", f"--dump-before={MARK}"]
-        callgrind += [f"--toggle-collect={function}" for function in COUNTED]
-        command = [*(callgrind if is_counted else []), shoal, "--bind", "127.0.0.1", "--workers", "1"]
+        callgrind = ["valgrind", "--tool=callgrind", "--callgrind-out-file=counts", *(options or [])]
+        command = [*(callgrind if options else []), shoal, "--bind", "127.0.0.1", "--workers", "1"]
         command += ["--port", str(self.port), "--memcached-port", str(self.memcached_port)]
         # The secret also seeds the hash function.
         command += [
@@ -223,7 +230,7 @@ def key_names():
 
 def on_one_node(shoal):
     with contextlib.ExitStack() as stack:
-        node, keys = Node(stack, shoal, [], is_counted=True), list(key_names())[:KEYS]
+        node, keys = Node(stack, shoal, [], CALLGRIND), list(key_names())[:KEYS]
         client, memcached = node.client, Client(node.memcached_port)
         client.ask("SCRIPT", "LOAD", LIMITER)
         for name, sender, exchange, depth in [
@@ -247,7 +254,7 @@ def on_two_nodes(shoal):
 
         def member(directives, is_counted):
             cluster = ["--cluster-port", str(free_port()), "--cluster-lease-time", "5000"]
-            return Node(stack, shoal, cluster + directives, is_counted)
+            return Node(stack, shoal, cluster + directives, CALLGRIND if is_counted else None)
 
         other = member([], is_counted=False)
         node = member(["--join", f"127.0.0.1:{other.port}"], is_counted=True)

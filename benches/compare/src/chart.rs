@@ -25,7 +25,7 @@ const DARK: &str = r##"<style>@media (prefers-color-scheme: dark) {
 
 /// Sizes in pixels.
 const WIDTH: u32 = 860;
-const NAMES: u32 = 370;
+const NAMES: u32 = 420;
 const HEAD: u32 = 76;
 const ROW: u32 = 24;
 const AXIS: u32 = 32;

@@ -55,14 +55,22 @@ pub fn run(
 pub struct Load {
     connections: Vec<Connection>,
     runtime: Runtime,
+    /// The latencies of all its runs: see [`Outcome::latency`].
+    pub latency: Histogram<u64>,
 }
 
 impl Load {
     /// Opens `count` connections to `addr`.
     pub fn connect(addr: SocketAddr, count: usize) -> io::Result<Load> {
+        Load::spread(&[addr], count)
+    }
+
+    /// Opens `count` connections, to each of `addrs` in turn.
+    pub fn spread(addrs: &[SocketAddr], count: usize) -> io::Result<Load> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-        let connections = (0..count).map(|_| runtime.block_on(Connection::open(addr)));
-        Ok(Load { connections: connections.collect::<io::Result<_>>()?, runtime })
+        let connections =
+            addrs.iter().cycle().take(count).map(|addr| runtime.block_on(Connection::open(*addr)));
+        Ok(Load { connections: connections.collect::<io::Result<_>>()?, runtime, latency: histogram() })
     }
 
     /// Sends about `requests` requests (all keys of [`Keys::Each`]).
@@ -82,7 +90,9 @@ impl Load {
                 self.connections.push(local.block_on(&self.runtime, task).map_err(io::Error::other)??);
             }
         }
-        Ok(Outcome { requests, latency: Rc::unwrap_or_clone(latency).into_inner() })
+        let latency = Rc::unwrap_or_clone(latency).into_inner();
+        self.latency.add(&latency).map_err(io::Error::other)?;
+        Ok(Outcome { requests, latency })
     }
 }
 

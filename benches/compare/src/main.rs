@@ -5,7 +5,9 @@
 //! elapsed time. The bounds that Shoal must meet are printed beside them.
 
 mod append_log;
+mod bullmq;
 mod chart;
+mod clusters;
 mod collection;
 mod contender;
 mod cost;
@@ -28,7 +30,6 @@ mod scraping;
 mod snapshots;
 mod tags;
 mod targets;
-mod three_nodes;
 mod workload;
 mod writers;
 

@@ -20,7 +20,7 @@ const WORKLOADS: &[Workload] = &[
     Workload { name: "proxy GET", ..SMALL },
     Workload { name: "proxy GET x16", pipeline: 16, ..SMALL },
     Workload { name: "proxy SET x16", op: Op::Set, pipeline: 16, ..SMALL },
-    Workload { name: "proxy MGET 10", op: Op::GetTen, ..SMALL },
+    Workload { name: "proxy MGET 10", op: Op::GetMany(10), ..SMALL },
     Workload { name: "proxy memcached get", ..MEMCACHED },
     Workload { name: "proxy memcached get x16", pipeline: 16, ..MEMCACHED },
 ];

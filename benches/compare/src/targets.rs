@@ -1,7 +1,7 @@
-//! The headline figures: where Shoal stands against Redis 8 and Valkey, beside its targets. They take six minutes.
+//! The headline figures: where Shoal stands against Redis 8 and Valkey, beside its targets. They take ten minutes.
 
 use crate::forwarded::judged;
-use crate::{Failure, Options, chart, misses, one_node, proxy, resident, scraping, three_nodes};
+use crate::{Failure, Options, bullmq, chart, clusters, misses, one_node, proxy, resident, scraping};
 
 /// A ratio; lower is better.
 pub struct Row {
@@ -25,8 +25,15 @@ impl Row {
 /// Measures those of some rows that the options select.
 type Group = fn(&Options) -> Result<Vec<Row>, Failure>;
 
-const GROUPS: &[Group] =
-    &[resident::rows, one_node::rows, three_nodes::rows, misses::rows, proxy::rows, scraping::rows];
+const GROUPS: &[Group] = &[
+    resident::rows,
+    one_node::rows,
+    clusters::rows,
+    bullmq::rows,
+    misses::rows,
+    proxy::rows,
+    scraping::rows,
+];
 
 /// Measures and prints the results; returns whether all bounds were met.
 pub fn report(options: &Options) -> Result<bool, Failure> {
@@ -35,10 +42,10 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
         rows.extend(group(options)?);
     }
     println!("\nThe targets, as ratios: lower is better\n");
-    println!("| {:<56} | ratio             | from |", "");
-    println!("|{:-<58}|:------------------|:-----|", "");
+    println!("| {:<64} | ratio             | from |", "");
+    println!("|{:-<66}|:------------------|:-----|", "");
     for row in &rows {
-        println!("| {:<56} | {:<17} | {} |", row.name, judged(row.figure, row.bound, "").0, row.detail);
+        println!("| {:<64} | {:<17} | {} |", row.name, judged(row.figure, row.bound, "").0, row.detail);
     }
     chart::save("targets", "Shoal and its targets, as ratios", &rows, options)?;
     Ok(rows.iter().all(Row::is_within_bound))

@@ -36,8 +36,8 @@ pub enum Op {
     Sadd,
     /// Add one of 1000 members to a sorted set.
     Zadd,
-    /// Read ten values at once.
-    GetTen,
+    /// Read so many values at once.
+    GetMany(usize),
     /// memcached's meta get.
     MetaGet,
     /// memcached's meta set.
@@ -125,8 +125,8 @@ pub const WORKLOADS: &[Workload] = &[
     Workload { name: "SET x16", op: Op::Set, quick: true, ..SIXTEEN },
     Workload { name: "GET 16 KB", value: 16 * 1024, keys: 5_000, rival_bound: Some(1.0), ..RESP },
     Workload { name: "GET 16 KB x16", value: 16 * 1024, keys: 5_000, pipeline: 16, ..RESP },
-    Workload { name: "MGET 10", op: Op::GetTen, ..RESP },
-    Workload { name: "MGET 10 x16", op: Op::GetTen, pipeline: 16, ..RESP },
+    Workload { name: "MGET 10", op: Op::GetMany(10), ..RESP },
+    Workload { name: "MGET 10 x16", op: Op::GetMany(10), pipeline: 16, ..RESP },
     Workload { name: "INCR", op: Op::Incr, ..RESP },
     Workload { name: "INCR x16", op: Op::Incr, pipeline: 16, ..RESP },
     Workload { name: "EVAL x16", op: COUNTER, pipeline: 16, rival_bound: Some(1.0), ..RESP },
@@ -144,8 +144,8 @@ pub const WORKLOADS: &[Workload] = &[
     Workload { name: "memcached mg x16", op: Op::MetaGet, ..MEMCACHED16 },
     Workload { name: "memcached ms", op: Op::MetaSet, ..MEMCACHED },
     Workload { name: "memcached ms x16", op: Op::MetaSet, ..MEMCACHED16 },
-    Workload { name: "memcached get of 10", op: Op::GetTen, rival_bound: None, ..MEMCACHED },
-    Workload { name: "memcached get of 10 x16", op: Op::GetTen, rival_bound: None, ..MEMCACHED16 },
+    Workload { name: "memcached get of 10", op: Op::GetMany(10), rival_bound: None, ..MEMCACHED },
+    Workload { name: "memcached get of 10 x16", op: Op::GetMany(10), rival_bound: None, ..MEMCACHED16 },
 ];
 
 impl Workload {
@@ -153,7 +153,7 @@ impl Workload {
     pub fn filling(&self) -> Vec<(u32, Workload)> {
         let filling = |op| Workload { op, pipeline: 16, ..*self };
         match self.op {
-            Op::Get | Op::GetTen | Op::MetaGet => vec![(1, filling(Op::Set))],
+            Op::Get | Op::GetMany(_) | Op::MetaGet => vec![(1, filling(Op::Set))],
             _ => self.fill.iter().map(|&(times, line)| (times, filling(Op::Line(line)))).collect(),
         }
     }
@@ -217,11 +217,11 @@ impl Workload {
                 let score = rng.u32(..1_000_000).to_string();
                 array(&[b"ZADD", &key, score.as_bytes(), &drawn(rng)], out);
             }
-            Op::GetTen => {
-                out.extend_from_slice(b"*11\r\n");
+            Op::GetMany(count) => {
+                value_header(b'*', 1 + count, out);
                 bulk(b"MGET", out);
                 bulk(&key, out);
-                for _ in 0..9 {
+                for _ in 1..count {
                     bulk(&name(rng.u64(..self.keys)), out);
                 }
             }
@@ -237,9 +237,9 @@ impl Workload {
             out.extend_from_slice(after);
         };
         match self.op {
-            Op::GetTen => {
+            Op::GetMany(count) => {
                 text(out, b"get ", b"");
-                for _ in 0..9 {
+                for _ in 1..count {
                     out.push(b' ');
                     out.extend_from_slice(&name(rng.u64(..self.keys)));
                 }
@@ -271,9 +271,9 @@ impl Workload {
         let classic = [&b"VALUE "[..], &name(0), format!(" 0 {}\r\n", self.value).as_bytes()].concat();
         match (self.protocol, self.op) {
             (Protocol::Resp, Op::Get | Op::MetaGet) => one(&mut out, &resp),
-            (Protocol::Resp, Op::GetTen) => {
-                out.extend_from_slice(b"*10\r\n");
-                (0..10).for_each(|_| one(&mut out, &resp));
+            (Protocol::Resp, Op::GetMany(count)) => {
+                value_header(b'*', count, &mut out);
+                (0..count).for_each(|_| one(&mut out, &resp));
             }
             (Protocol::Resp, Op::Set | Op::MetaSet) => out.extend_from_slice(b"+OK\r\n"),
             (Protocol::Resp, _) => out.extend_from_slice(b":1\r\n"),
@@ -281,7 +281,8 @@ impl Workload {
             (Protocol::Memcached, Op::MetaSet) => out.extend_from_slice(b"HD\r\n"),
             (Protocol::Memcached, Op::Set) => out.extend_from_slice(b"STORED\r\n"),
             (Protocol::Memcached, op) => {
-                (0..if op == Op::GetTen { 10 } else { 1 }).for_each(|_| one(&mut out, &classic));
+                (0..if let Op::GetMany(count) = op { count } else { 1 })
+                    .for_each(|_| one(&mut out, &classic));
                 out.extend_from_slice(b"END\r\n");
             }
         }

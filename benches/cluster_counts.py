@@ -1,0 +1,163 @@
+#!/usr/bin/env python3
+"""Counts what a request costs a cluster with two copies: instructions, and messages between the nodes.
+
+    cluster_counts.py SHOAL                 both, for three nodes; SHOAL should be a release build
+    cluster_counts.py SHOAL --nodes 12 --only messages
+
+Fifty connections send in lock step, on the core of the nodes and before them, so every run forms nearly the same
+batches. That needs the right to real-time scheduling. Instructions are callgrind's for the workers of all nodes,
+less what these take in the same time without requests. Messages are the TCP segments with data on the links.
+"""
+
+import argparse
+import contextlib
+import os
+import random
+import re
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from instructions import Client, Node, await_result, free_port, resp
+
+CONNECTIONS = 50
+VALUE = "x" * 100
+KEYS = [f"key:{number:012}" for number in range(4000)]
+FOUND_BYTES = len(f"${len(VALUE)}\r\n{VALUE}\r\n")
+draw = random.Random(1)
+
+
+class Row(NamedTuple):
+    name: str
+    request: Callable[[], bytes]
+    reply_bytes: int
+    depth: int = 1
+    rounds: int = 300
+    is_spread: bool = False
+
+
+def get() -> bytes:
+    return resp("GET", draw.choice(KEYS))
+
+
+def put() -> bytes:
+    return resp("SET", draw.choice(KEYS), VALUE)
+
+
+ROWS = [
+    Row("GET", get, FOUND_BYTES),
+    Row("GET x16", get, FOUND_BYTES, depth=16, rounds=40),
+    Row("SET", put, 5),
+    Row("SET x16", put, 5, depth=16, rounds=40),
+    Row("MGET of 20", lambda: resp("MGET", *draw.sample(KEYS, 20)), 5 + 20 * FOUND_BYTES, rounds=60),
+    Row(
+        "a script on one key",
+        lambda: resp("EVAL", "redis.call('INCR', KEYS[1]) return 1", "1", "n" + draw.choice(KEYS)),
+        4,
+        rounds=100,
+    ),
+    Row("GET, clients on all nodes", get, FOUND_BYTES, is_spread=True),
+    Row("SET, clients on all nodes", put, 5, is_spread=True),
+]
+
+
+@contextlib.contextmanager
+def ahead_of_the_nodes() -> Iterator[None]:
+    os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+    try:
+        yield
+    finally:
+        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+
+
+def play(clients: list[Client], row: Row, rounds: int) -> int:
+    """Returns the number of requests."""
+    for _ in range(rounds):
+        with ahead_of_the_nodes():
+            for client in clients:
+                client.socket.sendall(b"".join(row.request() for _ in range(row.depth)))
+        for client in reversed(clients):
+            if (replies := client.input.read(row.reply_bytes * row.depth))[:1] not in b"+$*:":
+                raise ConnectionError(f"{row.name} gets {replies[:80]!r}")
+    return rounds * len(clients) * row.depth
+
+
+def rest() -> int:
+    """Sends no request for a while."""
+    time.sleep(2)
+    return 0
+
+
+class Cluster:
+    def __init__(self, stack: contextlib.ExitStack, shoal: str, size: int, is_counted: bool) -> None:
+        self.link_ports = [free_port() for _ in range(size)]
+        self.nodes: list[Node] = []
+        callgrind = ["--separate-threads=yes", "--instr-atstart=no"] if is_counted else None
+        for port in self.link_ports:
+            directives = ["--cluster-port", str(port), "--cluster-lease-time", "5000", "--save", ""]
+            directives += ["--join", f"127.0.0.1:{self.nodes[0].port}"] if self.nodes else []
+            self.nodes.append(Node(stack, shoal, directives, callgrind))
+        await_result("the cluster does not settle", lambda: all(map(self.is_settled, self.nodes)))
+        self.nodes[0].client.play([(resp("SET", key, VALUE), b"+OK\r\n") for key in KEYS], 100, checks=True)
+        if is_counted:
+            self.control("--instr=on")
+
+    def is_settled(self, asked: Node) -> bool:
+        status = asked.client.ask("CLUSTER", "STATUS")
+        return "left to do: nothing" in status and len(re.findall(r" up +[1-9]", status)) == len(self.nodes)
+
+    def control(self, order: str) -> None:
+        for node in self.nodes:
+            subprocess.run(
+                ["callgrind_control", order, str(node.process.pid)], check=True, capture_output=True
+            )
+
+    def instructions(self) -> int:
+        """Those of the workers so far."""
+        self.control("--dump")
+        total = 0
+        for file in (file for node in self.nodes for file in node.dir.glob("counts.*-*")):
+            text = file.read_text()
+            if "shoal::worker::tick::" in text:
+                total += int(re.findall(r"^(?:totals|summary): (\d+)", text, re.MULTILINE)[-1])
+        return total
+
+    def messages(self) -> int:
+        ports = " or ".join(f"sport = :{port} or dport = :{port}" for port in self.link_ports)
+        sockets = subprocess.check_output(["ss", "-tinH", ports], text=True)
+        return sum(map(int, re.findall(r"data_segs_out:(\d+)", sockets)))
+
+    def per_request(self, row: Row, count: Callable[[], int]) -> float:
+        def during(work: Callable[[], int]) -> tuple[int, int, float]:
+            before, began = count(), time.monotonic()
+            requests = work()
+            return count() - before, requests, time.monotonic() - began
+
+        asked = self.nodes if row.is_spread else self.nodes[:1]
+        clients = [Client(asked[at % len(asked)].port) for at in range(CONNECTIONS)]
+        play(clients, row, 5)
+        idle, _, idle_s = during(rest)
+        busy, requests, busy_s = during(lambda: play(clients, row, row.rounds))
+        return (busy - idle * busy_s / idle_s) / requests
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("shoal", type=Path)
+    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--only", choices=["instructions", "messages"])
+    options = parser.parse_args()
+    os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
+    for what, digits in [("messages", 3), ("instructions", 0)]:
+        if options.only in (None, what):
+            with contextlib.ExitStack() as stack:
+                cluster = Cluster(stack, str(options.shoal.resolve()), options.nodes, what == "instructions")
+                count = cluster.instructions if what == "instructions" else cluster.messages
+                for row in ROWS:
+                    print(f"{cluster.per_request(row, count):10.{digits}f} {what}  {row.name}", flush=True)
+
+
+if __name__ == "__main__":
+    main()
