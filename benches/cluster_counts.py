@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from instructions import Client, Node, await_result, free_port, resp
+from instructions import CALLGRIND_TOOL, Client, Node, await_result, free_port, resp
 
 CONNECTIONS = 50
 VALUE = "x" * 100
@@ -94,7 +94,7 @@ class Cluster:
     def __init__(self, stack: contextlib.ExitStack, shoal: str, size: int, is_counted: bool) -> None:
         self.link_ports = [free_port() for _ in range(size)]
         self.nodes: list[Node] = []
-        callgrind = ["--separate-threads=yes", "--instr-atstart=no"] if is_counted else None
+        callgrind = [*CALLGRIND_TOOL, "--separate-threads=yes", "--instr-atstart=no"] if is_counted else None
         for port in self.link_ports:
             directives = ["--cluster-port", str(port), "--cluster-lease-time", "5000", "--save", ""]
             directives += ["--join", f"127.0.0.1:{self.nodes[0].port}"] if self.nodes else []

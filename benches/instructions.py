@@ -52,7 +52,8 @@ COUNTED = [
 CLOCK = {"shoal::engine::clock::Clock::read_ns", "shoal::engine::clock::Clock::resync"}
 # ECHO makes callgrind write its counts to the next file.
 MARK = "shoal::command::connection::echo"
-CALLGRIND = ["--collect-atstart=no", "--compress-strings=no", "--compress-pos=no", f"--dump-before={MARK}"]
+CALLGRIND_TOOL = ["--tool=callgrind", "--callgrind-out-file=counts"]
+CALLGRIND = [*CALLGRIND_TOOL, "--collect-atstart=no", "--compress-strings=no", "--compress-pos=no", f"--dump-before={MARK}"]
 CALLGRIND += [f"--toggle-collect={function}" for function in COUNTED]
 
 VALUE = "x" * 64
@@ -158,14 +159,13 @@ def await_result(what, attempt):
 
 
 class Node:
-    """A node with one worker, which ends with `stack`. It runs under callgrind if that is given `options`."""
+    """A node with one worker, which ends with `stack`. It runs under valgrind if that is given `options`."""
 
     def __init__(self, stack, shoal, directives, options):
         self.shoal, self.marks = shoal, 0
         self.dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.port, self.memcached_port = free_port(), free_port()
-        callgrind = ["valgrind", "--tool=callgrind", "--callgrind-out-file=counts", *(options or [])]
-        command = [*(callgrind if options else []), shoal, "--bind", "127.0.0.1", "--workers", "1"]
+        command = [*(["valgrind", *options] if options else []), shoal, "--bind", "127.0.0.1", "--workers", "1"]
         command += ["--port", str(self.port), "--memcached-port", str(self.memcached_port)]
         # The secret also seeds the hash function.
         command += [

@@ -6,6 +6,7 @@ use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::key_counts::{Counts, PartitionCount};
 use crate::state::keyspace::partition::PartitionSet;
+use crate::transport::data::open_link;
 use crate::transport::data::{kind, link};
 use crate::worker::Worker;
 use std::collections::BTreeMap;
@@ -37,8 +38,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         let is_to_tell =
             |node: &NodeId| *node != state.cluster.me() && map.is_up(*node) && !counts.is_empty();
         for node in map.members.keys().copied().filter(is_to_tell) {
-            let open = worker.links.borrow().get(&node).filter(|sender| sender.closed().is_none()).cloned();
-            match open {
+            match open_link(&worker, node) {
                 Some(sender) if !told.contains_key(&node) && tell(&sender, &counts) => {
                     drop(told.insert(node, sender))
                 }

@@ -13,9 +13,9 @@
 //! Large answers travel in parts between other frames, and so do large requests whose order does not matter.
 //!
 //! Limits: requests wait when the queue is full ([`Limits`]). While the peer does not read its answers, its
-//! requests are not read either. If both sides of one link sent requests and both waited like that, they
-//! would wait until the silence limit ends the link. So heavy traffic needs one link per direction, with
-//! requests flowing from the side that connected.
+//! requests are not read either. If both sides waited like that, they would wait for ever. So a link with heavy
+//! traffic [both ways](Link::share) always reads, and puts such requests aside: the peer's limit of requests in flight
+//! bounds them, unless it has given up on them.
 //!
 //! A link can be given another [`Connection`] ([`Steering`]), which neither its handlers nor its senders notice. So it
 //! can lead through a third node while the network between its own two is cut. If its present connection is closed,
@@ -30,6 +30,7 @@ mod error;
 mod frame;
 mod handshake;
 mod parts;
+mod pieces;
 mod queue;
 mod resume;
 mod route;
@@ -38,11 +39,11 @@ mod tests;
 mod turn;
 mod wire;
 
-pub(crate) use bundle::BUNDLES_SINCE_VERSION;
 pub use bundle::Bundle;
 pub use connection::Connection;
 pub use error::LinkError;
 pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
+pub(crate) use handshake::is_of_last_release;
 pub use handshake::{Identity, Peer, VERSIONS};
 pub(crate) use parts::LARGE_BYTES;
 pub use queue::{CallError, Limits, Reply, Sender};
@@ -50,11 +51,14 @@ pub use route::{Route, Steering};
 pub(crate) use turn::WorkerTurn;
 pub use wire::{Tls, Wire};
 
+use arrayvec::ArrayVec;
 use bytes::BytesMut;
+use pieces::Pieces;
 use queue::Fetched;
 use resume::Resume;
 use route::Probe;
-use std::io;
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -66,6 +70,9 @@ use tokio::time::{Instant, Sleep, sleep};
 /// The number of bytes to read at a time, and the minimum free space for them.
 const READ: usize = 64 << 10;
 const LEAST_READ: usize = 4 << 10;
+
+/// The most runs of bytes in one write.
+const RUNS: usize = 32;
 
 /// The number of read and write rounds before other tasks get a turn.
 const ROUNDS: usize = 16;
@@ -86,6 +93,11 @@ pub trait Handler {
     fn handle_bundle(&mut self, sender: &Sender, bundle: &mut Bundle) {
         bundle.requests().for_each(|(id, _)| sender.refuse(id, "this link takes no bundles"));
         bundle.pass(bundle.bytes().len());
+    }
+
+    /// Whether a frame of this kind has a short answer, and may overtake those that are put aside.
+    fn is_urgent(&self, _kind: u8) -> bool {
+        false
     }
 
     /// Ends a batch, before anything is written.
@@ -112,16 +124,21 @@ pub struct Link {
     retired: Vec<Wire>,
     route: watch::Sender<Route>,
     offers: (mpsc::UnboundedSender<Connection>, mpsc::UnboundedReceiver<Connection>),
-    /// On the connecting side, while the connection is direct.
+    /// Whether this side has opened the link, and so gives it further connections.
+    is_ours: bool,
+    /// See [`Link::share`].
+    is_shared: bool,
+    /// On a side that sends requests, while the connection is direct.
     probe: Option<Probe>,
     input: BytesMut,
-    /// Whether `input` may have complete frames, and the requests that come before these.
+    /// Whether requests that have arrived may be unhandled, and the first of them.
     is_left: bool,
     bundle: Option<Bundle>,
+    /// Frames that have arrived while the peer had too many unread answers.
+    put_aside: VecDeque<Frame>,
     incoming: parts::Incoming,
-    /// The data being written, and how much of it the kernel has accepted.
-    output: Vec<u8>,
-    output_at: usize,
+    /// What the kernel has yet to accept of the data being written.
+    output: Pieces,
     fetched: Fetched,
     timer: Pin<Box<Sleep>>,
     /// Whether anything was read or written since the timer last fired.
@@ -141,20 +158,33 @@ impl Link {
             retired: Vec::new(),
             route: watch::Sender::new(route_of(&connection)),
             offers: mpsc::unbounded_channel(),
-            probe: probe_for(&connection),
+            is_ours: connection.is_ours,
+            is_shared: false,
+            probe: (connection.is_ours && !connection.is_relayed).then(Probe::new),
             stream: connection.wire,
             input: BytesMut::new(),
             is_left: false,
             bundle: None,
             incoming: parts::Incoming::default(),
-            output: Vec::new(),
-            output_at: 0,
+            put_aside: VecDeque::new(),
+            output: Pieces::default(),
             fetched: Fetched::default(),
             timer: Box::pin(sleep(limits.ping)),
             heard: false,
             wrote: false,
             quiet: Duration::ZERO,
         }
+    }
+
+    /// Prepares the link for heavy traffic both ways. Both sides have to do so.
+    pub(crate) fn share(&mut self) {
+        self.is_shared = true;
+        self.probe = (*self.route.borrow() == Route::Direct).then(Probe::new);
+    }
+
+    /// See [`Connection::name`].
+    pub(crate) fn name(&self) -> u64 {
+        self.name
     }
 
     /// The node at the other end.
@@ -220,14 +250,21 @@ impl Link {
         let mut route = *self.route.borrow();
         let is_stalled = route == Route::Stalled && self.probe.as_ref().is_some_and(|probe| !probe.heard);
         let is_detour = connection.is_ours && connection.is_relayed;
-        if (is_stalled || !is_detour)
+        if self.is_ours && !connection.is_ours {
+            // If both sides chose connections, each might leave the one that the other has taken.
+            if let Some(probe) = self.probe.as_mut().filter(|_| connection.since > self.since) {
+                probe.note_reported();
+                route = Route::Stalled;
+            }
+        } else if (is_stalled || !is_detour)
             // A slow relay may deliver a connection that the peer has replaced already.
             && connection.since > self.since
             && connection.wire.adopt().is_ok()
         {
             self.since = connection.since;
             self.resume.begin(connection.is_ours.then_some(self.name));
-            (route, self.probe) = (route_of(&connection), probe_for(&connection));
+            route = route_of(&connection);
+            self.probe = ((self.is_ours || self.is_shared) && route == Route::Direct).then(Probe::new);
             self.retired.push(std::mem::replace(&mut self.stream, connection.wire));
         }
         self.route.send_replace(route);
@@ -238,7 +275,7 @@ impl Link {
     fn write_again(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), LinkError>> {
         let resume = &mut self.resume;
         while !resume.again.is_empty() {
-            let written = ready!(write_some(&mut self.stream, cx, resume.again.as_slices().0))?;
+            let written = ready!(write_some(&mut self.stream, cx, [resume.again.as_slices().0]))?;
             resume.again.drain(..written);
             self.probe.iter_mut().for_each(|probe| probe.wrote = true);
             self.wrote = true;
@@ -260,12 +297,7 @@ impl Link {
         }
         let mut moved = false;
         loop {
-            if self.output_at == self.output.len() {
-                if self.output.capacity() > frame::KEPT {
-                    self.output = Vec::new();
-                }
-                self.output.clear();
-                self.output_at = 0;
+            if self.output.is_empty() {
                 let fetched = self.sender.shared().fetch(&mut self.output, cx.waker());
                 self.fetched = fetched.map_err(|_| LinkError::Closed)?;
                 if self.output.is_empty() {
@@ -275,13 +307,15 @@ impl Link {
                     }
                     return Ok(moved);
                 }
+                self.resume.keep(&mut self.output);
             }
-            let left = &self.output[self.output_at..];
-            let Poll::Ready(written) = write_some(&mut self.stream, cx, left)? else { return Ok(moved) };
-            self.resume.note_written(&left[..written]);
+            let Poll::Ready(written) = write_some(&mut self.stream, cx, self.output.runs())? else {
+                return Ok(moved);
+            };
+            self.resume.note_written(written);
             self.probe.iter_mut().for_each(|probe| probe.wrote = true);
-            self.output_at += written;
-            self.sender.shared().note_written(written, &self.fetched, written == left.len());
+            self.output.drop_first(written);
+            self.sender.shared().note_written(written, &self.fetched, self.output.is_empty());
             (moved, self.wrote) = (true, true);
             if self.fetched.has_part {
                 return Ok(true);
@@ -302,17 +336,22 @@ impl Link {
             self.note_heard();
             return Ok(true);
         }
-        if self.clogged() {
+        let is_clogged = self.clogged();
+        if is_clogged && !self.is_shared {
             return Ok(false);
         }
-        if self.is_left {
-            return self.handle_all(handler).map(|()| true);
+        let was_left = self.is_left && !is_clogged;
+        if was_left {
+            self.handle_all(handler)?;
+            if !self.is_shared {
+                return Ok(true);
+            }
         }
         if self.input.capacity() - self.input.len() < LEAST_READ {
             crate::memory::aside(|| self.input.reserve(READ));
         }
         let Poll::Ready(count) = read_some(cx, self.stream.read_buf(&mut self.input))? else {
-            return Ok(false);
+            return Ok(was_left);
         };
         self.resume.note_read(count);
         self.note_heard();
@@ -329,42 +368,60 @@ impl Link {
     /// Handles the frames that have arrived, until the peer has too many unread answers: a few bytes may ask for
     /// gigabytes.
     fn handle_all(&mut self, handler: &mut impl Handler) -> Result<(), LinkError> {
-        self.is_left = false;
+        self.is_left = self.clogged();
         while !self.is_left {
-            let may_have_answered = if let Some(bundle) = &mut self.bundle {
+            if let Some(bundle) = &mut self.bundle {
                 handler.handle_bundle(&self.sender, bundle);
                 self.bundle.take_if(|bundle| bundle.is_empty());
-                true
             } else {
-                let Some(frame) = frame::take(&mut self.input).map_err(LinkError::TooLarge)? else { break };
-                self.handle(frame, handler).map_err(LinkError::TooLarge)?
-            };
-            self.is_left = may_have_answered && self.clogged();
+                let next = self.put_aside.pop_front().map_or_else(|| self.next_request(), |it| Ok(Some(it)));
+                match next.map_err(LinkError::TooLarge)? {
+                    Some(frame) if frame.kind == frame::BUNDLE => {
+                        let bundle = Bundle::new(frame).map_err(LinkError::TooLarge)?;
+                        self.bundle = Some(bundle).filter(|bundle| !bundle.is_empty());
+                        continue;
+                    }
+                    Some(frame) => handler.handle(&self.sender, frame),
+                    None => break,
+                }
+            }
+            self.is_left = self.clogged();
+        }
+        while self.is_left
+            && self.is_shared
+            && let Some(frame) = self.next_request().map_err(LinkError::TooLarge)?
+        {
+            if handler.is_urgent(frame.kind) {
+                handler.handle(&self.sender, frame);
+            } else {
+                self.put_aside.push_back(frame);
+            }
         }
         handler.end(&self.sender);
         Ok(())
     }
 
-    /// Handles one frame; returns whether it went to `handler`.
+    /// Takes the next request, bundle or message off the input, and handles the link's own frames before it.
     #[inline]
-    fn handle(&mut self, mut frame: Frame, handler: &mut impl Handler) -> Result<bool, TooLarge> {
-        if frame.kind == frame::PART {
-            let Some(whole) = self.incoming.take(&frame)? else { return Ok(false) };
-            frame = whole;
+    fn next_request(&mut self) -> Result<Option<Frame>, TooLarge> {
+        while let Some(mut frame) = frame::take(&mut self.input)? {
+            if frame.kind == frame::PART {
+                let Some(whole) = self.incoming.take(&frame)? else { continue };
+                frame = whole;
+            }
+            let shared = self.sender.shared();
+            match frame.kind {
+                frame::REPLY => shared.complete(frame.id, Ok(frame.payload)),
+                frame::REFUSAL => shared.complete(frame.id, Err(CallError::Refused(frame.payload))),
+                frame::LOST => shared.complete(frame.id, Err(CallError::Unknown(Arc::new(LinkError::Lost)))),
+                frame::PING => shared.append_own(frame::PONG, 0),
+                frame::RECEIVED => self.resume.note_receipt(frame.id),
+                ..FIRST_OWN_KIND | frame::BUNDLE => return Ok(Some(frame)),
+                // A PONG, or a frame kind of a later version.
+                _ => {}
+            }
         }
-        let (shared, is_for_handler) = (self.sender.shared(), frame.kind < FIRST_OWN_KIND);
-        match frame.kind {
-            frame::REPLY => shared.complete(frame.id, Ok(frame.payload)),
-            frame::REFUSAL => shared.complete(frame.id, Err(CallError::Refused(frame.payload))),
-            frame::LOST => shared.complete(frame.id, Err(CallError::Unknown(Arc::new(LinkError::Lost)))),
-            frame::PING => shared.append_own(frame::PONG, 0),
-            frame::RECEIVED => self.resume.note_receipt(frame.id),
-            frame::BUNDLE => self.bundle = Some(Bundle::new(frame)?).filter(|bundle| !bundle.is_empty()),
-            _ if is_for_handler => handler.handle(&self.sender, frame),
-            // A PONG, or a frame kind of a later version.
-            _ => {}
-        }
-        Ok(is_for_handler)
+        Ok(None)
     }
 
     /// Whether the peer has so many unread answers that its requests must wait.
@@ -390,6 +447,7 @@ impl Link {
                 cx.waker().wake_by_ref();
             }
             self.resume.shrink();
+            self.output.shrink();
             (self.heard, self.wrote) = (false, false);
             self.timer.as_mut().reset(Instant::now() + limits.ping);
         }
@@ -407,13 +465,17 @@ fn route_of(connection: &Connection) -> Route {
     if connection.is_relayed { Route::Relayed } else { Route::Direct }
 }
 
-fn probe_for(connection: &Connection) -> Option<Probe> {
-    (connection.is_ours && !connection.is_relayed).then(Probe::new)
-}
-
-/// Writes some of `bytes`, and returns how many.
-fn write_some(wire: &mut Wire, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize, LinkError>> {
-    Pin::new(wire).poll_write(cx, bytes).map(nonzero)
+/// Writes some bytes of `runs`, and returns how many.
+fn write_some<'r>(
+    wire: &mut Wire,
+    cx: &mut Context<'_>,
+    runs: impl IntoIterator<Item = &'r [u8]>,
+) -> Poll<Result<usize, LinkError>> {
+    let runs: ArrayVec<IoSlice, RUNS> = runs.into_iter().take(RUNS).map(IoSlice::new).collect();
+    match &runs[..] {
+        [only] => Pin::new(wire).poll_write(cx, only).map(nonzero),
+        runs => Pin::new(wire).poll_write_vectored(cx, runs).map(nonzero),
+    }
 }
 
 /// Tries `read`, and returns the number of bytes.

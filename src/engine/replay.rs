@@ -17,7 +17,7 @@ use crate::state::pubsub::tracking::{Author, NOBODY};
 use crate::state::replication::effect::Reader;
 use crate::state::replication::effect::kind::{
     ATTACH, CLEAR, COMMAND, COMPLETE, DECIDE, DROP_REMAINS, EXPIRE_FIELDS, FINISH, FORGET, KEEP_STALE,
-    LIFETIME, MOVE, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT, REMAINS, REMOVE, SWAP, UPSTREAM_OWED,
+    LIFETIME, MOVE, PARTNERS, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT, REMAINS, REMOVE, SWAP, UPSTREAM_OWED,
     UPSTREAM_PAID,
 };
 use crate::state::replication::{Replication, Role};
@@ -242,6 +242,13 @@ impl Replayer {
                     let change: PartitionChange = postcard::from_bytes(reader.bytes()?).ok()?;
                     let now_ns = state.cluster.now_ns();
                     held[0].1.with_ledger(|ledger| ledger.keep(id, decider, change, now_ns));
+                }
+                PARTNERS => {
+                    let count = reader.number()?;
+                    let partners =
+                        (0..count).map(|_| reader.number()?.try_into().ok()).collect::<Option<_>>()?;
+                    held[0].1.ledger()?.prepared()?;
+                    held[0].1.with_ledger(|ledger| ledger.note_partners(partners));
                 }
                 FINISH => {
                     let (id, commit) = (reader.transaction()?, reader.byte()? == 1);

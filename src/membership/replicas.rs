@@ -97,7 +97,7 @@ impl Membership {
     fn carry_out(self: &Rc<Self>, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Send(stream) => self.jobs.hand_out(Job::Replicate(stream)),
+                Action::Send(stream) => self.jobs.give(stream.worker, Job::Replicate(stream)),
                 Action::Propose(reason, change) => {
                     drop(spawn_local(Rc::clone(self).propose_for(reason, change)));
                 }

@@ -22,6 +22,7 @@ use crate::server::{listen, tls, unix};
 use crate::state::State;
 use crate::state::memcache::logins;
 use crate::state::snapshots::Stop;
+use crate::state::sync::worker::become_worker;
 use crate::store::hasher;
 use crate::transaction::participant;
 use crate::transport::LOOKUP_TIMEOUT;
@@ -430,6 +431,7 @@ fn run_worker(
     jobs: Arc<Jobs>,
     given: UnboundedReceiver<Job>,
 ) {
+    become_worker(index);
     let (begins, ends) = (Arc::clone(&state), Arc::clone(&state));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -437,6 +439,7 @@ fn run_worker(
         .on_thread_park(move || ends.stats.worker(index).end_round(Instant::now()))
         .build_local(LocalOptions::default());
     let worker = Worker::new(Arc::clone(&state), index);
+    worker.link_server.set(Some(crate::server::peer::serve));
     let (batches, serve_batches) = Batches::new(worker.clone());
     crate::memory::report();
     set_up.wait();
@@ -463,7 +466,7 @@ fn run_worker(
         if index == 0 {
             tokio::task::spawn_local(crate::import::run(std::rc::Rc::clone(&batches)));
         }
-        tokio::task::spawn_local(jobs::work(batches, Arc::clone(&listeners), given));
+        tokio::task::spawn_local(jobs::work(batches, Arc::clone(&listeners), Arc::clone(&jobs), given));
         if index == 0 {
             tokio::task::spawn_local(settings::run(worker.clone()));
             tokio::task::spawn_local(subscriptions::run(worker.clone()));

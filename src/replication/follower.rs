@@ -47,7 +47,7 @@ impl Follower {
 
     /// Applies a record with its effects.
     pub fn apply(&mut self, state: &State, record: Record, effects: &[u8]) -> Verdict {
-        let (Record::Entry(head) | Record::Begin(head) | Record::Part(head) | Record::Last(head)) = record;
+        let head = record.head();
         let is_syncing = !matches!(record, Record::Entry(_));
         // Under an older map, this node may have a copy that is about to be given up, together with what was
         // synced into it.

@@ -9,7 +9,7 @@ use crate::cluster::disks;
 use crate::cluster::link::{Frame, Sender};
 use crate::engine::admit::disk::saves_key;
 use crate::state::keyspace::evict::copies::CopyRoom;
-use crate::state::log::Goal;
+use crate::state::log::{Goal, Log};
 use crate::state::replication::Record;
 use crate::state::replication::effect;
 use crate::store::hasher::hash;
@@ -22,11 +22,23 @@ use std::time::{Duration, Instant};
 
 /// How many bytes are queued for a log that cannot be written. Its writer drops them, unless the disk hangs.
 const MAX_UNWRITTEN_BYTES: u64 = 256 << 20;
-/// How often a node whose log cannot be written checks whether it may go on.
+/// How often a node whose log cannot be written checks whether it may go on, and how many times.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
+const RETRIES: usize = 1000;
 /// For how long parts of a full sync are applied before clients have a turn: at least, and at most.
 const MIN_SLICE: Duration = Duration::from_micros(200);
 const MAX_SLICE: Duration = Duration::from_millis(1);
+
+/// Waits until `log` can take more; false if it cannot for long. The primary has cut this node off by then.
+async fn has_room(log: &Log) -> bool {
+    for _ in 0..RETRIES {
+        if !log.is_failing() || log.backlog() <= MAX_UNWRITTEN_BYTES {
+            return true;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    false
+}
 
 /// Applies the stream of one peer.
 pub(crate) struct Applier {
@@ -35,8 +47,10 @@ pub(crate) struct Applier {
     queue: RefCell<VecDeque<(Sender, Frame)>>,
     /// Frames that are applied, and wait for the log.
     unlogged: RefCell<VecDeque<(Sender, u64, Goal)>>,
-    /// Whether a record was refused. Later records would leave a gap.
-    has_refused: Cell<bool>,
+    /// The stream of the last frame that had records, and the latest one of which a record was refused. Its later records
+    /// would leave a gap. A link outlasts its streams.
+    stream: Cell<u64>,
+    refused: Cell<u64>,
     /// When others have their next turn.
     slice_ends: Cell<Instant>,
     follower: RefCell<Follower>,
@@ -51,7 +65,8 @@ impl Applier {
             node,
             queue,
             unlogged,
-            has_refused: Cell::new(false),
+            stream: Cell::new(0),
+            refused: Cell::new(0),
             slice_ends: Cell::new(Instant::now()),
             follower,
         }
@@ -69,19 +84,16 @@ impl Applier {
         let log = &this.worker.state.log;
         loop {
             let Some((sender, frame)) = this.queue.borrow().front().cloned() else { return };
-            // The primary cuts this node off meanwhile.
-            while log.is_failing() && log.backlog() > MAX_UNWRITTEN_BYTES {
-                if sender.closed().is_some() {
-                    return this.queue.borrow_mut().clear();
-                }
-                tokio::time::sleep(RETRY_DELAY).await;
+            if let Some((first, _)) = Record::read(&mut &frame.payload[..]) {
+                this.stream.set(first.head().stream);
             }
-            if !this.has_refused.get()
+            if this.stream.get() > this.refused.get()
+                && has_room(log).await
                 && let Some(ends_sync) = this.apply(&frame.payload).await
             {
                 Applier::acknowledge_logged(&this, sender, frame.id, ends_sync);
             } else {
-                this.has_refused.set(true);
+                this.refused.set(this.stream.get().max(this.refused.get()));
                 sender.refuse(frame.id, "a record that does not follow what is here");
             }
             let mut queue = this.queue.borrow_mut();

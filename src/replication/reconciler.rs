@@ -34,6 +34,7 @@ pub use promoting::positions;
 
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Period};
 use crate::state::State;
+use crate::state::keyspace::partition::Partition;
 use crate::state::replication::ReplicationStream;
 use crate::state::replication::recent::{EntryId, LogEntry};
 use promoting::Promotion;
@@ -86,7 +87,7 @@ pub enum Recall {
 
 /// What the caller must do.
 pub enum Action {
-    /// Send this stream to its node.
+    /// Send this lane of a stream to its node.
     Send(Arc<ReplicationStream>),
     /// Propose a change to the control plane. The outcome goes to [`Reconciler::proposed`].
     Propose(Reason, Change),
@@ -156,18 +157,36 @@ pub struct Reconciler {
 /// Replicas that have caught up, and since when.
 type Finished = BTreeMap<(u8, Period, NodeId), u64>;
 
-/// A stream, and when its last acknowledgement came.
+/// A stream, and the progress of its lanes.
 struct StreamProgress {
     stream: Arc<ReplicationStream>,
+    lanes: Vec<LaneProgress>,
+    /// When the last acknowledgement came in any of them.
+    heard_ns: Option<u64>,
+}
+
+/// When the last acknowledgement in a lane came.
+struct LaneProgress {
+    /// Where the lane ended at the last look, and how much of it was acknowledged.
+    end: u64,
     acked: u64,
     since_ns: u64,
     /// How many [turns](ReplicationStream::turns) its sender had had by then.
     turns: u64,
-    /// The pace of full syncs over this stream.
+    /// The pace of full syncs in this lane.
     pace: Pace,
 }
 
-/// Parts of full syncs, each as the position in its stream where it ends.
+impl StreamProgress {
+    /// The pace in the lane that `partition` is in.
+    fn pace_of(&mut self, partition: &Partition) -> Option<&mut Pace> {
+        let replicas = &partition.replication.as_ref()?.replicas;
+        let replica = replicas.iter().find(|replica| replica.stream.node == self.stream.node)?;
+        Some(&mut self.lanes.get_mut(replica.lane().index())?.pace)
+    }
+}
+
+/// Parts of full syncs, each as the position in its lane where it ends.
 #[derive(Default)]
 pub struct Awaited(Vec<(Arc<ReplicationStream>, u64)>);
 
@@ -225,8 +244,10 @@ impl Reconciler {
 
     /// The parts of full syncs after whose acknowledgement [`Reconciler::look`] may send others.
     pub fn awaited(&self) -> Awaited {
-        let part = |progress: &StreamProgress| Some((Arc::clone(&progress.stream), progress.pace.awaited()?));
-        Awaited(self.streams.values().filter_map(part).collect())
+        let lanes = self.streams.values().flat_map(|progress| progress.stream.lanes().zip(&progress.lanes));
+        Awaited(
+            lanes.filter_map(|(lane, progress)| Some((Arc::clone(lane), progress.pace.awaited()?))).collect(),
+        )
     }
 
     /// Takes the outcome of a proposed change; `None` if it is unknown.
@@ -261,8 +282,9 @@ impl Reconciler {
         let (actions, pace) = (&mut self.actions, &self.pace);
         let progress = self.streams.entry(node).or_insert_with(|| {
             let stream = state.cluster.begin_stream(node, now_ns);
-            actions.push(Action::Send(Arc::clone(&stream)));
-            StreamProgress { stream, acked: 0, since_ns: now_ns, turns: 0, pace: pace.clone() }
+            actions.extend(stream.lanes().cloned().map(Action::Send));
+            let begun = |_| LaneProgress { end: 0, acked: 0, since_ns: now_ns, turns: 0, pace: pace.clone() };
+            StreamProgress { lanes: stream.lanes().map(begun).collect(), heard_ns: None, stream }
         });
         Arc::clone(&progress.stream)
     }

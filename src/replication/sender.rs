@@ -1,7 +1,7 @@
-//! Sends a replication stream to its node and records what that node has acknowledged. While the node does not
+//! Sends a lane of a replication stream to its node and records what that node has acknowledged. While the node does not
 //! answer, also sends the stream's entries to hint holders (`state/replication/hints.rs`).
 //!
-//! Each stream has one task, on some worker. When its link ends or the other node refuses a record, the
+//! Each lane has one task on its worker, and uses that worker's link. When the link ends or the other node refuses a record, the
 //! stream is broken for good, and the control thread has that node removed from the in-sync replicas. A new
 //! stream starts with a full sync.
 //!
@@ -12,8 +12,9 @@ use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender, WorkerTurn};
 use crate::cluster::metadata::NodeId;
 use crate::state::replication::ReplicationStream;
 use crate::state::replication::hints::{Hint, HintSender};
-use crate::transport::data::{connect, kind, link};
+use crate::transport::data::{connect, kind, link, open_link};
 use crate::worker::Worker;
+use bytes::Bytes;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -32,23 +33,36 @@ const TRIES: usize = 10;
 /// should have.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The link for a lane to `node`. To a node of the last release it is one of its own: that refuses all records on a link once
+/// it has refused one.
+async fn open(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
+    let shared = link(worker, node).await?;
+    if !shared.peer().is_of_last_release() {
+        return Some(shared);
+    }
+    let own = connect(worker, node).await?;
+    let sender = own.sender();
+    worker.serve_link(own);
+    Some(sender)
+}
+
 /// Sends `stream` until it ends or breaks.
 pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
-    let mut link = None;
+    let mut opened = None;
     for _ in 0..TRIES {
-        link = connect(&worker, stream.node).await;
-        if link.is_some() || stream.is_over() {
+        opened = open(&worker, stream.node).await;
+        if opened.is_some() || stream.is_over() {
             break;
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    let Some(link) = link else { return break_off(&worker, &stream) };
-    stream.note_version(link.peer().version);
+    let Some(sender) = opened else { return break_off(&worker, &stream) };
+    stream.note_version(sender.peer().version);
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut sending = Sending {
         to: worker.state.cluster.map().name(stream.node),
-        sender: link.sender(),
+        sender: sender.clone(),
         under_way: VecDeque::new(),
         unstored: VecDeque::new(),
         sent: 0,
@@ -61,10 +75,13 @@ pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
         worker: Rc::clone(&worker),
     };
     tokio::select! {
-        end = link.run(|_, _| {}) => {
+        end = sender.ended() => {
             tracing::debug!("the replication stream to node {:016x} has ended: {end}", stream.node);
         }
         () = poll_fn(|task| sending.poll(task)) => {}
+    }
+    if sender.peer().is_of_last_release() {
+        sender.close();
     }
     if !stream.is_over() {
         break_off(&worker, &stream);
@@ -153,31 +170,23 @@ impl Sending {
             return Ok(false);
         }
         let Poll::Ready(frame) = self.stream.poll_frame(self.sent, task) else { return Ok(false) };
+        // Acknowledgements of earlier frames will make room. Without any, requests could keep the queue full for ever.
+        if !self.under_way.is_empty() && !self.sender.has_room(frame.records.len()) {
+            return Ok(false);
+        }
         // Frames of small records end a little after `LARGE_BYTES`.
         let is_large = frame.records.len() > 4 * LARGE_BYTES;
-        let sent = if is_large {
-            self.sender.try_request_in_parts(kind::REPLICATION, frame.records)
-        } else {
-            self.sender.try_request(kind::REPLICATION, &frame.records)
-        };
-        match sent {
-            Ok(mut reply) => {
-                if is_large {
-                    self.in_parts = frame.end;
-                } else if self.stream.ends_sync_after(self.sent)
-                    && let Ok(empty) = self.sender.try_request(kind::REPLICATION, &[])
-                {
-                    self.unstored.push_back((self.sent, std::mem::replace(&mut reply, empty)));
-                    self.note_stored();
-                }
-                self.under_way.push_back((frame.end, reply));
-                self.sent = frame.end;
-                Ok(true)
-            }
-            // Acknowledgements of earlier frames will make room.
-            Err(CallError::Full) if !self.under_way.is_empty() => Ok(false),
-            Err(error) => Err(error),
+        let mut reply = self.sender.force_request(kind::REPLICATION, frame.records, is_large)?;
+        if is_large {
+            self.in_parts = frame.end;
+        } else if self.stream.ends_sync_after(self.sent) {
+            let empty = self.sender.force_request(kind::REPLICATION, Bytes::new(), false)?;
+            self.unstored.push_back((self.sent, std::mem::replace(&mut reply, empty)));
+            self.note_stored();
         }
+        self.under_way.push_back((frame.end, reply));
+        self.sent = frame.end;
+        Ok(true)
     }
 
     fn note_stored(&self) {
@@ -228,14 +237,13 @@ impl Sending {
     }
 
     fn send_hint(&self, hint: &Hint) -> Option<Reply> {
-        let sender = self.worker.links.borrow().get(&hint.to).cloned();
-        sender.and_then(|sender| sender.try_request(kind::HINT, &hint.message).ok())
+        open_link(&self.worker, hint.to).and_then(|sender| sender.try_request(kind::HINT, &hint.message).ok())
     }
 }
 
 /// Whether there is a link to a hint holder. If not, one is opened.
 fn reaches(worker: &Rc<Worker>, hint_holder: NodeId) -> bool {
-    let is_open = worker.links.borrow().get(&hint_holder).is_some_and(|sender| sender.closed().is_none());
+    let is_open = open_link(worker, hint_holder).is_some();
     if !is_open {
         let worker = Rc::clone(worker);
         tokio::task::spawn_local(async move { link(&worker, hint_holder).await });

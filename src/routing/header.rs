@@ -22,8 +22,6 @@ pub(crate) const FOLLOWS: u8 = 8;
 const IS_FOLLOWED: u8 = 64;
 /// In the byte of the kind: [`Again::first_known`] follows the length of the user's name.
 const HAS_FIRST_KNOWN: u8 = 128;
-/// The first version of the protocol between nodes that has [`IS_FOLLOWED`] and [`HAS_FIRST_KNOWN`].
-pub(crate) const AWAITED_SINCE_VERSION: u16 = 7;
 /// Flag: no other request of the same connection is on its way, so this one may wait while later frames are handled.
 pub(crate) const ALONE: u8 = 128;
 /// Flag: the request is counted at its client's node, and its answer ends with a report for that.

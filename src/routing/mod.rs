@@ -22,7 +22,7 @@ mod size;
 
 pub(crate) use pending::PendingRequest;
 
-use crate::cluster::link::{BUNDLES_SINCE_VERSION, CallError, Reply, Sender};
+use crate::cluster::link::{CallError, Reply, Sender};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::command::script;
@@ -43,9 +43,7 @@ use crate::worker::proxy::REQUEST_TIMEOUT;
 use bytes::Bytes;
 use dedup::Again;
 use flight::Flight;
-use header::{
-    AWAITED_SINCE_VERSION, FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS,
-};
+use header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS};
 use run::{Numbers, Run};
 use shoal_protocol::resp::{Limits, Output, OwnedArgs, Proto};
 use smallvec::SmallVec;
@@ -223,7 +221,7 @@ fn ask_all(worker: &Rc<Worker>, requests: &[Forwarded], routed_under: u64) -> (A
             let link = &mut nodes[at].1;
             let sender = link.filter(|_| !large::is_large(part));
             let sent = sender.and_then(|sender| {
-                let is_followed = is_followed && sender.peer().version >= AWAITED_SINCE_VERSION;
+                let is_followed = is_followed && !sender.peer().is_of_last_release();
                 let run = numbers.run(asked.len(), part, is_followed, began, map.version);
                 send(worker, sender, request, part, run.for_node(sender, part)?, known.is_some()).ok()
             });
@@ -393,7 +391,7 @@ fn send(
         requests => requests.iter().for_each(|args| args.write_request(out)),
     };
     let token = part.form.token();
-    let reply = if token.is_none() && header.fits_bundle() && sender.peer().version >= BUNDLES_SINCE_VERSION {
+    let reply = if token.is_none() && header.fits_bundle() && !sender.peer().is_of_last_release() {
         let (shared, own) = header.split();
         sender.try_request_bundled([&shared, header.user], size, |out| {
             out.extend_from_slice(&own);
@@ -434,7 +432,7 @@ fn header<'r>(
         (caller.imports, IMPORTS),
     ];
     let again = run.again(part);
-    let first_known = again.first_known.filter(|_| sender.peer().version >= AWAITED_SINCE_VERSION);
+    let first_known = again.first_known.filter(|_| !sender.peer().is_of_last_release());
     Ok(RequestHeader {
         db: request.db as u32,
         known: worker.state.cluster.version(),

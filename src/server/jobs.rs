@@ -3,10 +3,11 @@
 use super::listen::{self, Arrival};
 use super::listeners::Listeners;
 use super::peer;
+use crate::cluster::link::Connection;
 use crate::connection::Batches;
 use crate::replication::sender;
 use crate::state::replication::ReplicationStream;
-use crate::transport::relay;
+use crate::transport::{data, relay};
 use std::net::TcpStream;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -29,9 +30,11 @@ pub(crate) enum Job {
     Client(Arrival, Seat),
     /// Another node has connected, directly or through a third one.
     Peer { stream: TcpStream, is_relayed: bool },
+    /// The worker `opener` of another node has been admitted, and wants to share a link with this one.
+    Link { connection: Connection, opener: usize },
     /// Another node asks for a link to be relayed.
     Relay(TcpStream),
-    /// Send this replication stream.
+    /// Send this lane of a replication stream.
     Replicate(Arc<ReplicationStream>),
     /// Run this task for the program that embeds the node.
     Task(Pin<Box<dyn Future<Output = ()> + Send>>),
@@ -66,9 +69,13 @@ impl Jobs {
 
     /// Gives `job` to the next worker.
     pub(crate) fn hand_out(&self, job: Job) {
-        let next = self.next.fetch_add(1, Ordering::Relaxed);
+        self.give(self.next.fetch_add(1, Ordering::Relaxed), job);
+    }
+
+    /// Gives `job` to the worker `index`, counting round and round.
+    pub(crate) fn give(&self, index: usize, job: Job) {
         // This fails only if the worker has stopped.
-        let _ = self.workers[next % self.workers.len()].send(job);
+        let _ = self.workers[index % self.workers.len()].send(job);
     }
 
     fn seat(&self) -> Seat {
@@ -92,13 +99,21 @@ impl Drop for Seat {
 }
 
 /// Serves the queue of the worker that has these `batches`, for ever.
-pub(crate) async fn work(batches: Rc<Batches>, listeners: Arc<Listeners>, mut jobs: UnboundedReceiver<Job>) {
+pub(crate) async fn work(
+    batches: Rc<Batches>,
+    listeners: Arc<Listeners>,
+    jobs: Arc<Jobs>,
+    mut given: UnboundedReceiver<Job>,
+) {
     let worker = &batches.worker;
-    while let Some(job) = jobs.recv().await {
+    while let Some(job) = given.recv().await {
         match job {
             Job::Client(arrival, seat) => listen::receive(&batches, &listeners, arrival, seat),
             Job::Peer { stream, is_relayed } => {
-                drop(spawn_local(peer::serve(Rc::clone(worker), stream, is_relayed)))
+                drop(spawn_local(peer::receive(Rc::clone(worker), Arc::clone(&jobs), stream, is_relayed)))
+            }
+            Job::Link { connection, opener } => {
+                drop(spawn_local(data::accept_shared(Rc::clone(worker), connection, opener)))
             }
             Job::Relay(stream) => drop(spawn_local(relay::serve(Arc::clone(&worker.state), stream))),
             Job::Task(task) => drop(spawn_local(task)),

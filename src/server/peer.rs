@@ -11,8 +11,9 @@ mod held;
 mod large;
 mod waiting;
 
+use super::jobs::{Job, Jobs};
 use crate::broadcast::{awaited, load, monitor, settings, subscriptions, survey};
-use crate::cluster::link::{BUNDLES_SINCE_VERSION, Bundle, Frame, Handler, LARGE_BYTES, Sender};
+use crate::cluster::link::{Bundle, Frame, Handler, LARGE_BYTES, Link, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::cluster::recovery;
 use crate::engine;
@@ -37,7 +38,7 @@ use crate::state::replication::Waits;
 use crate::state::transaction::Ask;
 use crate::state::warm::Fetches;
 use crate::transaction::participant;
-use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD, STRAYS, kind};
+use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD, STRAYS, kind, read_worker};
 use crate::transport::{Purpose, accept, admit, log_refused_link};
 use crate::worker::Worker;
 use crate::worker::prefetch::Next;
@@ -57,23 +58,39 @@ const TOKEN: usize = 8;
 /// How many requests one round tries at most in vain. The next round begins with those that it left out.
 const TRIES: usize = 64;
 
-/// Serves a data link that a peer has opened.
-pub(crate) async fn serve(worker: Rc<Worker>, stream: std::net::TcpStream, is_relayed: bool) {
+/// Admits a data link that a peer has opened, and has the worker that it is meant for serve it.
+pub(crate) async fn receive(
+    worker: Rc<Worker>,
+    jobs: Arc<Jobs>,
+    stream: std::net::TcpStream,
+    is_relayed: bool,
+) {
     let Ok(stream) = TcpStream::from_std(stream) else { return };
     let Ok(from) = stream.peer_addr() else { return };
-    let link = match admit(&worker.state, stream, is_relayed).await {
+    let mut connection = match admit(&worker.state, stream, is_relayed).await {
         // It is told why on its control link.
         Ok(connection) if recovery::is_expelled(&worker.state.cluster.map(), connection.peer.node) => return,
-        Ok(connection) => accept(&worker.state, connection, Purpose::Data),
+        Ok(connection) => connection,
         Err(error) => return log_refused_link(&worker.state, from, &error),
     };
+    match read_worker(&worker.state, &mut connection).await {
+        Ok(Some(opener)) => jobs.give(opener, Job::Link { connection, opener }),
+        Ok(None) => worker.serve_link(accept(&worker.state, connection, Purpose::Data)),
+        Err(why) => tracing::debug!("a link from {from} has ended at its start: {why}"),
+    }
+}
+
+/// Serves a data link until it ends.
+pub(crate) fn serve(worker: Rc<Worker>, link: Link) {
     let node = link.peer().node;
     let peer = Rc::new(RefCell::new(Peer::new(Rc::clone(&worker), node)));
     let applier = Rc::new(Applier::new(Rc::clone(&worker), node));
     let receiver = Receiver { worker, node, peer: Rc::clone(&peer), applier };
-    let end = link.run_with(receiver).await;
-    tracing::debug!("a link from node {node:016x} has ended: {end}");
-    peer.borrow_mut().leave();
+    tokio::task::spawn_local(async move {
+        let end = link.run_with(receiver).await;
+        tracing::debug!("a link with node {node:016x} has ended: {end}");
+        peer.borrow_mut().leave();
+    });
 }
 
 /// Passes each frame of a data link to the part that deals with it.
@@ -120,6 +137,10 @@ impl Handler for Receiver {
             }
             _ => Peer::take(&self.peer, sender, frame),
         }
+    }
+
+    fn is_urgent(&self, kind: u8) -> bool {
+        matches!(kind, kind::REPLICATION | kind::HINT | kind::AWAITED)
     }
 
     fn end(&mut self, sender: &Sender) {
@@ -205,6 +226,8 @@ struct Peer {
     is_begun: bool,
     /// The lease under which the answers of the current batch were read.
     lease: LeaseCheck,
+    /// The requests that they belong to.
+    answered: Vec<u64>,
     /// The peer's connections with a refused request: requests sent after it are refused, too.
     refused: HashSet<u64>,
     /// Blocked requests, by token.
@@ -231,6 +254,7 @@ impl Peer {
             answered_bytes: 0,
             is_begun: false,
             lease: LeaseCheck::default(),
+            answered: Vec::new(),
             refused: HashSet::new(),
             proxies: HashMap::new(),
         }
@@ -445,7 +469,7 @@ impl Peer {
             refused.answer(sender, id, &[], &self.client.report);
             return true;
         }
-        self.client.report.may_be_brief = sender.peer().version >= BUNDLES_SINCE_VERSION;
+        self.client.report.may_be_brief = !sender.peer().is_of_last_release();
         self.out.proto = header.proto;
         let begins = !std::mem::replace(&mut self.is_begun, true);
         self.lease.begin(&self.worker.state.cluster);
@@ -482,7 +506,10 @@ impl Peer {
     /// Answers a request that has run for the present client; false if it must be tried again.
     fn finish(&mut self, sender: &Sender, id: u64, asker: u64, flow: Flow) -> bool {
         // The lease is checked for when the data was read, however long the answer then waits: see `settle`.
-        self.lease.is_due |= flow == Flow::Next && !self.client.is_refused();
+        if flow == Flow::Next && !self.client.is_refused() {
+            self.lease.is_due = true;
+            self.answered.push(id);
+        }
         self.answered_bytes += self.out.len();
         self.is_held_up = matches!(flow, Flow::Reserved | Flow::Paused);
         if self.client.bars_followers() {
@@ -569,8 +596,9 @@ impl Peer {
     fn end_batch(&mut self, sender: &Sender) {
         self.is_begun = false;
         if !self.lease.end(&self.worker.state.cluster) {
-            sender.close();
+            sender.take_back(&self.answered);
         }
+        self.answered.clear();
         self.held.end(sender);
     }
 

@@ -84,7 +84,9 @@ pub struct Cluster {
     identity: RwLock<Option<Identity>>,
     /// The TLS configuration for new links, if they are encrypted.
     tls: RwLock<Option<Tls>>,
-    /// The links that other nodes have opened and may resume, by node and name.
+    /// The number of workers: replication streams have a lane for each.
+    pub workers: usize,
+    /// The links to which other nodes may open further connections, by node and name.
     pub accepted_links: Mutex<BTreeMap<(NodeId, u64), Steering>>,
     /// Settings that clients change, to be proposed in order.
     pub settings_proposals: Mailbox<Arc<SettingsProposal>>,
@@ -303,7 +305,7 @@ impl Cluster {
     pub(crate) fn lags(&self) -> BTreeMap<NodeId, u64> {
         let streams: Vec<_> = self.streams.lock().iter().filter_map(Weak::upgrade).collect();
         let open = streams.iter().filter(|stream| !stream.is_over() && !stream.is_broken());
-        open.map(|stream| (stream.node, stream.behind())).collect()
+        open.map(|stream| (stream.node, stream.in_all_lanes(ReplicationStream::behind))).collect()
     }
 
     /// Records the current leader.
@@ -341,7 +343,9 @@ impl Cluster {
 
     /// Whether answers to clients may rest on what hint holders have.
     pub fn relies_on_keepers(&self) -> bool {
-        let lacks = |stream: Arc<ReplicationStream>| !stream.is_over() && !stream.has_all_kept();
+        let lacks = |stream: Arc<ReplicationStream>| {
+            !stream.is_over() && stream.lanes().any(|lane| !lane.has_all_kept())
+        };
         Arc::strong_count(&self.relying) > 1
             || self.streams.lock().iter().filter_map(Weak::upgrade).any(lacks)
     }
@@ -352,8 +356,9 @@ impl Cluster {
         let mut streams = self.streams.lock();
         let number = number.max(self.last_stream.load(Ordering::Relaxed) + 1);
         self.last_stream.store(number, Ordering::Relaxed);
-        let stream = ReplicationStream::new(node, number);
         streams.retain(|stream| stream.strong_count() > 0);
+        let workers = self.workers.max(1);
+        let stream = ReplicationStream::for_workers(node, number, streams.len() % workers, workers);
         streams.push(Arc::downgrade(&stream));
         stream
     }
@@ -362,7 +367,7 @@ impl Cluster {
     pub(crate) fn unacknowledged_by(&self, node: NodeId) -> Option<u64> {
         let streams = self.streams.lock();
         let mut open = streams.iter().filter_map(Weak::upgrade).filter(|stream| !stream.is_over());
-        open.rfind(|stream| stream.node == node).map(|stream| stream.behind())
+        open.rfind(|stream| stream.node == node).map(|stream| stream.in_all_lanes(ReplicationStream::behind))
     }
 
     /// What is known of the requests that the members wait for.

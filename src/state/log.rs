@@ -1,29 +1,30 @@
 //! The append-only log as the workers see it: a queue of records, and how much of it is on disk.
 //!
-//! Partitions append their entries under their own locks, so each partition's entries are in order. One thread takes all
+//! Partitions append their entries under their own locks (`log/lanes.rs`), and each partition's entries stay in order. One thread takes all
 //! that is queued and writes it (`persistence/log/writer.rs`). It syncs as soon as a reply waits for that, so one sync
 //! serves all requests that ran during the previous one. Files are unknown here.
 //!
-//! Invariants: a *position* counts the bytes ever appended. `synced <= written <= end`, and all three lie between two
+//! Invariants: a *position* counts the bytes ever gathered from the lanes. `synced <= written`, and both lie between two
 //! records. A record is on disk as a whole or not at all, so everything that one request changes is one record.
 
 pub(crate) mod item;
+mod lanes;
 mod waiting;
 
-pub(crate) use waiting::Goal;
+pub(crate) use lanes::Record;
+pub(crate) use waiting::{Goal, LogHandle};
 
 use crate::config::{Config, id};
 use crate::memory::aside;
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use lanes::Lanes;
+use parking_lot::{Condvar, Mutex};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::Waker;
 use std::time::{Duration, Instant};
 
 /// The size of a record's head, in bytes. In the queue, its first 8 bytes are the length of what follows the head.
 pub(crate) const RECORD_HEAD: usize = 12;
 
 /// A node's append-only log.
-#[derive(Default)]
 pub(crate) struct Log {
     /// Whether partitions append to it. It is raised while all of them are locked.
     is_on: AtomicBool,
@@ -33,24 +34,24 @@ pub(crate) struct Log {
     /// `appendfsync always`, and `appendfsync no`.
     syncs_always: AtomicBool,
     syncs_never: AtomicBool,
+    lanes: Lanes,
     queue: Mutex<Queue>,
+    /// Whether the writer is to be woken by the next record.
+    is_idle: AtomicBool,
     /// Wakes the writer.
     work: Condvar,
     written: AtomicU64,
     synced: AtomicU64,
-    waiters: Mutex<Vec<(Goal, Waker)>>,
     /// What INFO shows.
     pub(crate) status: Mutex<Status>,
 }
 
 #[derive(Default)]
 struct Queue {
+    /// Records that have been gathered from the lanes.
     bytes: Vec<u8>,
-    end: u64,
     /// How many of the bytes precede the cut of a new base.
     cut: Option<usize>,
-    /// Whether the writer is to be woken by the next record.
-    is_idle: bool,
     /// Whether the writer has been called since it last took anything.
     is_called: bool,
     orders: Orders,
@@ -98,14 +99,25 @@ pub(crate) struct Status {
     pub(crate) delayed_syncs: u64,
 }
 
-/// A record that is being appended. It ends when it is dropped; until then no other thread appends.
-pub(crate) struct Record<'l> {
-    log: &'l Log,
-    queue: MutexGuard<'l, Queue>,
-    start: usize,
-}
-
 impl Log {
+    /// A log that is off, for a node with so many `workers`.
+    pub(crate) fn new(workers: usize) -> Log {
+        Log {
+            is_on: AtomicBool::default(),
+            is_complete: AtomicBool::default(),
+            is_failing: AtomicBool::default(),
+            syncs_always: AtomicBool::default(),
+            syncs_never: AtomicBool::default(),
+            lanes: Lanes::new(workers),
+            queue: Mutex::default(),
+            is_idle: AtomicBool::default(),
+            work: Condvar::default(),
+            written: AtomicU64::default(),
+            synced: AtomicU64::default(),
+            status: Mutex::default(),
+        }
+    }
+
     /// Whether changes are logged.
     #[inline(always)]
     pub(crate) fn is_on(&self) -> bool {
@@ -153,23 +165,27 @@ impl Log {
         self.order(|_| {});
     }
 
-    /// Begins a record.
-    #[inline]
-    pub(crate) fn record(&self) -> Record<'_> {
-        let queue = self.queue.lock();
-        let mut record = Record { log: self, start: queue.bytes.len(), queue };
-        record.extend(&[0; RECORD_HEAD]);
-        record
+    /// Appends a record of an `item` that concerns the whole node, and returns its [position](Record::position). It comes
+    /// after all records so far, and before all later ones.
+    pub(crate) fn append(&self, item: item::Item) -> u64 {
+        self.lanes.gather(&mut self.queue.lock().bytes);
+        let mut record = self.record(0);
+        record.add(item);
+        let position = record.position();
+        drop(record);
+        self.lanes.gather(&mut self.queue.lock().bytes);
+        position
     }
 
-    /// The position after the last record.
+    /// A position that is reached when all records so far are.
     pub(crate) fn end(&self) -> u64 {
-        self.queue.lock().end
+        self.lanes.end()
     }
 
     /// The bytes that are appended but not written.
     pub(crate) fn backlog(&self) -> u64 {
-        self.end().saturating_sub(self.written.load(Ordering::Acquire))
+        let _no_gathering = self.queue.lock();
+        (self.lanes.gathered() + self.lanes.len() as u64).saturating_sub(self.written.load(Ordering::Acquire))
     }
 
     /// Asks for a new base; false if one is being written or asked for.
@@ -221,6 +237,7 @@ impl Log {
     /// Marks the cut of a new base, which holds all records so far. All partitions must be locked.
     pub(crate) fn cut(&self) {
         let mut queue = self.queue.lock();
+        self.lanes.gather(&mut queue.bytes);
         queue.cut = Some(queue.bytes.len());
         drop(queue);
         self.order(|_| {});
@@ -229,15 +246,14 @@ impl Log {
     /// Waits until the writer is called, for at most `limit`; with `or_record`, also until there is a record.
     pub(crate) fn rest(&self, limit: Option<Duration>, or_record: bool) {
         let mut queue = self.queue.lock();
-        if queue.is_called || or_record && !queue.bytes.is_empty() {
-            return;
-        }
-        queue.is_idle = or_record;
+        self.is_idle.store(or_record, Ordering::SeqCst);
+        let has_records = || !queue.bytes.is_empty() || self.end() > self.lanes.gathered();
         match limit {
+            _ if queue.is_called || or_record && has_records() => {}
             Some(limit) => drop(self.work.wait_for(&mut queue, limit)),
             None => self.work.wait(&mut queue),
         }
-        queue.is_idle = false;
+        self.is_idle.store(false, Ordering::SeqCst);
     }
 
     /// The orders, which stay.
@@ -255,6 +271,7 @@ impl Log {
         let mut is_cut = false;
         if let Some(records) = records {
             debug_assert!(records.is_empty());
+            self.lanes.gather(&mut queue.bytes);
             std::mem::swap(&mut queue.bytes, records);
             if let Some(cut) = queue.cut.take() {
                 aside(|| queue.bytes.extend_from_slice(&records[cut..]));
@@ -262,7 +279,7 @@ impl Log {
                 (is_cut, queue.is_called) = (true, true);
             }
         }
-        Taken { end: queue.end - queue.bytes.len() as u64, is_cut, orders }
+        Taken { end: self.lanes.gathered() - queue.bytes.len() as u64, is_cut, orders }
     }
 
     /// Records that everything up to `position` is written.
@@ -290,44 +307,5 @@ impl Log {
         status.failure = failure;
         drop(status);
         self.wake();
-    }
-}
-
-impl Record<'_> {
-    /// A position that is reached when this record is, and no sooner.
-    #[inline]
-    pub(crate) fn position(&self) -> u64 {
-        self.queue.end + 1
-    }
-
-    #[inline]
-    fn extend(&mut self, bytes: &[u8]) {
-        self.reserve(bytes.len()).extend_from_slice(bytes);
-    }
-
-    /// The queue's bytes, with room for `more`. Evicting keys would not shorten the queue, so it is set aside.
-    #[inline]
-    fn reserve(&mut self, more: usize) -> &mut Vec<u8> {
-        let bytes = &mut self.queue.bytes;
-        if bytes.capacity() - bytes.len() < more {
-            aside(|| bytes.reserve(more));
-        }
-        bytes
-    }
-}
-
-impl Drop for Record<'_> {
-    #[inline]
-    fn drop(&mut self) {
-        let (queue, start) = (&mut *self.queue, self.start);
-        let len = queue.bytes.len() - start;
-        if len == RECORD_HEAD {
-            return queue.bytes.truncate(start);
-        }
-        queue.bytes[start..start + 8].copy_from_slice(&((len - RECORD_HEAD) as u64).to_le_bytes());
-        queue.end += len as u64;
-        if std::mem::take(&mut queue.is_idle) {
-            self.log.work.notify_one();
-        }
     }
 }

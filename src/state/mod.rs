@@ -144,9 +144,10 @@ impl State {
         let acl = acl::Acl::new(catalogue, config.choice(id::ACL_PUBSUB_DEFAULT) == "allchannels");
         acl.set_default_password(&config.text(id::REQUIREPASS));
         let mut cluster = cluster::Cluster::default();
+        cluster.workers = workers;
         cluster.awaited = cluster::awaited::Awaited::new(workers);
         cluster.acknowledge_at_once(config.acknowledged_at_once());
-        let log = Arc::new(log::Log::default());
+        let log = Arc::new(log::Log::new(workers));
         log.configure(&config);
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
         let switches = || config.switches.clone();

@@ -3,8 +3,8 @@
 //! Every change to a partition is an *effect*: what a replica must do to reach the same state. The effects of
 //! one command (or transaction, or script) form one *entry*, numbered in the partition's order. The primary
 //! appends each entry, under the partition's lock, to the [`ReplicationStream`] of every node that keeps a
-//! copy. Two nodes share one stream for all their partitions, so a single number says how much has been
-//! applied. A reply that was read from or written to a partition waits until all earlier entries have been
+//! copy. Two nodes share one stream for all their partitions, with a lane for each worker (`link.rs`), so a few numbers
+//! say how much has been applied. A reply that was read from or written to a partition waits until the earlier entries that it rests on have been
 //! acknowledged ([`Waits`]): nothing a client was told can be lost with the primary.
 //!
 //! Sockets are unknown here; `replication/sender.rs` sends what a stream holds and reports what was
@@ -14,6 +14,7 @@ pub mod completions;
 pub mod effect;
 pub mod full_sync;
 pub mod hints;
+mod link;
 pub(crate) mod logged;
 pub mod recent;
 pub mod restored;
@@ -21,6 +22,8 @@ pub(crate) mod staging;
 mod stream;
 pub(crate) mod unreplicated;
 
+pub use link::ReplicaLink;
+pub(crate) use stream::Haste;
 pub use stream::{Head, Record, ReplicationStream, StreamFrame, Waits, append_entries, entries};
 
 use super::cluster::Cluster;
@@ -31,7 +34,7 @@ use completions::Completions;
 use full_sync::FullSync;
 use recent::{EntryId, Recent};
 use staging::{Argument, Staged};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 /// The number of unacknowledged records beyond which replies wait for a replica even where writes are
 /// acknowledged at once.
@@ -102,28 +105,6 @@ pub struct Replication {
     logged: Option<logged::Logged>,
     /// Set until a copy from disk is known to be up to date, or replaced.
     pub(crate) restored: Option<restored::Restored>,
-}
-
-/// A replica, as its primary sees it.
-pub struct ReplicaLink {
-    /// The stream to the replica's node.
-    pub stream: Arc<ReplicationStream>,
-    /// Whether replies wait for this replica.
-    pub in_sync: bool,
-    /// How many copies had been given up when this one was started: see
-    /// [`Period`](crate::cluster::metadata::Period).
-    pub begun: u64,
-    /// The progress of the full sync, while there is one.
-    pub(crate) full_sync: Option<FullSync>,
-    /// The position in the stream of this partition's last record.
-    pub(crate) last: u64,
-    /// The position in the stream at which the full sync began, and the most room that the node has had since.
-    pub(crate) first: u64,
-    pub(crate) most_room: u64,
-    /// The position in the stream at which the full sync ended.
-    pub(crate) sync_end: u64,
-    /// The arguments of requests that are staged at this replica.
-    pub(super) staged: Vec<Weak<Argument>>,
 }
 
 impl Replication {
@@ -259,13 +240,19 @@ impl Replication {
     #[inline]
     pub fn commit(&mut self, partition: u8) {
         if !self.effects.is_empty() {
-            self.send(partition, None);
+            self.send(partition, None, Haste::Now);
         }
+    }
+
+    /// [`Replication::commit`] for effects that a new primary would work out by itself. They go along with later ones, and no
+    /// reply waits for them. The caller must soon wait for [all entries](Replication::add_all_waits).
+    pub(crate) fn commit_along(&mut self, partition: u8) {
+        self.send(partition, None, Haste::Along);
     }
 
     /// Makes the effects an entry. In the log it becomes part of `record`, if there is one.
     #[inline(never)]
-    fn send(&mut self, partition: u8, record: Option<&mut log::Record>) {
+    fn send(&mut self, partition: u8, record: Option<&mut log::Record>, haste: Haste) {
         debug_assert!(!matches!(self.role, Role::Replica | Role::None), "only a primary writes entries");
         debug_assert!(self.made_in <= self.epoch, "an entry follows one of a later epoch");
         self.sequence += 1;
@@ -284,10 +271,14 @@ impl Replication {
                 stream: replica.stream.number,
                 origin: 0,
             };
-            replica.last = replica.stream.append(&Record::Entry(head), &self.effects);
+            // A move is paced by positions in one lane.
+            if self.moving.is_none() {
+                replica.follow_worker();
+            }
+            replica.append_for(haste, &Record::Entry(head), &self.effects);
             if needs_disks {
                 // Hint holders keep entries only in memory.
-                replica.stream.require(replica.last);
+                replica.lane().require(replica.last);
             }
         }
         self.referred.clear();
@@ -308,11 +299,19 @@ impl Replication {
     #[inline]
     pub(crate) fn add_waits_of(&self, waits: &mut Waits, at_once: bool, is_change: bool) {
         self.add_log_wait(waits, is_change);
-        let allowed = if at_once { FAR_BEHIND } else { 0 };
         for replica in &self.replicas {
-            if replica.in_sync && !replica.stream.is_safe(replica.last.saturating_sub(allowed)) {
-                waits.add(&replica.stream, replica.last);
+            let allowed = if at_once { FAR_BEHIND / replica.stream.lanes().count() as u64 } else { 0 };
+            if replica.in_sync && !replica.lane().is_safe(replica.awaited.saturating_sub(allowed)) {
+                waits.add(replica.lane(), replica.awaited);
             }
+        }
+    }
+
+    /// [`Replication::add_waits`], also for the entries that [go along](Replication::commit_along).
+    pub(crate) fn add_all_waits(&self, waits: &mut Waits) {
+        self.add_log_wait(waits, true);
+        for replica in self.replicas.iter().filter(|it| it.in_sync && !it.lane().is_safe(it.last)) {
+            waits.add(replica.lane(), replica.last);
         }
     }
 
@@ -320,7 +319,7 @@ impl Replication {
     /// had been given up when this one was started.
     pub fn attach(&mut self, stream: Arc<ReplicationStream>, begun: u64) {
         self.detach(stream.node);
-        self.replicas.push(ReplicaLink { in_sync: true, ..ReplicaLink::new(stream, begun) });
+        self.replicas.push_mut(ReplicaLink::new(stream, begun)).in_sync = true;
     }
 
     /// Attaches a replica like [`Replication::attach`], whose copy ends at `last`, and sends it the missing
@@ -344,7 +343,7 @@ impl Replication {
         self.replicas
             .iter_mut()
             .filter(|replica| replica.stream.number == number)
-            .for_each(|replica| replica.last = last);
+            .for_each(|replica| (replica.last, replica.awaited) = (last, last));
         true
     }
 
@@ -357,11 +356,11 @@ impl Replication {
         debug_assert!(!self.is_syncing(), "a replica in a full sync would count as in sync");
         self.role = Role::Primary;
         if self.made_in != self.epoch {
-            self.send(partition, None);
+            self.send(partition, None, Haste::Now);
         }
         for replica in &mut self.replicas {
             replica.in_sync = true;
-            replica.stream.require(replica.last);
+            replica.lane().require(replica.last);
         }
     }
 
@@ -395,9 +394,10 @@ impl Replication {
         self.count_unnumbered();
         self.detach(stream.node);
         let head = Head { partition, epoch: self.epoch, sequence: 0, stream: stream.number, origin: version };
-        let last = stream.append(&Record::Begin(head), ledger);
-        let full_sync = Some(FullSync::new(version));
-        self.replicas.push(ReplicaLink { full_sync, first: last, last, ..ReplicaLink::new(stream, begun) });
+        let mut replica = ReplicaLink::empty(partition, stream, begun, FullSync::new(version));
+        replica.append(&Record::Begin(head), ledger);
+        replica.first = replica.last;
+        self.replicas.push(replica);
     }
 
     /// Whether any replica is in a full sync.
@@ -434,19 +434,19 @@ impl Replication {
         self.replicas.iter_mut().find(|replica| replica.stream.node == node)
     }
 
-    /// The stream and position that each in-sync replica must acknowledge to have everything written so far.
+    /// The lane and position that each in-sync replica must acknowledge to have everything written so far.
     pub fn goals(&self) -> Vec<(Arc<ReplicationStream>, u64)> {
         self.replicas
             .iter()
             .filter(|replica| replica.in_sync)
-            .map(|replica| (Arc::clone(&replica.stream), replica.last))
+            .map(|replica| (Arc::clone(replica.lane()), replica.last))
             .collect()
     }
 
     /// Whether every replica that is not in a full sync has acknowledged every entry.
     pub fn has_all_arrived(&self) -> bool {
         // Nothing rests on the disk of a joining node yet, so a hand-over does not wait for its sync.
-        let has_all = |it: &ReplicaLink| if it.in_sync { it.has_caught_up() } else { it.stream.has(it.last) };
+        let has_all = |it: &ReplicaLink| if it.in_sync { it.has_caught_up() } else { it.lane().has(it.last) };
         self.replicas.iter().all(|replica| replica.full_sync.is_some() || has_all(replica))
     }
 }
@@ -458,40 +458,6 @@ fn each_once<K: Ord>(mut keys: Vec<K>) -> Vec<K> {
         keys.dedup();
     }
     keys
-}
-
-impl ReplicaLink {
-    fn new(stream: Arc<ReplicationStream>, begun: u64) -> ReplicaLink {
-        ReplicaLink {
-            stream,
-            in_sync: false,
-            begun,
-            full_sync: None,
-            last: 0,
-            first: 0,
-            most_room: 0,
-            sync_end: 0,
-            staged: Vec::new(),
-        }
-    }
-
-    /// Makes replies wait for this replica. Hint holders have nothing of its full sync, so they stand in for it only once
-    /// it has acknowledged that.
-    pub fn count_in_sync(&mut self) {
-        if !std::mem::replace(&mut self.in_sync, true) {
-            self.stream.require(self.last);
-        }
-    }
-
-    /// Whether the replica is fully synced, has that on its disk, and has acknowledged every record.
-    pub fn has_caught_up(&self) -> bool {
-        self.full_sync.is_none() && self.stream.has(self.last) && self.stream.has_stored(self.sync_end)
-    }
-
-    /// Whether the replica is in a full sync.
-    pub fn is_syncing(&self) -> bool {
-        self.full_sync.is_some()
-    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@
 //! (`partition/uncommitted.rs`). If one partition changed, committing takes a single step ([`Ledger::decide`]). If
 //! several changed, all but one, the *decider*, are first *prepared*: their replicas store the change, and they stay
 //! reserved whatever happens. The decider then commits the transaction for all of them at once; the others are told
-//! the outcome, or ask for it ([`Ledger::outcome`]).
+//! the outcome, or ask for it ([`Ledger::outcome`]). If one node serves all of them, there is no decision: all prepare as
+//! *partners*, and the transaction is committed once each has (`transaction/participant/one_phase.rs`).
 //!
 //! A [`Ledger`] is one partition's part in this. It is plain data: the time is passed in, and the caller
 //! (`transaction/participant.rs`) replicates it.
@@ -56,6 +57,8 @@ pub struct TransactionId {
 pub struct Ledger {
     reservation: Option<Reservation>,
     prepared: Option<Prepared>,
+    /// If the prepared transaction commits in one phase: all partitions that prepare it, this one included.
+    partners: Vec<u8>,
     decisions: BTreeMap<TransactionId, Decision>,
     /// Keys whose waiters are served once the partition is no longer reserved.
     deferred: Vec<DbKey>,
@@ -86,7 +89,7 @@ pub(crate) struct Holder {
     pub(crate) is_slow: bool,
 }
 
-/// A change that is applied if the decider commits the transaction.
+/// A change that is applied if the transaction is committed: by its decider, or by all partners preparing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prepared {
     /// The transaction.
@@ -102,7 +105,7 @@ pub struct Prepared {
 /// A committed transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// The prepared partitions, which must be told.
+    /// The other prepared partitions, which must be told.
     pub prepared: Vec<u8>,
     /// When this node learned of the decision.
     pub since_ns: u64,
@@ -176,6 +179,17 @@ impl Ledger {
         self.prepared = Some(Prepared { id, decider, change, since_ns: now_ns });
     }
 
+    /// Records that the prepared transaction is committed once all these partitions have prepared it.
+    pub(crate) fn note_partners(&mut self, partners: Vec<u8>) {
+        debug_assert!(self.prepared.is_some(), "only a prepared transaction has partners");
+        self.partners = partners;
+    }
+
+    /// The partners of the prepared transaction; none if its decider decides.
+    pub(crate) fn partners(&self) -> &[u8] {
+        &self.partners
+    }
+
     /// Commits a transaction that has reserved this partition, its decider.
     pub fn decide(&mut self, id: TransactionId, now_ns: u64, prepared: &[u8]) {
         let was_reserved = self.release(id);
@@ -193,7 +207,7 @@ impl Ledger {
         }
     }
 
-    /// The outcome of a transaction whose decider is this partition. A transaction that is unknown, or still
+    /// The outcome of a transaction whose decider or partner is this partition. A transaction that is unknown, or still
     /// undecided when its reservation ends, is aborted from then on.
     pub fn outcome(&mut self, id: TransactionId, epoch: u64) -> Answer {
         if self.decisions.contains_key(&id) {
@@ -201,6 +215,9 @@ impl Ledger {
         }
         if self.is_reserved_by(id, epoch) {
             return Answer::Undecided;
+        }
+        if !self.partners.is_empty() && self.prepared.as_ref().is_some_and(|prepared| prepared.id == id) {
+            return Answer::Prepared(self.partners.clone());
         }
         self.release(id);
         Answer::Aborted
@@ -210,7 +227,7 @@ impl Ledger {
     /// change, as was decided.
     pub fn finish(&mut self, id: TransactionId) -> Option<Prepared> {
         self.release(id);
-        self.prepared.take_if(|prepared| prepared.id == id)
+        self.prepared.take_if(|prepared| prepared.id == id).inspect(|_| self.partners.clear())
     }
 
     /// Forgets a decision; returns false if there is none.

@@ -15,6 +15,7 @@ pub(super) use commit::Committed;
 pub(super) use submit::{Pending, Reply, Request};
 
 use super::{Net, ask};
+use crate::cluster::link::is_of_last_release;
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::WouldWait;
 use crate::script::stateful::Loans;
@@ -23,7 +24,7 @@ use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::pubsub::tracking::Tracker;
 use crate::state::replication::completions;
 use crate::state::transaction::coordinated::Running;
-use crate::state::transaction::{Answer, Ask, Caller, End, Expect, Output, Step, TransactionId, Work};
+use crate::state::transaction::{Answer, Ask, Caller, End, Output, Step, TransactionId, Work};
 use crate::state::{State, unix_ms};
 use fetched::FetchedCopies;
 use smallvec::SmallVec;
@@ -105,6 +106,8 @@ struct Member {
     work_bytes: usize,
     needs_memory: bool,
     writes: bool,
+    /// Whether it does not know [`End::Commit`].
+    needs_two_phases: bool,
     /// The results so far, unless they were taken, and how many there will be once the queued work is done.
     outputs: BTreeMap<usize, Output>,
     expected: usize,
@@ -197,7 +200,8 @@ impl Attempt {
     /// The member for `node`, which is added if it is new.
     async fn member(&mut self, node: NodeId) -> Result<&mut Member, Abort> {
         if node != self.id.node && !self.nodes.contains_key(&node) {
-            self.net().version(node).await.ok_or(Abort::Unserved)?;
+            let version = self.net().version(node).await.ok_or(Abort::Unserved)?;
+            self.nodes.entry(node).or_default().needs_two_phases = is_of_last_release(version);
         }
         Ok(self.nodes.entry(node).or_default())
     }
@@ -221,13 +225,12 @@ impl Attempt {
     pub(super) fn queue(&mut self, node: NodeId, work: Work) -> Slot {
         let member = self.enlisted(node);
         let slot = Slot { node, index: member.expected };
-        let (has_output, bytes) = match &work {
-            Work::Call(call) => (call.expect == Expect::Reply, call.args.as_args().extent()),
-            Work::Apply(_, change) => (false, change.effects.len()),
-            Work::Check(..) | Work::Copy { .. } => (true, 0),
+        member.expected += usize::from(work.has_output());
+        member.work_bytes += match &work {
+            Work::Call(call) => call.args.as_args().extent(),
+            Work::Apply(_, change) => change.effects.len(),
+            Work::Check(..) | Work::Copy { .. } => 0,
         };
-        member.expected += usize::from(has_output);
-        member.work_bytes += bytes;
         member.work.push(work);
         slot
     }
@@ -301,7 +304,7 @@ impl Attempt {
             self.enlisted(node).wanted = PartitionSet::default();
         }
         let stepped = match answer {
-            Answer::Stepped(stepped) => stepped,
+            Answer::Stepped(stepped) | Answer::Concluded(stepped) => stepped,
             Answer::Busy => return Err(Abort::Conflict),
             Answer::NoMemory => return Err(Abort::NoMemory),
             Answer::Unsaved => return Err(Abort::Unsaved),

@@ -364,7 +364,7 @@ impl<'a> Coordinator<'a> {
         self.origin.net.worker().with_site_in_batch(self.client, &mut Output::new(self.proto), work)
     }
 
-    /// Reserves all partitions of all nodes, if the databases `dbs` are empty then. They stay reserved until the result
+    /// Reserves all partitions of all nodes, with their replicas up to date, if the databases `dbs` are empty then. They stay reserved until the result
     /// is dropped; an error says why they are not.
     pub(crate) async fn freeze_empty(&mut self, dbs: &[usize]) -> Result<impl Sized + use<>, String> {
         let args = OwnedArgs::from_iter([b"DBSIZE".as_slice()]);
@@ -374,6 +374,11 @@ impl<'a> Coordinator<'a> {
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
             let frozen = async {
                 attempt.plan(PartitionSet::ALL).await?;
+                for (node, share) in attempt.enlist(PartitionSet::ALL).await? {
+                    share
+                        .iter()
+                        .for_each(|partition| _ = attempt.queue(node, Work::Check(partition, Vec::new())));
+                }
                 attempt.flush(|_| true).await?;
                 for db in dbs.iter().copied() {
                     let (proto, expect, waiting) = (Proto::Resp2, Expect::Reply, Waiting::Denied);

@@ -1,5 +1,5 @@
 //! Distributed transactions: commands, `MULTI` and scripts on keys of several partitions, with strict two-phase
-//! locking and two-phase commit.
+//! locking and two-phase commit. If one node serves all of them, the commit takes one phase.
 //!
 //! The client's node is the [`coordinator`]. It sends each command to the node of its keys, the [`participant`], which
 //! reserves their partitions and runs it in place, undoably. A script waits on its own stack meanwhile. Of two

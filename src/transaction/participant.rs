@@ -6,10 +6,12 @@
 //! that a commit relies on is sent once all in-sync replicas have what it rests on.
 
 mod copy;
+mod one_phase;
 mod overdue;
 mod step;
 mod warm;
 
+pub(super) use one_phase::settle;
 pub use overdue::keep;
 
 use super::{Net, within};
@@ -19,6 +21,7 @@ use crate::engine::keys::tracking::Tracked;
 use crate::engine::replay::Replayer;
 use crate::engine::run::blocking::{Nothing, Timeout};
 use crate::engine::table;
+use crate::process::until_due_at;
 use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::evict::{self, Room};
 use crate::state::keyspace::expiry::Expiry;
@@ -47,6 +50,8 @@ const RESERVED_TIMEOUT_NS: u64 = 100_000_000;
 const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before another look if no release is reported.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(1);
+/// How often the ends of transactions that have found no company are sent, and are answered.
+const FINISH_INTERVAL: Duration = Duration::from_millis(5);
 /// How often the lease is checked while an answer waits for replicas, and how many times at most.
 const REPLICAS_WAIT: (Duration, u32) = (Duration::from_secs(1), 60);
 
@@ -75,6 +80,9 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
             None => net.give_way().await,
             Some((Answer::Busy, _)) if cluster.now_ns() < until_ns => {
                 within(net, RETRY_DELAY, cluster.released(releases)).await;
+            }
+            Some((answer, waits)) if matches!(ask, Ask::Finish { commit: true, .. }) => {
+                return confirm_finish(net, answer, waits, lease_epoch).await;
             }
             Some((answer, waits)) => {
                 return confirm(net, answer, waits, lease_epoch).await;
@@ -119,9 +127,12 @@ async fn take_step(net: &Net, step: Step) -> Answer {
         return answer;
     }
     let (lease_epoch, end, mut participant) = (cluster.lease_epoch(), step.end, Participant::new(worker));
-    let answer = participant.work(step, client, cluster.now_ns() - began_ns);
-    let waits = participant.end();
-    if end == End::Continue { answer } else { confirm(net, answer, waits, lease_epoch).await }
+    let (id, answer) = (step.id, participant.work(step, client, cluster.now_ns() - began_ns));
+    let (partners, waits) = (std::mem::take(&mut participant.partners), participant.end());
+    if end == End::Continue && waits.is_empty() {
+        return answer;
+    }
+    one_phase::conclude(net, (id, partners), answer, waits, lease_epoch).await
 }
 
 /// Whether any database that `step` may write to is full, even after eviction.
@@ -152,6 +163,14 @@ async fn confirm(net: &Net, answer: Answer, mut waits: Waits, lease_epoch: u64) 
         }
     }
     Answer::Unknown
+}
+
+/// [`confirm`] for the end of a committed transaction. No client waits for it, so it goes with other traffic if there is any.
+async fn confirm_finish(net: &Net, answer: Answer, waits: Waits, lease_epoch: u64) -> Answer {
+    if waits.is_pending() {
+        net.sleep(until_due_at(FINISH_INTERVAL, net.worker().state.cluster.now_ns())).await;
+    }
+    confirm(net, answer, waits, lease_epoch).await
 }
 
 /// The answer, and what it has to wait for; `None` if a partition is locked.
@@ -242,11 +261,13 @@ struct Participant<'w> {
     waits: Waits,
     /// Keys whose waiting clients must be served.
     ready: Vec<DbKey>,
+    /// The partitions that have prepared a commit in one phase.
+    partners: Vec<u8>,
 }
 
 impl<'w> Participant<'w> {
     fn new(worker: &'w Worker) -> Participant<'w> {
-        Participant { worker, waits: Waits::default(), ready: Vec::new() }
+        Participant { worker, waits: Waits::default(), ready: Vec::new(), partners: Vec::new() }
     }
 
     /// Serves the clients that wait for changed keys, and returns what the answer has to wait for.
@@ -315,12 +336,19 @@ impl<'w> Participant<'w> {
         }
     }
 
+    /// Makes the answer wait until the replicas and the disk have all entries of `partition`.
+    fn await_all(&mut self, partition: &Partition) {
+        if let Some(own) = &partition.replication {
+            own.add_durable_wait(&mut self.waits);
+            own.add_all_waits(&mut self.waits);
+        }
+    }
+
     fn decide(&mut self, id: TransactionId, decider: u8, prepared: &[u8]) -> Option<Answer> {
         let mut held = self.enter(std::iter::once(decider))?;
         if !self.serves(&mut held) {
             return Some(Answer::Elsewhere);
         }
-        let now_ns = self.now_ns();
         let (_, mut partition) = held.pop()?;
         let Some(epoch) = led(&mut partition).map(|own| own.epoch) else { return Some(Answer::Elsewhere) };
         // The changes can be undone for as long as the reservation holds.
@@ -328,18 +356,24 @@ impl<'w> Participant<'w> {
         if !is_reserved || !partition.is_undoable_by(id) {
             return Some(Answer::Refused);
         }
-        let effects = partition.keep_changes(self.state());
+        self.commit_alone(id, decider, &mut partition, prepared);
+        Some(Answer::Done)
+    }
+
+    /// Commits `id` at its decider, which it has reserved, for that and for the partitions that are `prepared`.
+    fn commit_alone(&mut self, id: TransactionId, decider: u8, partition: &mut Partition, prepared: &[u8]) {
+        let (now_ns, effects) = (self.now_ns(), partition.keep_changes(self.state()));
         partition.with_ledger(|ledger| ledger.decide(id, now_ns, prepared));
-        self.conclude(id, decider, &mut partition, |out| {
+        self.conclude(id, decider, partition, |out| {
             if !prepared.is_empty() {
                 effect::write_decide(out, id, prepared);
             }
             out.extend(effects);
         });
-        Some(Answer::Done)
     }
 
     /// Applies a committed change that was not made in place here, as this node has taken over the prepared partition.
+    /// The partition remembers the commit for its `other_partners`.
     /// False if the change cannot be decoded.
     fn apply(
         &mut self,
@@ -347,6 +381,7 @@ impl<'w> Participant<'w> {
         number: u8,
         partition: Guard<'w>,
         change: &PartitionChange,
+        other_partners: &[u8],
     ) -> bool {
         let (state, stats) = (self.state(), self.worker.stats());
         let mut replayer = Replayer::new(state);
@@ -361,7 +396,7 @@ impl<'w> Participant<'w> {
         if sends_state {
             partition.note_states_of(&change.keys);
         }
-        self.conclude(id, number, &mut partition, |out| effect::write_finish(out, id, !sends_state));
+        self.conclude(id, number, &mut partition, |out| write_finish(out, id, !sends_state, other_partners));
         true
     }
 
@@ -403,12 +438,30 @@ impl<'w> Participant<'w> {
             if is_in_place {
                 partition.keep_changes(self.state());
             }
-            match partition.with_ledger(|ledger| ledger.finish(id)) {
+            let (now_ns, mut others) = (self.now_ns(), Vec::new());
+            let prepared = partition.with_ledger(|ledger| {
+                others.extend(ledger.partners().iter().filter(|other| commit && **other != number));
+                ledger.finish(id).inspect(|_| ledger.note_decision(id, others.clone(), now_ns))
+            });
+            match prepared {
+                // A replica that takes over has the prepared change, and finds out that it is committed.
                 Some(_) if is_in_place => {
-                    self.conclude(id, number, &mut partition, |out| effect::write_finish(out, id, true));
+                    self.record(id, &mut partition, &Answer::Done);
+                    if let Some(own) = partition.replication.as_mut().filter(|own| own.is_copied()) {
+                        write_finish(own.effects(), id, true, &others);
+                        // A replica must not keep the keys of a cache without replicas once they can change again.
+                        if own.unreplicated == 0 {
+                            own.commit_along(number)
+                        } else {
+                            own.commit(number)
+                        }
+                        own.make_durable();
+                    }
+                    self.await_all(&partition);
+                    self.let_go(&mut partition);
                 }
                 Some(prepared) if commit => {
-                    if !self.apply(id, number, partition, &prepared.change) {
+                    if !self.apply(id, number, partition, &prepared.change, &others) {
                         return Some(Answer::Unknown);
                     }
                 }
@@ -418,7 +471,7 @@ impl<'w> Participant<'w> {
                 }
                 // Already finished: answer as before, once all in-sync replicas know.
                 None => {
-                    self.tell(number, &mut partition, |_| {});
+                    self.await_all(&partition);
                     self.let_go(&mut partition);
                 }
             }
@@ -441,31 +494,45 @@ impl<'w> Participant<'w> {
 
     fn outcome(&mut self, id: TransactionId, decider: u8) -> Option<Answer> {
         let mut held = self.enter(std::iter::once(decider))?;
-        if !self.serves(&mut held) {
-            return Some(Answer::Elsewhere);
-        }
-        let (_, mut partition) = held.pop()?;
-        let epoch = led(&mut partition).map_or(0, |own| own.epoch);
+        Some(if self.serves(&mut held) {
+            self.outcome_at(id, decider, &mut held[0].1)
+        } else {
+            Answer::Elsewhere
+        })
+    }
+
+    /// The outcome of `id`. If it is aborted, no decision that arrives late changes that.
+    fn outcome_at(&mut self, id: TransactionId, decider: u8, partition: &mut Partition) -> Answer {
+        let epoch = led(partition).map_or(0, |own| own.epoch);
         let answer = partition.with_ledger(|ledger| ledger.outcome(id, epoch));
-        self.tell(decider, &mut partition, |_| {});
-        self.let_go(&mut partition);
-        Some(answer)
+        // A replica that has taken over may not have synced what it was sent.
+        if let (Some(own), Answer::Prepared(_) | Answer::Committed) = (led(partition), &answer) {
+            own.make_durable();
+        }
+        self.tell(decider, partition, |_| {});
+        self.let_go(partition);
+        answer
     }
 
     fn recall(&mut self, id: TransactionId, decider: u8, is_alone: bool, age_ns: u64) -> Option<Answer> {
-        // From now on, no decision can be made that arrives late.
-        let outcome = self.outcome(id, decider)?;
-        if !matches!(outcome, Answer::Aborted | Answer::Committed) {
-            return Some(outcome);
-        }
         let mut held = self.enter(std::iter::once(decider))?;
-        let (now_ns, (_, mut partition)) = (self.now_ns(), held.pop()?);
-        let Some(own) = led(&mut partition) else { return Some(Answer::Elsewhere) };
-        let attempt = Attempt { request: id.number, before: 1, is_followed: false };
-        Some(match own.completions.find(attempt, Began { version: None, age_ns }, now_ns) {
-            Found::Answer(answer) => postcard::from_bytes(&answer).unwrap_or(Answer::Forgotten),
-            Found::Unknown if is_alone => Answer::Forgotten,
-            Found::Nothing | Found::Unknown => outcome,
+        if !self.serves(&mut held) {
+            return Some(Answer::Elsewhere);
+        }
+        let (now_ns, outcome) = (self.now_ns(), self.outcome_at(id, decider, &mut held[0].1));
+        let own = led(&mut held[0].1).filter(|_| matches!(outcome, Answer::Aborted | Answer::Committed));
+        let Some(own) = own else { return Some(outcome) };
+        // From now on, a step that arrives late commits nothing.
+        let mut find = |request| {
+            let attempt = Attempt { request, before: 1, is_followed: false };
+            own.completions.find(attempt, Began { version: None, age_ns }, now_ns)
+        };
+        Some(match (find(id.number), find(one_phase::results_number(id))) {
+            (Found::Answer(_), Found::Answer(answer)) | (Found::Answer(answer), _) => {
+                postcard::from_bytes(&answer).unwrap_or(Answer::Forgotten)
+            }
+            (Found::Unknown, _) if is_alone && outcome == Answer::Aborted => Answer::Forgotten,
+            (Found::Nothing | Found::Unknown, _) => outcome,
         })
     }
 
@@ -509,6 +576,15 @@ impl<'w> Participant<'w> {
         self.ready.append(&mut expiry.ready);
         partition.tell_copies(number);
         Some(Answer::Seen(seen))
+    }
+}
+
+/// Writes the effects that end the committed transaction `id`: they apply its change or leave that to others, and remember
+/// the commit for `other_partners`.
+fn write_finish(out: &mut Vec<u8>, id: TransactionId, applies: bool, other_partners: &[u8]) {
+    effect::write_finish(out, id, applies);
+    if !other_partners.is_empty() {
+        effect::write_decide(out, id, other_partners);
     }
 }
 

@@ -1,17 +1,30 @@
 //! The links between workers and other nodes that carry requests and data: the kinds of their frames, and how
 //! they are opened.
 //!
-//! Each worker opens a link to each peer when it first needs one. `server/peer.rs` is the receiving side.
+//! A worker has one link to each peer, to the worker with the same number there (modulo their count). Requests, replication and the answers to
+//! both share it, in both directions, so that a worker's turn ends with one message for each peer. Whichever side first
+//! needs the link opens it. `server/peer.rs` is the receiving side.
+//!
+//! After the handshake, the connecting side names its worker in two bytes, and the other side answers with one byte when the
+//! link may be used. Subscriptions and monitors have links of their own, which name no worker.
 
-use super::{CONNECT_TIMEOUT, Purpose};
+use super::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, Purpose, relay};
 use crate::cluster::joining::address_of;
-use crate::cluster::link::{Link, LinkError, Sender};
+use crate::cluster::link::{Connection, Link, LinkError, Sender};
 use crate::cluster::metadata::{Metadata, NodeId};
+use crate::state::State;
 use crate::transport;
 use crate::worker::Worker;
 use std::io::ErrorKind;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::task::spawn_local;
+use tokio::time::timeout;
+
+/// What a link names that belongs to no worker.
+const NO_WORKER: u16 = u16::MAX;
 
 /// The kinds of frames on data links.
 pub(crate) mod kind {
@@ -79,7 +92,13 @@ pub(crate) async fn link(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
     if let Some(sender) = open_link(worker, node) {
         return Some(sender);
     }
-    let asked = Instant::now();
+    // The peer may use the link as soon as it has accepted it, so a caller that gives up must not end it.
+    let (worker, asked) = (Rc::clone(worker), Instant::now());
+    spawn_local(async move { open(&worker, node, asked).await }).await.ok()?
+}
+
+/// Opens the link to `node` for a task that has `asked` for it.
+async fn open(worker: &Rc<Worker>, node: NodeId, asked: Instant) -> Option<Sender> {
     let connecting = Rc::clone(worker.connecting.borrow_mut().entry(node).or_default());
     let mut failed = connecting.lock().await;
     if let Some(sender) = open_link(worker, node) {
@@ -91,12 +110,12 @@ pub(crate) async fn link(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
         return None;
     }
     let made = tokio::select! {
-        link = connect(worker, node) => link,
+        link = try_connect(worker, node, true) => link.ok(),
         // A witness serves nothing, but may be a hint holder.
         () = is_down(worker, node) => None,
     };
     *failed = made.is_none().then(Instant::now);
-    Some(keep(worker, node, made?))
+    made.map(|link| keep(worker, node, link)).or_else(|| open_link(worker, node))
 }
 
 /// Why there is no link to a node.
@@ -112,7 +131,17 @@ pub(crate) async fn link_if_running(worker: &Rc<Worker>, node: NodeId) -> Result
     if let Some(sender) = link(worker, node).await {
         return Ok(sender);
     }
-    match try_connect(worker, node).await {
+    let worker = Rc::clone(worker);
+    spawn_local(async move { open_if_running(&worker, node).await }).await.unwrap_or(Err(NoLink::Silent))
+}
+
+async fn open_if_running(worker: &Rc<Worker>, node: NodeId) -> Result<Sender, NoLink> {
+    let connecting = Rc::clone(worker.connecting.borrow_mut().entry(node).or_default());
+    let _alone = connecting.lock().await;
+    if let Some(sender) = open_link(worker, node) {
+        return Ok(sender);
+    }
+    match try_connect(worker, node, true).await {
         Ok(link) => Ok(keep(worker, node, link)),
         Err(LinkError::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(NoLink::Ended),
         Err(LinkError::OtherNode { .. } | LinkError::OtherCluster { .. }) => Err(NoLink::Ended),
@@ -120,20 +149,72 @@ pub(crate) async fn link_if_running(worker: &Rc<Worker>, node: NodeId) -> Result
     }
 }
 
-fn open_link(worker: &Worker, node: NodeId) -> Option<Sender> {
-    worker.links.borrow().get(&node).filter(|sender| sender.closed().is_none()).cloned()
+/// The link to `node`, if either side has opened one.
+pub(crate) fn open_link(worker: &Worker, node: NodeId) -> Option<Sender> {
+    let is_open = |sender: &&Sender| sender.closed().is_none();
+    let own = worker.links.borrow().get(&node).filter(is_open).cloned();
+    own.or_else(|| {
+        let offered = worker.offered_links.borrow().get(&node).filter(is_open).cloned()?;
+        // A process that has been replaced may still run.
+        let member = worker.state.cluster.local_map().members.get(&node)?.incarnation;
+        (member == offered.peer().incarnation).then(|| {
+            worker.links.borrow_mut().insert(node, offered.clone());
+            offered
+        })
+    })
 }
 
 /// Makes `link` the worker's link to `node`, unless it has got one meanwhile: on two links, requests would overtake each
 /// other.
-fn keep(worker: &Worker, node: NodeId, link: Link) -> Sender {
+fn keep(worker: &Rc<Worker>, node: NodeId, link: Link) -> Sender {
+    if worker.state.cluster.me() < node {
+        worker.offered_links.borrow_mut().remove(&node);
+    }
     if let Some(sender) = open_link(worker, node) {
         return sender;
     }
     let sender = link.sender();
     worker.links.borrow_mut().insert(node, sender.clone());
-    tokio::task::spawn_local(link.run(|_, _| {}));
+    worker.serve_link(link);
     sender
+}
+
+/// Reads which worker of the peer has opened `connection`; `None` if it is not a worker's link.
+pub(crate) async fn read_worker(
+    state: &State,
+    connection: &mut Connection,
+) -> Result<Option<usize>, LinkError> {
+    if connection.peer.is_of_last_release() {
+        return Ok(None);
+    }
+    let reading = timeout(state.cluster.stretched(HANDSHAKE_TIMEOUT), connection.wire.read_u16_le());
+    let index = reading.await.map_err(|_| LinkError::Timeout)??;
+    Ok((index != NO_WORKER).then_some(index.into()))
+}
+
+/// Serves a link that the peer's worker `opener` has opened with `connection`.
+pub(crate) async fn accept_shared(worker: Rc<Worker>, mut connection: Connection, opener: usize) {
+    let (state, node) = (&worker.state, connection.peer.node);
+    // Both sides may be opening a link, and that of the lower node wins. The other one has it before its own is accepted.
+    let connecting = worker.connecting.borrow().get(&node).filter(|_| state.cluster.me() < node).cloned();
+    if let Some(connecting) = connecting.filter(|_| opener == worker.index) {
+        drop(connecting.lock().await);
+    }
+    let accepting = async {
+        connection.wire.adopt()?;
+        connection.wire.write_u8(1).await?;
+        connection.wire.flush().await
+    };
+    if let Err(why) = accepting.await {
+        return tracing::debug!("a link from node {node:016x} has ended at its start: {why}");
+    }
+    let mut link = transport::accept(state, connection, Purpose::Data);
+    link.share();
+    spawn_local(relay::report_stalls(Arc::clone(state), node, link.name(), link.steering()));
+    if opener == worker.index {
+        worker.offered_links.borrow_mut().insert(node, link.sender());
+    }
+    worker.serve_link(link);
 }
 
 /// Sends a message to every node that has been sent a request.
@@ -166,18 +247,35 @@ async fn until(worker: &Worker, holds: impl Fn(&Metadata) -> bool) {
     }
 }
 
-/// Opens a data link to `node`.
+/// Opens a link of its own to `node`.
 pub(crate) async fn connect(worker: &Worker, node: NodeId) -> Option<Link> {
-    try_connect(worker, node).await.ok()
+    try_connect(worker, node, false).await.ok()
 }
 
-async fn try_connect(worker: &Worker, node: NodeId) -> Result<Link, LinkError> {
+/// Opens a link to `node`: the one that `is_shared` by all that this worker sends there, or another one.
+async fn try_connect(worker: &Worker, node: NodeId, is_shared: bool) -> Result<Link, LinkError> {
     let cluster = &worker.state.cluster;
     let (Some(address), Some(identity)) = (address_of(&cluster.map(), node), cluster.identity()) else {
         return Err(LinkError::Io(ErrorKind::AddrNotAvailable.into()));
     };
-    let connecting = transport::connect(&worker.state, &address, Some(node), Purpose::Data, &identity);
-    let connected = tokio::time::timeout(cluster.stretched(CONNECT_TIMEOUT), connecting).await;
+    let connecting = async {
+        let mut connection =
+            transport::reach(&worker.state, &address, node, Purpose::Data, &identity).await?;
+        if connection.peer.is_of_last_release() {
+            return Ok(transport::lead(&worker.state, connection, Purpose::Data));
+        }
+        connection.wire.write_u16_le(if is_shared { worker.index as u16 } else { NO_WORKER }).await?;
+        connection.wire.flush().await?;
+        if is_shared {
+            connection.wire.read_u8().await?;
+        }
+        let mut link = transport::lead(&worker.state, connection, Purpose::Data);
+        if is_shared {
+            link.share();
+        }
+        Ok(link)
+    };
+    let connected = timeout(cluster.stretched(CONNECT_TIMEOUT), connecting).await;
     connected
         .map_err(|_| LinkError::Timeout)?
         .inspect_err(|why| tracing::debug!("no link to {address}: {why}"))

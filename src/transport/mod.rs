@@ -20,8 +20,8 @@ use tokio::time::{sleep, timeout};
 
 /// How long the handshake with a peer may take. This and the next timeout grow with the length of leases.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long opening a data link may take: four round trips, with TLS.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long opening a data link may take: five round trips, with TLS.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(1250);
 /// How long a thread that stops waits for its lookups of host names. They cannot be cancelled, and take many seconds if
 /// the name server does not answer.
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -101,11 +101,23 @@ pub(crate) async fn connect(
     purpose: Purpose,
     me: &Identity,
 ) -> Result<Link, LinkError> {
-    let begin = |is_relayed| Begin::Link { purpose, is_relayed };
     let Some(node) = meant else {
-        let connection = open(state, dial(address).await, begin(false), me).await?;
+        let connection =
+            open(state, dial(address).await, Begin::Link { purpose, is_relayed: false }, me).await?;
         return Ok(Link::new(connection, purpose.limits(state)));
     };
+    Ok(lead(state, reach(state, address, node, purpose, me).await?, purpose))
+}
+
+/// Opens a connection for a link to `node`, which listens at `address`.
+async fn reach(
+    state: &State,
+    address: &str,
+    node: NodeId,
+    purpose: Purpose,
+    me: &Identity,
+) -> Result<Connection, LinkError> {
+    let begin = |is_relayed| Begin::Link { purpose, is_relayed };
     let is_accepted = AtomicBool::new(false);
     let direct = async {
         let stream = dial(address).await;
@@ -130,9 +142,14 @@ pub(crate) async fn connect(
         },
         Some(connection) = late => connection,
     };
-    let link = Link::new(expect(connection, node)?, purpose.limits(state));
-    tokio::spawn(relay::steer(Arc::clone(state), node, link.steering()));
-    Ok(link)
+    expect(connection, node)
+}
+
+/// Begins a link with a connection that this node has opened, and keeps it on a route that works.
+fn lead(state: &Arc<State>, connection: Connection, purpose: Purpose) -> Link {
+    let link = accept(state, connection, purpose);
+    tokio::spawn(relay::steer(Arc::clone(state), link.peer().node, link.steering()));
+    link
 }
 
 /// Connects to another node's machine. The kernel repeats a lost attempt only after a second, although the network may
@@ -184,7 +201,7 @@ pub(crate) async fn admit(
     Ok(connection)
 }
 
-/// Begins a link with a connection that was admitted.
+/// Begins a link, which the peer may name in further connections.
 pub(crate) fn accept(state: &State, connection: Connection, purpose: Purpose) -> Link {
     let name = (connection.peer.node, connection.name);
     let link = Link::new(connection, purpose.limits(state));

@@ -36,7 +36,6 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps a link that this node has opened to `node` on a route that works, the direct one if possible, until it ends.
 pub(crate) async fn steer(state: Arc<State>, node: NodeId, mut link: Steering) {
-    let cluster = &state.cluster;
     let mut stalled: Option<Instant> = None;
     while let Some(route) = link.trouble().await {
         let Some(me) = transport::identity(&state) else { return };
@@ -44,31 +43,67 @@ pub(crate) async fn steer(state: Arc<State>, node: NodeId, mut link: Steering) {
             // After a lost packet, a new direct connection is faster, and depends on no third node. But some networks
             // carry handshakes and lose larger packets.
             let is_first = stalled.replace(Instant::now()).is_none_or(|at| at.elapsed() > DIRECT_INTERVAL);
-            let connecting = async {
-                tokio::select! {
-                    Some(direct) = connect_directly(&state, node, &me), if is_first => Some(direct),
-                    Some(relayed) = connect(&state, node, Begin::Resume { is_relayed: true }, &me) => Some(relayed),
-                    else => None,
-                }
-            };
-            match timeout(state.cluster.stretched(CONNECT_TIMEOUT), connecting).await {
+            match timeout(state.cluster.stretched(CONNECT_TIMEOUT), connect_anew(&state, node, &me, is_first))
+                .await
+            {
                 Ok(Some(connection)) => drop(link.offer(connection).await),
                 _ => sleep(RELAY_INTERVAL).await,
             }
             continue;
         }
-        if cluster.contact.note_relayed(node, cluster.now_ns()) {
-            let name = cluster.map().name(node);
-            tracing::warn!("node {name} answers only through another one: the network between may be cut");
-        }
+        note_relayed(&state, node);
         sleep(DIRECT_INTERVAL).await;
         if let Ok(Some(connection)) =
             timeout(state.cluster.stretched(CONNECT_TIMEOUT), connect_directly(&state, node, &me)).await
             && link.offer(connection).await == Some(Route::Direct)
-            && cluster.contact.note_direct(node)
         {
-            tracing::info!("node {} answers directly again", cluster.map().name(node));
+            note_direct(&state, node);
         }
+    }
+}
+
+/// Tells `node` when the link with this `name`, which that has opened, stalls. It may have nothing to send, and not notice.
+pub(super) async fn report_stalls(state: Arc<State>, node: NodeId, name: u64, mut link: Steering) {
+    while let Some(route) = link.trouble().await {
+        let Some(me) = transport::identity(&state) else { return };
+        if route == Route::Relayed {
+            note_relayed(&state, node);
+            sleep(DIRECT_INTERVAL).await;
+            if link.route() == Route::Direct {
+                note_direct(&state, node);
+            }
+            continue;
+        }
+        let reporting = async {
+            let mut connection = connect_anew(&state, node, &me, true).await?;
+            connection.wire.write_u64_le(name).await.ok()?;
+            connection.wire.flush().await.ok()
+        };
+        // If this fails, the link is still stalled afterwards.
+        let _ = timeout(state.cluster.stretched(CONNECT_TIMEOUT), reporting).await;
+        sleep(RELAY_INTERVAL).await;
+    }
+}
+
+fn note_relayed(state: &State, node: NodeId) {
+    if state.cluster.contact.note_relayed(node, state.cluster.now_ns()) {
+        let name = state.cluster.map().name(node);
+        tracing::warn!("node {name} answers only through another one: the network between may be cut");
+    }
+}
+
+fn note_direct(state: &State, node: NodeId) {
+    if state.cluster.contact.note_direct(node) {
+        tracing::info!("node {} answers directly again", state.cluster.map().name(node));
+    }
+}
+
+/// Opens a connection for a link that has stalled: the first to succeed of a relayed one and, `or_direct`, a direct one.
+async fn connect_anew(state: &State, node: NodeId, me: &Identity, or_direct: bool) -> Option<Connection> {
+    tokio::select! {
+        Some(direct) = connect_directly(state, node, me), if or_direct => Some(direct),
+        Some(relayed) = connect(state, node, Begin::Resume { is_relayed: true }, me) => Some(relayed),
+        else => None,
     }
 }
 

@@ -10,7 +10,7 @@ pub(crate) mod run_memcache;
 pub(crate) mod run_resp;
 pub mod tick;
 
-use crate::cluster::link::Sender;
+use crate::cluster::link::{Link, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::Client;
 use crate::engine::clock::Clock;
@@ -34,6 +34,9 @@ const IN_VAIN: u32 = 8;
 /// How long a worker sleeps to let other threads run; the kernel makes this some 50 us.
 const GIVE_WAY_DELAY: Duration = Duration::from_micros(1);
 
+/// Begins to serve a link on a worker.
+type LinkServer = fn(Rc<Worker>, Link);
+
 /// State shared by the connections of one worker.
 pub struct Worker {
     /// The node.
@@ -42,8 +45,12 @@ pub struct Worker {
     pub index: usize,
     /// Buffers lent to the connection whose turn it is, so that idle connections need none.
     pub buffers: RefCell<Buffers>,
-    /// Links to other nodes, for forwarded requests.
+    /// Links to other nodes, for forwarded requests and replication.
     pub links: RefCell<HashMap<NodeId, Sender>>,
+    /// The latest link that each node has opened, and that may become one of those.
+    pub(crate) offered_links: RefCell<HashMap<NodeId, Sender>>,
+    /// What answers the requests that come over a link; it lies in a higher layer than what opens links.
+    pub(crate) link_server: Cell<Option<LinkServer>>,
     /// For each node, a lock held while a link is opened, so that only one is, and the time of the last
     /// failed attempt.
     pub connecting: RefCell<HashMap<NodeId, Rc<tokio::sync::Mutex<Option<Instant>>>>>,
@@ -87,11 +94,18 @@ impl Worker {
             index,
             buffers: RefCell::default(),
             links: RefCell::default(),
+            offered_links: RefCell::default(),
+            link_server: Cell::default(),
             connecting: RefCell::default(),
             proxies: RefCell::default(),
             own_stacks: RefCell::default(),
             in_vain: Cell::default(),
         })
+    }
+
+    /// Runs `link` until it ends.
+    pub(crate) fn serve_link(self: &Rc<Self>, link: Link) {
+        self.link_server.get().expect("a worker that has links serves them")(Rc::clone(self), link);
     }
 
     /// Lets others run before the caller tries again to lock a partition.

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use shoal::state::keyspace::partition::partition_of;
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::{Server, Value};
 
-use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::cluster::{Cluster, cluster_port, key_at, member_with};
+use crate::harness::slow_way::{Speed, Trap, distant};
 use crate::harness::text;
 
 /// No node is taken for dead on a busy machine, and one worker has all clients.
@@ -153,4 +155,79 @@ fn a_value_that_was_fetched_is_not_used_once_it_has_changed() {
     }
     let replies = client.line("EXEC").expect("a reply");
     assert_eq!(Vec::from_iter(replies.items().iter().map(Value::int)), steps.map(|(_, reply)| Some(reply)));
+}
+
+/// The connections that other nodes have opened to the cluster port of `node`.
+fn links_to(node: &Server) -> usize {
+    let local = format!(":{:04X}", cluster_port(node));
+    let sockets = std::fs::read_to_string("/proc/net/tcp").expect("Linux");
+    let is_link = |fields: &Vec<&str>| fields[1].ends_with(&local) && fields[3] == "01";
+    sockets.lines().map(|line| line.split_whitespace().collect()).filter(is_link).count()
+}
+
+/// Has `clients` of each node write and read keys in all partitions at once.
+fn increment_everywhere(cluster: &Cluster, clients: usize, rounds: i64) {
+    let keys: Vec<String> = (0..600).map(|key| format!("count:{key}")).collect();
+    std::thread::scope(|scope| {
+        for node in cluster.nodes.iter().flat_map(|node| std::iter::repeat_n(node, clients)) {
+            let (mut client, keys) = (node.connect(), &keys);
+            // It has its worker before the next one connects.
+            assert_eq!(line(&mut client, "PING"), "+PONG");
+            scope.spawn(move || {
+                let pipeline: Vec<u8> = keys.iter().flat_map(|key| encode(&["INCR", key])).collect();
+                for _ in 0..rounds {
+                    client.send_raw(&pipeline).expect("sent");
+                    keys.iter().for_each(|_| assert!(client.recv().expect("a reply").int().is_some()));
+                }
+            });
+        }
+    });
+}
+
+/// Requests and replication had a connection each way: four for two workers, and one worker applied all that a node sent.
+#[test]
+fn two_workers_share_one_connection_for_all_their_traffic() {
+    let [few, many] = [1, 3].map(|workers| {
+        let cluster =
+            Cluster::start_with(2, &["--workers", &workers.to_string(), "--cluster-lease-time", "5000"]);
+        increment_everywhere(&cluster, 4 * workers, 1);
+        cluster.nodes.iter().map(links_to).sum::<usize>()
+    });
+    // Each node has a control link and a subscription to the other, and one of them the link by which it has joined.
+    assert!(few <= 6 && many <= 8, "{few} connections with one worker, {many} with three");
+}
+
+/// Entries of one partition leave from several workers, also to a node that has another number of them.
+#[test]
+fn a_replica_has_what_all_workers_wrote_in_their_order() {
+    let first = member_with(None, &["--workers", "3", "--cluster-lease-time", "5000", "--appendonly", "yes"]);
+    let second = member_with(Some(&first), &["--workers", "2", "--appendonly", "yes"]);
+    let third = member_with(Some(&first), &["--workers", "1"]);
+    let mut cluster = Cluster { nodes: vec![first, second, third] };
+    cluster.settle(3);
+    increment_everywhere(&cluster, 9, 3);
+    assert!(!cluster.logs().contains("does not fit"), "{}", cluster.logs());
+    cluster.nodes.remove(0);
+    let mut client = cluster.nodes[1].connect();
+    for key in 0..600 {
+        assert_eq!(line(&mut client, &format!("GET count:{key}")), r#""81""#);
+    }
+}
+
+/// A transaction on two partitions of one node waited for their replicas twice, and a read after it a third time.
+#[test]
+fn a_transaction_at_one_primary_waits_for_its_replicas_once() {
+    let speed = Speed::new(Duration::ZERO);
+    let cluster = distant(&[speed.clone(), speed.clone()], &STEADY);
+    let node = &cluster.nodes[0];
+    let one = key_at(node, "one");
+    let mut others = (0..100).map(|at| key_at(node, &format!("other{at}:")));
+    let other = others.find(|key| partition_of(key.as_bytes()) != partition_of(one.as_bytes()));
+    let (other, mut client) = (other.expect("a node has many partitions"), node.connect());
+    assert_eq!(line(&mut client, &format!("MSET {one} first {other} first")), "+OK");
+    let ends = [0, 1].map(|at| (&cluster.nodes[at], &speed));
+    Trap { word: "second", time: Duration::from_secs(3600), lets_pass: true }.lay(ends);
+    assert_eq!(line(&mut client, &format!("MSET {one} second {other} second")), "+OK");
+    assert_eq!(line(&mut client, &format!("MGET {one} {other}")), r#"["second" "second"]"#);
+    assert!(!cluster.logs().contains("no longer acknowledges"), "the replica was given up first");
 }

@@ -8,11 +8,13 @@ use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::{Server, Value};
 
 use crate::harness::cluster::{Cluster, key_at, signal, slots};
-use crate::harness::slow_way::{Speed, distant};
+use crate::harness::slow_way::{Speed, Trap, distant};
 use crate::harness::{eventually, raw, text};
 
 const FOR_EVER: Duration = Duration::from_secs(3600);
 const LATE: Duration = Duration::from_secs(1);
+const PRIMARY: usize = 0;
+const REPLICA: usize = 1;
 
 /// Three nodes behind relays, by what they are to one partition.
 struct Roles {
@@ -45,8 +47,10 @@ impl Roles {
         self.order.map(|at| &self.cluster.nodes[at])
     }
 
-    fn speeds(&self) -> [&Speed; 3] {
-        self.order.map(|at| &self.speeds[at])
+    /// Holds up data that contain `word` between the node without a copy and the one that has this `role`.
+    fn trap(&self, role: usize, word: &'static str, time: Duration) {
+        let ends = [role, 2].map(|role| (self.nodes()[role], &self.speeds[self.order[role]]));
+        Trap { word, time, lets_pass: false }.lay(ends);
     }
 }
 
@@ -68,17 +72,17 @@ fn replies(client: &mut Client, count: usize) -> Vec<String> {
 #[test]
 fn a_write_runs_once_however_late_its_retry_busy_its_partition_and_long_its_answer() {
     let (roles, job) = (Roles::of_tag(), format!("job{}", "x".repeat(2 << 20)));
-    let ([primary, replica, other], [to_primary, to_replica, _]) = (roles.nodes(), roles.speeds());
+    let [primary, replica, other] = roles.nodes();
     let (mut client, mut busy) = (other.connect(), replica.connect());
     assert_eq!(primary.connect().call(&["RPUSH", "{a}jobs", &job, "next"]).expect("a reply"), Value::Int(2));
-    to_primary.trap("jobxxx", FOR_EVER);
+    roles.trap(PRIMARY, "jobxxx", FOR_EVER);
     send(&mut client, &["LPOP {a}jobs", "INCR {a}count"]);
     eventually("both have run", || text(&say(&mut busy, "GET {a}count")) == "1");
     for _ in 0..20 {
         send(&mut busy, &["SET {a}other 1"; 100]);
         assert_eq!(replies(&mut busy, 100), ["+OK"; 100]);
     }
-    to_replica.trap("{a}jobs", LATE);
+    roles.trap(REPLICA, "{a}jobs", LATE);
     signal(primary, "KILL");
     assert!(text(&client.recv().expect("a reply")) == job, "{}", roles.cluster.logs());
     send(&mut client, &["GET {a}count", "LLEN {a}jobs"]);
@@ -92,7 +96,7 @@ fn what_changed_nothing_does_not_overtake_the_rest_of_its_pipeline() {
         let (primary, mut holder) = (roles.nodes()[0], roles.nodes()[2].connect());
         let mut successor = primary.connect();
         say(&mut successor, &format!("MSET {tag}lock 1 {tag}value the-holders"));
-        roles.speeds()[0].trap("the-holders", FOR_EVER);
+        roles.trap(PRIMARY, "the-holders", FOR_EVER);
         send(
             &mut holder,
             &[&format!("GET {tag}value"), &format!("SETNX {tag}lock 2"), &format!("DEL {tag}lock")],
@@ -113,7 +117,7 @@ fn a_removal_that_found_nothing_does_not_remove_what_came_after_it() {
     let (mut client, mut observer, beside) = (other.connect(), primary.connect(), key_at(primary, "beside"));
     let mut memcached = raw(other.memcached_addr());
     say(&mut client, "SET {a}first withheld");
-    roles.speeds()[0].trap("withheld", FOR_EVER);
+    roles.trap(PRIMARY, "withheld", FOR_EVER);
     send(&mut client, &["GET {a}first", &format!("DEL {beside} {{a}}key"), "SET {a}key 1"]);
     eventually("they have run", || say(&mut observer, "EXISTS {a}key") == Value::Int(1));
     memcached
@@ -135,7 +139,7 @@ fn wide_and_long_reads_do_not_see_the_writes_that_follow_them() {
     let (mut observer, beside) = (primary.connect(), key_at(primary, "beside"));
     let (mut wide, mut deep) = (other.connect(), other.connect());
     observer.call(&["MSET", "{a}long", &long, "{a}short", "old", &beside, "old"]).expect("a reply");
-    roles.speeds()[0].trap("withheld", FOR_EVER);
+    roles.trap(PRIMARY, "withheld", FOR_EVER);
     send(&mut deep, &["INCR {a}deep", "GET {a}long", "SET {a}long new"]);
     eventually("it has arrived", || text(&say(&mut observer, "GET {a}deep")) == "1");
     send(&mut wide, &["INCR {a}wide", &format!("MGET {{a}}short {beside}"), "SET {a}short new"]);
@@ -156,7 +160,7 @@ fn recorded_reads_keep_their_values_and_their_places() {
     let elsewhere = key_at(replica, "elsewhere");
     say(&mut observer, &format!("MSET {elsewhere} 0 {{a}}1 withheld {{a}}2 2"));
     say(&mut observer, "SET {a}tagged 3 TAGS 1 tag");
-    roles.speeds()[0].trap("withheld", FOR_EVER);
+    roles.trap(PRIMARY, "withheld", FOR_EVER);
     send(&mut scattered, &[&format!("MGET {elsewhere} {{a}}1 {{a}}2"), "SET {a}1 new"]);
     eventually("both have run", || text(&say(&mut observer, "GET {a}1")) == "new");
     send(&mut tagged, &["GET {a}tagged", "TAG.DEL ANY tag"]);
@@ -175,7 +179,7 @@ fn a_flush_and_a_swap_run_once() {
         let (mut client, mut observer) = (other.connect(), replica.connect());
         let mut at_primary = primary.connect();
         say(&mut at_primary, "SET {a}earlier withheld");
-        roles.speeds()[0].trap("withheld", FOR_EVER);
+        roles.trap(PRIMARY, "withheld", FOR_EVER);
         // No answer gets past that to this read.
         let mut reader = other.connect();
         send(&mut reader, &["GET {a}earlier", "INCR {a}reads"]);
@@ -210,7 +214,7 @@ fn blocked_requests_go_on_waiting_and_miss_nothing() {
     });
     // Each of these is answered after all that went over the link before.
     (0..3).for_each(|_| drop(say(&mut other.connect(), "XLEN {a}stream")));
-    roles.speeds()[1].trap("BLOCK", LATE);
+    roles.trap(REPLICA, "BLOCK", LATE);
     signal(primary, "KILL");
     send(&mut producer, &["XADD {a}stream 1-1 name job", "RPUSH {a}list job", "ZADD {a}set 1 job"]);
     for (mut client, request) in waiting.into_iter().zip(requests) {

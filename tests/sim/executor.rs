@@ -245,7 +245,9 @@ fn brief(ask: &Ask, answer: &Answer) -> String {
         other => format!("{other:?}"),
     };
     match answer {
-        Answer::Stepped(stepped) => format!("{ask} -> changed {:?}", Vec::from_iter(stepped.changed.iter())),
+        Answer::Stepped(stepped) | Answer::Concluded(stepped) => {
+            format!("{ask} -> changed {:?}", Vec::from_iter(stepped.changed.iter()))
+        }
         // Versions are derived from the real time.
         Answer::Seen(_) => format!("{ask} -> Seen"),
         other => format!("{ask} -> {other:?}"),

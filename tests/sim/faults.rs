@@ -7,7 +7,7 @@ use crate::world::{MS, World};
 use crate::{leaving, network, node, stories, transfers};
 use shoal::cluster::metadata::Change;
 use shoal::state::replication::completions::FOREIGN_BYTES;
-use shoal::state::transaction::{Ask, FORGET_DELAY_NS};
+use shoal::state::transaction::{Ask, End, FORGET_DELAY_NS, Step};
 use std::sync::Arc;
 
 /// Maximum number of nodes, including failed ones.
@@ -86,18 +86,32 @@ fn strike(w: &mut World) {
     }
 }
 
-/// Now and then, strikes around the moment at which node `at` gets the decision of a transaction over `conn`. Random
-/// faults seldom hit that.
+/// Now and then, strikes around the moment at which node `at` gets the decision or the only commit of a transaction over
+/// `conn`. Random faults seldom hit that.
 pub fn ambush(w: &mut World, conn: ConnId, at: usize, ask: &Ask) {
-    let Ask::Decide { decider, prepared, .. } = ask else { return };
-    if !w.trouble || !w.chance(if prepared.is_empty() { 30 } else { 6 }) {
+    let (decider, is_alone, percent) = match ask {
+        Ask::Decide { decider, prepared, .. } => {
+            (decider, prepared.is_empty(), if prepared.is_empty() { 30 } else { 6 })
+        }
+        Ask::Step(Step { end: End::Commit { decider, .. }, .. }) => (decider, w.chance(40), 20),
+        _ => return,
+    };
+    if !w.trouble || !w.chance(percent) {
         return;
     }
     let (coordinator, soon) = (w.net.maker(conn), w.rng.u64(..MS));
-    if prepared.is_empty() && w.chance(70) {
+    if is_alone && w.chance(70) {
         // The coordinator misses the answer, and other writes drive out its record.
         w.after(0, move |w| network::break_off(w, conn));
         return transfers::flood(w, coordinator, *decider);
+    }
+    if matches!(ask, Ask::Step(_)) && w.chance(60) {
+        // Only the replicas at one node get the entries of the partners.
+        let reached = w.rng.usize(..w.nodes.len());
+        (0..w.nodes.len())
+            .filter(|other| ![at, reached].contains(other))
+            .for_each(|other| network::cut(w, at, other, 200 * MS));
+        return w.after(5 * MS, move |w| crash(w, at));
     }
     if w.setting.is_long && w.nodes.iter().all(|node| node.paused_until <= w.now) {
         // The coordinator misses the answer, and asks again when the decider has forgotten its decision.

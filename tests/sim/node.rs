@@ -27,6 +27,8 @@ const BEAT: u64 = 50 * MS;
 const LOOK: u64 = 50 * MS;
 const PATIENCE: u64 = 5000 * MS;
 const CLUSTER: u64 = 1;
+/// The workers that a node has for its replication streams. Its tasks run as any of them.
+pub const WORKERS: usize = 2;
 
 pub struct Node {
     pub id: NodeId,
@@ -94,7 +96,7 @@ fn new_state(operated: Option<(Persistence, &TempDir)>) -> Arc<State> {
     let mut state = State::new(config, 1, shoal::command::server::acl::catalogue());
     let awaited = std::mem::take(&mut state.cluster.awaited);
     state.cluster = Cluster::with_clock_by_hand();
-    state.cluster.awaited = awaited;
+    (state.cluster.awaited, state.cluster.workers) = (awaited, WORKERS);
     Arc::new(state)
 }
 

@@ -9,7 +9,7 @@ use shoal::cluster::metadata::{Change, Metadata};
 use shoal::engine::client::Watching;
 use shoal::state::keyspace::partition::partition_of;
 use shoal::state::replication::{Record, Replication, ReplicationStream, Role, Waits};
-use shoal::state::transaction::{Answer, Ask, Seen};
+use shoal::state::transaction::{Answer, Ask, End, Seen, Step};
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -51,6 +51,10 @@ pub enum Fault {
     HurriesHintHolders,
     /// A prepared partition whose coordinator is silent aborts, whatever the decider says.
     PresumesAbort,
+    /// A commit in one phase counts as done once any partner has prepared.
+    TrustsOnePartner,
+    /// A coordinator takes a commit in one phase whose answer was lost for one that was not sent.
+    RetriesCommits,
     /// A coordinator takes a decision whose answer was lost for one that was not sent.
     RetriesDecisions,
     /// A coordinator commits although the decider has lost its reservation.
@@ -74,7 +78,7 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 24] = [
+const FAULTS: [(Fault, &[&str]); 26] = [
     (Fault::AcknowledgesEarly, &["no order explains"]),
     (Fault::OutstaysItsLease, &["at once"]),
     (Fault::PromotesAnyone, &["no order explains"]),
@@ -91,6 +95,8 @@ const FAULTS: [(Fault, &[&str]); 24] = [
     (Fault::RelabelsEntries, &["no order explains"]),
     (Fault::HurriesHintHolders, &["no order explains"]),
     (Fault::PresumesAbort, &["in its journals", "audit"]),
+    (Fault::TrustsOnePartner, &["in its journals", "audit"]),
+    (Fault::RetriesCommits, &["in its journals", "audit"]),
     (Fault::RetriesDecisions, &["in its journals", "audit"]),
     (Fault::IgnoresLostReservation, &["in its journals", "audit"]),
     (Fault::BelievesLateAnswers, &["in its journals"]),
@@ -126,6 +132,12 @@ pub fn miss_watched_changes(w: &World, at: usize, watching: &mut Watching) {
 pub fn mishear(w: &mut World, ask: &Ask, answer: Answer) -> Answer {
     match (w.setting.planted, ask, answer) {
         (Some(Fault::PresumesAbort), Ask::Outcome { .. }, _) => Answer::Aborted,
+        (Some(Fault::TrustsOnePartner), Ask::Outcome { .. } | Ask::Recall { .. }, Answer::Prepared(_)) => {
+            Answer::Committed
+        }
+        (Some(Fault::RetriesCommits), Ask::Step(Step { end: End::Commit { .. }, .. }), Answer::Unknown) => {
+            Answer::Elsewhere
+        }
         (Some(Fault::RetriesDecisions), Ask::Decide { .. }, Answer::Unknown) => Answer::Elsewhere,
         (Some(Fault::IgnoresLostReservation), Ask::Decide { .. }, Answer::Refused | Answer::Elsewhere)
         | (Some(Fault::IgnoresLostReservation), Ask::Recall { .. }, Answer::Aborted) => Answer::Done,
@@ -226,6 +238,8 @@ fn setting(fault: Fault, seed: u64) -> Setting {
     let setting = match fault {
         Fault::PresumesAbort
         | Fault::BelievesLateAnswers
+        | Fault::TrustsOnePartner
+        | Fault::RetriesCommits
         | Fault::RetriesDecisions
         | Fault::IgnoresLostReservation => Setting {
             is_long: false,

@@ -85,6 +85,7 @@ pub fn send_streams(w: &mut World, at: usize) {
             return false;
         }
         if sender.under_way < UNDER_WAY
+            && sender.stream.is_due_after(sender.sent)
             && let Some(frame) = sender.stream.frame_after(sender.sent)
         {
             sender.sent = frame.end;

@@ -13,6 +13,7 @@ use crate::node::Node;
 use crate::planted::Fault;
 use crate::sessions::{Sessions, Workload};
 use crate::transfers::Transfers;
+use shoal::state::sync::worker::become_worker;
 use shoal::state::transaction::TransactionId;
 use shoal_testkit::operator::Persistence;
 use std::cell::RefCell;
@@ -261,6 +262,7 @@ impl World {
                 continue;
             }
             crate::node::set_clock(self, place);
+            become_worker(self.rng.usize(..crate::node::WORKERS));
             task(self);
             crate::data::settle(self, place);
             while crate::disks::sync(self, place) {

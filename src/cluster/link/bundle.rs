@@ -11,8 +11,6 @@ use crate::memory::aside;
 use bytes::{Buf, Bytes};
 use std::ops::Range;
 
-/// The first version of the protocol that has bundles.
-pub(crate) const BUNDLES_SINCE_VERSION: u16 = 7;
 /// The size of what precedes each request, in bytes.
 const ITEM_HEADER: usize = 12;
 /// A bundle of this size takes no further requests: the peer can begin with none of them before all have arrived.

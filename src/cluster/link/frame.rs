@@ -151,6 +151,14 @@ pub fn peek(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     })
 }
 
+/// Gives each of the complete `frames` the kind that `choose` returns for its present one and its id.
+pub(super) fn change_kinds(mut frames: &mut [u8], choose: impl Fn(u8, u64) -> u8) {
+    while let Some((length, kind, id)) = header(frames) {
+        frames[8] = choose(kind, id);
+        frames = &mut frames[HEADER + length..];
+    }
+}
+
 /// The length, kind and id of the frame at the start of `input`.
 pub(super) fn header(input: &[u8]) -> Option<(usize, u8, u64)> {
     let mut header = input.get(..HEADER)?;

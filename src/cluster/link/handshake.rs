@@ -99,6 +99,21 @@ pub struct Peer {
     pub version: u16,
 }
 
+/// Whether a node of this `version` speaks protocol 6. That lacks bundles, brief reports, links with requests both ways, commits
+/// in one phase, and records that last while they are awaited. All code that serves only such nodes lies behind a call of this.
+#[inline]
+pub(crate) fn is_of_last_release(version: u16) -> bool {
+    version < 7
+}
+
+impl Peer {
+    /// See [`is_of_last_release`].
+    #[inline]
+    pub(crate) fn is_of_last_release(&self) -> bool {
+        is_of_last_release(self.version)
+    }
+}
+
 /// The listening side's decision about a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {

@@ -14,9 +14,11 @@
 use super::bundle;
 use super::frame::{self, FIRST_OWN_KIND, LOST, REFUSAL, REPLY, TooLarge};
 use super::parts::{LARGE_BYTES, Outgoing, PART_BYTES};
+use super::pieces::Pieces;
 use super::{LinkError, Peer};
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::{Mutex, MutexGuard};
+use std::collections::HashSet;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -94,13 +96,13 @@ pub(super) struct Shared {
     peer: Peer,
     limits: Limits,
     state: Mutex<State>,
-    /// Signals that there is space in the queue again.
+    /// Signals that there is space in the queue again, or that the link has ended.
     room: Notify,
 }
 
 struct State {
     /// Frames that the link's task has not fetched yet.
-    out: Vec<u8>,
+    out: Pieces,
     bundle: bundle::Open,
     /// Frames that are sent in parts, one with each fetch, and how many of them are answers.
     large: Outgoing,
@@ -112,6 +114,8 @@ struct State {
     /// The number of answer bytes appended, and how many of them have been written.
     answers: u64,
     answers_written: u64,
+    /// The number of requests so far.
+    requests: u64,
     slots: Vec<Slot>,
     free: Vec<u32>,
     /// Whether a task waits for space in the queue.
@@ -145,7 +149,7 @@ pub struct Reply {
 impl Sender {
     pub(super) fn new(peer: Peer, limits: Limits) -> Sender {
         let state = State {
-            out: Vec::new(),
+            out: Pieces::default(),
             bundle: bundle::Open::default(),
             large: Outgoing::default(),
             large_answers: 0,
@@ -153,6 +157,7 @@ impl Sender {
             written: 0,
             answers: 0,
             answers_written: 0,
+            requests: 0,
             slots: Vec::new(),
             free: Vec::new(),
             starved: false,
@@ -186,7 +191,7 @@ impl Sender {
         size: usize,
         fill: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Reply, CallError> {
-        self.begin_request(kind, size, |state, id| Ok((state.append(kind, id, fill)?, state.appended)))
+        self.begin_request(kind, Some(size), |state, id| Ok((state.append(kind, id, fill)?, state.appended)))
     }
 
     /// Queues a request like [`Sender::try_request_with`], in one bundle with those before it that have the same `head`. The
@@ -198,9 +203,9 @@ impl Sender {
         size: usize,
         fill: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Reply, CallError> {
-        self.begin_request(0, size, |state, id| {
+        self.begin_request(0, Some(size), |state, id| {
             let before = state.out.len();
-            state.bundle.append(&mut state.out, head, id, fill);
+            state.bundle.append(&mut state.out.tail, head, id, fill);
             state.appended += (state.out.len() - before) as u64;
             Ok((state.task.take(), state.appended))
         })
@@ -212,29 +217,51 @@ impl Sender {
         if payload.len() < LARGE_BYTES || payload.len() > frame::limit(kind) {
             return self.try_request(kind, &payload);
         }
-        self.begin_request(kind, 0, |state, id| {
-            state.large.push(kind, id, Box::new(payload));
-            Ok((state.task.take(), u64::MAX))
+        self.begin_request(kind, Some(0), |state, id| Ok(state.append_in_parts(kind, id, payload)))
+    }
+
+    /// Queues a bulk request without copying it, even if the queue is full: see [`Sender::has_room`]. If it is sent
+    /// `in_parts`, later frames may overtake it.
+    pub(crate) fn force_request(&self, kind: u8, payload: Bytes, in_parts: bool) -> Result<Reply, CallError> {
+        debug_assert!(kind >= frame::FIRST_BULK_KIND, "kind {kind} may be too large");
+        self.begin_request(kind, None, |state, id| {
+            if in_parts {
+                return Ok(state.append_in_parts(kind, id, payload));
+            }
+            state.bundle.close();
+            frame::append_header(&mut state.out.tail, payload.len(), kind, id);
+            state.out.push(&payload);
+            state.appended += (frame::HEADER + payload.len()) as u64;
+            Ok((state.task.take(), state.appended))
         })
     }
 
-    /// Takes a slot for a request that needs `size` bytes of the queue. `append` is given its id, and returns the waker
+    /// Whether the queue has room for a request of `size` bytes.
+    pub(crate) fn has_room(&self, size: usize) -> bool {
+        self.shared.check_room(&self.shared.state.lock(), size, true).is_ok()
+    }
+
+    /// Takes a slot for a request that needs `size` bytes of the queue, if it waits for room. `append` is given its id, and returns the waker
     /// of the link's task and where the request ends.
     #[inline]
     fn begin_request(
         &self,
         kind: u8,
-        size: usize,
+        size: Option<usize>,
         append: impl FnOnce(&mut State, u64) -> Result<(Option<Waker>, u64), CallError>,
     ) -> Result<Reply, CallError> {
         debug_assert!(kind < FIRST_OWN_KIND, "kind {kind} belongs to the link");
         let mut state = self.shared.state.lock();
-        self.shared.check_room(&state, size, true)?;
+        match size {
+            Some(size) => self.shared.check_room(&state, size, true)?,
+            None => state.check_open()?,
+        }
         let slot = state.free.last().copied().unwrap_or(state.slots.len() as u32);
         let generation = state.slots.get(slot as usize).map_or(0, |slot| slot.generation);
         // Never 0, which means that no answer is wanted.
         let id = u64::from(generation) << 32 | (u64::from(slot) + 1);
         let (wake, end) = append(&mut state, id)?;
+        state.requests += 1;
         let taken = Slot { generation, end, answer: Answer::Awaited(None) };
         match state.free.pop() {
             Some(_) => state.slots[slot as usize] = taken,
@@ -278,7 +305,7 @@ impl Sender {
     }
 
     /// Answers the peer's request `id`; does nothing if `id` is 0 or the link has ended. Never waits: while
-    /// unread answers pile up, no more of the peer's requests are read. An answer that is too large for a
+    /// unread answers pile up, no more of the peer's requests are handled. An answer that is too large for a
     /// frame is reported as lost, as by [`Sender::lose`].
     pub fn reply(&self, id: u64, payload: &[u8]) {
         if payload.len() >= LARGE_BYTES {
@@ -292,6 +319,21 @@ impl Sender {
         if payload.remaining() < LARGE_BYTES {
             return self.reply_with(id, |out| out.put(payload));
         }
+        self.reply_in_parts(id, payload);
+    }
+
+    /// [`Sender::reply`] for one of many answers that are ready at once. Beyond the first megabytes, other frames overtake them:
+    /// acknowledgements must not wait for all.
+    pub(crate) fn reply_in_burst(&self, id: u64, payload: &[u8]) {
+        const MAX_AHEAD_BYTES: usize = 4 << 20;
+        if payload.len() >= PART_BYTES / 16 && self.shared.answers_waiting() > MAX_AHEAD_BYTES {
+            self.reply_in_parts(id, crate::memory::aside(|| Bytes::copy_from_slice(payload)));
+        } else {
+            self.reply(id, payload);
+        }
+    }
+
+    fn reply_in_parts(&self, id: u64, payload: impl Buf + Send + 'static) {
         let mut state = self.shared.state.lock();
         if id != 0 && state.closed.is_none() {
             state.large.push(REPLY, id, Box::new(payload));
@@ -316,6 +358,19 @@ impl Sender {
     /// Tells the peer that the outcome of its request `id` is unknown and will stay so.
     pub fn lose(&self, id: u64) {
         self.answer(LOST, id, |_| {});
+    }
+
+    /// [Loses](Sender::lose) the requests `ids`, whatever they have been or will be answered. The link's task must have had
+    /// no turn since the first of these answers.
+    #[cold]
+    pub(crate) fn take_back(&self, ids: &[u64]) {
+        let (lost, mut state) = (HashSet::<&u64>::from_iter(ids), self.shared.state.lock());
+        frame::change_kinds(&mut state.out.tail, |kind, id| {
+            if kind == REPLY && lost.contains(&id) { LOST } else { kind }
+        });
+        drop(state);
+        // The peer takes the first answer that it gets.
+        ids.iter().for_each(|id| self.lose(*id));
     }
 
     fn answer(&self, kind: u8, id: u64, fill: impl FnOnce(&mut Vec<u8>)) {
@@ -344,6 +399,18 @@ impl Sender {
     /// The reason why the link has ended; `None` if it has not.
     pub fn closed(&self) -> Option<Arc<LinkError>> {
         self.shared.state.lock().closed.clone()
+    }
+
+    /// Waits until the link has ended, and returns the reason.
+    pub(crate) async fn ended(&self) -> Arc<LinkError> {
+        loop {
+            // From here on, no notification is missed.
+            let notified = self.shared.room.notified();
+            match self.closed() {
+                Some(why) => return why,
+                None => notified.await,
+            }
+        }
     }
 
     /// The number of pending requests.
@@ -387,7 +454,7 @@ impl State {
     ) -> Result<Option<Waker>, CallError> {
         self.bundle.close();
         let before = self.out.len();
-        frame::append(&mut self.out, kind, id, fill).map_err(CallError::TooLarge)?;
+        frame::append(&mut self.out.tail, kind, id, fill).map_err(CallError::TooLarge)?;
         self.appended += (self.out.len() - before) as u64;
         Ok(self.task.take())
     }
@@ -395,7 +462,7 @@ impl State {
     /// Appends the next part of a large frame.
     fn append_part(&mut self) {
         let before = self.out.len();
-        let completed = self.large.append_part(&mut self.out);
+        let completed = self.large.append_part(&mut self.out.tail);
         self.appended += (self.out.len() - before) as u64;
         let end = self.appended;
         match completed {
@@ -409,6 +476,21 @@ impl State {
         (self.appended - self.written) as usize
     }
 
+    /// The backlog without answers, which have a limit of their own.
+    fn own_backlog(&self) -> usize {
+        self.backlog().saturating_sub((self.answers - self.answers_written) as usize)
+    }
+
+    fn check_open(&self) -> Result<(), CallError> {
+        self.closed.as_ref().map_or(Ok(()), |why| Err(CallError::NotSent(Arc::clone(why))))
+    }
+
+    /// Queues a large request; returns the waker of the link's task, and that the request has no end yet.
+    fn append_in_parts(&mut self, kind: u8, id: u64, payload: Bytes) -> (Option<Waker>, u64) {
+        self.large.push(kind, id, Box::new(payload));
+        (self.task.take(), u64::MAX)
+    }
+
     /// The slot that awaits the answer to `id`.
     fn awaiting(&mut self, id: u64) -> Option<&mut Slot> {
         let slot = self.slots.get_mut((id as u32).checked_sub(1)? as usize)?;
@@ -420,10 +502,8 @@ impl State {
 impl Shared {
     #[inline]
     fn check_room(&self, state: &State, size: usize, request: bool) -> Result<(), CallError> {
-        if let Some(why) = &state.closed {
-            return Err(CallError::NotSent(Arc::clone(why)));
-        }
-        let backlog = state.backlog();
+        state.check_open()?;
+        let backlog = state.own_backlog();
         // A large frame waits for other large frames, not for a ping.
         let full = backlog > self.limits.queue / 2 && backlog + size > self.limits.queue;
         let taken = state.slots.len() - state.free.len();
@@ -437,7 +517,7 @@ impl Shared {
         slot.generation = slot.generation.wrapping_add(1);
         let answer = std::mem::replace(&mut slot.answer, Answer::Free);
         state.free.push(number);
-        let call = state.starved && state.backlog() <= self.limits.queue / 2;
+        let call = state.starved && state.own_backlog() <= self.limits.queue / 2;
         state.starved &= !call;
         drop(state);
         if call {
@@ -457,7 +537,7 @@ impl Shared {
 
     /// Swaps the emptied buffer `sent` for the queued frames. If there are none, `waker` is called once there
     /// are.
-    pub(super) fn fetch(&self, sent: &mut Vec<u8>, waker: &Waker) -> Result<Fetched, Arc<LinkError>> {
+    pub(super) fn fetch(&self, sent: &mut Pieces, waker: &Waker) -> Result<Fetched, Arc<LinkError>> {
         let mut state = self.state.lock();
         if let Some(why) = &state.closed {
             return Err(Arc::clone(why));
@@ -482,7 +562,7 @@ impl Shared {
         if whole {
             state.answers_written = fetched.answers;
         }
-        let call = state.starved && state.backlog() <= self.limits.queue / 2;
+        let call = state.starved && state.own_backlog() <= self.limits.queue / 2;
         if call {
             state.starved = false;
         }
@@ -511,9 +591,9 @@ impl Shared {
         }
     }
 
-    /// The number of bytes of all frames so far.
-    pub(super) fn appended(&self) -> u64 {
-        self.state.lock().appended
+    /// The number of requests so far.
+    pub(super) fn requests(&self) -> u64 {
+        self.state.lock().requests
     }
 
     /// Appends one of the link's own frames. Called from the link's task, which need not be woken.

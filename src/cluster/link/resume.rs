@@ -14,6 +14,7 @@
 //! Everything here is pure.
 
 use super::LinkError;
+use super::pieces::Pieces;
 use std::collections::VecDeque;
 
 /// The most that is kept for the peer, in bytes: more than the buffers of a relayed connection hold.
@@ -26,8 +27,10 @@ const RECEIPT_ALONE: u64 = 512 << 10;
 #[derive(Default)]
 pub(super) struct Resume {
     /// The bytes that the peer may lack, and the number of those before them.
-    kept: VecDeque<u8>,
+    kept: Pieces,
     dropped: u64,
+    /// The number of bytes that a connection has accepted. The last of those that are kept may not be among them.
+    written: u64,
     /// The number of bytes read, and what the peer was last told of it.
     received: u64,
     told: u64,
@@ -38,10 +41,15 @@ pub(super) struct Resume {
 }
 
 impl Resume {
-    /// Records that a connection has accepted these bytes of frames for the first time.
-    pub(super) fn note_written(&mut self, bytes: &[u8]) {
-        crate::memory::aside(|| self.kept.extend(bytes));
-        self.drop_first(self.kept.len().saturating_sub(MAX_KEPT));
+    /// Keeps the frames that are written next.
+    pub(super) fn keep(&mut self, frames: &mut Pieces) {
+        self.kept.extend(frames);
+    }
+
+    /// Records that a connection has accepted this many bytes of them for the first time.
+    pub(super) fn note_written(&mut self, count: usize) {
+        self.written += count as u64;
+        self.note_receipt(self.written.saturating_sub(MAX_KEPT as u64));
     }
 
     /// Records that this many bytes of frames were read.
@@ -60,17 +68,14 @@ impl Resume {
 
     /// Records that the peer has received this many bytes.
     pub(super) fn note_receipt(&mut self, received: u64) {
-        self.drop_first(received.saturating_sub(self.dropped).min(self.kept.len() as u64) as usize);
-    }
-
-    fn drop_first(&mut self, count: usize) {
-        self.kept.drain(..count);
-        self.dropped += count as u64;
+        let count = received.min(self.written).saturating_sub(self.dropped);
+        self.kept.drop_first(count as usize);
+        self.dropped += count;
     }
 
     /// Frees the memory that a burst has taken.
     pub(super) fn shrink(&mut self) {
-        self.kept.shrink_to(2 * self.kept.len().max(RECEIPT_ALONG as usize));
+        self.kept.shrink();
         self.again.shrink_to_fit();
     }
 
@@ -90,11 +95,13 @@ impl Resume {
         let number = self.number.get_or_insert_default();
         number.extend_from_slice(bytes);
         if let Some(received) = number.first_chunk().copied().map(u64::from_le_bytes) {
-            if !(self.dropped..=self.dropped + self.kept.len() as u64).contains(&received) {
+            if !(self.dropped..=self.written).contains(&received) {
                 return Err(LinkError::NotResumed);
             }
             self.note_receipt(received);
-            self.again.extend(&self.kept);
+            let before = self.again.len();
+            self.kept.runs().for_each(|run| self.again.extend(run));
+            self.again.truncate(before + (self.written - self.dropped) as usize);
             self.number = None;
         }
         Ok(())
@@ -105,10 +112,18 @@ impl Resume {
 mod tests {
     use super::*;
 
+    /// Keeps `frames`, of which all but `left` bytes are written.
+    fn write(resume: &mut Resume, frames: &[u8], left: usize) {
+        let mut pieces = Pieces::default();
+        pieces.tail.extend(frames);
+        resume.keep(&mut pieces);
+        resume.note_written(frames.len() - left);
+    }
+
     #[test]
     fn what_the_peer_lacks_is_written_again() {
         let mut resume = Resume::default();
-        resume.note_written(b"abcdef");
+        write(&mut resume, b"abcdefgh", 2);
         resume.note_receipt(2);
         resume.note_read(7);
         resume.begin(Some(9));
@@ -124,7 +139,7 @@ mod tests {
     fn numbers_of_bytes_that_are_not_kept_are_refused() {
         for (received, is_taken) in [(1, false), (2, true), (6, true), (7, false), (u64::MAX, false)] {
             let mut resume = Resume::default();
-            resume.note_written(b"abcdef");
+            write(&mut resume, b"abcdefgh", 2);
             resume.note_receipt(2);
             resume.begin(None);
             assert_eq!(resume.take(&received.to_le_bytes()).is_ok(), is_taken, "{received}");
@@ -134,10 +149,10 @@ mod tests {
     #[test]
     fn a_peer_that_gives_no_receipts_takes_bounded_memory() {
         let mut resume = Resume::default();
-        (0..40).for_each(|_| resume.note_written(&vec![0; 1 << 20]));
+        (0..40).for_each(|_| write(&mut resume, &vec![0; 1 << 20], 0));
         assert_eq!((resume.kept.len(), resume.dropped), (MAX_KEPT, 8 << 20));
         resume.note_receipt(u64::MAX);
         resume.shrink();
-        assert!(resume.kept.capacity() < 1 << 20 && resume.dropped == 40 << 20);
+        assert!(resume.kept.is_empty() && resume.dropped == 40 << 20);
     }
 }

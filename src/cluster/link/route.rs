@@ -1,7 +1,8 @@
 //! The route of a link: whether its connection works, and how it is given another one.
 //!
-//! The connecting side finds out within some 60 ms that the peer's machine confirms nothing. That may be no more than
-//! a lost packet, but a link that [goes on](super::resume) over another connection loses nothing by it.
+//! A side that sends requests finds out within some 60 ms that the peer's machine confirms nothing. That may be no more than
+//! a lost packet, but a link that [goes on](super::resume) over another connection loses nothing by it. Only the
+//! side that has opened the link gives it one. The other side reports a stall by a connection of its own, which is not used.
 
 use super::{Connection, Sender, Wire, frame};
 use std::pin::Pin;
@@ -15,6 +16,10 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// A connection has stalled if nothing is confirmed for this long, and two round trips. Linux delays a confirmation for
 /// up to 40 ms.
 const STALL_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// Both times while no answer is awaited. The link should still go on over another connection before it ends.
+const UNAWAITED_INTERVAL: Duration = Duration::from_millis(60);
+const UNAWAITED_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How a link reaches its peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,22 +56,32 @@ impl Steering {
         Some(*self.route.borrow())
     }
 
+    /// The present route.
+    pub(crate) fn route(&self) -> Route {
+        *self.route.borrow()
+    }
+
     /// Whether the link has ended.
     pub fn has_ended(&self) -> bool {
         self.offers.is_closed()
     }
 }
 
-/// Watches a direct connection from a write until the peer has answered.
+/// Watches a direct connection from a write until the peer has answered, or its machine has confirmed what needs no answer.
 pub(super) struct Probe {
     timer: Pin<Box<Sleep>>,
-    /// Since when something may have been unconfirmed; `None` while nothing is awaited.
+    /// Since when something may have been unconfirmed; `None` while nothing is.
     since: Option<Instant>,
     /// Whether anything was read since the timer last fired, and whether anything was written.
     pub(super) heard: bool,
     pub(super) wrote: bool,
-    /// How much had been sent when the peer was pinged.
+    /// How many requests had been made when the peer was pinged.
     pinged: Option<u64>,
+    /// How many requests are known to have reached the peer, and whether an answer to a later one is awaited.
+    arrived: u64,
+    is_awaiting: bool,
+    /// Whether the peer has said that the connection has stalled, and has not been heard since.
+    is_reported: bool,
 }
 
 impl Probe {
@@ -77,47 +92,63 @@ impl Probe {
             heard: false,
             wrote: false,
             pinged: None,
+            arrived: 0,
+            is_awaiting: false,
+            is_reported: false,
         }
+    }
+
+    /// Records that the peer takes the connection for stalled.
+    pub(super) fn note_reported(&mut self) {
+        (self.is_reported, self.is_awaiting, self.heard) = (true, true, false);
+        self.since = Some(Instant::now());
+        self.timer.as_mut().reset(Instant::now() + PROBE_INTERVAL);
     }
 
     /// The route, if it was time to look at it.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, wire: &Wire, sender: &Sender) -> Option<Route> {
         let mut route = None;
         loop {
+            let has_written = std::mem::take(&mut self.wrote) && !self.is_awaiting;
+            self.is_awaiting |= has_written && sender.shared().requests() != self.arrived;
             match self.since {
-                None if self.wrote => (self.since, self.heard) = (Some(Instant::now()), false),
+                _ if has_written && (self.is_awaiting || self.since.is_none()) => {
+                    (self.since, self.heard) = (Some(Instant::now()), false);
+                }
                 Some(since) if self.timer.as_mut().poll(cx).is_ready() => {
                     route = Some(self.look(cx, since, wire, sender));
                 }
                 _ => return route,
             }
-            self.wrote = false;
             if self.since.is_some() {
-                self.timer.as_mut().reset(Instant::now() + PROBE_INTERVAL);
+                let interval = if self.is_awaiting { PROBE_INTERVAL } else { UNAWAITED_INTERVAL };
+                self.timer.as_mut().reset(Instant::now() + interval);
             }
         }
     }
 
     fn look(&mut self, cx: &mut Context<'_>, since: Instant, wire: &Wire, sender: &Sender) -> Route {
-        let now = Instant::now();
-        if std::mem::take(&mut self.heard) {
-            // Requests that are pending although a later ping was answered may be blocked for long.
-            let is_answered =
-                self.pinged.take() == Some(sender.shared().appended()) || sender.in_flight() == 0;
-            self.since = (!is_answered).then_some(now);
-            return Route::Direct;
+        let (now, requests, has_heard) =
+            (Instant::now(), sender.shared().requests(), std::mem::take(&mut self.heard));
+        // Requests that are pending although a later ping was answered may be blocked for long.
+        if has_heard && self.pinged.take() == Some(requests) || sender.in_flight() == 0 {
+            self.arrived = requests;
         }
+        self.is_reported &= !has_heard;
+        self.is_awaiting = self.arrived != requests || self.is_reported;
         // If only the answer was lost, there is nothing to be confirmed.
-        if self.pinged.is_none() {
+        if self.is_awaiting && !has_heard && self.pinged.is_none() {
             sender.shared().append_own(frame::PING, 0);
-            self.pinged = Some(sender.shared().appended());
+            self.pinged = Some(requests);
             cx.waker().wake_by_ref();
         }
-        let unconfirmed = wire.unconfirmed_for();
+        let unconfirmed = if has_heard { Duration::ZERO } else { wire.unconfirmed_for() };
         if unconfirmed.is_zero() {
-            self.since = Some(now);
+            self.since = self.is_awaiting.then_some(now);
         }
-        let is_stalled = unconfirmed.min(now - since) >= STALL_TIMEOUT + 2 * wire.round_trip();
-        if is_stalled { Route::Stalled } else { Route::Direct }
+        let limit = if self.is_awaiting { STALL_TIMEOUT } else { UNAWAITED_TIMEOUT };
+        let has_stalled =
+            !unconfirmed.is_zero() && unconfirmed.min(now - since) >= limit + 2 * wire.round_trip();
+        if has_stalled || self.is_reported { Route::Stalled } else { Route::Direct }
     }
 }

@@ -1,4 +1,5 @@
 mod resumed;
+mod shared;
 
 use super::handshake::{HELLO, MAGIC};
 use super::*;

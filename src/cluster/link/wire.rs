@@ -64,7 +64,7 @@ impl Wire {
     }
 
     /// Has the present thread's runtime watch the socket, in place of the one that has opened or accepted it.
-    pub(super) fn adopt(&mut self) -> io::Result<()> {
+    pub(crate) fn adopt(&mut self) -> io::Result<()> {
         let stream = match self {
             Wire::Plain(stream) => stream,
             Wire::Tls(stream) => stream.get_mut().0,
@@ -115,6 +115,21 @@ impl AsyncWrite for Wire {
             Wire::Plain(stream) => Pin::new(stream).poll_write(task, bytes),
             Wire::Tls(stream) => Pin::new(stream).poll_write(task, bytes),
         }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        task: &mut Context<'_>,
+        runs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Wire::Plain(stream) => Pin::new(stream).poll_write_vectored(task, runs),
+            Wire::Tls(stream) => Pin::new(stream).poll_write_vectored(task, runs),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
     }
 
     fn poll_flush(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {

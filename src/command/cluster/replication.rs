@@ -140,11 +140,15 @@ pub fn replicas(cx: &mut Cx) -> Vec<Replica> {
     let mut followers = followers(cx);
     followers.retain(|follower| !follower.stream.is_broken());
     // Each follower receives a stream of its own, so only the number of missing records is comparable.
-    let most = followers.iter().map(|follower| follower.stream.end()).max().unwrap_or(0);
+    let most = followers
+        .iter()
+        .map(|follower| follower.stream.in_all_lanes(ReplicationStream::end))
+        .max()
+        .unwrap_or(0);
     let map = cx.state.cluster.map();
     let known = followers.iter().filter_map(|follower| Some((follower, map.members.get(&follower.node)?)));
     let replica = |(follower, member): (&Follower, &crate::cluster::metadata::Member)| {
-        let behind = follower.stream.behind();
+        let behind = follower.stream.in_all_lanes(ReplicationStream::behind);
         Replica {
             host: member.host.clone(),
             port: member.port,

@@ -202,7 +202,7 @@ impl Writer<'_, '_> {
         {
             self.begin_rewrite(is_wanted);
         }
-        self.rest(had_records, is_written, is_wanted);
+        self.rest(had_records, is_written);
         true
     }
 
@@ -227,7 +227,7 @@ impl Writer<'_, '_> {
         is_needed && self.rewrite.is_some()
     }
 
-    fn rest(&mut self, had_records: bool, is_written: bool, is_wanted: bool) {
+    fn rest(&mut self, had_records: bool, is_written: bool) {
         if !is_written {
             return thread::sleep(POLL_INTERVAL);
         }
@@ -239,6 +239,8 @@ impl Writer<'_, '_> {
         }
         crate::memory::report();
         let limit = if self.rewrite.is_some() { POLL_INTERVAL } else { 5 * POLL_INTERVAL };
+        // If it was turned on again during this turn, the call for that is used up, and no other one will come.
+        let is_wanted = self.state.config.flag(id::APPENDONLY);
         self.log.rest((is_wanted || self.rewrite.is_some()).then_some(limit), true);
     }
 

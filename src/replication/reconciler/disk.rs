@@ -79,7 +79,7 @@ impl Watch {
         let is_stored = if log.syncs() && log.is_complete() && !is_put_off {
             log.has_synced(self.awaited)
         } else {
-            log.end().saturating_sub(log.backlog()) >= self.awaited
+            log.has_written(self.awaited)
         };
         if is_stored || !log.is_on() {
             (self.awaited, self.awaited_ns) = (log.end(), 0);

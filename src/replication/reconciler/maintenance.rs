@@ -25,9 +25,15 @@ const TIDY_INTERVAL_NS: u64 = 500_000_000;
 /// A sender that has had fewer turns while nothing was acknowledged was held up itself.
 const FEW_TURNS: u64 = 10;
 
+/// How many times as long a lane may go unacknowledged while others are. Its worker at either end may be running a script,
+/// which lets others have their turn after five seconds.
+const LANE_PATIENCE: u64 = 4;
+
 /// How long the node of `stream` may take to acknowledge anything.
 fn ack_timeout_ns(state: &State, stream: &ReplicationStream) -> u64 {
-    state.cluster.stretched_ns(ACK_TIMEOUT_NS) + stream.awaited_bytes() as u64 * ACK_TIMEOUT_NS_PER_BYTE
+    // Several lanes may end on the worker that applies a large record.
+    let bytes = stream.in_all_lanes(|lane| lane.awaited_bytes() as u64);
+    state.cluster.stretched_ns(ACK_TIMEOUT_NS) + bytes * ACK_TIMEOUT_NS_PER_BYTE
 }
 
 impl Reconciler {
@@ -121,7 +127,7 @@ impl Reconciler {
             let mut moving = all.filter(|(_, a)| a.joining.contains(node) || a.hand_over == Some(*node));
             let urgency = moving.clone().next().map_or(Urgency::Balancing, |(urgency, _)| urgency);
             let room = progress.stream.room(moving.any(|(_, a)| is_last_copy(map, a)));
-            progress.pace.aim(urgency, affordable_bytes(state, room));
+            progress.lanes.iter_mut().for_each(|lane| lane.pace.aim(urgency, affordable_bytes(state, room)));
         }
         led
     }
@@ -153,23 +159,31 @@ impl Reconciler {
             && self.served_ns.is_some_and(|served_ns| now_ns - served_ns < SERVING_TIMEOUT_NS);
         let mut cuts = Vec::new();
         for (node, progress) in &mut self.streams {
-            let acked = progress.stream.acked();
-            progress.pace.arrived(acked, now_ns, serves);
-            if acked != progress.acked || acked >= progress.stream.end() {
-                (progress.acked, progress.since_ns, progress.turns) =
-                    (acked, now_ns, progress.stream.turns());
-            } else if now_ns - progress.since_ns > ack_timeout_ns(state, &progress.stream)
-                && !progress.stream.is_broken()
-            {
-                let name = map.name(*node);
-                if progress.stream.turns() - progress.turns < FEW_TURNS {
-                    tracing::warn!(
-                        "a long command or script keeps this node from replicating to node {name}"
-                    );
-                } else {
-                    tracing::warn!("node {name} no longer acknowledges replication");
+            let timeout_ns = ack_timeout_ns(state, &progress.stream);
+            let is_heard = progress.heard_ns.is_some_and(|at_ns| now_ns - at_ns < timeout_ns);
+            let (timeout_ns, heard_ns) =
+                (timeout_ns * if is_heard { LANE_PATIENCE } else { 1 }, &mut progress.heard_ns);
+            for (lane, progress) in progress.stream.lanes().zip(&mut progress.lanes) {
+                let acked = lane.acked();
+                // Whoever was to wait for records in no hurry may be gone.
+                lane.hurry(std::mem::replace(&mut progress.end, lane.end()));
+                progress.pace.arrived(acked, now_ns, serves);
+                if acked != progress.acked {
+                    *heard_ns = Some(now_ns);
                 }
-                progress.stream.break_off();
+                if acked != progress.acked || acked >= lane.end() {
+                    (progress.acked, progress.since_ns, progress.turns) = (acked, now_ns, lane.turns());
+                } else if now_ns - progress.since_ns > timeout_ns && !lane.is_broken() {
+                    let name = map.name(*node);
+                    if lane.turns() - progress.turns < FEW_TURNS {
+                        tracing::warn!(
+                            "a long command or script keeps this node from replicating to node {name}"
+                        );
+                    } else {
+                        tracing::warn!("node {name} no longer acknowledges replication");
+                    }
+                    lane.break_off();
+                }
             }
             let involved = |a: &Assignment| a.primary() == Some(me) && a.involves(*node);
             if progress.stream.is_broken() && !self.cut.contains(node) && map.partitions.iter().any(involved)
@@ -219,7 +233,8 @@ impl Reconciler {
             if self.is_short(&mut partition, number, *node, is_last) {
                 continue;
             }
-            let is_dirty = partition.is_dirty();
+            let has_partners = partition.ledger().is_some_and(|ledger| !ledger.partners().is_empty());
+            let must_wait = partition.is_dirty() || has_partners && !stream.knows_partners();
             let Some(own) = &mut partition.replication else { continue };
             if own.role != Role::Primary || own.epoch != assignment.epoch {
                 continue;
@@ -240,7 +255,7 @@ impl Reconciler {
                     partition.full_sync(number, stream, assignment.given_up, version, self.pace.part());
                     continue;
                 }
-                None if self.syncing.contains_key(node) || is_dirty => continue,
+                None if self.syncing.contains_key(node) || must_wait => continue,
                 None => {
                     partition.begin_full_sync(number, stream, assignment.given_up, version);
                     self.syncing.insert(*node, number);
@@ -254,13 +269,14 @@ impl Reconciler {
     /// Sends further parts of a partition to a node in a full sync. The partition is served in between.
     fn continue_full_sync(&mut self, state: &State, number: u8, node: NodeId, is_last: bool, now_ns: u64) {
         let Some(progress) = self.streams.get_mut(&node) else { return };
-        while progress.pace.has_room(now_ns) {
+        loop {
             let entered = state.keyspace.enter_unless_scripted(number);
             let Some(mut partition) = entered.filter(|partition| !partition.is_dirty()) else { return };
-            if partition.lacks_room(node, is_last).is_some() {
+            let Some(pace) = progress.pace_of(&partition) else { return };
+            if !pace.has_room(now_ns) || partition.lacks_room(node, is_last).is_some() {
                 return;
             }
-            let Some((end, bytes)) = partition.continue_full_sync(number, node, progress.pace.part()) else {
+            let Some((end, bytes)) = partition.continue_full_sync(number, node, pace.part()) else {
                 // The next partition may be synced, if this was the one.
                 let replica = partition.replication.as_mut().and_then(|own| own.replica(node));
                 let waits = replica.is_some_and(|replica| replica.is_syncing());
@@ -269,7 +285,7 @@ impl Reconciler {
                 }
                 return;
             };
-            progress.pace.sent(end, bytes, now_ns);
+            pace.sent(end, bytes, now_ns);
             self.copied_bytes += bytes as u64;
         }
     }
@@ -294,7 +310,7 @@ impl Reconciler {
             if !is_ready || !partition.has_keys_to_move() {
                 return Some(());
             }
-            let pace = &mut self.streams.get_mut(&to)?.pace;
+            let pace = self.streams.get_mut(&to)?.pace_of(&partition)?;
             if partition.is_dirty() || !pace.has_room(now_ns) {
                 return None;
             }

@@ -191,7 +191,7 @@ fn fill_replicas(partition: &mut Partition, number: u8, part: usize) -> bool {
         .replicas
         .iter()
         .filter(|replica| replica.is_syncing())
-        .map(|replica| Arc::clone(&replica.stream))
+        .map(|replica| Arc::clone(replica.lane()))
         .collect();
     for stream in streams {
         while stream.unsent_bytes() < MAX_UNSENT_BYTES

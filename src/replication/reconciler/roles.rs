@@ -163,7 +163,7 @@ impl Reconciler {
     /// Keeps the entries that replicas have not acknowledged. The next primary may lack them, and answers to clients may
     /// rest on this node as one of their hint holders: see `state/replication/hints.rs`.
     fn keep_unacked(&self, state: &State, own: &Replication, number: u8, now_ns: u64) {
-        for stream in own.replicas.iter().map(|replica| &replica.stream) {
+        for stream in own.replicas.iter().map(ReplicaLink::lane) {
             state.hints.add((self.me, stream.number), stream.unacked(number), now_ns);
         }
     }

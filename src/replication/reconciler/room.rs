@@ -73,7 +73,7 @@ impl Partition {
     pub(super) fn lacks_room(&mut self, node: NodeId, is_last: bool) -> Option<u64> {
         let replica = self.replication.as_mut()?.replica(node).filter(|replica| !replica.in_sync)?;
         let room = Some(replica.stream.room(is_last)).filter(|room| *room != u64::MAX)?;
-        if replica.stream.has(replica.first) {
+        if replica.lane().has(replica.first) {
             replica.most_room = replica.most_room.max(room);
         }
         let next = replica.full_sync.as_ref().map_or(0, |sync| sync.next_large_bytes(&self.dbs)) as u64;
@@ -96,7 +96,7 @@ impl Reconciler {
     ) -> bool {
         let Some(too_little) = partition.lacks_room(node, is_last) else { return false };
         let replica = partition.replication.as_mut().and_then(|own| own.replica(node));
-        if replica.is_some_and(|replica| replica.stream.has(replica.first)) {
+        if replica.is_some_and(|replica| replica.lane().has(replica.first)) {
             self.room.refused.push((number, node, too_little));
         }
         true

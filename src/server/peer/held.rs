@@ -56,7 +56,7 @@ impl Group {
         let (is_confirmed, mut start) = (are_confirmed(&mut self.waits).await, 0);
         for (id, end) in self.ends {
             let answer = &self.bytes[std::mem::replace(&mut start, end)..end];
-            if is_confirmed { sender.reply(id, answer) } else { sender.lose(id) }
+            if is_confirmed { sender.reply_in_burst(id, answer) } else { sender.lose(id) }
         }
     }
 }

@@ -261,6 +261,9 @@ impl Partition {
             if let Some(prepared) = ledger.prepared() {
                 effect::write_prepare(&mut effects, prepared.id, prepared.decider, &prepared.change);
             }
+            if !ledger.partners().is_empty() {
+                effect::write_partners(&mut effects, ledger.partners());
+            }
             for (id, decision) in ledger.decisions() {
                 effect::write_decide(&mut effects, id, &decision.prepared);
             }
@@ -288,7 +291,7 @@ impl Partition {
     }
 
     /// Sends the next part of about `size` bytes to `node`, if it is in a full sync; returns the part's end
-    /// in the stream and its length.
+    /// in its lane, and its length.
     pub fn continue_full_sync(&mut self, number: u8, node: NodeId, size: usize) -> Option<(u64, usize)> {
         debug_assert!(!self.is_dirty(), "a full sync would send uncommitted changes");
         let mut own = self.replication.take()?;
@@ -306,9 +309,9 @@ impl Partition {
             let mut part = Vec::with_capacity(size + size / 4);
             full_sync.skipped = skipped;
             let is_all = full_sync.next_part(&mut self.dbs, size, &mut part);
-            replica.last = replica.stream.append(&Record::Part(head), &part);
+            replica.append(&Record::Part(head), &part);
             if is_all {
-                replica.last = replica.stream.append(&Record::Last(head), &made_in.to_le_bytes());
+                replica.append(&Record::Last(head), &made_in.to_le_bytes());
                 replica.sync_end = replica.last;
             } else {
                 replica.full_sync = Some(full_sync);

@@ -1,6 +1,6 @@
 //! The items that a record of the log consists of. This layout is stored on disk: see docs/persistence.md.
 
-use super::{Log, Record};
+use super::Record;
 use crate::state::replication::effect::{Reader, number};
 use crate::state::replication::recent::EntryId;
 
@@ -110,15 +110,6 @@ impl Record<'_> {
         number(out, (head.len() + rest.len()) as u64);
         out.extend_from_slice(head);
         out.extend_from_slice(rest);
-    }
-}
-
-impl Log {
-    /// Appends a record of one item, and returns its [position](Record::position).
-    pub(crate) fn append(&self, item: Item) -> u64 {
-        let mut record = self.record();
-        record.add(item);
-        record.position()
     }
 }
 

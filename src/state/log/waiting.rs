@@ -1,6 +1,9 @@
 //! What replies and acknowledgements wait for in the log.
 
 use super::Log;
+use crate::state::sync::worker::present_worker;
+use std::cell::RefCell;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
@@ -16,6 +19,28 @@ impl Goal {
     /// Both goals.
     pub(crate) fn and(self, other: Goal) -> Goal {
         Goal { written: self.written.max(other.written), synced: self.synced.max(other.synced) }
+    }
+}
+
+/// A reference to a log. Each worker counts its own, as one count for all would be a cache line that all of them write.
+#[derive(Clone)]
+pub(crate) struct LogHandle(Arc<Arc<Log>>);
+
+impl LogHandle {
+    #[inline]
+    pub(crate) fn of(log: &Arc<Log>) -> LogHandle {
+        thread_local!(static OWN: RefCell<Option<LogHandle>> = const { RefCell::new(None) });
+        OWN.with_borrow_mut(|own| match own {
+            Some(own) if Arc::ptr_eq(own.log(), log) => own.clone(),
+            // Other threads may outlive the node.
+            _ if present_worker().is_none() => LogHandle(Arc::new(Arc::clone(log))),
+            _ => own.insert(LogHandle(Arc::new(Arc::clone(log)))).clone(),
+        })
+    }
+
+    #[inline]
+    pub(crate) fn log(&self) -> &Arc<Log> {
+        &self.0
     }
 }
 
@@ -49,8 +74,12 @@ impl Log {
     /// Whether `goal` is reached.
     #[inline]
     pub(crate) fn has_reached(&self, goal: Goal) -> bool {
-        let written = self.written.load(Ordering::Acquire);
-        self.has_synced(goal.synced) && (written >= goal.written || self.is_failing())
+        self.has_synced(goal.synced) && (self.has_written(goal.written) || self.is_failing())
+    }
+
+    /// Whether everything up to `position` is written.
+    pub(crate) fn has_written(&self, position: u64) -> bool {
+        self.written.load(Ordering::Acquire) >= position
     }
 
     /// Whether everything up to `position` is synced.
@@ -65,13 +94,17 @@ impl Log {
 
     /// Ready once `goal` is reached; yields false if the log cannot be written. The writer is asked to hurry.
     pub(crate) fn poll(&self, goal: Goal, task: &mut Context<'_>) -> Poll<bool> {
-        let mut waiters = self.waiters.lock();
+        let mut waiters = self.lanes.own().waiters.lock();
         if let Some(outcome) = self.outcome(goal) {
             return Poll::Ready(outcome);
         }
-        waiters.push((goal, task.waker().clone()));
+        waiters.all.push((goal, task.waker().clone()));
+        let asked = waiters.asked.and(goal);
+        let is_new = std::mem::replace(&mut waiters.asked, asked) != asked;
         drop(waiters);
-        self.order(|orders| orders.sync_to = orders.sync_to.max(goal.synced));
+        if is_new {
+            self.order(|orders| orders.sync_to = orders.sync_to.max(goal.synced));
+        }
         Poll::Pending
     }
 
@@ -82,9 +115,10 @@ impl Log {
 
     /// Wakes the tasks that have their outcome.
     pub(super) fn wake(&self) {
-        let mut waiters = self.waiters.lock();
-        let done: Vec<_> = waiters.extract_if(.., |(goal, _)| self.outcome(*goal).is_some()).collect();
-        drop(waiters);
+        let mut done = Vec::new();
+        for lane in self.lanes.iter() {
+            done.extend(lane.waiters.lock().all.extract_if(.., |(goal, _)| self.outcome(*goal).is_some()));
+        }
         done.into_iter().for_each(|(_, waker)| waker.wake());
     }
 }
@@ -97,7 +131,7 @@ mod tests {
     use std::task::Waker;
 
     fn log(policy: &str) -> Log {
-        let (log, mut config) = (Log::default(), Config::default());
+        let (log, mut config) = (Log::new(1), Config::default());
         config.set("appendfsync", policy).expect("a policy");
         log.configure(&config);
         log.set_on(true);
@@ -141,6 +175,9 @@ mod tests {
         log.append(Item::Drop(2));
         let (first, second) = (log.take(Some(&mut before)), log.take(Some(&mut after)));
         assert_eq!((first.is_cut, first.end, before.last()), (true, before.len() as u64, Some(&1)));
-        assert_eq!((second.is_cut, second.end, after.last()), (false, log.end(), Some(&2)));
+        assert_eq!(
+            (second.is_cut, second.end, after.last()),
+            (false, first.end + after.len() as u64, Some(&2))
+        );
     }
 }

@@ -43,6 +43,8 @@ pub mod kind {
     pub const EXPIRE_FIELDS: u8 = 11;
     /// Record that the entry answers a request.
     pub const COMPLETE: u8 = 12;
+    /// Name the partitions that prepare the same transaction, which has no decision.
+    pub(crate) const PARTNERS: u8 = 14;
     /// Set the expiry of a key and nothing else.
     pub(crate) const LIFETIME: u8 = 20;
     /// Remove a key, and keep its value as a stale one.
@@ -171,6 +173,14 @@ pub fn write_prepare(out: &mut Vec<u8>, id: TransactionId, decider: u8, change: 
     transaction(out, id);
     out.push(decider);
     bytes(out, &postcard::to_stdvec(change).unwrap_or_default());
+}
+
+/// Writes the effect that names the `partners` of the change that has just been prepared.
+pub(crate) fn write_partners(out: &mut Vec<u8>, partners: &[u8]) {
+    out.push(kind::PARTNERS);
+    number(out, partners.len() as u64);
+    // Not as bytes, so that the layout outlasts a greater number of partitions.
+    partners.iter().for_each(|partner| number(out, (*partner).into()));
 }
 
 /// Writes the effect that applies a prepared change, or drops it.

@@ -4,7 +4,7 @@
 //! logged together with them, so that it needs no record before it.
 
 use super::staging::{self, kind};
-use super::{Replication, Role, Waits};
+use super::{Haste, Replication, Role, Waits};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
 use crate::state::log::item::Item;
@@ -14,7 +14,9 @@ use std::sync::Arc;
 /// The log, and the positions of a partition's records in it.
 pub(crate) struct Logged {
     pub(crate) log: Arc<Log>,
+    /// The position and the stamp of the last record.
     last: u64,
+    stamp: u64,
     /// The last record that other disks rely on: see [`Replication::make_durable`].
     durable: u64,
 }
@@ -29,7 +31,7 @@ impl Partition {
                 own.take_changed();
                 own.effects.clear();
             }
-            own.logged = Some(Logged { log: Arc::clone(log), last: 0, durable: 0 });
+            own.logged = Some(Logged { log: Arc::clone(log), last: 0, stamp: 0, durable: 0 });
         }
     }
 
@@ -48,7 +50,9 @@ impl Replication {
     /// Logs `item`, if the log is on.
     pub(crate) fn log(&mut self, item: Item) {
         if let Some(logged) = &mut self.logged {
-            logged.last = logged.log.append(item);
+            let mut record = logged.log.record(logged.stamp);
+            record.add(item);
+            (logged.last, logged.stamp) = (record.position(), record.stamp());
         }
     }
 
@@ -56,10 +60,10 @@ impl Replication {
     pub(crate) fn log_applied(&mut self, partition: u8, effects: &[u8]) {
         let entry = Item::Entry(partition, self.last_entry(), effects);
         let Some(logged) = &mut self.logged else { return };
-        let mut record = logged.log.record();
+        let mut record = logged.log.record(logged.stamp);
         let staged = staging::refers(effects).then(|| self.staged.texts());
         add_entry(&mut record, partition, entry, staged.into_iter().flatten());
-        logged.last = record.position();
+        (logged.last, logged.stamp) = (record.position(), record.stamp());
     }
 
     /// At the primary: logs the entry that is being sent, in `record` if there is one.
@@ -69,11 +73,11 @@ impl Replication {
         let Some(logged) = &mut self.logged else { return };
         let add = |record: &mut Record| {
             add_entry(record, partition, entry, self.referred.iter().map(|argument| argument.text()));
-            record.position()
+            (record.position(), record.stamp())
         };
-        logged.last = match record {
+        (logged.last, logged.stamp) = match record {
             Some(record) => add(record),
-            None => add(&mut logged.log.record()),
+            None => add(&mut logged.log.record(logged.stamp)),
         };
     }
 
@@ -104,13 +108,14 @@ impl Replication {
 /// Ends a command that holds several partitions: their entries become one record.
 #[inline(never)]
 pub(crate) fn commit_together(log: &Log, held: &mut Held) {
-    let mut record = None;
+    let logged = held.iter().filter_map(|(_, partition)| partition.replication.as_ref()?.logged.as_ref());
+    let (after, mut record) = (logged.map(|logged| logged.stamp).max().unwrap_or(0), None);
     for (number, partition) in held {
         if let Some(own) = &mut partition.replication
             && own.logged.is_some()
             && !own.effects.is_empty()
         {
-            own.send(*number, Some(record.get_or_insert_with(|| log.record())));
+            own.send(*number, Some(record.get_or_insert_with(|| log.record(after))), Haste::Now);
         }
     }
 }

@@ -62,6 +62,11 @@ pub(crate) fn refers(effects: &[u8]) -> bool {
     effects.first() == Some(&kind::REFERS)
 }
 
+/// Whether these effects only let the replicas drop a staged argument.
+pub(super) fn is_release(effects: &[u8]) -> bool {
+    effects.starts_with(&[kind::REFERS, kind::RELEASE])
+}
+
 /// Begins an effect of `kind` on the staged value `staged`.
 pub(super) fn write_head(out: &mut Vec<u8>, kind: u8, staged: u64) {
     out.push(kind);

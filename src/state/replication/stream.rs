@@ -2,11 +2,13 @@
 
 use super::recent::{EntryId, LogEntry};
 use super::staging;
+use crate::cluster::link::is_of_last_release;
 use crate::cluster::metadata::NodeId;
-use crate::state::log::{Goal, Log};
+use crate::state::log::{Goal, Log, LogHandle};
 use crate::state::warm::{Removal, Removals};
 use atomic_waker::AtomicWaker;
 use bytes::Bytes;
+use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -44,10 +46,25 @@ pub enum Record {
     Begin(Head),
 }
 
+/// When a record is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Haste {
+    /// At the end of the worker's turn.
+    Now,
+    /// With the next record of its lane, or once somebody waits for it. No reply does.
+    Along,
+}
+
 /// The size of a record's header, in bytes: kind, partition, epoch, sequence, stream, origin, length.
 const RECORD_HEAD: usize = 1 + 1 + 8 + 8 + 8 + 8 + 8;
 
 impl Record {
+    /// Its header.
+    pub(crate) fn head(self) -> Head {
+        let (Record::Entry(head) | Record::Begin(head) | Record::Part(head) | Record::Last(head)) = self;
+        head
+    }
+
     fn write(&self, effects: &[u8], out: &mut Vec<u8>) {
         let (kind, head) = match self {
             Record::Entry(head) => (0, head),
@@ -111,15 +128,28 @@ pub fn append_entries(mut records: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// The stream of replication records to one node.
+/// The stream of replication records to one node, which is also its first lane; or one of its further lanes. Each lane is
+/// sent by another worker: see [`ReplicaLink`](super::ReplicaLink).
 ///
-/// Invariant: positions count the records ever appended; the node has applied the first `acked` of them.
+/// Invariant: positions count the records ever appended to a lane; the node has applied the first `acked` of them.
+#[repr(C)]
 pub struct ReplicationStream {
     /// The node that receives the stream.
     pub node: NodeId,
     /// Distinguishes streams to the same node: a later stream has a greater number.
     pub number: u64,
-    queue: Mutex<Queue>,
+    /// The number of this lane, and the worker that sends it.
+    index: usize,
+    pub(crate) worker: usize,
+    /// The further lanes, if this is the first.
+    others: Box<[Arc<ReplicationStream>]>,
+    common: Arc<Common>,
+    /// All workers read the fields above, so this keeps them out of the cache lines of those that change.
+    queue: CachePadded<Mutex<Queue>>,
+    /// The position of the last record.
+    end: AtomicU64,
+    /// The position up to which records are to be sent now. Later ones wait for company.
+    due: AtomicU64,
     acked: AtomicU64,
     /// The position of the last record that ends a full sync, and up to which the node has such records on its disk.
     sync_end: AtomicU64,
@@ -130,13 +160,17 @@ pub struct ReplicationStream {
     required: AtomicU64,
     /// The version of the protocol that the node speaks; 0 until it is connected.
     version: AtomicU16,
-    /// How many bytes the node had left when it last acknowledged anything: for any copy, and for a partition's last one.
-    room: [AtomicU64; 2],
     turns: AtomicU64,
     lost: AtomicBool,
-    broken: AtomicBool,
     waiters: Mutex<Vec<(u64, Waker)>>,
     sender: AtomicWaker,
+}
+
+/// What holds for all lanes of a stream.
+struct Common {
+    /// How many bytes the node had left when it last acknowledged anything: for any copy, and for a partition's last one.
+    room: [AtomicU64; 2],
+    broken: AtomicBool,
 }
 
 #[derive(Default)]
@@ -145,7 +179,6 @@ struct Queue {
     bytes: Vec<u8>,
     /// How many bytes were last put into frames at once. The next records are likely to take as many.
     last_cut: usize,
-    appended: u64,
     /// Unacknowledged records, ready to be sent.
     frames: VecDeque<StreamFrame>,
     /// The position up to which records were put into frames.
@@ -170,6 +203,9 @@ const FRAME_BYTES: usize = 1 << 20;
 
 /// The most room that is made for records before they are there, in bytes.
 const MAX_SPARE_BYTES: usize = 32 << 10;
+
+/// The room of a node is known to one part in so many.
+const ROOM_PRECISION: u64 = 256;
 
 /// The size above which a record may take noticeable time to send and apply.
 const LARGE_RECORD_BYTES: usize = 1 << 20;
@@ -202,25 +238,83 @@ impl Queue {
 }
 
 impl ReplicationStream {
-    /// An empty stream.
+    /// An empty stream with one lane.
     pub fn new(node: NodeId, number: u64) -> Arc<ReplicationStream> {
-        Arc::new(ReplicationStream {
+        ReplicationStream::for_workers(node, number, 0, 1)
+    }
+
+    /// An empty stream with a lane for each of so many `workers`. The `first` one sends the first lane, and with it the
+    /// full syncs.
+    pub(crate) fn for_workers(
+        node: NodeId,
+        number: u64,
+        first: usize,
+        workers: usize,
+    ) -> Arc<ReplicationStream> {
+        let common =
+            Arc::new(Common { room: [u64::MAX; 2].map(AtomicU64::new), broken: AtomicBool::new(false) });
+        let lane = |index| ReplicationStream::empty(node, number, index, (first + index) % workers, &common);
+        let others = (1..workers).map(|index| Arc::new(lane(index))).collect();
+        Arc::new(ReplicationStream { others, ..lane(0) })
+    }
+
+    fn empty(
+        node: NodeId,
+        number: u64,
+        index: usize,
+        worker: usize,
+        common: &Arc<Common>,
+    ) -> ReplicationStream {
+        ReplicationStream {
             node,
             number,
-            queue: Mutex::default(),
+            index,
+            worker,
+            others: Box::default(),
+            common: Arc::clone(common),
+            queue: CachePadded::default(),
+            end: AtomicU64::new(0),
+            due: AtomicU64::new(0),
             acked: AtomicU64::new(0),
             sync_end: AtomicU64::new(0),
             stored: AtomicU64::new(u64::MAX),
             kept: AtomicU64::new(0),
             required: AtomicU64::new(0),
             version: AtomicU16::new(0),
-            room: [u64::MAX; 2].map(AtomicU64::new),
             turns: AtomicU64::new(0),
             lost: AtomicBool::new(false),
-            broken: AtomicBool::new(false),
             waiters: Mutex::default(),
             sender: AtomicWaker::new(),
-        })
+        }
+    }
+
+    /// All lanes of this stream.
+    pub fn lanes(self: &Arc<Self>) -> impl Iterator<Item = &Arc<ReplicationStream>> {
+        std::iter::once(self).chain(&self.others)
+    }
+
+    /// The lane of this stream with this `index`.
+    #[inline]
+    pub(super) fn lane(self: &Arc<Self>, index: usize) -> &Arc<ReplicationStream> {
+        index.checked_sub(1).map_or(self, |other| &self.others[other])
+    }
+
+    /// The index of the lane of this stream that `worker` sends.
+    #[inline]
+    pub(super) fn lane_of(&self, worker: usize) -> usize {
+        let index =
+            worker.checked_sub(self.worker).unwrap_or_else(|| worker + self.others.len() + 1 - self.worker);
+        index.min(self.others.len())
+    }
+
+    /// The index of this lane in its stream.
+    pub(crate) fn index(&self) -> usize {
+        self.index
+    }
+
+    /// The sum of a `figure` over all lanes of this stream.
+    pub(crate) fn in_all_lanes(&self, figure: impl Fn(&ReplicationStream) -> u64) -> u64 {
+        self.others.iter().fold(figure(self), |sum, lane| sum + figure(lane))
     }
 
     /// Records the version of the protocol that the node speaks.
@@ -233,29 +327,42 @@ impl ReplicationStream {
         self.version.load(Ordering::Acquire) > 0
     }
 
+    /// Whether the node is known to understand the entries of transactions with one phase.
+    pub(crate) fn knows_partners(&self) -> bool {
+        !is_of_last_release(self.version.load(Ordering::Acquire))
+    }
+
     /// Records how many bytes the node has left: for any copy, and for the last one of a partition.
     pub(crate) fn note_room(&self, any: u64, last: u64) {
-        self.room[0].store(any, Ordering::Release);
-        self.room[1].store(last, Ordering::Release);
+        for (known, room) in self.common.room.iter().zip([any, last]) {
+            // All workers share this, and it rarely changes by much.
+            if known.load(Ordering::Acquire).abs_diff(room) > room / ROOM_PRECISION {
+                known.store(room, Ordering::Release);
+            }
+        }
     }
 
     /// How many bytes the node has left for a copy that `is_last` or is not; the greatest number if it has no limit, or does
     /// not tell.
     pub(crate) fn room(&self, is_last: bool) -> u64 {
-        self.room[usize::from(is_last)].load(Ordering::Acquire)
+        self.common.room[usize::from(is_last)].load(Ordering::Acquire)
     }
 
     /// Appends a record and returns its position.
     pub fn append(&self, record: &Record, effects: &[u8]) -> u64 {
+        self.append_for(Haste::Now, record, effects)
+    }
+
+    /// [`ReplicationStream::append`] for a record that may be in no hurry.
+    pub(super) fn append_for(&self, haste: Haste, record: &Record, effects: &[u8]) -> u64 {
         let mut queue = self.queue.lock();
-        let was_empty = queue.bytes.is_empty();
-        if was_empty {
+        if queue.bytes.is_empty() {
             let room = queue.last_cut.min(MAX_SPARE_BYTES);
             queue.bytes.reserve(room);
         }
         record.write(effects, &mut queue.bytes);
-        queue.appended += 1;
-        let position = queue.appended;
+        let position = self.end() + 1;
+        self.end.store(position, Ordering::Release);
         if staging::refers(effects) && matches!(record, Record::Entry(_)) {
             // Under the lock, so that hint holders are sent nothing from behind this entry before.
             self.require(position);
@@ -266,17 +373,34 @@ impl ReplicationStream {
         if effects.len() > LARGE_RECORD_BYTES {
             queue.large.push_back((position, effects.len()));
         }
+        let wakes = haste == Haste::Now && self.due.swap(position, Ordering::AcqRel) <= queue.framed;
         drop(queue);
-        if was_empty {
+        if wakes {
             self.sender.wake();
         }
         position
     }
 
-    /// The unacknowledged frame that follows `position`; ready once there is one. One task at a time may wait.
+    /// Has the records up to `position` sent now.
+    #[inline]
+    pub(crate) fn hurry(&self, position: u64) {
+        if self.due.load(Ordering::Acquire) < position
+            && self.due.fetch_max(position, Ordering::AcqRel) < position
+        {
+            self.sender.wake();
+        }
+    }
+
+    /// Whether records after `position` are to be sent now.
+    pub fn is_due_after(&self, position: u64) -> bool {
+        self.due.load(Ordering::Acquire) > position
+    }
+
+    /// The unacknowledged frame that follows `position`; ready once that is due. One task at a time may wait.
     pub fn poll_frame(&self, position: u64, task: &mut Context<'_>) -> Poll<StreamFrame> {
         self.sender.register(task.waker());
-        self.queue.lock().frame_after(position).map_or(Poll::Pending, Poll::Ready)
+        let frame = self.is_due_after(position).then(|| self.frame_after(position));
+        frame.flatten().map_or(Poll::Pending, Poll::Ready)
     }
 
     /// The unacknowledged frame that follows `position`, if there is one.
@@ -292,6 +416,19 @@ impl ReplicationStream {
         all.filter(|(of, _)| *of == partition).collect()
     }
 
+    /// Whether any record of `partition` has not been acknowledged, apart from the end of a staged argument. That may stay
+    /// behind in a lane that the partition has left, and does no harm whenever it arrives.
+    pub(super) fn carries(&self, partition: u8) -> bool {
+        let mut queue = self.queue.lock();
+        queue.cut_frames();
+        queue.frames.iter().any(|frame| {
+            let mut rest = &frame.records[..];
+            std::iter::from_fn(|| Record::read(&mut rest)).any(|(record, effects)| {
+                record.head().partition == partition && !staging::is_release(effects)
+            })
+        })
+    }
+
     /// The number of unacknowledged bytes.
     pub fn unacked_bytes(&self) -> usize {
         let queue = self.queue.lock();
@@ -305,7 +442,7 @@ impl ReplicationStream {
 
     /// The position of the last record.
     pub fn end(&self) -> u64 {
-        self.queue.lock().appended
+        self.end.load(Ordering::Acquire)
     }
 
     /// The position up to which the node has applied all records.
@@ -328,7 +465,7 @@ impl ReplicationStream {
     /// Records that no further entries refer to that argument.
     pub(crate) fn end_staging(&self, bytes: usize) {
         let mut queue = self.queue.lock();
-        let end = queue.appended;
+        let end = self.end();
         queue.staging -= bytes;
         queue.large.push_back((end, bytes));
     }
@@ -359,10 +496,7 @@ impl ReplicationStream {
     pub fn ack(&self, position: u64) {
         self.acked.fetch_max(position, Ordering::AcqRel);
         let mut queue = self.queue.lock();
-        debug_assert!(
-            position <= queue.appended || position == u64::MAX,
-            "more is acknowledged than was sent"
-        );
+        debug_assert!(position <= self.end() || position == u64::MAX, "more is acknowledged than was sent");
         while queue.frames.pop_front_if(|frame| frame.end <= position).is_some() {}
         drop(queue);
         self.wake(|at| self.is_safe(at));
@@ -415,24 +549,26 @@ impl ReplicationStream {
     pub fn release(&self) {
         self.ack(u64::MAX);
         self.sender.wake();
+        self.others.iter().for_each(|lane| lane.release());
     }
 
-    /// Marks the stream as lost: this node is no longer primary, and cannot know whether unacknowledged
+    /// Marks the stream, with all its lanes, as lost: this node is no longer primary, and cannot know whether unacknowledged
     /// records will arrive.
     pub fn lose(&self) {
         self.lost.store(true, Ordering::Release);
         self.wake(|_| true);
         self.sender.wake();
+        self.others.iter().for_each(|lane| lane.lose());
     }
 
-    /// Marks the stream as broken: its records do not arrive, and the receiving node must be cut off.
+    /// Marks the stream of this lane as broken: its records do not arrive, and the receiving node must be cut off.
     pub fn break_off(&self) {
-        self.broken.store(true, Ordering::Release);
+        self.common.broken.store(true, Ordering::Release);
     }
 
     /// Whether the stream is broken: see [`ReplicationStream::break_off`].
     pub fn is_broken(&self) -> bool {
-        self.broken.load(Ordering::Acquire)
+        self.common.broken.load(Ordering::Acquire)
     }
 
     /// Whether the stream is lost: see [`ReplicationStream::lose`].
@@ -483,6 +619,7 @@ impl ReplicationStream {
         if let Some(outcome) = look() {
             return Poll::Ready(outcome);
         }
+        self.hurry(position);
         // A task that is polled again before that, which is rare, is woken twice.
         self.waiters.lock().push((position, task.waker().clone()));
         // The acknowledgement may have come in between.
@@ -496,7 +633,7 @@ impl ReplicationStream {
 pub struct Waits(
     SmallVec<[(Arc<ReplicationStream>, u64); 2]>,
     u32,
-    Option<(Arc<Log>, Goal)>,
+    Option<(LogHandle, Goal)>,
     Option<Box<Removals>>,
 );
 
@@ -532,7 +669,7 @@ impl Waits {
     pub(crate) fn add_logged(&mut self, log: &Arc<Log>, goal: Goal) {
         if !log.has_reached(goal) {
             self.1 = self.1.wrapping_add(1);
-            let (_, awaited) = self.2.get_or_insert_with(|| (Arc::clone(log), goal));
+            let (_, awaited) = self.2.get_or_insert_with(|| (LogHandle::of(log), goal));
             *awaited = awaited.and(goal);
         }
     }
@@ -559,15 +696,15 @@ impl Waits {
     /// Adds everything that `other` waits for.
     pub fn append(&mut self, other: Waits) {
         other.3.into_iter().flat_map(|removals| removals.0).for_each(|removal| self.add_removal(removal));
-        other.2.iter().for_each(|(log, goal)| self.add_logged(log, *goal));
+        other.2.iter().for_each(|(handle, goal)| self.add_logged(handle.log(), *goal));
         other.0.iter().for_each(|(stream, position)| self.add(stream, *position));
     }
 
     /// Ready once everything is acknowledged; yields false if that can no longer be known.
     pub fn poll(&mut self, task: &mut Context<'_>) -> Poll<bool> {
         // First, so that the disk syncs while the replicas work.
-        if let Some((log, goal)) = &self.2 {
-            match log.poll(*goal, task) {
+        if let Some((handle, goal)) = &self.2 {
+            match handle.log().poll(*goal, task) {
                 Poll::Ready(true) => self.2 = None,
                 other => return other,
             }

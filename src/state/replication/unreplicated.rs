@@ -95,14 +95,16 @@ impl Partition {
         own.moving.map_or_else(|| members(own.unreplicated).any(has_keys), |moving| moving.left != 0)
     }
 
-    /// Sends about `size` bytes of these keys; returns the part's end in the stream to `node`, and its length. `number`
+    /// Sends about `size` bytes of these keys; returns the part's end in its lane to `node`, and its length. `number`
     /// is the partition's own, which must have no uncommitted changes.
     pub(crate) fn continue_move(&mut self, number: u8, node: NodeId, size: usize) -> Option<(u64, usize)> {
         let own = self.replication.as_mut()?;
         if own.moving.is_none() {
+            // First, as the partition stays in its lane from here on.
+            own.moving = Some(Move { left: own.unreplicated, cursor: 0 });
             own.tell_move(number, true);
         }
-        let moving = own.moving.get_or_insert(Move { left: own.unreplicated, cursor: 0 });
+        let moving = own.moving.as_mut()?;
         let db = members(moving.left).next()?;
         moving.cursor = self.dbs.get(db).map_or(0, |keys| {
             keys.scan_until(moving.cursor, |entry| {

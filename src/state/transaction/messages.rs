@@ -183,13 +183,13 @@ pub enum Ask {
         /// The keys.
         keys: Vec<Vec<u8>>,
     },
-    /// Return the answer to the [`Ask::Decide`] of a transaction, or at least its outcome.
+    /// Return the answer to the [`Ask::Decide`] or the committing step of a transaction, or at least its outcome.
     Recall {
         /// The transaction.
         id: TransactionId,
         /// Its decider.
         decider: u8,
-        /// Whether it has prepared nothing: then there is only the record of the answer.
+        /// Whether it may have committed without a decision: then there is only the record of the answer.
         is_alone: bool,
         /// The time since the decider was first asked to decide, in ns.
         age_ns: u64,
@@ -273,6 +273,10 @@ pub enum Answer {
     Slow,
     /// The node refuses writes, as it cannot store them; nothing was done.
     Unsaved,
+    /// The step was carried out, and the transaction is committed.
+    Concluded(Stepped),
+    /// The transaction is committed if all these partitions have prepared it, as this one has.
+    Prepared(#[serde(with = "wire::partitions")] Vec<u8>),
 }
 
 impl Answer {

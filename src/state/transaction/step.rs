@@ -53,7 +53,8 @@ pub struct Caller {
 pub enum Work {
     /// Run a command.
     Call(Call),
-    /// Say whether these keys of this partition are as they were when they were watched.
+    /// Say whether these keys of this partition are as they were when they were watched. Without any keys, answer once its
+    /// replicas have all its entries.
     Check(u8, Vec<WatchedKey>),
     /// Return copies of keys, for a command that needs values of several nodes.
     Copy {
@@ -66,6 +67,17 @@ pub enum Work {
     },
     /// Make this change, which is the result of such a command, to this partition.
     Apply(u8, PartitionChange),
+}
+
+impl Work {
+    /// Whether it has an [`Output`].
+    pub(crate) fn has_output(&self) -> bool {
+        match self {
+            Work::Call(call) => call.expect == Expect::Reply,
+            Work::Apply(..) => false,
+            Work::Check(..) | Work::Copy { .. } => true,
+        }
+    }
 }
 
 /// A command to run.
@@ -108,6 +120,14 @@ pub enum End {
     Prepare {
         /// The partition that will know the outcome.
         decider: Option<u8>,
+    },
+    /// The same for a transaction that has no other node. It is committed at once if that is possible.
+    Commit {
+        /// The partition that will know the outcome.
+        #[serde(with = "wire::partition")]
+        decider: u8,
+        /// Its epoch. A later primary cannot know whether the coordinator has given up on this step.
+        epoch: u64,
     },
 }
 

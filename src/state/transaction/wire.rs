@@ -71,3 +71,34 @@ pub(super) mod args {
         }
     }
 }
+
+/// The number of a partition in 16 bits, so that the format outlasts a greater number of partitions.
+pub(super) mod partition {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(in super::super) fn serialize<S: Serializer>(number: &u8, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_u16((*number).into())
+    }
+
+    pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
+        u16::deserialize(from)?.try_into().map_err(D::Error::custom)
+    }
+}
+
+/// The same for a list of partitions.
+pub(super) mod partitions {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(in super::super) fn serialize<S: Serializer>(numbers: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(numbers.iter().map(|number| u16::from(*number)))
+    }
+
+    pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+        Vec::<u16>::deserialize(from)?
+            .into_iter()
+            .map(|number| number.try_into().map_err(D::Error::custom))
+            .collect()
+    }
+}

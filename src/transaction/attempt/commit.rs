@@ -1,15 +1,17 @@
 //! Commits an attempt, on all nodes or none, or ends it without any change.
 //!
 //! Every partition must be confirmed to be still reserved after the last one was taken: then there was a moment at
-//! which the transaction held them all, and it takes effect as of that moment. No clock is needed for this.
+//! which the transaction held them all, and it takes effect as of that moment. No clock is needed for this. If one node has
+//! all partitions, it commits by itself (`participant/one_phase.rs`).
 //!
 //! Invariant: a transaction counts as committed only once its decision has reached all in-sync replicas of the decider,
-//! and its outcome as unknown only if no node can be asked for it any more.
+//! or all its partners have prepared. Its outcome counts as unknown only if no node can be asked for it any more.
 
 use super::{Abort, Attempt, Member};
 use crate::cluster::metadata::NodeId;
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::transaction::{Answer, Ask, End, FORGET_DELAY_NS, PartitionChange, TransactionId};
+use crate::state::transaction::{Answer, Ask, End, FORGET_DELAY_NS, PartitionChange, TransactionId, Work};
+use crate::transaction::participant::settle;
 use crate::transaction::{ANSWER_TIMEOUT, Net, RETRY_DELAY, Task, ask, ask_primary, join_all, within};
 use std::rc::Rc;
 use std::time::Duration;
@@ -45,13 +47,19 @@ impl Attempt {
 
     /// Sends all remaining work and commits. The attempt keeps its results.
     pub(in crate::transaction) async fn commit(&mut self) -> Committed {
-        let (node, decider, prepared) = match self.prepare().await {
-            Ok(Some(prepared)) => prepared,
-            Ok(None) => {
-                self.loans.keep();
-                return Committed::Yes;
-            }
-            Err(abort) => return Committed::No(abort),
+        let decider = match self.only_node() {
+            Some((node, decider)) => match self.commit_at(node, decider).await {
+                Some(committed) => return committed,
+                None => Some((node, decider)),
+            },
+            None => match self.prepare().await {
+                Ok(decider) => decider,
+                Err(abort) => return Committed::No(abort),
+            },
+        };
+        let Some((node, decider, prepared)) = self.note_prepared(decider) else {
+            self.loans.keep();
+            return Committed::Yes;
         };
         let (id, net, began_ns) = (self.id, Rc::clone(self.net()), self.state().cluster.now_ns());
         let (change, all) = (PartitionChange::default(), prepared.iter().flat_map(|(_, own)| own.iter()));
@@ -80,6 +88,37 @@ impl Attempt {
         self.leave(Committed::Yes)
     }
 
+    /// The node and the decider, if there is no other node and something may change.
+    fn only_node(&self) -> Option<(NodeId, u8)> {
+        let is_alone = self.nodes.len() == 1 && self.nodes.values().all(|member| !member.needs_two_phases);
+        self.choose_decider(None).filter(|_| is_alone)
+    }
+
+    /// Has the only `node` commit; `None` if it has only prepared.
+    async fn commit_at(&mut self, node: NodeId, decider: u8) -> Option<Committed> {
+        let epoch = self.state().cluster.local_map().partitions[usize::from(decider)].epoch;
+        let (step, began_ns) =
+            (self.next_step(node, End::Commit { decider, epoch }), self.state().cluster.now_ns());
+        let needs_results = step.work.iter().any(Work::has_output);
+        let answer = match ask(self.net(), node, Ask::Step(step)).await {
+            Answer::Unknown => match Box::pin(recall(self.net(), self.id, decider, true, began_ns)).await {
+                Answer::Done | Answer::Committed if !needs_results => {
+                    return Some(self.leave(Committed::Yes));
+                }
+                answer @ (Answer::Concluded(_) | Answer::Aborted) => answer,
+                _ => return Some(self.leave(Committed::Unknown)),
+            },
+            answer => answer,
+        };
+        // Only now may it be aborted: while the answer was open, all partners may have prepared, which commits it.
+        self.may_be_prepared = matches!(answer, Answer::Stepped(_) | Answer::Aborted);
+        let is_concluded = matches!(answer, Answer::Concluded(_));
+        match self.note_answer(node, answer) {
+            Ok(()) => is_concluded.then(|| self.leave(Committed::Yes)),
+            Err(abort) => Some(Committed::No(abort)),
+        }
+    }
+
     /// Notes that nothing is left to release or undo.
     fn leave(&mut self, committed: Committed) -> Committed {
         self.loans.keep();
@@ -87,17 +126,23 @@ impl Attempt {
         committed
     }
 
-    /// The first phase. Returns the decider with its node, and the prepared partitions by node; `None` if nothing has
-    /// changed.
-    async fn prepare(&mut self) -> Result<Option<(NodeId, u8, Vec<(NodeId, PartitionSet)>)>, Abort> {
+    /// The first phase. Returns the decider with its node, if anything may have changed.
+    async fn prepare(&mut self) -> Result<Option<(NodeId, u8)>, Abort> {
         let mut locking = self.nodes_where(|_, member| !member.wanted.is_empty());
         // The last node to reserve anything can prepare in the same step.
-        let last = locking.pop();
+        let mut last = locking.pop();
         for node in locking {
             self.step(node, End::Continue).await?;
         }
         let decider = self.choose_decider(last);
         let end = End::Prepare { decider: decider.map(|(_, partition)| partition) };
+        let kept = PartitionSet::from_iter(decider.map(|(_, partition)| partition));
+        let preparing =
+            self.nodes_where(|_, it| !(kept.includes(&it.changed) && kept.includes(&it.changing)));
+        // The others cannot begin before it has reserved, and should not wait for its replicas as well.
+        if let Some(last) = last.take_if(|last| preparing.len() > 1 && preparing.contains(last)) {
+            self.step(last, End::Continue).await?;
+        }
         self.may_be_prepared = decider.is_some();
         if let Some(last) = last {
             self.step(last, end).await?;
@@ -109,7 +154,15 @@ impl Attempt {
             member.work.is_empty() && !member.changed.is_empty() && decider.is_some_and(is_all)
         };
         let others = self.nodes_where(|node, member| Some(node) != last && !only_decides(node, member));
-        self.step_all(&others, end).await?;
+        self.step_all(&others, end).await.map(|()| decider)
+    }
+
+    /// Notes what the first phase has released. Returns the `decider` with its node, and the prepared partitions by node; `None`
+    /// if nothing has changed.
+    fn note_prepared(
+        &mut self,
+        decider: Option<(NodeId, u8)>,
+    ) -> Option<(NodeId, u8, Vec<(NodeId, PartitionSet)>)> {
         let is_unchanged = self.nodes.values().all(|member| member.changed.is_empty());
         let kept = PartitionSet::from_iter(decider.map(|(_, partition)| partition));
         for member in self.nodes.values_mut() {
@@ -123,7 +176,7 @@ impl Attempt {
         self.may_be_prepared &= !is_unchanged;
         let prepared = self.nodes.iter().map(|(node, member)| (*node, member.changed.without(&kept)));
         let prepared = prepared.filter(|(_, partitions)| !partitions.is_empty()).collect();
-        Ok(decider.filter(|_| !is_unchanged).map(|(node, partition)| (node, partition, prepared)))
+        decider.filter(|_| !is_unchanged).map(|(node, partition)| (node, partition, prepared))
     }
 
     fn nodes_where(&self, holds: impl Fn(NodeId, &Member) -> bool) -> Vec<NodeId> {
@@ -192,7 +245,13 @@ async fn recall(net: &Net, id: TransactionId, decider: u8, is_alone: bool, began
                 Answer::Aborted if is_alone && age_ns() > asked_ns + transit_ns => {
                     transit_ns = 2 * (age_ns() - asked_ns);
                 }
-                answer @ (Answer::Done | Answer::Committed | Answer::Aborted) => return answer,
+                answer @ (Answer::Done | Answer::Committed | Answer::Concluded(_) | Answer::Aborted) => {
+                    return answer;
+                }
+                Answer::Prepared(partners) => {
+                    settle(net, id, &partners).await;
+                    net.sleep(Duration::from_millis(1)).await;
+                }
                 Answer::Forgotten => return Answer::Unknown,
                 // The decision was lost on its way, or may still arrive. Once the reservation is gone, it is refused.
                 Answer::Undecided => {

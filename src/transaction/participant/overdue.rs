@@ -1,14 +1,14 @@
 //! Ends distributed transactions whose coordinator has fallen silent, and has old decisions forgotten.
 
-use super::answer;
+use super::{answer, settle};
 use crate::cluster::metadata::NodeId;
 use crate::process::until_due_at;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{
-    ASK_OUTCOME_DELAY_NS, Answer, Ask, COORDINATOR_TIMEOUT_NS, FORGET_DELAY_NS, TELL_OUTCOME_DELAY_NS,
-    TransactionId,
+    ASK_OUTCOME_DELAY_NS, Answer, Ask, COORDINATOR_TIMEOUT_NS, FORGET_DELAY_NS, Prepared,
+    TELL_OUTCOME_DELAY_NS, TransactionId,
 };
-use crate::transaction::{ANSWER_TIMEOUT, Net, ask, ask_primary, within};
+use crate::transaction::{ANSWER_TIMEOUT, Net, ask, ask_primary, join_all, within};
 use crate::worker::Worker;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +30,8 @@ struct Overdue {
     reserved: BTreeMap<TransactionId, PartitionSet>,
     /// Prepared partitions, with the transaction and its decider.
     prepared: Vec<(u8, TransactionId, u8)>,
+    /// Commits in one phase that have not been finished, with their partners.
+    partners: BTreeMap<TransactionId, Vec<u8>>,
     /// Decisions: decider, transaction, prepared partitions, whether the decision may be forgotten.
     decisions: Vec<(u8, TransactionId, Vec<u8>, bool)>,
 }
@@ -54,6 +56,7 @@ pub async fn keep(net: Net) {
                 asked.borrow_mut().remove(&id);
             }));
         }
+        join_all(overdue.partners.iter().map(|(id, partners)| settle(&net, *id, partners))).await;
         for (number, id, decider) in overdue.prepared {
             let commit = match ask_primary(&net, decider, Ask::Outcome { id, decider }).await {
                 Answer::Committed => true,
@@ -126,7 +129,7 @@ fn look_through(worker: &Worker) -> Overdue {
         if partition.ledger().is_none() {
             continue;
         }
-        let is_led = partition.is_led();
+        let (is_led, is_taken_over) = (partition.is_led(), partition.uncommitted.is_none());
         if partition.with_ledger(|ledger| ledger.expire(|node| map.is_up(node))) {
             state.cluster.note_release();
         }
@@ -141,10 +144,16 @@ fn look_through(worker: &Worker) -> Overdue {
             {
                 overdue.reserved.entry(old.id).or_default().insert(number);
             }
-            let prepared = ledger.prepared();
-            let prepared =
-                prepared.filter(|p| now_ns.saturating_sub(p.since_ns) > limit_ns(p.id, ASK_OUTCOME_DELAY_NS));
-            overdue.prepared.extend(prepared.map(|p| (number, p.id, p.decider)));
+            if let Some(Prepared { id, decider, since_ns, .. }) = ledger.prepared() {
+                let age_ns = now_ns.saturating_sub(*since_ns);
+                if ledger.partners().is_empty() {
+                    let is_due = age_ns > limit_ns(*id, ASK_OUTCOME_DELAY_NS);
+                    overdue.prepared.extend(is_due.then_some((number, *id, *decider)));
+                // The coordinator does not finish these, and the node that would have may be gone.
+                } else if is_taken_over || age_ns > ASK_OUTCOME_DELAY_NS {
+                    overdue.partners.insert(*id, ledger.partners().to_vec());
+                }
+            }
             for (id, decision) in ledger.decisions() {
                 let age_ns = now_ns.saturating_sub(decision.since_ns);
                 if age_ns > limit_ns(id, TELL_OUTCOME_DELAY_NS) {

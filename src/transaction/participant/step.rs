@@ -28,6 +28,10 @@ const FIRST_DELAY: Duration = Duration::from_millis(1);
 /// Delay before the others do, to notice that they wait in vain.
 const QUEUED_DELAY: Duration = Duration::from_millis(50);
 
+/// How long a step that commits waits for its partitions, in ns. If its answer is lost, the coordinator has to ask for the
+/// outcome of all that time, which is not remembered for long.
+const COMMIT_PATIENCE_NS: u64 = 1_000_000_000;
+
 /// What keeps a step from reserving its partitions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle {
@@ -65,7 +69,7 @@ pub(super) async fn reserve(net: &Net, step: &Step) -> Result<(), Answer> {
     let worker = net.worker();
     let cluster = &worker.state.cluster;
     let place = cluster.reserving.join_by_age(step.id, step.age, step.wanted);
-    let mut behind_older_since_ns = None;
+    let (began_ns, mut behind_older_since_ns) = (cluster.now_ns(), None);
     loop {
         let (releases, is_first) = (cluster.releases(), place.is_first());
         let obstacle = match Participant::new(worker).try_reserve(step, is_first) {
@@ -79,6 +83,9 @@ pub(super) async fn reserve(net: &Net, step: &Step) -> Result<(), Answer> {
         let mut delay = if is_first { FIRST_DELAY } else { QUEUED_DELAY };
         match obstacle {
             None => return Ok(()),
+            _ if matches!(step.end, End::Commit { .. }) && now_ns - began_ns > COMMIT_PATIENCE_NS => {
+                return Err(Answer::Busy);
+            }
             Some(Obstacle::Younger) => behind_older_since_ns = None,
             Some(Obstacle::Older) => {
                 let waited_ns = now_ns - *behind_older_since_ns.get_or_insert(now_ns);
@@ -143,14 +150,11 @@ impl<'w> Participant<'w> {
         });
         // They count at the client's node.
         (stepped.hits, stepped.misses) = (stats.hits.lower_to(hits), stats.misses.lower_to(misses));
-        let done = match step.end {
-            End::Prepare { decider } if done.is_some() => {
-                self.prepare_all(step.id, held, decider, step.caller.client)
-            }
-            _ => done.map(|()| stepped.changed),
-        };
         match done {
-            Some(changed) => Answer::Stepped(Stepped { changed, ..stepped }),
+            Some(()) if step.end == End::Continue => Answer::Stepped(stepped),
+            Some(()) => self
+                .end_step((step.id, step.caller.client), held, step.end, stepped)
+                .unwrap_or(Answer::Refused),
             None if stepped.has_failed => Answer::Stepped(stepped),
             None => Answer::Refused,
         }
@@ -167,14 +171,14 @@ impl<'w> Participant<'w> {
         held.iter().all(|(_, partition)| partition.is_led() && partition.is_undoable_by(id)).then_some(held)
     }
 
-    /// Carries out [`End::Prepare`]; returns the partitions that have changed, or `None` if one was lost.
-    fn prepare_all(
+    /// Carries out the `end` of the last step of `id`, which has reserved `all` for `client`; `None` if one was lost.
+    fn end_step(
         &mut self,
-        id: TransactionId,
+        (id, client): (TransactionId, u64),
         all: PartitionSet,
-        decider: Option<u8>,
-        client: u64,
-    ) -> Option<PartitionSet> {
+        end: End,
+        stepped: Stepped,
+    ) -> Option<Answer> {
         let mut held = self.enter_own(id, all)?;
         // A miss is an event without an effect. It waits for the outcome, too, or another attempt would repeat it.
         let has_changed = |partition: &Partition| {
@@ -188,28 +192,63 @@ impl<'w> Participant<'w> {
         if !self.serves(&mut held) {
             return None;
         }
-        let (state, now_ns) = (self.state(), self.now_ns());
+        let decider = match end {
+            End::Commit { decider, epoch }
+                if !changed.is_empty()
+                    && self.commit_here((id, client), &mut held, changed, (decider, epoch), &stepped) =>
+            {
+                return Some(Answer::Concluded(stepped));
+            }
+            // Without a change there is nothing to decide.
+            End::Commit { decider, .. } => Some(decider).filter(|_| !changed.is_empty()),
+            End::Prepare { decider } => decider,
+            End::Continue => unreachable!("that step does not end the transaction"),
+        };
         for (number, partition) in &mut held {
             match decider {
                 Some(decider) if decider == *number => self.tell(*number, partition, |_| {}),
                 Some(decider) if changed.contains(*number) => {
-                    let change = partition.uncommitted.as_mut()?.take_change(client);
-                    self.tell(*number, partition, |out| effect::write_prepare(out, id, decider, &change));
-                    partition.with_ledger(|ledger| {
-                        ledger.release(id);
-                        ledger.keep(id, decider, change, now_ns);
-                    });
+                    self.prepare(id, (*number, partition), decider, client, |_| {})
                 }
-                // A command that only reads may still have removed expired keys, which needs no decision.
-                _ => {
-                    let effects = partition.keep_changes(state);
-                    partition.with_ledger(|ledger| ledger.release(id));
-                    self.tell(*number, partition, |out| out.extend(effects));
-                    self.let_go(partition);
-                }
+                _ => self.release_unchanged(id, *number, partition),
             }
         }
-        Some(if decider.is_some() { changed } else { PartitionSet::default() })
+        let stepped =
+            Stepped { changed: if decider.is_some() { changed } else { PartitionSet::default() }, ..stepped };
+        Some(if decider.is_none() && matches!(end, End::Commit { .. }) {
+            Answer::Concluded(stepped)
+        } else {
+            Answer::Stepped(stepped)
+        })
+    }
+
+    /// Prepares what `id` has changed in a partition for `client`. `write` adds effects to that entry.
+    pub(super) fn prepare(
+        &mut self,
+        id: TransactionId,
+        (number, partition): (u8, &mut Partition),
+        decider: u8,
+        client: u64,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let change = partition.uncommitted.as_mut().map(|own| own.take_change(client)).unwrap_or_default();
+        self.tell(number, partition, |out| {
+            effect::write_prepare(out, id, decider, &change);
+            write(out);
+        });
+        let now_ns = self.now_ns();
+        partition.with_ledger(|ledger| {
+            ledger.release(id);
+            ledger.keep(id, decider, change, now_ns);
+        });
+    }
+
+    /// Releases a partition that `id` has only read. It may still have removed expired keys, which needs no decision.
+    pub(super) fn release_unchanged(&mut self, id: TransactionId, number: u8, partition: &mut Partition) {
+        let effects = partition.keep_changes(self.state());
+        partition.with_ledger(|ledger| ledger.release(id));
+        self.tell(number, partition, |out| out.extend(effects));
+        self.let_go(partition);
     }
 }
 
@@ -232,6 +271,9 @@ impl<'w> Running<'_, 'w, '_> {
                 let held = self.enter(PartitionSet::from_iter([number]))?;
                 let epoch = held[0].1.replication.as_ref().map_or(0, |own| own.epoch);
                 let is_same = watched.iter().all(|watched| is_unchanged(&held[0].1, epoch, watched));
+                if watched.is_empty() {
+                    self.participant.await_all(&held[0].1);
+                }
                 self.leave(held);
                 Some(Output::Unchanged(is_same))
             }

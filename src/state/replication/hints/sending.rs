@@ -55,7 +55,9 @@ impl HintSender {
 
     /// What each message of the present period begins with.
     fn head(&self) -> Vec<u8> {
-        [self.stream.number, self.period].map(u64::to_le_bytes).concat()
+        // The lanes of a stream share its number.
+        let period = (self.stream.index() as u64) << 48 | self.period;
+        [self.stream.number, period].map(u64::to_le_bytes).concat()
     }
 
     /// Whether the hint holders are being sent entries.

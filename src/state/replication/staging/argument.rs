@@ -26,7 +26,7 @@ pub(crate) fn is_worth_staging(len: usize) -> bool {
 pub(crate) struct Argument {
     number: u64,
     bytes: Arc<Long>,
-    /// The streams to the replicas, each with the header for its records.
+    /// The lanes to the replicas, each with the header for its records.
     streams: Vec<(Arc<ReplicationStream>, Head)>,
     /// Whether all parts are in the streams.
     is_sent: AtomicBool,
@@ -69,16 +69,16 @@ impl Drop for Argument {
 impl Replication {
     /// Begins to stage `bytes` at the replicas of this partition; `None` unless there are some, and all are connected.
     pub(crate) fn stage(&mut self, partition: u8, bytes: Arc<Long>) -> Option<Arc<Argument>> {
-        if self.replicas.is_empty() || self.replicas.iter().any(|replica| !replica.stream.is_connected()) {
+        if self.replicas.is_empty() || self.replicas.iter().any(|replica| !replica.lane().is_connected()) {
             return None;
         }
         let head = |stream| Head { partition, epoch: self.epoch, sequence: 0, stream, origin: 0 };
         let streams =
-            self.replicas.iter().map(|replica| (Arc::clone(&replica.stream), head(replica.stream.number)));
+            self.replicas.iter().map(|replica| (Arc::clone(replica.lane()), head(replica.stream.number)));
         let (number, is_sent) = (unique_number(), AtomicBool::new(false));
         let argument = Arc::new(Argument { number, bytes, streams: streams.collect(), is_sent });
         for replica in &mut self.replicas {
-            replica.stream.begin_staging(argument.bytes.len());
+            replica.lane().begin_staging(argument.bytes.len());
             replica.staged.retain(|earlier| earlier.strong_count() > 0);
             replica.staged.push(Arc::downgrade(&argument));
         }

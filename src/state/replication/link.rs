@@ -1,0 +1,193 @@
+//! A replica as the primary of a partition sees it, and the lane in which it is sent the partition's records.
+//!
+//! A stream has a lane for each worker. A worker that appends to its own lane shares no memory with others, and the
+//! record leaves and is acknowledged with the rest of its traffic. But lanes overtake each other. So a partition changes
+//! its lane only while the replica has all its records; until then other workers append to the lane that it is in.
+//!
+//! Invariant: the unacknowledged records that change a partition are in one lane. The replica need not know of lanes.
+
+use super::full_sync::FullSync;
+use super::staging::Argument;
+use super::{Haste, Record, ReplicationStream};
+use crate::state::sync::worker::present_worker;
+use std::sync::{Arc, Weak};
+
+/// A lane takes no partition from another one if it is behind by this many records more than twice as far. A slow lane
+/// keeps its partitions for longer, and would otherwise collect them all.
+const LANE_SLACK: u64 = 256;
+
+/// A replica, as its primary sees it.
+pub struct ReplicaLink {
+    /// The stream to the replica's node.
+    pub stream: Arc<ReplicationStream>,
+    /// Whether replies wait for this replica.
+    pub in_sync: bool,
+    /// How many copies had been given up when this one was started: see
+    /// [`Period`](crate::cluster::metadata::Period).
+    pub begun: u64,
+    /// The progress of the full sync, while there is one.
+    pub(crate) full_sync: Option<FullSync>,
+    /// The lane of the stream that the partition is in. All positions are in that lane.
+    lane: usize,
+    /// The position of this partition's last record, and of the last one that replies wait for.
+    pub(crate) last: u64,
+    pub(super) awaited: u64,
+    /// The position at which the full sync began, and the most room that the node has had since.
+    pub(crate) first: u64,
+    pub(crate) most_room: u64,
+    /// The position at which the full sync ended.
+    pub(crate) sync_end: u64,
+    /// The arguments of requests that are staged at this replica.
+    pub(super) staged: Vec<Weak<Argument>>,
+}
+
+impl ReplicaLink {
+    pub(super) fn new(stream: Arc<ReplicationStream>, begun: u64) -> ReplicaLink {
+        ReplicaLink {
+            stream,
+            in_sync: false,
+            begun,
+            full_sync: None,
+            lane: 0,
+            last: 0,
+            awaited: 0,
+            first: 0,
+            most_room: 0,
+            sync_end: 0,
+            staged: Vec::new(),
+        }
+    }
+
+    /// The link to a replica that needs `full_sync` of `partition`. Records for its previous copy may be on their way, and
+    /// must not arrive in the new one.
+    pub(super) fn empty(
+        partition: u8,
+        stream: Arc<ReplicationStream>,
+        begun: u64,
+        full_sync: FullSync,
+    ) -> ReplicaLink {
+        let lane = stream.lanes().skip(1).find(|lane| lane.carries(partition)).map_or(0, |lane| lane.index());
+        ReplicaLink { lane, full_sync: Some(full_sync), ..ReplicaLink::new(stream, begun) }
+    }
+
+    /// The lane that the partition is in.
+    #[inline]
+    pub(crate) fn lane(&self) -> &Arc<ReplicationStream> {
+        self.stream.lane(self.lane)
+    }
+
+    /// Sends a record.
+    #[inline]
+    pub(crate) fn append(&mut self, record: &Record, effects: &[u8]) {
+        self.append_for(Haste::Now, record, effects);
+    }
+
+    /// Sends a record that may be in no hurry.
+    #[inline]
+    pub(super) fn append_for(&mut self, haste: Haste, record: &Record, effects: &[u8]) {
+        self.last = self.lane().append_for(haste, record, effects);
+        if haste == Haste::Now {
+            self.awaited = self.last;
+        }
+    }
+
+    /// Moves the partition into the lane of the present worker, if it may leave its own.
+    #[inline]
+    pub(super) fn follow_worker(&mut self) {
+        let Some(own) = present_worker().map(|worker| self.stream.lane_of(worker)) else { return };
+        if own == self.lane || !self.in_sync || !self.has_caught_up() {
+            return;
+        }
+        let (next, is_staging) = (self.stream.lane(own), self.staged.iter().any(|it| it.strong_count() > 0));
+        let keeps_up = |behind| behind <= LANE_SLACK || behind <= 2 * self.lane().behind() + LANE_SLACK;
+        if next.is_connected() && !is_staging && keeps_up(next.behind()) {
+            (self.lane, self.last, self.awaited, self.first, self.sync_end) = (own, 0, 0, 0, 0);
+        }
+    }
+
+    /// Makes replies wait for this replica. Hint holders have nothing of its full sync, so they stand in for it only once
+    /// it has acknowledged that.
+    pub fn count_in_sync(&mut self) {
+        if !std::mem::replace(&mut self.in_sync, true) {
+            self.lane().require(self.last);
+        }
+    }
+
+    /// Whether the replica is fully synced, has that on its disk, and has acknowledged every record.
+    pub fn has_caught_up(&self) -> bool {
+        self.full_sync.is_none() && self.lane().has(self.last) && self.lane().has_stored(self.sync_end)
+    }
+
+    /// Whether the replica is in a full sync.
+    pub fn is_syncing(&self) -> bool {
+        self.full_sync.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Replication, Role, Waits};
+    use super::*;
+    use crate::state::sync::worker::become_worker;
+
+    /// A primary whose stream has the lanes of workers 0 and 1.
+    fn copied() -> (Replication, Arc<ReplicationStream>) {
+        let (mut own, stream) =
+            (Replication::new(Role::Primary, 1), ReplicationStream::for_workers(2, 1, 0, 2));
+        stream.lanes().for_each(|lane| lane.note_version(7));
+        own.attach(Arc::clone(&stream), 0);
+        (own, stream)
+    }
+
+    /// Has `worker` write an entry of partition 3; returns the ends of the lanes.
+    fn write(own: &mut Replication, worker: usize) -> Vec<u64> {
+        become_worker(worker);
+        own.effects().push(0);
+        own.commit(3);
+        own.replicas[0].stream.lanes().map(|lane| lane.end()).collect()
+    }
+
+    #[test]
+    fn a_partition_changes_its_lane_only_when_all_its_records_have_arrived() {
+        let (mut own, stream) = copied();
+        assert_eq!(write(&mut own, 1), [0, 1]);
+        assert_eq!(write(&mut own, 0), [0, 2]);
+        stream.lane(1).keep(2);
+        stream.lane(1).ack(1);
+        assert_eq!(write(&mut own, 0), [0, 3]);
+        stream.lane(1).ack(3);
+        assert_eq!(write(&mut own, 0), [1, 3]);
+        let mut waits = Waits::default();
+        own.add_waits(&mut waits, false);
+        assert!(waits.is_pending());
+        stream.ack(1);
+        assert!(!waits.is_pending());
+    }
+
+    #[test]
+    fn a_lane_that_is_far_behind_gets_no_further_partition() {
+        let ((mut own, stream), mut other) = (copied(), Replication::new(Role::Primary, 1));
+        other.attach(Arc::clone(&stream), 0);
+        (0..=LANE_SLACK).for_each(|_| drop(write(&mut other, 1)));
+        assert_eq!(write(&mut own, 1), [1, LANE_SLACK + 1]);
+    }
+
+    #[test]
+    fn a_new_copy_follows_the_records_for_the_last_one() {
+        let (mut own, stream) = copied();
+        assert_eq!(write(&mut own, 1), [0, 1]);
+        own.detach(2);
+        own.attach_empty(3, Arc::clone(&stream), 1, &[], 1);
+        stream.lane(1).ack(2);
+        assert_eq!(write(&mut own, 0), [0, 3]);
+    }
+
+    #[test]
+    fn all_lanes_end_together() {
+        let (_, stream) = copied();
+        stream.lane(1).break_off();
+        assert!(stream.is_broken() && !stream.is_over());
+        stream.lose();
+        assert!(stream.lane(1).is_lost());
+    }
+}
