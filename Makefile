@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator test-history lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions fuzz fuzz-files miri
+.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator test-history lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
@@ -81,7 +81,7 @@ lint-scripts: target/tools/python/bin/ruff
 	shellcheck -x .ci/run tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* tests/it/packages/machine.sh
 	$< check --no-cache tests/clients/recipes benches/*.py
 	$< format --no-cache --check --line-length 110 tests/clients/recipes benches/*.py
-	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py
+	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py benches/shared_lines.py
 	tests/clients/run --install
 	tests/clients/node/node_modules/.bin/eslint -c tests/clients/node/eslint.config.mjs tests/clients src/admin/page
 
@@ -121,6 +121,11 @@ bench-counts:
 instructions record-instructions:
 	cargo test $(ALL) --no-run --test it
 	benches/instructions.py target/debug/shoal $(if $(filter record-%,$@),--write)
+
+# Whether GET and SET store to a cache line that all workers write; needs valgrind, pkg-config and gcc.
+shared-lines:
+	cargo test $(ALL) --no-run --test it
+	benches/shared_lines.py target/debug/shoal
 
 # A minute for each codec; needs a nightly compiler and cargo-fuzz. `make -j fuzz` runs them side by side. It begins with the inputs
 # in protocol/fuzz/corpus and keeps what it finds in target/fuzz.

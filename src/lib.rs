@@ -60,6 +60,7 @@ pub mod node;
 pub mod persistence;
 #[doc(hidden)]
 pub mod process;
+mod regions;
 #[doc(hidden)]
 pub mod replication;
 #[doc(hidden)]

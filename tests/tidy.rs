@@ -19,6 +19,7 @@ const LAYERS: &[&str] = &[
     "command",
     "worker",
     "transaction",
+    "regions",
     "transport",
     "client",
     "upstream",

@@ -37,7 +37,9 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         }
         if map.is_founded() && held.as_ref() != Some(&map.settings) {
             let was_open = state.acl.default_user().is_open();
-            while !shared_settings::adopt(state, held.as_ref(), &map.settings) {
+            // The regions come last. A database that has become unsharded must be known as such before the region that has
+            // gathered its keys is gone, or they would be spread again.
+            while !shared_settings::adopt(state, held.as_ref(), &map.settings) || !state.adopt_regions(&map) {
                 sleep(RETRY_DELAY).await;
             }
             // Clients that connected before this node knew of a password must connect again.

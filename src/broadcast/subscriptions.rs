@@ -56,11 +56,8 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 /// Invalidates everything that clients have read of some partitions.
 fn forget(state: &State, partitions: impl Iterator<Item = u8>) {
     let (mut partitions, sharding) = (PartitionSet::from_iter(partitions), state.keyspace.sharding());
-    // What is read of other nodes is recorded by its slot, also if its database is unsharded.
-    if (0..state.keyspace.databases())
-        .filter_map(|db| sharding.home(db))
-        .any(|home| partitions.contains(home))
-    {
+    // What is read of other nodes is recorded by its slot, also if it belongs to a region.
+    if sharding.homes(state.keyspace.databases()).any(|(home, ..)| partitions.contains(home)) {
         partitions = PartitionSet::ALL;
     }
     for number in partitions.iter() {

@@ -166,7 +166,7 @@ impl Reader {
         out.clear();
         clock.sync();
         client.db = db;
-        client.begin_batch(cluster);
+        client.begin_batch(state);
         let stats = state.stats.embedded(index);
         let mut context = RequestContext { state, stats, client, out, clock, pause: None };
         let mut flows = (0..ATTEMPTS).map(|_| engine::call(&mut context, args, &prefetched));

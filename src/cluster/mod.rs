@@ -16,6 +16,7 @@ pub mod link;
 pub mod metadata;
 pub mod plan;
 pub(crate) mod recovery;
+pub(crate) mod regions;
 pub mod returning;
 pub(crate) mod saved;
 pub(crate) mod zones;

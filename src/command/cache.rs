@@ -14,10 +14,11 @@ use crate::engine::table::command::{
     Command, Cx, Databases, Flags, Group, Merge, Run, Spread, category, command, flag, flags, reply_help,
 };
 use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Concerned;
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::inspect::Redefinition;
 use crate::state::State;
-use crate::state::keyspace::partition::{Partition, Sharding};
+use crate::state::keyspace::partition::{Partition, Unsharded};
 use crate::state::stats::CacheStats;
 use crate::store::db::Db;
 use shoal_protocol::resp::Args;
@@ -245,29 +246,25 @@ const OF_SET: Inspect = Inspect {
     is_secret: |args, at| {
         at > 2 && !is_setting(&args[at]) || has_password(&args[at]) || at > 0 && has_password(&args[at - 1])
     },
-    ..redefining(|state, args| must_be_empty(state, &after_set(state, args).ok()?, None))
+    ..redefining(|state, args| concerned(state, &after_set(state, args).ok()?, None))
 };
 
 /// What it can ask about CACHE DROP.
-const OF_DROP: Inspect = redefining(|state, args| must_be_empty(state, &after_drop(state, args), None));
+const OF_DROP: Inspect = redefining(|state, args| concerned(state, &after_drop(state, args), None));
 
-const fn redefining(must_be_empty: fn(&State, Args) -> Option<Vec<usize>>) -> Inspect {
+const fn redefining(concerned: fn(&State, Args) -> Option<Concerned>) -> Inspect {
     let refusal = |_: Args, why: &str| CmdError::with(format!("ERR {why}"));
-    Inspect {
-        redefinition: Some(Redefinition { applies: |_| true, must_be_empty, refusal }),
-        ..Inspect::NONE
-    }
+    Inspect { redefinition: Some(Redefinition { applies: |_| true, concerned, refusal }), ..Inspect::NONE }
 }
 
-/// The databases whose keys would lie elsewhere with the caches `after` a change, and perhaps another value of `sharded`.
+/// The databases whose keys are concerned by the caches `after` a change, and perhaps another value of `sharded`.
 /// `None` if that is invalid, or nothing changes.
-pub(super) fn must_be_empty(state: &State, after: &Caches, sharded: Option<&[u8]>) -> Option<Vec<usize>> {
+pub(super) fn concerned(state: &State, after: &Caches, sharded: Option<&[u8]>) -> Option<Concerned> {
     let before = state.config.named_caches();
-    let (present, wanted) =
-        (state.keyspace.sharding(), Sharding(state.config.unsharded_with(sharded, after)?));
-    let switched = before.unreplicated() ^ after.unreplicated();
-    let moves =
-        |db: &usize| wanted.home(*db) != present.home(*db) || switched & crate::state::caches::bit(*db) != 0;
-    let dbs: Vec<usize> = (0..state.keyspace.databases()).filter(moves).collect();
-    (before != *after || !dbs.is_empty()).then_some(dbs)
+    let (databases, switched) = (state.keyspace.databases(), before.unreplicated() ^ after.unreplicated());
+    let wanted = Unsharded(state.config.unsharded_with(sharded, after)?);
+    let resharded: Vec<usize> = wanted.differences(state.keyspace.sharding().unsharded, databases).collect();
+    let switched: Vec<usize> =
+        (0..databases).filter(|db| switched & crate::state::caches::bit(*db) != 0).collect();
+    (before != *after || !resharded.is_empty()).then_some(Concerned { resharded, switched })
 }

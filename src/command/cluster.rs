@@ -13,6 +13,7 @@ pub(crate) mod import;
 mod load;
 mod meet;
 mod memory;
+mod region;
 pub mod replication;
 pub(crate) mod safety;
 pub mod sentinel;
@@ -189,6 +190,15 @@ pub const COMMANDS: &[Command] = &[
                 "FORCE",
                 "Makes the survivors of a lost majority the cluster.",
             ),
+            sub("cluster|region", -3, region::region)
+                .flags(STEERING)
+                .tips(NONDETERMINISTIC)
+                .complexity("O(N)")
+                .doc(
+                    "7.2.0",
+                    "<ADD db prefix | DEL db prefix | LIST>",
+                    "Keeps the keys with a prefix on one node, ends that, or lists these regions.",
+                ),
             unused("cluster|replicate", 3, "3.0.0", "node-id"),
             sub("cluster|replicas", 3, replicas).flags(STALE.or(flag::ADMIN)).tips(NONDETERMINISTIC).doc(
                 "5.0.0",

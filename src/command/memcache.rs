@@ -26,10 +26,10 @@ use crate::config::features::Features;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
 pub use crate::engine::memcache::words;
-use crate::engine::place::is_late;
+use crate::engine::place::{is_late, is_misrouted};
 use crate::engine::settle;
 use crate::engine::table::needs::located;
-use crate::state::keyspace::Held;
+use crate::state::keyspace::{Held, Keyspace};
 use crate::state::memcache::Count;
 use crate::state::memcache::watchers::Topic;
 use crate::state::warm::Access;
@@ -97,7 +97,7 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
     if forward::text(context, request, raw, progress) {
         return Flow::Next;
     }
-    if context.client.would_overtake(&context.state.cluster) {
+    if context.client.would_overtake(context.state) {
         return Flow::Contended;
     }
     let flow = if needs_confirmation(context) {
@@ -136,7 +136,7 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
     if forward::binary(context, frame, raw) {
         return Flow::Next;
     }
-    if context.client.would_overtake(&context.state.cluster) {
+    if context.client.would_overtake(context.state) {
         return Flow::Contended;
     }
     let flow = if needs_confirmation(context) {
@@ -251,21 +251,28 @@ fn on_key<'s>(
     access: Access,
     work: impl FnOnce(&mut Keys<'s>, &mut Output),
 ) -> Flow {
-    let (mut located, sharding) =
-        (located(key, context.client.request.located), context.state.keyspace.sharding());
-    located.partition = sharding.home(context.client.db).unwrap_or(located.partition);
+    let (mut located, stamp) =
+        (located(key, context.client.request.located), context.state.keyspace.sharding_stamp());
+    if !Keyspace::is_by_slot(stamp) {
+        located.partition =
+            context.state.keyspace.sharding().correct(context.client.db, key, located.partition);
+    }
     let guard = context.state.keyspace.try_enter(located.partition);
-    let Some(guard) = guard.filter(|_| context.state.keyspace.sharding() == sharding) else {
+    let Some(guard) = guard.filter(|_| context.state.keyspace.sharding_stamp() == stamp) else {
         return Flow::Contended;
     };
     let cluster = &context.state.cluster;
-    if cluster.is_on() && (!guard.is_led() || is_late(context.client, &guard) || !cluster.has_lease()) {
+    let is_stale = || is_late(context.client, &guard) || is_misrouted(context.state, context.client);
+    if cluster.is_on() && (!guard.is_led() || is_stale() || !cluster.has_lease()) {
         context.client.refuse();
         return Flow::Contended;
     }
     // The partition is reserved by a distributed transaction.
     if guard.is_reserved() {
         return Flow::Contended;
+    }
+    if guard.counts_requests() {
+        guard.count_request(context.client.db, key);
     }
     let held = Held::from_buf([(located.partition, guard)]);
     let mut keys = context.keys(held, Routed::from_buf([located]));

@@ -166,7 +166,7 @@ impl Connection {
             return (0, Turn::Close);
         }
         clock.sync();
-        self.client.begin_batch(&state.cluster);
+        self.client.begin_batch(state);
         self.client.shared.active_ms.store(clock.unix_ms, Ordering::Relaxed);
         // Replies are appended to unsent ones, if any; otherwise they go into the worker's buffer.
         if self.output.is_empty() {

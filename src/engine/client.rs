@@ -24,7 +24,6 @@ use crate::cluster::metadata::NodeId;
 use crate::state::State;
 use crate::state::acl::User;
 use crate::state::clients::{ClientShared, client_flag};
-use crate::state::cluster::Cluster;
 use crate::state::import::is_importer;
 use crate::state::keyspace::partition::{DbKey, PartitionSet};
 use crate::state::pubsub::Kind;
@@ -368,19 +367,25 @@ impl Client {
 
     /// Call this before a batch of requests runs.
     #[inline]
-    pub(crate) fn begin_batch(&mut self, cluster: &Cluster) {
-        self.conditions.lease.begin(cluster);
+    pub(crate) fn begin_batch(&mut self, state: &State) {
+        self.conditions.lease.begin(&state.cluster);
         if self.pipeline.forwarded.is_empty() {
-            self.pipeline.routed_under = cluster.version();
+            self.pipeline.routed_under = state.cluster.version();
+            if !state.keyspace.is_sharded_as(&self.pipeline.sharding) {
+                self.pipeline.sharding = state.keyspace.sharding();
+            }
         }
     }
 
     /// Whether a request that is to run here might overtake a forwarded one. Ask after a look at the roles of its
     /// partitions.
     #[inline]
-    pub(crate) fn would_overtake(&self, cluster: &Cluster) -> bool {
-        self.pipeline.is_owed
-            || !self.pipeline.forwarded.is_empty() && self.pipeline.routed_under != cluster.version()
+    pub(crate) fn would_overtake(&self, state: &State) -> bool {
+        let is_outdated = || {
+            self.pipeline.routed_under != state.cluster.version()
+                || !state.keyspace.is_sharded_as(&self.pipeline.sharding)
+        };
+        self.pipeline.is_owed || !self.pipeline.forwarded.is_empty() && is_outdated()
     }
 }
 

@@ -43,6 +43,20 @@ pub(crate) fn footprints_of_bytes(state: &State, raw: &[u8], all: &mut Vec<Footp
     }
 }
 
+/// Calls `visit` with each key of the request of either protocol that is in `raw`.
+pub(crate) fn each_key(state: &State, raw: &[u8], visit: impl FnMut(&[u8])) {
+    let limits = configured_limits(state);
+    if raw.first() == Some(&binary::MAGIC) {
+        let parsed = binary::RequestParser::new().parse(raw, &limits).ok().flatten();
+        return parsed.as_ref().and_then(|(frame, _)| frame.request.key()).into_iter().for_each(visit);
+    }
+    match RequestParser::new().parse(raw, &limits).ok().flatten() {
+        Some((Request::Get { keys, .. } | Request::Gat { keys, .. }, _)) => keys.for_each(visit),
+        Some((request, _)) => request.key(&mut KeyScratch::default()).into_iter().for_each(visit),
+        None => {}
+    }
+}
+
 /// The part that has the nodes which serve its keys answer the read in `raw`.
 pub(crate) fn read_again(state: &State, raw: &[u8]) -> Option<Part> {
     let mut keys = Vec::new();

@@ -26,7 +26,7 @@ use super::record;
 use super::run::script_run;
 use super::table::command::{Command, Merge, Spread, flag};
 use super::table::facts::Fact;
-use super::table::needs::{Needs, moves_keys, needs};
+use super::table::needs::{Needs, is_keyless, needs};
 use super::table::spec::{KeySpec, Usage};
 use super::table::{self, Row};
 use crate::cluster::metadata::NodeId;
@@ -85,7 +85,7 @@ fn forward_in_turn(
     if context.client.pipeline.forwarded.get(asked).is_some_and(|request| request.distributed.is_none()) {
         record::passed_on(context, row, args);
     }
-    if flow.is_none() && context.client.would_overtake(&context.state.cluster) {
+    if flow.is_none() && context.client.would_overtake(context.state) {
         context.client.request.reads_copy = false;
         return Some(Flow::Contended);
     }
@@ -108,8 +108,7 @@ fn defer(context: &mut RequestContext, row: &'static Row, args: Args, held: &Hel
 fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>) -> Option<Flow> {
     let command = row.command;
     let wanders = if context.client.is_peer() { Some(false) } else { wanders(context, row, args) };
-    if wanders == Some(true) || !context.client.is_peer() && concerns_all_nodes(context.state, command, args)
-    {
+    if wanders == Some(true) || !context.client.is_peer() && concerns_all_nodes(command, args) {
         push_distributed(context, Distributed::single(row, args));
         return Some(Flow::Next);
     }
@@ -127,7 +126,11 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             context.client.cover().contains(*number)
                 && (!partition.is_led() || is_late(context.client, partition))
         };
-        if context.client.is_peer() && changes_at_once(command) && held.iter().any(is_gone) {
+        if context.client.is_peer() && changes_at_once(command) && held.iter().any(is_gone)
+            || !is_keyless(command)
+                && !command.is(Fact::Sliced)
+                && is_misrouted(context.state, context.client)
+        {
             context.client.refuse();
             end_whole(context);
             return Some(Flow::Next);
@@ -137,7 +140,8 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
     if held.is_empty() {
         return None;
     }
-    if held.iter().any(|(_, partition)| is_late(context.client, partition)) {
+    if is_misrouted(context.state, context.client) || held.iter().any(|(_, own)| is_late(context.client, own))
+    {
         context.client.refuse();
         return Some(Flow::Next);
     }
@@ -166,7 +170,10 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             push(context, smallvec![part], Merge::Only);
             context.client.pipeline.waves.note_forwarded(row, args, route);
         }
-        Route::Here => return None,
+        Route::Here => {
+            count_for_regions(context, command, args, held);
+            return None;
+        }
         Route::Reserved if is_held_for_long(held) => context.answer_error(&script_run::busy_elsewhere()),
         Route::Reserved => return Some(Flow::Reserved),
         _ if context.client.is_peer() => context.client.refuse(),
@@ -195,7 +202,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
         }
         Route::At(_) | Route::Nowhere => {
             let first = match (held.len() > 1)
-                .then(|| needs(context.state.keyspace.sharding(), context.client.db, command, args, None))
+                .then(|| needs(&context.state.keyspace.sharding(), context.client.db, command, args, None))
             {
                 Some(Needs::Keys(routed)) => routed[0].partition,
                 _ => held[0].0,
@@ -226,9 +233,10 @@ fn wanders(context: &RequestContext, row: &Row, args: Args) -> Option<bool> {
     context.state.scripts.wanders(called).map(|wanders| wanders && is_sharded)
 }
 
-/// Whether a request changes which partitions hold the keys of a database, or the rules for them.
-fn concerns_all_nodes(state: &State, command: &Command, args: Args) -> bool {
-    moves_keys(state.keyspace.sharding(), command, args) || command.redefinition(args).is_some()
+/// Whether a request changes which partitions hold the keys of a database, or the rules for them. A swap may, and
+/// could not be repeated on all nodes if a region moved keys while only some had made it.
+fn concerns_all_nodes(command: &Command, args: Args) -> bool {
+    command.is(Fact::Swaps) || command.redefinition(args).is_some()
 }
 
 /// Has a script, or a transaction with one, run as a distributed transaction: it has strayed from its partitions.
@@ -316,6 +324,26 @@ pub(crate) fn is_late(client: &Client, partition: &Partition) -> bool {
     })
 }
 
+/// Whether a peer has placed a request by another table of regions than this node has. It might run in another partition than
+/// that in which the peer would look for its record.
+#[inline]
+pub(crate) fn is_misrouted(state: &State, client: &Client) -> bool {
+    client
+        .peer()
+        .and_then(|peer| peer.regions)
+        .is_some_and(|version| version != state.keyspace.regions_version())
+}
+
+/// Counts a request that runs here for the region of its first key.
+#[inline]
+fn count_for_regions(context: &RequestContext, command: &Command, args: Args, held: &Held<'_>) {
+    if let Some((_, partition)) = held.iter().find(|(_, partition)| partition.counts_requests()) {
+        let mut first = None;
+        command.keys.iter().for_each(|spec| _ = spec.visit(args, &mut |at| first = first.or(args.get(at))));
+        first.into_iter().for_each(|key| partition.count_request(context.client.db, key));
+    }
+}
+
 /// Records for WAIT which partitions the connection may have written to.
 fn note_written(context: &mut RequestContext, command: &Command, held: &Held<'_>) {
     if command.may_change() {
@@ -348,12 +376,11 @@ fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c 
     if context.client.pipeline.forwarded.len() == USUAL_PIPELINE / 4 {
         context.client.pipeline.forwarded.reserve_exact(USUAL_PIPELINE / 4 * 3);
     }
-    context.client.pipeline.forwarded.push(Forwarded::new(mark, db, proto, parts, merge, caller));
     // CLIENT CACHING applies only to the next command or transaction.
     if let Some(tracked) = &mut context.client.tracking {
         tracked.caching = false;
     }
-    context.client.pipeline.forwarded.last_mut().expect("it was added")
+    context.client.pipeline.push(Forwarded::new(mark, db, proto, parts, merge, caller))
 }
 
 /// Whether this node serves any of these parts. They run in order, once the whole batch has been looked at.

@@ -14,12 +14,12 @@ use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::keyspace::partition::{DbKey, Partition, Sharding};
 use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::{Author, NOBODY};
-use crate::state::replication::effect::Reader;
 use crate::state::replication::effect::kind::{
-    ATTACH, CLEAR, COMMAND, COMPLETE, DECIDE, DROP_REMAINS, EXPIRE_FIELDS, FINISH, FORGET, KEEP_STALE,
+    ATTACH, CLEAR, COMMAND, COMPLETE, DECIDE, DROP_REMAINS, EXPIRE_FIELDS, FILED, FINISH, FORGET, KEEP_STALE,
     LIFETIME, MOVE, PARTNERS, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT, REMAINS, REMOVE, SWAP, UPSTREAM_OWED,
     UPSTREAM_PAID,
 };
+use crate::state::replication::effect::{self, Reader};
 use crate::state::replication::{Replication, Role};
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::PartitionChange;
@@ -40,11 +40,11 @@ mod tests;
 /// The partition on which replicas can run this request themselves with the same result: everything it reads
 /// lies in that partition, and it is deterministic.
 pub fn is_replayed(command: &Command, args: Args) -> Option<u8> {
-    replayed_in(Sharding::default(), 0, command, args)
+    replayed_in(&Sharding::default(), 0, command, args)
 }
 
 /// [`is_replayed`] for a request in database `db`, which may be unsharded.
-pub(crate) fn replayed_in(sharding: Sharding, db: usize, command: &Command, args: Args) -> Option<u8> {
+pub(crate) fn replayed_in(sharding: &Sharding, db: usize, command: &Command, args: Args) -> Option<u8> {
     if !command.flags.has(flag::WRITE) || command.flags.any(flag::SCRIPT | flag::BY_RESULT) {
         return None;
     }
@@ -249,6 +249,13 @@ impl Replayer {
                         (0..count).map(|_| reader.number()?.try_into().ok()).collect::<Option<_>>()?;
                     held[0].1.ledger()?.prepared()?;
                     held[0].1.with_ledger(|ledger| ledger.note_partners(partners));
+                }
+                FILED => {
+                    let (stamp, partition) = (reader.number()?, &mut *held[0].1);
+                    partition.file_under(stamp);
+                    if let Some(own) = partition.replication.as_mut().filter(|_| self.records) {
+                        effect::write_filed(own.effects(), stamp);
+                    }
                 }
                 FINISH => {
                     let (id, commit) = (reader.transaction()?, reader.byte()? == 1);

@@ -34,9 +34,9 @@ pub(super) fn lock<'s>(
     keys: &mut Keys<'s>,
 ) -> Option<Flow> {
     let (state, command) = (context.state, row.command);
-    let sharding = state.keyspace.sharding();
+    let stamp = state.keyspace.sharding_stamp();
     match args.get(row.only_key) {
-        Some(key) if row.only_key > 0 && sharding.is_default() => {
+        Some(key) if row.only_key > 0 && Keyspace::is_by_slot(stamp) => {
             let key = located(key, first);
             let Some(guard) = state.keyspace.try_enter(key.partition) else { return Some(Flow::Contended) };
             keys.hold_only(key, guard);
@@ -44,12 +44,12 @@ pub(super) fn lock<'s>(
         _ if command.is(Fact::Sliced) => return Some(sliced::call(context, row, args)),
         _ if would_wait_for_script(state, command) => return Some(Flow::Contended),
         _ => {
-            let mut needs = needs(sharding, context.client.db, command, args, first);
+            let mut needs = needs(&state.keyspace.sharding(), context.client.db, command, args, first);
             let Some(held) = enter(state, &mut needs) else { return Some(Flow::Contended) };
             *keys = context.keys(held, if let Needs::Keys(routed) = needs { routed } else { Routed::new() });
         }
     }
-    (state.keyspace.sharding() != sharding).then_some(Flow::Contended)
+    (state.keyspace.sharding_stamp() != stamp).then_some(Flow::Contended)
 }
 
 /// Runs a request that stores long strings, which are copied before its partitions are locked.

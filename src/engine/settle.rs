@@ -8,8 +8,8 @@ use super::context::RequestContext;
 use super::keys::Keys;
 use super::place;
 use super::run::blocking;
-use super::table::Row;
 use super::table::facts::Fact;
+use super::table::{self, Row};
 use crate::state::cluster::{LeaseCheck, SettingsProposal};
 use crate::state::replication::Waits;
 use shoal_protocol::resp::Mark;
@@ -49,6 +49,16 @@ impl Conditions {
 pub(super) fn answer(context: &mut RequestContext, row: &Row, keys: &mut Keys) {
     if let Caller::Peer(peer) = &mut context.client.caller {
         peer.refused |= keys.is_uncovered();
+        // Partitions that are read one after the other may have exchanged keys meanwhile.
+        if row.only_key == 0
+            && !keys.is_holding()
+            && table::is_whole(row.command)
+            && !row.command.may_change()
+            && !table::needs::is_keyless(row.command)
+        {
+            peer.refused |=
+                peer.regions.is_some_and(|version| version != context.state.keyspace.regions_version());
+        }
         if row.only_key == 0 && peer.cover.is_some() {
             place::end_whole(context);
         }

@@ -73,6 +73,10 @@ impl Membership {
         let (id, payload) = (frame.id, frame.payload);
         let answer: Result<Vec<u8>, Failure> = match frame.kind {
             _ if recovery::is_expelled(&self.map(), sender.peer().node) => Err(EXPELLED.into()),
+            // It would look for keys in the wrong partitions.
+            _ if sender.peer().is_of_last_release() && self.state.keyspace.regions_version() != 0 => {
+                Err("this cluster has had regions, and takes no node of an earlier version".into())
+            }
             kind if consensus::is_own_kind(kind) => match self.consensus() {
                 Some(consensus) => consensus.handle(kind, &payload).await.map_err(Into::into),
                 None => Err("not a member".into()),

@@ -469,6 +469,7 @@ fn run_worker(
         tokio::task::spawn_local(jobs::work(batches, Arc::clone(&listeners), Arc::clone(&jobs), given));
         if index == 0 {
             tokio::task::spawn_local(settings::run(worker.clone()));
+            tokio::task::spawn_local(crate::regions::keep(network::of(&worker)));
             tokio::task::spawn_local(subscriptions::run(worker.clone()));
             tokio::task::spawn_local(crate::broadcast::key_counts::run(worker.clone()));
             tokio::task::spawn_local(crate::broadcast::load::run(worker.clone()));

@@ -9,6 +9,7 @@ use crate::config::id;
 use crate::state::caches::bit;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::evict::Scope;
+use crate::state::replication::restored;
 use crate::state::snapshots::Load;
 use crate::state::{State, unix_ms};
 use crate::store::db::Tombstone;
@@ -45,6 +46,10 @@ pub(crate) struct Source<'a> {
     pub(crate) keeps_expired: bool,
     /// Whether its keys and libraries replace those of the same names, which is an error otherwise.
     pub(crate) replaces: bool,
+    /// The node's cluster, and whether the file is the base of a log. If a member of that cluster has written it, or entries
+    /// follow it, each key goes to the partition that it was in.
+    pub(crate) cluster: Option<u64>,
+    pub(crate) is_base: bool,
 }
 
 /// [`read`] for the file at `path`, which gives `source` its name and length.
@@ -75,6 +80,7 @@ pub(crate) fn read(
         of_caches: [const { AtomicUsize::new(0) }; MAX_CACHES],
         have_fitted: AtomicU64::new(0),
         is_of_cluster: AtomicBool::new(false),
+        writer: OnceLock::new(),
     };
     let threads = state.config.workers();
     let (batches, queue) = bounded::<Batch>(2 * threads);
@@ -117,6 +123,8 @@ struct Loader<'a> {
     have_fitted: AtomicU64,
     /// Whether the file is the backup of a cluster.
     is_of_cluster: AtomicBool,
+    /// The cluster of the node that has written the file, if it describes its copies.
+    writer: OnceLock<u64>,
 }
 
 impl Loader<'_> {
@@ -193,18 +201,30 @@ impl Loader<'_> {
             }
             settings::NODES_FIELD => self.is_of_cluster.store(true, Ordering::Relaxed),
             tombstones::FIELD => tombstones::read(value)?.into_iter().for_each(|saved| self.bury(saved)),
+            restored::FIELD => {
+                let cluster = restored::Description::read(value)?.cluster;
+                self.writer.get_or_init(|| cluster);
+                on_aux(name, value)?;
+            }
             _ => on_aux(name, value)?,
         }
         Ok(())
     }
 
+    /// The partition for `key` of database `db`. The file names it if it was `displaced` by a region.
+    fn partition_of(&self, db: usize, key: &[u8], displaced: Option<u8>) -> u8 {
+        let is_own =
+            || self.source.is_base || self.source.cluster.is_some_and(|own| self.writer.get() == Some(&own));
+        displaced.filter(|_| is_own()).unwrap_or_else(|| self.state.keyspace.partition_of(db, key))
+    }
+
     /// Gives a key its tombstone, unless that has ended.
-    fn bury(&self, (db, key, until_ms): tombstones::Saved) {
+    fn bury(&self, (db, key, until_ms, displaced): tombstones::Saved) {
         let (keyspace, now_ms) = (&self.state.keyspace, unix_ms());
         if db < keyspace.databases() && until_ms > now_ms {
             let mut remains = Tombstone { until_ms, run: 0 }.entry(key);
             remains.set_clock(Recorder::of(self.state, db).fresh(now_ms));
-            keyspace.enter(keyspace.partition_of(db, key)).dbs[db].put_remains(remains, now_ms);
+            keyspace.enter(self.partition_of(db, key, displaced)).dbs[db].put_remains(remains, now_ms);
         }
     }
 
@@ -326,19 +346,23 @@ impl Loader<'_> {
         Ok(!is_left_out)
     }
 
-    fn insert(&self, Key { db, entry, .. }: Key, now_ms: i64) -> Result<(), String> {
+    fn insert(&self, Key { db, entry, displaced, .. }: Key, now_ms: i64) -> Result<(), String> {
         let keyspace = &self.state.keyspace;
         if db >= keyspace.databases() {
             let (key, databases) = (quoted(entry.key()), keyspace.databases());
             return Err(format!("key {key} is in database {db}, but `databases` is only {databases}"));
         }
-        let number = keyspace.partition_of(db, entry.key());
+        let number = self.partition_of(db, entry.key(), displaced);
         let mut partition = keyspace.enter(number);
         if entry.cas() != 0 {
             self.state.versions.observe(number, entry.cas());
         }
+        // While a key moves to a region, a member may have it in its copies of both partitions.
+        let is_of_member = self.writer.get().is_some_and(|cluster| *cluster != 0);
         match partition.dbs[db].insert(entry, now_ms) {
-            Some(old) if !self.source.replaces => Err(format!("key {} is there twice", quoted(old.key()))),
+            Some(old) if !self.source.replaces && !is_of_member => {
+                Err(format!("key {} is there twice", quoted(old.key())))
+            }
             _ => Ok(()),
         }
     }

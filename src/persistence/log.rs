@@ -75,12 +75,17 @@ pub(super) fn read(state: &State, is_member: bool) -> Result<(), String> {
     let manifest = directory.read_manifest()?;
     let (base, mut description) = (directory.base_path(manifest.base), None);
     let mut replay = Replay::new(state);
-    load::file(state, &base, Source { keeps_expired: true, ..Source::default() }, &mut |name, value| {
-        if name == restored::FIELD {
-            state.keyspace.set_sharding(description.insert(Description::read(value)?).sharding)?;
-        }
-        Ok(())
-    })?;
+    load::file(
+        state,
+        &base,
+        Source { keeps_expired: true, is_base: true, ..Source::default() },
+        &mut |name, value| {
+            if name == restored::FIELD {
+                state.keyspace.begin_with(description.insert(Description::read(value)?).sharding);
+            }
+            Ok(())
+        },
+    )?;
     let described =
         description.ok_or("it is not the base of a log of Shoal").and_then(|all| replay.describe(&all));
     described.map_err(|why| format!("cannot load {}: {why}", base.display()))?;

@@ -136,15 +136,18 @@ impl<'a> Snapshot<'a> {
         };
         let with_fields = Version::with_fields(for_valkey);
         let style = Style { version: with_fields, compress: state.config.flag(id::RDBCOMPRESSION) };
-        let outbox = Outbox::new(style, access_of(state), Arc::clone(&state.snapshots.backlog));
+        let unsharded = state.keyspace.sharding().unsharded;
+        let place = move |db, key: &[u8]| unsharded.partition_of(db, key);
+        let outbox = Outbox::new(style, access_of(state), place, Arc::clone(&state.snapshots.backlog));
         let (mut version, mut pending, mut served) =
             (Version::COMMON, VecDeque::new(), PartitionSet::default());
         for (number, partition) in held.iter_mut().filter(|(_, partition)| is_saved(partition)) {
             if partition.is_led() && (partition.uncommitted.is_some() || !state.cluster.is_on()) {
                 served.insert(*number);
             }
+            let home = (matches!(scope, Scope::Copies) && partition.filing.has != 0).then_some(*number);
             for (db, table) in partition.dbs.iter_mut().enumerate() {
-                table.begin_saving(db, &outbox);
+                table.begin_saving(db, home, &outbox);
                 version = if table.fielded_len() > 0 { with_fields } else { version };
             }
             pending.push_back(*number);

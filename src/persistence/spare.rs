@@ -83,7 +83,7 @@ fn read(
 ) -> Result<(Description, BTreeMap<u8, Dbs>), Box<dyn Error>> {
     let (keyspace, limits, now_ms) = (&state.keyspace, crate::engine::encoding::limits(state), unix_ms());
     let mut copies: BTreeMap<_, _> = numbers.iter().map(|at| (*at, Dbs::new(keyspace.databases()))).collect();
-    let mut description = Description::of_all(keyspace.sharding());
+    let mut description = Description::of_all(keyspace.sharding().unsharded);
     // The file that the cluster was founded with may have been loaded with these.
     let leniency = Leniency { any_version: true, any_checksum: !state.config.flag(id::RDBCHECKSUM) };
     let input = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
@@ -99,8 +99,9 @@ fn read(
                     .unwrap_or(description);
             }
             Item::Aux { name, value } if name == tombstones::FIELD => {
-                for (db, key, until_ms) in tombstones::read(&value)? {
-                    let dbs = copies.get_mut(&description.sharding.partition_of(db, key));
+                for (db, key, until_ms, displaced) in tombstones::read(&value)? {
+                    let dbs = copies
+                        .get_mut(&displaced.unwrap_or_else(|| description.sharding.partition_of(db, key)));
                     if let Some(table) = dbs.and_then(|dbs| dbs.get_mut(db)) {
                         table.put_remains(Tombstone { until_ms, run: 0 }.entry(key), now_ms);
                     }
@@ -108,9 +109,10 @@ fn read(
             }
             Item::Keys(batch) => {
                 for key in batch.decode(&limits) {
-                    let Key { db, mut entry, access: Access { idle_s, frequency }, .. } =
+                    let Key { db, mut entry, access: Access { idle_s, frequency }, displaced, .. } =
                         key.map_err(|error| error.to_string())?;
-                    let number = description.sharding.partition_of(db, entry.key());
+                    let number =
+                        displaced.unwrap_or_else(|| description.sharding.partition_of(db, entry.key()));
                     let Some(dbs) = copies.get_mut(&number) else { continue };
                     entry.set_clock(Recorder::of(state, db).restored(idle_s, frequency, now_ms));
                     if entry.cas() != 0 {

@@ -100,13 +100,13 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
             return Ok(false);
         }
         // The primary of a partition decides when its keys expire.
-        let source = Source { keeps_expired: state.cluster.is_on(), ..Source::default() };
+        let source = Source { keeps_expired: state.cluster.is_on(), cluster, ..Source::default() };
         load::file(state, &path, source, &mut |name, value| {
             if name == restored::FIELD {
                 let described = description.insert(Description::read(value)?);
                 // The node's own configuration may name other caches than the cluster has.
                 if Some(described.cluster) == cluster {
-                    state.keyspace.set_sharding(described.sharding)?;
+                    state.keyspace.begin_with(described.sharding);
                 }
             }
             Ok(())
@@ -128,7 +128,8 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
     // The numbers of another cluster's entries mean nothing here.
     let description = description.filter(|description| description.cluster == cluster);
     let mut replay = Replay::new(state);
-    replay.describe(&description.unwrap_or_else(|| Description::of_all(state.keyspace.sharding())))?;
+    replay
+        .describe(&description.unwrap_or_else(|| Description::of_all(state.keyspace.sharding().unsharded)))?;
     replay.finish(Some(restored::Source::Snapshot))?;
     spare::load(state, cluster, PartitionSet::ALL).map(|()| true)
 }

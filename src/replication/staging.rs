@@ -25,7 +25,11 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 const COPIED_AT_ONCE: usize = 1 << 20;
 
 /// The large arguments of a request that may store them, each with the partition of its keys.
-pub(crate) fn of_request(sharding: Sharding, db: usize, args: Args<'_>) -> impl Iterator<Item = (u8, &[u8])> {
+pub(crate) fn of_request<'a>(
+    sharding: &Sharding,
+    db: usize,
+    args: Args<'a>,
+) -> impl Iterator<Item = (u8, &'a [u8])> {
     let row = table::find(args).ok().filter(|_| args.iter().any(|arg| is_worth_staging(arg.len())));
     let row = row.filter(|row| row.command.flags.any(flag::WRITE.or(flag::SCRIPT)));
     let partition = row.and_then(|row| {
@@ -41,7 +45,7 @@ pub(crate) fn of_request(sharding: Sharding, db: usize, args: Args<'_>) -> impl 
 }
 
 /// The value of a memcached request, if it is large, and the partition of its key.
-pub(crate) fn of_memcached(sharding: Sharding, db: usize, raw: &[u8]) -> Option<(u8, &[u8])> {
+pub(crate) fn of_memcached<'r>(sharding: &Sharding, db: usize, raw: &'r [u8]) -> Option<(u8, &'r [u8])> {
     let (key, value) = match *raw.first_chunk()? {
         [binary::MAGIC, _, key_high, key_low, extras] => {
             const HEADER: usize = 24;

@@ -4,6 +4,7 @@
 use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
 use crate::engine::client::Client;
 use crate::engine::context::Flow;
+use crate::engine::place::is_misrouted;
 use crate::state::State;
 use crate::state::cluster::awaited::Status;
 use crate::state::replication::completions::{Began, Found};
@@ -61,6 +62,11 @@ pub fn recall(
             own.add_waits(&mut client.conditions.waits, false);
             client.conditions.lease.is_due = true;
             out.raw(&answer);
+            Ok(Some(Flow::Next))
+        }
+        // The sender has to learn that it has not run here, before it looks for the keys elsewhere.
+        Found::Nothing if is_misrouted(state, client) => {
+            client.peer_mut().into_iter().for_each(|peer| (peer.refused, peer.is_misrouted) = (true, true));
             Ok(Some(Flow::Next))
         }
         Found::Nothing => Ok(None),

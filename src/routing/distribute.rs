@@ -2,27 +2,22 @@
 //! attempts at it.
 
 mod keys;
+mod redefine;
 mod watch;
 
 pub(crate) use keys::{cancel, wait_here};
 
 use super::network;
 use super::{PendingRequest, UNKNOWN, unserved_error};
-use crate::broadcast::settings;
 use crate::command::script;
 use crate::engine::client::WouldWait;
-use crate::engine::keys::Routed;
 use crate::engine::place::distributed::{Distributed, RequestKind};
 use crate::engine::place::forwarded::{Form, Part, Target};
-use crate::engine::run::{self, blocking, multi};
+use crate::engine::run::{blocking, multi};
 use crate::engine::table::command::Command;
-use crate::engine::table::facts::Fact;
-use crate::engine::table::inspect::Redefinition;
 use crate::engine::table::spec::Find;
-use crate::engine::table::{self, Row};
 use crate::engine::{context, record};
 use crate::state::clients::Unblock;
-use crate::state::keyspace::Held;
 use crate::transaction::coordinator::{Coordinator, Outcome};
 use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
@@ -131,45 +126,6 @@ impl PendingRequest<'_> {
         });
         Some(reply.to_vec())
     }
-
-    /// Changes the sharding or the caches. No key may be written until all nodes know.
-    async fn redefine_databases(&mut self, row: &'static Row, args: Args<'_>, how: Redefinition) -> Vec<u8> {
-        let (worker, proto) = (self.worker, self.request.proto);
-        let (net, mut out) = (network::of(worker), Output::new(proto));
-        if row.is(Fact::DropsCache) {
-            let flush = OwnedArgs::from_iter([&args[0], b"FLUSH", &args[2], b"LOCAL"]);
-            let row = table::find(flush.as_args()).expect("a command");
-            let reply = self.run_distributed(&mut Distributed::single(row, flush.as_args())).await;
-            if reply.starts_with(b"-") {
-                return reply;
-            }
-        }
-        let must_be_empty = || (how.must_be_empty)(&worker.state, args);
-        let mut is_saved = false;
-        let frozen = loop {
-            let Some(dbs) = must_be_empty() else { break Ok(None) };
-            let frozen = Coordinator::new(&net, self.client, proto, None).freeze_empty(&dbs).await;
-            // Keys that a snapshot has in these databases could not be restored afterwards. They may be parked in another.
-            if frozen.is_ok() && !is_saved && !dbs.is_empty() && worker.state.relies_on_snapshots() {
-                drop(frozen);
-                match save(worker).await {
-                    Ok(()) => is_saved = true,
-                    Err(why) => break Err(format!("the cluster has to save first, and cannot: {why}")),
-                }
-                continue;
-            }
-            // Another change may have come first.
-            if frozen.is_err() || must_be_empty().is_none_or(|now| now == dbs) {
-                break frozen.map(Some);
-            }
-        };
-        worker.with_site(self.client, &mut out, |context| match &frozen {
-            Ok(_) => run::command(context, row, args, &mut context.keys(Held::new(), Routed::new())),
-            Err(why) => context.answer_error(&(how.refusal)(args, why)),
-        });
-        let asked = std::mem::take(&mut self.client.conditions.asked);
-        if settings::agreed(worker, asked).await { out.take_bytes() } else { UNKNOWN.to_vec() }
-    }
 }
 
 /// The first key of a request that pops from the first that has elements, and the request without the other keys.
@@ -182,13 +138,6 @@ fn for_first_key<'a>(command: &Command, args: Args<'a>) -> Option<(&'a [u8], Own
     let kept = args.iter().enumerate().filter(|(at, _)| *at <= first || *at > last);
     let alone = kept.map(|(at, arg)| if is_counted && at + 1 == first { b"1" } else { arg });
     Some((args.get(first)?, alone.collect()))
-}
-
-/// Has the cluster save a snapshot.
-async fn save(worker: &Worker) -> Result<(), String> {
-    let (answer, outcome) = tokio::sync::oneshot::channel();
-    worker.state.snapshots.requests.send(Box::new(|outcome| drop(answer.send(outcome))));
-    outcome.await.unwrap_or_else(|_| Err("the node stops".into()))
 }
 
 fn reply_of(worker: &Worker, outcome: Outcome) -> Vec<u8> {

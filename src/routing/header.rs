@@ -22,6 +22,8 @@ pub(crate) const FOLLOWS: u8 = 8;
 const IS_FOLLOWED: u8 = 64;
 /// In the byte of the kind: [`Again::first_known`] follows the length of the user's name.
 const HAS_FIRST_KNOWN: u8 = 128;
+/// In the same byte: [`RequestHeader::regions`] follows that.
+const HAS_REGIONS: u8 = 64;
 /// Flag: no other request of the same connection is on its way, so this one may wait while later frames are handled.
 pub(crate) const ALONE: u8 = 128;
 /// Flag: the request is counted at its client's node, and its answer ends with a report for that.
@@ -47,6 +49,8 @@ pub(crate) struct RequestHeader<'h> {
     pub db: u32,
     /// The version of the map that the request is sent under.
     pub known: u64,
+    /// The version of the table of regions that it was placed by.
+    pub regions: u64,
     /// The protocol version of the reply.
     pub proto: Proto,
     /// The kind of request.
@@ -66,8 +70,23 @@ pub(crate) struct RequestHeader<'h> {
     pub cover: Option<PartitionSet>,
 }
 
+/// The header of a bundle, up to the user's name.
+pub(crate) struct SharedPart {
+    bytes: [u8; RequestHeader::LEN + 8],
+    len: usize,
+}
+
+impl std::ops::Deref for SharedPart {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
 impl<'h> RequestHeader<'h> {
-    /// Length of the header without the first version, the user's name and the partitions, which follow in this order.
+    /// Length of the header without the first version, that of the regions, the user's name and the partitions, which follow in this order.
     pub const LEN: usize = 4 + 8 + 1 + 1 + 1 + 8 + 8 + 1 + 1 + 4 + 2;
     /// Length of what each request of a bundle has of its own.
     pub const OWN_LEN: usize = 1 + 8 + 8;
@@ -89,6 +108,9 @@ impl<'h> RequestHeader<'h> {
         if let Some(version) = self.again.first_known {
             out.extend_from_slice(&version.to_le_bytes());
         }
+        if self.regions != 0 {
+            out.extend_from_slice(&self.regions.to_le_bytes());
+        }
         out.extend_from_slice(self.user);
         if let Some(partitions) = self.cover {
             out.extend_from_slice(&partitions.to_bytes());
@@ -104,14 +126,17 @@ impl<'h> RequestHeader<'h> {
     /// For a request that [fits](RequestHeader::fits_bundle): the header of its bundle, up to the user's name, and what it has
     /// of its own.
     #[inline]
-    pub fn split(&self) -> ([u8; RequestHeader::LEN], [u8; RequestHeader::OWN_LEN]) {
+    pub fn split(&self) -> (SharedPart, [u8; RequestHeader::OWN_LEN]) {
         let (attempt, again) = Default::default();
         let shared =
             RequestHeader { flags: self.flags & !FOLLOWS, client: 0, attempt, again, cover: None, ..*self };
         let mut own = [self.flags & FOLLOWS | if self.attempt.is_followed { IS_FOLLOWED } else { 0 }; _];
         own[1..9].copy_from_slice(&self.client.to_le_bytes());
         own[9..].copy_from_slice(&self.attempt.request.to_le_bytes());
-        (shared.fixed(), own)
+        let mut bytes = [0; _];
+        bytes[..RequestHeader::LEN].copy_from_slice(&shared.fixed());
+        bytes[RequestHeader::LEN..].copy_from_slice(&self.regions.to_le_bytes());
+        (SharedPart { bytes, len: RequestHeader::LEN + if self.regions == 0 { 0 } else { 8 } }, own)
     }
 
     /// The header of the request that has this header's bundle, and `own`.
@@ -141,6 +166,7 @@ impl<'h> RequestHeader<'h> {
         put(&self.db.to_le_bytes());
         put(&self.known.to_le_bytes());
         let kind = kind | if self.again.first_known.is_some() { HAS_FIRST_KNOWN } else { 0 };
+        let kind = kind | if self.regions != 0 { HAS_REGIONS } else { 0 };
         let flags = self.flags | if self.attempt.is_followed { IS_FOLLOWED } else { 0 };
         put(&[u8::from(self.proto == Proto::Resp3), kind, flags]);
         put(&self.client.to_le_bytes());
@@ -161,14 +187,10 @@ impl<'h> RequestHeader<'h> {
         let (&[before, partition], bytes) = bytes.split_first_chunk()?;
         let (age_ms, bytes) = bytes.split_first_chunk()?;
         let (len, mut bytes) = bytes.split_first_chunk()?;
-        let mut first_known = None;
-        if kind & HAS_FIRST_KNOWN != 0 {
-            let version;
-            (version, bytes) = bytes.split_first_chunk()?;
-            first_known = Some(u64::from_le_bytes(*version));
-        }
+        let first_known = if kind & HAS_FIRST_KNOWN == 0 { None } else { Some(bytes.try_get_u64_le().ok()?) };
+        let regions = if kind & HAS_REGIONS == 0 { 0 } else { bytes.try_get_u64_le().ok()? };
         let (user, mut bytes) = bytes.split_at_checked(usize::from(u16::from_le_bytes(*len)))?;
-        let (kind, is_restricted) = match kind & !HAS_FIRST_KNOWN {
+        let (kind, is_restricted) = match kind & !(HAS_FIRST_KNOWN | HAS_REGIONS) {
             0 => (Kind::Single, false),
             1 => (Kind::Transaction, false),
             2 => (Kind::Memcached, false),
@@ -185,6 +207,7 @@ impl<'h> RequestHeader<'h> {
         let header = RequestHeader {
             db: u32::from_le_bytes(*db),
             known: u64::from_le_bytes(*known),
+            regions,
             proto: if *proto == 1 { Proto::Resp3 } else { Proto::Resp2 },
             kind,
             flags: flags & !IS_FOLLOWED,
@@ -223,6 +246,7 @@ mod tests {
         let header = |flags, client, request, is_followed| RequestHeader {
             db: 3,
             known: 1 << 40,
+            regions: 1 << 45,
             proto: Proto::Resp3,
             kind: Kind::Single,
             flags: REPORTS | flags,
@@ -255,14 +279,26 @@ mod tests {
                 let (db, known, client) = (3, 1 << 40, u64::MAX - 1);
                 let attempt = Attempt { request: 1 << 50, before: 2, is_followed: user.is_empty() };
                 let again = Again { partition: 7, age_ms: 70_000, first_known: cover.map(|_| 1 << 33) };
-                let header =
-                    RequestHeader { db, known, proto, kind, flags, client, attempt, again, user, cover };
+                let regions = cover.map_or(0, |_| 1 << 45);
+                let header = RequestHeader {
+                    db,
+                    known,
+                    regions,
+                    proto,
+                    kind,
+                    flags,
+                    client,
+                    attempt,
+                    again,
+                    user,
+                    cover,
+                };
                 let mut bytes = Vec::new();
                 header.write(&mut bytes);
                 let len = bytes.len();
                 assert_eq!(
                     len,
-                    RequestHeader::LEN + user.len() + cover.map_or(0, |set| 8 + set.to_bytes().len())
+                    RequestHeader::LEN + user.len() + cover.map_or(0, |set| 16 + set.to_bytes().len())
                 );
                 bytes.extend_from_slice(b"PING\r\n");
                 assert_eq!(RequestHeader::read(&bytes), Some((header, &b"PING\r\n"[..])));

@@ -2,7 +2,7 @@
 
 use super::dedup::{Forgotten, recall};
 use super::network;
-use super::{Run, proto};
+use super::{Run, proto, why_refused};
 use crate::cluster::link::CallError;
 use crate::engine::client::{Caller, Peer};
 use crate::engine::client::{Client, Multi};
@@ -13,7 +13,7 @@ use crate::engine::record::report::{self, Detail};
 use crate::engine::run::blocking;
 use crate::engine::{self, table};
 use crate::state::replication::completions::Attempt;
-use crate::transport::data::{FORGOTTEN, STRAYS};
+use crate::transport::data::FORGOTTEN;
 use crate::worker::run_memcache;
 use crate::worker::{Buffers, Worker, on_stack};
 use bytes::Bytes;
@@ -38,7 +38,8 @@ pub(super) async fn run_here(
         Target::Partitions(partitions) => Some(partitions),
         Target::Partition(_) | Target::Node(_) => None,
     };
-    let as_peer = |attempt| Caller::Peer(Peer { cover, attempt, ..Peer::default() });
+    let regions = Some(request.sharding.version).filter(|_| !matches!(part.target, Target::Node(_)));
+    let as_peer = |attempt| Caller::Peer(Peer { cover, regions, attempt, ..Peer::default() });
     let caller = std::mem::replace(&mut client.caller, as_peer(run.attempt));
     let caching = client.tracking.as_ref().map(|tracked| tracked.caching);
     // Whether an earlier write is still to be checked.
@@ -87,8 +88,8 @@ pub(super) async fn run_here(
             _ => worker.give_way().await,
         }
     }
-    let (mut refused, has_strayed) =
-        (client.is_refused(), client.peer().is_some_and(|peer| peer.strayed.is_some()));
+    let mut refused = client.is_refused();
+    let why = client.peer().filter(|peer| peer.strayed.is_some() || peer.is_misrouted).map(why_refused);
     (client.db, client.caller, client.multi) = (db, caller, multi);
     client.request.fetches = fetches;
     if let (Some(tracked), Some(caching)) = (&mut client.tracking, caching) {
@@ -106,8 +107,8 @@ pub(super) async fn run_here(
     if is_forgotten {
         return Err(CallError::Refused(Bytes::from_static(FORGOTTEN.as_bytes())));
     }
-    if has_strayed {
-        return Err(CallError::Refused(Bytes::from_static(STRAYS.as_bytes())));
+    if let Some(why) = why {
+        return Err(CallError::Refused(Bytes::from_static(why.as_bytes())));
     }
     if refused { Err(CallError::Full) } else { Ok(out.take_bytes()) }
 }

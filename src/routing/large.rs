@@ -56,8 +56,8 @@ pub(super) async fn stage(worker: &Worker, db: usize, part: &Part) -> Vec<Prepar
     let (sharding, mut staged) = (worker.state.keyspace.sharding(), Vec::new());
     for args in part.requests.iter().map(|args| args.as_args()) {
         let arguments: Vec<_> = match part.form {
-            Form::Memcached => Vec::from_iter(staging::of_memcached(sharding, db, &args[0])),
-            _ => staging::of_request(sharding, db, args).collect(),
+            Form::Memcached => Vec::from_iter(staging::of_memcached(&sharding, db, &args[0])),
+            _ => staging::of_request(&sharding, db, args).collect(),
         };
         for (partition, bytes) in arguments {
             staged.push(staging::prepare(worker, partition, bytes).await);

@@ -7,6 +7,7 @@
 //! again under the next map, up to a deadline (`pending.rs`). A request that may have run is sent again only if it
 //! changes nothing, or if its partition would know that it has run (`state/replication/completions.rs`).
 
+mod anew;
 pub mod dedup;
 pub(crate) mod distribute;
 pub(crate) mod flight;
@@ -27,7 +28,7 @@ use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::command::script;
 use crate::config::id;
-use crate::engine::client::{Client, Ending};
+use crate::engine::client::{Client, Ending, Peer};
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary};
 use crate::engine::record::report::{self, Detail, Report};
@@ -36,7 +37,7 @@ use crate::engine::table::command::{Merge, flag};
 use crate::engine::table::footprint::{self, Footprint};
 use crate::state::State;
 use crate::state::clients::{ClientShared, Unblock};
-use crate::transport::data::{kind, tell_all};
+use crate::transport::data::{MISROUTED, STRAYS, kind, tell_all};
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use crate::worker::proxy::REQUEST_TIMEOUT;
@@ -164,6 +165,7 @@ pub(crate) async fn answer(
                     later: &rest[..on_their_way],
                     until: *until,
                     shares: Vec::new(),
+                    is_incomplete: false,
                 };
                 let answer = match distributed {
                     Some(distributed) => Box::pin(pending.distribute_counting(*distributed)).await,
@@ -209,7 +211,9 @@ fn ask_all(worker: &Rc<Worker>, requests: &[Forwarded], routed_under: u64) -> (A
     for request in requests {
         for part in &request.parts {
             let is_followed = followed.pop_if(|nth| *nth == asked.len()).is_some();
-            let Some(node) = node_of(&map, part).filter(|_| map.version == routed_under) else {
+            let is_current =
+                map.version == routed_under && worker.state.keyspace.is_sharded_as(&request.sharding);
+            let Some(node) = node_of(&map, part).filter(|_| is_current) else {
                 asked.push(None);
                 continue;
             };
@@ -265,7 +269,7 @@ fn note_changes(state: &State, distributed: &Distributed, all: &mut Vec<Footprin
         if row.command.flags.has(flag::SCRIPT) {
             all.push(Footprint::All);
         } else {
-            footprint::of_request(state.keyspace.sharding(), row.command, args.as_args(), all);
+            footprint::of_request(&state.keyspace.sharding(), row.command, args.as_args(), all);
         }
     }
 }
@@ -436,6 +440,7 @@ fn header<'r>(
     Ok(RequestHeader {
         db: request.db as u32,
         known: worker.state.cluster.version(),
+        regions: request.sharding.version,
         proto: proto(request),
         kind: match part.form {
             Form::Single | Form::Blocking(_) => Kind::Single,
@@ -468,6 +473,15 @@ async fn take_scripts_along(worker: &Rc<Worker>, part: &mut Part) {
         {
             *args = script::with_source(args.as_args(), &source);
         }
+    }
+}
+
+/// The reason that its sender is given for a request that is refused.
+pub(crate) fn why_refused(peer: &Peer) -> &'static str {
+    match peer {
+        Peer { strayed: Some(_), .. } => STRAYS,
+        Peer { is_misrouted: true, .. } => MISROUTED,
+        _ => "moved",
     }
 }
 

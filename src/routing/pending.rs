@@ -26,7 +26,7 @@ use crate::state::State;
 use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::transport::CONNECT_TIMEOUT;
-use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD, STRAYS, link};
+use crate::transport::data::{FORGOTTEN, MISROUTED, NOT_BEFORE, NOT_UNDERSTOOD, STRAYS, link};
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use crate::worker::proxy::REQUEST_TIMEOUT;
@@ -59,6 +59,8 @@ pub(crate) struct PendingRequest<'a> {
     pub until: Instant,
     /// The partitions that are yet to be asked, by node, after a part for several has had to be split.
     pub shares: Vec<PartitionSet>,
+    /// Set if the request concerns all keys, and a part of it was given up as keys have changed their partitions.
+    pub is_incomplete: bool,
 }
 
 /// What to do after a part got no answer.
@@ -90,7 +92,11 @@ impl PendingRequest<'_> {
         if let Merge::Scan(_) = request.merge {
             return self.scan_on(answers.pop().unwrap_or_default()).await;
         }
-        let mut answer = merge(request, request.proto, answers);
+        let mut answer = if self.is_incomplete {
+            Box::pin(self.ask_all_anew(answers)).await
+        } else {
+            merge(request, request.proto, answers)
+        };
         if answer == b"+OK\r\n" && request.proto == Proto::Resp3 && is_flush(request) && self.tracks_itself()
         {
             // Each node's invalidation follows. A client that has the reply must already have emptied its own cache.
@@ -166,10 +172,13 @@ impl PendingRequest<'_> {
     async fn resolve_run(&mut self, part: &Part, mut run: Run, mut asked: Option<Asked>) -> Vec<u8> {
         let worker = self.worker;
         let cluster = &worker.state.cluster;
-        let mut is_again = false;
+        let (mut is_again, mut has_not_run) = (false, false);
         let mut pause = FIRST_RETRY_DELAY;
         loop {
             // What may have run is only sent again as it was.
+            if asked.is_none() && (run.attempt.before == 0 || has_not_run) && self.is_outdated(part) {
+                return Box::pin(self.place_anew(part)).await;
+            }
             if std::mem::replace(&mut is_again, true) && run.attempt.before == 0 {
                 let distributed = as_distributed(part);
                 if let Some(distributed) =
@@ -221,6 +230,7 @@ impl PendingRequest<'_> {
             {
                 return self.distribute_instead(distributed).await;
             }
+            has_not_run = matches!(&error, CallError::Refused(why) if why == MISROUTED);
             match self.after(part, run, &error) {
                 After::Again => {}
                 After::Now => continue,
@@ -352,7 +362,7 @@ impl PendingRequest<'_> {
     }
 
     /// Gets the answer to a part of several keys by asking for each key separately.
-    async fn resolve_each(&mut self, part: &Part) -> Vec<u8> {
+    pub(super) async fn resolve_each(&mut self, part: &Part) -> Vec<u8> {
         let parts = self.split_by_key(part);
         let mut answers = Vec::with_capacity(parts.len());
         for one in &parts {
@@ -411,7 +421,7 @@ impl PendingRequest<'_> {
     }
 
     /// Runs a part as a distributed transaction, which counts itself.
-    async fn distribute_instead(&mut self, distributed: Distributed) -> Vec<u8> {
+    pub(super) async fn distribute_instead(&mut self, distributed: Distributed) -> Vec<u8> {
         let shown = distributed.requests.len();
         let answer = Box::pin(self.distribute_counting(Distributed { shown, ..distributed })).await;
         self.client.report.is_counted = true;
@@ -435,7 +445,7 @@ impl PendingRequest<'_> {
 
     /// Splits a part of several keys into one part per key.
     fn split_by_key(&self, part: &Part) -> Vec<Part> {
-        split_by_key(self.worker.state.keyspace.sharding(), self.request.db, part)
+        split_by_key(&self.request.sharding, self.request.db, part)
     }
 
     /// Formats an error in the client's protocol; memcached's binary protocol has none for this case.
@@ -495,7 +505,7 @@ fn read_request(state: &State, bytes: &[u8]) -> Option<OwnedArgs> {
 }
 
 /// A part as a distributed transaction, if it is a whole request on keys.
-fn as_distributed(part: &Part) -> Option<Distributed> {
+pub(super) fn as_distributed(part: &Part) -> Option<Distributed> {
     if part.form == Form::Memcached || !part.places.is_empty() || !matches!(part.target, Target::Partition(_))
     {
         return None;
@@ -513,8 +523,9 @@ fn as_distributed(part: &Part) -> Option<Distributed> {
 fn has_scattered(worker: &Worker, db: usize, part: &Part, request: &Distributed) -> bool {
     let (keyspace, map) = (&worker.state.keyspace, worker.state.cluster.map());
     let on_keys = request.requests.iter().filter(|(row, _)| !table::is_whole(row.command));
-    let mut all = on_keys
-        .map(|(row, args)| reach(keyspace.sharding(), db, keyspace.databases(), row.command, args.as_args()));
+    let mut all = on_keys.map(|(row, args)| {
+        reach(&keyspace.sharding(), db, keyspace.databases(), row.command, args.as_args())
+    });
     all.any(|partitions| partitions.iter().any(|partition| map.primary(partition) != node_of(&map, part)))
 }
 
@@ -525,7 +536,7 @@ fn spans_nodes(worker: &Worker, parts: &[Part]) -> bool {
 }
 
 /// Splits a part of several keys of database `db` into one part per key.
-fn split_by_key(sharding: Sharding, db: usize, part: &Part) -> Vec<Part> {
+fn split_by_key(sharding: &Sharding, db: usize, part: &Part) -> Vec<Part> {
     let partition_of = |key: &[u8]| sharding.partition_of(db, key);
     if part.form == Form::Memcached {
         return multiget::split_by_key(part, partition_of);

@@ -38,7 +38,7 @@ use crate::state::replication::Waits;
 use crate::state::transaction::Ask;
 use crate::state::warm::Fetches;
 use crate::transaction::participant;
-use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD, STRAYS, kind, read_worker};
+use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD, kind, read_worker};
 use crate::transport::{Purpose, accept, admit, log_refused_link};
 use crate::worker::Worker;
 use crate::worker::prefetch::Next;
@@ -650,8 +650,9 @@ fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHead
         // What the request runs is checked against the rights of this user.
         name => client.user = state.acl.user(name).ok_or(Refused::User)?,
     }
-    let RequestHeader { cover, known, attempt, .. } = *asked;
-    client.caller = client::Caller::Peer(client::Peer { cover, known, attempt, ..client::Peer::default() });
+    let (RequestHeader { cover, known, attempt, .. }, regions) = (*asked, Some(asked.regions));
+    client.caller =
+        client::Caller::Peer(client::Peer { cover, known, regions, attempt, ..client::Peer::default() });
     client.tracking = None;
     client.no_touch = asked.flags & NO_TOUCH != 0;
     client.imports = asked.flags & IMPORTS != 0;
@@ -683,7 +684,7 @@ fn conclude(
 ) -> bool {
     if let Some(peer) = client.peer_mut().filter(|peer| peer.refused) {
         out.clear();
-        sender.refuse(id, if peer.strayed.take().is_some() { STRAYS } else { "moved" });
+        sender.refuse(id, routing::why_refused(peer));
         client.conditions.waits = Waits::default();
         return true;
     }

@@ -11,6 +11,7 @@ pub mod evict;
 pub mod expiry;
 pub mod lazyfree;
 pub mod partition;
+pub(crate) mod resharding;
 pub(crate) mod usage;
 pub mod version;
 
@@ -18,9 +19,8 @@ use super::replication::Replication;
 use super::sync::lock::{Guard as LockGuard, Lock};
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
-use partition::{PARTITIONS, Partition, Sharding};
+use partition::{PARTITIONS, Partition};
 use smallvec::SmallVec;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// How many times to sleep while a command holds a partition, and for how long each time.
 const SLEEPS: usize = 50;
@@ -66,15 +66,9 @@ impl ScratchPartitions {
 pub struct Keyspace {
     partitions: Box<[CachePadded<Lock<Partition>>]>,
     databases: usize,
-    /// See [`Sharding`].
-    unsharded: AtomicU64,
+    present: resharding::Present,
     /// Work postponed because its partition was taken.
     put_off: Mutex<Vec<(u8, Work)>>,
-}
-
-/// Why the sharding of database `db` cannot change.
-pub(crate) fn not_empty(db: usize) -> String {
-    format!("database {db} has keys, and its sharding or replication can change only while it is empty")
 }
 
 /// Work to do in a partition.
@@ -83,58 +77,13 @@ type Work = Box<dyn FnOnce(&mut Partition) + Send>;
 impl Keyspace {
     /// An empty keyspace of `databases` databases.
     pub fn new(databases: usize) -> Keyspace {
-        Keyspace::with_sharding(databases, Sharding::default())
-    }
-
-    /// An empty keyspace of `databases` databases, some of which may be unsharded.
-    pub(crate) fn with_sharding(databases: usize, sharding: Sharding) -> Keyspace {
         let counted = |_| {
             let mut partition = Partition::new(databases);
             partition.added = Some(usage::Added::default());
             CachePadded::new(Lock::new(partition))
         };
         let partitions = (0..PARTITIONS).map(counted).collect();
-        Keyspace { partitions, databases, unsharded: AtomicU64::new(sharding.0), put_off: Mutex::default() }
-    }
-
-    /// Which databases are sharded. That holds as long as the caller holds a partition.
-    #[inline(always)]
-    pub(crate) fn sharding(&self) -> Sharding {
-        Sharding(self.unsharded.load(Ordering::Relaxed))
-    }
-
-    /// The partition of `key` in database `db`.
-    #[inline]
-    pub(crate) fn partition_of(&self, db: usize, key: &[u8]) -> u8 {
-        self.sharding().partition_of(db, key)
-    }
-
-    /// Changes which databases are sharded, unless one of those that change has keys here. The caller must not hold a
-    /// partition.
-    pub(crate) fn set_sharding(&self, sharding: Sharding) -> Result<(), String> {
-        let changing = sharding.differences(self.sharding(), self.databases);
-        if changing.clone().next().is_none() {
-            return Ok(());
-        }
-        let mut held = loop {
-            match self.try_enter_all(0..=u8::MAX) {
-                Some(held) => break held,
-                None => std::thread::sleep(SLEEP_INTERVAL),
-            }
-        };
-        if held.iter().any(|(_, partition)| partition.is_paused) {
-            return Err("a script is running".into());
-        }
-        let has_keys = |db: &usize| held.iter().any(|(_, own)| own.is_led() && !own.dbs[*db].is_empty());
-        if let Some(db) = changing.clone().find(has_keys) {
-            return Err(not_empty(db));
-        }
-        self.unsharded.store(sharding.0, Ordering::Relaxed);
-        for (_, partition) in &mut held {
-            partition.send_waiters_on();
-            changing.clone().for_each(|db| partition.end_watches(db));
-        }
-        Ok(())
+        Keyspace { partitions, databases, present: Default::default(), put_off: Mutex::default() }
     }
 
     /// The number of databases.

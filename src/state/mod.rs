@@ -14,6 +14,7 @@ pub(crate) mod log;
 pub mod memcache;
 pub mod pubsub;
 pub(crate) mod readiness;
+pub(crate) mod regions;
 pub mod replication;
 pub(crate) mod saved;
 pub mod scripts;
@@ -48,6 +49,8 @@ pub struct State {
     pub(crate) caches: caches::Caches,
     /// The servers that databases stand in front of.
     pub(crate) upstreams: upstream::Upstreams,
+    /// What the task that looks after regions is asked for, and the prefixes that may become regions.
+    pub(crate) regions: regions::Wishes,
     /// All entries, by partition.
     pub keyspace: keyspace::Keyspace,
     /// The memory of the databases.
@@ -150,6 +153,8 @@ impl State {
         let log = Arc::new(log::Log::new(workers));
         log.configure(&config);
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
+        let keyspace = keyspace::Keyspace::new(databases);
+        keyspace.begin_with(keyspace::partition::Unsharded(config.unsharded()));
         let switches = || config.switches.clone();
         config.switches.set(Features::RENAMES, !config.renamed().is_empty());
         let caches = caches::Caches::default();
@@ -160,10 +165,7 @@ impl State {
             acl,
             caches,
             upstreams,
-            keyspace: keyspace::Keyspace::with_sharding(
-                databases,
-                keyspace::partition::Sharding(config.unsharded()),
-            ),
+            keyspace,
             usage: keyspace::usage::Usage::default(),
             key_counts: cluster::key_counts::KeyCounts::default(),
             eviction: keyspace::evict::Eviction::default(),
@@ -174,6 +176,7 @@ impl State {
             housekeeping_paused_by: AtomicU64::new(0),
             tracking: pubsub::tracking::Tracking::default(),
             pubsub: pubsub::PubSub::default(),
+            regions: regions::Wishes::default(),
             clients: clients::Clients::default(),
             cluster,
             remote_subscribers: pubsub::remote_subscribers::RemoteSubscribers::default(),
@@ -316,13 +319,13 @@ impl State {
         let mut of_upstreams = crate::config::upstream::DIRECTIVES.into_iter().chain([id::CACHE]);
         let upstreams = of_upstreams.find(|id| change.touches(*id));
         let upstreams = upstreams.map(|id| self.config.upstreams().map_err(|why| (id, why))).transpose()?;
-        let sharding = self.keyspace.sharding();
+        let unsharded = self.keyspace.sharding().unsharded;
         if let Some(directive) = [id::SHARDED, id::CACHE].into_iter().find(|id| change.touches(*id)) {
-            let wanted = keyspace::partition::Sharding(self.config.unsharded());
-            self.keyspace.set_sharding(wanted).map_err(|why| (directive, why))?;
+            let wanted = keyspace::partition::Unsharded(self.config.unsharded());
+            self.set_unsharded(wanted, change.is_adopted).map_err(|why| (directive, why))?;
         }
         let carried_out = self.reconfigure.get().map_or(Ok(()), |carry_out| carry_out(self, change));
-        carried_out.inspect_err(|_| drop(self.keyspace.set_sharding(sharding)))?;
+        carried_out.inspect_err(|_| drop(self.set_unsharded(unsharded, true)))?;
         if change.touches(id::CACHE) || change.touches(id::CACHE_ALLOWANCE) {
             let before = self.caches.named();
             self.caches.configure(&self.config);
@@ -337,8 +340,8 @@ impl State {
         if change.touches(id::ACK) || change.touches(id::CACHE) {
             self.cluster.acknowledge_at_once(self.config.acknowledged_at_once());
         }
-        if self.log.is_on() && self.keyspace.sharding() != sharding {
-            self.log.append(log::item::Item::Sharding(self.keyspace.sharding().0));
+        if self.log.is_on() && self.keyspace.sharding().unsharded != unsharded {
+            self.log.append(log::item::Item::Sharding(self.keyspace.sharding().unsharded.0));
         }
         if change.touches(id::APPENDONLY) || change.touches(id::APPENDFSYNC) {
             self.log.configure(&self.config);

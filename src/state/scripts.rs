@@ -22,6 +22,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// The number of scripts for which it is remembered whether they access undeclared keys.
 const KNOWN: usize = 10_000;
+/// See [`Scripts::note_settling`].
+const RUNS_TO_SETTLE: u8 = 8;
 /// The number of spare machines that are kept while no script needs them.
 const SPARES: usize = 64;
 
@@ -91,8 +93,8 @@ pub struct Scripts {
     generation: AtomicU64,
     /// The libraries that clients of other nodes have changed, and clients of this node have not named since.
     pub adopted: Mutex<BTreeSet<String>>,
-    /// Whether scripts access undeclared keys, by [`Scripts::fingerprint`].
-    wander: CachePadded<Mutex<HashMap<u64, bool>>>,
+    /// For how many runs yet a script is expected to access undeclared keys, by [`Scripts::fingerprint`].
+    wander: CachePadded<Mutex<HashMap<u64, u8>>>,
     /// Figures for INFO.
     pub figures: Figures,
 }
@@ -197,7 +199,7 @@ impl Scripts {
 
     /// Whether a script accessed undeclared keys when it ran; `None` if that is not known.
     pub fn wanders(&self, fingerprint: u64) -> Option<bool> {
-        self.wander.lock().get(&fingerprint).copied()
+        self.wander.lock().get(&fingerprint).map(|doubts| *doubts > 0)
     }
 
     /// Records whether a run accessed undeclared keys: a script that did so once may do so again.
@@ -206,7 +208,14 @@ impl Scripts {
         if known.len() >= KNOWN {
             known.clear();
         }
-        *known.entry(fingerprint).or_default() |= wanders;
+        let doubts = known.entry(fingerprint).or_default();
+        *doubts = if wanders { RUNS_TO_SETTLE } else { *doubts };
+    }
+
+    /// Records that a script has kept to the partitions of its keys in a database with regions. Its other keys may have joined
+    /// them there, so after some such runs in a row it counts as one that does not wander.
+    pub(crate) fn note_settling(&self, fingerprint: u64) {
+        self.wander.lock().entry(fingerprint).and_modify(|doubts| *doubts = doubts.saturating_sub(1));
     }
 
     /// The machines that have all scripts and functions.

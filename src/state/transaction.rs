@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 pub(crate) mod coordinated;
 mod messages;
 pub mod queue;
+pub(crate) mod regions;
 mod step;
 #[cfg(test)]
 mod tests;

@@ -9,9 +9,12 @@
 mod commit;
 mod copies;
 mod fetched;
+mod refile;
 mod submit;
+mod used;
 
 pub(super) use commit::Committed;
+pub(crate) use refile::{Failure, Refiled, refile};
 pub(super) use submit::{Pending, Reply, Request};
 
 use super::{Net, ask};
@@ -31,6 +34,7 @@ use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use used::UsedKeys;
 
 /// How long a step waits for older transactions if it takes its partitions in the order in which all do, in ns. A
 /// deadlock is unlikely then.
@@ -87,6 +91,10 @@ pub(super) struct Attempt {
     /// The libraries whose state its functions may change.
     pub loans: Loans,
     fetched: FetchedCopies,
+    /// The keys that its commands have named.
+    pub used: UsedKeys,
+    /// Whether it moves the keys of regions.
+    refiles: bool,
     /// Whether some node may have prepared a change.
     may_be_prepared: bool,
     running: Rc<Running>,
@@ -139,6 +147,8 @@ impl Attempt {
             would_wait: None,
             loans: Loans::default(),
             fetched: FetchedCopies::default(),
+            used: UsedKeys::default(),
+            refiles: false,
             may_be_prepared: false,
             running: Rc::new(state.cluster.coordinated.begin(id.number)),
             origin,
@@ -153,6 +163,8 @@ impl Attempt {
             would_wait: self.would_wait.take(),
             loans: std::mem::take(&mut self.loans),
             fetched: std::mem::take(&mut self.fetched),
+            used: std::mem::take(&mut self.used),
+            sharding: self.sharding.clone(),
             running: Rc::clone(&self.running),
             ..*self
         }
@@ -229,7 +241,7 @@ impl Attempt {
         member.work_bytes += match &work {
             Work::Call(call) => call.args.as_args().extent(),
             Work::Apply(_, change) => change.effects.len(),
-            Work::Check(..) | Work::Copy { .. } => 0,
+            _ => 0,
         };
         member.work.push(work);
         slot
@@ -275,7 +287,11 @@ impl Attempt {
         let last = self.nodes.iter().rfind(|(_, member)| !member.held.is_empty()).map(|(last, _)| *last);
         let (id, Origin { age, caller, user, .. }, planned) = (self.id, &*self.origin, self.planned);
         let user = (!user.is_free()).then(|| user.name.to_vec());
+        let (regions, refiles) = (self.sharding.version, self.refiles);
         let (age, caller, member) = (*age, *caller, self.enlisted(node));
+        if regions != 0 || refiles {
+            member.work.insert(0, Work::Under { regions, refiles });
+        }
         let patience_ns = match last {
             None => u64::MAX,
             Some(last) if last < node && planned.includes(&member.wanted) => ORDERED_PATIENCE_NS,

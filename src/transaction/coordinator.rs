@@ -199,6 +199,7 @@ impl<'a> Coordinator<'a> {
         }
         let state = Arc::clone(&self.origin.net.worker().state);
         self.messages.drain(..).for_each(|message| message.publish(&state));
+        attempt.used.report(&state);
         self.client.written.extend(&attempt.reached.iter().filter(|_| !request.changes_nothing()).collect());
         Ok(self.answer(attempt, request, all))
     }
@@ -268,6 +269,9 @@ impl<'a> Coordinator<'a> {
         let is_known = has_wandered || ran.as_ref().is_ok_and(|ran| !ran.reply.bytes.starts_with(b"-"));
         if let Some(called) = Distributed::called(row, args.as_args()).filter(|_| is_known) {
             state.scripts.note_wandering(called, has_wandered);
+            if !has_wandered && attempt.sharding.has_regions(self.client.db) {
+                state.scripts.note_settling(called);
+            }
         }
         let ran = ran?;
         self.messages.extend(ran.messages);
@@ -364,9 +368,12 @@ impl<'a> Coordinator<'a> {
         self.origin.net.worker().with_site_in_batch(self.client, &mut Output::new(self.proto), work)
     }
 
-    /// Reserves all partitions of all nodes, with their replicas up to date, if the databases `dbs` are empty then. They stay reserved until the result
-    /// is dropped; an error says why they are not.
-    pub(crate) async fn freeze_empty(&mut self, dbs: &[usize]) -> Result<impl Sized + use<>, String> {
+    /// Reserves all partitions of all nodes, with their replicas up to date, if the databases `dbs` are empty then. They stay
+    /// reserved until the result is dropped. The inner error is a database that has keys.
+    pub(crate) async fn freeze_empty(
+        &mut self,
+        dbs: &[usize],
+    ) -> Result<Result<impl Sized + use<>, usize>, String> {
         let args = OwnedArgs::from_iter([b"DBSIZE".as_slice()]);
         let (args, row) = (args.as_args(), table::find(args.as_args()).expect("a command"));
         let began_ns = self.origin.net.worker().state.cluster.now_ns();
@@ -394,13 +401,13 @@ impl<'a> Coordinator<'a> {
                     };
                     let pending = attempt.submit(request).await?;
                     if attempt.wait_for(pending).await?.bytes != b":0\r\n" {
-                        return Ok(Err(crate::state::keyspace::not_empty(db)));
+                        return Ok(Err(db));
                     }
                 }
                 Ok(Ok(()))
             };
             match frozen.await {
-                Ok(result) => return result.map(|()| attempt),
+                Ok(result) => return Ok(result.map(|()| attempt)),
                 Err(Abort::Conflict) => self.origin.net.sleep(Duration::ZERO).await,
                 // As any request does, it waits for a failover, a move or a lease.
                 Err(Abort::Unserved)

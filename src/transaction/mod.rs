@@ -14,6 +14,8 @@ mod foresight;
 pub mod participant;
 mod script;
 
+pub(crate) use attempt::{Failure, Refiled, refile};
+
 use crate::cluster::metadata::NodeId;
 use crate::state::transaction::{Answer, Ask};
 use crate::worker::Worker;
@@ -54,7 +56,7 @@ pub trait Network {
 pub type Net = Rc<dyn Network>;
 
 /// Asks a node, which may be this one.
-async fn ask(net: &Net, node: NodeId, what: Ask) -> Answer {
+pub(crate) async fn ask(net: &Net, node: NodeId, what: Ask) -> Answer {
     // A participant's state is large, and every future around this one would hold and copy it.
     let is_here = node == net.worker().state.cluster.me();
     let answer: Task<Answer> =
@@ -70,7 +72,7 @@ pub(crate) async fn ask_primary(net: &Net, partition: u8, what: Ask) -> Answer {
 }
 
 /// The result of `work`, unless that takes longer than `limit`.
-async fn within<T>(net: &Net, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn within<T>(net: &Net, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
     let (mut work, mut timer) = (pin!(work), None);
     poll_fn(|task| match work.as_mut().poll(task) {
         Poll::Ready(result) => Poll::Ready(Some(result)),

@@ -6,6 +6,7 @@
 //! that a commit relies on is sent once all in-sync replicas have what it rests on.
 
 mod copy;
+mod measure;
 mod one_phase;
 mod overdue;
 mod step;
@@ -62,6 +63,9 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
     let until_ns = cluster.now_ns() + RESERVED_TIMEOUT_NS;
     match ask {
         Ask::Step(step) => return take_step(net, step).await,
+        Ask::Measure { partitions, db, prefix, enough } => {
+            return measure::measure(net, &partitions, (db, &prefix), enough).await;
+        }
         Ask::IsRunning(id) if !cluster.coordinated.is_running(id.number) => return Answer::Aborted,
         Ask::IsRunning(_) if worker.state.scripts.is_busy() => return Answer::Slow,
         Ask::IsRunning(_) => return Answer::Done,
@@ -94,6 +98,9 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
 async fn take_step(net: &Net, step: Step) -> Answer {
     let worker = net.worker();
     let (state, cluster) = (&*worker.state, &worker.state.cluster);
+    if step.under().0 != state.keyspace.regions_version() {
+        return Answer::Elsewhere;
+    }
     let mut client = Client::for_participant(state, step.id.node, &step.caller);
     if let Some(name) = &step.user {
         client.user =
@@ -141,7 +148,7 @@ fn is_out_of_memory(worker: &Worker, step: &Step) -> bool {
     step.work.iter().any(|work| match work {
         Work::Call(call) => is_full(call.db),
         Work::Apply(_, change) => change.keys.iter().any(|(db, _)| is_full(*db)),
-        Work::Check(..) | Work::Copy { .. } => false,
+        _ => false,
     })
 }
 
@@ -191,7 +198,7 @@ fn try_answer(worker: &Worker, ask: &Ask) -> Option<(Answer, Waits)> {
             all.iter().for_each(|(id, decider)| drop(participant.forget(*id, *decider)));
             Some(Answer::Done)
         }
-        Ask::Await { .. } | Ask::Step(_) | Ask::IsRunning(_) => Some(Answer::Refused),
+        Ask::Await { .. } | Ask::Step(_) | Ask::IsRunning(_) | Ask::Measure { .. } => Some(Answer::Refused),
         Ask::Unused0 | Ask::Unused1 | Ask::Unused3 => Some(Answer::Refused),
     }?;
     Some((answer, participant.end()))
@@ -395,6 +402,9 @@ impl<'w> Participant<'w> {
         let sends_state = partition.is_syncing();
         if sends_state {
             partition.note_states_of(&change.keys);
+            let mut filing = Vec::new();
+            partition.write_filing(&mut filing);
+            partition.replication.iter_mut().for_each(|own| own.effects().extend(&filing));
         }
         self.conclude(id, number, &mut partition, |out| write_finish(out, id, !sends_state, other_partners));
         true
@@ -549,7 +559,7 @@ impl<'w> Participant<'w> {
         }
         let Some(own) = led(&mut partition) else { return Some(Answer::Elsewhere) };
         own.add_waits(&mut self.waits, false);
-        let epoch = own.epoch;
+        let epoch = watch_epoch(number, &partition);
         // The later removal of a key that has expired would count as a change.
         for key in keys {
             let h = hash(key);
@@ -585,6 +595,17 @@ fn write_finish(out: &mut Vec<u8>, id: TransactionId, applies: bool, other_partn
     effect::write_finish(out, id, applies);
     if !other_partners.is_empty() {
         effect::write_decide(out, id, other_partners);
+    }
+}
+
+/// What changes whenever a watch of a key in partition `number` may have missed something: its epoch, and its stamp, as a key
+/// that a region has moved has no history in its new partition.
+fn watch_epoch(number: u8, partition: &Partition) -> u64 {
+    let epoch = partition.replication.as_ref().map_or(0, |own| own.epoch);
+    if partition.filing.has == 0 {
+        epoch
+    } else {
+        epoch ^ partition.filing.has.rotate_left(16) ^ u64::from(number) << 56
     }
 }
 

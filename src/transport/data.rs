@@ -87,6 +87,10 @@ pub(crate) const NOT_BEFORE: &str = "what came before it was not run";
 /// The reason a node gives for refusing a script that needs keys beyond the partitions of those it declares.
 pub(crate) const STRAYS: &str = "a script that strays";
 
+/// The reason a node gives for refusing a request that is sent again, and was placed by another table of regions than it has.
+/// No earlier attempt has run.
+pub(crate) const MISROUTED: &str = "other regions";
+
 /// The link to `node`; opened if there is none.
 pub(crate) async fn link(worker: &Rc<Worker>, node: NodeId) -> Option<Sender> {
     if let Some(sender) = open_link(worker, node) {

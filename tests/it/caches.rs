@@ -71,7 +71,7 @@ fn caches_are_set_changed_flushed_and_dropped() {
             ("DBSIZE", ":1"),
         ],
     );
-    refused(&mut client, "CACHE SET queues sharded=yes", "database 3 has keys");
+    check(&mut client, &[("CACHE SET queues sharded=yes", "+OK"), ("GET b", r#""2""#)]);
     check(&mut client, &[("CACHE DROP queues", "+OK"), ("DBSIZE", ":0")]);
     assert_eq!(configured(&mut client), "sessions db=1 ttl=20m sliding=yes pages db=2 stale=30s");
     check(&mut client, &[("CONFIG SET cache 'a db=4 b db=5'", "+OK"), ("CACHE LIST", r#"["a" "b"]"#)]);

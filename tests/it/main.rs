@@ -45,6 +45,7 @@ mod paused;
 mod proxy;
 mod reach;
 mod recovery;
+mod regions;
 mod restart;
 mod restore;
 mod room;

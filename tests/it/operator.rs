@@ -309,3 +309,14 @@ fn drawn_plans_lose_no_data() {
     let seeds = first..first + number("SHOAL_OPERATOR_SEEDS").unwrap_or(2);
     play(seeds.inspect(|seed| println!("seed {seed}")).map(|seed| Plan::draw(seed, STEPS)));
 }
+
+#[test]
+fn regions_lose_no_data() {
+    let plans = [
+        "manual 3 busy: write, save, region 0, region 2, write, delete, region 4, kill-all, region 3, region 0, back-up, \
+         write, restore, reshard, write, save, kill-all",
+        "everysec 3 busy: write, region 2, region 3, delete, rewrite, crash, join, reshard, kill-all, region 2, reshard, \
+         write, kill-all",
+    ];
+    play(plans.into_iter().map(|plan| plan.parse().unwrap_or_else(|why| panic!("{why}"))));
+}

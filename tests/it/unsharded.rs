@@ -1,7 +1,8 @@
 //! Unsharded databases: one node serves all their keys, and others keep copies.
 
 use crate::distributed::Talk;
-use crate::harness::cluster::{Cluster, signal};
+use crate::harness::cluster::{Cluster, Writer, assert_nothing_lost, signal, write_through_all};
+use crate::harness::disk::Host;
 use crate::harness::{node, text};
 use crate::keyspace::info;
 use crate::scripts::pipeline;
@@ -74,14 +75,29 @@ fn keys_move_between_sharded_and_unsharded_databases() {
 }
 
 #[test]
-fn sharding_changes_only_for_empty_databases() {
+fn the_sharding_of_a_database_with_keys_changes_while_clients_write() {
+    let cluster = Cluster::start(3);
+    let mut talk = Talk::new(&cluster);
+    pipeline(&mut talk.clients[0], (0..2000).map(|i| format!("SET k{i} {i}")));
+    let (names, writers) = write_through_all(&cluster, "w", 50);
+    for (value, nodes) in [("no", 1), ("yes", 3), ("no", 1)] {
+        talk.check(&format!("CONFIG SET sharded {value}"), "+OK");
+        talk.check("MGET k0 k1000 k1999", r#"["0" "1000" "1999"]"#);
+        assert_eq!(talk.say("KEYS k*").items().len(), 2000);
+        cluster.await_that("the keys are elsewhere", || serving(&cluster).len() == nodes);
+        assert_eq!(talk.say("CLUSTER REGION LIST").items().len(), if nodes == 1 { 16 } else { 0 });
+    }
+    for (name, written) in names.iter().zip(writers.into_iter().map(Writer::stop)) {
+        assert!(written.errors.is_empty(), "{:?}{}", written.errors, cluster.logs());
+        assert_nothing_lost(&mut talk.clients[0], name, &written);
+    }
+}
+
+#[test]
+fn the_sharding_of_an_empty_database_changes() {
     let cluster = Cluster::start(3);
     let mut talk = Talk::new(&cluster);
     talk.check("SET only 1", "+OK");
-    for _ in 0..3 {
-        let refused = talk.say("CONFIG SET sharded no").to_string();
-        assert!(refused.contains("database 0 has keys"), "{refused}");
-    }
     assert!(talk.say("CONFIG SET sharded perhaps").to_string().contains("must be yes or no"));
     talk.check("CONFIG SET sharded \"yes 1 no\"", "+OK");
     talk.check("DEL only", ":1");
@@ -128,8 +144,25 @@ fn a_single_node_serves_unsharded_databases_like_any_other() {
         "SELECT 1",
         "MGET a b",
         "CONFIG SET sharded yes",
+        "SELECT 0",
+        "MGET a b",
     ];
     let replies = pipeline(&mut node.connect(), lines);
     assert_eq!(replies[..6], ["+OK", ":1", "+OK", r#"["1" nil]"#, "+OK", r#"[nil "2"]"#]);
-    assert!(replies[6].contains("database 0 has keys"), "{replies:?}");
+    assert_eq!(replies[6..], ["+OK", "+OK", r#"["1" nil]"#]);
+}
+
+#[test]
+fn the_log_of_a_single_node_follows_a_change_of_sharding() {
+    let Some(mut host) = Host::new(&["--appendonly", "yes", "--appendfsync", "always"]) else { return };
+    let mut client = host.start();
+    for value in ["no", "yes", "no"] {
+        pipeline(
+            &mut client,
+            (0..100).map(|i| format!("INCR k{i}")).chain([format!("CONFIG SET sharded {value}")]),
+        );
+    }
+    pipeline(&mut client, ["INCR k0", "DEL k1"]);
+    host.kill();
+    assert_eq!(pipeline(&mut host.start(), ["MGET k0 k1 k99", "DBSIZE"]), [r#"["4" nil "3"]"#, ":99"]);
 }

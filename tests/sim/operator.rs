@@ -51,8 +51,8 @@ impl Site for Simulated {
     }
 
     fn can(&self, action: Action) -> bool {
-        use Action::{BackUp, Fill, Reshard, Rewrite};
-        !matches!(action, BackUp | Fill | Reshard | Rewrite)
+        use Action::{BackUp, Fill, Region, Reshard, Rewrite};
+        !matches!(action, BackUp | Fill | Region | Reshard | Rewrite)
     }
 
     fn keys(&self) -> Vec<(Cache, String)> {

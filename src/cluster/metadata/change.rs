@@ -1,6 +1,7 @@
 //! The changes of the metadata, and what each of them does.
 
 use super::{Assignment, Member, Metadata, NodeId, Period, Setting, Settings, Standing, raw};
+use crate::cluster::regions;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::cell::Cell;
@@ -583,6 +584,9 @@ impl Metadata {
     }
 
     fn set(&mut self, settings: Settings) -> Outcome {
+        if settings.iter().any(|(setting, value)| regions::is_outdated(self, setting, value.as_deref())) {
+            return Outcome::Refused(Refusal::OldEpoch);
+        }
         let mut changed = false;
         for (setting, value) in settings {
             // A node has no libraries of its own that a `None` would have to override.

@@ -172,7 +172,7 @@ pub fn copies(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
 }
 
-fn map(cx: &Cx) -> Result<Arc<Metadata>, CmdError> {
+pub(super) fn map(cx: &Cx) -> Result<Arc<Metadata>, CmdError> {
     if !cx.state.cluster.is_on() {
         return Err(IS_ALONE);
     }
@@ -244,17 +244,26 @@ pub(super) fn defer(
     cx: &mut Cx,
     args: Args,
 ) -> Result<impl FnOnce(Result<String, CmdError>) + Send + use<>, CmdError> {
+    defer_with(cx, args, |text: String, out| out.simple(text))
+}
+
+/// [`defer`] for a result that `write` turns into the reply.
+pub(super) fn defer_with<T, W: FnOnce(T, &mut Output) + Send>(
+    cx: &mut Cx,
+    args: Args,
+    write: W,
+) -> Result<impl FnOnce(Result<T, CmdError>) + Send + use<T, W>, CmdError> {
     blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Null);
     let Some(waiter) = cx.client.request.blocked.as_ref().map(|blocked| Arc::clone(&blocked.waiter)) else {
         return Err(CmdError::new("ERR the cluster cannot be changed from here"));
     };
-    Ok(move |reply: Result<String, CmdError>| {
+    Ok(move |reply: Result<T, CmdError>| {
         if !waiter.begin() {
             return;
         }
         let mut out = Output::new(waiter.proto);
         match reply {
-            Ok(text) => out.simple(text),
+            Ok(result) => write(result, &mut out),
             Err(error) => out.error(error.text()),
         }
         waiter.served();

@@ -138,10 +138,13 @@ fn key_counts(cx: &mut Cx, first: u16, last: u16) -> Vec<(u16, i64)> {
             }
             let begin = u16::from(number) * SLOTS_PER_PARTITION;
             let mut of_slot = [0; SLOTS_PER_PARTITION as usize];
-            // The keys of an unsharded database belong to no slot of its partition.
+            // The keys of an unsharded database, or of a region, belong to no slot of its partition.
             let sharded = partition.dbs.iter().enumerate().filter(|(db, _)| sharding.home(*db).is_none());
             for entry in sharded.flat_map(|(_, db)| db.iter()) {
-                of_slot[usize::from(slot_of(entry) - begin)] += 1;
+                of_slot
+                    .get_mut(usize::from(slot_of(entry).wrapping_sub(begin)))
+                    .into_iter()
+                    .for_each(|count| *count += 1);
             }
             let numbered = (begin..).zip(of_slot);
             counts.extend(numbered.filter(|(slot, _)| (first..=last).contains(slot)));
@@ -200,11 +203,20 @@ pub fn clusterscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
     let mut reply = scan::Reply::new(cx.out);
     let mut expired: Vec<Box<[u8]>> = Vec::new();
-    let number = cx.state.keyspace.sharding().home(db).unwrap_or(number);
+    // That is where the cursor has led the request.
+    let home = Some(cx.state.keyspace.partition_of(db, &args[1])).filter(|held| *held != number);
+    let is_unsharded =
+        cx.state.keyspace.sharding().whole(db).is_some() || cx.state.keyspace.sharding().home(db).is_some();
+    // A scan of all slots has the keys of a region with the slots of its home.
+    let is_guest = |slot| only.is_none() && !is_unsharded && partition_of_slot(slot) != number;
+    let (is_covered, number) = (
+        |slot| (first..end).contains(&slot) || is_guest(slot),
+        home.filter(|_| is_unsharded).unwrap_or(number),
+    );
     let cursor = cx.keys.with_partition(number, |partition| {
         partition.dbs[db].scan(cursor, options.count, |entry| {
             let wanted = wanted_type.is_none_or(|name| is(name, entry.type_name()));
-            if !wanted || !options.accepts(entry.key()) || !(first..end).contains(&slot_of(entry)) {
+            if !wanted || !options.accepts(entry.key()) || !is_covered(slot_of(entry)) {
             } else if entry.is_expired(due_ms) {
                 expired.push(entry.key().into());
             } else {

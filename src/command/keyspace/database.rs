@@ -174,8 +174,7 @@ fn swapdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             "ERR a database in warm mode cannot be swapped: some of its keys are upstream",
         ));
     }
-    let sharding = cx.state.keyspace.sharding();
-    if sharding.home(first) != sharding.home(second) {
+    if cx.state.keyspace.sharding().differs(first, second) {
         exchange_keys(cx, first, second);
     } else if first != second {
         reap_watched(cx, first, second);
@@ -240,14 +239,14 @@ fn reap_watched(cx: &mut Cx, first: usize, second: usize) {
 
 /// The partitions of a sharded database that may contain keys matching `pattern`.
 pub fn partitions_of(pattern: &[u8]) -> RangeInclusive<u8> {
-    partitions(Sharding::default(), 0, Some(pattern))
+    partitions(&Sharding::default(), 0, Some(pattern))
 }
 
 /// KEYS pattern
 fn keys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let pattern = Some(&args[1]).filter(|pattern| *pattern != b"*");
     let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
-    let searched = partitions(cx.state.keyspace.sharding(), db, pattern);
+    let searched = partitions(&cx.state.keyspace.sharding(), db, pattern);
     let Cx { keys, out, .. } = cx;
     let array = out.deferred_array();
     let mut len = 0;
@@ -285,7 +284,7 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         Ok(known)
     })?;
-    let range = partitions(cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
+    let range = partitions(&cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
     // A client that receives redirections scans every node separately.
     let is_alone = crate::engine::place::redirect::redirects(cx.state) && !cx.client.is_peer();
     scan_partitions(cx, cursor, range, options.count, is_alone, |db, cursor, left, found| {
@@ -328,7 +327,12 @@ pub(crate) fn walk_partitions(
     mut scan_one: impl FnMut(&Db, u64, &mut usize, &mut dyn FnMut(&Entry)) -> u64,
     mut found: impl FnMut(&Entry),
 ) -> u64 {
-    let (mut partition, mut cursor) = ((cursor >> 32) as usize, cursor & u64::from(u32::MAX));
+    let mark = scan::mark(cx.state.keyspace.regions_version());
+    if mark != 0 && cursor != 0 && cursor & scan::MARKS != mark {
+        // Keys may have moved into partitions that the scan has passed, so it begins again.
+        return mark | u64::from(*range.start()) << 32;
+    }
+    let (mut partition, mut cursor) = (((cursor & !mark) >> 32) as usize, cursor & u64::from(u32::MAX));
     if partition < usize::from(*range.start()) {
         (partition, cursor) = (usize::from(*range.start()), 0);
     }
@@ -363,7 +367,7 @@ pub(crate) fn walk_partitions(
         partition += usize::from(cursor == 0);
     }
     let done = partition > usize::from(*range.end());
-    if done { 0 } else { (partition as u64) << 32 | cursor }
+    if done { 0 } else { mark | (partition as u64) << 32 | cursor }
 }
 
 /// RANDOMKEY

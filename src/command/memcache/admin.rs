@@ -8,6 +8,7 @@ use crate::config::{Caller, id};
 use crate::engine::admit::permission;
 use crate::engine::context::RequestContext;
 use crate::engine::keys::{Keys, Routed};
+use crate::engine::place::is_misrouted;
 use crate::engine::settle;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PARTITIONS;
@@ -179,6 +180,11 @@ pub(super) fn flush_ms(delay: i64, now_ms: i64) -> Option<i64> {
 
 /// `flush_all [delay]`. In a cluster, each node deletes the items of its own partitions.
 pub(super) fn flush_all(context: &mut RequestContext, delay: i64) {
+    if context.client.peer().is_some_and(|peer| peer.cover.is_some())
+        && is_misrouted(context.state, context.client)
+    {
+        return context.client.refuse();
+    }
     context.stats.memcache.add(Count::CmdFlush);
     let (now_ms, db) = (context.clock.unix_ms, context.client.db);
     let at_ms = flush_ms(delay, now_ms);
@@ -189,7 +195,7 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64) {
             keys.cover(cover, context.client.known());
         }
         flush(&mut keys);
-        if keys.is_uncovered() {
+        if keys.is_uncovered() || is_misrouted(context.state, context.client) {
             context.client.refuse();
         }
         settle::unlock(context, &mut keys);

@@ -186,5 +186,5 @@ fn push(context: &mut RequestContext, parts: Parts, merge: Merge) {
     let (mark, db) = (context.out.mark(), context.client.db);
     context.client.pipeline.is_owed |= owes(&context.state.cluster, &parts);
     let caller = Requester { client: context.client.shared.id, ..Requester::default() };
-    context.client.pipeline.forwarded.push(Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller));
+    context.client.pipeline.push(Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller));
 }

@@ -2,7 +2,7 @@
 
 use super::shared_settings;
 use crate::cluster::capacity::Capacity;
-use crate::command::cache::must_be_empty;
+use crate::command::cache::concerned;
 use crate::config::Config;
 use crate::config::cache::{Caches, is_setting};
 use crate::config::table::Id;
@@ -225,11 +225,11 @@ const OF_SET: Inspect = Inspect {
     },
     redefinition: Some(Redefinition {
         applies: |args| moving_directive(args).is_some(),
-        must_be_empty: |state, args| {
+        concerned: |state, args| {
             let given =
                 given_value(args, id::CACHE).map(|value| Caches::parse(&String::from_utf8_lossy(value)));
             let after = given.unwrap_or_else(|| Ok(state.config.named_caches())).ok()?;
-            must_be_empty(state, &after, given_value(args, id::SHARDED))
+            concerned(state, &after, given_value(args, id::SHARDED))
         },
         refusal: |args, why| {
             let argument = moving_directive(args).unwrap_or(id::CACHE).name().into();

@@ -102,7 +102,22 @@ pub(super) const CLUSTER: Group = Group {
             "yes",
             "Whether the keys of a database are spread over all nodes. With no, one node serves them all, as a \
              single Redis would, and others keep copies: the choice for job queues. Exceptions for single databases \
-             may follow: yes 1 no. It changes only for databases that are empty.",
+             may follow: yes 1 no. When it changes, the keys move.",
+        )
+        .shared(),
+        row(
+            "region-auto",
+            BOOL,
+            "yes",
+            "Whether the cluster keeps the keys with a prefix on one node once transactions and scripts keep using them \
+             together, as those of job queues do: see CLUSTER REGION.",
+        )
+        .shared(),
+        row(
+            "region-max-size",
+            BYTES,
+            "0",
+            "Bytes beyond which such a region is dissolved. 0 means a sixteenth of the smallest node's memory, at most 64mb.",
         )
         .shared(),
         row("cluster-enabled", BOOL, "no", "Be a member of a cluster.").immutable().inert(),

@@ -60,7 +60,7 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
     let written = || {
         let (keyspace, mut written) = (&state.keyspace, PartitionSet::default());
         for (command, args) in all() {
-            written.extend(&reach(keyspace.sharding(), client.db, keyspace.databases(), command, args));
+            written.extend(&reach(&keyspace.sharding(), client.db, keyspace.databases(), command, args));
         }
         let selects = all().any(|(command, _)| command.is(Fact::Selects));
         if selects || written.is_empty() { PartitionSet::ALL } else { written }
@@ -119,7 +119,7 @@ fn failure(state: &State) -> Option<CmdError> {
 /// Takes a step in saving the keys that a command names; returns whether there is more to do. The command itself would do
 /// it all at once, which keeps others waiting if a key is a large collection.
 pub(crate) fn saves_large_value(state: &State, db: usize, command: &Command, args: Args) -> bool {
-    let Needs::Keys(keys) = needs(state.keyspace.sharding(), db, command, args, None) else { return false };
+    let Needs::Keys(keys) = needs(&state.keyspace.sharding(), db, command, args, None) else { return false };
     keys.iter().any(|key| saves_key(state, key.partition, db, key.hash))
 }
 

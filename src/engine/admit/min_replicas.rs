@@ -25,7 +25,7 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
 #[inline]
 pub fn lacks_copies(state: &State, db: usize, command: &Command, args: Args) -> bool {
     wants_copies(state)
-        && match crate::engine::table::needs::needs(state.keyspace.sharding(), db, command, args, None) {
+        && match crate::engine::table::needs::needs(&state.keyspace.sharding(), db, command, args, None) {
             Needs::Keys(routed) => have_few_copies(state, routed.iter().map(|key| key.partition)),
             Needs::All | Needs::Nothing => have_few_copies(state, 0..=u8::MAX),
         }

@@ -24,6 +24,10 @@ pub struct Peer {
     /// The version of the map under which the request was sent. One that arrives late may be meant for an earlier time in
     /// which this node served its keys.
     pub known: u64,
+    /// The version of the table of regions under which it was placed; `None` if it is placed here.
+    pub(crate) regions: Option<u64>,
+    /// Set with `refused` if that table is not this node's, and no earlier attempt has run.
+    pub(crate) is_misrouted: bool,
     /// Which request it is, if its partition keeps a record of it.
     pub attempt: Attempt,
     /// For a request on the whole keyspace: the partitions it covers.
@@ -40,6 +44,8 @@ impl Default for Peer {
     fn default() -> Peer {
         Peer {
             known: u64::MAX,
+            regions: None,
+            is_misrouted: false,
             attempt: Attempt::default(),
             cover: None,
             refused: false,

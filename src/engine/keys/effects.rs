@@ -31,7 +31,7 @@ impl<'a> Keys<'a> {
         if self.has_changed() {
             let sees_all = self.sees_more_than_replicas();
             let sharding = self.state.keyspace.sharding();
-            let partition = replay::replayed_in(sharding, self.db, command, args).filter(|_| !sees_all);
+            let partition = replay::replayed_in(&sharding, self.db, command, args).filter(|_| !sees_all);
             // Replicas may lack one of the databases of MOVE and COPY.
             let is_known = command.databases == Databases::None || self.state.caches.unreplicated() == 0;
             let replayed = partition.filter(|_| is_known).map(|number| (number, command));

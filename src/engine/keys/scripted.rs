@@ -3,6 +3,7 @@
 
 use super::{Keys, Located};
 use crate::state::keyspace::Guard;
+use crate::state::keyspace::Keyspace;
 use crate::state::keyspace::partition::Partition;
 use crate::store::hasher::hash;
 
@@ -13,17 +14,17 @@ impl<'a> Keys<'a> {
         (self.grows, self.known) = (true, known);
     }
 
-    /// Makes `key` the only routed one, if its partition is held and all databases are sharded; returns whether it did.
+    /// Makes `key` the only routed one, if its partition is held; returns whether it did.
     #[inline]
     pub(crate) fn route_only(&mut self, key: &[u8]) -> bool {
         self.forget_routed();
-        let mut key = Located::new(key);
-        let Some(at) = self.index_of(key.partition).filter(|_| self.state.keyspace.sharding().is_default())
-        else {
-            return false;
-        };
-        (key.held_at, self.at) = (at as u8, 0);
-        self.routed.push(key);
+        let mut located = Located::new(key);
+        if !Keyspace::is_by_slot(self.state.keyspace.sharding_stamp()) {
+            located.partition = self.state.keyspace.sharding().correct(self.db, key, located.partition);
+        }
+        let Some(at) = self.index_of(located.partition) else { return false };
+        (located.held_at, self.at) = (at as u8, 0);
+        self.routed.push(located);
         true
     }
 

@@ -8,7 +8,7 @@ use crate::engine::client::Client;
 use crate::engine::table::command::{Command, Merge, flag};
 use crate::engine::table::facts::Fact;
 use crate::state::acl::User;
-use crate::state::keyspace::partition::PartitionSet;
+use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::pubsub::tracking::Tracker;
 use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto};
 use smallvec::SmallVec;
@@ -62,6 +62,8 @@ pub struct Pipeline {
     /// The version of the map before the first of them was routed. Requests that are routed by different maps may take
     /// different ways to one key.
     pub(crate) routed_under: u64,
+    /// The same for the sharding.
+    pub(crate) sharding: Sharding,
     /// In which order they are sent.
     pub(crate) waves: Waves,
     /// Whether one of them has a part for this node. Further requests must wait until that has run.
@@ -76,8 +78,17 @@ pub struct Pipeline {
 
 impl Default for Pipeline {
     fn default() -> Pipeline {
-        let (forwarded, routed_under, waves, is_owed, is_barred, proxied) = Default::default();
-        Pipeline { forwarded, routed_under, waves, is_owed, is_barred, proxied, answer_bytes: 1 << 20 }
+        let (forwarded, routed_under, sharding, waves, is_owed, is_barred, proxied) = Default::default();
+        Pipeline {
+            forwarded,
+            routed_under,
+            sharding,
+            waves,
+            is_owed,
+            is_barred,
+            proxied,
+            answer_bytes: 1 << 20,
+        }
     }
 }
 
@@ -87,6 +98,16 @@ impl Pipeline {
     pub(crate) fn take(&mut self) -> Vec<Forwarded> {
         (self.is_owed, self.waves) = Default::default();
         std::mem::take(&mut self.forwarded)
+    }
+
+    /// Adds a request that has just been placed.
+    #[inline]
+    pub(crate) fn push(&mut self, request: Forwarded) -> &mut Forwarded {
+        let request = self.forwarded.push_mut(request);
+        if !self.sharding.is_first() {
+            request.sharding = self.sharding.clone();
+        }
+        request
     }
 
     /// Whether the answers to so many `requests` are likely to take all the memory that they may.
@@ -117,6 +138,8 @@ pub struct Forwarded {
     pub(crate) untried: Option<u64>,
     /// Instead of parts: a request that runs here on keys that several nodes serve.
     pub distributed: Option<Box<Distributed>>,
+    /// The sharding by which its parts have their targets, or an earlier one. Once that is outdated, they are not sent.
+    pub(crate) sharding: Sharding,
     /// The client it is sent for.
     pub caller: Requester,
 }
@@ -143,6 +166,7 @@ impl Forwarded {
             wave: 0,
             untried: None,
             distributed: None,
+            sharding: Sharding::default(),
             caller,
         }
     }

@@ -188,7 +188,7 @@ impl Scanned {
         let has_enough = self.keys.len() >= scan::count(args) || self.steps >= SCAN_STEPS;
         let cursor = scan::cursor(&self.cursor).ok().filter(|cursor| *cursor != 0 && !has_enough)?;
         let next = [&args[0], &self.cursor].into_iter().chain(args.from(2)).collect();
-        Some((u8::try_from(cursor >> 32).ok()?, next))
+        Some((scan::partition_at(cursor)?, next))
     }
 
     /// The reply.

@@ -26,20 +26,22 @@ pub(in crate::engine) fn is_redirected(state: &State, client: &Client) -> bool {
 /// are on.
 pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<CmdError> {
     // Clients know only of slots.
-    let is_unsharded = context.state.keyspace.sharding().home(context.client.present_db()).is_some();
+    let (sharding, db) = (context.state.keyspace.sharding(), context.client.present_db());
+    let is_unsharded = sharding.home(db).is_some();
     // At the other node's own port, the client of a cache's port would be in another database.
     if !is_redirected(context.state, context.client) || is_unsharded || context.client.first_db() != 0 {
         return None;
     }
-    let (mut first, mut partitions) = (None, Vec::new());
+    let (mut first, mut partitions, mut is_displaced) = (None, Vec::new(), false);
     for spec in command.keys {
         spec.visit(args, &mut |at| {
             first.get_or_insert(at);
-            partitions.push(partition_of(&args[at]));
+            let by_slot = *partitions.push_mut(partition_of(&args[at]));
+            is_displaced |= sharding.correct(db, &args[at], by_slot) != by_slot;
         });
     }
     let cluster = &context.state.cluster;
-    let (first, map, lost) = (first?, cluster.map(), cluster.lost());
+    let (first, map, lost) = (first.filter(|_| !is_displaced)?, cluster.map(), cluster.lost());
     let to_ask = |partition: u8| to_ask(&map.partitions[usize::from(partition)], &lost).first().copied();
     let node = to_ask(*partitions.first()?)?;
     let is_elsewhere = node != cluster.me() && map.serves(node);

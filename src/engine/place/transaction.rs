@@ -4,7 +4,8 @@ use super::distributed::{Distributed, runs_script};
 use super::forwarded::{Form, Part, Target};
 use super::waves::{self, Turn};
 use super::{
-    is_held_for_long, is_late, is_recorded, is_staged, note_written, push, push_distributed, wanders,
+    count_for_regions, is_held_for_long, is_late, is_misrouted, is_recorded, is_staged, note_written, push,
+    push_distributed, wanders,
 };
 use crate::engine::client::Multi;
 use crate::engine::context::{Flow, RequestContext};
@@ -37,11 +38,11 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     // A script that strays makes the transaction run again, and a command without keys cannot be undone.
     let wanders = wandering.contains(&Some(true))
         || !wandering.is_empty() && queued().any(|(row, _)| is_keyless(row.command))
-        || !is_peer && queued().any(|(row, args)| moves_keys(state.keyspace.sharding(), row.command, args));
+        || !is_peer && queued().any(|(row, args)| moves_keys(&state.keyspace.sharding(), row.command, args));
     if held.is_empty() && !wanders {
-        return context.client.would_overtake(&state.cluster).then_some(Flow::Contended);
+        return context.client.would_overtake(state).then_some(Flow::Contended);
     }
-    if held.iter().any(|(_, partition)| is_late(context.client, partition)) {
+    if is_misrouted(state, context.client) || held.iter().any(|(_, own)| is_late(context.client, own)) {
         context.client.refuse();
         return Some(Flow::Next);
     }
@@ -70,11 +71,12 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         // A distributed transaction takes its turn among the others.
         Route::Reserved if stays => return Some(Flow::Reserved),
         Route::Here if stays && !stages => {
-            return context.client.would_overtake(&state.cluster).then_some(Flow::Contended);
+            queued().for_each(|(row, args)| count_for_regions(context, row.command, args, held));
+            return context.client.would_overtake(state).then_some(Flow::Contended);
         }
         _ if context.client.is_peer() => context.client.refuse(),
         _ if !watches && queued().all(|(row, _)| is_keyless(row.command)) => {
-            return context.client.would_overtake(&state.cluster).then_some(Flow::Contended);
+            return context.client.would_overtake(state).then_some(Flow::Contended);
         }
         Route::Here | Route::At(_) | Route::Nowhere
             if sent && (route != Route::Nowhere || held.len() == 1) =>

@@ -101,6 +101,10 @@ pub(super) fn turn(context: &mut RequestContext, row: &Row, args: Args, held: &H
     if client.pipeline.waves.0.is_none() && !is_signal {
         return Turn::Now;
     }
+    // The waves are by partition.
+    if !context.state.keyspace.is_sharded_as(&client.pipeline.sharding) {
+        return Turn::Afterwards;
+    }
     let is_redirected = redirect::is_redirected(context.state, client);
     let order = client.pipeline.waves.0.get_or_insert_default();
     if let Some((called, node)) =

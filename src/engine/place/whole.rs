@@ -48,7 +48,7 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
         (!is_here).then(|| (smallvec![part(Target::Partition(partition))], Merge::Only))
     };
     let (keyspace, db) = (&context.state.keyspace, context.client.db);
-    let reached = || reach(keyspace.sharding(), db, keyspace.databases(), command, args);
+    let reached = || reach(&keyspace.sharding(), db, keyspace.databases(), command, args);
     let in_partitions = |merge| {
         // Every node has clients that cache keys, and must hear of a write.
         let partitions = Some(reached()).filter(|reached| !command.may_change() && !reached.is_empty());
@@ -79,11 +79,11 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
             // The partition is the cursor's, or the first later one that may contain matching keys. An
             // invalid cursor is refused here.
             let cursor = crate::engine::scan::cursor(args.get(1)?).ok()?;
-            let partition = u8::try_from(cursor >> 32).ok()?.max(reached().iter().next()?);
+            let partition = crate::engine::scan::partition_at(cursor)?.max(reached().iter().next()?);
             let merge = Merge::Scan(crate::engine::scan::count(args));
             Some((smallvec![part(Target::Partition(partition))], merge))
         }
-        Spread::Slot => in_partition(partition_of_slot(keyspace.sharding(), args)?),
+        Spread::Slot => in_partition(partition_of_slot(&keyspace.sharding(), args)?),
         Spread::Subcommand => match (command.inspect.reach)(context.state, context.client, args) {
             Reach::Node => None,
             Reach::Key(key) => in_partition(keyspace.partition_of(db, key)),

@@ -279,11 +279,13 @@ fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>, now_ms: i64) -> b
 fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
     let row = table::by_number(waiter.row);
     let args = waiter.request.as_args();
-    let mut needs = needs::needs(context.state.keyspace.sharding(), waiter.db, row.command, args, None);
-    let mut held = loop {
-        match run::enter(context.state, &mut needs) {
-            Some(held) => break held,
-            None => std::thread::yield_now(),
+    let (mut held, is_first) = loop {
+        let sharding = context.state.keyspace.sharding();
+        match run::enter(context.state, &mut needs::needs(&sharding, waiter.db, row.command, args, None)) {
+            Some(held) if context.state.keyspace.is_sharded_as(&sharding) => {
+                break (held, sharding.is_first());
+            }
+            _ => std::thread::yield_now(),
         }
     };
     // A partition that was handed over must no longer be changed here. And nobody would get what a request takes that has
@@ -291,7 +293,13 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
     let is_late = |own: &Replication| own.completions.is_late(waiter.attempt);
     let may_run =
         |partition: &Partition| partition.is_led() && !partition.replication.as_deref().is_some_and(is_late);
-    if !held.iter().all(|(_, partition)| may_run(partition)) {
+    // A region may have taken its key, and the waiter out of its queue, since it was chosen.
+    let is_queued = |key: &[u8]| {
+        held.iter().any(|(_, own)| own.waiters(waiter.db, key).any(|it| Arc::ptr_eq(it, waiter)))
+    };
+    if !held.iter().all(|(_, partition)| may_run(partition))
+        || !is_first && !waiter.keys.iter().all(|key| is_queued(key))
+    {
         waiter.wait_on();
         waiter.send_on();
         return Vec::new();

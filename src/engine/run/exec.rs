@@ -43,7 +43,7 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
     let mut partitions: SmallVec<[u8; 8]> = SmallVec::new();
     let (sharding, mut db, mut all) = (context.state.keyspace.sharding(), context.client.db, false);
     for (row, args) in &multi.queue {
-        match needs(sharding, db, row.command, args.as_args(), None) {
+        match needs(&sharding, db, row.command, args.as_args(), None) {
             Needs::Nothing => all |= table::is_whole(row.command),
             Needs::Keys(routed) => partitions.extend(routed.iter().map(|key| key.partition)),
             Needs::All => all = true,
@@ -65,7 +65,7 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
         context.state.keyspace.try_enter_all(partitions.iter().copied())
     };
     let is_free = |held: &Held| !scripted || held.iter().all(|(_, partition)| !partition.is_paused);
-    let Some(held) = held.filter(|held| context.state.keyspace.sharding() == sharding && is_free(held))
+    let Some(held) = held.filter(|held| context.state.keyspace.is_sharded_as(&sharding) && is_free(held))
     else {
         return Flow::Contended;
     };

@@ -282,7 +282,7 @@ impl Run<'_, '_, '_> {
             Some(key) if row.only_key > 0 && keys.route_only(key) => return true,
             _ => keys.forget_routed(),
         }
-        let needed = reach(keyspace.sharding(), self.cx.client.db, keyspace.databases(), row.command, args);
+        let needed = reach(&keyspace.sharding(), self.cx.client.db, keyspace.databases(), row.command, args);
         needed.iter().all(|partition| {
             self.cx.keys.holds(partition) || !self.cx.keys.is_tentative() && self.await_partition(partition)
         })

@@ -30,6 +30,8 @@ const UNFINISHED: &[u8] = b"*1\r\n";
 /// How far a request has come.
 #[derive(Default)]
 pub(crate) struct Progress {
+    /// The version of the table of regions that the position is for.
+    regions: u64,
     /// The partition at which it goes on, and the cursor there.
     partition: u8,
     cursor: u64,
@@ -100,15 +102,19 @@ fn slice(context: &mut RequestContext, selection: &Selection, progress: &mut Pro
     if progress.waits.is_pending() && state.cluster.has_lease() {
         return End::Paused(Flow::Contended);
     }
-    let (first, mut budget) = (progress.partition, SLICE);
-    let partitions = state.keyspace.sharding().partitions(context.client.db);
+    let sharding = state.keyspace.sharding();
+    if std::mem::replace(&mut progress.regions, sharding.version) != sharding.version {
+        (progress.partition, progress.cursor) = (0, 0);
+    }
+    let (first, mut budget, partitions) = (progress.partition, SLICE, sharding.partitions(context.client.db));
     for number in partitions.filter(|number| *number >= first && cover.contains(*number)) {
         if std::mem::replace(&mut progress.partition, number) != number {
             progress.cursor = 0;
         }
         let entered = state.keyspace.try_enter(number).filter(|partition| budget > 0 && !partition.is_paused);
         let Some(partition) = entered else { return End::Paused(Flow::Contended) };
-        let is_late = partition.is_newer_than(context.client.known());
+        let is_late =
+            partition.is_newer_than(context.client.known()) || place::is_misrouted(state, context.client);
         let held = Held::from_buf([(number, partition)]);
         match if state.cluster.is_on() { state.cluster.route(&held) } else { Route::Here } {
             Route::Here if !is_late => {}
@@ -128,5 +134,5 @@ fn slice(context: &mut RequestContext, selection: &Selection, progress: &mut Pro
             return End::Paused(Flow::Contended);
         }
     }
-    End::Done
+    if place::is_misrouted(state, context.client) { End::Unserved } else { End::Done }
 }

@@ -106,7 +106,7 @@ impl Before {
     pub(crate) fn command(context: &mut RequestContext, args: Args) -> Before {
         let is_exec = context.client.multi.is_some() && is_exec(context, args);
         Before {
-            transaction: is_exec.then(|| Transaction::of(context.state.keyspace.sharding(), context.client)),
+            transaction: is_exec.then(|| Transaction::of(&context.state.keyspace.sharding(), context.client)),
             ..Before::new(context)
         }
     }
@@ -138,7 +138,7 @@ impl Before {
         if !only_reads(command) && (!is_script || self.has_changed(context)) {
             let sharding = context.state.keyspace.sharding();
             return self.changed(context, is_silent, false, |all| {
-                footprint::of_request(sharding, command, args, all)
+                footprint::of_request(&sharding, command, args, all)
             });
         }
         // The replies to WATCH and the like say nothing about the data.
@@ -249,7 +249,7 @@ fn is_exec(context: &RequestContext, args: Args) -> bool {
 
 impl Transaction {
     #[cold]
-    fn of(sharding: Sharding, client: &Client) -> Box<Transaction> {
+    fn of(sharding: &Sharding, client: &Client) -> Box<Transaction> {
         let queue = || client.multi.iter().flat_map(|multi| &multi.queue);
         let commands = || queue().map(|(row, _)| row.command);
         let mut transaction = Transaction {
@@ -353,7 +353,8 @@ impl Unconfirmed {
             let request = start..this.requests.len();
             Did::Read { request, form: Form::Single, db: waiter.db, proto: waiter.proto, caller }
         } else {
-            let footprints = this.touch(|all| footprint::of_request(Sharding::default(), command, args, all));
+            let footprints =
+                this.touch(|all| footprint::of_request(&Sharding::default(), command, args, all));
             Did::Change { footprints, is_silent: reply.is_empty() }
         };
         this.entries.push(Entry { reply, forwarded, is_partial: false, did });
@@ -416,11 +417,17 @@ impl Later<'_> {
                 Revised::Reply(out.take_bytes().into())
             }
             Did::Read { request, form, db, proto, caller } => {
-                let Some(part) = part(self.state, db, form, &requests[request]) else { return unknown };
+                let sharding = self.state.keyspace.sharding();
+                let Some(part) = part(self.state, &sharding, db, form, &requests[request]) else {
+                    return unknown;
+                };
                 let merge = if entry.is_partial { Merge::MoreItems } else { Merge::Only };
                 let (mark, parts) = (Mark::default(), smallvec![part]);
-                let again =
-                    Forwarded { is_counted: false, ..Forwarded::new(mark, db, proto, parts, merge, caller) };
+                let again = Forwarded {
+                    is_counted: false,
+                    sharding,
+                    ..Forwarded::new(mark, db, proto, parts, merge, caller)
+                };
                 if self.are_in_the_way(&again) { unknown } else { Revised::Again(Box::new(again)) }
             }
         }
@@ -461,10 +468,11 @@ impl Later<'_> {
 }
 
 /// The part that has another node answer the request in `bytes`, which is in database `db`.
-fn part(state: &State, db: usize, form: Form, bytes: &[u8]) -> Option<Part> {
+fn part(state: &State, sharding: &Sharding, db: usize, form: Form, bytes: &[u8]) -> Option<Part> {
     let part = part_by_slot(state, form, bytes)?;
-    let home = state.keyspace.sharding().home(db).filter(|_| matches!(part.target, Target::Partition(_)));
-    Some(Part { target: home.map_or(part.target, Target::Partition), ..part })
+    let is_displaced = sharding.has_regions(db) && matches!(part.target, Target::Partition(_));
+    let first = is_displaced.then(|| footprint::reach_of(state, sharding, db, &part).iter().next()).flatten();
+    Some(Part { target: first.map_or(part.target, Target::Partition), ..part })
 }
 
 /// [`part`] in a sharded database.
@@ -479,7 +487,7 @@ fn part_by_slot(state: &State, form: Form, mut bytes: &[u8]) -> Option<Part> {
         let consumed = parser.parse(bytes, &limits).ok()??.consumed;
         let args = parser.args(bytes);
         let command = table::find(args).ok()?.command;
-        footprint::of_request(Sharding::default(), command, args, &mut footprints);
+        footprint::of_request(&Sharding::default(), command, args, &mut footprints);
         commands.push(command);
         requests.push(args.into());
         bytes = &bytes[consumed..];

@@ -5,6 +5,7 @@
 
 use super::command::{Command, flag};
 use super::facts::Fact;
+use super::needs::reach;
 use crate::engine::keys::Located;
 use crate::engine::place::forwarded::{Form, Part, Target};
 use crate::engine::{memcache, table};
@@ -33,7 +34,7 @@ impl Footprint {
 }
 
 /// Appends the footprints of a request that one node runs.
-pub(crate) fn of_request(sharding: Sharding, command: &Command, args: Args, all: &mut Vec<Footprint>) {
+pub(crate) fn of_request(sharding: &Sharding, command: &Command, args: Args, all: &mut Vec<Footprint>) {
     // A script may use keys that it does not declare: all of their partitions, which may be whole databases.
     let is_script = command.flags.has(flag::SCRIPT);
     if is_script && !sharding.is_default()
@@ -54,14 +55,15 @@ pub(crate) fn of_part(state: &State, part: &Part, all: &mut Vec<Footprint>) {
         if part.form == Form::Memcached {
             memcache::footprints_of_bytes(state, &args[0], all);
         } else if let Ok(row) = table::find(args) {
-            of_request(state.keyspace.sharding(), row.command, args, all);
+            of_request(&state.keyspace.sharding(), row.command, args, all);
         }
     }
 }
 
 /// The partitions that a part may use, in database `db`.
 pub(crate) fn partitions_of(state: &State, db: usize, part: &Part) -> PartitionSet {
-    let home = state.keyspace.sharding().home(db);
+    let sharding = state.keyspace.sharding();
+    let home = sharding.home(db);
     let has_one_key = part.form == Form::Single && part.requests[0].as_args().len() <= 2;
     match part.target {
         Target::Partition(only)
@@ -69,6 +71,7 @@ pub(crate) fn partitions_of(state: &State, db: usize, part: &Part) -> PartitionS
         {
             PartitionSet::from_iter([only])
         }
+        Target::Partition(_) if sharding.has_regions(db) => reach_of(state, &sharding, db, part),
         Target::Partition(_) => {
             let (mut all, mut footprints) = (Footprints::default(), Vec::new());
             of_part(state, part, &mut footprints);
@@ -78,6 +81,19 @@ pub(crate) fn partitions_of(state: &State, db: usize, part: &Part) -> PartitionS
         Target::Partitions(partitions) => partitions,
         Target::Node(_) => PartitionSet::default(),
     }
+}
+
+/// The partitions of the keys that a part names in database `db`, under `sharding`.
+pub(crate) fn reach_of(state: &State, sharding: &Sharding, db: usize, part: &Part) -> PartitionSet {
+    let mut all = PartitionSet::default();
+    for args in part.requests.iter().map(|args| args.as_args()) {
+        if part.form == Form::Memcached {
+            memcache::each_key(state, &args[0], |key| all.insert(sharding.partition_of(db, key)));
+        } else if let Ok(row) = table::find(args) {
+            all.extend(&reach(sharding, db, state.keyspace.databases(), row.command, args));
+        }
+    }
+    all
 }
 
 /// Whether a command changes no data, whatever its arguments are.
@@ -151,7 +167,7 @@ mod tests {
     fn of(line: &str) -> Vec<Footprint> {
         let (args, mut all): (OwnedArgs, _) = (line.split(' ').collect(), Vec::new());
         of_request(
-            Sharding::default(),
+            &Sharding::default(),
             table::find(args.as_args()).expect("a command").command,
             args.as_args(),
             &mut all,

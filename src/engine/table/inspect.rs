@@ -53,11 +53,19 @@ pub(crate) struct Inspect {
 pub(crate) struct Redefinition {
     /// Whether a request does.
     pub(crate) applies: fn(Args) -> bool,
-    /// The databases whose keys would lie elsewhere afterwards, so that they must have none. `None` if the request is
-    /// invalid, or changes nothing.
-    pub(crate) must_be_empty: fn(&State, Args) -> Option<Vec<usize>>,
+    /// The databases whose keys it concerns; `None` if the request is invalid, or changes nothing.
+    pub(crate) concerned: fn(&State, Args) -> Option<Concerned>,
     /// The error for a request that the cluster cannot carry out, for a reason.
     pub(crate) refusal: fn(Args, &str) -> CmdError,
+}
+
+/// The databases whose keys a change of the sharding or of the caches concerns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Concerned {
+    /// Those that become unsharded, or sharded.
+    pub(crate) resharded: Vec<usize>,
+    /// Those that get replicas, or lose them. They must have no keys.
+    pub(crate) switched: Vec<usize>,
 }
 
 impl Inspect {

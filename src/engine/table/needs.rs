@@ -45,7 +45,7 @@ pub(crate) fn located(key: &[u8], known: Option<Located>) -> Located {
 /// anything.
 #[inline]
 pub(crate) fn needs(
-    sharding: Sharding,
+    sharding: &Sharding,
     db: usize,
     command: &Command,
     args: Args,
@@ -84,12 +84,24 @@ pub(in crate::engine) fn needs_by_slot(command: &Command, args: Args, known: Opt
     }
 }
 
-/// Corrects what a command `needs` for the databases that are not sharded.
-fn with_homes(needs: Needs, sharding: Sharding, db: usize, command: &Command, args: Args) -> Needs {
+/// Corrects what a command `needs` for the keys that belong to regions.
+fn with_homes(needs: Needs, sharding: &Sharding, db: usize, command: &Command, args: Args) -> Needs {
     let only = |partition: u8| Located::of_partition(partition);
     let mut routed = match (needs, sharding.home(db)) {
         (Needs::Keys(mut routed), Some(home)) => {
             routed.iter_mut().for_each(|key| key.partition = home);
+            routed
+        }
+        (Needs::Keys(mut routed), None) if sharding.has_regions(db) => {
+            // They were located in this order.
+            let mut located = routed.iter_mut();
+            for spec in command.keys {
+                spec.visit(args, &mut |at| {
+                    if let (Some(key), Some(located)) = (args.get(at), located.next()) {
+                        located.partition = sharding.correct(db, key, located.partition);
+                    }
+                });
+            }
             routed
         }
         (Needs::Keys(routed), None) => routed,
@@ -132,7 +144,7 @@ pub(crate) fn is_keyless(command: &Command) -> bool {
 
 /// All partitions that a request may use in database `db`, of `databases`; for a script, those of its declared keys.
 pub(crate) fn reach(
-    sharding: Sharding,
+    sharding: &Sharding,
     db: usize,
     databases: usize,
     command: &Command,
@@ -159,21 +171,21 @@ pub(crate) fn reach(
 }
 
 /// The partition with the keys of database 0 in the slot that a request names; `None` if that is no slot.
-pub(in crate::engine) fn partition_of_slot(sharding: Sharding, args: Args) -> Option<u8> {
+pub(in crate::engine) fn partition_of_slot(sharding: &Sharding, args: Args) -> Option<u8> {
     let slot: u16 = std::str::from_utf8(args.get(2)?).ok()?.parse().ok().filter(|slot| *slot < SLOTS)?;
     Some(sharding.home(0).unwrap_or((slot / SLOTS_PER_PARTITION) as u8))
 }
 
 /// The partitions that may contain keys of database `db` that match `pattern`.
-pub(crate) fn partitions(sharding: Sharding, db: usize, pattern: Option<&[u8]>) -> RangeInclusive<u8> {
+pub(crate) fn partitions(sharding: &Sharding, db: usize, pattern: Option<&[u8]>) -> RangeInclusive<u8> {
     match pattern.and_then(slot_bytes) {
-        Some(pinned) if sharding.home(db).is_none() => partition_of(pinned)..=partition_of(pinned),
+        Some(pinned) if !sharding.has_regions(db) => partition_of(pinned)..=partition_of(pinned),
         _ => sharding.partitions(db),
     }
 }
 
 /// Whether a request swaps two databases whose keys lie in different partitions.
-pub(crate) fn moves_keys(sharding: Sharding, command: &Command, args: Args) -> bool {
-    let homes = |named: &[(usize, usize)]| named.iter().map(|(_, db)| sharding.home(*db)).collect::<Vec<_>>();
-    command.is(Fact::Swaps) && matches!(*homes(&command.named_databases(args, usize::MAX)), [a, b] if a != b)
+pub(crate) fn moves_keys(sharding: &Sharding, command: &Command, args: Args) -> bool {
+    command.is(Fact::Swaps)
+        && matches!(*command.named_databases(args, usize::MAX), [(_, one), (_, other)] if sharding.differs(one, other))
 }

@@ -19,16 +19,16 @@ pub(super) struct Share {
     /// The databases of the caches without replicas, and the partitions from which their keys are taken. Only one of
     /// several equal copies has these.
     unreplicated: (u64, PartitionSet),
-    /// The databases whose sharding has changed since the file was made, for which they had to be empty.
+    /// The databases whose sharding has changed since the file was made. They were empty then, or a later file has their keys.
     emptied: u64,
     /// Whether its caches, `sharded` and libraries are taken.
     pub(super) has_settings: bool,
 }
 
 impl Share {
-    /// Whether `key` of database `db` is taken.
-    pub(super) fn has(&self, db: usize, key: &[u8]) -> bool {
-        self.has_partition(db, self.file.sharding.partition_of(db, key))
+    /// Whether `key` of database `db` is taken, which a region may have `displaced` to a partition.
+    pub(super) fn has(&self, db: usize, key: &[u8], displaced: Option<u8>) -> bool {
+        self.has_partition(db, displaced.unwrap_or_else(|| self.file.sharding.partition_of(db, key)))
     }
 
     /// Whether no key is taken.

@@ -4,7 +4,7 @@ use crate::config::cache::Caches;
 use crate::config::id;
 use crate::import::spool;
 use crate::persistence::settings;
-use crate::state::keyspace::partition::{PARTITIONS, Sharding};
+use crate::state::keyspace::partition::{PARTITIONS, Unsharded};
 use crate::state::replication::restored::{self, Description};
 use crate::store::db::Tombstone;
 use crate::store::entry::Entry;
@@ -35,7 +35,7 @@ pub(super) struct Snapshot {
     /// Its copies, if it is the file of a member of a cluster.
     pub(super) member: Option<Description>,
     /// By which its keys belong to partitions.
-    pub(super) sharding: Sharding,
+    pub(super) sharding: Unsharded,
     /// The value of that directive.
     pub(super) sharded: Option<String>,
     pub(super) caches: Caches,
@@ -72,7 +72,7 @@ impl Snapshot {
             file,
             made_s: 0,
             member: None,
-            sharding: Sharding::default(),
+            sharding: Unsharded::default(),
             sharded: None,
             caches: Caches::default(),
             libraries: Vec::new(),
@@ -105,7 +105,7 @@ impl Snapshot {
                     self.longest = batch.undecoded().fold(self.longest, |most, (_, key)| most.max(key.len()));
                     for key in batch.decode(&limits) {
                         let key = key.map_err(|error| error.to_string())?;
-                        self.weigh(key.db, &key.entry);
+                        self.weigh(key.db, &key.entry, key.displaced);
                     }
                 }
             }
@@ -127,8 +127,8 @@ impl Snapshot {
                 (_, value) => self.sharded = Some(value),
             },
             tombstones::FIELD => {
-                for (db, key, until_ms) in tombstones::read(value)? {
-                    self.weigh(db, &Tombstone { until_ms, run: 0 }.entry(key));
+                for (db, key, until_ms, displaced) in tombstones::read(value)? {
+                    self.weigh(db, &Tombstone { until_ms, run: 0 }.entry(key), displaced);
                 }
             }
             _ => {}
@@ -136,8 +136,8 @@ impl Snapshot {
         Ok(())
     }
 
-    fn weigh(&mut self, db: usize, entry: &Entry) {
-        let partition = usize::from(self.sharding.partition_of(db, entry.key()));
+    fn weigh(&mut self, db: usize, entry: &Entry, displaced: Option<u8>) {
+        let partition = usize::from(displaced.unwrap_or_else(|| self.sharding.partition_of(db, entry.key())));
         // No node has so many databases, and a damaged file must not take memory for each.
         let db = db.min(u16::MAX.into());
         self.memory.entry(db).or_insert_with(|| vec![0; PARTITIONS])[partition] +=

@@ -150,14 +150,14 @@ fn read(
             Item::Keys(batch) => {
                 for (db, encoded) in batch.undecoded() {
                     let key = encoded.key().ok_or("it has changed since it was checked")?;
-                    if share.has(db, &key) {
+                    if share.has(db, &key, encoded.displaced()) {
                         packer.add(db, &key, &Parcel::Key(encoded))?;
                     }
                 }
             }
             Item::Aux { name, value } if name == tombstones::FIELD => {
-                for (db, key, until_ms) in tombstones::read(&value)? {
-                    if share.has(db, key) {
+                for (db, key, until_ms, displaced) in tombstones::read(&value)? {
+                    if share.has(db, key, displaced) {
                         packer.add(db, key, &Parcel::Tombstone { until_ms })?;
                     }
                 }

@@ -173,7 +173,7 @@ impl<'s> Runner<'s> {
         let mut input = BufReader::with_capacity(BUFFER_BYTES, file);
         let start = input.fill_buf().map_err(|error| failed(&error))?;
         if start.starts_with(b"REDIS") || start.starts_with(b"VALKEY") {
-            let source = Source { name, bytes, keeps_expired: true, replaces: false };
+            let source = Source { name, bytes, keeps_expired: true, replaces: false, ..Source::default() };
             load::read(self.state, &mut input, source, &mut |_, _| Ok(()))?;
         }
         let offset = input.stream_position().map_err(|error| failed(&error))?;
@@ -263,7 +263,7 @@ impl<'s> Runner<'s> {
             "function|load" => return function::load_saved(state, &args[args.len() - 1], true),
             _ => {}
         }
-        let mut needs = needs(state.keyspace.sharding(), self.client.db, row.command, args, None);
+        let mut needs = needs(&state.keyspace.sharding(), self.client.db, row.command, args, None);
         let (_claim, held) = loop {
             match state.scripts.try_claim().and_then(|claim| Some((claim, run::enter(state, &mut needs)?))) {
                 Some(entered) => break entered,

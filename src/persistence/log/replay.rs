@@ -8,17 +8,15 @@ use crate::engine::clock::Clock;
 use crate::engine::replay::Replayer;
 use crate::engine::table;
 use crate::persistence::settings;
+use crate::state::State;
 use crate::state::keyspace::Guard;
-use crate::state::keyspace::partition::Sharding;
+use crate::state::keyspace::partition::Unsharded;
 use crate::state::log::RECORD_HEAD;
 use crate::state::log::item::Item;
 use crate::state::replication::effect::Reader;
 use crate::state::replication::restored::{Description, Restored, Source};
 use crate::state::replication::{Replication, Role};
 use crate::state::stats::Stats;
-use crate::state::{State, unix_ms};
-use crate::store::hasher::hash;
-use crate::store::table::Keyed;
 use std::collections::BTreeMap;
 
 const SENSELESS: &str =
@@ -33,7 +31,7 @@ pub(crate) struct Replay<'s> {
     /// The latest values of the settings that have changed since the base.
     settings: BTreeMap<Setting, Option<Vec<u8>>>,
     /// How the keys are filed.
-    sharding: Sharding,
+    sharding: Unsharded,
 }
 
 impl<'s> Replay<'s> {
@@ -43,7 +41,13 @@ impl<'s> Replay<'s> {
             .keyspace
             .each(|_, partition| partition.replication = Some(Box::new(Replication::new(Role::None, 0))));
         let (replayer, stats) = (Replayer::new(state), Stats::new(0, table::len()));
-        Replay { state, replayer, stats, settings: BTreeMap::new(), sharding: state.keyspace.sharding() }
+        Replay {
+            state,
+            replayer,
+            stats,
+            settings: BTreeMap::new(),
+            sharding: state.keyspace.sharding().unsharded,
+        }
     }
 
     /// Takes what a snapshot, whose keys are loaded, says about its copies.
@@ -90,7 +94,12 @@ impl<'s> Replay<'s> {
             Item::Settings(bytes) => {
                 self.settings.extend(postcard::from_bytes::<Settings>(bytes).or(Err(SENSELESS))?)
             }
-            Item::Sharding(bits) => self.sharding = Sharding(bits),
+            Item::Sharding(bits) => self.sharding = Unsharded(bits),
+            Item::Refile(bits) => {
+                let dbs = Vec::from_iter(self.sharding.differences(Unsharded(bits), keyspace.databases()));
+                self.sharding = Unsharded(bits);
+                keyspace.refile(&dbs, self.sharding);
+            }
             Item::Synced(_) => {}
         }
         Ok(())
@@ -112,7 +121,8 @@ impl<'s> Replay<'s> {
     pub(crate) fn finish(self, source: Option<Source>) -> Result<bool, String> {
         let (state, now_ns) = (self.state, self.state.cluster.now_ns());
         self.apply_settings()?;
-        state.keyspace.set_sharding(Sharding(state.config.unsharded()))?;
+        let (unsharded, mut had_regions) = (Unsharded(state.config.unsharded()), false);
+        state.keyspace.begin_with(unsharded);
         for number in 0..=u8::MAX {
             let mut partition = state.keyspace.enter(number);
             partition.fall_back(&state.lazyfree);
@@ -129,10 +139,14 @@ impl<'s> Replay<'s> {
                 *own = Replication::alone();
                 // Only the cluster knew the outcome of a transaction that is prepared.
                 partition.with_ledger(std::mem::take);
+                had_regions |= std::mem::take(&mut partition.filing.has) != 0;
             }
         }
-        let changed = self.sharding.differences(state.keyspace.sharding(), state.keyspace.databases());
-        Ok(changed.filter(|_| source.is_none()).inspect(|db| refile(state, *db)).count() > 0)
+        let is_changed = |db: &usize| had_regions || self.sharding.home(*db) != unsharded.home(*db);
+        let dbs =
+            Vec::from_iter((0..state.keyspace.databases()).filter(|db| source.is_none() && is_changed(db)));
+        state.keyspace.refile(&dbs, unsharded);
+        Ok(!dbs.is_empty())
     }
 
     fn apply_settings(&self) -> Result<(), String> {
@@ -161,18 +175,6 @@ impl<'s> Replay<'s> {
 
 fn own<'p>(partition: &'p mut Guard<'_>) -> &'p mut Replication {
     partition.replication.as_deref_mut().expect("a replay gives every partition one")
-}
-
-/// Moves the keys of `db` to the partitions in which the present sharding looks for them.
-fn refile(state: &State, db: usize) {
-    let (mut tables, now_ms) = (Vec::new(), unix_ms());
-    state.keyspace.each(|_, partition| tables.push(std::mem::take(&mut partition.dbs[db])));
-    for mut table in tables {
-        let keys: Vec<Box<[u8]>> = table.iter().map(|entry| entry.key().into()).collect();
-        for entry in keys.iter().filter_map(|key| table.remove(hash(key), key)) {
-            state.keyspace.enter(state.keyspace.partition_of(db, entry.key())).dbs[db].insert(entry, now_ms);
-        }
-    }
 }
 
 /// For the simulation: starts a member with `appendfsync always` from the `records` that [`store`] has given it before.

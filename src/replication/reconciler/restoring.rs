@@ -15,7 +15,7 @@ use crate::cluster::saved::{Saved, Survey};
 use crate::cluster::{disks, returning};
 use crate::state::State;
 use crate::state::keyspace::lazyfree::Garbage;
-use crate::state::keyspace::partition::{Partition, PartitionSet};
+use crate::state::keyspace::partition::{Partition, PartitionSet, UNFILED};
 use crate::state::log::item::Item;
 use crate::state::replication::Replication;
 use crate::state::replication::restored::Source;
@@ -270,13 +270,21 @@ impl Reconciler {
     fn confirm(&mut self, state: &State, partition: &mut Partition, number: u8, map: &Metadata, now_ns: u64) {
         self.restoring.partitions.remove(&number);
         let Some(mut own) = partition.replication.take() else { return };
-        let filed_by = own.restored.take().map_or(state.keyspace.sharding(), |restored| restored.sharding);
+        let sharding = state.keyspace.sharding();
+        let filed_by = own.restored.take().map_or(sharding.unsharded, |restored| restored.sharding);
         if !own.is_whole {
             state.cluster.note_begun_empty();
             own.begin_anew(number, now_ns);
         }
-        // A database was empty when its sharding changed, so these keys were removed after the file was written.
-        for db in filed_by.differences(state.keyspace.sharding(), state.keyspace.databases()) {
+        // Keys may have moved when the sharding of a database changed, but only by steps of a region.
+        if filed_by != sharding.unsharded && sharding.version != 0 {
+            partition.file_under(UNFILED);
+            partition.write_filing(own.effects());
+            own.commit(number);
+        }
+        // Otherwise the database was empty then, so these keys were removed after the file was written.
+        let emptied = filed_by.differences(sharding.unsharded, state.keyspace.databases());
+        for db in emptied.filter(|_| sharding.version == 0) {
             state.lazyfree.add(Garbage::Tables(vec![std::mem::take(&mut partition.dbs[db])]));
             own.note_cleared(number, db);
         }

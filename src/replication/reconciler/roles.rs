@@ -294,5 +294,5 @@ impl Reconciler {
 
 /// Marks a partition in memory that has to be compared with the copies on disk.
 fn unconfirmed(state: &State) -> Restored {
-    Restored { source: Source::Snapshot, sharding: state.keyspace.sharding() }
+    Restored { source: Source::Snapshot, sharding: state.keyspace.sharding().unsharded }
 }

@@ -43,11 +43,11 @@ fn arguments<'p>(state: &State, payload: &'p [u8]) -> Vec<(u8, &'p [u8])> {
     let Some((header, mut rest)) = RequestHeader::read(payload) else { return Vec::new() };
     let (sharding, db) = (state.keyspace.sharding(), header.db as usize);
     if header.kind == Kind::Memcached {
-        return Vec::from_iter(staging::of_memcached(sharding, db, rest));
+        return Vec::from_iter(staging::of_memcached(&sharding, db, rest));
     }
     let (mut parser, limits, mut found) = (RequestParser::new(), routing::limits(state), Vec::new());
     while let Ok(Some(parsed)) = parser.parse(rest, &limits) {
-        for (partition, arg) in staging::of_request(sharding, db, parser.args(rest)) {
+        for (partition, arg) in staging::of_request(&sharding, db, parser.args(rest)) {
             // The same bytes, without the borrow of the parser.
             let offset = arg.as_ptr().addr().wrapping_sub(rest.as_ptr().addr());
             found.extend(

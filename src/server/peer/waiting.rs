@@ -71,8 +71,8 @@ impl Peer {
             self.is_held_up = matches!(flow, Flow::Reserved | Flow::Paused);
             return false;
         }
-        if client.is_refused() {
-            sender.refuse(frame.id, "moved");
+        if let Some(peer) = client.peer().filter(|peer| peer.refused) {
+            sender.refuse(frame.id, routing::why_refused(peer));
             return true;
         }
         blocking::pin_read(&client, self.parser.args(bytes));

@@ -1,6 +1,6 @@
 //! One partition: 64 of the 16384 slots, with everything stored for their keys, behind one lock.
 //!
-//! Invariant: a key lies in the partition of its slot, unless its database is unsharded (`sharding.rs`).
+//! Invariant: a key lies in the partition of its slot, unless it belongs to a region (`sharding.rs`).
 
 use super::lazyfree::{Garbage, Lazyfree};
 use crate::cluster::metadata::NodeId;
@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 mod cached;
 mod dbs;
 mod fallback;
+mod filing;
 mod locks;
 mod sharding;
 mod slots;
@@ -27,7 +28,9 @@ mod warm;
 
 pub use crate::cluster::metadata::PARTITIONS;
 pub use dbs::Dbs;
-pub(crate) use sharding::Sharding;
+pub(crate) use filing::UNFILED;
+pub(crate) use sharding::{Sharding, Unsharded};
+pub(crate) use slots::has_hash_tag;
 pub use slots::{PartitionSet, SLOTS, SLOTS_PER_PARTITION, partition_of, slot, slot_of};
 pub(crate) use uncommitted::Uncommitted;
 
@@ -52,6 +55,8 @@ pub struct Partition {
     pub(crate) uncommitted: Option<Box<Uncommitted>>,
     /// The copy that was here before the one that is being received.
     fallback: Option<Box<fallback::Fallback>>,
+    /// Its part in regions.
+    pub(crate) filing: filing::Filing,
     /// What warm mode remembers, by database.
     warm: BTreeMap<usize, Notes>,
     /// Whether a paused script is still using it.
@@ -71,22 +76,24 @@ impl Partition {
             ledger: None,
             uncommitted: None,
             fallback: None,
+            filing: filing::Filing::default(),
             warm: BTreeMap::new(),
             is_paused: false,
             added: None,
         }
     }
 
-    /// Whether a distributed transaction has reserved it, so that all other requests wait.
+    /// Whether a distributed transaction has reserved it, or has yet to refile it, so that all other requests wait.
     #[inline]
     pub fn is_reserved(&self) -> bool {
-        self.ledger.as_ref().is_some_and(|ledger| ledger.is_reserved())
+        self.ledger.as_ref().is_some_and(|ledger| ledger.is_reserved()) || self.is_misfiled()
     }
 
     /// Whether a distributed transaction is changing its keys. A prepared change that this node has taken over is not in
     /// them yet, though its client may have its reply.
     pub(crate) fn is_changing(&self) -> bool {
-        self.is_dirty() || self.is_led() && self.ledger().is_some_and(|ledger| ledger.prepared().is_some())
+        let is_prepared = || self.ledger().is_some_and(|ledger| ledger.prepared().is_some());
+        self.is_dirty() || self.is_led() && (is_prepared() || self.is_misfiled())
     }
 
     /// Its part in distributed transactions, if any.
@@ -232,7 +239,7 @@ impl Partition {
     /// or belongs to another node. `lazyfree` does the work, which may take seconds.
     pub fn empty(&mut self, lazyfree: &Lazyfree) {
         self.roll_back();
-        self.ledger = None;
+        (self.ledger, self.filing.has) = (None, 0);
         self.warm.clear();
         let tables: Vec<Db> =
             self.dbs.iter_mut().filter(|db| !db.holds_nothing()).map(std::mem::take).collect();
@@ -254,7 +261,7 @@ impl Partition {
         }
     }
 
-    /// The effects that give another copy this one's prepared change and decisions, and its debts to upstream.
+    /// The effects that give another copy this one's prepared change and decisions, its stamp, and its debts to upstream.
     pub(crate) fn ledger_effects(&self) -> Vec<u8> {
         let mut effects = Vec::new();
         if let Some(ledger) = &self.ledger {
@@ -268,6 +275,7 @@ impl Partition {
                 effect::write_decide(&mut effects, id, &decision.prepared);
             }
         }
+        self.write_filing(&mut effects);
         self.write_debts(&mut effects);
         effects
     }
@@ -377,12 +385,6 @@ impl Partition {
     /// Notifies the watchers of all keys.
     pub fn touch_all_watched(&self) {
         self.watched.values().flatten().for_each(|flag| flag.store(true, Ordering::Relaxed));
-    }
-
-    /// Ends the watches of the keys of `db` as if these had changed.
-    pub(crate) fn end_watches(&mut self, db: usize) {
-        let ended = self.watched.extract_if(|(other, _), _| *other == db);
-        ended.flat_map(|(_, flags)| flags).for_each(|flag| flag.store(true, Ordering::Relaxed));
     }
 
     /// The keys watched in database `db`.

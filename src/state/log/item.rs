@@ -21,6 +21,8 @@ pub(crate) enum Item<'a> {
     Settings(&'a [u8]),
     /// From here on, the databases with these bits are unsharded.
     Sharding(u64),
+    /// The same at a node outside a cluster, which has moved the keys of these databases.
+    Refile(u64),
     /// The file was synced up to this offset.
     Synced(u64),
 }
@@ -34,6 +36,7 @@ mod kind {
     pub(super) const SETTINGS: u8 = 6;
     pub(super) const SHARDING: u8 = 7;
     pub(super) const SYNCED: u8 = 8;
+    pub(super) const REFILE: u8 = 9;
 }
 
 /// An item takes at most so many bytes besides its effects or settings.
@@ -56,6 +59,10 @@ impl<'a> Item<'a> {
             Item::Settings(_) => out.push(kind::SETTINGS),
             Item::Sharding(bits) => {
                 out.push(kind::SHARDING);
+                number(out, bits);
+            }
+            Item::Refile(bits) => {
+                out.push(kind::REFILE);
                 number(out, bits);
             }
             Item::Synced(offset) => {
@@ -90,6 +97,7 @@ impl<'a> Item<'a> {
             kind::DROP => Item::Drop(reader.byte()?),
             kind::SETTINGS => Item::Settings(reader.bytes()?),
             kind::SHARDING => Item::Sharding(reader.number()?),
+            kind::REFILE => Item::Refile(reader.number()?),
             kind::SYNCED => Item::Synced(reader.number()?),
             _ => return None,
         })
@@ -128,6 +136,7 @@ mod tests {
             Item::Drop(3),
             Item::Settings(b"settings"),
             Item::Sharding(u64::MAX),
+            Item::Refile(1),
             Item::Synced(1 << 40),
         ];
         for item in items {

@@ -24,6 +24,7 @@ impl Goal {
 
 /// A reference to a log. Each worker counts its own, as one count for all would be a cache line that all of them write.
 #[derive(Clone)]
+#[expect(clippy::redundant_allocation, reason = "the outer count is the worker's own")]
 pub(crate) struct LogHandle(Arc<Arc<Log>>);
 
 impl LogHandle {

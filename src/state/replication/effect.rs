@@ -45,6 +45,8 @@ pub mod kind {
     pub const COMPLETE: u8 = 12;
     /// Name the partitions that prepare the same transaction, which has no decision.
     pub(crate) const PARTNERS: u8 = 14;
+    /// Record under which table of regions the keys are filed.
+    pub(crate) const FILED: u8 = 15;
     /// Set the expiry of a key and nothing else.
     pub(crate) const LIFETIME: u8 = 20;
     /// Remove a key, and keep its value as a stale one.
@@ -181,6 +183,12 @@ pub(crate) fn write_partners(out: &mut Vec<u8>, partners: &[u8]) {
     number(out, partners.len() as u64);
     // Not as bytes, so that the layout outlasts a greater number of partitions.
     partners.iter().for_each(|partner| number(out, (*partner).into()));
+}
+
+/// Writes the effect that says under which `stamp` the partition is filed.
+pub(crate) fn write_filed(out: &mut Vec<u8>, stamp: u64) {
+    out.push(kind::FILED);
+    number(out, stamp);
 }
 
 /// Writes the effect that applies a prepared change, or drops it.

@@ -8,7 +8,7 @@ use super::recent::EntryId;
 use super::{Replication, Role};
 use crate::state::State;
 use crate::state::keyspace::Held;
-use crate::state::keyspace::partition::{PARTITIONS, Sharding};
+use crate::state::keyspace::partition::{PARTITIONS, Unsharded};
 use serde::{Deserialize, Serialize};
 
 /// The name of the field of an RDB file that holds a [`Description`].
@@ -29,8 +29,8 @@ pub enum Source {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Restored {
     pub(crate) source: Source,
-    /// The sharding under which its keys were filed.
-    pub(crate) sharding: Sharding,
+    /// The databases that were unsharded when its keys were filed.
+    pub(crate) sharding: Unsharded,
 }
 
 /// What a file says about the copies in it.
@@ -38,7 +38,7 @@ pub(crate) struct Restored {
 pub(crate) struct Description {
     /// The cluster of the node that wrote it; 0 if there was none.
     pub(crate) cluster: u64,
-    pub(crate) sharding: Sharding,
+    pub(crate) sharding: Unsharded,
     /// For each partition of which the file has a complete copy: its last entry, and the effects that restore its part in
     /// distributed transactions.
     pub(crate) copies: Vec<Option<(EntryId, Vec<u8>)>>,
@@ -49,7 +49,7 @@ pub(crate) fn describe(state: &State, held: &mut Held) -> Vec<u8> {
     debug_assert_eq!(held.len(), PARTITIONS);
     let mut out = vec![VERSION];
     number(&mut out, state.cluster.identity().map_or(0, |identity| identity.cluster));
-    number(&mut out, state.keyspace.sharding().0);
+    number(&mut out, state.keyspace.sharding().unsharded.0);
     for (_, partition) in held {
         partition.replication.iter_mut().for_each(|own| own.count_unnumbered());
         let last = match &partition.replication {
@@ -68,7 +68,7 @@ pub(crate) fn describe(state: &State, held: &mut Held) -> Vec<u8> {
 
 impl Description {
     /// That of a file which says nothing about copies: it has all partitions, as a node outside any cluster does.
-    pub(crate) fn of_all(sharding: Sharding) -> Description {
+    pub(crate) fn of_all(sharding: Unsharded) -> Description {
         Description { cluster: 0, sharding, copies: vec![Some(Default::default()); PARTITIONS] }
     }
 
@@ -78,7 +78,7 @@ impl Description {
             return Err("its field shoal-copies is of a later version of Shoal".into());
         };
         let read = |mut reader: Reader| {
-            let (cluster, sharding) = (reader.number()?, Sharding(reader.number()?));
+            let (cluster, sharding) = (reader.number()?, Unsharded(reader.number()?));
             let mut copy = || {
                 if reader.byte()? == 0 {
                     return Some(None);

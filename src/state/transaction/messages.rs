@@ -200,6 +200,18 @@ pub enum Ask {
     IsRunning(TransactionId),
     /// Forget these decisions of these deciders, which all participants know.
     ForgetAll(Vec<(TransactionId, u8)>),
+    /// Return the size and the use of the keys with a prefix.
+    Measure {
+        /// The partitions to look through.
+        #[serde(with = "wire::partitions")]
+        partitions: Vec<u8>,
+        /// The database.
+        db: usize,
+        /// The prefix.
+        prefix: Vec<u8>,
+        /// The size beyond which no further keys need be counted, in bytes.
+        enough: u64,
+    },
 }
 
 /// How much of their values the copies of keys have.
@@ -277,6 +289,8 @@ pub enum Answer {
     Concluded(Stepped),
     /// The transaction is committed if all these partitions have prepared it, as this one has.
     Prepared(#[serde(with = "wire::partitions")] Vec<u8>),
+    /// The size and the use of the keys.
+    Measured(super::regions::Usage),
 }
 
 impl Answer {

@@ -1,5 +1,6 @@
 //! A step of a distributed transaction on one node: the partitions to reserve, and the work to do on them.
 
+use super::regions::{Leaving, Position};
 use super::{CopiedKeys, PartitionChange, TransactionId, Values, Wanted, WatchedKey, wire};
 use crate::state::keyspace::partition::PartitionSet;
 use serde::{Deserialize, Serialize};
@@ -67,6 +68,25 @@ pub enum Work {
     },
     /// Make this change, which is the result of such a command, to this partition.
     Apply(u8, PartitionChange),
+    /// Nothing, but the step was made under this table of regions. It comes first, and only if there has been any region.
+    Under {
+        /// The version of the table.
+        regions: u64,
+        /// Whether the transaction refiles partitions, which no other one gets until then.
+        refiles: bool,
+    },
+    /// Say under which stamp this partition is filed, and which one it has in the table.
+    Filing(#[serde(with = "wire::partition")] u8),
+    /// Return some of the keys of a partition that belong elsewhere.
+    Leaving {
+        /// The partition.
+        #[serde(with = "wire::partition")]
+        partition: u8,
+        /// The databases to look through.
+        dbs: std::ops::Range<usize>,
+        /// Where to go on.
+        from: Position,
+    },
 }
 
 impl Work {
@@ -74,8 +94,18 @@ impl Work {
     pub(crate) fn has_output(&self) -> bool {
         match self {
             Work::Call(call) => call.expect == Expect::Reply,
-            Work::Apply(..) => false,
-            Work::Check(..) | Work::Copy { .. } => true,
+            Work::Apply(..) | Work::Under { .. } => false,
+            Work::Check(..) | Work::Copy { .. } | Work::Filing(_) | Work::Leaving { .. } => true,
+        }
+    }
+}
+
+impl Step {
+    /// What its [`Work::Under`] says.
+    pub(crate) fn under(&self) -> (u64, bool) {
+        match self.work.first() {
+            Some(Work::Under { regions, refiles }) => (*regions, *refiles),
+            _ => (0, false),
         }
     }
 }
@@ -165,4 +195,8 @@ pub enum Output {
     Unchanged(bool),
     /// Copies of keys.
     Copies(CopiedKeys),
+    /// The stamp under which a partition is filed, and its stamp in the table.
+    Filing(u64, u64),
+    /// Keys that belong into other partitions.
+    Leaving(Leaving),
 }

@@ -29,11 +29,15 @@ const LARGE_BYTES: usize = 128 << 10;
 /// Longer strings are not encoded under the partition's lock.
 const LONG_BYTES: usize = 32 << 10;
 
+/// The partition into which a key of a database is loaded unless the file names another.
+type Place = dyn Fn(usize, &[u8]) -> u8 + Send + Sync;
+
 /// Where the tables of one snapshot leave what the walk has not encoded itself.
 pub(crate) struct Outbox {
     style: Style,
     /// Interprets the access bits of an entry of a database.
     access: Box<dyn Fn(usize, u32) -> Access + Send + Sync>,
+    place: Box<Place>,
     pieces: Mutex<VecDeque<Piece>>,
     /// The bytes of the encoded pieces.
     backlog: Arc<AtomicUsize>,
@@ -57,6 +61,8 @@ pub(super) struct Saving {
     outbox: Arc<Outbox>,
     /// The number of its database at the cut.
     db: usize,
+    /// The number of its partition, if that may hold keys of regions.
+    home: Option<u8>,
     /// Whether its entries are remains, which do not count as keys.
     has_remains: bool,
     /// Its segments at the cut, and how many of them the walk has passed.
@@ -96,12 +102,14 @@ impl Outbox {
     pub(crate) fn new(
         style: Style,
         access: impl Fn(usize, u32) -> Access + Send + Sync + 'static,
+        place: impl Fn(usize, &[u8]) -> u8 + Send + Sync + 'static,
         backlog: Arc<AtomicUsize>,
     ) -> Arc<Outbox> {
         let (tables, left, is_closed) = Default::default();
         Arc::new(Outbox {
             style,
             access: Box::new(access),
+            place: Box::new(place),
             pieces: Mutex::default(),
             backlog,
             tables,
@@ -165,15 +173,16 @@ impl Outbox {
 }
 
 impl Db {
-    /// Makes this instant the cut of a snapshot in which this is database `db`.
-    pub(crate) fn begin_saving(&mut self, db: usize, outbox: &Arc<Outbox>) {
-        self.begin_saving_table(db, false, outbox);
+    /// Makes this instant the cut of a snapshot in which this is database `db`. `home` is the number of its partition, if
+    /// that may hold keys of regions.
+    pub(crate) fn begin_saving(&mut self, db: usize, home: Option<u8>, outbox: &Arc<Outbox>) {
+        self.begin_saving_table(db, home, false, outbox);
         if let Some(remains) = &mut self.remains {
-            remains.begin_saving_table(db, true, outbox);
+            remains.begin_saving_table(db, home, true, outbox);
         }
     }
 
-    fn begin_saving_table(&mut self, db: usize, has_remains: bool, outbox: &Arc<Outbox>) {
+    fn begin_saving_table(&mut self, db: usize, home: Option<u8>, has_remains: bool, outbox: &Arc<Outbox>) {
         let (segments, left) = (self.table.segments(), self.table.len());
         self.saving = (left > 0).then(|| {
             outbox.tables.fetch_add(1, AcqRel);
@@ -182,6 +191,7 @@ impl Db {
             Box::new(Saving {
                 outbox,
                 db,
+                home,
                 has_remains,
                 segments,
                 passed: 0,
@@ -315,9 +325,10 @@ impl Saving {
     /// Encodes `entry`, or only its beginning if it is large.
     fn begin(&mut self, entry: &Entry, will_change: bool) {
         self.left -= 1;
+        let displaced = self.home.filter(|home| (self.outbox.place)(self.db, entry.key()) != *home);
         if self.has_remains {
             if let Some(until_ms) = entry.expires_at().filter(|_| !is_stale(entry)) {
-                file::tombstones::write((self.db, entry.key(), until_ms), &mut self.out);
+                file::tombstones::write((self.db, entry.key(), until_ms, displaced), &mut self.out);
             }
             return;
         }
@@ -326,7 +337,7 @@ impl Saving {
             if out.is_empty() {
                 file::select(db, out);
             }
-            Record::begin(entry, (outbox.access)(db, entry.clock()), outbox.style, out)
+            Record::begin(entry, (outbox.access)(db, entry.clock()), displaced, outbox.style, out)
         };
         let mut out = Vec::new();
         match entry.value() {
@@ -423,8 +434,8 @@ mod tests {
             (0..keys * 2).for_each(|_| change(&mut db, keys, &mut random));
             let mut expected: Vec<String> = db.iter().map(line).collect();
             let style = Style { version: Version::COMMON, compress: false };
-            let outbox = Outbox::new(style, |_, _| Access::default(), Arc::default());
-            db.begin_saving(3, &outbox);
+            let outbox = Outbox::new(style, |_, _| Access::default(), |_, _| 0, Arc::default());
+            db.begin_saving(3, None, &outbox);
             let mut writer = FileWriter::begin(Vec::new(), style.version, false).unwrap();
             let mut visit = Visit::default();
             while !outbox.is_done() {

@@ -68,6 +68,8 @@ mod section {
     pub const RAW: u8 = 3;
     /// Tags and lock: see `store/attachment.rs`.
     pub const ATTACHMENT: u8 = 4;
+    /// The partition that a region has put it into, in two bytes.
+    pub const PARTITION: u8 = 5;
 }
 
 /// The version of a file. Valkey's begin at 80.

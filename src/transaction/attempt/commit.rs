@@ -24,6 +24,9 @@ const REMEMBERED_NS: u64 = FORGET_DELAY_NS / 8 * 7;
 /// How long a question about the outcome is first assumed to take, in ns.
 const TRANSIT_NS: u64 = 5_000_000;
 
+/// Partitions by their node.
+type ByNode = Vec<(NodeId, PartitionSet)>;
+
 /// Whether an attempt was committed.
 pub(in crate::transaction) enum Committed {
     Yes,
@@ -159,10 +162,7 @@ impl Attempt {
 
     /// Notes what the first phase has released. Returns the `decider` with its node, and the prepared partitions by node; `None`
     /// if nothing has changed.
-    fn note_prepared(
-        &mut self,
-        decider: Option<(NodeId, u8)>,
-    ) -> Option<(NodeId, u8, Vec<(NodeId, PartitionSet)>)> {
+    fn note_prepared(&mut self, decider: Option<(NodeId, u8)>) -> Option<(NodeId, u8, ByNode)> {
         let is_unchanged = self.nodes.values().all(|member| member.changed.is_empty());
         let kept = PartitionSet::from_iter(decider.map(|(_, partition)| partition));
         for member in self.nodes.values_mut() {

@@ -77,7 +77,11 @@ impl Attempt {
         let mut values = request.values();
         let Ran { reply, changes, .. } = loop {
             let copies = self.fetch(&request, &needed, &values).await?;
+            let state = Arc::clone(&self.net().worker().state);
+            // The command looks for its keys by the node's sharding.
+            let kept = state.keyspace.keep_sharding(&self.sharding).ok_or(Abort::Unserved)?;
             let ran = self.run_on_scratch(&request, &needed, &copies);
+            drop(kept);
             if !ran.missed.is_empty() {
                 needed.extend(ran.missed);
             } else if ran.has_put && values != Values::Whole {

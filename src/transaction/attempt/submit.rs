@@ -66,7 +66,7 @@ impl Pending {
 impl Attempt {
     /// All partitions that a request may use.
     pub(in crate::transaction) fn reach(&self, row: &Row, args: Args, db: usize) -> PartitionSet {
-        reach(self.sharding, db, self.state().keyspace.databases(), row.command, args)
+        reach(&self.sharding, db, self.state().keyspace.databases(), row.command, args)
     }
 
     /// The partitions that a request is certain to use: SORT finds out which ones its patterns need.
@@ -85,6 +85,7 @@ impl Attempt {
         let partitions = self.certain_reach(request.row, args, request.db);
         let mut shares = self.enlist(partitions).await?;
         self.track(&request);
+        self.used.note(request.db, command, args);
         if shares.is_empty() {
             // The arguments are invalid, and the command says how.
             shares.push((self.id.node, PartitionSet::default()));
@@ -92,7 +93,7 @@ impl Attempt {
         }
         let is_open =
             self.sharding.home(request.db).is_none() && command.keys.iter().any(|spec| spec.is_open(args));
-        if is_open || needs::moves_keys(self.sharding, command, args) {
+        if is_open || needs::moves_keys(&self.sharding, command, args) {
             return self.run_on_copies(request).await;
         }
         match (command.spread, &*shares) {
@@ -168,7 +169,8 @@ impl Attempt {
     async fn scan(&mut self, request: Request<'_>, shares: &Shares) -> Result<Pending, Abort> {
         let each = Request { proto: Proto::Resp2, expect: Expect::Reply, ..request };
         let (mut scanned, mut args) = (Scanned::default(), OwnedArgs::from(request.args));
-        let mut partition = scan::cursor(&request.args[1]).map_or(0, |cursor| (cursor >> 32).min(255) as u8);
+        let mut partition =
+            scan::cursor(&request.args[1]).map_or(0, |cursor| scan::partition_at(cursor).unwrap_or(u8::MAX));
         loop {
             let (node, share) =
                 *shares.iter().find(|(_, share)| share.contains(partition)).unwrap_or(&shares[0]);

@@ -36,7 +36,7 @@ fn results_of(stepped: &Stepped) -> Option<Vec<u8>> {
             room = room.checked_sub(bytes.len() + 1)?;
             Some(Output::Reply { bytes: bytes.clone(), nanos: 0 })
         }
-        Output::Unchanged(_) | Output::Copies(_) => None,
+        _ => None,
     });
     let outputs: Vec<Output> = results.collect::<Option<_>>()?;
     if outputs.is_empty() {

@@ -8,7 +8,7 @@ use crate::state::transaction::{
     ASK_OUTCOME_DELAY_NS, Answer, Ask, COORDINATOR_TIMEOUT_NS, FORGET_DELAY_NS, Prepared,
     TELL_OUTCOME_DELAY_NS, TransactionId,
 };
-use crate::transaction::{ANSWER_TIMEOUT, Net, ask, ask_primary, join_all, within};
+use crate::transaction::{ANSWER_TIMEOUT, Net, ask, ask_primary, join_all, refile, within};
 use crate::worker::Worker;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +23,15 @@ const ASK_COORDINATOR_DELAY_NS: u64 = 200_000_000;
 /// with a command on very large values.
 const SILENCE_TIMEOUT_NS: u64 = 60_000_000_000;
 
+/// After so many sweeps, misfiled partitions are not left to the node that moves a region: it may be gone, or they may have
+/// come from an older file.
+const MISFILED_SWEEPS: u32 = 3;
+
 /// Transactions that nothing was heard of for a while.
 #[derive(Default)]
 struct Overdue {
+    /// Whether a partition that this node leads is misfiled, and no transaction has it.
+    is_misfiled: bool,
     /// Those that hold reservations.
     reserved: BTreeMap<TransactionId, PartitionSet>,
     /// Prepared partitions, with the transaction and its decider.
@@ -41,6 +47,8 @@ struct Overdue {
 pub async fn keep(net: Net) {
     // The transactions whose coordinators are being asked.
     let asked = Rc::new(RefCell::new(BTreeSet::new()));
+    // For how many sweeps partitions have been misfiled under one table, and a token that whoever refiles them holds.
+    let (mut misfiled, refiling) = ((0, 0), Rc::new(()));
     loop {
         net.sleep(until_due_at(SWEEP_INTERVAL, net.worker().state.cluster.now_ns())).await;
         if !net.worker().state.cluster.is_on() {
@@ -48,6 +56,12 @@ pub async fn keep(net: Net) {
         }
         have_forgotten(&net);
         let overdue = look_through(net.worker());
+        let version = net.worker().state.keyspace.regions_version();
+        misfiled = (version, if overdue.is_misfiled && misfiled.0 == version { misfiled.1 + 1 } else { 0 });
+        if misfiled.1 >= MISFILED_SWEEPS && Rc::strong_count(&refiling) == 1 {
+            let (own, refiling) = (Rc::clone(&net), Rc::clone(&refiling));
+            net.spawn(Box::pin(async move { drop((refile(&own, None).await, refiling)) }));
+        }
         for (id, partitions) in overdue.reserved.into_iter().filter(|(id, _)| asked.borrow_mut().insert(*id))
         {
             let (own, asked) = (Rc::clone(&net), Rc::clone(&asked));
@@ -126,6 +140,9 @@ fn look_through(worker: &Worker) -> Overdue {
         |id: TransactionId, ns: u64| if map.serves(id.node) { ns.max(COORDINATOR_TIMEOUT_NS) } else { ns };
     for number in 0..=u8::MAX {
         let Some(mut partition) = state.keyspace.try_enter(number) else { continue };
+        overdue.is_misfiled |= partition.is_misfiled()
+            && partition.is_led()
+            && partition.ledger().is_none_or(|ledger| !ledger.is_reserved());
         if partition.ledger().is_none() {
             continue;
         }

@@ -1,7 +1,7 @@
 //! Carries out a step of a transaction: waits for its partitions, reserves them, and does its work in place.
 
 use super::copy::{copy_keys, touch_keys, wanted_of};
-use super::{Participant, is_unchanged, led};
+use super::{Participant, is_unchanged, led, watch_epoch};
 use crate::engine::admit::disk::{saves_key, saves_large_value};
 use crate::engine::client::Client;
 use crate::engine::context::RequestContext;
@@ -110,10 +110,14 @@ impl<'w> Participant<'w> {
         if state.cluster.reserving.is_cancelled(step.id) {
             return Some(Err(Answer::Refused));
         }
-        if !self.serves(&mut held) {
+        let (regions, refiles) = step.under();
+        let is_misfiled = || held.iter().any(|(_, partition)| partition.is_misfiled());
+        if regions != state.keyspace.regions_version() || !refiles && is_misfiled() || !self.serves(&mut held)
+        {
             return Some(Err(Answer::Elsewhere));
         }
-        let is_held_back = step.held.is_empty() && state.cluster.reserving.is_held_back(now_ns);
+        // Whoever holds transactions back may be waiting for a refiling.
+        let is_held_back = step.held.is_empty() && !refiles && state.cluster.reserving.is_held_back(now_ns);
         let mut obstacle = (!is_first || is_held_back).then_some(Obstacle::Older);
         for (_, partition) in &held {
             let holder = partition.ledger().and_then(|ledger| ledger.holder());
@@ -139,13 +143,13 @@ impl<'w> Participant<'w> {
     pub(super) fn work(&mut self, step: Step, mut client: Client, waited_ns: u64) -> Answer {
         let (worker, stats) = (self.worker, self.worker.stats());
         let (hits, misses) = (stats.hits.get(), stats.misses.get());
-        let mut held = step.held;
+        let (mut held, (regions, _)) = (step.held, step.under());
         held.extend(&step.wanted);
         let mut stepped = Stepped { waited_ns, ..Stepped::default() };
         let done = worker.with_site(&mut client, &mut resp::Output::default(), |context| {
             stepped.now_ms = step.now_ms.unwrap_or(context.clock.unix_ms);
             let mut running =
-                Running { participant: self, context, id: step.id, held, stepped: &mut stepped };
+                Running { participant: self, context, id: step.id, regions, held, stepped: &mut stepped };
             step.work.into_iter().try_for_each(|work| running.work(work))
         });
         // They count at the client's node.
@@ -257,6 +261,8 @@ struct Running<'r, 'w, 'c> {
     participant: &'r mut Participant<'w>,
     context: &'r mut RequestContext<'w, 'c>,
     id: TransactionId,
+    /// The version of the table of regions that the coordinator has.
+    regions: u64,
     /// All partitions of this node that the transaction has reserved.
     held: PartitionSet,
     stepped: &'r mut Stepped,
@@ -269,7 +275,7 @@ impl<'w> Running<'_, 'w, '_> {
             Work::Call(call) => self.call(&call)?,
             Work::Check(number, watched) => {
                 let held = self.enter(PartitionSet::from_iter([number]))?;
-                let epoch = held[0].1.replication.as_ref().map_or(0, |own| own.epoch);
+                let epoch = watch_epoch(number, &held[0].1);
                 let is_same = watched.iter().all(|watched| is_unchanged(&held[0].1, epoch, watched));
                 if watched.is_empty() {
                     self.participant.await_all(&held[0].1);
@@ -279,13 +285,33 @@ impl<'w> Running<'_, 'w, '_> {
             }
             Work::Copy { wanted, values, dbs } => Some(Output::Copies(self.copy(&wanted, &values, &dbs)?)),
             Work::Apply(number, change) => self.apply(number, change).map(|()| None)?,
+            Work::Under { .. } => None,
+            Work::Filing(number) => {
+                Some(self.look(number, |own| Output::Filing(own.filing.has, own.filing.wanted))?)
+            }
+            Work::Leaving { partition, dbs, from } => {
+                let keyspace = &self.context.state.keyspace;
+                Some(self.look(partition, |own| {
+                    Output::Leaving(own.leaving(partition, &keyspace.sharding(), dbs, from))
+                })?)
+            }
         };
         self.stepped.outputs.extend(output);
         Some(())
     }
 
+    fn look(&mut self, number: u8, look: impl FnOnce(&Partition) -> Output) -> Option<Output> {
+        let held = self.enter(PartitionSet::from_iter([number]))?;
+        let output = look(&held[0].1);
+        self.leave(held);
+        Some(output)
+    }
+
     fn enter(&self, partitions: PartitionSet) -> Option<Held<'w>> {
         let mut held = self.participant.enter_own(self.id, partitions)?;
+        if self.regions != self.context.state.keyspace.regions_version() {
+            return None;
+        }
         held.iter_mut().flat_map(|(_, own)| &mut own.uncommitted).for_each(|own| own.is_running = true);
         Some(held)
     }
@@ -324,7 +350,7 @@ impl<'w> Running<'_, 'w, '_> {
             return None;
         }
         let mut partitions =
-            reach(state.keyspace.sharding(), call.db, state.keyspace.databases(), row.command, args);
+            reach(&state.keyspace.sharding(), call.db, state.keyspace.databases(), row.command, args);
         if table::is_whole(row.command) {
             // Other nodes do the rest.
             partitions = partitions.without(&partitions.without(&self.held));

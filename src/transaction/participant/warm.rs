@@ -23,7 +23,11 @@ pub(super) async fn fetch_for(net: &Net, step: &Step) -> Fetches {
                 Work::Copy { wanted, dbs, .. } => {
                     dbs.iter().for_each(|db| wanted.keys.iter().for_each(|key| want(*db, key)));
                 }
-                Work::Check(..) | Work::Apply(..) => {}
+                Work::Check(..)
+                | Work::Apply(..)
+                | Work::Under { .. }
+                | Work::Filing(_)
+                | Work::Leaving { .. } => {}
             }
         }
     })

@@ -128,7 +128,8 @@ pub fn cluster_port(node: &Server) -> u16 {
 
 fn joined(seed: Option<String>, directives: &[&str]) -> Server {
     let cluster_port = free_port().expect("a free port").to_string();
-    let mut args = vec!["--cluster-port", &cluster_port];
+    // A test that has chosen keys of several nodes must keep them there.
+    let mut args = vec!["--cluster-port", &cluster_port, "--region-auto", "no"];
     if let Some(seed) = &seed {
         args.extend(["--join", seed]);
     }

@@ -35,12 +35,26 @@ const SCRIPT: &str = "local replies = {}
 
 #[test]
 fn sharded_lists_are_strictly_serializable_under_faults() {
-    run(true);
+    run(Placement::Sharded);
 }
 
 #[test]
 fn unsharded_lists_are_strictly_serializable_under_faults() {
-    run(false);
+    run(Placement::Unsharded);
+}
+
+#[test]
+fn lists_are_strictly_serializable_while_regions_come_and_go_under_faults() {
+    run(Placement::Changing);
+}
+
+/// Where the keys lie.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Placement {
+    Unsharded,
+    Sharded,
+    /// Regions gather them and dissolve all the time.
+    Changing,
 }
 
 /// Has the clients stop, also if the test fails.
@@ -52,16 +66,18 @@ impl Drop for Stop<'_> {
     }
 }
 
-fn run(is_sharded: bool) {
+fn run(placement: Placement) {
+    let is_sharded = placement != Placement::Unsharded;
     // Two such clusters would keep each other from renewing their leases on a small machine.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();
     let (seed, seconds) = (setting("SHOAL_HISTORY_SEED", 1), setting("SHOAL_HISTORY_SECONDS", 10));
-    let mut rng = fastrand::Rng::with_seed(seed << 1 | u64::from(is_sharded));
+    let mut rng = fastrand::Rng::with_seed(seed * 3 + placement as u64);
     let base = TempDir::new().expect("a directory");
     // A lease that lapses on a busy machine would be a second fault at the same time.
     let lease_ms = setting("SHOAL_HISTORY_LEASE_MS", 1500);
-    let mut nodes = nodes::start(&base, lease_ms, if is_sharded { &[] } else { &["--sharded", "no"] });
+    let directives = ["--region-auto", "no", "--sharded", if is_sharded { "yes" } else { "no" }];
+    let mut nodes = nodes::start(&base, lease_ms, &directives);
     let shared = Arc::new(Shared {
         nodes: nodes.iter().map(|node| (node.place.addr, Arc::clone(&node.lives))).collect(),
         is_sharded,
@@ -76,6 +92,9 @@ fn run(is_sharded: bool) {
     };
     let stop = Stop(&shared.stop);
     let clients: Vec<_> = (0..CLIENTS).map(start).collect();
+    let (own, own_rng) = (Arc::clone(&shared), rng.fork());
+    let changing =
+        (placement == Placement::Changing).then(|| std::thread::spawn(move || change_regions(&own, own_rng)));
 
     // However short the run, it has these three.
     let (mut due, mut faults) = (vec![Fault::Kill, Fault::Stop, Fault::Pause], Vec::new());
@@ -88,7 +107,24 @@ fn run(is_sharded: bool) {
     }
     drop(stop);
     clients.into_iter().for_each(|client| client.join().expect("it does not panic"));
-    judge(&shared, &nodes, &format!("seed {seed}, {faults:?}"));
+    let changes = changing.map(|changing| changing.join().expect("it does not panic"));
+    judge(&shared, &nodes, &format!("seed {seed}, {faults:?}, changes of regions: {changes:?}"));
+    assert!(changes.is_none_or(|changes| changes > 2), "only {changes:?} regions were made or dissolved");
+}
+
+/// Makes and dissolves regions until the clients stop; returns how often that has succeeded.
+fn change_regions(shared: &Shared, mut rng: fastrand::Rng) -> usize {
+    let (mut regions, mut changes) = (["list:", "list:1", "queue:", ""].map(|prefix| (prefix, false)), 0);
+    while !shared.stop.load(Ordering::Relaxed) {
+        let ((prefix, exists), node) =
+            (&mut regions[rng.usize(..4)], shared.nodes[rng.usize(..shared.nodes.len())].0);
+        *exists = !*exists;
+        let order = ["CLUSTER", "REGION", if *exists { "ADD" } else { "DEL" }, "0", prefix];
+        let reply = Client::connect(node).and_then(|mut client| client.call(&order));
+        changes += usize::from(reply.is_ok_and(|reply| !reply.is_error()));
+        std::thread::sleep(Duration::from_millis(rng.u64(..200)));
+    }
+    changes
 }
 
 /// Fails if the history has anomalies. All of it is then kept in a file.

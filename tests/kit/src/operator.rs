@@ -122,8 +122,6 @@ struct Operator<'a> {
     value: u64,
     /// Whether the voters may be other than the nodes that run, so that a stop could cost the majority.
     doubts_voters: bool,
-    /// Whether a snapshot may have been taken in the middle of a change of sharding.
-    has_resharded: bool,
 }
 
 /// Carries out the plan on a site without nodes. The error names the step after which a promise was broken.
@@ -138,7 +136,6 @@ pub fn play(plan: &Plan, site: &mut dyn Site) -> Outcome {
         backup: None,
         value: 0,
         doubts_voters: false,
-        has_resharded: false,
     };
     operator.found(plan.nodes).and_then(|()| operator.settle()).map_err(|why| format!("at first: {why}"))?;
     for (nth, step) in plan.steps.iter().enumerate() {

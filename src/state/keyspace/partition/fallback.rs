@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 pub(super) struct Fallback {
     dbs: Dbs,
     ledger: Option<Box<Ledger>>,
+    filed: u64,
     warm: BTreeMap<usize, Notes>,
     completions: Completions,
     last: EntryId,
@@ -33,7 +34,8 @@ impl Partition {
         let empty = Dbs::new(self.dbs.count());
         let dbs = std::mem::replace(&mut self.dbs, empty);
         let (ledger, warm) = (self.ledger.take(), std::mem::take(&mut self.warm));
-        self.fallback = Some(Box::new(Fallback { dbs, ledger, warm, completions, last }));
+        let filed = std::mem::take(&mut self.filing.has);
+        self.fallback = Some(Box::new(Fallback { dbs, ledger, filed, warm, completions, last }));
     }
 
     /// Whether it keeps a copy to fall back on.
@@ -54,6 +56,7 @@ impl Partition {
         let Some(fallback) = self.fallback.take() else { return };
         self.empty(lazyfree);
         (self.dbs, self.ledger, self.warm) = (fallback.dbs, fallback.ledger, fallback.warm);
+        self.filing.has = fallback.filed;
         self.dbs.touch_all();
         if let Some(own) = &mut self.replication {
             (own.made_in, own.sequence) = (fallback.last.epoch, fallback.last.sequence);

@@ -47,6 +47,11 @@ fn crc(bytes: &[u8]) -> u16 {
     digest.finalize()
 }
 
+/// Whether only a part of `key` decides its slot.
+pub(crate) fn has_hash_tag(key: &[u8]) -> bool {
+    hash_tag(key).len() < key.len()
+}
+
 #[inline]
 fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = position_of_open(key) else { return key };

@@ -60,6 +60,8 @@ pub(crate) struct Uncommitted {
     pub(crate) deferred: Vec<DbKey>,
     /// The effects of a distributed transaction for the replicas.
     pub(crate) effects: Vec<u8>,
+    /// The stamp that the partition was filed under, if that has changed.
+    pub(super) filed: Option<u64>,
 }
 
 impl Uncommitted {
@@ -137,7 +139,7 @@ impl Uncommitted {
 
     /// Whether anything may have changed.
     fn is_dirty(&self) -> bool {
-        !self.log.is_empty() || !self.expired.is_empty() || !self.effects.is_empty()
+        !self.log.is_empty() || !self.expired.is_empty() || !self.effects.is_empty() || self.filed.is_some()
     }
 
     /// The keys that may have changed, apart from those of whole databases.
@@ -216,6 +218,7 @@ impl Partition {
             events: Vec::new(),
             deferred: Vec::new(),
             effects: Vec::new(),
+            filed: None,
         }));
     }
 
@@ -277,6 +280,7 @@ impl Partition {
         for (_, key) in &uncommitted.expired {
             undone.remove(&hash(key));
         }
+        self.filing.has = uncommitted.filed.unwrap_or(self.filing.has);
         uncommitted.log.into_iter().rev().for_each(|undo| undo.apply(&mut self.dbs, now_ms));
         self.dbs.counting_removals().for_each(|db| db.count_deferred_removals(|h| !undone.contains(&h)));
         if let Some(id) = uncommitted.owner {

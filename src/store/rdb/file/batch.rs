@@ -50,6 +50,8 @@ pub(crate) struct Key {
     pub(crate) db: usize,
     pub(crate) entry: Entry,
     pub(crate) access: Access,
+    /// The partition that a region had put it into.
+    pub(crate) displaced: Option<u8>,
     /// Where it lies in the file.
     pub(crate) offset: u64,
 }
@@ -62,6 +64,7 @@ struct Own<'a> {
     stream: Option<Cow<'a, [u8]>>,
     is_raw: bool,
     attachment: Option<Cow<'a, [u8]>>,
+    displaced: Option<u8>,
 }
 
 impl Batch {
@@ -69,8 +72,15 @@ impl Batch {
     pub(crate) fn decode(&self, limits: &Limits) -> impl Iterator<Item = Result<Key, FileError>> {
         self.frames.iter().filter_map(move |frame| {
             let offset = self.start + frame.at as u64;
-            let decoded = self.encoded(frame).decode(limits).map_err(|cause| FileError { offset, cause });
-            let key = |entry| Key { db: frame.db, entry, access: frame.access, offset };
+            let encoded = self.encoded(frame);
+            let decoded = encoded.decode(limits).map_err(|cause| FileError { offset, cause });
+            let key = |entry| Key {
+                db: frame.db,
+                entry,
+                access: frame.access,
+                displaced: encoded.displaced(),
+                offset,
+            };
             decoded.map(|entry| entry.map(key)).transpose()
         })
     }
@@ -90,6 +100,11 @@ impl<'a> Encoded<'a> {
     /// Its name; `None` if that is invalid.
     pub(crate) fn key(&self) -> Option<Cow<'a, [u8]>> {
         Reader::new(self.bytes.get(1..)?).string()
+    }
+
+    /// The partition that a region had put it into.
+    pub(crate) fn displaced(&self) -> Option<u8> {
+        read_own(self.field)?.displaced
     }
 
     /// Its length in bytes.
@@ -162,6 +177,9 @@ fn read_own(field: &[u8]) -> Option<Own<'_>> {
             section::STREAM => own.stream = Some(contents),
             section::RAW => own.is_raw = true,
             section::ATTACHMENT => own.attachment = Some(contents),
+            section::PARTITION => {
+                own.displaced = Some(u16::from_le_bytes((*contents).try_into().ok()?).try_into().ok()?);
+            }
             _ => return None,
         }
     }

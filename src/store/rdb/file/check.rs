@@ -44,7 +44,7 @@ pub(super) fn write_keys(keys: &[Key], style: Style) -> Vec<u8> {
         for key in keys {
             let mut out = Vec::new();
             super::select(key.db, &mut out);
-            let mut record = Record::begin(&key.entry, key.access, style, &mut out);
+            let mut record = Record::begin(&key.entry, key.access, None, style, &mut out);
             while !record.write(key.entry.value(), 0, &mut out) {}
             writer.keys(&out)?;
         }

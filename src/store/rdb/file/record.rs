@@ -25,10 +25,16 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Writes all that comes before the value of `entry`.
-    pub(crate) fn begin(entry: &Entry, access: Access, style: Style, out: &mut Vec<u8>) -> Record {
+    /// Writes all that comes before the value of `entry`, which a region may have `displaced` to a partition.
+    pub(crate) fn begin(
+        entry: &Entry,
+        access: Access,
+        displaced: Option<u8>,
+        style: Style,
+        out: &mut Vec<u8>,
+    ) -> Record {
         let writer = &mut Writer::new(out, style.compress);
-        write_own(entry, writer);
+        write_own(entry, displaced, writer);
         if let Some(at_ms) = entry.expires_at() {
             writer.byte(opcode::EXPIRY_MS);
             writer.time_ms(at_ms.max(0));
@@ -166,7 +172,7 @@ fn kind_of(value: ValueRef<'_>, version: Version) -> u8 {
 }
 
 /// Writes Shoal's own field about `entry`, if there is anything to say.
-fn write_own(entry: &Entry, writer: &mut Writer<'_>) {
+fn write_own(entry: &Entry, displaced: Option<u8>, writer: &mut Writer<'_>) {
     let mut field = Vec::new();
     let mut add = |tag: u8, contents: &[u8]| {
         if field.is_empty() {
@@ -192,6 +198,9 @@ fn write_own(entry: &Entry, writer: &mut Writer<'_>) {
         && entry.encoding() == "raw"
     {
         add(section::RAW, &[]);
+    }
+    if let Some(partition) = displaced {
+        add(section::PARTITION, &u16::from(partition).to_le_bytes());
     }
     if entry.is_attached() {
         let mut encoded = Vec::new();

@@ -81,7 +81,7 @@ fn keys_of_all_types(len: usize) -> Vec<Key> {
         let lock = Lock { handle: 7, since_ms: 1, until_ms: 9000, node: 2, client: 3, is_placeholder: false };
         entry.set_attachment(Attachment { lock: (n % 4 == 1).then_some(lock), tags: tags.as_tags() });
         let access = Access { idle_s: (n % 2 == 1).then_some(99), frequency: (n % 3 == 2).then_some(7) };
-        Key { db: n % 2 * 9, entry, access, offset: 0 }
+        Key { displaced: None, db: n % 2 * 9, entry, access, offset: 0 }
     };
     payloads.into_iter().enumerate().map(key).collect()
 }

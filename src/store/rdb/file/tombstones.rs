@@ -6,16 +6,24 @@
 use super::opcode;
 use crate::store::rdb::Writer;
 
-/// The name of the fields. The value is the version, then a list of [`Saved`] tombstones in postcard's encoding.
+/// The name of the fields. The value is the version, then a list of [`Saved`] tombstones in postcard's encoding. Only in
+/// the second version does each end with a partition, as a number of 16 bits.
 pub(crate) const FIELD: &[u8] = b"shoal-tombstones";
 const VERSION: u8 = 1;
+const DISPLACED_VERSION: u8 = 2;
 
-/// The database of a tombstone, its key, and its end as Unix time in ms.
-pub(crate) type Saved<'a> = (usize, &'a [u8], i64);
+/// The database of a tombstone, its key, its end as Unix time in ms, and the partition that a region has put it into.
+pub(crate) type Saved<'a> = (usize, &'a [u8], i64, Option<u8>);
 
-/// Appends a field with one `tombstone` to `out`.
-pub(crate) fn write(tombstone: Saved, out: &mut Vec<u8>) {
-    let value = postcard::to_extend(&[tombstone][..], vec![VERSION]).expect("memory takes all bytes");
+/// Appends a field with one tombstone to `out`.
+pub(crate) fn write((db, key, until_ms, displaced): Saved, out: &mut Vec<u8>) {
+    let value = match displaced {
+        None => postcard::to_extend(&[(db, key, until_ms)][..], vec![VERSION]),
+        Some(home) => {
+            postcard::to_extend(&[(db, key, until_ms, u16::from(home))][..], vec![DISPLACED_VERSION])
+        }
+    };
+    let value = value.expect("memory takes all bytes");
     let mut writer = Writer::new(out, false);
     writer.byte(opcode::AUX);
     writer.string(FIELD);
@@ -24,6 +32,17 @@ pub(crate) fn write(tombstone: Saved, out: &mut Vec<u8>) {
 
 /// The tombstones in the value of a field.
 pub(crate) fn read(value: &[u8]) -> Result<Vec<Saved<'_>>, &'static str> {
-    let Some((&VERSION, encoded)) = value.split_first() else { return Err("the tombstones are too new") };
-    postcard::from_bytes(encoded).map_err(|_| "the tombstones are damaged")
+    let all = match value.split_first() {
+        Some((&VERSION, encoded)) => postcard::from_bytes::<Vec<(usize, &[u8], i64)>>(encoded)
+            .ok()
+            .map(|all| all.into_iter().map(|(db, key, until_ms)| (db, key, until_ms, None)).collect()),
+        Some((&DISPLACED_VERSION, encoded)) => {
+            let narrow = |(db, key, until_ms, home): (_, _, _, u16)| {
+                Some((db, key, until_ms, Some(home.try_into().ok()?)))
+            };
+            postcard::from_bytes::<Vec<_>>(encoded).ok().and_then(|all| all.into_iter().map(narrow).collect())
+        }
+        _ => return Err("the tombstones are too new"),
+    };
+    all.ok_or("the tombstones are damaged")
 }

@@ -4,8 +4,6 @@ use super::oracle::{Key, Write};
 use super::{Cache, Operator, Outcome, Request};
 use crate::Value;
 
-/// The database in which keys wait while the sharding of theirs changes.
-const PARKING: u8 = 9;
 /// How many wrong keys a failure lists.
 const SHOWN: usize = 4;
 
@@ -95,46 +93,37 @@ impl Operator<'_> {
         if wrong.is_empty() { Ok(()) } else { Err(format!("{} keys are wrong{lines}", wrong.len())) }
     }
 
-    /// Changes the sharding of the plain database by the recipe of the manual.
+    /// Changes the sharding of the plain database.
     pub(super) fn reshard(&mut self) -> Outcome {
-        self.has_resharded = true;
-        let setting = self.order(0, "CONFIG GET sharded")?.to_string();
-        let stages = if setting.contains(" 0 no") {
-            ["yes 0 no", "yes", "yes"]
-        } else {
-            ["yes 9 no", "yes 0 no 9 no", "yes 0 no"]
-        };
-        for (stage, from) in stages.into_iter().zip([Some(0), Some(PARKING), None]) {
-            self.order(0, &format!("CONFIG SET sharded \"{stage}\""))?;
-            let Some(from) = from else { break };
-            // A swap without a reply may have happened, and a second one would undo it.
-            self.until(
-                "the databases are swapped",
-                |this| match this.ask(&[(from, "DBSIZE".into())])?[..] {
-                    [Value::Int(0)] => Ok(()),
-                    _ => this.ask(&[(0, format!("SWAPDB 0 {PARKING}"))]).map(drop),
-                },
-            )?;
-        }
-        Ok(())
+        let is_unsharded = self.order(0, "CONFIG GET sharded")?.to_string().contains(" 0 no");
+        self.order(0, if is_unsharded { "CONFIG SET sharded yes" } else { "CONFIG SET sharded \"yes 0 no\"" })
+            .map(drop)
     }
 
-    /// Moves keys back that a snapshot from the middle of a change of sharding has left parked.
-    pub(super) fn unpark(&mut self) -> Outcome {
-        if !self.has_resharded
-            || self.plan.persistence.has_log()
-            || self.order(PARKING, "DBSIZE")? == Value::Int(0)
-        {
+    /// Makes a region of all keys of a cache or of some, or dissolves it if there is one. `number` chooses.
+    pub(super) fn change_region(&mut self, number: u8) -> Outcome {
+        let cache = [Cache::Plain, Cache::OneCopy, Cache::Tombstones][usize::from(number % 3)];
+        let (db, prefix) =
+            (cache as u8, format!("{cache:?}:{}", if number.is_multiple_of(2) { "" } else { "1" }));
+        if cache == Cache::Plain && self.order(0, "CONFIG GET sharded")?.to_string().contains(" 0 no") {
             return Ok(());
         }
-        self.site.note("keys are parked");
-        let plain = self.keys.iter().filter(|key| key.cache == Cache::Plain);
-        let moves: Vec<Request> = plain.map(|key| (PARKING, format!("MOVE {} 0", key.name))).collect();
-        self.until("parked keys are moved", |this| this.ask(&moves))?;
-        match self.order(PARKING, "DBSIZE")? {
-            Value::Int(0) => Ok(()),
-            left => Err(format!("keys are both parked and in their database: {left}")),
+        let exists = |this: &mut Self| -> Outcome<bool> {
+            Ok(this.ask(&[(0, "CLUSTER REGION LIST".into())])?[0]
+                .to_string()
+                .contains(&format!("\"{prefix}\"")))
+        };
+        if !self.until("regions are listed", exists)? {
+            return self.order(0, &format!("CLUSTER REGION ADD {db} {prefix}")).map(drop);
         }
+        // An order without a reply may have been carried out.
+        self.until("the region is dissolved", |this| {
+            if exists(this)? {
+                this.ask(&[(0, format!("CLUSTER REGION DEL {db} {prefix}"))]).map(drop)
+            } else {
+                Ok(())
+            }
+        })
     }
 
     /// Sends a request until it succeeds.

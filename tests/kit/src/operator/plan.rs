@@ -106,6 +106,8 @@ pub enum Action {
     Free,
     /// Makes the plain database unsharded, or sharded again.
     Reshard,
+    /// Makes a region, or dissolves it.
+    Region,
     /// Takes a backup.
     BackUp,
     /// Empties the cluster, and streams the backup into it.
@@ -117,7 +119,7 @@ pub enum Action {
 }
 
 /// Each action with its name, and its weight in a draw.
-const ACTIONS: [(Action, &str, u64); 28] = [
+const ACTIONS: [(Action, &str, u64); 29] = [
     (Action::Write, "write", 12),
     (Action::Delete, "delete", 9),
     (Action::Save, "save", 7),
@@ -142,6 +144,7 @@ const ACTIONS: [(Action, &str, u64); 28] = [
     (Action::Fill, "fill", 3),
     (Action::Free, "free", 4),
     (Action::Reshard, "reshard", 3),
+    (Action::Region, "region", 8),
     (Action::BackUp, "back-up", 4),
     (Action::Restore, "restore", 2),
     (Action::RestoreNew, "restore-new", 2),

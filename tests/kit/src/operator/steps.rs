@@ -17,8 +17,10 @@ impl Operator<'_> {
         match action {
             Action::Write | Action::Delete | Action::Pause | Action::BackUp => true,
             Action::StopAll | Action::StopEach | Action::KillAll | Action::KillAllTwice => true,
-            // A change of sharding is refused while the cluster cannot save.
-            Action::Settle | Action::Reshard => !has(Full),
+            Action::Settle => !has(Full),
+            // The first region needs all members, and a change of sharding may have to save.
+            Action::Reshard => !has(Full) && !has(Down),
+            Action::Region => self.members().len() > 1 && !has(Down),
             Action::Save => persistence != Persistence::None,
             Action::Rewrite => persistence.has_log(),
             Action::Stop | Action::Kill | Action::Restart | Action::Crash | Action::Roll => can_spare_one,
@@ -92,6 +94,7 @@ impl Operator<'_> {
                 Ok(())
             }
             Action::Reshard => self.reshard(),
+            Action::Region => self.change_region(step.number),
             Action::BackUp => {
                 self.until("a backup is taken", |this| this.site.back_up(node))?;
                 self.backup = Some(self.keys.clone());
@@ -295,7 +298,7 @@ impl Operator<'_> {
         for node in self.running() {
             self.until(&format!("n{node} serves"), |this| this.site.ready(node))?;
         }
-        self.unpark()
+        Ok(())
     }
 
     // Backups.

@@ -1,0 +1,226 @@
+//! The table of regions: prefixes whose keys lie in one partition, their *home*, instead of the partitions of their slots.
+//!
+//! The table is a setting with a name that no directive has. A region grows and dissolves in *steps*, each for the keys of a
+//! run of slots. A step is first agreed on, and gives the partitions that it concerns a new *stamp*. A partition serves
+//! only while it is filed under its stamp, which it gets from the transaction that moves the keys
+//! (`transaction/attempt/refile.rs`). So a crash in between, or a restart from an older file, needs no other repair.
+//!
+//! This module only decides. Invariant: a change counts only if it follows the present table.
+
+use super::metadata::{Change, Metadata, PARTITIONS, Setting};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+const NAME: &str = "table of regions";
+/// The first byte of the setting.
+const FORMAT: u8 = 1;
+/// The greatest number of regions, and of bytes in a prefix. Each step sends the whole table to all members.
+pub(crate) const MAX_REGIONS: usize = 1024;
+pub(crate) const MAX_PREFIX_BYTES: usize = 256;
+
+const ALL: u16 = PARTITIONS as u16;
+
+/// A prefix in one database whose keys lie in one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Region {
+    pub(crate) db: usize,
+    pub(crate) prefix: Vec<u8>,
+    home: u16,
+    /// Keys are at the home if the partition of their slot has a lower number than this.
+    moved: u16,
+    /// Whether the cluster has made it, and may dissolve it.
+    pub(crate) is_automatic: bool,
+    /// Whether it is being dissolved.
+    pub(crate) is_ending: bool,
+}
+
+/// All regions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Regions {
+    /// Counts all changes.
+    revision: u64,
+    /// Changes with each step; 0 before the first. Its lowest bits count, and the others are random, so that it means nothing in
+    /// the files of another cluster.
+    pub(crate) version: u64,
+    /// Sorted by database and prefix.
+    all: Vec<Region>,
+    /// For each partition, the version of the last step that has concerned it; empty before the first.
+    stamps: Vec<u64>,
+}
+
+/// A step, and the partitions that it concerns.
+#[derive(Debug)]
+pub(crate) struct Step {
+    pub(crate) before: Regions,
+    pub(crate) after: Regions,
+    pub(crate) db: usize,
+    /// The partitions that keys may leave.
+    pub(crate) sources: BTreeSet<u8>,
+    /// These, and those where keys may arrive.
+    pub(crate) concerned: BTreeSet<u8>,
+}
+
+impl Region {
+    /// A region that has no keys yet.
+    pub(crate) fn new(db: usize, prefix: &[u8], home: u8, is_automatic: bool) -> Region {
+        Region { db, prefix: prefix.into(), home: home.into(), moved: 0, is_automatic, is_ending: false }
+    }
+
+    pub(crate) fn home(&self) -> u8 {
+        self.home as u8
+    }
+
+    /// Whether any of its keys may be at its home.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.moved > 0
+    }
+
+    /// Whether all are.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.moved == ALL
+    }
+
+    /// Whether it needs further steps.
+    pub(crate) fn is_moving(&self) -> bool {
+        self.is_ending || !self.is_complete()
+    }
+
+    /// Whether some key belongs both to it and to `prefix` in database `db`.
+    pub(crate) fn overlaps(&self, db: usize, prefix: &[u8]) -> bool {
+        self.db == db && (self.prefix.starts_with(prefix) || prefix.starts_with(&self.prefix))
+    }
+}
+
+impl Regions {
+    /// The table of `map`; `None` if a later version of Shoal has written it.
+    pub(crate) fn read(map: &Metadata) -> Option<Regions> {
+        map.settings.get(&setting()).and_then(Option::as_deref).map_or(Some(Regions::default()), decode)
+    }
+
+    /// The same for whoever only wants to change it: no change follows a table that cannot be read.
+    pub(crate) fn of(map: &Metadata) -> Regions {
+        Regions::read(map).unwrap_or_default()
+    }
+
+    /// The change that puts this in place of the table that it was made from.
+    pub(crate) fn change(&self) -> Change {
+        let next = Regions { revision: self.revision + 1, ..self.clone() };
+        Change::Set(vec![(setting(), postcard::to_extend(&next, vec![FORMAT]).ok())])
+    }
+
+    pub(crate) fn iter(&self) -> std::slice::Iter<'_, Region> {
+        self.all.iter()
+    }
+
+    /// The regions of database `db`.
+    pub(crate) fn of_database(&self, db: usize) -> &[Region] {
+        let start = self.all.partition_point(|region| region.db < db);
+        &self.all[start..][..self.all[start..].partition_point(|region| region.db == db)]
+    }
+
+    fn position(&self, db: usize, prefix: &[u8]) -> Result<usize, usize> {
+        self.all.binary_search_by(|region| (region.db, &region.prefix[..]).cmp(&(db, prefix)))
+    }
+
+    pub(crate) fn get(&self, db: usize, prefix: &[u8]) -> Option<&Region> {
+        Some(&self.all[self.position(db, prefix).ok()?])
+    }
+
+    pub(crate) fn get_mut(&mut self, db: usize, prefix: &[u8]) -> Option<&mut Region> {
+        let at = self.position(db, prefix).ok()?;
+        Some(&mut self.all[at])
+    }
+
+    /// Adds `region`, unless there is one with its prefix.
+    pub(crate) fn add(&mut self, region: Region) {
+        if let Err(at) = self.position(region.db, &region.prefix) {
+            self.all.insert(at, region);
+        }
+    }
+
+    /// The table without the regions that have not begun: all that decides where keys lie.
+    pub(crate) fn begun(mut self) -> Regions {
+        self.all.retain(Region::has_begun);
+        self
+    }
+
+    /// The version under which `partition` has to be filed.
+    pub(crate) fn stamp(&self, partition: u8) -> u64 {
+        self.stamps.get(usize::from(partition)).copied().unwrap_or(0)
+    }
+
+    /// The home of `key` in database `db`, whose slot is in partition `by_slot`. The empty prefix wins over everything, as an
+    /// unsharded database is in one piece; then a hash tag; then the longest prefix.
+    pub(crate) fn home_of(
+        &self,
+        db: usize,
+        key: &[u8],
+        by_slot: u8,
+        has_tag: impl Fn() -> bool,
+    ) -> Option<u8> {
+        let (all, has_moved) = (self.of_database(db), |region: &Region| u16::from(by_slot) < region.moved);
+        if let Some(whole) = all.first().filter(|first| first.prefix.is_empty() && has_moved(first)) {
+            return Some(whole.home());
+        }
+        let mut text = key;
+        loop {
+            // Whatever sorts between a prefix of the text and the text begins with that prefix.
+            let nearest = all[..all.partition_point(|region| *region.prefix <= *text)].last()?;
+            let common = nearest.prefix.iter().zip(text).take_while(|(one, other)| one == other).count();
+            let is_prefix = common == nearest.prefix.len();
+            if is_prefix && has_moved(nearest) {
+                return (!has_tag()).then_some(nearest.home());
+            }
+            text = &text[..common.checked_sub(is_prefix.into())?];
+        }
+    }
+
+    /// The region that the next step is for. One that grows comes first, as it may take in the keys of one that ends.
+    pub(crate) fn next_moving(&self, may_move: impl Fn(&Region) -> bool) -> Option<&Region> {
+        self.iter()
+            .filter(|region| region.is_moving() && may_move(region))
+            .min_by_key(|region| region.is_ending)
+    }
+
+    /// The step that moves the keys of `region` for the slots of `width` partitions.
+    pub(crate) fn step(&self, region: &Region, width: u16, random: u64) -> Step {
+        let (mut after, mut next) = (self.clone(), region.clone());
+        next.moved =
+            if region.is_ending { region.moved.saturating_sub(width) } else { ALL.min(region.moved + width) };
+        let slots = region.moved.min(next.moved)..region.moved.max(next.moved);
+        let is_rival = |other: &&Region| *other != region && other.overlaps(region.db, &region.prefix);
+        // Without the region, its keys are in the partitions of their slots, or at the homes of others.
+        let away: BTreeSet<u8> =
+            slots.map(|at| at as u8).chain(self.iter().filter(is_rival).map(Region::home)).collect();
+        let concerned: BTreeSet<u8> = away.iter().copied().chain([region.home()]).collect();
+        after.all.retain(|other| other != region);
+        if next.has_begun() || !next.is_ending {
+            after.add(next);
+        }
+        after.version = (random | 1) << 16 | u64::from((self.version as u16).wrapping_add(1));
+        after.stamps.resize(PARTITIONS, 0);
+        concerned.iter().for_each(|partition| after.stamps[usize::from(*partition)] = after.version);
+        let sources = if region.is_ending { BTreeSet::from([region.home()]) } else { away };
+        Step { before: self.clone(), after, db: region.db, sources, concerned }
+    }
+}
+
+fn setting() -> Setting {
+    Setting::Directive(NAME.into())
+}
+
+fn decode(value: &[u8]) -> Option<Regions> {
+    postcard::from_bytes(value.strip_prefix(&[FORMAT])?).ok()
+}
+
+/// Whether `setting` is the table, and its new `value` was not made from that of `map`.
+pub(super) fn is_outdated(map: &Metadata, setting: &Setting, value: Option<&[u8]>) -> bool {
+    let revision = |value: &[u8]| Some(postcard::take_from_bytes::<u64>(value.get(1..)?).ok()?.0);
+    let present = || map.settings.get(setting).and_then(Option::as_deref);
+    matches!(setting, Setting::Directive(name) if name == NAME)
+        && present() != value
+        && value.and_then(revision) != present().map_or(Some(0), revision).map(|revision| revision + 1)
+}
+
+#[cfg(test)]
+mod tests;

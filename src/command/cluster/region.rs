@@ -1,0 +1,84 @@
+//! CLUSTER REGION: prefixes whose keys lie in one partition. The connection waits while `regions/` does the work.
+
+use super::admin::{defer_with, map};
+use crate::cluster::metadata::Metadata;
+use crate::cluster::regions::MAX_PREFIX_BYTES;
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse;
+use crate::engine::table::command::Cx;
+use crate::state::regions::{Done, Listed, Order};
+use shoal_protocol::resp::{Args, Output};
+
+/// CLUSTER REGION ADD db prefix | DEL db prefix | LIST
+pub(super) fn region(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let is = |word| parse::is(&args[2], word);
+    let order = match args.len() {
+        3 if is("list") && !cx.state.cluster.is_on() => {
+            cx.out.array(0);
+            return Ok(());
+        }
+        3 if is("list") => {
+            let map = map(cx)?;
+            Order::List(done(cx, args, move |all: Vec<Listed>, out| write_list(&map, &all, out))?)
+        }
+        5 if is("add") || is("del") => {
+            let db =
+                usize::try_from(parse::int(&args[3])?).ok().filter(|db| *db < cx.state.keyspace.databases());
+            let (db, prefix) = (db.ok_or(error::BAD_DB)?, args[4].to_vec());
+            if prefix.len() > MAX_PREFIX_BYTES {
+                return Err(CmdError::with(format!(
+                    "ERR the prefix of a region has at most {MAX_PREFIX_BYTES} bytes"
+                )));
+            }
+            map(cx)?;
+            crate::command::server::shared_settings::must_be_known(cx.state)?;
+            let done = done(cx, args, |(), out| out.ok())?;
+            if is("add") { Order::Add(db, prefix, done) } else { Order::Remove(db, prefix, done) }
+        }
+        _ => {
+            return Err(CmdError::new(
+                "ERR syntax error: CLUSTER REGION takes ADD db prefix, DEL db prefix or LIST",
+            ));
+        }
+    };
+    cx.state.regions.orders.send(order);
+    Ok(())
+}
+
+/// Makes the connection wait for a result, which `write` turns into its reply.
+fn done<T: 'static>(
+    cx: &mut Cx,
+    args: Args,
+    write: impl FnOnce(T, &mut Output) + Send + 'static,
+) -> Result<Done<T>, CmdError> {
+    let answer = defer_with(cx, args, write)?;
+    Ok(Box::new(move |result| answer(result.map_err(|why| CmdError::with(format!("ERR {why}"))))))
+}
+
+fn write_list(map: &Metadata, all: &[Listed], out: &mut Output) {
+    out.array(all.len());
+    for Listed { db, prefix, node, usage, is_automatic, state } in all {
+        out.map(8);
+        out.bulk(b"db");
+        out.int(*db as i64);
+        out.bulk(b"prefix");
+        out.bulk(prefix);
+        out.bulk(b"node");
+        match node.and_then(|node| map.members.get(&node)) {
+            Some(member) => out.bulk(format!("{}:{}", member.host, member.port).as_bytes()),
+            None => out.null(),
+        }
+        let figures = usage.map(|usage| [usage.keys, usage.bytes, usage.requests]);
+        for (at, name) in ["keys", "memory", "requests"].into_iter().enumerate() {
+            out.bulk(name.as_bytes());
+            match figures {
+                Some(figures) => out.int(figures[at] as i64),
+                None => out.null(),
+            }
+        }
+        out.bulk(b"made");
+        out.bulk(if *is_automatic { b"automatically" } else { b"by hand" });
+        out.bulk(b"state");
+        out.bulk(state.as_bytes());
+    }
+}

@@ -1,0 +1,262 @@
+//! Regions: prefixes whose keys lie in one partition (`cluster/regions.rs`). This folder carries out the orders of
+//! administrators, has the keys moved (`moving.rs`), and makes and dissolves regions by itself (`automatic.rs`).
+//!
+//! Any node may change the table. Sockets and timers are behind [`Net`].
+
+mod automatic;
+mod home;
+mod moving;
+
+use crate::cluster::link::is_of_last_release;
+use crate::cluster::metadata::Outcome;
+use crate::cluster::regions::{MAX_REGIONS, Region, Regions};
+use crate::engine::place::forwarded::by_primary;
+use crate::state::State;
+use crate::state::cluster::AdminProposal;
+use crate::state::keyspace::partition::{PartitionSet, Unsharded};
+use crate::state::regions::{Listed, Order};
+use crate::state::transaction::regions::Usage;
+use crate::state::transaction::{Answer, Ask};
+use crate::transaction::{Net, ask, join_all, within};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How long an order waits for the next step of its region, or for the nodes that have its keys.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Delay before another attempt while partitions change their nodes, and how many are made.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const RETRIES: usize = 40;
+
+/// Looks after regions, as long as the node runs.
+pub(crate) async fn keep(net: Net) {
+    net.spawn(Box::pin(moving::run(Rc::clone(&net))));
+    net.spawn(Box::pin(automatic::watch(Rc::clone(&net))));
+    loop {
+        for order in net.worker().state.regions.orders.receive().await {
+            let own = Rc::clone(&net);
+            net.spawn(Box::pin(async move {
+                match order {
+                    Order::Add(db, prefix, done) => done(add(&own, db, &prefix).await),
+                    Order::Remove(db, prefix, done) => done(remove(&own, db, &prefix).await),
+                    Order::List(done) => done(Ok(list(&own).await)),
+                    Order::Try(db, prefix) => automatic::try_out(&own, db, &prefix).await,
+                }
+            }));
+        }
+    }
+}
+
+/// Makes a region by hand, and waits until it has all its keys. An automatic one with that prefix stays for good.
+pub(crate) async fn add(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
+    let state = &*net.worker().state;
+    may_move(state, db)?;
+    let is_unsharded = state.keyspace.sharding().unsharded.home(db).is_some();
+    if is_unsharded && !prefix.is_empty() {
+        return Err(format!("database {db} is unsharded: all its keys lie in one partition already"));
+    }
+    require_upgraded(net).await?;
+    let home = match Regions::of(&state.cluster.map()).get(db, prefix) {
+        Some(region) => region.home(),
+        None if is_unsharded => Unsharded::home_for(db),
+        None => {
+            let usage = measure(net, PartitionSet::ALL, db, prefix, u64::MAX).await.ok_or(UNSERVED)?;
+            home::choose(state, (db, prefix), usage.bytes, None)?
+        }
+    };
+    edit(net, |table| {
+        if table.iter().len() >= MAX_REGIONS && table.get(db, prefix).is_none() {
+            return Err(format!("a cluster has at most {MAX_REGIONS} regions"));
+        }
+        table.add(Region::new(db, prefix, home, false));
+        table.get_mut(db, prefix).into_iter().for_each(|it| (it.is_automatic, it.is_ending) = (false, false));
+        automatic::take_in(table, db, prefix);
+        Ok(())
+    })
+    .await?;
+    await_keys(net, db, prefix, false).await
+}
+
+/// Dissolves a region, and waits until its keys are spread.
+pub(crate) async fn remove(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
+    let state = &*net.worker().state;
+    may_move(state, db)?;
+    edit(net, |table| match table.get_mut(db, prefix) {
+        Some(region) => {
+            region.is_ending = true;
+            Ok(())
+        }
+        None if prefix.is_empty() && state.keyspace.sharding().home(db).is_some() => {
+            Err(format!("database {db} is unsharded by `sharded` or by its cache: change that setting"))
+        }
+        None => Err("there is no such region: see CLUSTER REGION LIST".into()),
+    })
+    .await?;
+    await_keys(net, db, prefix, true).await
+}
+
+/// Describes all regions, by database and prefix.
+async fn list(net: &Net) -> Vec<Listed> {
+    let state = &*net.worker().state;
+    let (map, mut all) = (state.cluster.map(), Vec::new());
+    let mut table = Regions::of(&map);
+    let unsharded = state.keyspace.sharding().unsharded;
+    let settled = Vec::from_iter(unsharded.differences(Unsharded::default(), state.keyspace.databases()));
+    settled.iter().for_each(|db| table.add(Region::new(*db, b"", Unsharded::home_for(*db), false)));
+    for region in table.iter() {
+        let (db, is_automatic, home) = (region.db, region.is_automatic, region.home());
+        let is_moving = region.is_moving() && !(region.prefix.is_empty() && settled.contains(&db));
+        let partitions = if is_moving { PartitionSet::ALL } else { PartitionSet::from_iter([home]) };
+        let usage = measure_once(net, partitions, db, &region.prefix, u64::MAX).await;
+        let state = if !is_moving {
+            "ready"
+        } else if region.is_ending {
+            "dissolving"
+        } else {
+            "gathering"
+        };
+        all.push(Listed {
+            db,
+            prefix: region.prefix.clone(),
+            node: map.primary(home),
+            usage,
+            is_automatic,
+            state,
+        });
+    }
+    all
+}
+
+const UNSERVED: &str = "not all partitions are served; see CLUSTER STATUS";
+
+/// Fails if the keys of database `db` have to stay where they are. What a partition owes to upstream servers does not move
+/// with them.
+fn may_move(state: &State, db: usize) -> Result<(), String> {
+    if state.is_warming(db) {
+        return Err(format!("the keys of database {db} cannot move while it is in warm mode"));
+    }
+    Ok(())
+}
+
+/// Fails unless all members are known to understand regions.
+async fn require_upgraded(net: &Net) -> Result<(), String> {
+    let cluster = &net.worker().state.cluster;
+    let map = cluster.map();
+    if Regions::of(&map).version != 0 {
+        return Ok(());
+    }
+    for node in map.members.keys().copied().filter(|node| *node != cluster.me()) {
+        let name = map.name(node);
+        match if map.is_up(node) { net.version(node).await } else { None } {
+            Some(version) if !is_of_last_release(version) => {}
+            Some(_) => return Err(format!("regions need node {name} to be upgraded")),
+            None => {
+                return Err(format!("the first region needs all members, but node {name} does not answer"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Has all members agree on a `change` of the table.
+async fn edit(net: &Net, mut change: impl FnMut(&mut Regions) -> Result<(), String>) -> Result<(), String> {
+    let cluster = &net.worker().state.cluster;
+    loop {
+        let map = cluster.map();
+        let mut table = Regions::of(&map);
+        change(&mut table)?;
+        if table == Regions::of(&map) || propose(net, &table).await? {
+            return Ok(());
+        }
+        within(net, RETRY_DELAY, cluster.newer(map.version)).await;
+    }
+}
+
+/// Proposes `table`, and waits until this node goes by it; false if another change has come first.
+async fn propose(net: &Net, table: &Regions) -> Result<bool, String> {
+    let (cluster, (done, outcome)) = (&net.worker().state.cluster, tokio::sync::oneshot::channel());
+    let done = Box::new(move |outcome| drop(done.send(outcome)));
+    cluster.admin_proposals.send(AdminProposal { change: table.change(), done });
+    match outcome.await.unwrap_or_else(|_| Err("the node stops".into())) {
+        Ok(Outcome::Set(version)) => {
+            let settled = within(net, PATIENCE, cluster.settled(version)).await;
+            settled
+                .map(|()| true)
+                .ok_or_else(|| "this node does not hear from the leader; see CLUSTER STATUS".into())
+        }
+        Ok(_) => Ok(false),
+        Err(why) => Err(format!("no leader has made the change so far ({why}): see CLUSTER STATUS")),
+    }
+}
+
+/// Waits until a region has all its keys or, if it `ends`, is gone.
+async fn await_keys(net: &Net, db: usize, prefix: &[u8], ends: bool) -> Result<(), String> {
+    let cluster = &net.worker().state.cluster;
+    let (mut version, mut stepped_ns) = (0, cluster.now_ns());
+    loop {
+        let map = cluster.map();
+        let table = Regions::of(&map);
+        match table.get(db, prefix) {
+            region if region.is_none_or(|it| it.is_ending) != ends => {
+                return Err("another order for that region has come in between".into());
+            }
+            Some(region) if region.is_moving() => {}
+            _ => {
+                // The last step is agreed on. A node that goes by it measures a partition once that has its keys.
+                within(net, PATIENCE, cluster.settled(map.version)).await.ok_or(UNSERVED)?;
+                let last = (0..=u8::MAX).filter(|partition| table.stamp(*partition) == table.version);
+                return measure(net, last.collect(), db, prefix, 0)
+                    .await
+                    .map(drop)
+                    .ok_or_else(|| UNSERVED.into());
+            }
+        }
+        if std::mem::replace(&mut version, table.version) != table.version {
+            stepped_ns = cluster.now_ns();
+        }
+        if Duration::from_nanos(cluster.now_ns() - stepped_ns) > PATIENCE {
+            return Err("its keys do not move at present, and will once they can: see CLUSTER REGION LIST and CLUSTER STATUS".into());
+        }
+        within(net, Duration::from_secs(1), cluster.newer(map.version)).await;
+    }
+}
+
+/// The keys with `prefix` in these `partitions`; `None` if some are not served. Nodes stop counting once they have found
+/// `enough` bytes.
+async fn measure(
+    net: &Net,
+    partitions: PartitionSet,
+    db: usize,
+    prefix: &[u8],
+    enough: u64,
+) -> Option<Usage> {
+    for _ in 0..RETRIES {
+        match measure_once(net, partitions, db, prefix, enough).await {
+            None => net.sleep(RETRY_DELAY).await,
+            usage => return usage,
+        }
+    }
+    None
+}
+
+async fn measure_once(
+    net: &Net,
+    partitions: PartitionSet,
+    db: usize,
+    prefix: &[u8],
+    enough: u64,
+) -> Option<Usage> {
+    let measure = |(node, share): (Option<_>, PartitionSet)| async move {
+        let what = Ask::Measure { partitions: share.iter().collect(), db, prefix: prefix.into(), enough };
+        Some(ask(net, node?, what).await)
+    };
+    let shares = by_primary(partitions, &net.worker().state.cluster.map());
+    join_all(shares.into_iter().map(measure)).await.into_iter().try_fold(Usage::default(), |sum, answer| {
+        let Answer::Measured(Usage { keys, bytes, requests }) = answer? else { return None };
+        Some(Usage { keys: sum.keys + keys, bytes: sum.bytes + bytes, requests: sum.requests + requests })
+    })
+}
+
+/// A prefix as the log shows it.
+fn describe(db: usize, prefix: &[u8]) -> String {
+    format!("the region \"{}\" of database {db}", prefix.escape_ascii())
+}

@@ -1,0 +1,108 @@
+//! Takes the steps of the regions that grow or dissolve, one at a time. The primary of the first partition does that; two
+//! nodes that both believe so only refuse each other's steps.
+//!
+//! The partitions of a step serve nothing until its keys have moved, so each step is made as wide as keeps that short.
+
+use super::{describe, may_move, propose};
+use crate::cluster::metadata::{Metadata, PARTITIONS};
+use crate::cluster::regions::{Region, Regions, Step};
+use crate::transaction::{Failure, Net, Refiled, refile, within};
+use std::time::Duration;
+
+/// The width of the first step of a region, in partitions.
+const FIRST_WIDTH: u16 = 4;
+/// The work that a step should be, in keys that are looked at. To move a key is as much work as to look at `MOVE_WORK`, and one
+/// more for every `BYTES_PER_WORK`.
+const STEP_WORK: u64 = 50_000;
+const MOVE_WORK: u64 = 20;
+const BYTES_PER_WORK: u64 = 32;
+/// Delay before another attempt, at first and at most.
+const FIRST_DELAY: Duration = Duration::from_millis(1);
+const MAX_DELAY: Duration = Duration::from_millis(100);
+
+/// Moves keys whenever it is this node's turn, as long as it runs.
+pub(super) async fn run(net: Net) {
+    let state = &*net.worker().state;
+    // The version under which all partitions are known to be filed.
+    let mut filed = None;
+    let (mut last, mut width, mut has_moved) = (None, FIRST_WIDTH, false);
+    loop {
+        let map = state.cluster.map();
+        let table = Regions::of(&map);
+        if table.next_moving(|_| true).is_none() || map.primary(0) != Some(state.cluster.me()) {
+            // A snapshot from before has the keys in other partitions, and is of use only together with all others of its time.
+            if std::mem::take(&mut has_moved) && state.relies_on_snapshots() {
+                state.snapshots.requests.send(Box::new(drop));
+            }
+            (filed, last) = (None, None);
+            state.cluster.newer(map.version).await;
+            continue;
+        }
+        let Some(region) =
+            table.next_moving(|region| may_move(state, region.db).is_ok()).filter(|_| is_served(&map))
+        else {
+            within(&net, MAX_DELAY, state.cluster.newer(map.version)).await;
+            continue;
+        };
+        // Also if an earlier node has moved the keys, or a repair does.
+        has_moved = true;
+        if filed != Some(table.version) {
+            state.cluster.settled(map.version).await;
+            match refile(&net, None).await {
+                Ok(_) if state.keyspace.regions_version() == table.version => filed = Some(table.version),
+                _ => net.sleep(MAX_DELAY).await,
+            }
+            continue;
+        }
+        let work = (region.db, region.prefix.clone(), region.is_ending);
+        if last.replace(work.clone()) != Some(work) {
+            // No key of an unsharded database moves.
+            let is_idle = state.keyspace.sharding().unsharded.home(region.db).is_some();
+            width = if is_idle { PARTITIONS as u16 } else { FIRST_WIDTH };
+        }
+        let (step, began_ns) = (table.step(region, width, fastrand::u64(..)), state.cluster.now_ns());
+        let Some(refiled) = take(&net, &step).await else {
+            within(&net, MAX_DELAY, state.cluster.newer(map.version)).await;
+            continue;
+        };
+        (filed, width) = (Some(step.after.version), next_width(region, width, refiled));
+        match step.after.get(region.db, &region.prefix) {
+            None => tracing::info!("{} is dissolved", describe(region.db, &region.prefix)),
+            Some(now) if !now.is_moving() => {
+                tracing::info!("{} has all its keys", describe(now.db, &now.prefix))
+            }
+            // Its home is a part of each step, and has to serve clients in between.
+            Some(_) => net.sleep(Duration::from_nanos(state.cluster.now_ns() - began_ns)).await,
+        }
+    }
+}
+
+/// Whether all partitions have a primary that serves.
+fn is_served(map: &Metadata) -> bool {
+    map.partitions.iter().all(|assignment| assignment.primary().is_some_and(|node| map.serves(node)))
+}
+
+/// Has all agree on `step`, and moves its keys; `None` if that is left to a refiling of all partitions.
+async fn take(net: &Net, step: &Step) -> Option<Refiled> {
+    propose(net, &step.after).await.ok().filter(|is_made| *is_made)?;
+    let mut delay = FIRST_DELAY;
+    while delay < MAX_DELAY {
+        match refile(net, Some(step)).await {
+            Ok(refiled) => return Some(refiled),
+            // Other nodes get the table a moment later.
+            Err(Failure::Aborted) => net.sleep(delay).await,
+            Err(Failure::Outdated) => break,
+        }
+        delay *= 2;
+    }
+    None
+}
+
+/// The width of the step after one of this `width`.
+fn next_width(region: &Region, width: u16, Refiled { keys, bytes, visited, .. }: Refiled) -> u16 {
+    let moving = keys * MOVE_WORK + bytes / BYTES_PER_WORK;
+    // Each step of a region that dissolves looks through all of its home, however narrow it is.
+    let (work, wanted) =
+        if region.is_ending { (moving, STEP_WORK.max(2 * visited)) } else { (moving + visited, STEP_WORK) };
+    (u64::from(width) * wanted / work.max(1)).clamp(1, 4 * u64::from(width)).min(PARTITIONS as u64) as u16
+}

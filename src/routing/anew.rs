@@ -1,0 +1,100 @@
+//! Forwarded requests that were placed before a region has moved keys: what has not run is placed again, and a request on all
+//! keys begins again.
+//!
+//! A node runs a request only if it has the same table of regions as the sender had. So a request runs in the partition that
+//! its sender has named, or not at all, and that partition's records tell which (`dedup.rs`).
+
+use super::pending::{PendingRequest, as_distributed};
+use crate::engine::place::forwarded::{Forwarded, Part, Parts, Target, by_primary};
+use crate::engine::scan;
+use crate::engine::table::command::Merge;
+use crate::engine::table::footprint::{part_changes, reach_of};
+use crate::state::keyspace::partition::PartitionSet;
+use smallvec::smallvec;
+
+impl PendingRequest<'_> {
+    /// Whether the keys of `part` may lie elsewhere than they did when it was placed.
+    pub(super) fn is_outdated(&self, part: &Part) -> bool {
+        !self.worker.state.keyspace.is_sharded_as(&self.request.sharding)
+            && !matches!(part.target, Target::Node(_))
+    }
+
+    /// Gets the answer to such a part under the present sharding.
+    pub(super) async fn place_anew(&mut self, part: &Part) -> Vec<u8> {
+        let Target::Partition(before) = part.target else {
+            self.is_incomplete = true;
+            return Vec::new();
+        };
+        let request = self.request_of(Parts::new());
+        let reach = reach_of(&self.worker.state, &request.sharding, request.db, part);
+        let mut reach = Vec::from_iter(reach.iter());
+        if let Merge::Scan(_) = request.merge {
+            let at_cursor = scan::cursor(&part.requests[0].as_args()[1]).ok().and_then(scan::partition_at);
+            reach = Vec::from_iter(at_cursor.max(reach.first().copied()));
+        }
+        let mut pending = self.with(&request);
+        match as_distributed(part) {
+            _ if part.places.len() > 1 => pending.resolve_each(part).await,
+            Some(distributed) if reach.len() > 1 => pending.distribute_instead(distributed).await,
+            _ => {
+                let target = Target::Partition(reach.first().copied().unwrap_or(before));
+                let (requests, places) = (part.requests.clone(), part.places.clone());
+                pending.resolve(&Part { target, requests, places, ..*part }, None).await
+            }
+        }
+    }
+
+    /// Asks all nodes again, after these `answers` to a request on all keys: a key may have moved from a node that had not
+    /// answered to one that had.
+    pub(super) async fn ask_all_anew(&mut self, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
+        let (first, mut removed) = (&self.request.parts[0], 0);
+        loop {
+            if self.request.merge == Merge::Sum && part_changes(first) {
+                removed += answers.iter().filter_map(|answer| count_in(answer)).sum::<i64>();
+            }
+            let shares = by_primary(PartitionSet::ALL, &self.worker.state.cluster.map()).into_values();
+            let part = |share| Part {
+                target: Target::Partitions(share),
+                requests: smallvec![first.requests[0].clone()],
+                places: Vec::new(),
+                ..*first
+            };
+            let request = self.request_of(shares.map(part).collect());
+            let mut pending = self.with(&request);
+            answers.clear();
+            for part in &request.parts {
+                answers.push(pending.resolve(part, None).await);
+            }
+            if !pending.is_incomplete {
+                answers.extend((removed > 0).then(|| format!(":{removed}\r\n").into_bytes()));
+                return super::merge::merge(&request, request.proto, answers);
+            }
+        }
+    }
+
+    /// This request with other `parts`, which are placed by the present sharding.
+    fn request_of(&self, parts: Parts) -> Forwarded {
+        let Forwarded { mark, db, proto, merge, ref caller, .. } = *self.request;
+        let sharding = self.worker.state.keyspace.sharding();
+        Forwarded { sharding, ..Forwarded::new(mark, db, proto, parts, merge, caller.clone()) }
+    }
+
+    /// The same wait for another `request`.
+    fn with<'p>(&'p mut self, request: &'p Forwarded) -> PendingRequest<'p> {
+        let PendingRequest { worker, later, until, .. } = *self;
+        PendingRequest {
+            worker,
+            client: self.client,
+            request,
+            later,
+            until,
+            shares: Vec::new(),
+            is_incomplete: false,
+        }
+    }
+}
+
+/// The number that an answer consists of.
+fn count_in(answer: &[u8]) -> Option<i64> {
+    std::str::from_utf8(answer.strip_prefix(b":")?).ok()?.trim_end().parse().ok()
+}

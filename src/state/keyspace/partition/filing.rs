@@ -1,0 +1,192 @@
+//! A partition and the regions (`cluster/regions.rs`): under which table its keys are filed, which of them belong elsewhere,
+//! and how much a region is used.
+//!
+//! Invariant: a partition that is *misfiled* serves nothing but the transaction that refiles it.
+
+use super::slots::has_hash_tag;
+use super::{Partition, Sharding};
+use crate::state::replication::effect::{self, kind};
+use crate::state::transaction::regions::{Leaving, Position, Usage};
+use crate::store::db::Db;
+use crate::store::entry::Entry;
+use crate::store::table::Keyed;
+use std::cell::Cell;
+use std::ops::Range;
+
+/// How many entries one look visits at most, and after how many bytes of effects it ends.
+const SLICE_ENTRIES: u64 = 4096;
+const SLICE_BYTES: usize = 1 << 20;
+
+/// What a partition is filed under if its keys may be anywhere. No table has this version.
+pub(crate) const UNFILED: u64 = 1;
+
+/// What a partition knows of regions.
+#[derive(Default)]
+pub(crate) struct Filing {
+    /// The stamp under which its keys are filed. That is part of its contents: replicas and files have it, too.
+    pub(crate) has: u64,
+    /// Its stamp in this node's table.
+    pub(crate) wanted: u64,
+    counters: Vec<Counter>,
+}
+
+/// Counts the requests that have run here for the keys with a prefix.
+struct Counter {
+    db: usize,
+    prefix: Box<[u8]>,
+    /// True while the prefix is on trial, false if it is a region.
+    is_trial: bool,
+    requests: Cell<u64>,
+}
+
+impl Partition {
+    /// Whether it may have keys that belong elsewhere, or lack some that belong here.
+    #[inline]
+    pub(crate) fn is_misfiled(&self) -> bool {
+        self.filing.has != self.filing.wanted
+    }
+
+    /// Records that its keys are filed under `stamp`.
+    pub(crate) fn file_under(&mut self, stamp: u64) {
+        let before = std::mem::replace(&mut self.filing.has, stamp);
+        if let Some(uncommitted) = &mut self.uncommitted {
+            uncommitted.filed.get_or_insert(before);
+        }
+    }
+
+    /// Writes the effect that tells another copy under which stamp this one is filed. Nodes that know no regions never get it.
+    pub(crate) fn write_filing(&self, out: &mut Vec<u8>) {
+        if self.filing.has != 0 {
+            effect::write_filed(out, self.filing.has);
+        }
+    }
+
+    /// Some of the keys and remains in the databases `dbs` that do not belong here, `from` a position on. `number` is the
+    /// partition's own.
+    pub(crate) fn leaving(
+        &self,
+        number: u8,
+        sharding: &Sharding,
+        dbs: Range<usize>,
+        from: Position,
+    ) -> Leaving {
+        let mut leaving = Leaving::default();
+        let tables = self.dbs.iter().enumerate().filter(|(db, _)| dbs.contains(db));
+        let tables = tables.flat_map(|(db, table)| [(db, false, Some(table)), (db, true, table.remains())]);
+        for (db, is_remains, table) in
+            tables.filter(|(db, is_remains, _)| (*db, *is_remains) >= (from.db, from.is_remains))
+        {
+            let Some(table) = table.filter(|table| !table.is_empty()) else { continue };
+            let start = if (db, is_remains) == (from.db, from.is_remains) { from.cursor } else { 0 };
+            let cursor = table.scan_until(start, |entry| {
+                leaving.visited += 1;
+                let to = sharding.partition_of(db, entry.key());
+                if to != number {
+                    leaving.add(db, entry, is_remains, to);
+                }
+                leaving.visited >= SLICE_ENTRIES || leaving.bytes >= SLICE_BYTES as u64
+            });
+            if cursor != 0 {
+                leaving.next = Some(Position { db, is_remains, cursor });
+                break;
+            }
+        }
+        leaving
+    }
+
+    /// Adds some of the keys that a region with `prefix` would have here to `usage`, from `cursor` on. Returns the next cursor,
+    /// or 0.
+    pub(crate) fn measure(&self, db: usize, prefix: &[u8], cursor: u64, usage: &mut Usage) -> u64 {
+        let belongs = |key: &[u8]| prefix.is_empty() || key.starts_with(prefix) && !has_hash_tag(key);
+        let scan = |table: &Db| {
+            table.scan(cursor, SLICE_ENTRIES as usize, |entry| {
+                if belongs(entry.key()) {
+                    usage.keys += u64::from(!entry.is_placeholder());
+                    usage.bytes += entry.weight() as u64;
+                }
+            })
+        };
+        self.dbs.get(db).map_or(0, scan)
+    }
+
+    /// Whether [`Partition::count_request`] has anything to do.
+    #[inline]
+    pub(crate) fn counts_requests(&self) -> bool {
+        !self.filing.counters.is_empty()
+    }
+
+    /// Counts a request whose first key is `key`.
+    #[cold]
+    pub(crate) fn count_request(&self, db: usize, key: &[u8]) {
+        for counter in self.filing.counters.iter().filter(|it| it.db == db && key.starts_with(&it.prefix)) {
+            counter.requests.set(counter.requests.get() + 1);
+        }
+    }
+
+    /// The requests that were counted for `prefix`.
+    pub(crate) fn requests_for(&self, db: usize, prefix: &[u8]) -> u64 {
+        let own = self.filing.counters.iter().find(|it| it.db == db && *it.prefix == *prefix);
+        own.map_or(0, |counter| counter.requests.get())
+    }
+
+    /// Begins to count the requests for a `prefix` that is no region.
+    pub(crate) fn begin_trial(&mut self, db: usize, prefix: &[u8]) {
+        self.filing.counters.push(Counter {
+            db,
+            prefix: prefix.into(),
+            is_trial: true,
+            requests: Cell::new(0),
+        });
+    }
+
+    /// Ends that, and returns the count.
+    pub(crate) fn end_trial(&mut self, db: usize, prefix: &[u8]) -> u64 {
+        let ended =
+            self.filing.counters.extract_if(.., |it| it.is_trial && it.db == db && *it.prefix == *prefix);
+        ended.map(|counter| counter.requests.get()).sum()
+    }
+
+    /// Counts the requests for these `regions` from now on, by database and prefix, and for no other ones.
+    pub(in crate::state::keyspace) fn be_home_of(&mut self, regions: &[(usize, &[u8])]) {
+        let counters = &mut self.filing.counters;
+        counters.retain(|it| it.is_trial || regions.contains(&(it.db, &it.prefix)));
+        for (db, prefix) in regions.iter().copied() {
+            if !counters.iter().any(|it| !it.is_trial && it.db == db && *it.prefix == *prefix) {
+                counters.push(Counter { db, prefix: prefix.into(), is_trial: false, requests: Cell::new(0) });
+            }
+        }
+    }
+
+    /// Lets go of the clients that watch or wait for keys that `have_left`: watches fail, and requests start over. Returns the
+    /// keys that have left in any of `dbs` and that clients cache.
+    pub(in crate::state::keyspace) fn release_clients(
+        &mut self,
+        dbs: &[usize],
+        have_left: impl Fn(usize, &[u8]) -> bool,
+    ) -> Vec<Box<[u8]>> {
+        let ended = self.watched.extract_if(|(db, key), _| have_left(*db, key));
+        ended
+            .flat_map(|(_, flags)| flags)
+            .for_each(|flag| flag.store(true, std::sync::atomic::Ordering::Relaxed));
+        let sent_on = self.waiting.extract_if(|(db, key), _| have_left(*db, key));
+        sent_on.flat_map(|(_, queue)| queue).for_each(|waiter| waiter.send_on());
+        self.tracked.keys().filter(|key| dbs.iter().any(|db| have_left(*db, key))).cloned().collect()
+    }
+}
+
+impl Leaving {
+    /// Adds an `entry` of database `db` that belongs into partition `to`.
+    fn add(&mut self, db: usize, entry: &Entry, is_remains: bool, to: u8) {
+        let arrivals = self.arrivals.entry(to.into()).or_default();
+        let before = arrivals.0.len();
+        if is_remains {
+            effect::write_remains(&mut arrivals.0, db, entry);
+            effect::write_until(&mut self.removals, kind::DROP_REMAINS, db, entry.key(), 0);
+        } else {
+            effect::write_put(&mut arrivals.0, db, entry);
+            effect::write_remove(&mut self.removals, db, entry.key());
+        }
+        self.bytes += (arrivals.0.len() - before) as u64;
+        self.keys += 1;
+    }
+}

@@ -1,0 +1,204 @@
+//! What the task that looks after regions (`regions/`) is asked for, and which prefixes distributed transactions keep using.
+//!
+//! A job queue names the same few keys in most of its transactions, beside those of one job. A cache names other keys each
+//! time. So a prefix is a *candidate* once it has had many transactions, and most of their keys have come before.
+
+use super::State;
+use super::sync::mailbox::Mailbox;
+use super::transaction::regions::Usage;
+use crate::cluster::capacity::Capacity;
+use crate::cluster::metadata::NodeId;
+use crate::config::id;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+/// How many transactions of one node make a prefix a candidate, and after how long those so far count half, in ns.
+const MIN_TRANSACTIONS: u64 = 500;
+const HALF_LIFE_NS: u64 = 600_000_000_000;
+/// How many prefixes are counted. To make room, those with fewer transactions than the second number are dropped.
+const MAX_TALLIES: usize = 256;
+const FEW_TRANSACTIONS: u64 = 8;
+/// How many keys a tally remembers.
+const RECENT_KEYS: usize = 64;
+/// How long a prefix rests after its first trial, in ns. Each further one doubles that, so many times at most.
+const FIRST_REST_NS: u64 = 5_000_000_000;
+const MAX_DOUBLINGS: u32 = 8;
+/// The greatest default of `region-max-size`, and the part of the smallest node's memory that it is otherwise.
+const MAX_DEFAULT_BYTES: u64 = 64 << 20;
+const DEFAULT_SHARE: u64 = 16;
+
+/// What is called with the outcome of an order; the error is a part of a sentence.
+pub(crate) type Done<T> = Box<dyn FnOnce(Result<T, String>) + Send>;
+
+/// Something to do about regions.
+pub(crate) enum Order {
+    /// Make the region with this database and prefix, by hand.
+    Add(usize, Vec<u8>, Done<()>),
+    /// Dissolve it.
+    Remove(usize, Vec<u8>, Done<()>),
+    /// Describe all regions.
+    List(Done<Vec<Listed>>),
+    /// Find out whether this candidate should be a region.
+    Try(usize, Vec<u8>),
+}
+
+/// A region, as an administrator is told of it.
+pub(crate) struct Listed {
+    pub(crate) db: usize,
+    pub(crate) prefix: Vec<u8>,
+    pub(crate) node: Option<NodeId>,
+    /// `None` if its node does not answer.
+    pub(crate) usage: Option<Usage>,
+    pub(crate) is_automatic: bool,
+    pub(crate) state: &'static str,
+}
+
+/// The orders, and the tallies by prefix, each of which begins with its database.
+#[derive(Default)]
+pub(crate) struct Wishes {
+    pub(crate) orders: Mailbox<Order>,
+    tallies: Mutex<HashMap<Box<[u8]>, Tally>>,
+}
+
+/// The distributed transactions of one prefix.
+struct Tally {
+    transactions: u64,
+    /// Their keys, and how many of these were `recent` ones.
+    keys: u64,
+    recurring: u64,
+    recent: [u32; RECENT_KEYS],
+    halved_ns: u64,
+    totals: Totals,
+    /// How often it has been a candidate, and from when on it may be one again.
+    trials: u32,
+    rests_until_ns: u64,
+}
+
+/// How many keys the transactions of a prefix have named in all, and how many of these had not come lately.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Totals {
+    pub(crate) keys: u64,
+    pub(crate) fresh: u64,
+}
+
+fn name(db: usize, prefix: &[u8]) -> smallvec::SmallVec<[u8; 64]> {
+    db.to_le_bytes().iter().chain(prefix).copied().collect()
+}
+
+impl Tally {
+    fn new(now_ns: u64) -> Tally {
+        let (transactions, keys, recurring, totals, trials, rests_until_ns) = Default::default();
+        Tally {
+            transactions,
+            keys,
+            recurring,
+            recent: [0; _],
+            halved_ns: now_ns,
+            totals,
+            trials,
+            rests_until_ns,
+        }
+    }
+
+    fn count(&mut self, hashes: &[u32], now_ns: u64) {
+        let halvings = now_ns.saturating_sub(self.halved_ns) / HALF_LIFE_NS;
+        if halvings > 0 {
+            [&mut self.transactions, &mut self.keys, &mut self.recurring]
+                .into_iter()
+                .for_each(|count| *count >>= halvings.min(63));
+            self.halved_ns = now_ns;
+        }
+        self.transactions += 1;
+        for h in hashes.iter().copied() {
+            let is_recurring = std::mem::replace(&mut self.recent[h as usize % RECENT_KEYS], h) == h;
+            (self.keys, self.totals.keys) = (self.keys + 1, self.totals.keys + 1);
+            *if is_recurring { &mut self.recurring } else { &mut self.totals.fresh } += 1;
+        }
+    }
+}
+
+impl Wishes {
+    /// Counts a distributed transaction whose keys have this `prefix` and these `hashes`.
+    pub(crate) fn count(&self, db: usize, prefix: &[u8], hashes: &[u32], now_ns: u64) {
+        let (name, mut tallies) = (name(db, prefix), self.tallies.lock());
+        if !tallies.contains_key(&*name) {
+            if tallies.len() >= MAX_TALLIES {
+                tallies.retain(|_, tally| {
+                    tally.transactions = tally.transactions.saturating_sub(1);
+                    tally.transactions >= FEW_TRANSACTIONS || tally.rests_until_ns > now_ns
+                });
+                return;
+            }
+            tallies.insert(name[..].into(), Tally::new(now_ns));
+        }
+        let tally = tallies.get_mut(&*name).expect("it is there");
+        tally.count(hashes, now_ns);
+        if tally.transactions >= MIN_TRANSACTIONS
+            && 2 * tally.recurring > tally.keys
+            && now_ns >= tally.rests_until_ns
+        {
+            tally.rests_until_ns = now_ns + (FIRST_REST_NS << tally.trials.min(MAX_DOUBLINGS));
+            (tally.transactions, tally.keys, tally.recurring, tally.trials) = (0, 0, 0, tally.trials + 1);
+            self.orders.send(Order::Try(db, prefix.into()));
+        }
+    }
+
+    /// The totals of `prefix`.
+    pub(crate) fn totals(&self, db: usize, prefix: &[u8]) -> Totals {
+        self.tallies.lock().get(&*name(db, prefix)).map(|tally| tally.totals).unwrap_or_default()
+    }
+
+    /// Keeps a `prefix` whose region has been dissolved from being a candidate, for the longest time.
+    pub(crate) fn rest(&self, db: usize, prefix: &[u8], now_ns: u64) {
+        let resting =
+            Tally { rests_until_ns: now_ns + (FIRST_REST_NS << MAX_DOUBLINGS), ..Tally::new(now_ns) };
+        self.tallies.lock().insert(name(db, prefix)[..].into(), resting);
+    }
+}
+
+impl State {
+    /// Whether the cluster may have automatic regions. Clients that are redirected know only of slots.
+    pub(crate) fn makes_regions(&self) -> bool {
+        self.config.flag(id::REGION_AUTO) && self.config.choice(id::REDIRECT) != "moved"
+    }
+
+    /// The size beyond which an automatic region is dissolved, in bytes.
+    pub(crate) fn region_max_bytes(&self) -> u64 {
+        let map = self.cluster.map();
+        let shares =
+            map.serving_nodes().filter_map(|node| Some(Capacity::of(&map, node)?.bytes / DEFAULT_SHARE));
+        match self.config.size(id::REGION_MAX_SIZE) {
+            0 => shares.fold(MAX_DEFAULT_BYTES, u64::min),
+            bytes => bytes as u64,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::task::{Context, Poll, Waker};
+
+    /// How often `transactions`, one in each millisecond, make their prefix a candidate.
+    fn trials(transactions: impl Iterator<Item = Vec<u32>>) -> usize {
+        let wishes = Wishes::default();
+        (0..).zip(transactions).for_each(|(ms, hashes)| wishes.count(0, b"app:", &hashes, ms * 1_000_000));
+        match std::pin::pin!(wishes.orders.receive()).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(orders) => orders.len(),
+            Poll::Pending => 0,
+        }
+    }
+
+    #[test]
+    fn a_queue_is_a_candidate_but_a_cache_with_an_index_is_not() {
+        assert_eq!(trials((100..599).map(|job| vec![1, 2, 3, job])), 0);
+        assert_eq!(trials((100..600).map(|job| vec![1, 2, 3, job])), 1);
+        assert_eq!(trials((100..50_000).map(|item| vec![1, item])), 0);
+        assert_eq!(trials((100..50_000).map(|item| vec![item, item + 1_000_000])), 0);
+    }
+
+    #[test]
+    fn a_candidate_that_is_turned_down_is_tried_ever_more_rarely() {
+        assert_eq!(trials((0..100_000).map(|_| vec![1, 2])), 5);
+    }
+}

@@ -1,0 +1,158 @@
+//! The transaction that brings the keys of misfiled partitions to where the table of regions has them, and files these
+//! partitions under their stamps (`cluster/regions.rs`).
+//!
+//! It may run any number of times, and on any node: partitions that are not misfiled stay as they are. Clients hear nothing
+//! of it, as no key changes.
+
+use super::{Abort, Attempt, Committed, Origin};
+use crate::cluster::regions::Step;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::replication::effect;
+use crate::state::transaction::regions::{Leaving, Position};
+use crate::state::transaction::{Caller, Output, PartitionChange, Work};
+use crate::transaction::Net;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// How many partitions are looked through in one round. A worker does nothing else meanwhile.
+const SOURCES_AT_ONCE: usize = 16;
+
+/// What a refiling has done.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Refiled {
+    /// The keys that it has moved, their size in bytes, and how many it has looked at.
+    pub(crate) keys: u64,
+    pub(crate) bytes: u64,
+    pub(crate) visited: u64,
+    /// Whether it has dropped keys, as the partition where they belong has a later state.
+    has_dropped: bool,
+}
+
+/// Why partitions may still be misfiled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// A node could not take part; it may soon.
+    Aborted,
+    /// More has changed than the step says, so all partitions have to take part.
+    Outdated,
+}
+
+impl From<Abort> for Failure {
+    fn from(_: Abort) -> Failure {
+        Failure::Aborted
+    }
+}
+
+/// Makes one attempt to refile the partitions that a `step` concerns, or all. Everything before that step must be done.
+pub(crate) async fn refile(net: &Net, step: Option<&Step>) -> Result<Refiled, Failure> {
+    let state = &net.worker().state;
+    // It is older than all others, as they wait for it.
+    let (user, caller) = (Arc::clone(state.acl.peer()), Caller::default());
+    let mut attempt =
+        Attempt::new(Rc::new(Origin { net: Rc::clone(net), age: 1, caller, user, tracker: None }));
+    attempt.refiles = true;
+    if step.is_some_and(|step| step.after.version != attempt.sharding.version) {
+        return Err(Failure::Outdated);
+    }
+    let all = step.map_or(PartitionSet::ALL, |step| step.concerned.iter().copied().collect());
+    let misfiled = attempt.misfiled(all).await?;
+    let numbers: PartitionSet = misfiled.iter().map(|(number, ..)| *number).collect();
+    let refiled = match step {
+        _ if misfiled.is_empty() => return Ok(Refiled::default()),
+        Some(step)
+            if numbers != all
+                || misfiled.iter().any(|(number, has, _)| *has != step.before.stamp(*number)) =>
+        {
+            return Err(Failure::Outdated);
+        }
+        Some(step) => {
+            let sources = step.sources.iter().copied().collect();
+            attempt.move_keys(sources, step.db..step.db + 1, PartitionSet::ALL).await?
+        }
+        None => attempt.move_keys(numbers, 0..state.keyspace.databases(), numbers).await?,
+    };
+    for (number, _, wanted) in misfiled {
+        let mut effects = Vec::new();
+        effect::write_filed(&mut effects, wanted);
+        attempt.change(number, effects).await?;
+    }
+    if !matches!(attempt.commit().await, Committed::Yes) {
+        return Err(Failure::Aborted);
+    }
+    if refiled.has_dropped {
+        tracing::warn!(
+            "some keys of an older file are left out: they have moved since, to partitions that have a later state"
+        );
+    }
+    Ok(refiled)
+}
+
+impl Attempt {
+    /// Reserves `partitions`, and returns those that are misfiled: each with the stamp that it has, and the one that it needs.
+    async fn misfiled(&mut self, partitions: PartitionSet) -> Result<Vec<(u8, u64, u64)>, Abort> {
+        self.plan(partitions).await?;
+        let mut slots = Vec::new();
+        for (node, share) in self.enlist(partitions).await? {
+            slots.extend(share.iter().map(|number| (number, self.queue(node, Work::Filing(number)))));
+        }
+        self.flush(|_| true).await?;
+        let mut misfiled = Vec::new();
+        for (number, slot) in slots {
+            let Some(Output::Filing(has, wanted)) = self.output(slot) else { return Err(Abort::Unserved) };
+            misfiled.extend((has != wanted).then_some((number, has, wanted)));
+        }
+        Ok(misfiled)
+    }
+
+    /// Takes the keys of `dbs` that belong elsewhere out of the `sources`, a slice at a time, and puts those where they belong
+    /// that belong into one of the `destinations`.
+    async fn move_keys(
+        &mut self,
+        sources: PartitionSet,
+        dbs: Range<usize>,
+        destinations: PartitionSet,
+    ) -> Result<Refiled, Abort> {
+        let mut refiled = Refiled::default();
+        let mut left: Vec<(u8, Position)> =
+            sources.iter().map(|source| (source, Position::default())).collect();
+        while !left.is_empty() {
+            let mut slots = Vec::new();
+            for (partition, from) in left.split_off(left.len().saturating_sub(SOURCES_AT_ONCE)) {
+                let (node, _) = self.enlist(PartitionSet::from_iter([partition])).await?[0];
+                slots
+                    .push((partition, self.queue(node, Work::Leaving { partition, dbs: dbs.clone(), from })));
+            }
+            self.flush(|_| true).await?;
+            for (partition, slot) in slots {
+                let Some(Output::Leaving(leaving)) = self.output(slot) else { return Err(Abort::Unserved) };
+                let Leaving { removals, arrivals, keys, bytes, visited, next } = leaving;
+                self.change(partition, removals).await?;
+                for (to, effects) in arrivals {
+                    match u8::try_from(to).map_err(|_| Abort::Unserved)? {
+                        to if destinations.contains(to) => self.change(to, effects.0).await?,
+                        _ => refiled.has_dropped = true,
+                    }
+                }
+                refiled.keys += keys;
+                refiled.bytes += bytes;
+                refiled.visited += visited;
+                left.extend(next.map(|next| (partition, next)));
+            }
+        }
+        Ok(refiled)
+    }
+
+    /// Queues `effects` for a partition.
+    async fn change(&mut self, partition: u8, effects: Vec<u8>) -> Result<(), Abort> {
+        if !effects.is_empty() {
+            let (node, _) = self.enlist(PartitionSet::from_iter([partition])).await?[0];
+            self.enlisted(node).changing.insert(partition);
+            self.queue(
+                node,
+                Work::Apply(partition, PartitionChange { effects, ..PartitionChange::default() }),
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,59 @@
+//! What the keys of a distributed transaction have in common. A prefix that many of them share may become a region.
+
+use crate::engine::table::command::Command;
+use crate::engine::table::needs::other_database;
+use crate::engine::table::{self};
+use crate::state::State;
+use crate::state::keyspace::partition::has_hash_tag;
+use crate::store::hasher::hash;
+use arrayvec::ArrayVec;
+use shoal_protocol::resp::Args;
+use smallvec::SmallVec;
+
+/// The bytes at which a prefix may end.
+const SEPARATORS: &[u8] = b":/|.#_-";
+
+/// The keys that the commands of a transaction have named.
+#[derive(Default)]
+pub(in crate::transaction) struct UsedKeys {
+    /// Their database and their longest common prefix, which is empty if no region could hold them all.
+    common: Option<(usize, SmallVec<[u8; 48]>)>,
+    /// The hashes of the first few.
+    hashes: ArrayVec<u32, 16>,
+}
+
+impl UsedKeys {
+    /// Notes the keys of a command in database `db`.
+    pub(super) fn note(&mut self, db: usize, command: &Command, args: Args) {
+        if table::is_whole(command) || other_database(command, args).is_some() {
+            self.common = Some((db, SmallVec::new()));
+        }
+        for spec in command.keys {
+            spec.visit(args, &mut |at| args.get(at).into_iter().for_each(|key| self.note_key(db, key)));
+        }
+    }
+
+    fn note_key(&mut self, db: usize, key: &[u8]) {
+        let start = &key[..key.len().min(crate::cluster::regions::MAX_PREFIX_BYTES)];
+        let (first_db, prefix) = self.common.get_or_insert_with(|| (db, start.into()));
+        if prefix.is_empty() {
+            return;
+        }
+        let common = prefix.iter().zip(key).take_while(|(one, other)| one == other).count();
+        prefix.truncate(if db == *first_db && !has_hash_tag(key) { common } else { 0 });
+        let h = hash(key);
+        if !self.hashes.contains(&h) && !self.hashes.is_full() {
+            self.hashes.push(h);
+        }
+    }
+
+    /// Counts a committed transaction for its prefix, if it has one.
+    pub(in crate::transaction) fn report(&self, state: &State) {
+        if let Some((db, common)) = self.common.as_ref().filter(|_| self.hashes.len() > 1)
+            && let Some(last) = common.iter().rposition(|byte| SEPARATORS.contains(byte))
+            && state.makes_regions()
+        {
+            state.regions.count(*db, &common[..=last], &self.hashes, state.cluster.now_ns());
+        }
+    }
+}

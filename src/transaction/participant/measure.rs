@@ -1,0 +1,44 @@
+//! Measures the keys with a prefix, in short slices and without reserving anything: the result is only about right.
+
+use super::RETRY_DELAY;
+use crate::state::transaction::Answer;
+use crate::state::transaction::regions::Usage;
+use crate::transaction::Net;
+use std::time::Duration;
+
+/// How long a measurement waits for keys that are on their way, in ns.
+const MISFILED_PATIENCE_NS: u64 = 10_000_000_000;
+
+/// Answers [`Ask::Measure`](crate::state::transaction::Ask::Measure).
+pub(super) async fn measure(
+    net: &Net,
+    partitions: &[u8],
+    (db, prefix): (usize, &[u8]),
+    enough: u64,
+) -> Answer {
+    let (keyspace, mut usage) = (&net.worker().state.keyspace, Usage::default());
+    let cluster = &net.worker().state.cluster;
+    let until_ns = cluster.now_ns() + MISFILED_PATIENCE_NS;
+    for number in partitions.iter().copied() {
+        let mut cursor = Some(0);
+        while let Some(from) = cursor.filter(|_| usage.bytes <= enough) {
+            let Some(partition) = keyspace.try_enter(number) else {
+                net.give_way().await;
+                continue;
+            };
+            if !partition.is_led() {
+                return Answer::Elsewhere;
+            }
+            if partition.is_misfiled() && cluster.now_ns() < until_ns {
+                drop(partition);
+                net.sleep(RETRY_DELAY).await;
+                continue;
+            }
+            cursor = Some(partition.measure(db, prefix, from, &mut usage)).filter(|next| *next != 0);
+            usage.requests += if cursor.is_none() { partition.requests_for(db, prefix) } else { 0 };
+            drop(partition);
+            net.sleep(Duration::ZERO).await;
+        }
+    }
+    Answer::Measured(usage)
+}

@@ -1,0 +1,61 @@
+//! Regions that the cluster makes and dissolves by itself.
+
+use super::{home_of, regions, say};
+use crate::harness::cluster::Cluster;
+use crate::scripts::pipeline;
+use shoal_testkit::resp::Client;
+
+const AUTO: &[&str] = &["--region-auto", "yes"];
+const ADD: &str = "local id = redis.call('incr', KEYS[1]) redis.call('hset', ARGV[1] .. id, 'data', ARGV[2]) \
+                   redis.call('hget', KEYS[3], 'paused') return redis.call('lpush', KEYS[2], id)";
+
+/// Adds `count` jobs to the queue with this `prefix`, as BullMQ does.
+fn add_jobs(client: &mut Client, prefix: &str, count: usize, data: &str) {
+    let line = format!("EVAL \"{ADD}\" 3 {prefix}id {prefix}wait {prefix}meta {prefix} {data}");
+    let replies = pipeline(client, std::iter::repeat_n(line, count));
+    assert!(replies.iter().all(|reply| reply.starts_with(':')), "{replies:?}");
+}
+
+fn await_region(cluster: &Cluster, prefix: &str) {
+    let is_ready = || regions(&cluster.nodes[0]).get(prefix).is_some_and(|region| region["state"] == "ready");
+    cluster.await_that(&format!("{prefix} does not become a region"), is_ready);
+}
+
+#[test]
+fn each_queue_gets_a_region_at_the_node_of_its_clients_until_it_is_too_large() {
+    let cluster = Cluster::start_with(3, &[AUTO, &["--region-max-size", "1mb"]].concat());
+    for (at, prefix) in [(1, "bull:mail:"), (2, "bull:video:")] {
+        add_jobs(&mut cluster.nodes[at].connect(), prefix, 600, "x");
+        await_region(&cluster, prefix);
+        assert_eq!(
+            (home_of(&cluster, prefix), &*regions(&cluster.nodes[0])[prefix]["made"]),
+            (at, "automatically")
+        );
+    }
+    // Its scripts are no distributed transactions any more, which count as no requests of the region.
+    let mut client = cluster.nodes[1].connect();
+    add_jobs(&mut client, "bull:mail:", 100, "x");
+    assert!(regions(&cluster.nodes[0])["bull:mail:"]["requests"].parse::<u64>().unwrap() >= 90);
+
+    add_jobs(&mut client, "bull:mail:", 200, &"x".repeat(10_000));
+    cluster.await_that("it is not dissolved", || !regions(&cluster.nodes[0]).contains_key("bull:mail:"));
+    assert_eq!(pipeline(&mut client, ["LLEN bull:mail:wait", "DBSIZE"]), [":900", ":1504"]);
+    assert_eq!(say(&mut client, "CONFIG SET region-auto no"), "+OK");
+    cluster.await_that("the other one is not dissolved", || regions(&cluster.nodes[0]).is_empty());
+}
+
+#[test]
+fn a_cache_stays_spread_although_transactions_use_its_keys_together() {
+    let cluster = Cluster::start_with(3, AUTO);
+    let mut client = cluster.nodes[0].connect();
+    let indexed =
+        |i| ["MULTI".into(), format!("SET indexed:{i} x"), format!("SADD indexed:all {i}"), "EXEC".into()];
+    pipeline(&mut client, (0..600).flat_map(indexed));
+    pipeline(&mut client, (0..600).map(|i| format!("MSET pairs:{i} x pairs:{i}:age 1")));
+    pipeline(&mut client, (0..2000).map(|i| format!("SET counted:{i} x")));
+    pipeline(&mut client, (0..600).map(|i| format!("MSET counted:hits {i} counted:misses {i}")));
+    // Its trial begins after those of the others.
+    add_jobs(&mut client, "bull:mail:", 600, "x");
+    await_region(&cluster, "bull:mail:");
+    assert_eq!(Vec::from_iter(regions(&cluster.nodes[0]).into_keys()), ["bull:mail:"]);
+}
