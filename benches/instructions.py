@@ -53,7 +53,13 @@ CLOCK = {"shoal::engine::clock::Clock::read_ns", "shoal::engine::clock::Clock::r
 # ECHO makes callgrind write its counts to the next file.
 MARK = "shoal::command::connection::echo"
 CALLGRIND_TOOL = ["--tool=callgrind", "--callgrind-out-file=counts"]
-CALLGRIND = [*CALLGRIND_TOOL, "--collect-atstart=no", "--compress-strings=no", "--compress-pos=no", f"--dump-before={MARK}"]
+CALLGRIND = [
+    *CALLGRIND_TOOL,
+    "--collect-atstart=no",
+    "--compress-strings=no",
+    "--compress-pos=no",
+    f"--dump-before={MARK}",
+]
 CALLGRIND += [f"--toggle-collect={function}" for function in COUNTED]
 
 VALUE = "x" * 64
@@ -165,7 +171,14 @@ class Node:
         self.shoal, self.marks = shoal, 0
         self.dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.port, self.memcached_port = free_port(), free_port()
-        command = [*(["valgrind", *options] if options else []), shoal, "--bind", "127.0.0.1", "--workers", "1"]
+        command = [
+            *(["valgrind", *options] if options else []),
+            shoal,
+            "--bind",
+            "127.0.0.1",
+            "--workers",
+            "1",
+        ]
         command += ["--port", str(self.port), "--memcached-port", str(self.memcached_port)]
         # The secret also seeds the hash function.
         command += [

@@ -44,7 +44,16 @@ def build_tool(directory: Path) -> None:
 
     (arch,), (address,) = ask("--variable=arch"), ask("--variable=valt_load_address")
     defined = [f"-D{name}=1" for name in (f"VGA_{arch}", "VGO_linux", f"VGP_{arch}_linux")]
-    flags = ["-O2", "-Wall", "-Werror", "-fno-stack-protector", "-fno-builtin", "-fno-pie", "-no-pie", "-static"]
+    flags = [
+        "-O2",
+        "-Wall",
+        "-Werror",
+        "-fno-stack-protector",
+        "-fno-builtin",
+        "-fno-pie",
+        "-no-pie",
+        "-static",
+    ]
     flags += ["-nodefaultlibs", "-nostartfiles", "-u", "_start", f"-Wl,-Ttext-segment={address}"]
     source, tool = Path(__file__).with_suffix(".c"), directory / f"{TOOL}-{arch}-linux"
     libraries = [*ask("--cflags", "--libs"), f"-lgcc-sup-{arch}-linux"]
@@ -66,14 +75,22 @@ def two_workers(node: Node) -> list[Client]:
 
 def shared(watched: Node, clients: list[Client], exchange: Exchange, keys: list[list[str]]) -> list[str]:
     """The lines of `watched` that pass between its workers while the first and the last client use their `keys`."""
-    turns = [turn for pair in zip(*keys, strict=True) for turn in zip(clients[::CLIENTS_PER_WORKER], pair, strict=True)]
+    turns = [
+        turn
+        for pair in zip(*keys, strict=True)
+        for turn in zip(clients[::CLIENTS_PER_WORKER], pair, strict=True)
+    ]
     for rounds in (1, ROUNDS):
         for client, key in turns * rounds:
             client.play([exchange(key)], 1, checks=True)
         watched.client.ask("ECHO", "mark")
     rows = [row.split("\t") for row in (watched.dir / "lines").read_text().split("mark\n")[-2].splitlines()]
     moved = [(int(moves) / (len(turns) * ROUNDS), stack) for moves, *stack in rows]
-    return [f"{share:.2f} per request: {' < '.join(stack)}" for share, stack in moved if share > MAX_MOVES_PER_REQUEST]
+    return [
+        f"{share:.2f} per request: {' < '.join(stack)}"
+        for share, stack in moved
+        if share > MAX_MOVES_PER_REQUEST
+    ]
 
 
 def keys_of(slots: list[range]) -> list[list[str]]:
@@ -88,7 +105,11 @@ def keys_of(slots: list[range]) -> list[list[str]]:
 
 def slots_of(node: Node) -> list[range]:
     ranges = node.client.ask("CLUSTER", "SLOTS")
-    return [range(int(first), int(last) + 1) for first, last, primary, *_ in ranges if int(primary[1]) == node.port]
+    return [
+        range(int(first), int(last) + 1)
+        for first, last, primary, *_ in ranges
+        if int(primary[1]) == node.port
+    ]
 
 
 def findings(shoal: str) -> Iterator[tuple[str, list[str]]]:

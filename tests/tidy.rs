@@ -77,6 +77,7 @@ const REACH: &[(&str, &[&str])] = &[
             "state/sync/",
             "worker/",
             "transaction/attempt/commit.rs",
+            "regions/mod.rs",
             "OUTER",
             "main.rs",
         ],

@@ -170,28 +170,44 @@ fn recorded_reads_keep_their_values_and_their_places() {
     assert_eq!(replies(&mut tagged, 2)[0], "\"3\"");
 }
 
-/// Their clients got UNKNOWN. Sent again without a record, they would remove later writes, or swap back.
+/// Its client got UNKNOWN. Sent again without a record, it would remove later writes.
 #[test]
-fn a_flush_and_a_swap_run_once() {
-    for (request, later) in [("FLUSHALL", "[:0 :1]"), ("SWAPDB 0 1", "[:1 :1]")] {
-        let roles = Roles::of_tag();
-        let [primary, replica, other] = roles.nodes();
-        let (mut client, mut observer) = (other.connect(), replica.connect());
-        let mut at_primary = primary.connect();
-        say(&mut at_primary, "SET {a}earlier withheld");
-        roles.trap(PRIMARY, "withheld", FOR_EVER);
-        // No answer gets past that to this read.
-        let mut reader = other.connect();
-        send(&mut reader, &["GET {a}earlier", "INCR {a}reads"]);
-        eventually("it is read", || say(&mut at_primary, "EXISTS {a}reads") == Value::Int(1));
-        send(&mut client, &[request]);
-        eventually("it has run", || say(&mut at_primary, "EXISTS {a}earlier") == Value::Int(0));
-        say(&mut observer, "SET {a}later 1");
-        signal(primary, "KILL");
-        assert_eq!(replies(&mut client, 1), ["+OK"], "{}", roles.cluster.logs());
-        send(&mut client, &["MULTI", "SELECT 1", "EXISTS {a}earlier", "SELECT 0", "EXISTS {a}later", "EXEC"]);
-        assert_eq!(replies(&mut client, 6)[5].replace("+OK ", ""), later);
-    }
+fn a_flush_runs_once() {
+    let roles = Roles::of_tag();
+    let [primary, replica, other] = roles.nodes();
+    let (mut client, mut observer) = (other.connect(), replica.connect());
+    let mut at_primary = primary.connect();
+    say(&mut at_primary, "SET {a}earlier withheld");
+    roles.trap(PRIMARY, "withheld", FOR_EVER);
+    // No answer gets past that to this read.
+    let mut reader = other.connect();
+    send(&mut reader, &["GET {a}earlier", "INCR {a}reads"]);
+    eventually("it is read", || say(&mut at_primary, "EXISTS {a}reads") == Value::Int(1));
+    send(&mut client, &["FLUSHALL"]);
+    eventually("it has run", || say(&mut at_primary, "EXISTS {a}earlier") == Value::Int(0));
+    say(&mut observer, "SET {a}later 1");
+    signal(primary, "KILL");
+    assert_eq!(replies(&mut client, 1), ["+OK"], "{}", roles.cluster.logs());
+    assert_eq!(say(&mut client, "MGET {a}earlier {a}later").to_string(), r#"[nil "1"]"#);
+}
+
+/// A swap is a distributed transaction, whose last steps are held up here. If a node made it twice, it would swap back.
+#[test]
+fn a_swap_runs_once() {
+    let roles = Roles::of_tag();
+    let [primary, _, other] = roles.nodes();
+    let mut client = other.connect();
+    let pairs: String = (0..100).map(|at| format!(" key{at} 1")).collect();
+    say(&mut client, &format!("MSET{pairs}"));
+    let ends = [PRIMARY, 2].map(|role| (roles.nodes()[role], &roles.speeds[roles.order[role]]));
+    Trap { word: "SWAPDB", time: FOR_EVER, lets_pass: true }.lay(ends);
+    send(&mut client, &["SWAPDB 0 1"]);
+    let early = client.recv_within(Duration::from_millis(200)).expect("it is connected");
+    signal(primary, "KILL");
+    let reply = early.unwrap_or_else(|| client.recv().expect("a reply"));
+    assert_eq!(reply.to_string(), "+OK", "{}", roles.cluster.logs());
+    send(&mut client, &["DBSIZE", "SELECT 1", "DBSIZE"]);
+    assert_eq!(replies(&mut client, 3), [":0", "+OK", ":100"]);
 }
 
 /// A new consumer got an empty reply, and a reader of `$` missed what was added before it had asked again.
