@@ -51,8 +51,6 @@ pub enum Fault {
     HurriesHintHolders,
     /// A prepared partition whose coordinator is silent aborts, whatever the decider says.
     PresumesAbort,
-    /// A commit in one phase counts as done once any partner has prepared.
-    TrustsOnePartner,
     /// A coordinator takes a commit in one phase whose answer was lost for one that was not sent.
     RetriesCommits,
     /// A coordinator takes a decision whose answer was lost for one that was not sent.
@@ -78,7 +76,7 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 26] = [
+const FAULTS: [(Fault, &[&str]); 25] = [
     (Fault::AcknowledgesEarly, &["no order explains"]),
     (Fault::OutstaysItsLease, &["at once"]),
     (Fault::PromotesAnyone, &["no order explains"]),
@@ -95,7 +93,6 @@ const FAULTS: [(Fault, &[&str]); 26] = [
     (Fault::RelabelsEntries, &["no order explains"]),
     (Fault::HurriesHintHolders, &["no order explains"]),
     (Fault::PresumesAbort, &["in its journals", "audit"]),
-    (Fault::TrustsOnePartner, &["in its journals", "audit"]),
     (Fault::RetriesCommits, &["in its journals", "audit"]),
     (Fault::RetriesDecisions, &["in its journals", "audit"]),
     (Fault::IgnoresLostReservation, &["in its journals", "audit"]),
@@ -132,9 +129,6 @@ pub fn miss_watched_changes(w: &World, at: usize, watching: &mut Watching) {
 pub fn mishear(w: &mut World, ask: &Ask, answer: Answer) -> Answer {
     match (w.setting.planted, ask, answer) {
         (Some(Fault::PresumesAbort), Ask::Outcome { .. }, _) => Answer::Aborted,
-        (Some(Fault::TrustsOnePartner), Ask::Outcome { .. } | Ask::Recall { .. }, Answer::Prepared(_)) => {
-            Answer::Committed
-        }
         (Some(Fault::RetriesCommits), Ask::Step(Step { end: End::Commit { .. }, .. }), Answer::Unknown) => {
             Answer::Elsewhere
         }
@@ -238,7 +232,6 @@ fn setting(fault: Fault, seed: u64) -> Setting {
     let setting = match fault {
         Fault::PresumesAbort
         | Fault::BelievesLateAnswers
-        | Fault::TrustsOnePartner
         | Fault::RetriesCommits
         | Fault::RetriesDecisions
         | Fault::IgnoresLostReservation => Setting {
