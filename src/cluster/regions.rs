@@ -197,12 +197,17 @@ impl Regions {
         if next.has_begun() || !next.is_ending {
             after.add(next);
         }
-        after.version = (random | 1) << 16 | u64::from((self.version as u16).wrapping_add(1));
+        after.version = (random | 1) << 16 | u64::from(steps_of(self.version).wrapping_add(1));
         after.stamps.resize(PARTITIONS, 0);
         concerned.iter().for_each(|partition| after.stamps[usize::from(*partition)] = after.version);
         let sources = if region.is_ending { BTreeSet::from([region.home()]) } else { away };
         Step { before: self.clone(), after, db: region.db, sources, concerned }
     }
+}
+
+/// How many steps have led to the table with this `version`. The count wraps.
+pub(crate) fn steps_of(version: u64) -> u16 {
+    version as u16
 }
 
 fn setting() -> Setting {

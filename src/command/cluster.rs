@@ -600,6 +600,8 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             "    Spread evenly what was placed by MOVE and FAILOVER, or tell what that would move.",
             "RECOVER FORCE",
             "    Go on with the nodes that can be reached, when most voters are gone for good. What only the others had is lost.",
+            "REGION ADD <db> <prefix> | DEL <db> <prefix> | LIST",
+            "    Keep the keys with <prefix> in one partition, spread them again, or describe all such regions.",
             "REPLICAS <node-id>",
             "    Return <node-id> replicas.",
             "SAVECONFIG",

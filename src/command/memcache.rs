@@ -272,7 +272,7 @@ fn on_key<'s>(
         return Flow::Contended;
     }
     if guard.counts_requests() {
-        guard.count_request(context.client.db, key);
+        guard.count_request(context.client.db, key, false);
     }
     let held = Held::from_buf([(located.partition, guard)]);
     let mut keys = context.keys(held, Routed::from_buf([located]));

@@ -171,7 +171,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             context.client.pipeline.waves.note_forwarded(row, args, route);
         }
         Route::Here => {
-            count_for_regions(context, command, args, held);
+            count_for_regions(context, command, args, held, false);
             return None;
         }
         Route::Reserved if is_held_for_long(held) => context.answer_error(&script_run::busy_elsewhere()),
@@ -334,13 +334,20 @@ pub(crate) fn is_misrouted(state: &State, client: &Client) -> bool {
         .is_some_and(|version| version != state.keyspace.regions_version())
 }
 
-/// Counts a request that runs here for the region of its first key.
+/// Counts a request that runs here for the region of its first key. It `is_queued` if it is a part of a transaction.
 #[inline]
-fn count_for_regions(context: &RequestContext, command: &Command, args: Args, held: &Held<'_>) {
+fn count_for_regions(
+    context: &RequestContext,
+    command: &Command,
+    args: Args,
+    held: &Held<'_>,
+    is_queued: bool,
+) {
     if let Some((_, partition)) = held.iter().find(|(_, partition)| partition.counts_requests()) {
         let mut first = None;
         command.keys.iter().for_each(|spec| _ = spec.visit(args, &mut |at| first = first.or(args.get(at))));
-        first.into_iter().for_each(|key| partition.count_request(context.client.db, key));
+        let is_atomic = is_queued || runs_script(command);
+        first.into_iter().for_each(|key| partition.count_request(context.client.db, key, is_atomic));
     }
 }
 

@@ -143,17 +143,25 @@ fn check(options: &Options, skips_unknown: bool) -> Result<(Vec<Share>, Option<S
             );
         }
     }
+    match gap(&shares, &missing) {
+        Some(gap) if !options.is_partial => {
+            Err(format!("{gap}: name the files of all members, or restore the rest with --partial"))
+        }
+        gap => Ok((shares, gap)),
+    }
+}
+
+/// Why the `shares` may lack keys, if they may. No file has the `missing` partitions.
+fn gap(shares: &[Share], missing: &[u8]) -> Option<String> {
     if missing.is_empty() {
-        return Ok((shares, None));
+        let [older, newer] = selection::across_move(shares)?.map(|file| &file.name);
+        return Some(format!(
+            "keys have moved for a region between the saves of {older} and {newer}, and some may be in neither"
+        ));
     }
     let named: Vec<String> = missing.iter().take(MAX_NAMED).map(u8::to_string).collect();
     let (count, more) = (missing.len(), if missing.len() > MAX_NAMED { ", ..." } else { "" });
-    let gap =
-        format!("{count} of {PARTITIONS} partitions are in none of the files ({}{more})", named.join(", "));
-    if options.is_partial {
-        return Ok((shares, Some(gap)));
-    }
-    Err(format!("{gap}: name the files of all members, or restore the rest with --partial"))
+    Some(format!("{count} of {PARTITIONS} partitions are in none of the files ({}{more})", named.join(", ")))
 }
 
 impl Restore {

@@ -77,7 +77,9 @@ pub(crate) fn scan(state: &State, cluster: u64) -> Result<(), String> {
             all.extend(copies(state, &path, cluster)?.map(|copies| (path, copies)));
         }
     }
-    state.snapshots.files.lock().all = all;
+    let newest = all.last().map(|(path, _)| description(path, cluster)).transpose()?.flatten();
+    let mut files = state.snapshots.files.lock();
+    (files.all, files.regions) = (all, newest.map_or(0, |newest| newest.regions));
     Ok(())
 }
 
@@ -103,7 +105,8 @@ pub(super) fn replace(
     let (Some(cluster), Some(new)) = (cluster_of(state), described) else {
         return super::own::replace(state, path, write);
     };
-    let new = copies_of(&Description::read(new).expect("it has just been written"));
+    let described = Description::read(new).expect("it has just been written");
+    let new = copies_of(&described);
     let old = state.snapshots.files.lock().all.last().filter(|(old, _)| old == path).cloned();
     let mut kept = None;
     if let Some((_, old)) = old.filter(|(_, old)| are_needed(state, old, &new)) {
@@ -122,7 +125,11 @@ pub(super) fn replace(
     let written = super::own::replace(state, path, write);
     // After an error, either file may have the name, or none.
     let copies = if written.is_ok() { Some(new) } else { copies(state, path, cluster).unwrap_or(None) };
-    let files = &mut state.snapshots.files.lock().all;
+    let mut saved = state.snapshots.files.lock();
+    if written.is_ok() {
+        saved.regions = described.regions;
+    }
+    let files = &mut saved.all;
     // After CONFIG SET dir or dbfilename, a start would not find the former files.
     files.retain(|(old, _)| {
         old != path && old.as_os_str().as_bytes().starts_with(kept_prefix(path).as_bytes())

@@ -1,4 +1,5 @@
-//! Makes a region of a prefix that distributed transactions keep using, and dissolves it when it is too large or idle.
+//! Makes a region of a prefix that distributed transactions keep using, and dissolves it when it is too large, idle,
+//! or used as a cache.
 //!
 //! A cache whose keys share a prefix must stay spread, even if some script keeps using two of them. So a candidate
 //! (`state/regions.rs`) first stands a trial: its keys must be used mainly by those transactions, and must be no more than
@@ -6,7 +7,7 @@
 
 use super::{describe, edit, home, may_move, measure, measure_once, require_upgraded};
 use crate::cluster::regions::{Region, Regions};
-use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
+use crate::state::keyspace::partition::{PARTITIONS, PartitionSet, Requests};
 use crate::transaction::{Net, within};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,6 +24,10 @@ const KEYS_PER_FRESH_KEY: u64 = 16;
 /// How often the regions of this node are looked at, and how many times as long as that takes it then rests at least.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 100;
+/// A region is a cache if at so many checks in a row it has had so many single commands, and so many more for each other request.
+const CACHE_CHECKS: u32 = 5;
+const FEW_COMMANDS: u64 = 1000;
+const COMMANDS_PER_ATOMIC: u64 = 32;
 /// A region without requests for so long is dissolved, in ns.
 const IDLE_NS: u64 = 24 * 3600 * 1_000_000_000;
 
@@ -44,13 +49,13 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     if others > FEW_REQUESTS + nodes * totals.keys.saturating_sub(before.keys) {
         return Err("most requests for its keys are no transactions".into());
     }
-    let most_bytes = state.region_max_bytes() / 2;
+    let most_bytes = state.region_max_bytes(db) / 2;
     let usage = measure(net, PartitionSet::ALL, db, prefix, most_bytes).await.ok_or(super::UNSERVED)?;
     if usage.bytes > most_bytes || usage.keys > FEW_KEYS + KEYS_PER_FRESH_KEY * totals.fresh {
         return Err(format!("it has at least {} keys of {} bytes", usage.keys, usage.bytes));
     }
     // The node that counts enough transactions first is the one that most of them come to.
-    let home = home::choose(state, (db, prefix), usage.bytes, Some(state.cluster.me()))?;
+    let home = home::choose(net, (db, prefix), usage.bytes, Some(state.cluster.me())).await?;
     edit(net, |table| {
         has_place(table, db, prefix)?;
         take_in(table, db, prefix);
@@ -106,9 +111,17 @@ async fn count_requests(net: &Net, db: usize, prefix: &[u8]) -> u64 {
 /// What was last seen of a region: its requests, since when it has had so many, and its size in bytes.
 #[derive(Default)]
 struct Seen {
-    requests: Option<u64>,
+    requests: Option<Requests>,
     since_ns: u64,
     bytes: u64,
+    /// At how many checks in a row it has been used as a cache.
+    as_cache: u32,
+}
+
+/// Whether the requests between two counts are those of a cache, which all nodes should share.
+fn are_of_cache(before: Requests, now: Requests) -> bool {
+    let (all, atomic) = (now.all.saturating_sub(before.all), now.atomic.saturating_sub(before.atomic));
+    all.saturating_sub(atomic) > FEW_COMMANDS + COMMANDS_PER_ATOMIC * atomic
 }
 
 /// Dissolves the automatic regions of this node that should not go on, as long as it runs.
@@ -141,8 +154,11 @@ pub(super) async fn watch(net: Net) {
 /// Dissolves `region` if it should not go on.
 async fn check(net: &Net, region: &Region, seen: &mut Seen) {
     let (state, Region { db, prefix, .. }) = (&*net.worker().state, region);
-    let (now_ns, most_bytes) = (state.cluster.now_ns(), state.region_max_bytes());
+    let (now_ns, most_bytes) = (state.cluster.now_ns(), state.region_max_bytes(*db));
     let requests = state.keyspace.try_enter(region.home()).map(|home| home.requests_for(*db, prefix));
+    if let Some((before, now)) = seen.requests.zip(requests) {
+        seen.as_cache = if are_of_cache(before, now) { seen.as_cache + 1 } else { 0 };
+    }
     if requests.is_none() || requests != seen.requests {
         (seen.requests, seen.since_ns) = (requests, now_ns);
     }
@@ -154,6 +170,7 @@ async fn check(net: &Net, region: &Region, seen: &mut Seen) {
     let why = match seen {
         _ if !state.makes_regions() => "automatic regions are off",
         Seen { bytes, .. } if *bytes > most_bytes => "it has grown beyond region-max-size",
+        Seen { as_cache: CACHE_CHECKS.., .. } => "nearly all of its requests are single commands",
         Seen { since_ns, .. } if now_ns - *since_ns > IDLE_NS => "it has not been used for a day",
         _ => return,
     };

@@ -5,20 +5,28 @@ use crate::cluster::regions::Regions;
 use crate::state::State;
 use crate::state::cluster::load::Load;
 use crate::state::keyspace::partition::Unsharded;
+use crate::state::transaction::regions::Space;
+use crate::state::transaction::{Answer, Ask};
+use crate::transaction::{Net, ask, join_all};
+use std::collections::BTreeMap;
 
 /// The node that a region's clients use gets it unless it has so many more regions than another node.
 const MAX_LEAD: usize = 4;
-/// A region must leave a node at least one part in so many of its `maxmemory`.
-const HEADROOM_SHARE: usize = 8;
+/// A region must leave a node one part in so many of its limit, unless it takes less than half of that.
+const HEADROOM_SHARE: u64 = 8;
+/// Nodes count as equally full within one part in so many of their limits.
+const FULLNESS_STEPS: u64 = 4;
 
 /// The home for the region with `prefix` in database `db`, whose keys take so many `bytes`. Most of its clients use the node
-/// that is `preferred`. Otherwise it goes to the node with the fewest regions, and then with the fewest requests.
-pub(super) fn choose(
-    state: &State,
+/// that is `preferred`. Otherwise it goes to the emptiest nodes, then to the one with the fewest regions, and the fewest requests.
+pub(super) async fn choose(
+    net: &Net,
     (db, prefix): (usize, &[u8]),
     bytes: u64,
     preferred: Option<NodeId>,
 ) -> Result<u8, String> {
+    let state = &*net.worker().state;
+    let spaces = spaces(net, db).await;
     let (map, sharding) = (state.cluster.map(), state.keyspace.sharding());
     let table = Regions::of(&map);
     let unsharded = sharding.unsharded.differences(Unsharded::default(), state.keyspace.databases());
@@ -27,40 +35,85 @@ pub(super) fn choose(
     let at_node = |node| homes.iter().filter(|home| map.primary(**home) == Some(node)).count();
     let fewest = map.serving_nodes().map(at_node).min().unwrap_or(0);
     let rank = |(number, node): &(u8, NodeId)| {
+        let assignment = &map.partitions[usize::from(*number)];
         let is_preferred = preferred == Some(*node) && at_node(*node) < fewest + MAX_LEAD;
-        let requests = load(state, *node).map_or(0, |load| load.requests_per_s);
-        let (here, is_moving) = (
-            homes.iter().filter(|home| *home == number).count(),
-            map.partitions[usize::from(*number)].is_moving(),
-        );
-        (!is_preferred, at_node(*node), requests, is_moving, here)
+        let copies = assignment.in_sync.iter().filter_map(|node| spaces.get(node));
+        let fullness: u64 = copies.filter_map(|it| (it.used * FULLNESS_STEPS).checked_div(it.limit)).sum();
+        let here = homes.iter().filter(|home| *home == number).count();
+        (!is_preferred, fullness, at_node(*node), requests_per_s(state, *node), assignment.is_moving(), here)
     };
     let served = map.numbered().filter_map(|(number, assignment)| Some((number, assignment.primary()?)));
     // The directives may make the database unsharded next, and then no key must move.
     let possible = served.filter(|(number, _)| !prefix.is_empty() || *number == Unsharded::home_for(db));
-    let best = possible.filter(|(number, _)| has_room(state, &map, *number, bytes)).min_by_key(rank);
-    best.map(|(number, _)| number)
-        .ok_or_else(|| format!("no node and its replicas have room for these {bytes} bytes of keys"))
+    let cramped = |number: u8| {
+        let mut copies = map.partitions[usize::from(number)].in_sync.iter().copied();
+        copies.find(|node| !spaces.get(node).is_some_and(|space| takes(*space, gain(&map, *node, bytes))))
+    };
+    let mut ranked: Vec<(u8, NodeId)> = possible.collect();
+    ranked.sort_by_cached_key(rank);
+    if let Some((number, _)) = ranked.iter().find(|(number, _)| cramped(*number).is_none()) {
+        return Ok(*number);
+    }
+    let node = ranked.first().and_then(|(number, _)| cramped(*number)).ok_or(super::UNSERVED)?;
+    let (name, space) = (map.name(node), spaces.get(&node).ok_or(super::UNSERVED)?);
+    let limit = if state.caches.quota(db) == 0 { "maxmemory" } else { "the cache's quota" };
+    Err(format!(
+        "no node and its replicas have room for these {bytes} bytes of keys: node {name} would get {} more, and uses {} of \
+         {}. Raise {limit}, or add nodes",
+        gain(&map, node, bytes),
+        space.used,
+        space.limit
+    ))
 }
 
-/// Whether all copies of `partition` can take keys of so many `bytes`, of which each node has its share already.
-fn has_room(state: &State, map: &Metadata, partition: u8, bytes: u64) -> bool {
-    map.partitions[usize::from(partition)].in_sync.iter().all(|node| {
-        let lacking = map.partitions.iter().filter(|other| !other.in_sync.contains(node)).count();
-        let more = bytes as usize / map.partitions.len() * lacking;
-        let limited = load(state, *node).filter(|load| load.max_bytes > 0);
-        // A cache that is always full makes room for a small region as it does for any write.
-        limited.is_none_or(|load| {
-            let headroom = load.max_bytes / HEADROOM_SHARE;
-            more <= headroom / 2 || load.used_bytes + more + headroom <= load.max_bytes
-        })
-    })
+/// The space that the serving nodes have for database `db`, as far as they answer.
+async fn spaces(net: &Net, db: usize) -> BTreeMap<NodeId, Space> {
+    let space = |node| async move {
+        let Answer::Space(space) = ask(net, node, Ask::Space(db)).await else { return None };
+        Some((node, space))
+    };
+    let map = net.worker().state.cluster.map();
+    join_all(map.members.keys().copied().filter(|node| map.is_up(*node)).map(space))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
-fn load(state: &State, node: NodeId) -> Option<Load> {
-    if node == state.cluster.me() {
+/// What `node` would get more with a copy of a region of so many `bytes`, of which it has its share already.
+fn gain(map: &Metadata, node: NodeId, bytes: u64) -> u64 {
+    let lacking = map.partitions.iter().filter(|other| !other.in_sync.contains(&node)).count();
+    bytes * lacking as u64 / map.partitions.len() as u64
+}
+
+/// Whether so many `more` bytes fit. A cache that is always full makes room for a small region as it does for any write.
+fn takes(Space { limit, used, evicts }: Space, more: u64) -> bool {
+    let headroom = limit / HEADROOM_SHARE;
+    let is_small = more <= headroom / 2;
+    limit == 0
+        || more == 0
+        || is_small && evicts
+        || used + more + if is_small { 0 } else { headroom } <= limit
+}
+
+fn requests_per_s(state: &State, node: NodeId) -> u64 {
+    let load = if node == state.cluster.me() {
         Some(Load::of(state))
     } else {
         state.cluster.loads.of(node, state.cluster.now_ns())
+    };
+    load.map_or(0, |load| load.requests_per_s)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_that_evicts_goes_beyond_its_limit_and_only_a_little() {
+        let space = |used, evicts| Space { limit: 1600, used, evicts };
+        assert!(takes(space(1000, false), 400) && !takes(space(1001, false), 400));
+        assert!(takes(space(1500, false), 100) && !takes(space(1501, false), 100));
+        assert!(takes(space(1600, true), 100) && !takes(space(1600, true), 101));
     }
 }

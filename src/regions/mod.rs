@@ -60,7 +60,7 @@ pub(crate) async fn add(net: &Net, db: usize, prefix: &[u8]) -> Result<(), Strin
         None if is_unsharded => Unsharded::home_for(db),
         None => {
             let usage = measure(net, PartitionSet::ALL, db, prefix, u64::MAX).await.ok_or(UNSERVED)?;
-            home::choose(state, (db, prefix), usage.bytes, None)?
+            home::choose(net, (db, prefix), usage.bytes, None).await?
         }
     };
     edit(net, |table| {
@@ -103,8 +103,14 @@ async fn list(net: &Net) -> Vec<Listed> {
     let settled = Vec::from_iter(unsharded.differences(Unsharded::default(), state.keyspace.databases()));
     settled.iter().for_each(|db| table.add(Region::new(*db, b"", Unsharded::home_for(*db), false)));
     for region in table.iter() {
-        let (db, is_automatic, home) = (region.db, region.is_automatic, region.home());
-        let is_moving = region.is_moving() && !(region.prefix.is_empty() && settled.contains(&db));
+        let (db, is_by_setting) = (region.db, region.prefix.is_empty() && settled.contains(&region.db));
+        let home = state.keyspace.sharding().home(db).unwrap_or(region.home());
+        let is_moving = region.is_moving() && !is_by_setting;
+        let made = match region.is_automatic {
+            _ if is_by_setting => "by setting",
+            true => "automatically",
+            false => "by hand",
+        };
         let partitions = if is_moving { PartitionSet::ALL } else { PartitionSet::from_iter([home]) };
         let usage = measure_once(net, partitions, db, &region.prefix, u64::MAX).await;
         let state = if !is_moving {
@@ -118,8 +124,9 @@ async fn list(net: &Net) -> Vec<Listed> {
             db,
             prefix: region.prefix.clone(),
             node: map.primary(home),
+            home,
             usage,
-            is_automatic,
+            made,
             state,
         });
     }

@@ -25,15 +25,11 @@ pub(super) async fn run(net: Net) {
     let state = &*net.worker().state;
     // The version under which all partitions are known to be filed.
     let mut filed = None;
-    let (mut last, mut width, mut has_moved) = (None, FIRST_WIDTH, false);
+    let (mut last, mut width) = (None, FIRST_WIDTH);
     loop {
         let map = state.cluster.map();
         let table = Regions::of(&map);
         if table.next_moving(|_| true).is_none() || map.primary(0) != Some(state.cluster.me()) {
-            // A snapshot from before has the keys in other partitions, and is of use only together with all others of its time.
-            if std::mem::take(&mut has_moved) && state.relies_on_snapshots() {
-                state.snapshots.requests.send(Box::new(drop));
-            }
             (filed, last) = (None, None);
             state.cluster.newer(map.version).await;
             continue;
@@ -44,8 +40,6 @@ pub(super) async fn run(net: Net) {
             within(&net, MAX_DELAY, state.cluster.newer(map.version)).await;
             continue;
         };
-        // Also if an earlier node has moved the keys, or a repair does.
-        has_moved = true;
         if filed != Some(table.version) {
             state.cluster.settled(map.version).await;
             match refile(&net, None).await {

@@ -23,7 +23,8 @@ const RECENT_KEYS: usize = 64;
 /// How long a prefix rests after its first trial, in ns. Each further one doubles that, so many times at most.
 const FIRST_REST_NS: u64 = 5_000_000_000;
 const MAX_DOUBLINGS: u32 = 8;
-/// The greatest default of `region-max-size`, and the part of the smallest node's memory that it is otherwise.
+/// The greatest default of `region-max-size`, and the part of the smallest node's memory, or of a quota, that it is
+/// otherwise.
 const MAX_DEFAULT_BYTES: u64 = 64 << 20;
 const DEFAULT_SHARE: u64 = 16;
 
@@ -47,9 +48,10 @@ pub(crate) struct Listed {
     pub(crate) db: usize,
     pub(crate) prefix: Vec<u8>,
     pub(crate) node: Option<NodeId>,
+    pub(crate) home: u8,
     /// `None` if its node does not answer.
     pub(crate) usage: Option<Usage>,
-    pub(crate) is_automatic: bool,
+    pub(crate) made: &'static str,
     pub(crate) state: &'static str,
 }
 
@@ -162,13 +164,14 @@ impl State {
         self.config.flag(id::REGION_AUTO) && self.config.choice(id::REDIRECT) != "moved"
     }
 
-    /// The size beyond which an automatic region is dissolved, in bytes.
-    pub(crate) fn region_max_bytes(&self) -> u64 {
+    /// The size beyond which an automatic region of database `db` is dissolved, in bytes.
+    pub(crate) fn region_max_bytes(&self, db: usize) -> u64 {
         let map = self.cluster.map();
         let shares =
             map.serving_nodes().filter_map(|node| Some(Capacity::of(&map, node)?.bytes / DEFAULT_SHARE));
+        let quota = Some(self.caches.quota(db) as u64).filter(|quota| *quota != 0);
         match self.config.size(id::REGION_MAX_SIZE) {
-            0 => shares.fold(MAX_DEFAULT_BYTES, u64::min),
+            0 => shares.chain(quota.map(|quota| quota / DEFAULT_SHARE)).fold(MAX_DEFAULT_BYTES, u64::min),
             bytes => bytes as u64,
         }
     }

@@ -6,6 +6,7 @@
 use super::State;
 use super::snapshots::{Purpose, has_rules};
 use crate::cluster::metadata::Metadata;
+use crate::cluster::regions::Regions;
 use crate::cluster::saved::{self, Copies, Last, Saved, Survey};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::PathBuf;
@@ -18,6 +19,8 @@ pub(crate) struct SavedFiles {
     /// The [`placement`] at the last save of the cluster. Another one would gain nothing, even if a replica
     /// lagged at the cut, or does not save.
     pub(crate) placement: Option<u64>,
+    /// The version of the table of regions in the newest one.
+    pub(crate) regions: u64,
 }
 
 impl SavedFiles {
@@ -26,10 +29,11 @@ impl SavedFiles {
     }
 }
 
-/// A number that changes whenever a partition moves.
+/// A number that changes whenever a partition moves, or keys do for a region.
 pub(crate) fn placement(map: &Metadata) -> u64 {
     let mut hasher = DefaultHasher::new();
     map.partitions.iter().for_each(|a| (a.epoch, a.given_up, &a.in_sync).hash(&mut hasher));
+    Regions::of(map).version.hash(&mut hasher);
     hasher.finish()
 }
 
@@ -79,6 +83,9 @@ impl State {
                 || assignment.in_sync != [me]
                     && last.is_some_and(|last| !survey.is_replaced(me, number, last))
         });
-        is_asked && is_due && self.snapshots.files.lock().placement != Some(placement(map))
+        let files = self.snapshots.files.lock();
+        // The file of a region's home lacks the keys that have come since, and no other partition would bring them back.
+        let have_keys_moved = !files.all.is_empty() && files.regions != self.keyspace.regions_version();
+        is_asked && (have_keys_moved || is_due && files.placement != Some(placement(map)))
     }
 }

@@ -87,7 +87,11 @@ fn keys_of_all_kinds_move_to_one_node_and_back_as_they_are() {
     memcached.exchange(b"set jobs:item 7 0 2\r\nhi\r\n").expect("a reply");
     let mut contents = |talk: &mut Talk| {
         let keys = texts(&talk.say("KEYS *"));
-        let reads = keys.iter().flat_map(|key| [format!("DUMP {key}"), format!("PEXPIRETIME {key}")]);
+        // Each process has an order of its own for the fields of such a hash.
+        let reads = keys.iter().flat_map(|key| match key.contains(":hash:") {
+            true => [format!("HMGET {key} a b"), format!("HPEXPIRETIME {key} FIELDS 2 a b")],
+            false => [format!("DUMP {key}"), format!("PEXPIRETIME {key}")],
+        });
         let read = pipeline(&mut talk.clients[1], reads);
         (
             keys,
@@ -149,6 +153,8 @@ fn wrong_orders_say_what_is_wrong() {
     for (line, words) in [
         ("CLUSTER REGION ADD 16 a:", "DB index is out of range"),
         ("CLUSTER REGION ADD a: 0", "not an integer"),
+        ("CLUSTER REGION ADD 0 {t}:", "this hash tag"),
+        ("CLUSTER REGION ADD 0 bull:*", "not a pattern"),
         ("CLUSTER REGION ADD 0", "takes ADD db prefix"),
         ("CLUSTER REGION DEL 0 a:", "no such region"),
         ("CLUSTER REGION ADD 1 a:", "database 1 is unsharded"),
@@ -158,7 +164,8 @@ fn wrong_orders_say_what_is_wrong() {
         let reply = say(&mut cluster.nodes[1].connect(), line);
         assert!(reply.contains(words), "{line}: {reply}");
     }
-    assert_eq!(regions(&cluster.nodes[0])[""]["db"], "1");
+    let unsharded = &regions(&cluster.nodes[0])[""];
+    assert_eq!([&unsharded["db"], &unsharded["made"]], ["1", "by setting"]);
 }
 
 #[test]
@@ -283,4 +290,32 @@ fn a_region_that_would_not_fit_is_refused() {
     let reply = talk.say("CLUSTER REGION ADD 0 big:").to_string();
     assert!(reply.contains("have room"), "{reply}");
     talk.check("DBSIZE", ":6000");
+}
+
+#[test]
+fn a_region_that_would_exceed_the_quota_of_its_cache_is_refused() {
+    for policy in ["policy=noeviction", "policy=allkeys-lru"] {
+        let cluster = Cluster::start_with(3, &["--cache", "jobs", "db=0", "maxmemory=4mb", policy]);
+        let (mut talk, value) = (Talk::new(&cluster), "x".repeat(8000));
+        pipeline(&mut talk.clients[0], (0..600).map(|i| format!("SET q:{i} {value}")));
+        let reply = talk.say("CLUSTER REGION ADD 0 q:").to_string();
+        assert!(reply.contains("Raise the cache's quota"), "{reply}");
+        talk.check("DBSIZE", ":600");
+    }
+}
+
+#[test]
+fn a_region_goes_to_the_emptiest_nodes_and_is_moved_by_its_slots() {
+    let cluster = Cluster::start_with(4, &["--cache", "jobs", "db=0", "maxmemory=4mb", "policy=noeviction"]);
+    let (mut talk, value) = (Talk::new(&cluster), "x".repeat(8000));
+    for prefix in ["a:", "b:"] {
+        talk.check(&format!("CLUSTER REGION ADD 0 {prefix}"), "+OK");
+        let replies = pipeline(&mut talk.clients[0], (0..400).map(|i| format!("SET {prefix}{i} {value}")));
+        assert!(replies.iter().all(|reply| reply == "+OK"), "{prefix}");
+    }
+    talk.check("FLUSHALL", "+OK");
+    let other = (home_of(&cluster, "a:") + 1) % 4;
+    let slots = &regions(&cluster.nodes[0])["a:"]["slots"];
+    assert!(!talk.say(&format!("CLUSTER MOVE {slots} {}", cluster.nodes[other].resp_addr())).is_error());
+    cluster.await_that("it stays", || home_of(&cluster, "a:") == other);
 }

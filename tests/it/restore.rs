@@ -223,17 +223,48 @@ fn all_keys_are_sent_again_after_a_lost_connection() {
     assert_eq!(says(&mut client, "DBSIZE"), ":2000");
 }
 
+/// Copies the snapshots of all members to files that are named after `stem`.
+fn copy_snapshots(cluster: &Cluster, stem: &Path) -> Vec<PathBuf> {
+    let copy = |(at, node): (usize, &Server)| {
+        let path = stem.with_extension(at.to_string());
+        std::fs::copy(node.dir().join("dump.rdb"), &path).map(|_| path).expect("a snapshot")
+    };
+    cluster.nodes.iter().enumerate().map(copy).collect()
+}
+
+#[test]
+fn a_cluster_saves_when_keys_have_moved_and_files_from_before_do_not_mix_with_those() {
+    let (source, dir) = (Cluster::start_with(3, &CALM), directory());
+    fill(&source.nodes[0], 1000, 1);
+    assert_eq!(ask(&source.nodes[0], "SAVE"), "+OK");
+    let old = copy_snapshots(&source, &dir.join("old"));
+    assert_eq!(ask(&source.nodes[0], "CLUSTER REGION ADD 0 key:"), "+OK");
+    // Only the two copies of the region's home have keys now.
+    source.await_that("the cluster does not save", || {
+        let size = |node: &Server| node.dir().join("dump.rdb").metadata().expect("a snapshot").len();
+        let large = |node: &&Server| size(node) > 20_000;
+        let is_saving = |node: &Server| figure(&mut node.connect(), "rdb_bgsave_in_progress") != "0";
+        let has_changed = |(node, old): (&Server, &PathBuf)| size(node) != old.metadata().unwrap().len();
+        source.nodes.iter().filter(large).count() == 2
+            && source.nodes.iter().zip(&old).all(has_changed)
+            && !source.nodes.iter().any(is_saving)
+    });
+    let (new, target) = (copy_snapshots(&source, &dir.join("new")), node(&[]));
+    let without_home = new.iter().min_by_key(|path| path.metadata().unwrap().len()).expect("three files");
+    let mixed: Vec<&Path> = old.iter().chain([without_home]).map(PathBuf::as_path).collect();
+    assert_restore(&[], &mixed, &target, 1, "keys have moved for a region");
+    assert_eq!(ask(&target, "DBSIZE"), ":0");
+    let all: Vec<&Path> = old.iter().chain(&new).map(PathBuf::as_path).collect();
+    assert_restore(&[], &all, &target, 0, "1000 keys restored");
+}
+
 #[test]
 fn each_partition_comes_from_its_latest_copy_among_the_files_of_members() {
     let (source, dir) = (Cluster::start_with(3, &CALM), directory());
     let (first, mut client) = (&source.nodes[0], source.nodes[0].connect());
-    let save = |name: &str| -> Vec<PathBuf> {
+    let save = |name: &str| {
         assert_eq!(ask(first, "SAVE"), "+OK");
-        let copy = |(at, node): (usize, &Server)| {
-            let path = dir.join(format!("{name}-{at}"));
-            std::fs::copy(node.dir().join("dump.rdb"), &path).map(|_| path).expect("a snapshot")
-        };
-        source.nodes.iter().enumerate().map(copy).collect()
+        copy_snapshots(&source, &dir.join(name))
     };
     fill(first, 1000, 1);
     let old = save("old");

@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 use crate::workload::{Op, RESP, Workload, array, element, name, number};
 
-/// Ten thousand collections, pipelines of sixteen requests, with a bound against Redis 7.0.
+/// Ten thousand collections, pipelines of sixteen requests, with a bound against the faster rival.
 const COLLECTION: Workload = Workload { pipeline: 16, keys: 10_000, rival_bound: Some(0.60), ..RESP };
 
 const LIST: &[Fill] = &[(1, "RPUSH @key @all100")];

@@ -21,8 +21,6 @@ pub enum Kind {
     Relay(u16),
     /// Redis 8.
     Redis,
-    /// Redis 7.0, against which the bounds of single commands are set.
-    Redis7,
     /// Valkey.
     Valkey,
     /// memcached with this many worker threads.
@@ -39,7 +37,6 @@ impl Kind {
     fn program(self) -> Option<&'static str> {
         match self {
             Kind::Redis => Some("redis-server-8"),
-            Kind::Redis7 => Some("redis-server"),
             Kind::Valkey => Some("valkey-server"),
             Kind::Memcached(_) => Some("memcached"),
             Kind::Floor(_) | Kind::Relay(_) | Kind::Shoal(_) => None,
@@ -53,7 +50,6 @@ impl Kind {
             Kind::Floor(n) => format!("floor x{n}"),
             Kind::Relay(_) => "relay".into(),
             Kind::Redis => "redis 8".into(),
-            Kind::Redis7 => "redis 7".into(),
             Kind::Valkey => "valkey".into(),
             Kind::Memcached(1) => "memcached".into(),
             Kind::Memcached(n) => format!("memcached -t {n}"),
@@ -105,7 +101,7 @@ impl Contender {
                 }
                 memcached = resp;
             }
-            Kind::Redis | Kind::Redis7 | Kind::Valkey => {
+            Kind::Redis | Kind::Valkey => {
                 command.args(["--port", &text, "--bind", "127.0.0.1", "--save", ""]);
                 command.args(["--appendonly", "no"]).stdout(std::process::Stdio::null());
             }
@@ -123,9 +119,7 @@ impl Contender {
                 memcached = here(other);
             }
         }
-        if let (Kind::Redis | Kind::Redis7 | Kind::Valkey | Kind::Shoal(_), Some(memory_mb)) =
-            (kind, workload.memory_mb)
-        {
+        if let (Kind::Redis | Kind::Valkey | Kind::Shoal(_), Some(memory_mb)) = (kind, workload.memory_mb) {
             command.args(["--maxmemory", &format!("{memory_mb}mb"), "--maxmemory-policy", "allkeys-lru"]);
         }
         let is_floor = matches!(kind, Kind::Floor(_) | Kind::Relay(_));
@@ -281,12 +275,7 @@ pub fn machine() -> String {
 
 /// A line with the versions of the servers that are installed.
 pub fn versions(options: &Options) -> String {
-    let products = [
-        ("Redis", Kind::Redis),
-        ("Redis", Kind::Redis7),
-        ("Valkey", Kind::Valkey),
-        ("memcached", Kind::Memcached(1)),
-    ];
+    let products = [("Redis", Kind::Redis), ("Valkey", Kind::Valkey), ("memcached", Kind::Memcached(1))];
     let others = products.map(|(name, kind)| (name, kind.program().and_then(version)));
     let all = [("Shoal", version(&options.shoal))].into_iter().chain(others);
     all.filter_map(|(name, version)| Some(format!("{name} {}", version?))).collect::<Vec<_>>().join(", ")

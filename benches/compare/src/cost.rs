@@ -22,11 +22,11 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
 
     println!("\nServer processor time per request, one core, us (medians of {} rounds)\n", options.rounds);
     println!(
-        "| {:<23} | floor | redis 7 / memcached | redis 8 | valkey | shoal | : floor       | : 7 / memcached | : fastest |",
+        "| {:<23} | floor | memcached | redis 8 | valkey | shoal | : floor       | : fastest       |",
         ""
     );
     println!(
-        "|{:-<25}|------:|--------------------:|--------:|-------:|------:|:--------------|:----------------|----------:|",
+        "|{:-<25}|------:|----------:|--------:|-------:|------:|:--------------|:----------------|",
         ""
     );
     for (name, workloads) in [("requests", WORKLOADS), ("collections", collection::WORKLOADS)] {
@@ -65,7 +65,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
 /// Measures and prints one workload, and adds it to the `rows` of a chart; returns whether it met its bounds.
 fn compare(workload: &Workload, rows: &mut Vec<Row>, options: &Options) -> Result<bool, Failure> {
     let rivals = match workload.protocol {
-        Protocol::Resp => &[Kind::Redis7, RIVALS[0], RIVALS[1]][..],
+        Protocol::Resp => &RIVALS[..],
         Protocol::Memcached => &[Kind::Memcached(1)],
     };
     let (floor, shoal) = (Kind::Floor(1), Kind::Shoal(1));
@@ -76,17 +76,16 @@ fn compare(workload: &Workload, rows: &mut Vec<Row>, options: &Options) -> Resul
     }
     let figures = Figures::take(workload, &kinds, true, options)?;
     let (floor_cell, below_floor) = figures.judged(shoal, floor, workload.floor_bound);
-    let (rival_cell, below_rival) = figures.judged(shoal, rivals[0], workload.rival_bound);
     let fastest = figures.fastest(rivals);
+    let (rival_cell, below_rival) = figures.judged(shoal, fastest, workload.rival_bound);
     println!(
-        "| {:<23} | {:>5} | {:>19} | {:>7} | {:>6} | {:>5} | {floor_cell:<13} | {rival_cell:<15} | {:>9} |",
+        "| {:<23} | {:>5} | {:>9} | {:>7} | {:>6} | {:>5} | {floor_cell:<13} | {rival_cell:<15} |",
         workload.name,
         figures.cell(floor),
-        figures.cell(rivals[0]),
+        figures.cell(Kind::Memcached(1)),
         figures.cell(Kind::Redis),
         figures.cell(Kind::Valkey),
         figures.cell(shoal),
-        figures.judged(shoal, fastest, None).0,
     );
     let row = |figure| Row { name: workload.name.into(), figure, bound: None, detail: String::new() };
     rows.extend(figures.ratio(shoal, fastest).map(row));

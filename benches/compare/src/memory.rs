@@ -96,32 +96,31 @@ const COLLECTIONS: &[(&str, &str, u64, u32, u64)] = &[
     ("streams of 100 k", "XADD @huge * field value:0123456789", 1_000_000, 1, 1),
 ];
 
-/// Maximum memory per item in Shoal, relative to Redis 7.0.
+/// Maximum memory per item in Shoal, relative to the smaller of Redis 8 and Valkey.
 const COLLECTION_BOUND: f64 = 1.0;
 
 /// Measures collections and prints the results; returns whether all met the bound.
 fn report_collections(options: &Options) -> Result<bool, Failure> {
     println!("\nResident bytes per item of collections of 16 B elements (and 16 B values), keys included\n");
-    println!("| {:<28} | redis 7 | redis 8 | valkey | shoal | : redis 7     |", "");
-    println!("|{:-<30}|--------:|--------:|-------:|------:|:--------------|", "");
+    println!("| {:<28} | redis 8 | valkey | shoal | : smaller     |", "");
+    println!("|{:-<30}|--------:|-------:|------:|:--------------|", "");
     let mut held = true;
     for &(name, line, keys, times, adds) in COLLECTIONS.iter().filter(|(name, ..)| options.names(name)) {
         let keys = if options.quick { keys / 10 } else { keys };
         let workload = Workload { op: Op::Line(line), pipeline: 16, keys, ..RESP };
         let items = (keys * u64::from(times) * adds) as f64;
-        let redis = taken(Kind::Redis7, &workload, times, options)?;
-        let newer = taken(Kind::Redis, &workload, times, options)?;
+        let redis = taken(Kind::Redis, &workload, times, options)?;
         let valkey = taken(Kind::Valkey, &workload, times, options)?;
         let shoal = taken(Kind::Shoal(2), &workload, times, options)?;
         let cell = |bytes: Option<f64>| bytes.map_or("-".into(), |bytes| format!("{:.1}", bytes / items));
-        let ratio = redis.zip(shoal).map(|(redis, shoal)| shoal / redis);
+        let ratio = redis.zip(valkey).zip(shoal).map(|((redis, valkey), shoal)| shoal / redis.min(valkey));
         let over = ratio.is_some_and(|ratio| ratio > COLLECTION_BOUND);
         held &= !over;
         let judged = ratio.map_or("-".into(), |ratio| {
             format!("{ratio:.2} <={COLLECTION_BOUND:.2}{}", if over { " OVER" } else { "" })
         });
-        let [redis, newer, valkey, shoal] = [redis, newer, valkey, shoal].map(cell);
-        println!("| {name:<28} | {redis:>7} | {newer:>7} | {valkey:>6} | {shoal:>5} | {judged:<13} |");
+        let [redis, valkey, shoal] = [redis, valkey, shoal].map(cell);
+        println!("| {name:<28} | {redis:>7} | {valkey:>6} | {shoal:>5} | {judged:<13} |");
     }
     Ok(held)
 }

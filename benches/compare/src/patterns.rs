@@ -1,5 +1,5 @@
 //! Measures what job queues and caches with tags cost on three nodes: the CPU time of all nodes together, against that
-//! of one Redis 7.0 for the same requests. The keys have no hash tags, and both must give the same replies.
+//! of one Redis 8 for the same requests. The keys have no hash tags, and both must give the same replies.
 
 use std::io;
 use std::net::SocketAddr;
@@ -52,12 +52,12 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
         return Ok(true);
     }
     contender::pin(None);
-    let redis = Server::redis(&[])?;
+    let redis = Server::like_redis("redis-server-8", &[])?;
     let cluster = Cluster::start(3, 2, &contender::all_cores(), options)?;
     let mut held = true;
 
     println!("\nProcessor time of three nodes with two copies, ms (medians of {} rounds)\n", options.rounds);
-    println!("| {:<36} | redis 7 | three nodes | three nodes : redis |", "");
+    println!("| {:<36} | redis 8 | three nodes | three nodes : redis |", "");
     println!("|{:-<38}|--------:|------------:|:--------------------|", "");
     for pattern in chosen {
         let sharded = if pattern.is_sharded { "yes" } else { "no" };
@@ -70,7 +70,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
             let addr = cluster.nodes[round % cluster.nodes.len()].addr();
             let (replies, shoal_ms) = measure(addr, &requests, || cluster.cpu_ns())?;
             if let Some((right, reply)) = right.iter().zip(&replies).find(|(right, reply)| right != reply) {
-                return Err(format!("{}: redis-server answers {right}, Shoal {reply}", pattern.name).into());
+                return Err(format!("{}: Redis answers {right}, Shoal {reply}", pattern.name).into());
             }
             rounds.push([redis_ms, shoal_ms, shoal_ms / redis_ms]);
         }

@@ -6,8 +6,11 @@ use crate::cluster::regions::MAX_PREFIX_BYTES;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
 use crate::engine::table::command::Cx;
+use crate::state::keyspace::partition::{SLOTS_PER_PARTITION, has_hash_tag};
 use crate::state::regions::{Done, Listed, Order};
 use shoal_protocol::resp::{Args, Output};
+
+const NO_DATABASE: &str = "ERR the database is not an integer: give its number, and then the prefix";
 
 /// CLUSTER REGION ADD db prefix | DEL db prefix | LIST
 pub(super) fn region(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
@@ -22,13 +25,19 @@ pub(super) fn region(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             Order::List(done(cx, args, move |all: Vec<Listed>, out| write_list(&map, &all, out))?)
         }
         5 if is("add") || is("del") => {
-            let db =
-                usize::try_from(parse::int(&args[3])?).ok().filter(|db| *db < cx.state.keyspace.databases());
+            let db = parse::int(&args[3]).map_err(|_| CmdError::new(NO_DATABASE))?;
+            let db = usize::try_from(db).ok().filter(|db| *db < cx.state.keyspace.databases());
             let (db, prefix) = (db.ok_or(error::BAD_DB)?, args[4].to_vec());
             if prefix.len() > MAX_PREFIX_BYTES {
                 return Err(CmdError::with(format!(
                     "ERR the prefix of a region has at most {MAX_PREFIX_BYTES} bytes"
                 )));
+            }
+            if is("add") && has_hash_tag(&prefix) {
+                return Err(CmdError::new("ERR keys with this hash tag lie in one partition already"));
+            }
+            if is("add") && prefix.ends_with(b"*") {
+                return Err(CmdError::new("ERR a region has a prefix, not a pattern: leave out the *"));
             }
             map(cx)?;
             crate::command::server::shared_settings::must_be_known(cx.state)?;
@@ -57,8 +66,8 @@ fn done<T: 'static>(
 
 fn write_list(map: &Metadata, all: &[Listed], out: &mut Output) {
     out.array(all.len());
-    for Listed { db, prefix, node, usage, is_automatic, state } in all {
-        out.map(8);
+    for Listed { db, prefix, node, home, usage, made, state } in all {
+        out.map(9);
         out.bulk(b"db");
         out.int(*db as i64);
         out.bulk(b"prefix");
@@ -68,6 +77,9 @@ fn write_list(map: &Metadata, all: &[Listed], out: &mut Output) {
             Some(member) => out.bulk(format!("{}:{}", member.host, member.port).as_bytes()),
             None => out.null(),
         }
+        let first = u16::from(*home) * SLOTS_PER_PARTITION;
+        out.bulk(b"slots");
+        out.bulk(format!("{first}-{}", first + SLOTS_PER_PARTITION - 1).as_bytes());
         let figures = usage.map(|usage| [usage.keys, usage.bytes, usage.requests]);
         for (at, name) in ["keys", "memory", "requests"].into_iter().enumerate() {
             out.bulk(name.as_bytes());
@@ -77,7 +89,7 @@ fn write_list(map: &Metadata, all: &[Listed], out: &mut Output) {
             }
         }
         out.bulk(b"made");
-        out.bulk(if *is_automatic { b"automatically" } else { b"by hand" });
+        out.bulk(made.as_bytes());
         out.bulk(b"state");
         out.bulk(state.as_bytes());
     }

@@ -147,7 +147,8 @@ impl<'a> Keys<'a> {
         for (number, partition) in &mut self.held {
             if let Some(replication) = &mut partition.replication {
                 replication.commit(*number);
-                replication.add_waits_of(waits, at_once, self.dirty > 0);
+                let is_change = self.dirty > 0 || self.rare.as_ref().is_some_and(|rare| rare.has_debt);
+                replication.add_waits_of(waits, at_once, is_change);
             }
         }
     }

@@ -88,6 +88,7 @@ impl Keys<'_> {
             return;
         }
         let removal = partition.remove_upstream(self.state, db, key);
+        self.rare().has_debt = true;
         // A client waits for a slow server only once.
         if has_failed != Some(true) {
             self.rare().waits.add_removal(removal);
@@ -100,6 +101,7 @@ impl Keys<'_> {
         for db in dbs.filter(|db| state.is_warming(*db)) {
             let removal = Removal::new(db, None, false);
             self.each_partition(|_, partition| partition.owe(&removal));
+            self.rare().has_debt = true;
             self.rare().waits.add_removal(removal.clone());
             state.warm.start(Job::Remove(removal));
         }

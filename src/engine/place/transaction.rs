@@ -71,7 +71,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
         // A distributed transaction takes its turn among the others.
         Route::Reserved if stays => return Some(Flow::Reserved),
         Route::Here if stays && !stages => {
-            queued().for_each(|(row, args)| count_for_regions(context, row.command, args, held));
+            queued().for_each(|(row, args)| count_for_regions(context, row.command, args, held, true));
             return context.client.would_overtake(state).then_some(Flow::Contended);
         }
         _ if context.client.is_peer() => context.client.refuse(),

@@ -4,6 +4,7 @@
 //! different ages: each partition comes from its latest copy alone, as an older one may have keys that were deleted since.
 
 use super::snapshot::Snapshot;
+use crate::cluster::regions::steps_of;
 use crate::state::caches::bit;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::recent::EntryId;
@@ -19,7 +20,7 @@ pub(super) struct Share {
     /// The databases of the caches without replicas, and the partitions from which their keys are taken. Only one of
     /// several equal copies has these.
     unreplicated: (u64, PartitionSet),
-    /// The databases whose sharding has changed since the file was made. They were empty then, or a later file has their keys.
+    /// The databases whose sharding has changed since the file was made, without regions: they were empty then.
     emptied: u64,
     /// Whether its caches, `sharded` and libraries are taken.
     pub(super) has_settings: bool,
@@ -76,17 +77,36 @@ pub(super) fn select(
     if let Some((other, _)) = members().find(|(_, other)| *other != cluster) {
         return Err(format!("{first} and {other} are of different clusters: restore one cluster at a time"));
     }
-    Ok(select_copies(files))
+    let (mut shares, missing) = select_copies(files);
+    if keeps_existing {
+        shares.reverse();
+    }
+    Ok((shares, missing))
+}
+
+/// Two of the `shares` of members between which keys have moved for a region, the older first. Such keys may be in neither.
+pub(super) fn across_move(shares: &[Share]) -> Option<[&Snapshot; 2]> {
+    let regions = |file: &Snapshot| file.member.as_ref().map_or(0, |member| member.regions);
+    let used = || shares.iter().filter(|share| !share.is_empty()).map(|share| &share.file);
+    let newest = used().max_by_key(|file| (file.made_s, steps_of(regions(file))))?;
+    // In one SAVE, a node may have heard of a step that concerns none of its partitions before the others have.
+    let is_apart = |file: &&Snapshot| match steps_of(regions(newest)).wrapping_sub(steps_of(regions(file))) {
+        0 => regions(newest) != regions(file),
+        1 | u16::MAX => newest.made_s - file.made_s > SAME_SAVE_S,
+        _ => true,
+    };
+    Some([used().find(is_apart)?, newest])
 }
 
 /// [`select`] for the `files` of members, from the oldest to the newest.
 fn select_copies(files: Vec<Snapshot>) -> (Vec<Share>, Vec<u8>) {
     let newest = files.iter().rposition(|file| file.member.is_some()).expect("there is a member's file");
     let (sharding, unreplicated) = (files[newest].sharding, files[newest].caches.unreplicated());
+    let moves_keys = files[newest].member.as_ref().is_some_and(|member| member.regions != 0);
     let share = |(at, file): (usize, Snapshot)| Share {
         partitions: PartitionSet::default(),
         unreplicated: (unreplicated, PartitionSet::default()),
-        emptied: file.member.as_ref().map_or(0, |member| member.sharding.0 ^ sharding.0),
+        emptied: file.member.as_ref().filter(|_| !moves_keys).map_or(0, |own| own.sharding.0 ^ sharding.0),
         has_settings: at == newest,
         file,
     };

@@ -28,7 +28,7 @@ mod warm;
 
 pub use crate::cluster::metadata::PARTITIONS;
 pub use dbs::Dbs;
-pub(crate) use filing::UNFILED;
+pub(crate) use filing::{Requests, UNFILED};
 pub(crate) use sharding::{Sharding, Unsharded};
 pub(crate) use slots::has_hash_tag;
 pub use slots::{PartitionSet, SLOTS, SLOTS_PER_PARTITION, partition_of, slot, slot_of};

@@ -42,6 +42,8 @@ pub(crate) struct Description {
     /// For each partition of which the file has a complete copy: its last entry, and the effects that restore its part in
     /// distributed transactions.
     pub(crate) copies: Vec<Option<(EntryId, Vec<u8>)>>,
+    /// The version of the table of regions. Where that of two files differs, keys have moved in between.
+    pub(crate) regions: u64,
 }
 
 /// Describes the copies in a snapshot whose cut is being made. `held` are all partitions.
@@ -63,13 +65,16 @@ pub(crate) fn describe(state: &State, held: &mut Held) -> Vec<u8> {
             bytes(&mut out, &partition.ledger_effects());
         }
     }
+    if let version @ 1.. = state.keyspace.regions_version() {
+        number(&mut out, version);
+    }
     out
 }
 
 impl Description {
     /// That of a file which says nothing about copies: it has all partitions, as a node outside any cluster does.
     pub(crate) fn of_all(sharding: Unsharded) -> Description {
-        Description { cluster: 0, sharding, copies: vec![Some(Default::default()); PARTITIONS] }
+        Description { cluster: 0, sharding, copies: vec![Some(Default::default()); PARTITIONS], regions: 0 }
     }
 
     /// Reads what [`describe`] has written.
@@ -87,7 +92,8 @@ impl Description {
                 Some(Some((last, reader.bytes()?.to_vec())))
             };
             let copies = (0..PARTITIONS).map(|_| copy()).collect::<Option<_>>()?;
-            Some(Description { cluster, sharding, copies })
+            let regions = if reader.0.is_empty() { 0 } else { reader.number()? };
+            Some(Description { cluster, sharding, copies, regions })
         };
         read(Reader(rest)).ok_or_else(|| "its field shoal-copies is damaged".into())
     }

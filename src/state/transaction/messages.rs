@@ -212,6 +212,8 @@ pub enum Ask {
         /// The size beyond which no further keys need be counted, in bytes.
         enough: u64,
     },
+    /// Return how much memory this database may still take.
+    Space(usize),
 }
 
 /// How much of their values the copies of keys have.
@@ -291,6 +293,8 @@ pub enum Answer {
     Prepared(#[serde(with = "wire::partitions")] Vec<u8>),
     /// The size and the use of the keys.
     Measured(super::regions::Usage),
+    /// The memory that the database may take.
+    Space(super::regions::Space),
 }
 
 impl Answer {

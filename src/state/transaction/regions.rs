@@ -41,3 +41,13 @@ pub struct Usage {
     /// The requests that its present node has run for a region.
     pub(crate) requests: u64,
 }
+
+/// The limit that a node has for the memory of a database: its quota, or what it shares of `maxmemory`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Space {
+    /// In bytes; 0 if there is none.
+    pub(crate) limit: u64,
+    pub(crate) used: u64,
+    /// Whether keys are evicted beyond it, instead of writes refused.
+    pub(crate) evicts: bool,
+}

@@ -1,8 +1,10 @@
 //! Measures the keys with a prefix, in short slices and without reserving anything: the result is only about right.
 
 use super::RETRY_DELAY;
+use crate::state::State;
+use crate::state::keyspace::evict::Scope;
 use crate::state::transaction::Answer;
-use crate::state::transaction::regions::Usage;
+use crate::state::transaction::regions::{Space, Usage};
 use crate::transaction::Net;
 use std::time::Duration;
 
@@ -35,10 +37,16 @@ pub(super) async fn measure(
                 continue;
             }
             cursor = Some(partition.measure(db, prefix, from, &mut usage)).filter(|next| *next != 0);
-            usage.requests += if cursor.is_none() { partition.requests_for(db, prefix) } else { 0 };
+            usage.requests += if cursor.is_none() { partition.requests_for(db, prefix).all } else { 0 };
             drop(partition);
             net.sleep(Duration::ZERO).await;
         }
     }
     Answer::Measured(usage)
+}
+
+/// Answers [`Ask::Space`](crate::state::transaction::Ask::Space).
+pub(super) fn space(state: &State, db: usize) -> Space {
+    let scope = Scope::of(state, db);
+    Space { limit: scope.limit(state) as u64, used: scope.used(state) as u64, evicts: scope.evicts(state) }
 }

@@ -59,3 +59,16 @@ fn a_cache_stays_spread_although_transactions_use_its_keys_together() {
     await_region(&cluster, "bull:mail:");
     assert_eq!(Vec::from_iter(regions(&cluster.nodes[0]).into_keys()), ["bull:mail:"]);
 }
+
+#[test]
+fn a_region_that_turns_out_to_be_a_cache_is_dissolved() {
+    let cluster = Cluster::start_with(3, AUTO);
+    let mut client = cluster.nodes[0].connect();
+    add_jobs(&mut client, "app:", 600, "x");
+    await_region(&cluster, "app:");
+    cluster.await_that("it stays", || {
+        pipeline(&mut client, (0..3000).map(|i| format!("GET app:page:{i}")));
+        regions(&cluster.nodes[0]).is_empty()
+    });
+    assert_eq!(say(&mut client, "LLEN app:wait"), ":600");
+}

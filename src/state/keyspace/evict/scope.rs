@@ -119,12 +119,16 @@ impl Scope {
 
     /// By how many bytes it exceeds its limit, not counting memory that is about to be freed.
     pub(super) fn excess(self, state: &State) -> usize {
-        let used = match self {
+        self.used(state).saturating_sub(self.limit(state))
+    }
+
+    /// How many bytes count against its limit and are not about to be freed.
+    pub(crate) fn used(self, state: &State) -> usize {
+        match self {
             _ if self.limit(state) == 0 => 0,
             Scope::Shared => beside_quotas(state, node_bytes(state)),
             Scope::Cache(db) => state.usage.of(db),
-        };
-        used.saturating_sub(self.limit(state))
+        }
     }
 }
 

@@ -36,7 +36,14 @@ struct Counter {
     prefix: Box<[u8]>,
     /// True while the prefix is on trial, false if it is a region.
     is_trial: bool,
-    requests: Cell<u64>,
+    requests: Cell<Requests>,
+}
+
+/// Numbers of requests: all, and those of them that are scripts or parts of transactions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Requests {
+    pub(crate) all: u64,
+    pub(crate) atomic: u64,
 }
 
 impl Partition {
@@ -115,18 +122,19 @@ impl Partition {
         !self.filing.counters.is_empty()
     }
 
-    /// Counts a request whose first key is `key`.
+    /// Counts a request whose first key is `key`. It `is_atomic` if it is a script or a part of a transaction.
     #[cold]
-    pub(crate) fn count_request(&self, db: usize, key: &[u8]) {
+    pub(crate) fn count_request(&self, db: usize, key: &[u8], is_atomic: bool) {
         for counter in self.filing.counters.iter().filter(|it| it.db == db && key.starts_with(&it.prefix)) {
-            counter.requests.set(counter.requests.get() + 1);
+            let Requests { all, atomic } = counter.requests.get();
+            counter.requests.set(Requests { all: all + 1, atomic: atomic + u64::from(is_atomic) });
         }
     }
 
     /// The requests that were counted for `prefix`.
-    pub(crate) fn requests_for(&self, db: usize, prefix: &[u8]) -> u64 {
+    pub(crate) fn requests_for(&self, db: usize, prefix: &[u8]) -> Requests {
         let own = self.filing.counters.iter().find(|it| it.db == db && *it.prefix == *prefix);
-        own.map_or(0, |counter| counter.requests.get())
+        own.map(|counter| counter.requests.get()).unwrap_or_default()
     }
 
     /// Begins to count the requests for a `prefix` that is no region.
@@ -135,7 +143,7 @@ impl Partition {
             db,
             prefix: prefix.into(),
             is_trial: true,
-            requests: Cell::new(0),
+            requests: Cell::default(),
         });
     }
 
@@ -143,7 +151,7 @@ impl Partition {
     pub(crate) fn end_trial(&mut self, db: usize, prefix: &[u8]) -> u64 {
         let ended =
             self.filing.counters.extract_if(.., |it| it.is_trial && it.db == db && *it.prefix == *prefix);
-        ended.map(|counter| counter.requests.get()).sum()
+        ended.map(|counter| counter.requests.get().all).sum()
     }
 
     /// Counts the requests for these `regions` from now on, by database and prefix, and for no other ones.
@@ -152,7 +160,12 @@ impl Partition {
         counters.retain(|it| it.is_trial || regions.contains(&(it.db, &it.prefix)));
         for (db, prefix) in regions.iter().copied() {
             if !counters.iter().any(|it| !it.is_trial && it.db == db && *it.prefix == *prefix) {
-                counters.push(Counter { db, prefix: prefix.into(), is_trial: false, requests: Cell::new(0) });
+                counters.push(Counter {
+                    db,
+                    prefix: prefix.into(),
+                    is_trial: false,
+                    requests: Cell::default(),
+                });
             }
         }
     }
