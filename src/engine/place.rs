@@ -344,9 +344,11 @@ fn count_for_regions(
     is_queued: bool,
 ) {
     if let Some((_, partition)) = held.iter().find(|(_, partition)| partition.counts_requests()) {
-        let mut first = None;
-        command.keys.iter().for_each(|spec| _ = spec.visit(args, &mut |at| first = first.or(args.get(at))));
-        let is_atomic = is_queued || runs_script(command);
+        let (mut first, mut keys) = (None, 0);
+        for spec in command.keys {
+            spec.visit(args, &mut |at| (first, keys) = (first.or(args.get(at)), keys + 1));
+        }
+        let is_atomic = is_queued || runs_script(command) || keys > 1 && !is_spread(command, args);
         first.into_iter().for_each(|key| partition.count_request(context.client.db, key, is_atomic));
     }
 }

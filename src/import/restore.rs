@@ -156,7 +156,7 @@ fn gap(shares: &[Share], missing: &[u8]) -> Option<String> {
     if missing.is_empty() {
         let [older, newer] = selection::across_move(shares)?.map(|file| &file.name);
         return Some(format!(
-            "keys have moved for a region between the saves of {older} and {newer}, and some may be in neither"
+            "{older} and {newer} do not have the same regions, so keys that these have moved may be in neither"
         ));
     }
     let named: Vec<String> = missing.iter().take(MAX_NAMED).map(u8::to_string).collect();

@@ -24,7 +24,8 @@ const KEYS_PER_FRESH_KEY: u64 = 16;
 /// How often the regions of this node are looked at, and how many times as long as that takes it then rests at least.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 100;
-/// A region is a cache if at so many checks in a row it has had so many single commands, and so many more for each other request.
+/// A region is a cache if at so many checks in a row it has had so many single commands per second, and so many more for each
+/// other request.
 const CACHE_CHECKS: u32 = 5;
 const FEW_COMMANDS: u64 = 1000;
 const COMMANDS_PER_ATOMIC: u64 = 32;
@@ -116,12 +117,13 @@ struct Seen {
     bytes: u64,
     /// At how many checks in a row it has been used as a cache.
     as_cache: u32,
+    checked_ns: u64,
 }
 
-/// Whether the requests between two counts are those of a cache, which all nodes should share.
-fn are_of_cache(before: Requests, now: Requests) -> bool {
+/// Whether the requests between two counts, `apart_ns`, are those of a cache, which all nodes should share.
+fn are_of_cache(before: Requests, now: Requests, apart_ns: u64) -> bool {
     let (all, atomic) = (now.all.saturating_sub(before.all), now.atomic.saturating_sub(before.atomic));
-    all.saturating_sub(atomic) > FEW_COMMANDS + COMMANDS_PER_ATOMIC * atomic
+    all.saturating_sub(atomic) > FEW_COMMANDS * apart_ns / 1_000_000_000 + COMMANDS_PER_ATOMIC * atomic
 }
 
 /// Dissolves the automatic regions of this node that should not go on, as long as it runs.
@@ -156,8 +158,9 @@ async fn check(net: &Net, region: &Region, seen: &mut Seen) {
     let (state, Region { db, prefix, .. }) = (&*net.worker().state, region);
     let (now_ns, most_bytes) = (state.cluster.now_ns(), state.region_max_bytes(*db));
     let requests = state.keyspace.try_enter(region.home()).map(|home| home.requests_for(*db, prefix));
+    let apart_ns = now_ns - std::mem::replace(&mut seen.checked_ns, now_ns);
     if let Some((before, now)) = seen.requests.zip(requests) {
-        seen.as_cache = if are_of_cache(before, now) { seen.as_cache + 1 } else { 0 };
+        seen.as_cache = if are_of_cache(before, now, apart_ns) { seen.as_cache + 1 } else { 0 };
     }
     if requests.is_none() || requests != seen.requests {
         (seen.requests, seen.since_ns) = (requests, now_ns);

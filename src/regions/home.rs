@@ -3,6 +3,7 @@
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::cluster::regions::Regions;
 use crate::state::State;
+use crate::state::caches::bit;
 use crate::state::cluster::load::Load;
 use crate::state::keyspace::partition::Unsharded;
 use crate::state::transaction::regions::Space;
@@ -45,9 +46,11 @@ pub(super) async fn choose(
     let served = map.numbered().filter_map(|(number, assignment)| Some((number, assignment.primary()?)));
     // The directives may make the database unsharded next, and then no key must move.
     let possible = served.filter(|(number, _)| !prefix.is_empty() || *number == Unsharded::home_for(db));
+    let copies = if state.caches.unreplicated() & bit(db) == 0 { usize::MAX } else { 1 };
+    let gain = |node| gain(&map, copies, node, bytes);
     let cramped = |number: u8| {
-        let mut copies = map.partitions[usize::from(number)].in_sync.iter().copied();
-        copies.find(|node| !spaces.get(node).is_some_and(|space| takes(*space, gain(&map, *node, bytes))))
+        let mut copies = map.partitions[usize::from(number)].in_sync.iter().copied().take(copies);
+        copies.find(|node| !spaces.get(node).is_some_and(|space| takes(*space, gain(*node))))
     };
     let mut ranked: Vec<(u8, NodeId)> = possible.collect();
     ranked.sort_by_cached_key(rank);
@@ -60,7 +63,7 @@ pub(super) async fn choose(
     Err(format!(
         "no node and its replicas have room for these {bytes} bytes of keys: node {name} would get {} more, and uses {} of \
          {}. Raise {limit}, or add nodes",
-        gain(&map, node, bytes),
+        gain(node),
         space.used,
         space.limit
     ))
@@ -80,9 +83,11 @@ async fn spaces(net: &Net, db: usize) -> BTreeMap<NodeId, Space> {
         .collect()
 }
 
-/// What `node` would get more with a copy of a region of so many `bytes`, of which it has its share already.
-fn gain(map: &Metadata, node: NodeId, bytes: u64) -> u64 {
-    let lacking = map.partitions.iter().filter(|other| !other.in_sync.contains(&node)).count();
+/// What `node` would get more with a copy of a region of so many `bytes`, of which it has its share already. Only the first
+/// `copies` of a partition have such keys.
+fn gain(map: &Metadata, copies: usize, node: NodeId, bytes: u64) -> u64 {
+    let lacking =
+        map.partitions.iter().filter(|it| !it.in_sync.iter().take(copies).any(|at| *at == node)).count();
     bytes * lacking as u64 / map.partitions.len() as u64
 }
 

@@ -294,8 +294,8 @@ fn a_region_that_would_not_fit_is_refused() {
 
 #[test]
 fn a_region_that_would_exceed_the_quota_of_its_cache_is_refused() {
-    for policy in ["policy=noeviction", "policy=allkeys-lru"] {
-        let cluster = Cluster::start_with(3, &["--cache", "jobs", "db=0", "maxmemory=4mb", policy]);
+    for (nodes, rule) in [(3, "policy=noeviction"), (3, "policy=allkeys-lru"), (2, "replicated=no")] {
+        let cluster = Cluster::start_with(nodes, &["--cache", "jobs", "db=0", "maxmemory=4mb", rule]);
         let (mut talk, value) = (Talk::new(&cluster), "x".repeat(8000));
         pipeline(&mut talk.clients[0], (0..600).map(|i| format!("SET q:{i} {value}")));
         let reply = talk.say("CLUSTER REGION ADD 0 q:").to_string();

@@ -252,7 +252,7 @@ fn a_cluster_saves_when_keys_have_moved_and_files_from_before_do_not_mix_with_th
     let (new, target) = (copy_snapshots(&source, &dir.join("new")), node(&[]));
     let without_home = new.iter().min_by_key(|path| path.metadata().unwrap().len()).expect("three files");
     let mixed: Vec<&Path> = old.iter().chain([without_home]).map(PathBuf::as_path).collect();
-    assert_restore(&[], &mixed, &target, 1, "keys have moved for a region");
+    assert_restore(&[], &mixed, &target, 1, "do not have the same regions");
     assert_eq!(ask(&target, "DBSIZE"), ":0");
     let all: Vec<&Path> = old.iter().chain(&new).map(PathBuf::as_path).collect();
     assert_restore(&[], &all, &target, 0, "1000 keys restored");

@@ -39,7 +39,7 @@ struct Counter {
     requests: Cell<Requests>,
 }
 
-/// Numbers of requests: all, and those of them that are scripts or parts of transactions.
+/// Numbers of requests: all, and those of them that would be distributed transactions, or parts of such, without a region.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Requests {
     pub(crate) all: u64,
@@ -122,7 +122,7 @@ impl Partition {
         !self.filing.counters.is_empty()
     }
 
-    /// Counts a request whose first key is `key`. It `is_atomic` if it is a script or a part of a transaction.
+    /// Counts a request whose first key is `key`. For `is_atomic`, see [`Requests`].
     #[cold]
     pub(crate) fn count_request(&self, db: usize, key: &[u8], is_atomic: bool) {
         for counter in self.filing.counters.iter().filter(|it| it.db == db && key.starts_with(&it.prefix)) {
