@@ -88,9 +88,12 @@ fn keys_of_all_kinds_move_to_one_node_and_back_as_they_are() {
     let mut contents = |talk: &mut Talk| {
         let keys = texts(&talk.say("KEYS *"));
         // Each process has an order of its own for the fields of such a hash.
-        let reads = keys.iter().flat_map(|key| match key.contains(":hash:") {
-            true => [format!("HMGET {key} a b"), format!("HPEXPIRETIME {key} FIELDS 2 a b")],
-            false => [format!("DUMP {key}"), format!("PEXPIRETIME {key}")],
+        let reads = keys.iter().flat_map(|key| {
+            if key.contains(":hash:") {
+                [format!("HMGET {key} a b"), format!("HPEXPIRETIME {key} FIELDS 2 a b")]
+            } else {
+                [format!("DUMP {key}"), format!("PEXPIRETIME {key}")]
+            }
         });
         let read = pipeline(&mut talk.clients[1], reads);
         (
