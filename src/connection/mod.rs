@@ -249,6 +249,8 @@ impl Connection {
         };
         loop {
             match turn {
+                // A forwarded request has blocked here, as its key has come to this node. Its end resumes the input.
+                Turn::Again if self.client.request.blocked.is_some() => break,
                 Turn::Again => self.worker.give_way().await,
                 Turn::Reserved if self.client.request.fetches.are_awaited() => {
                     Box::pin(self.await_fetches()).await
@@ -432,12 +434,12 @@ impl Connection {
             request.as_args().write_request(&mut self.input);
             self.input.extend_from_slice(&rest);
         }
-        let turn = self.send_on();
-        if self.waits() {
-            return turn;
+        // The next blocked request must not inherit the deadline.
+        if self.client.request.blocked.is_none() {
+            self.timer = None;
         }
-        self.timer = None;
-        if self.input.is_empty() {
+        let turn = self.send_on();
+        if self.waits() || self.input.is_empty() {
             return turn;
         }
         if turn == Turn::AwaitNodes {

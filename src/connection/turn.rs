@@ -158,6 +158,7 @@ impl Connection {
     fn run(&mut self, buffers: &mut Buffers, ahead: &mut Ahead, pause: Option<&dyn Fn()>) -> (usize, Turn) {
         let Buffers { output, clock } = buffers;
         let (state, stats) = (&*self.worker.state, self.worker.stats());
+        debug_assert!(self.client.request.blocked.is_none(), "only `deliver` opens a blocked client's mail");
         // Invalidations of keys evicted for a request precede its reply.
         if self.client.shared.has_mail() {
             mail::open(state, stats, &mut self.client, &mut self.output);

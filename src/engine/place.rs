@@ -8,6 +8,7 @@
 //! This module sends nothing: it leaves a [`Forwarded`] with the connection, which sends it, waits, and
 //! inserts the reply (`routing/mod.rs`).
 
+mod copies;
 pub mod distributed;
 pub mod forwarded;
 pub(crate) mod merge;
@@ -31,13 +32,11 @@ use super::table::spec::{KeySpec, Usage};
 use super::table::{self, Row};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::caches::bit;
-use crate::state::clients::client_flag;
 use crate::state::cluster::{Cluster, Route};
 use crate::state::keyspace::partition::Partition;
 use crate::state::keyspace::{Guard, Held};
+use crate::state::replication::Replication;
 use crate::state::replication::staging::is_worth_staging;
-use crate::state::replication::{Replication, Role};
 use distributed::{Distributed, runs_script};
 use forwarded::Requester;
 use shoal_protocol::resp::Args;
@@ -154,7 +153,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
     }
     let several = held.len() > 1 && Distributed::changes_several(row) && !context.client.is_peer();
     let route = context.state.cluster.route(held);
-    if !matches!(route, Route::Here | Route::Reserved) && may_read_copies(context, command, held) {
+    if !matches!(route, Route::Here | Route::Reserved) && copies::may_read(context, row, args, held) {
         context.client.request.reads_copy = true;
         return None;
     }
@@ -285,34 +284,6 @@ pub fn runs_elsewhere(context: &RequestContext, command: &Command, args: Args) -
         });
     }
     any && !here
-}
-
-/// Whether this node may answer a READONLY client from its copies: all needed partitions must be here,
-/// complete and in sync. A client that caches keys always reads from the primary: the primary tells it of
-/// changes, and it might otherwise cache an older value after that.
-fn may_read_copies(context: &RequestContext, command: &Command, held: &Held<'_>) -> bool {
-    if !context.client.shared.has_flag(client_flag::READONLY)
-        || context.client.tracking.is_some()
-        || command.may_change()
-        || command.flags.has(flag::BLOCKING)
-        || command.is(Fact::NeedsPrimary)
-        // Only the primary fetches from upstream.
-        || context.state.is_warming(context.client.db)
-        || context.state.caches.unreplicated() & bit(context.client.db) != 0
-        || !context.state.cluster.has_lease()
-    {
-        return false;
-    }
-    let (map, me) = (context.state.cluster.local_map(), context.state.cluster.me());
-    held.iter().all(|(number, partition)| {
-        partition.replication.as_ref().filter(|_| !partition.is_reserved()).is_some_and(|own| {
-            match own.role {
-                Role::Primary => true,
-                Role::Replica => own.is_whole && map.partitions[usize::from(*number)].in_sync.contains(&me),
-                Role::Promoting | Role::Demoting | Role::None => false,
-            }
-        })
-    })
 }
 
 /// Whether a peer sent a request when another node was primary, or this node in an earlier epoch, or has sent it again

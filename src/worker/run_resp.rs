@@ -54,7 +54,8 @@ pub(crate) fn run(
             unfinished => return (consumed, unfinished.into()),
         }
         consumed = request.end;
-        if context.client.shared.has_mail() {
+        // Mail may have a blocked request sent again, which only the connection can do.
+        if context.client.shared.has_mail() && context.client.request.blocked.is_none() {
             open_mail(context, reply);
         }
         if context.client.is_closing() {

@@ -1,0 +1,40 @@
+//! Which reads a node answers from its own copies, instead of forwarding them.
+
+use crate::engine::context::RequestContext;
+use crate::engine::table::Row;
+use crate::engine::table::command::flag;
+use crate::engine::table::facts::Fact;
+use crate::state::caches::bit;
+use crate::state::clients::client_flag;
+use crate::state::keyspace::Held;
+use crate::state::replication::Role;
+use shoal_protocol::resp::Args;
+
+/// Whether this node may answer a READONLY client from its copies: all needed partitions must be here,
+/// complete and in sync. A client that caches keys always reads from the primary: the primary tells it of
+/// changes, and it might otherwise cache an older value after that.
+pub(super) fn may_read(context: &mut RequestContext, row: &Row, _: Args, held: &Held<'_>) -> bool {
+    let command = row.command;
+    if !context.client.shared.has_flag(client_flag::READONLY)
+        || context.client.tracking.is_some()
+        || command.may_change()
+        || command.flags.has(flag::BLOCKING)
+        || command.is(Fact::NeedsPrimary)
+        // Only the primary fetches from upstream.
+        || context.state.is_warming(context.client.db)
+        || context.state.caches.unreplicated() & bit(context.client.db) != 0
+        || !context.state.cluster.has_lease()
+    {
+        return false;
+    }
+    let (map, me) = (context.state.cluster.local_map(), context.state.cluster.me());
+    held.iter().all(|(number, partition)| {
+        partition.replication.as_ref().filter(|_| !partition.is_reserved()).is_some_and(|own| {
+            match own.role {
+                Role::Primary => true,
+                Role::Replica => own.is_whole && map.partitions[usize::from(*number)].in_sync.contains(&me),
+                Role::Promoting | Role::Demoting | Role::None => false,
+            }
+        })
+    })
+}
