@@ -153,7 +153,7 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
     }
     let several = held.len() > 1 && Distributed::changes_several(row) && !context.client.is_peer();
     let route = context.state.cluster.route(held);
-    if !matches!(route, Route::Here | Route::Reserved) && copies::may_read(context, row, args, held) {
+    if !matches!(route, Route::Here | Route::Reserved) && copies::may_read(context, command, held) {
         context.client.request.reads_copy = true;
         return None;
     }

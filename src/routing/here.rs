@@ -124,6 +124,8 @@ async fn run_as_proxy(
 ) -> Flow {
     let mut proxy = Client::for_peer(&worker.state);
     (proxy.db, proxy.author) = (request.db, client.author);
+    // If its keys have moved apart since it was placed, it needs a distributed transaction.
+    proxy.caller = Caller::Peer(Peer { regions: client.peer().and_then(|peer| peer.regions), ..Peer::default() });
     proxy.report.begin(client.report.detail);
     proxy.user = Arc::clone(&client.user);
     (proxy.no_touch, proxy.imports) = (client.no_touch, client.imports);

@@ -17,14 +17,18 @@ pub mod hints;
 mod link;
 pub(crate) mod logged;
 pub mod recent;
+mod record;
 pub mod restored;
 pub(crate) mod staging;
 mod stream;
 pub(crate) mod unreplicated;
+mod waits;
 
 pub use link::ReplicaLink;
+pub use record::{Head, Record, append_entries, entries};
 pub(crate) use stream::Haste;
-pub use stream::{Head, Record, ReplicationStream, StreamFrame, Waits, append_entries, entries};
+pub use stream::{ReplicationStream, StreamFrame};
+pub use waits::Waits;
 
 use super::cluster::Cluster;
 use super::keyspace::partition::DbKey;

@@ -200,10 +200,9 @@ pub(crate) async fn read_worker(
 pub(crate) async fn accept_shared(worker: Rc<Worker>, mut connection: Connection, opener: usize) {
     let (state, node) = (&worker.state, connection.peer.node);
     // Both sides may be opening a link, and that of the lower node wins. The other one has it before its own is accepted.
-    let connecting = worker.connecting.borrow().get(&node).filter(|_| state.cluster.me() < node).cloned();
-    if let Some(connecting) = connecting.filter(|_| opener == worker.index) {
-        drop(connecting.lock().await);
-    }
+    // And the lower node begins to open none until this one is on offer.
+    let connecting = Rc::clone(worker.connecting.borrow_mut().entry(node).or_default());
+    let _alone = if state.cluster.me() < node && opener == worker.index { Some(connecting.lock().await) } else { None };
     let accepting = async {
         connection.wire.adopt()?;
         connection.wire.write_u8(1).await?;

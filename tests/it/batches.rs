@@ -224,10 +224,30 @@ fn a_transaction_at_one_primary_waits_for_its_replicas_once() {
     let mut others = (0..100).map(|at| key_at(node, &format!("other{at}:")));
     let other = others.find(|key| partition_of(key.as_bytes()) != partition_of(one.as_bytes()));
     let (other, mut client) = (other.expect("a node has many partitions"), node.connect());
-    assert_eq!(line(&mut client, &format!("MSET {one} first {other} first")), "+OK");
+    // A transaction would leave a record, and the entry that drops it might fall into the trap.
+    for key in [&one, &other] {
+        assert_eq!(line(&mut client, &format!("SET {key} first")), "+OK");
+    }
     let ends = [0, 1].map(|at| (&cluster.nodes[at], &speed));
     Trap { word: "second", time: Duration::from_secs(3600), lets_pass: true }.lay(ends);
     assert_eq!(line(&mut client, &format!("MSET {one} second {other} second")), "+OK");
     assert_eq!(line(&mut client, &format!("MGET {one} {other}")), r#"["second" "second"]"#);
     assert!(!cluster.logs().contains("no longer acknowledges"), "the replica was given up first");
+}
+
+/// A message leaves before replicas have what was written ahead of it. So a node must not answer from its own copy, even
+/// if that has all acknowledged writes.
+#[test]
+fn a_read_after_a_message_sees_what_was_written_before_that() {
+    let speed = Speed::new(Duration::ZERO);
+    let cluster = distant(&[speed.clone(), speed.clone()], &STEADY);
+    let (primary, replica) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let (key, mut writer, mut subscriber) = (key_at(primary, "job"), primary.connect(), primary.connect());
+    assert_eq!(line(&mut writer, &format!("SET {key} first")), "+OK");
+    line(&mut subscriber, "SUBSCRIBE jobs");
+    Trap { word: "second", time: Duration::from_millis(500), lets_pass: false }
+        .lay([(primary, &speed), (replica, &speed)]);
+    writer.send_raw(format!("SET {key} second\r\nPUBLISH jobs ready\r\n").as_bytes()).expect("sent");
+    assert_eq!(subscriber.recv().expect("a message").to_string(), r#"["message" "jobs" "ready"]"#);
+    assert_eq!(line(&mut replica.connect(), &format!("GET {key}")), r#""second""#);
 }

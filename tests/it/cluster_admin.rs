@@ -6,7 +6,7 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
 use crate::harness;
-use crate::harness::cluster::{Cluster, Writer, assert_nothing_lost, signal, slots};
+use crate::harness::cluster::{Cluster, Writer, assert_nothing_lost, key_at, signal, slots};
 
 /// Maximum time for a requested change.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -542,4 +542,23 @@ fn a_lone_node_can_be_scanned_by_slots() {
     ] {
         assert_eq!(says(request), reply, "{request}");
     }
+}
+
+/// When its key came to the client's own node, a forwarded BLPOP blocked there, and what followed it ran at once.
+#[test]
+fn requests_stay_behind_a_blocked_one_whose_key_comes_to_their_node() {
+    let cluster = Cluster::start(2);
+    let (own, queue) = (&cluster.nodes[0], key_at(&cluster.nodes[1], "queue"));
+    let mut client = own.connect();
+    client.send_raw(format!("BLPOP {queue} 0\r\nLLEN {queue}\r\n").as_bytes()).expect("sent");
+    let is_blocked = || ask(own, "INFO clients").contains("\nblocked_clients:1\r");
+    cluster.await_that("it waits", is_blocked);
+    let first = ask(own, &format!("CLUSTER KEYSLOT {queue}"))[1..].parse::<i64>().expect("a slot") / 64 * 64;
+    assert_eq!(ask(own, &format!("CLUSTER MOVE {first}-{} {}", first + 63, id(own))), "+OK");
+    cluster.await_that("it waits at its own node", || {
+        ask(own, "INFO clients").contains("total_blocking_keys:1\r")
+    });
+    assert_eq!(ask(own, &format!("RPUSH {queue} first second")), ":2");
+    assert_eq!(client.recv().expect("a reply").to_string(), format!(r#"["{queue}" "first"]"#));
+    assert_eq!(client.recv().expect("a reply"), Value::Int(1));
 }

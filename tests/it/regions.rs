@@ -253,6 +253,17 @@ fn clients_that_wait_watch_or_cache_follow_their_keys() {
     }
 }
 
+/// A client whose key moved just as it had blocked got no reply, not even after its timeout.
+#[test]
+fn short_waits_end_while_their_keys_move() {
+    let cluster = Cluster::start(3);
+    let waits = |_: &Server, client: &mut Client, turn: i64| {
+        let lines = [format!("BLPOP q:{} 0.001", turn % 50), "PING".into()];
+        assert_eq!(pipeline(client, lines), ["nil[]", "+PONG"]);
+    };
+    while_keys_move(&cluster, "q:", &[&waits as Turn; 12]);
+}
+
 #[test]
 fn a_region_outlives_its_node_and_its_move_outlives_any() {
     let mut cluster = Cluster::start(4);

@@ -216,7 +216,9 @@ fn all_keys_are_sent_again_after_a_lost_connection() {
     let way = SlowWay::to(target.resp_addr().port(), &Speed::new(Duration::ZERO));
     says(&mut client, "CLIENT PAUSE 60000 WRITE");
     let restore = begin_restore(&[], &[&file], &format!("127.0.0.1:{}", way.port));
-    eventually("a write waits", || text(&client.line("CLIENT LIST").expect("a reply")).contains("flags=b"));
+    // Before it writes, the restore asks CLUSTER EACH, which blocks too.
+    let is_held = |line: &str| line.contains("flags=b") && !line.contains("cmd=cluster");
+    eventually("a write waits", || text(&client.line("CLIENT LIST").expect("a reply")).lines().any(is_held));
     way.cut();
     says(&mut client, "CLIENT UNPAUSE");
     assert_ends(restore, 0, "sent again");

@@ -1,20 +1,17 @@
 //! Which reads a node answers from its own copies, instead of forwarding them.
 
 use crate::engine::context::RequestContext;
-use crate::engine::table::Row;
-use crate::engine::table::command::flag;
+use crate::engine::table::command::{Command, flag};
 use crate::engine::table::facts::Fact;
 use crate::state::caches::bit;
 use crate::state::clients::client_flag;
 use crate::state::keyspace::Held;
 use crate::state::replication::Role;
-use shoal_protocol::resp::Args;
 
 /// Whether this node may answer a READONLY client from its copies: all needed partitions must be here,
 /// complete and in sync. A client that caches keys always reads from the primary: the primary tells it of
 /// changes, and it might otherwise cache an older value after that.
-pub(super) fn may_read(context: &mut RequestContext, row: &Row, _: Args, held: &Held<'_>) -> bool {
-    let command = row.command;
+pub(super) fn may_read(context: &RequestContext, command: &Command, held: &Held<'_>) -> bool {
     if !context.client.shared.has_flag(client_flag::READONLY)
         || context.client.tracking.is_some()
         || command.may_change()

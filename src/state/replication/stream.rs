@@ -1,50 +1,18 @@
 //! The stream of records from one node to another, and what has been acknowledged of it.
 
-use super::recent::{EntryId, LogEntry};
+use super::recent::LogEntry;
+use super::record::{Record, entries};
 use super::staging;
 use crate::cluster::link::is_of_last_release;
 use crate::cluster::metadata::NodeId;
-use crate::state::log::{Goal, Log, LogHandle};
-use crate::state::warm::{Removal, Removals};
 use atomic_waker::AtomicWaker;
 use bytes::Bytes;
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
-use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
-
-/// The header of a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
-    /// The partition.
-    pub partition: u8,
-    /// The epoch of the partition's primary.
-    pub epoch: u64,
-    /// The number of the entry; in a full sync, that of the partition's last entry.
-    pub sequence: u64,
-    /// The number of the stream that carries the record.
-    pub stream: u64,
-    /// In a full sync: the version of the map by which it was started. In an entry that an earlier primary has written:
-    /// the epoch of that one. Otherwise 0.
-    pub origin: u64,
-}
-
-/// A record of a replication stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Record {
-    /// The effects of a command.
-    Entry(Head),
-    /// A part of the partition's contents, or of a staged argument, as effects.
-    Part(Head),
-    /// The end of a full sync: the copy is now complete. Instead of effects it carries the epoch in which the
-    /// last entry was written, as 8 bytes in little-endian order.
-    Last(Head),
-    /// The start of a full sync: the replica clears its copy and applies these effects.
-    Begin(Head),
-}
 
 /// When a record is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,79 +21,6 @@ pub(crate) enum Haste {
     Now,
     /// With the next record of its lane, or once somebody waits for it. No reply does.
     Along,
-}
-
-/// The size of a record's header, in bytes: kind, partition, epoch, sequence, stream, origin, length.
-const RECORD_HEAD: usize = 1 + 1 + 8 + 8 + 8 + 8 + 8;
-
-impl Record {
-    /// Its header.
-    pub(crate) fn head(self) -> Head {
-        let (Record::Entry(head) | Record::Begin(head) | Record::Part(head) | Record::Last(head)) = self;
-        head
-    }
-
-    fn write(&self, effects: &[u8], out: &mut Vec<u8>) {
-        let (kind, head) = match self {
-            Record::Entry(head) => (0, head),
-            Record::Part(head) => (1, head),
-            Record::Last(head) => (2, head),
-            Record::Begin(head) => (3, head),
-        };
-        out.reserve(RECORD_HEAD + effects.len());
-        let numbers = [head.epoch, head.sequence, head.stream, head.origin, effects.len() as u64];
-        out.extend_from_slice(&[kind, head.partition]);
-        out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
-        out.extend_from_slice(effects);
-    }
-
-    /// Takes the first record off `bytes`; returns `None` if they do not begin with a complete, valid record.
-    pub fn read<'a>(bytes: &mut &'a [u8]) -> Option<(Record, &'a [u8])> {
-        let (fixed, rest) = bytes.split_first_chunk::<RECORD_HEAD>()?;
-        let number = |at: usize| fixed[at..at + 8].try_into().map(u64::from_le_bytes).ok();
-        let head = Head {
-            partition: fixed[1],
-            epoch: number(2)?,
-            sequence: number(10)?,
-            stream: number(18)?,
-            origin: number(26)?,
-        };
-        let len = number(34)? as usize;
-        let record = match fixed[0] {
-            0 => Record::Entry(head),
-            1 => Record::Part(head),
-            2 => Record::Last(head),
-            3 => Record::Begin(head),
-            _ => return None,
-        };
-        let (effects, rest) = rest.split_at_checked(len)?;
-        *bytes = rest;
-        Some((record, effects))
-    }
-}
-
-/// The entries among `records` that others can keep, each with its partition.
-pub fn entries(mut records: &[u8]) -> impl Iterator<Item = (u8, LogEntry)> {
-    std::iter::from_fn(move || Record::read(&mut records)).filter_map(|(record, effects)| match record {
-        Record::Entry(Head { partition, epoch, sequence, .. }) if !staging::refers(effects) => {
-            Some((partition, LogEntry { id: EntryId { epoch, sequence }, effects: effects.to_vec() }))
-        }
-        _ => None,
-    })
-}
-
-/// Appends those of the `records` to `out` that are entries which others can keep.
-pub fn append_entries(mut records: &[u8], out: &mut Vec<u8>) {
-    loop {
-        let before = records;
-        match Record::read(&mut records) {
-            Some((Record::Entry(_), effects)) if !staging::refers(effects) => {
-                out.extend_from_slice(&before[..before.len() - records.len()]);
-            }
-            Some(_) => {}
-            None => return,
-        }
-    }
 }
 
 /// The stream of replication records to one node, which is also its first lane; or one of its further lanes. Each lane is
@@ -605,7 +500,7 @@ impl ReplicationStream {
 
     /// Ready once the record at `position` [is safe](ReplicationStream::is_safe), or like
     /// [`ReplicationStream::poll_has`].
-    fn poll_safe(&self, position: u64, task: &mut Context<'_>) -> Poll<bool> {
+    pub(super) fn poll_safe(&self, position: u64, task: &mut Context<'_>) -> Poll<bool> {
         self.poll_until(|| self.is_safe(position), position, task)
     }
 
@@ -624,139 +519,5 @@ impl ReplicationStream {
         self.waiters.lock().push((position, task.waker().clone()));
         // The acknowledgement may have come in between.
         look().map_or(Poll::Pending, Poll::Ready)
-    }
-}
-
-/// The positions that must be acknowledged, by replicas and by the log, before a client gets its reply; in warm mode also
-/// the removals upstream that must have ended.
-#[derive(Default)]
-pub struct Waits(
-    SmallVec<[(Arc<ReplicationStream>, u64); 2]>,
-    u32,
-    Option<(LogHandle, Goal)>,
-    Option<Box<Removals>>,
-);
-
-impl Waits {
-    /// Whether there is nothing to wait for.
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty() && self.2.is_none() && self.3.is_none()
-    }
-
-    /// A number that changes whenever a position is added, even one that is already awaited.
-    #[inline]
-    pub(crate) fn additions(&self) -> u32 {
-        self.1
-    }
-
-    pub(super) fn add(&mut self, stream: &Arc<ReplicationStream>, position: u64) {
-        self.1 = self.1.wrapping_add(1);
-        match self.0.iter_mut().find(|(other, _)| Arc::ptr_eq(other, stream)) {
-            Some((_, at)) => *at = position.max(*at),
-            None => self.0.push((Arc::clone(stream), position)),
-        }
-    }
-
-    /// Whether a replica's acknowledgement is missing that may still come. The log does not count: it hurries only for
-    /// those who [poll](Waits::poll).
-    pub(crate) fn is_pending(&self) -> bool {
-        self.0.iter().any(|(stream, at)| !stream.is_safe(*at) && !stream.lost.load(Ordering::Acquire))
-    }
-
-    /// Adds a `goal` of the log, unless it is reached.
-    #[inline]
-    pub(crate) fn add_logged(&mut self, log: &Arc<Log>, goal: Goal) {
-        if !log.has_reached(goal) {
-            self.1 = self.1.wrapping_add(1);
-            let (_, awaited) = self.2.get_or_insert_with(|| (LogHandle::of(log), goal));
-            *awaited = awaited.and(goal);
-        }
-    }
-
-    /// Whether `other` waits for the same replicas, and for the log if this does. Upstream servers may all be different.
-    pub(crate) fn has_same_parties(&self, other: &Waits) -> bool {
-        self.2.is_some() == other.2.is_some()
-            && !(self.has_removals() || other.has_removals())
-            && self.0.len() == other.0.len()
-            && self.0.iter().zip(&other.0).all(|((own, _), (other, _))| Arc::ptr_eq(own, other))
-    }
-
-    /// Whether it waits for removals upstream, as even a node without replicas and without a log may.
-    #[inline]
-    pub(crate) fn has_removals(&self) -> bool {
-        self.3.is_some()
-    }
-
-    /// Adds a removal upstream. Its failure changes no reply.
-    pub(crate) fn add_removal(&mut self, removal: Arc<Removal>) {
-        self.3.get_or_insert_default().0.push(removal);
-    }
-
-    /// Adds everything that `other` waits for.
-    pub fn append(&mut self, other: Waits) {
-        other.3.into_iter().flat_map(|removals| removals.0).for_each(|removal| self.add_removal(removal));
-        other.2.iter().for_each(|(handle, goal)| self.add_logged(handle.log(), *goal));
-        other.0.iter().for_each(|(stream, position)| self.add(stream, *position));
-    }
-
-    /// Ready once everything is acknowledged; yields false if that can no longer be known.
-    pub fn poll(&mut self, task: &mut Context<'_>) -> Poll<bool> {
-        // First, so that the disk syncs while the replicas work.
-        if let Some((handle, goal)) = &self.2 {
-            match handle.log().poll(*goal, task) {
-                Poll::Ready(true) => self.2 = None,
-                other => return other,
-            }
-        }
-        while let Some((stream, position)) = self.0.last() {
-            match stream.poll_safe(*position, task) {
-                Poll::Ready(true) => drop(self.0.pop()),
-                other => return other,
-            }
-        }
-        if let Some(removals) = &mut self.3 {
-            std::task::ready!(removals.poll(task));
-            self.3 = None;
-        }
-        Poll::Ready(true)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn records_are_read_as_they_were_written() {
-        let head = Head { partition: 200, epoch: 7, sequence: 1 << 40, stream: 3, origin: 9 };
-        let mut bytes = Vec::new();
-        for (record, effects) in
-            [(Record::Entry(head), &b"abc"[..]), (Record::Part(head), b""), (Record::Last(head), b"z")]
-        {
-            record.write(effects, &mut bytes);
-        }
-        for cut in 0..bytes.len() {
-            let mut rest = &bytes[..cut];
-            while Record::read(&mut rest).is_some() {}
-        }
-        let mut rest = &bytes[..];
-        assert_eq!(Record::read(&mut rest), Some((Record::Entry(head), &b"abc"[..])));
-        assert_eq!(Record::read(&mut rest), Some((Record::Part(head), &b""[..])));
-        assert_eq!(Record::read(&mut rest), Some((Record::Last(head), &b"z"[..])));
-        assert_eq!(Record::read(&mut rest), None);
-    }
-
-    /// The length of an effect for a key of more than 4 GB was truncated to 32 bits: its copy was synced
-    /// again and again.
-    #[test]
-    fn a_record_may_be_longer_than_32_bits_can_count() {
-        let head = Head { partition: 0, epoch: 1, sequence: 1, stream: 1, origin: 1 };
-        let mut bytes = Vec::new();
-        Record::Entry(head).write(b"abc", &mut bytes);
-        let length = RECORD_HEAD - 8..RECORD_HEAD;
-        assert_eq!(bytes[length.clone()], 3_u64.to_le_bytes());
-        bytes[length].copy_from_slice(&(3 + (1_u64 << 32)).to_le_bytes());
-        assert_eq!(Record::read(&mut &bytes[..]), None);
     }
 }

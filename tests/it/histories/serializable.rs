@@ -118,9 +118,10 @@ fn change_regions(shared: &Shared, mut rng: fastrand::Rng) -> usize {
     while !shared.stop.load(Ordering::Relaxed) {
         let ((prefix, exists), node) =
             (&mut regions[rng.usize(..4)], shared.nodes[rng.usize(..shared.nodes.len())].0);
-        *exists = !*exists;
-        let order = ["CLUSTER", "REGION", if *exists { "ADD" } else { "DEL" }, "0", prefix];
+        let order = ["CLUSTER", "REGION", if *exists { "DEL" } else { "ADD" }, "0", prefix];
         let reply = Client::connect(node).and_then(|mut client| client.call(&order));
+        // An order to a node that is down is given again.
+        *exists ^= reply.is_ok();
         changes += usize::from(reply.is_ok_and(|reply| !reply.is_error()));
         std::thread::sleep(Duration::from_millis(rng.u64(..200)));
     }

@@ -1,0 +1,109 @@
+//! What a reply waits for before it may leave.
+
+use super::ReplicationStream;
+use crate::state::log::{Goal, Log, LogHandle};
+use crate::state::warm::{Removal, Removals};
+use smallvec::SmallVec;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+/// The positions that must be acknowledged, by replicas and by the log, before a client gets its reply; in warm mode also
+/// the removals upstream that must have ended.
+#[derive(Default)]
+pub struct Waits {
+    replicas: SmallVec<[(Arc<ReplicationStream>, u64); 2]>,
+    /// See [`Waits::additions`].
+    additions: u32,
+    log: Option<(LogHandle, Goal)>,
+    removals: Option<Box<Removals>>,
+}
+
+impl Waits {
+    /// Whether there is nothing to wait for.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.replicas.is_empty() && self.log.is_none() && self.removals.is_none()
+    }
+
+    /// A number that changes whenever a position is added, even one that is already awaited.
+    #[inline]
+    pub(crate) fn additions(&self) -> u32 {
+        self.additions
+    }
+
+    pub(super) fn add(&mut self, stream: &Arc<ReplicationStream>, position: u64) {
+        self.additions = self.additions.wrapping_add(1);
+        match self.replicas.iter_mut().find(|(other, _)| Arc::ptr_eq(other, stream)) {
+            Some((_, at)) => *at = position.max(*at),
+            None => self.replicas.push((Arc::clone(stream), position)),
+        }
+    }
+
+    /// Whether a replica's acknowledgement is missing that may still come. The log does not count: it hurries only for
+    /// those who [poll](Waits::poll).
+    pub(crate) fn is_pending(&self) -> bool {
+        self.replicas.iter().any(|(stream, at)| !stream.is_safe(*at) && !stream.is_lost())
+    }
+
+    /// Adds a `goal` of the log, unless it is reached.
+    #[inline]
+    pub(crate) fn add_logged(&mut self, log: &Arc<Log>, goal: Goal) {
+        if !log.has_reached(goal) {
+            self.additions = self.additions.wrapping_add(1);
+            let (_, awaited) = self.log.get_or_insert_with(|| (LogHandle::of(log), goal));
+            *awaited = awaited.and(goal);
+        }
+    }
+
+    /// Whether `other` waits for the same replicas, and for the log if this does. Upstream servers may all be different.
+    pub(crate) fn has_same_parties(&self, other: &Waits) -> bool {
+        self.log.is_some() == other.log.is_some()
+            && !(self.has_removals() || other.has_removals())
+            && self.replicas.len() == other.replicas.len()
+            && self.replicas.iter().zip(&other.replicas).all(|((own, _), (other, _))| Arc::ptr_eq(own, other))
+    }
+
+    /// Whether it waits for removals upstream, as even a node without replicas and without a log may.
+    #[inline]
+    pub(crate) fn has_removals(&self) -> bool {
+        self.removals.is_some()
+    }
+
+    /// Adds a removal upstream. Its failure changes no reply.
+    pub(crate) fn add_removal(&mut self, removal: Arc<Removal>) {
+        self.removals.get_or_insert_default().0.push(removal);
+    }
+
+    /// Adds everything that `other` waits for.
+    pub fn append(&mut self, other: Waits) {
+        other
+            .removals
+            .into_iter()
+            .flat_map(|removals| removals.0)
+            .for_each(|removal| self.add_removal(removal));
+        other.log.iter().for_each(|(handle, goal)| self.add_logged(handle.log(), *goal));
+        other.replicas.iter().for_each(|(stream, position)| self.add(stream, *position));
+    }
+
+    /// Ready once everything is acknowledged; yields false if that can no longer be known.
+    pub fn poll(&mut self, task: &mut Context<'_>) -> Poll<bool> {
+        // First, so that the disk syncs while the replicas work.
+        if let Some((handle, goal)) = &self.log {
+            match handle.log().poll(*goal, task) {
+                Poll::Ready(true) => self.log = None,
+                other => return other,
+            }
+        }
+        while let Some((stream, position)) = self.replicas.last() {
+            match stream.poll_safe(*position, task) {
+                Poll::Ready(true) => drop(self.replicas.pop()),
+                other => return other,
+            }
+        }
+        if let Some(removals) = &mut self.removals {
+            std::task::ready!(removals.poll(task));
+            self.removals = None;
+        }
+        Poll::Ready(true)
+    }
+}
