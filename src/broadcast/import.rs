@@ -2,6 +2,7 @@
 //! them may have to take over.
 
 use super::Announcer;
+use crate::process::until_due;
 use crate::state::State;
 use crate::state::import::{Login, Progress};
 use crate::transport::data::kind;
@@ -17,7 +18,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let (state, mut announcer) = (&worker.state, Announcer::default());
     loop {
         state.import.changes.wait_for(|_| state.import.is_following()).await;
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(until_due(INTERVAL)).await;
         let Some((plan, progress)) = state.import_progress() else { continue };
         let progress = Some(progress).filter(|_| plan.node == state.cluster.me());
         announcer.tell(&worker, kind::IMPORT, &(state.import_login(), progress));

@@ -76,6 +76,8 @@ pub struct Leader {
     /// The members' processes, the hint holders, the partitions' epochs and the number of copies, and the version since which
     /// they are so.
     order: (Vec<u64>, u64),
+    /// The version of the metadata for which the plan had nothing to do, with no member lost.
+    settled: Option<u64>,
     /// See [`Leader::note_processes`].
     running: BTreeSet<NodeId>,
     ended: BTreeSet<NodeId>,
@@ -319,7 +321,11 @@ impl Leader {
             Some(node) => vec![Change::Leave(*node)],
             None if let changes @ [_, ..] = &rescues(map, &lost)[..] => changes.to_vec(),
             None => {
-                let mut changes = plan(map, &lost);
+                // Planning copies the metadata, which is most of what an idle leader would do.
+                let inputs = Some(map.version).filter(|_| lost.is_empty());
+                let mut changes =
+                    if inputs.is_some() && inputs == self.settled { Vec::new() } else { plan(map, &lost) };
+                self.settled = inputs.filter(|_| changes.is_empty());
                 changes.extend(self.next_hint_holder(map));
                 changes
             }

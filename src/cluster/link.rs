@@ -71,6 +71,9 @@ use tokio::time::{Instant, Sleep, sleep};
 const READ: usize = 64 << 10;
 const LEAST_READ: usize = 4 << 10;
 
+/// So many queued bytes are worth a message of their own.
+const MAX_PUT_OFF: usize = 32 << 10;
+
 /// The most runs of bytes in one write.
 const RUNS: usize = 32;
 
@@ -128,6 +131,8 @@ pub struct Link {
     is_ours: bool,
     /// See [`Link::share`].
     is_shared: bool,
+    /// Whether it has [put off](Link::puts_off) a write since it last began a turn.
+    has_put_off: bool,
     /// On a side that sends requests, while the connection is direct.
     probe: Option<Probe>,
     input: BytesMut,
@@ -160,6 +165,7 @@ impl Link {
             offers: mpsc::unbounded_channel(),
             is_ours: connection.is_ours,
             is_shared: false,
+            has_put_off: false,
             probe: (connection.is_ours && !connection.is_relayed).then(Probe::new),
             stream: connection.wire,
             input: BytesMut::new(),
@@ -221,8 +227,12 @@ impl Link {
 
     fn turn(&mut self, cx: &mut Context<'_>, handler: &mut impl Handler) -> Poll<LinkError> {
         let (mut moved, writes) = (false, !WorkerTurn::holds(cx));
+        let is_due = writes && std::mem::take(&mut self.has_put_off);
         for _ in 0..ROUNDS {
-            moved = match self.read(cx, handler).and_then(|read| Ok(read | (writes && self.write(cx)?))) {
+            let round = self
+                .read(cx, handler)
+                .and_then(|read| Ok(read | (writes && (is_due || !self.puts_off(cx)) && self.write(cx)?)));
+            moved = match round {
                 Ok(moved) => moved,
                 Err(error) => return Poll::Ready(error),
             };
@@ -239,6 +249,17 @@ impl Link {
         // Even while data keeps arriving, this side must send its pings.
         ready!(self.watch(cx));
         Poll::Ready(LinkError::Silent)
+    }
+
+    /// Whether the queued frames wait until the worker has run its other tasks, and has looked at its sockets. What one
+    /// message sets off takes several tasks, each of which may add a frame.
+    fn puts_off(&mut self, cx: &mut Context<'_>) -> bool {
+        let puts_off =
+            self.is_shared && self.output.is_empty() && (1..MAX_PUT_OFF).contains(&self.sender.backlog());
+        if puts_off && !std::mem::replace(&mut self.has_put_off, true) {
+            let _ = pin!(tokio::task::yield_now()).poll(cx);
+        }
+        puts_off
     }
 
     /// Looks at the route, and at a connection that is offered; returns whether there was one.

@@ -28,7 +28,7 @@ use tokio::sync::Notify;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// How many output buffers are kept for connections that get parked, and up to which size.
 const MAX_SPARES: usize = 256;
-const MAX_SPARE_BYTES: usize = 8 << 10;
+const MAX_SPARE_BYTES: usize = 20 << 10;
 
 /// The parked connections of a worker.
 #[derive(Default)]
@@ -234,7 +234,14 @@ impl Connection {
         if !ready!(self.client.conditions.waits.poll(task)) {
             return Poll::Ready(false);
         }
-        flight.as_mut().map_or(Poll::Ready(true), |flight| flight.poll(task))
+        let Some(flight) = flight else { return Poll::Ready(true) };
+        // It may run commands, and a panic in one ends only this connection.
+        catch_unwind(AssertUnwindSafe(|| flight.poll(&self.worker, &mut self.client, task))).unwrap_or_else(
+            |_| {
+                self.lose();
+                Poll::Ready(false)
+            },
+        )
     }
 
     /// Leaves the wait to the connection's task, with the `flight` if there is one.

@@ -5,6 +5,7 @@ use super::{Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, note_too_much};
 use crate::config::id;
 use crate::engine::client::Ending;
 use crate::engine::context::RequestContext;
+use crate::state::clients::client_flag;
 use crate::store::prepared::{Loan, MIN_LENT_BYTES};
 use crate::worker::Buffers;
 use crate::worker::codec::Turn;
@@ -177,7 +178,7 @@ impl Connection {
         }
         let mut context =
             RequestContext { state, stats, client: &mut self.client, out: &mut self.output, clock, pause };
-        ahead.set_on_stack(pause.is_some());
+        ahead.describe(pause.is_some(), context.client.shared.has_flag(client_flag::READONLY));
         let ran = self.codec.run(&mut context, ahead);
         self.client.conditions.lease.try_pass(&state.cluster);
         if !self.client.request.fetches.is_empty() && ran.1 == Turn::Done {

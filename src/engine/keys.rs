@@ -280,10 +280,19 @@ impl<'a> Keys<'a> {
     #[inline(always)]
     pub fn prefetch(&self) {
         if self.routed.len() > 1 {
-            for key in &self.routed {
-                self.held[key.held_at as usize].1.dbs[self.db].prefetch(key.hash);
-            }
+            self.prefetch_several();
         }
+    }
+
+    /// Each step waits for the one before, so it is made for all keys before the next.
+    fn prefetch_several(&self) {
+        let dbs =
+            || self.routed.iter().map(|key| (&self.held[key.held_at as usize].1.dbs[self.db], key.hash));
+        dbs().for_each(|(db, h)| db.prefetch_table(h));
+        if self.state.writes_effects() {
+            self.held.iter().for_each(|(_, partition)| partition.prefetch_replicas(false));
+        }
+        dbs().for_each(|(db, h)| _ = db.prefetch(h));
     }
 
     /// Forgets the routed keys, as the next command on the same partitions has others.

@@ -393,6 +393,7 @@ fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
     let members = map.members.len().max(1);
     let (keys, bytes) =
         ((count * 3 / 2 / members + 1).min(count), (args.extent() * 3 / 2 / members).min(MAX_GUESSED_BYTES));
+    parts.reserve_exact(members.min(count));
     for key in 0..count {
         let at = 1 + key * stride;
         let partition = context.state.keyspace.partition_of(context.client.db, &args[at]);

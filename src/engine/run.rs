@@ -151,6 +151,8 @@ pub(crate) fn enter<'a>(state: &'a State, needs: &mut Needs) -> Option<Held<'a>>
 }
 
 fn enter_several<'a>(keyspace: &'a Keyspace, routed: &mut [Located]) -> Option<Held<'a>> {
+    // Taking a lock waits for memory, and keeps the processor from loading the next one meanwhile.
+    routed.iter().for_each(|key| keyspace.prefetch_lock(key.partition));
     let wanted: PartitionSet = routed.iter().map(|key| key.partition).collect();
     let held = keyspace.try_enter_all(wanted.iter())?;
     routed.iter_mut().for_each(|key| key.held_at = wanted.rank(key.partition));

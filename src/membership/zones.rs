@@ -3,6 +3,7 @@
 use super::Membership;
 use crate::cluster::zones::{self, Risk};
 use crate::config::id;
+use crate::process::until_due;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ impl Membership {
     pub(super) async fn watch_zones(self: Rc<Self>) {
         let (cluster, mut logged, mut seen) = (&self.state.cluster, Vec::<Risk>::new(), 0);
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(until_due(INTERVAL)).await;
             let (map, zone) = (cluster.map(), self.state.config.text(id::AVAILABILITY_ZONE).to_string());
             let is_outdated = map.members.get(&self.id()).is_some_and(|me| me.zone != zone);
             self.me.borrow_mut().zone = zone;

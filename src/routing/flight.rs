@@ -1,34 +1,65 @@
 //! Forwarding while nothing goes wrong. Plain requests are sent as soon as their connection has run, and their answers are
 //! put in place once all have arrived. That takes no future and no timer. At anything else, [`super::answer`] takes the
 //! flight over as it is.
+//!
+//! A read of keys on several nodes, such as MGET, may have a part for this node. That runs once the others have answered. If
+//! the flight is taken over after all, its answer is dropped and it runs again, as any read may.
 
+use super::here::{Patience, run_here};
+use super::merge::merge;
 use super::run::{self, Numbers};
-use super::{Asked, Asks, Inserts, account, ask_all, is_final, keep_room, large, note_sizes};
+use super::{
+    Asked, Asks, Inserts, account, ask_all, into_vec, is_final, keep_room, large, note_sizes, without_report,
+};
 use crate::command::script;
 use crate::engine::client::Client;
-use crate::engine::place::forwarded::{Form, Forwarded, Target, recycle};
+use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, recycle};
+use crate::engine::place::owes;
+use crate::engine::record::report::Report;
 use crate::engine::table::command::Merge;
+use crate::state::State;
+use crate::state::caches::bit;
+use crate::state::replication::Waits;
 use crate::worker::Worker;
 use shoal_protocol::resp::Output;
+use std::collections::VecDeque;
+use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Instant;
 
 /// The forwarded requests of a connection, on their way.
 pub(crate) struct Flight {
-    /// One for each request; `None` if it could not be sent.
+    /// One for each part; `None` if it is this node's, or could not be sent.
     pub(super) asked: Asks,
     pub(super) numbers: Numbers,
     /// How many of the first have their answers.
     arrived: usize,
+    own: Own,
+}
+
+/// The parts of a flight that were not sent.
+enum Own {
+    Nothing,
+    /// All of them are this node's parts of reads, and have yet to run.
+    Due,
+    Read(Box<Reads>),
+    /// Not all can be answered here and now.
+    Failed,
+}
+
+/// This node's answers in the order of their parts, and what they wait for.
+struct Reads {
+    answers: VecDeque<(Vec<u8>, Report)>,
+    waits: Waits,
 }
 
 impl Flight {
     /// Whether all that `client` has forwarded can go in one flight.
     pub(crate) fn takes(worker: &Worker, client: &Client) -> bool {
         let requests = &client.pipeline.forwarded;
-        !client.pipeline.is_owed
-            && worker.state.cluster.is_settled()
-            && requests.iter().all(is_plain)
+        worker.state.cluster.is_settled()
+            && requests.iter().all(|request| is_plain(&worker.state, request))
             && run::sendable(&worker.state, requests) == requests.len()
     }
 
@@ -36,51 +67,133 @@ impl Flight {
     #[inline]
     pub(crate) fn begin(worker: &Rc<Worker>, client: &Client) -> Flight {
         let (asked, numbers) = ask_all(worker, &client.pipeline.forwarded, client.pipeline.routed_under);
-        Flight { asked, numbers, arrived: 0 }
+        let is_own = |(request, part): (&Forwarded, &Part)| {
+            request.merge != Merge::Only && owes(&worker.state.cluster, std::slice::from_ref(part))
+        };
+        let own = if asked.iter().all(Option::is_some) {
+            Own::Nothing
+        } else if unsent(&client.pipeline.forwarded, &asked).all(is_own) {
+            Own::Due
+        } else {
+            Own::Failed
+        };
+        Flight { asked, numbers, arrived: 0, own }
     }
 
     /// Ready with true once all answers can be passed on as they are, and with false at the first that cannot.
-    pub(crate) fn poll(&mut self, task: &mut Context<'_>) -> Poll<bool> {
-        for asked in &mut self.asked[self.arrived..] {
-            let Some(Asked { reply, .. }) = asked else { return Poll::Ready(false) };
-            match ready!(reply.poll_ref(task)) {
-                Ok(answer) if is_final(answer) => self.arrived += 1,
-                _ => return Poll::Ready(false),
-            }
+    pub(crate) fn poll(
+        &mut self,
+        worker: &Rc<Worker>,
+        client: &mut Client,
+        task: &mut Context<'_>,
+    ) -> Poll<bool> {
+        if matches!(self.own, Own::Failed) {
+            return Poll::Ready(false);
         }
-        Poll::Ready(true)
+        for asked in &mut self.asked[self.arrived..] {
+            if let Some(Asked { reply, .. }) = asked
+                && !ready!(reply.poll_ref(task)).as_ref().is_ok_and(|answer| is_final(answer))
+            {
+                return Poll::Ready(false);
+            }
+            self.arrived += 1;
+        }
+        if matches!(self.own, Own::Due) {
+            self.own = self.read_own(worker, client);
+        }
+        match &mut self.own {
+            Own::Read(reads) => reads.waits.poll(task),
+            own => Poll::Ready(matches!(own, Own::Nothing)),
+        }
+    }
+
+    /// Runs this node's parts.
+    #[inline(never)]
+    fn read_own(&mut self, worker: &Rc<Worker>, client: &mut Client) -> Own {
+        debug_assert!(client.conditions.is_empty(), "earlier replies are confirmed first");
+        // The parts would wait for their own requests.
+        let (forwarded, began, version) =
+            (client.pipeline.take(), Instant::now(), worker.state.cluster.version());
+        let read = |(request, part): (&Forwarded, &Part)| {
+            let run = self.numbers.run(0, part, false, began, version);
+            let answer = pin!(run_here(worker, client, request, part, run, Patience::GivesUp))
+                .poll(&mut Context::from_waker(Waker::noop()));
+            let Poll::Ready(answer) = answer else { unreachable!("it gives up instead of waiting") };
+            Some((answer.ok()?, std::mem::take(&mut client.report)))
+        };
+        let answers: Option<VecDeque<_>> = unsent(&forwarded, &self.asked).map(read).collect();
+        client.pipeline.forwarded = forwarded;
+        let waits = std::mem::take(&mut client.conditions.waits);
+        answers.map_or(Own::Failed, |answers| Own::Read(Box::new(Reads { answers, waits })))
     }
 
     /// Counts the requests, and puts their answers into `out`, after [`Flight::poll`] has said true.
     pub(crate) fn end(&mut self, worker: &Worker, client: &mut Client, out: &mut Output) {
         let (mut forwarded, mut inserts, mut bytes) = (client.pipeline.take(), Inserts::new(), 0);
         inserts.reserve(forwarded.len());
-        for (request, asked) in forwarded.iter().zip(&mut self.asked) {
-            let mut answer = asked.as_mut().and_then(|asked| asked.reply.take()).expect("it has arrived");
-            answer.truncate(client.report.read(&answer));
+        let mut asked = self.asked.iter_mut();
+        let mut arrived = |report: &mut Report| {
+            let Asked { reply, .. } = asked.next()?.as_mut()?;
+            Some(without_report(reply.take().expect("it has arrived"), report))
+        };
+        for request in &forwarded {
+            let report = &mut client.report;
+            let answer = if request.merge == Merge::Only {
+                arrived(report).expect("it was sent")
+            } else {
+                let answer = |_| arrived(report).map_or_else(|| self.own.next_answer(report), into_vec);
+                merge(request, request.proto, request.parts.iter().map(answer).collect()).into()
+            };
             self.numbers.note_answer(&answer);
             inserts.push((request.mark, account(worker, client, request, None, answer, &mut bytes)));
         }
         note_sizes(client, bytes, inserts.len());
-        out.splice(&inserts);
+        // The worker's buffer is in the processor's cache.
+        out.splice_with(&inserts, &mut worker.buffers.borrow_mut().output);
         recycle(&mut forwarded);
         keep_room(client, forwarded);
     }
 }
 
-/// Whether one other node answers a request as it stands, and nothing has to be done before it is sent.
-fn is_plain(request: &Forwarded) -> bool {
-    let [part] = &*request.parts else { return false };
-    let is_sent_as_it_is = match part.form {
-        Form::Single | Form::Memcached => true,
-        Form::Transaction => part.requests.iter().all(|args| script::digest(args.as_args()).is_none()),
-        Form::Blocking(_) => false,
+impl Own {
+    /// Takes the answer to the next part that has run here, and adds to the `report` on its request.
+    fn next_answer(&mut self, report: &mut Report) -> Vec<u8> {
+        let Own::Read(reads) = self else { unreachable!("the parts that were not sent have run") };
+        let (answer, own) = reads.answers.pop_front().expect("each has an answer");
+        report.append(&own);
+        answer
+    }
+}
+
+/// The parts of `requests` that were not `asked`, each with its request.
+fn unsent<'r>(requests: &'r [Forwarded], asked: &Asks) -> impl Iterator<Item = (&'r Forwarded, &'r Part)> {
+    let parts = requests.iter().flat_map(|request| request.parts.iter().map(move |part| (request, part)));
+    parts.zip(asked).filter(|(_, asked)| asked.is_none()).map(|(part, _)| part)
+}
+
+/// Whether nothing has to be done before a request is sent, and its answers only have to be merged.
+fn is_plain(state: &State, request: &Forwarded) -> bool {
+    let is_sent_as_it_is = |part: &Part| {
+        let needs_nothing = match part.form {
+            Form::Single | Form::Memcached => true,
+            Form::Transaction => part.requests.iter().all(|args| script::digest(args.as_args()).is_none()),
+            Form::Blocking(_) => false,
+        };
+        needs_nothing && matches!(part.target, Target::Partition(_)) && !large::is_large(part)
     };
-    is_sent_as_it_is
-        && matches!(part.target, Target::Partition(_))
-        && request.merge == Merge::Only
+    let has_plain_parts = match request.merge {
+        Merge::Only => request.parts.len() == 1,
+        // A read that is dropped must leave no trace, as one of a stale value or of a key upstream does.
+        Merge::Places | Merge::Items | Merge::Sum => {
+            request.parts.iter().all(|part| part.is_repeatable)
+                && state.caches_with_rules() & bit(request.db) == 0
+                && !state.is_warming(request.db)
+        }
+        _ => false,
+    };
+    has_plain_parts
+        && request.parts.iter().all(is_sent_as_it_is)
         && request.wave == 0
         && !request.is_silent
         && request.caller.tracker.is_none()
-        && !large::is_large(part)
 }

@@ -22,6 +22,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// What a part does if it cannot run at once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Patience {
+    Waits,
+    /// It counts as refused, so its future is ready when it is first polled.
+    GivesUp,
+}
+
 /// Runs a part on this node. The error says whether this node no longer serves the keys, or cannot tell whether the part
 /// has run before.
 pub(super) async fn run_here(
@@ -30,6 +38,7 @@ pub(super) async fn run_here(
     request: &Forwarded,
     part: &Part,
     run: Run,
+    patience: Patience,
 ) -> Result<Vec<u8>, CallError> {
     let mut out = Output::new(proto(request));
     let db = std::mem::replace(&mut client.db, request.db);
@@ -74,7 +83,11 @@ pub(super) async fn run_here(
             }
         };
         let flow = match flow {
-            Flow::OnStack => run_as_proxy(worker, client, request, part, &mut out).await,
+            flow if flow != Flow::Next && patience == Patience::GivesUp => {
+                client.refuse();
+                break;
+            }
+            Flow::OnStack => Box::pin(run_as_proxy(worker, client, request, part, &mut out)).await,
             flow => flow,
         };
         if client.is_refused() {
@@ -125,7 +138,8 @@ async fn run_as_proxy(
     let mut proxy = Client::for_peer(&worker.state);
     (proxy.db, proxy.author) = (request.db, client.author);
     // If its keys have moved apart since it was placed, it needs a distributed transaction.
-    proxy.caller = Caller::Peer(Peer { regions: client.peer().and_then(|peer| peer.regions), ..Peer::default() });
+    proxy.caller =
+        Caller::Peer(Peer { regions: client.peer().and_then(|peer| peer.regions), ..Peer::default() });
     proxy.report.begin(client.report.detail);
     proxy.user = Arc::clone(&client.user);
     (proxy.no_touch, proxy.imports) = (client.no_touch, client.imports);

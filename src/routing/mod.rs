@@ -23,8 +23,8 @@ mod size;
 
 pub(crate) use pending::PendingRequest;
 
-use crate::cluster::link::{CallError, Reply, Sender};
-use crate::cluster::metadata::{Metadata, NodeId};
+use crate::cluster::link::{CallError, LARGE_BYTES, Reply, Sender};
+use crate::cluster::metadata::NodeId;
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::command::script;
 use crate::config::id;
@@ -37,6 +37,7 @@ use crate::engine::table::command::{Merge, flag};
 use crate::engine::table::footprint::{self, Footprint};
 use crate::state::State;
 use crate::state::clients::{ClientShared, Unblock};
+use crate::state::cluster::LocalMap;
 use crate::transport::data::{MISROUTED, STRAYS, kind, tell_all};
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
@@ -169,7 +170,7 @@ pub(crate) async fn answer(
                 };
                 let answer = match distributed {
                     Some(distributed) => Box::pin(pending.distribute_counting(*distributed)).await,
-                    None => pending.resolve_parts(own).await,
+                    None => Box::pin(pending.resolve_parts(own)).await,
                 };
                 // This node may have answered parts of it.
                 let has_lapsed = !client.conditions.lease.end(&worker.state.cluster);
@@ -202,8 +203,9 @@ pub(crate) async fn answer(
 /// of them would arrive first.
 fn ask_all(worker: &Rc<Worker>, requests: &[Forwarded], routed_under: u64) -> (Asks, Numbers) {
     let (map, began, mut asked) = (worker.state.cluster.local_map(), Instant::now(), Asks::new());
-    asked.reserve(requests.len());
-    let mut numbers = Numbers::new(worker, requests.iter().map(|request| request.parts.len()).sum());
+    let count = requests.iter().map(|request| request.parts.len()).sum();
+    asked.reserve_exact(count);
+    let mut numbers = Numbers::new(worker, count);
     let (links, mut followed) = (worker.links.borrow(), run::followed(&worker.state, requests));
     // The nodes that were to be sent something, with their links as long as they were sent everything. Later requests
     // must not overtake one that could not be sent.
@@ -342,6 +344,11 @@ fn without_report(mut answer: Bytes, report: &mut Report) -> Bytes {
     answer
 }
 
+/// Takes an answer out of its link's buffer. One that came in parts has memory of its own, which is taken over.
+fn into_vec(answer: Bytes) -> Vec<u8> {
+    if answer.len() >= LARGE_BYTES { answer.into() } else { crate::memory::aside(|| answer.to_vec()) }
+}
+
 /// Tells the other nodes that the client no longer waits for these blocking requests.
 pub(crate) fn cancel(worker: &Worker, tokens: &[u64]) {
     tokens.iter().for_each(|token| tell_all(worker, kind::CANCEL, &token.to_le_bytes()));
@@ -371,7 +378,7 @@ fn proto(request: &Forwarded) -> Proto {
     if request.merge == Merge::Only { request.proto } else { Proto::Resp2 }
 }
 
-fn node_of(map: &Metadata, part: &Part) -> Option<NodeId> {
+fn node_of(map: &LocalMap, part: &Part) -> Option<NodeId> {
     match part.target {
         Target::Node(node) => Some(node),
         Target::Partition(partition) => map.primary(partition),

@@ -1,14 +1,14 @@
 //! A forwarded request whose answer is awaited: asks again, under newer maps, until a node that serves its keys has
 //! answered.
 
-use super::here::run_here;
+use super::here::{Patience, run_here};
 use super::merge::merge;
 use super::run::Numbers;
 use super::{
-    ANSWERED, Asked, FIRST_RETRY_DELAY, RETRY_DELAY, Run, SENT_ON, UNKNOWN, is_overdue, large, limits,
-    multiget, node_of, own_script, proto, send, unserved_error, without_report,
+    ANSWERED, Asked, FIRST_RETRY_DELAY, RETRY_DELAY, Run, SENT_ON, UNKNOWN, into_vec, is_overdue, large,
+    limits, multiget, node_of, own_script, proto, send, unserved_error, without_report,
 };
-use crate::cluster::link::{CallError, LARGE_BYTES, LinkError};
+use crate::cluster::link::{CallError, LinkError};
 use crate::cluster::metadata::NodeId;
 use crate::command::script;
 use crate::engine::client::{Client, Ending, Watching};
@@ -204,7 +204,7 @@ impl PendingRequest<'_> {
                         } else {
                             Vec::new()
                         };
-                        match run_here(worker, self.client, self.request, part, run).await {
+                        match run_here(worker, self.client, self.request, part, run, Patience::Waits).await {
                             Ok(answer) => return answer,
                             Err(error) => Err(error),
                         }
@@ -220,9 +220,7 @@ impl PendingRequest<'_> {
             }
             let error = match answer {
                 Ok(bytes) if part.form.token().is_some() => return self.finish_blocking(part, &bytes).await,
-                // An answer that came in parts has memory of its own, which is taken over.
-                Ok(bytes) if bytes.len() >= LARGE_BYTES => return bytes.into(),
-                Ok(bytes) => return crate::memory::aside(|| bytes.to_vec()),
+                Ok(bytes) => return into_vec(bytes),
                 Err(error) => error,
             };
             if matches!(&error, CallError::Refused(why) if why == STRAYS)
@@ -521,7 +519,7 @@ pub(super) fn as_distributed(part: &Part) -> Option<Distributed> {
 
 /// Whether the node that a part is for no longer serves all keys of its `request`, which is in database `db`.
 fn has_scattered(worker: &Worker, db: usize, part: &Part, request: &Distributed) -> bool {
-    let (keyspace, map) = (&worker.state.keyspace, worker.state.cluster.map());
+    let (keyspace, map) = (&worker.state.keyspace, worker.state.cluster.local_map());
     let on_keys = request.requests.iter().filter(|(row, _)| !table::is_whole(row.command));
     let mut all = on_keys.map(|(row, args)| {
         reach(&keyspace.sharding(), db, keyspace.databases(), row.command, args.as_args())
@@ -531,7 +529,7 @@ fn has_scattered(worker: &Worker, db: usize, part: &Part, request: &Distributed)
 
 /// Whether these parts are for several nodes.
 fn spans_nodes(worker: &Worker, parts: &[Part]) -> bool {
-    let map = worker.state.cluster.map();
+    let map = worker.state.cluster.local_map();
     parts.iter().any(|one| node_of(&map, one) != node_of(&map, &parts[0]))
 }
 

@@ -10,9 +10,11 @@ pub(crate) mod disk;
 pub(crate) mod key_counts;
 mod lease;
 pub(crate) mod load;
+mod map;
 pub(crate) mod unknown;
 
 pub use lease::LeaseCheck;
+pub(crate) use map::LocalMap;
 
 use super::keyspace::Held;
 use super::replication::ReplicationStream;
@@ -26,10 +28,9 @@ use crate::cluster::plan::Outlook;
 use atomic_waker::AtomicWaker;
 use contact::Contact;
 use lease::Lease;
+use map::CurrentMap;
 use parking_lot::{Mutex, RwLock};
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -37,39 +38,12 @@ use std::task::{Context, Poll};
 /// How long a node with a lease may lack a newer map, in ns.
 const MAP_NS: u64 = 1_000_000_000;
 
-/// The latest stamp that a map has got. A process may have several nodes.
-static STAMPS: AtomicU64 = AtomicU64::new(0);
-
-thread_local! {
-    /// The map that this thread has last used, with its stamp.
-    static LOCAL_MAP: RefCell<Option<(u64, LocalMap)>> = const { RefCell::new(None) };
-}
-
-/// A map whose references are counted by one thread.
-#[derive(Clone)]
-pub(crate) struct LocalMap(Rc<Padded>);
-
-/// Keeps the count of references off the cache lines of other threads.
-#[repr(align(128))]
-struct Padded(Arc<Metadata>);
-
-impl std::ops::Deref for LocalMap {
-    type Target = Metadata;
-
-    #[inline]
-    fn deref(&self) -> &Metadata {
-        &self.0.0
-    }
-}
-
 /// The cluster as this node sees it.
 #[derive(Default)]
 pub struct Cluster {
     on: AtomicBool,
     me: AtomicU64,
-    map: RwLock<Arc<Metadata>>,
-    /// Tells that map from all others of the process; 0 for the first, which is empty. It changes under the map's lock.
-    stamp: AtomicU64,
+    map: CurrentMap,
     /// The version of the map, readable without locking the map.
     version: EventCount,
     lease: Lease,
@@ -245,25 +219,13 @@ impl Cluster {
 
     /// The current map.
     pub fn map(&self) -> Arc<Metadata> {
-        Arc::clone(&self.map.read())
+        self.map.shared()
     }
 
     /// The current map, for requests. Unlike [`Cluster::map`], this writes nothing that other threads read.
     #[inline]
     pub(crate) fn local_map(&self) -> LocalMap {
-        let stamp = self.stamp.load(Ordering::Acquire);
-        let local = LOCAL_MAP.try_with(|local| match &mut *local.borrow_mut() {
-            Some((known, map)) if *known == stamp => map.clone(),
-            local => local.insert(self.stamped_map()).1.clone(),
-        });
-        // A thread of a program that embeds the node may read while it ends.
-        local.unwrap_or_else(|_| self.stamped_map().1)
-    }
-
-    #[cold]
-    fn stamped_map(&self) -> (u64, LocalMap) {
-        let map = self.map.read();
-        (self.stamp.load(Ordering::Acquire), LocalMap(Rc::new(Padded(Arc::clone(&map)))))
+        self.map.local()
     }
 
     /// The version of the map.
@@ -279,10 +241,7 @@ impl Cluster {
             old.primary().is_some() && old.primary() != new.primary() && !new.was_handed_over
         });
         self.failovers.fetch_add(has_failed_over.into(), Ordering::Relaxed);
-        let mut current = self.map.write();
-        *current = map;
-        self.stamp.store(STAMPS.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Release);
-        drop(current);
+        self.map.replace(map);
         self.version.set(version);
     }
 
@@ -487,14 +446,16 @@ impl Cluster {
 
     /// Where to run a request for the `held` partitions.
     pub fn route(&self, held: &Held<'_>) -> Route {
-        let here = held.iter().all(|(_, partition)| partition.is_led());
-        if here && held.iter().any(|(_, p)| p.is_reserved()) {
-            return Route::Reserved;
+        let (map, me) = (self.local_map(), self.me());
+        // The map is in the processor's cache, and the roles of other nodes' partitions are not.
+        if held.iter().all(|(number, partition)| !map.is_elsewhere(*number, me) && partition.is_led()) {
+            if !held.iter().any(|(_, partition)| partition.is_reserved()) {
+                return if self.has_lease() { Route::Here } else { Route::Nowhere };
+            }
+            // A refiling may need any partition. While one has no node, the wait must have a deadline.
+            let is_stuck = !map.is_all_served() && held.iter().any(|(_, partition)| partition.is_misfiled());
+            return if is_stuck { Route::Nowhere } else { Route::Reserved };
         }
-        if here {
-            return if self.has_lease() { Route::Here } else { Route::Nowhere };
-        }
-        let map = self.local_map();
         let mut at = None;
         for (partition, _) in held {
             let Some(primary) = map.primary(*partition) else { return Route::Nowhere };
@@ -504,7 +465,7 @@ impl Cluster {
         }
         match at {
             // The map names this node, but the partition's role does not match, not yet or no longer.
-            Some(node) if node != self.me() && map.serves(node) => Route::At(node),
+            Some(node) if map.is_elsewhere(held[0].0, me) => Route::At(node),
             _ => Route::Nowhere,
         }
     }
@@ -540,6 +501,18 @@ mod tests {
             [(2, 7), (3, 7), (2, 8), (4, 20)].map(|(node, at)| cluster.begin_stream(node, at).number),
             [7, 8, 9, 20]
         );
+    }
+
+    /// A node died between the agreement on a region's step and the move of its keys. Requests for the step's partitions got
+    /// no reply until all other partitions were served again, which may take ten minutes.
+    #[test]
+    fn a_misfiled_partition_counts_as_unserved_while_any_other_is() {
+        let state = crate::state::State::new(Default::default(), 1, Default::default());
+        state.cluster.extend_lease(u64::MAX);
+        let mut held = state.keyspace.try_enter_all([7].into_iter()).expect("nobody else has it");
+        assert_eq!(state.cluster.route(&held), Route::Here);
+        held[0].1.filing.wanted = 2;
+        assert_eq!(state.cluster.route(&held), Route::Nowhere);
     }
 
     /// Jedis asks for the map as soon as a node has died. As that still named the dead node, its next attempt

@@ -34,10 +34,12 @@ use super::cluster::Cluster;
 use super::keyspace::partition::DbKey;
 use super::log::{self, item::Item};
 use crate::cluster::metadata::NodeId;
+use crate::store::prefetch::{prefetch, prefetch_lines};
 use completions::Completions;
 use full_sync::FullSync;
 use recent::{EntryId, Recent};
 use staging::{Argument, Staged};
+use std::mem::offset_of;
 use std::sync::Arc;
 
 /// The number of unacknowledged records beyond which replies wait for a replica even where writes are
@@ -63,52 +65,55 @@ pub enum Role {
 }
 
 /// A partition's replication state. A node outside any cluster has none, unless it has had an append-only log.
+///
+/// The fields before `epoch` are all that a read needs, so it [prefetches](Replication::prefetch) only those.
+#[repr(C)]
 pub struct Replication {
     /// This node's role for the partition.
     pub role: Role,
-    /// The epoch of the partition's primary; it grows with every change of primary.
-    pub epoch: u64,
-    /// The version of the map from which this node learned of that epoch.
-    pub since: u64,
-    /// The number of the last entry written or applied.
-    pub sequence: u64,
-    /// The epoch of the primary that wrote that entry: two primaries may have written different entries with
-    /// the same number.
-    pub made_in: u64,
     /// At the primary: whether the partition is about to be handed over, and accepts no further reservations
     /// by distributed transactions.
     pub is_closing: bool,
     /// At a replica: whether the copy is complete up to that entry.
     pub is_whole: bool,
-    /// At a replica: the number of the stream that it follows or is synced from; 0 if there is none.
-    pub stream: u64,
-    /// At a replica: the most recent entries, if the partition has other replicas.
-    pub recent: Recent,
-    /// What was changed for clients of other nodes.
-    pub completions: Completions,
-    /// At the primary: the replicas that entries are sent to.
-    pub replicas: Vec<ReplicaLink>,
     /// Whether effects are written even if there is no replica.
     pub(crate) is_recording: bool,
-    /// Keys changed since the last effect was written, by database.
-    changed: Vec<DbKey>,
-    /// All keys changed so far, if the owner of a scratch copy needs them.
-    touched: Option<Vec<(usize, Vec<u8>)>>,
     /// Whether any effect has had the whole value of a key. Only the owner of a scratch copy asks.
     pub(crate) has_put: bool,
+    /// The version of the map from which this node learned of that epoch.
+    pub since: u64,
+    /// At the primary: the replicas that entries are sent to.
+    pub replicas: Vec<ReplicaLink>,
     /// Effects of the command that holds the partition's lock.
     effects: Vec<u8>,
+    /// Keys changed since the last effect was written, by database.
+    changed: Vec<DbKey>,
+    /// Its end of the append-only log, while that is on.
+    logged: Option<logged::Logged>,
+    /// The epoch of the partition's primary; it grows with every change of primary.
+    pub epoch: u64,
+    /// The number of the last entry written or applied.
+    pub sequence: u64,
+    /// The epoch of the primary that wrote that entry: two primaries may have written different entries with
+    /// the same number.
+    pub made_in: u64,
+    /// At a replica: the number of the stream that it follows or is synced from; 0 if there is none.
+    pub stream: u64,
     /// The staged arguments that these effects refer to.
     pub(super) referred: Vec<Arc<Argument>>,
-    /// At a replica: large values that are on their way.
-    pub(crate) staged: Staged,
+    /// All keys changed so far, if the owner of a scratch copy needs them.
+    touched: Option<Vec<(usize, Vec<u8>)>>,
     /// The databases without replicas, and whether their keys are sent for a hand-over: see `unreplicated.rs`.
     pub(crate) unreplicated: u64,
     pub(crate) moving: Option<unreplicated::Move>,
-    /// Its end of the append-only log, while that is on.
-    logged: Option<logged::Logged>,
     /// Set until a copy from disk is known to be up to date, or replaced.
     pub(crate) restored: Option<restored::Restored>,
+    /// At a replica: the most recent entries, if the partition has other replicas.
+    pub recent: Recent,
+    /// At a replica: large values that are on their way.
+    pub(crate) staged: Staged,
+    /// What was changed for clients of other nodes.
+    pub completions: Completions,
 }
 
 impl Replication {
@@ -151,6 +156,24 @@ impl Replication {
     /// Consumes a scratch copy; returns the effects of everything done to it, and the keys that changed.
     pub fn into_effects(self) -> (Vec<u8>, Vec<(usize, Vec<u8>)>) {
         (self.effects, each_once(self.touched.unwrap_or_default()))
+    }
+
+    /// Prefetches the fields that a request needs, which `changes` the partition or does not.
+    #[inline]
+    pub(crate) fn prefetch(&self, changes: bool) {
+        let bytes = if changes { size_of::<Replication>() } else { offset_of!(Replication, epoch) };
+        prefetch_lines(std::ptr::from_ref(self).cast(), bytes.div_ceil(64));
+    }
+
+    /// Prefetches what those fields point to.
+    #[inline]
+    pub(crate) fn prefetch_buffers(&self, changes: bool) {
+        self.replicas.iter().for_each(|replica| prefetch(std::ptr::from_ref(replica).cast()));
+        if changes {
+            self.completions.prefetch();
+            prefetch(self.changed.as_ptr().cast());
+            prefetch_lines(self.effects.as_ptr(), self.effects.capacity().div_ceil(64).min(4));
+        }
     }
 
     /// The last entry written or applied.

@@ -194,7 +194,7 @@ impl Attempt {
             let node = match self.nodes.iter().find(|(_, member)| has(member)) {
                 Some((node, _)) => *node,
                 None => {
-                    let map = map.get_or_insert_with(|| self.state().cluster.map());
+                    let map = map.get_or_insert_with(|| self.state().cluster.local_map());
                     let node = map.primary(partition).filter(|node| map.serves(*node));
                     let node = node.ok_or(Abort::Unserved)?;
                     self.member(node).await?.wanted.insert(partition);

@@ -255,7 +255,8 @@ impl<'a> Coordinator<'a> {
         args: &OwnedArgs,
     ) -> Result<Done, Abort> {
         let state = Arc::clone(&self.origin.net.worker().state);
-        let mut client = Client::new(Arc::clone(&self.client.shared), Arc::clone(&self.client.user));
+        let mut client =
+            Box::new(Client::new(Arc::clone(&self.client.shared), Arc::clone(&self.client.user)));
         (client.db, client.request.script_oom, client.authenticated) =
             (self.client.db, self.client.request.script_oom, true);
         // The monitors have been shown the script.

@@ -102,7 +102,8 @@ async fn take_step(net: &Net, step: Step) -> Answer {
     if step.under().0 != state.keyspace.regions_version() {
         return Answer::Elsewhere;
     }
-    let mut client = Client::for_participant(state, step.id.node, &step.caller);
+    // Boxed, as this future is copied several times, and lasts until the replicas have answered.
+    let mut client = Box::new(Client::for_participant(state, step.id.node, &step.caller));
     if let Some(name) = &step.user {
         client.user =
             state.acl.user(name).unwrap_or_else(|| std::sync::Arc::clone(state.acl.unauthenticated()));
@@ -135,7 +136,8 @@ async fn take_step(net: &Net, step: Step) -> Answer {
         return answer;
     }
     let (lease_epoch, end, mut participant) = (cluster.lease_epoch(), step.end, Participant::new(worker));
-    let (id, answer) = (step.id, participant.work(step, client, cluster.now_ns() - began_ns));
+    let (id, answer) = (step.id, participant.work(step, &mut client, cluster.now_ns() - began_ns));
+    drop(client);
     let (partners, waits) = (std::mem::take(&mut participant.partners), participant.end());
     if end == End::Continue && waits.is_empty() {
         return answer;

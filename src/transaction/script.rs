@@ -48,10 +48,11 @@ struct Scripted {
     abort: Cell<Option<Abort>>,
 }
 
-/// Runs the script of a request for `client`, which stands in for the real one.
+/// Runs the script of a request for `client`, which stands in for the real one. Unboxed, it would make up
+/// most of every future around this one.
 pub(super) async fn run(
     attempt: &mut Attempt,
-    mut client: Client,
+    mut client: Box<Client>,
     (row, args): (&'static Row, OwnedArgs),
     proto: Proto,
     foresight: &mut Foresight,
@@ -123,7 +124,7 @@ async fn prepare(
     if undo == Undo::Partial {
         // It then meets no other transaction, and expects nothing that could be wrong.
         attempt.plan(PartitionSet::ALL).await?;
-        attempt.flush(|_| true).await?;
+        Box::pin(attempt.flush(|_| true)).await?;
         foresight.stop();
     }
     Ok(())

@@ -202,7 +202,11 @@ pub(crate) async fn accept_shared(worker: Rc<Worker>, mut connection: Connection
     // Both sides may be opening a link, and that of the lower node wins. The other one has it before its own is accepted.
     // And the lower node begins to open none until this one is on offer.
     let connecting = Rc::clone(worker.connecting.borrow_mut().entry(node).or_default());
-    let _alone = if state.cluster.me() < node && opener == worker.index { Some(connecting.lock().await) } else { None };
+    let _alone = if state.cluster.me() < node && opener == worker.index {
+        Some(connecting.lock().await)
+    } else {
+        None
+    };
     let accepting = async {
         connection.wire.adopt()?;
         connection.wire.write_u8(1).await?;
@@ -243,7 +247,7 @@ async fn until(worker: &Worker, holds: impl Fn(&Metadata) -> bool) {
     let cluster = &worker.state.cluster;
     loop {
         let seen = cluster.version();
-        if holds(&cluster.map()) {
+        if holds(&cluster.local_map()) {
             return;
         }
         cluster.newer(seen).await;

@@ -15,6 +15,7 @@ use crate::engine::table;
 use crate::engine::table::command::flag;
 use crate::state::State;
 use crate::state::keyspace::Guard;
+use crate::state::keyspace::partition::Partition;
 use crate::store::entry::ValueRef;
 use crate::store::hasher::hash;
 use crate::store::table::Step;
@@ -45,14 +46,22 @@ struct Found {
     after_key: u8,
     /// The database of the key.
     db: usize,
+    /// Whether another node will answer it, so that its entry is of no use.
+    is_elsewhere: bool,
 }
 
 impl Found {
+    /// Whether it may change its key, as far as that is known.
+    #[inline]
+    fn may_change(&self) -> bool {
+        self.foreseen.row.is_none_or(|row| row.command.may_change())
+    }
+
     /// A request of which only the key is known, if that.
     #[inline]
     fn of_key(db: usize, key: Option<&[u8]>) -> Found {
         let foreseen = Prefetched { row: None, key: key.map(Located::new) };
-        Found { at: 0, end: 0, spans: (0, 0), foreseen, after_key: 0, db }
+        Found { at: 0, end: 0, spans: (0, 0), foreseen, after_key: 0, db, is_elsewhere: false }
     }
 }
 
@@ -80,6 +89,8 @@ pub struct Ahead<'a> {
     passed: usize,
     /// Whether scripts can run in this turn. Otherwise one ends it, and what follows is looked at in the next.
     runs_scripts: bool,
+    /// Whether the present connection may be answered from this node's copies of other nodes' keys.
+    reads_copies: bool,
 }
 
 /// A request that was found ahead.
@@ -103,13 +114,14 @@ impl<'a> Ahead<'a> {
             found: ArrayVec::new(),
             passed: 0,
             runs_scripts: false,
+            reads_copies: false,
         }
     }
 
-    /// Says whether the requests run on a stack of their own.
+    /// Says whether the present requests run on a stack of their own, and whether their client has sent READONLY.
     #[inline]
-    pub(crate) fn set_on_stack(&mut self, is_on_stack: bool) {
-        self.runs_scripts = is_on_stack;
+    pub(crate) fn describe(&mut self, is_on_stack: bool, reads_copies: bool) {
+        (self.runs_scripts, self.reads_copies) = (is_on_stack, reads_copies);
     }
 
     /// The present input.
@@ -150,6 +162,13 @@ impl<'a> Ahead<'a> {
         self.passed = 0;
         self.find(db, at);
         if self.found.len() > 1 {
+            if state.cluster.is_on() && !self.reads_copies {
+                let (map, me) = (state.cluster.local_map(), state.cluster.me());
+                for found in &mut self.found {
+                    found.is_elsewhere =
+                        found.foreseen.key.is_some_and(|key| map.is_elsewhere(key.partition, me));
+                }
+            }
             fetch(state, &mut self.found, self.bytes, &self.spans);
         }
     }
@@ -183,6 +202,7 @@ impl<'a> Ahead<'a> {
                         foreseen: Prefetched { row, key: key.map(|key| Located::new(&args[key])) },
                         after_key: key.map_or(0, |key| count - key - 1) as u8,
                         db,
+                        is_elsewhere: false,
                     }
                 }
                 Protocol::Memcache => {
@@ -265,10 +285,22 @@ fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
     let mut inside = [0; AHEAD];
     for (at, found) in requests.iter().enumerate() {
         let Some(key) = found.foreseen.key else { continue };
+        if found.is_elsewhere {
+            inside[at] = at;
+            continue;
+        }
         entered[at] = state.keyspace.glance(key.partition);
         inside[at] = if entered[at].is_some() { at } else { first_in(requests, key.partition) };
     }
     let db_of = |at: usize, db: usize| entered[at].as_ref().map(|partition| &partition.dbs[db]);
+    let for_replication = |requests: &[Found], step: fn(&Partition, bool)| {
+        if state.writes_effects() {
+            for (found, partition) in requests.iter().zip(&entered) {
+                partition.iter().for_each(|partition| step(partition, found.may_change()));
+            }
+        }
+    };
+    for_replication(requests, Partition::prefetch_role);
     for (found, at) in requests.iter().zip(inside) {
         if let (Some(key), Some(db)) = (&found.foreseen.key, db_of(at, found.db)) {
             db.prefetch_table(key.hash);
@@ -279,6 +311,7 @@ fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
             key.seen = db.prefetch(key.hash);
         }
     }
+    for_replication(requests, Partition::prefetch_replicas);
     // The contents of a collection take another wait after its entry. The elements of a large one lie in a table,
     // which takes three more.
     let mut parts: SmallVec<[(&Object, u32); AHEAD]> = SmallVec::new();

@@ -393,12 +393,20 @@ impl Output {
     /// Inserts bytes at marks, which must be in ascending order and made since the last
     /// [`advance`](Self::advance).
     pub fn splice(&mut self, inserts: &[(Mark, impl AsRef<[u8]>)]) {
+        self.splice_with(inserts, &mut Output::default());
+    }
+
+    /// [`splice`](Self::splice), which may exchange its memory for that of the empty output `spare` instead of allocating.
+    pub fn splice_with(&mut self, inserts: &[(Mark, impl AsRef<[u8]>)], spare: &mut Output) {
         if inserts.first().is_none_or(|(first, _)| *first == self.mark()) {
             return inserts.iter().for_each(|(_, bytes)| self.raw(bytes.as_ref()));
         }
         let more: usize = inserts.iter().map(|(_, bytes)| bytes.as_ref().len()).sum();
-        let new = buffer(self.buf.len() + more);
-        let old = std::mem::replace(&mut self.buf, new);
+        debug_assert!(spare.is_empty());
+        spare.clear();
+        let len = self.buf.len() + more;
+        let new = if spare.buf.capacity() >= len { std::mem::take(&mut spare.buf) } else { buffer(len) };
+        let mut old = std::mem::replace(&mut self.buf, new);
         let (mut done, mut shared_done, mut shift) = (0, 0, 0);
         for (mark, bytes) in inserts {
             self.raw(&old[done..mark.buf]);
@@ -408,6 +416,8 @@ impl Output {
         }
         self.raw(&old[done..]);
         self.shared.range_mut(shared_done..).for_each(|shared| shared.at += shift);
+        old.clear();
+        spare.buf = old;
     }
 
     /// Number of unsent bytes.

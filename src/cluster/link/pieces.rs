@@ -4,11 +4,14 @@
 use crate::memory::aside;
 use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 /// A run of this many bytes is long.
 const LONG_BYTES: usize = 1 << 10;
 /// The most room that is made for bytes before they are there.
 const MAX_SPARE_BYTES: usize = 256 << 10;
+/// The sizes of the tails whose memory is used again.
+const REUSED_BYTES: RangeInclusive<usize> = 16 << 10..=2 * MAX_SPARE_BYTES;
 
 /// A queue of bytes.
 #[derive(Default)]
@@ -17,6 +20,9 @@ pub(super) struct Pieces {
     shared_len: usize,
     /// The last bytes, to which anybody may append.
     pub(super) tail: Vec<u8>,
+    /// The tails that were taken from another queue. Once their bytes are dropped, they become its tail again: the allocator
+    /// would return blocks of their size to the system, and each page would fault again.
+    taken: VecDeque<Bytes>,
 }
 
 impl Pieces {
@@ -34,7 +40,7 @@ impl Pieces {
             return aside(|| self.tail.extend_from_slice(piece));
         }
         if !self.tail.is_empty() {
-            self.share_tail();
+            self.share_tail(None);
         }
         self.push_shared(piece.clone());
     }
@@ -42,16 +48,27 @@ impl Pieces {
     /// Appends all of `other`.
     pub(super) fn extend(&mut self, other: &mut Pieces) {
         if other.tail.len() >= LONG_BYTES {
-            other.share_tail();
+            let (capacity, spare) = (other.tail.capacity(), self.spare());
+            other.share_tail(spare);
+            self.taken.extend(other.shared.back().filter(|_| REUSED_BYTES.contains(&capacity)).cloned());
         }
         other.shared.iter().for_each(|piece| self.push(piece));
         aside(|| self.tail.extend_from_slice(&other.tail));
     }
 
-    fn share_tail(&mut self) {
+    /// The memory of the oldest tail that was taken, if nothing refers to its bytes any more.
+    fn spare(&mut self) -> Option<Vec<u8>> {
+        let mut piece = self.taken.pop_front_if(|piece| piece.is_unique())?;
+        piece.clear();
+        Some(piece.into())
+    }
+
+    /// Makes the tail a piece. The next one begins in `spare`, if there is one.
+    fn share_tail(&mut self, spare: Option<Vec<u8>>) {
         let piece = aside(|| {
             if self.tail.len() >= LONG_BYTES {
-                let next = Vec::with_capacity((2 * self.tail.len()).min(MAX_SPARE_BYTES));
+                let next =
+                    spare.unwrap_or_else(|| Vec::with_capacity((2 * self.tail.len()).min(MAX_SPARE_BYTES)));
                 return Bytes::from(std::mem::replace(&mut self.tail, next));
             }
             Bytes::copy_from_slice(self.tail.drain(..).as_slice())
@@ -84,6 +101,7 @@ impl Pieces {
 
     /// Frees the memory that a burst has taken.
     pub(super) fn shrink(&mut self) {
+        self.taken = VecDeque::new();
         self.shared.shrink_to(2 * self.shared.len());
         self.tail.shrink_to(2 * self.tail.len().max(LONG_BYTES));
     }
@@ -118,6 +136,23 @@ mod tests {
             assert_eq!(pieces.len(), expected.len());
             assert_eq!(pieces.runs().collect::<Vec<_>>().concat(), expected);
         }
+    }
+
+    #[test]
+    fn a_tail_is_used_again_once_its_bytes_are_dropped() {
+        let (mut queue, mut kept, len) = (Pieces::default(), Pieces::default(), *REUSED_BYTES.start());
+        let mut send = |kept: &mut Pieces, byte| {
+            queue.tail.resize(len, byte);
+            let address = queue.tail.as_ptr();
+            kept.extend(&mut queue);
+            queue.drop_first(len);
+            address
+        };
+        let first = send(&mut kept, 1);
+        assert!([2, 3].map(|byte| send(&mut kept, byte)).iter().all(|address| *address != first));
+        kept.drop_first(len);
+        assert_eq!([4, 5].map(|byte| send(&mut kept, byte))[1], first);
+        assert_eq!(kept.runs().map(|run| run[0]).collect::<Vec<_>>(), [2, 3, 4, 5]);
     }
 
     #[test]

@@ -34,11 +34,11 @@ fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: 
     let is_forwarded = match request {
         Request::Get { keys, with_cas } => {
             let verb = if *with_cas { "gets" } else { "get" };
-            several(context, *keys, answered, verb.to_string(), raw)
+            several(context, *keys, answered, verb, raw)
         }
         Request::Gat { exptime, keys, with_cas } => {
             let verb = if *with_cas { "gats" } else { "gat" };
-            several(context, *keys, answered, format!("{verb} {exptime}"), raw)
+            several(context, *keys, answered, &format!("{verb} {exptime}"), raw)
         }
         Request::TooLarge { key, evict, noreply } => {
             let gone = !evict || remove(context, key.decode(&mut scratch));
@@ -91,10 +91,9 @@ fn note_too_large(context: &RequestContext) {
 
 /// Whether this node currently serves the partition.
 fn is_served(context: &RequestContext, partition: u8) -> bool {
-    let guard = context.state.keyspace.try_enter(partition);
-    // A locked partition may be served here; this is checked again when it is entered.
-    guard.is_none_or(|guard| guard.is_led())
-        && context.state.cluster.leads(partition)
+    context.state.cluster.leads(partition)
+        // A locked partition may be served here; this is checked again when it is entered.
+        && context.state.keyspace.try_enter(partition).is_none_or(|guard| guard.is_led())
         && context.state.cluster.has_lease()
 }
 
@@ -130,16 +129,22 @@ pub(super) fn binary_delete(key: &[u8]) -> Vec<u8> {
 }
 
 /// Forwards a `get` of the keys after the first `answered` ones.
-fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: String, raw: &[u8]) -> bool {
-    let map = context.state.cluster.map();
+fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &str, raw: &[u8]) -> bool {
+    let (state, db, reads) = (context.state, context.client.db, verb.len() <= "gets".len());
+    let mut rest = keys;
+    if let (0, Some(only), None) = (answered, rest.next(), rest.next()) {
+        return one(context, only, raw, !reads);
+    }
+    if keys.skip(answered).all(|key| is_served(context, state.keyspace.partition_of(db, key))) {
+        return false;
+    }
+    let (map, mut count) = (state.cluster.local_map(), 0);
     let mut by_node: Vec<(NodeId, u8, Vec<u8>, Vec<usize>)> = Vec::new();
-    let (mut count, mut all_here) = (0, true);
     for key in keys.skip(answered) {
-        let partition = context.state.keyspace.partition_of(context.client.db, key);
-        all_here &= is_served(context, partition);
+        let partition = state.keyspace.partition_of(db, key);
         let node = map.primary(partition).unwrap_or_default();
         let at = by_node.iter().position(|(other, ..)| *other == node).unwrap_or_else(|| {
-            by_node.push((node, partition, verb.clone().into_bytes(), Vec::new()));
+            by_node.push((node, partition, verb.into(), Vec::new()));
             by_node.len() - 1
         });
         by_node[at].2.push(b' ');
@@ -147,10 +152,6 @@ fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: St
         by_node[at].3.push(count);
         count += 1;
     }
-    if all_here || count == 0 {
-        return false;
-    }
-    let reads = verb.len() <= "gets".len();
     let is_one = by_node.len() == 1;
     let parts: Parts = by_node
         .into_iter()

@@ -11,6 +11,7 @@ use crate::state::replication::{Head, Record, Replication, ReplicationStream, Ro
 use crate::state::transaction::Ledger;
 use crate::state::warm::notes::Notes;
 use crate::store::db::Db;
+use crate::store::prefetch::prefetch;
 use hashbrown::{HashMap, HashSet};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -221,6 +222,20 @@ impl Partition {
         if let Some(replication) = self.replication.as_mut().filter(|replication| replication.is_copied()) {
             write(replication.effects());
         }
+    }
+
+    /// Prefetches what a request in a cluster looks at besides its keys. It `changes` them, or does not.
+    #[inline]
+    pub(crate) fn prefetch_role(&self, changes: bool) {
+        prefetch((&raw const self.ledger).cast());
+        prefetch((&raw const self.filing).cast());
+        self.replication.iter().for_each(|own| own.prefetch(changes));
+    }
+
+    /// The step after [`Partition::prefetch_role`].
+    #[inline]
+    pub(crate) fn prefetch_replicas(&self, changes: bool) {
+        self.replication.iter().for_each(|own| own.prefetch_buffers(changes));
     }
 
     /// Whether this node is the partition's primary.

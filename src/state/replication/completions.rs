@@ -231,6 +231,12 @@ impl Completions {
         found.unwrap_or(if is_complete { Found::Nothing } else { Found::Unknown })
     }
 
+    /// Prefetches the place of the next record.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        crate::store::prefetch::prefetch(self.records.bytes.as_ptr_range().end);
+    }
+
     /// Whether a later attempt has arrived before this one, which must not run any more.
     #[inline]
     pub fn is_late(&self, attempt: Attempt) -> bool {

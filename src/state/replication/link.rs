@@ -16,7 +16,8 @@ use std::sync::{Arc, Weak};
 /// keeps its partitions for longer, and would otherwise collect them all.
 const LANE_SLACK: u64 = 256;
 
-/// A replica, as its primary sees it.
+/// A replica, as its primary sees it. What each request needs comes first, in one cache line.
+#[repr(C)]
 pub struct ReplicaLink {
     /// The stream to the replica's node.
     pub stream: Arc<ReplicationStream>,
@@ -25,13 +26,13 @@ pub struct ReplicaLink {
     /// How many copies had been given up when this one was started: see
     /// [`Period`](crate::cluster::metadata::Period).
     pub begun: u64,
-    /// The progress of the full sync, while there is one.
-    pub(crate) full_sync: Option<FullSync>,
     /// The lane of the stream that the partition is in. All positions are in that lane.
     lane: usize,
     /// The position of this partition's last record, and of the last one that replies wait for.
     pub(crate) last: u64,
     pub(super) awaited: u64,
+    /// The progress of the full sync, while there is one.
+    pub(crate) full_sync: Option<FullSync>,
     /// The position at which the full sync began, and the most room that the node has had since.
     pub(crate) first: u64,
     pub(crate) most_room: u64,

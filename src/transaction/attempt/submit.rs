@@ -94,7 +94,7 @@ impl Attempt {
         let is_open =
             self.sharding.home(request.db).is_none() && command.keys.iter().any(|spec| spec.is_open(args));
         if is_open || needs::moves_keys(&self.sharding, command, args) {
-            return self.run_on_copies(request).await;
+            return Box::pin(self.run_on_copies(request)).await;
         }
         match (command.spread, &*shares) {
             (_, [(node, share)]) if request.waiting == Waiting::Denied => {
@@ -110,8 +110,8 @@ impl Attempt {
                 let parts = shares.iter().map(|(node, share)| (*node, *share, args.into(), Vec::new()));
                 Ok(self.call_each(request, merge, parts.collect()))
             }
-            (Spread::Cursor, _) => self.scan(request, &shares).await,
-            _ => self.run_on_copies(request).await,
+            (Spread::Cursor, _) => Box::pin(self.scan(request, &shares)).await,
+            _ => Box::pin(self.run_on_copies(request)).await,
         }
     }
 

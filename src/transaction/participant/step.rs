@@ -140,13 +140,13 @@ impl<'w> Participant<'w> {
     }
 
     /// Does the work of a step whose partitions are reserved, for `client`.
-    pub(super) fn work(&mut self, step: Step, mut client: Client, waited_ns: u64) -> Answer {
+    pub(super) fn work(&mut self, step: Step, client: &mut Client, waited_ns: u64) -> Answer {
         let (worker, stats) = (self.worker, self.worker.stats());
         let (hits, misses) = (stats.hits.get(), stats.misses.get());
         let (mut held, (regions, _)) = (step.held, step.under());
         held.extend(&step.wanted);
         let mut stepped = Stepped { waited_ns, ..Stepped::default() };
-        let done = worker.with_site(&mut client, &mut resp::Output::default(), |context| {
+        let done = worker.with_site(client, &mut resp::Output::default(), |context| {
             stepped.now_ms = step.now_ms.unwrap_or(context.clock.unix_ms);
             let mut running =
                 Running { participant: self, context, id: step.id, regions, held, stepped: &mut stepped };
