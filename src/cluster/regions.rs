@@ -38,7 +38,7 @@ pub(crate) struct Region {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Regions {
     /// Counts all changes.
-    revision: u64,
+    pub(crate) revision: u64,
     /// Changes with each step; 0 before the first. Its lowest bits count, and the others are random, so that it means nothing in
     /// the files of another cluster.
     pub(crate) version: u64,

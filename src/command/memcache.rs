@@ -94,6 +94,11 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
     {
         return flow;
     }
+    if let Request::FlushAll { delay, noreply } = *request
+        && let Some(flow) = forward::flush_all(context, delay, raw, noreply)
+    {
+        return flow;
+    }
     if forward::text(context, request, raw, progress) {
         return Flow::Next;
     }
@@ -130,6 +135,11 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
     }
     if features.any(Features::PROXY)
         && let Some(flow) = upstream::binary(context, frame, raw)
+    {
+        return flow;
+    }
+    if let BinaryRequest::FlushAll { exptime } = frame.request
+        && let Some(flow) = forward::flush_all(context, exptime.into(), raw, false)
     {
         return flow;
     }

@@ -115,6 +115,9 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
         if !context.client.is_peer()
             && let Some((parts, merge)) = whole(context, row, args)
         {
+            if changes_at_once(command) {
+                return Some(whole::push_flush(context, parts));
+            }
             push(context, parts, merge);
             // It may be sent again, and must not find what later requests have written.
             context.client.pipeline.is_barred |= command.is(Fact::Sliced);

@@ -4,6 +4,7 @@
 //! Any node may change the table. Sockets and timers are behind [`Net`].
 
 mod automatic;
+mod flushes;
 mod home;
 mod moving;
 
@@ -39,6 +40,7 @@ pub(crate) async fn keep(net: Net) {
                     Order::Add(db, prefix, done) => done(add(&own, db, &prefix).await),
                     Order::Remove(db, prefix, done) => done(remove(&own, db, &prefix).await),
                     Order::List(done) => done(Ok(list(&own).await)),
+                    Order::ReleaseFlushes(revision) => flushes::release(&own, revision).await,
                     Order::Try(db, prefix) => automatic::try_out(&own, db, &prefix).await,
                 }
             }));

@@ -3,7 +3,7 @@
 //!
 //! The partitions of a step serve nothing until its keys have moved, so each step is made as wide as keeps that short.
 
-use super::{describe, may_move, propose};
+use super::{describe, flushes, may_move, propose};
 use crate::cluster::metadata::{Metadata, PARTITIONS};
 use crate::cluster::regions::{Region, Regions, Step};
 use crate::transaction::{Failure, Net, Refiled, refile, within};
@@ -53,6 +53,14 @@ pub(super) async fn run(net: Net) {
             // No key of an unsharded database moves.
             let is_idle = state.keyspace.sharding().unsharded.home(region.db).is_some();
             width = if is_idle { PARTITIONS as u16 } else { FIRST_WIDTH };
+        }
+        if !flushes::hold(&net, table.revision).await {
+            // The flushes that were held back in vain get their turn.
+            net.sleep(flushes::HOLD).await;
+            continue;
+        }
+        if !is_served(&state.cluster.map()) {
+            continue;
         }
         let (step, began_ns) = (table.step(region, width, fastrand::u64(..)), state.cluster.now_ns());
         let Some(refiled) = take(&net, &step).await else {

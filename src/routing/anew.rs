@@ -1,5 +1,5 @@
 //! Forwarded requests that were placed before a region has moved keys: what has not run is placed again, and a request on all
-//! keys begins again.
+//! keys begins again, unless it is a flush that has run somewhere.
 //!
 //! A node runs a request only if it has the same table of regions as the sender had. So a request runs in the partition that
 //! its sender has named, or not at all, and that partition's records tell which (`dedup.rs`).
@@ -9,20 +9,26 @@ use crate::engine::place::forwarded::{Forwarded, Part, Parts, Target, by_primary
 use crate::engine::scan;
 use crate::engine::table::command::Merge;
 use crate::engine::table::footprint::{part_changes, reach_of};
+use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::PartitionSet;
 use smallvec::smallvec;
 
 impl PendingRequest<'_> {
     /// Whether the keys of `part` may lie elsewhere than they did when it was placed.
     pub(super) fn is_outdated(&self, part: &Part) -> bool {
-        !self.worker.state.keyspace.is_sharded_as(&self.request.sharding)
-            && !matches!(part.target, Target::Node(_))
+        let (keyspace, placed_by) = (&self.worker.state.keyspace, &self.request.sharding);
+        match part.target {
+            Target::Node(_) => false,
+            // It goes to all partitions under any sharding, and only the steps of regions move keys.
+            _ if self.request.flush.is_some() => keyspace.regions_version() != placed_by.version,
+            _ => !keyspace.is_sharded_as(placed_by),
+        }
     }
 
     /// Gets the answer to such a part under the present sharding.
     pub(super) async fn place_anew(&mut self, part: &Part) -> Vec<u8> {
         let Target::Partition(before) = part.target else {
-            self.is_incomplete = true;
+            self.given_up.extend(&PartitionSet::from_iter(part.target.partitions()));
             return Vec::new();
         };
         let request = self.request_of(Parts::new());
@@ -49,6 +55,10 @@ impl PendingRequest<'_> {
     pub(super) async fn ask_all_anew(&mut self, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
         let (first, mut removed) = (&self.request.parts[0], 0);
         loop {
+            // A step waits for flushes, but not for those of a node that counts as down (`regions/flushes.rs`).
+            if self.request.flush.is_some() && self.given_up != PartitionSet::ALL {
+                return self.unknown(first, Cause::Unconfirmed);
+            }
             if self.request.merge == Merge::Sum && part_changes(first) {
                 removed += answers.iter().filter_map(|answer| count_in(answer)).sum::<i64>();
             }
@@ -65,7 +75,8 @@ impl PendingRequest<'_> {
             for part in &request.parts {
                 answers.push(pending.resolve(part, None).await);
             }
-            if !pending.is_incomplete {
+            self.given_up = pending.given_up;
+            if self.given_up.is_empty() {
                 answers.extend((removed > 0).then(|| format!(":{removed}\r\n").into_bytes()));
                 return super::merge::merge(&request, request.proto, answers);
             }
@@ -76,7 +87,8 @@ impl PendingRequest<'_> {
     fn request_of(&self, parts: Parts) -> Forwarded {
         let Forwarded { mark, db, proto, merge, ref caller, .. } = *self.request;
         let sharding = self.worker.state.keyspace.sharding();
-        Forwarded { sharding, ..Forwarded::new(mark, db, proto, parts, merge, caller.clone()) }
+        let flush = self.request.flush.clone();
+        Forwarded { sharding, flush, ..Forwarded::new(mark, db, proto, parts, merge, caller.clone()) }
     }
 
     /// The same wait for another `request`.
@@ -89,7 +101,7 @@ impl PendingRequest<'_> {
             later,
             until,
             shares: Vec::new(),
-            is_incomplete: false,
+            given_up: PartitionSet::default(),
         }
     }
 }

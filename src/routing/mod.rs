@@ -166,7 +166,7 @@ pub(crate) async fn answer(
                     later: &rest[..on_their_way],
                     until: *until,
                     shares: Vec::new(),
-                    is_incomplete: false,
+                    given_up: Default::default(),
                 };
                 let answer = match distributed {
                     Some(distributed) => Box::pin(pending.distribute_counting(*distributed)).await,

@@ -4,7 +4,7 @@ use crate::cluster::metadata::NodeId;
 use crate::state::State;
 use crate::state::transaction::{Answer, Ask};
 use crate::transaction::{Net, Network, Task, participant};
-use crate::transport::data::{kind, link, serves_no_more};
+use crate::transport::data::{is_down, kind, link};
 use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use std::rc::Rc;
@@ -61,7 +61,8 @@ impl Network for Links {
                     Err(error) if error.is_harmless() => Answer::Elsewhere,
                     Err(_) => Answer::Unknown,
                 },
-                () = serves_no_more(&self.0, node) => Answer::Unknown,
+                // A witness serves nothing, but has clients.
+                () = is_down(&self.0, node) => Answer::Unknown,
                 () = is_cut_off(&self.0.state) => Answer::Unknown,
             }
         })

@@ -59,8 +59,8 @@ pub(crate) struct PendingRequest<'a> {
     pub until: Instant,
     /// The partitions that are yet to be asked, by node, after a part for several has had to be split.
     pub shares: Vec<PartitionSet>,
-    /// Set if the request concerns all keys, and a part of it was given up as keys have changed their partitions.
-    pub is_incomplete: bool,
+    /// The partitions in which a request on all keys has not run, as keys have changed their partitions.
+    pub(super) given_up: PartitionSet,
 }
 
 /// What to do after a part got no answer.
@@ -92,10 +92,10 @@ impl PendingRequest<'_> {
         if let Merge::Scan(_) = request.merge {
             return self.scan_on(answers.pop().unwrap_or_default()).await;
         }
-        let mut answer = if self.is_incomplete {
-            Box::pin(self.ask_all_anew(answers)).await
-        } else {
+        let mut answer = if self.given_up.is_empty() {
             merge(request, request.proto, answers)
+        } else {
+            Box::pin(self.ask_all_anew(answers)).await
         };
         if answer == b"+OK\r\n" && request.proto == Proto::Resp3 && is_flush(request) && self.tracks_itself()
         {
@@ -436,7 +436,7 @@ impl PendingRequest<'_> {
     }
 
     /// The answer to a part that may have run.
-    fn unknown(&mut self, part: &Part, cause: Cause) -> Vec<u8> {
+    pub(super) fn unknown(&mut self, part: &Part, cause: Cause) -> Vec<u8> {
         self.worker.state.cluster.unknown.note(cause);
         self.fail(part, UNKNOWN)
     }

@@ -3,12 +3,15 @@
 //! A job queue names the same few keys in most of its transactions, beside those of one job. A cache names other keys each
 //! time. So a prefix is a *candidate* once it has had many transactions, and most of their keys have come before.
 
+pub(crate) mod flushes;
+
 use super::State;
 use super::sync::mailbox::Mailbox;
 use super::transaction::regions::Usage;
 use crate::cluster::capacity::Capacity;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
+use flushes::Flushes;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
@@ -41,6 +44,8 @@ pub(crate) enum Order {
     List(Done<Vec<Listed>>),
     /// Find out whether this candidate should be a region.
     Try(usize, Vec<u8>),
+    /// Let flushes go on once the table with this revision has been replaced.
+    ReleaseFlushes(u64),
 }
 
 /// A region, as an administrator is told of it.
@@ -55,10 +60,11 @@ pub(crate) struct Listed {
     pub(crate) state: &'static str,
 }
 
-/// The orders, and the tallies by prefix, each of which begins with its database.
+/// The orders, what moves have to wait for, and the tallies by prefix, each of which begins with its database.
 #[derive(Default)]
 pub(crate) struct Wishes {
     pub(crate) orders: Mailbox<Order>,
+    pub(crate) flushes: Flushes,
     tallies: Mutex<HashMap<Box<[u8]>, Tally>>,
 }
 
@@ -120,6 +126,14 @@ impl Tally {
 }
 
 impl Wishes {
+    /// Holds new flushes back until the table with this `revision` is replaced. Returns whether the earlier ones have ended.
+    pub(crate) fn hold_flushes(&self, revision: u64) -> bool {
+        if self.flushes.hold(revision) {
+            self.orders.send(Order::ReleaseFlushes(revision));
+        }
+        self.flushes.have_ended()
+    }
+
     /// Counts a distributed transaction whose keys have this `prefix` and these `hashes`.
     pub(crate) fn count(&self, db: usize, prefix: &[u8], hashes: &[u32], now_ns: u64) {
         let (name, mut tallies) = (name(db, prefix), self.tallies.lock());

@@ -67,6 +67,9 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
             return measure::measure(net, &partitions, (db, &prefix), enough).await;
         }
         Ask::Space(db) => return Answer::Space(measure::space(&worker.state, db)),
+        Ask::HoldFlushes(revision) => {
+            return if worker.state.regions.hold_flushes(revision) { Answer::Done } else { Answer::Busy };
+        }
         Ask::IsRunning(id) if !cluster.coordinated.is_running(id.number) => return Answer::Aborted,
         Ask::IsRunning(_) if worker.state.scripts.is_busy() => return Answer::Slow,
         Ask::IsRunning(_) => return Answer::Done,
@@ -201,9 +204,12 @@ fn try_answer(worker: &Worker, ask: &Ask) -> Option<(Answer, Waits)> {
             all.iter().for_each(|(id, decider)| drop(participant.forget(*id, *decider)));
             Some(Answer::Done)
         }
-        Ask::Await { .. } | Ask::Step(_) | Ask::IsRunning(_) | Ask::Measure { .. } | Ask::Space(_) => {
-            Some(Answer::Refused)
-        }
+        Ask::Await { .. }
+        | Ask::Step(_)
+        | Ask::IsRunning(_)
+        | Ask::Measure { .. }
+        | Ask::Space(_)
+        | Ask::HoldFlushes(_) => Some(Answer::Refused),
         Ask::Unused0 | Ask::Unused1 | Ask::Unused3 => Some(Answer::Refused),
     }?;
     Some((answer, participant.end()))

@@ -1,6 +1,7 @@
 //! Regions: the keys with a prefix move to one partition and back, while clients go on.
 
 mod automatic;
+mod keyspace;
 
 use crate::distributed::{Talk, texts};
 use crate::harness::cluster::{Cluster, signal};

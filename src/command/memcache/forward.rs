@@ -5,7 +5,7 @@
 
 use super::Progress;
 use crate::cluster::metadata::NodeId;
-use crate::engine::context::RequestContext;
+use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::part;
 use crate::engine::place::forwarded::{Forwarded, Part, Parts, Requester, Target, by_primary};
 use crate::engine::place::owes;
@@ -50,7 +50,6 @@ fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: 
             }
             gone
         }
-        Request::FlushAll { delay, .. } => flush_all(context, *delay, raw),
         _ => request.key(&mut scratch).is_some_and(|key| one(context, key, raw, super::writes(request))),
     };
     if request.noreply() {
@@ -72,7 +71,6 @@ pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) ->
 fn route_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> bool {
     match (&frame.request, frame.request.key()) {
         (_, Some(key)) => one(context, key, raw, super::binary::writes(&frame.request)),
-        (binary::Request::FlushAll { exptime }, None) => flush_all(context, (*exptime).into(), raw),
         (binary::Request::TooLarge { key, evict: true }, None) => {
             let gone = remove(context, key);
             if gone {
@@ -171,7 +169,13 @@ fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &s
 }
 
 /// Sends `flush_all` to every node, which deletes the items of its partitions immediately or after the delay.
-fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8]) -> bool {
+/// `None` if it is to run here.
+#[cold]
+pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], noreply: bool) -> Option<Flow> {
+    if !context.state.cluster.is_on() || context.client.is_peer() {
+        return None;
+    }
+    let Some(flush) = context.state.regions.flushes.begin() else { return Some(Flow::Reserved) };
     let parts = if super::admin::flush_ms(delay, context.clock.unix_ms).is_none() {
         let shares = by_primary(PartitionSet::ALL, &context.state.cluster.map());
         shares.into_values().map(|share| part(Target::Partitions(share), raw, false)).collect()
@@ -179,13 +183,14 @@ fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8]) -> bool {
         let nodes = context.state.cluster.serving_nodes();
         nodes.into_iter().map(|node| part(Target::Node(node), raw, false)).collect()
     };
-    push(context, parts, Merge::Same);
-    true
+    let request = push(context, parts, Merge::Same);
+    (request.flush, request.is_silent) = (Some(flush), noreply);
+    Some(Flow::Next)
 }
 
-fn push(context: &mut RequestContext, parts: Parts, merge: Merge) {
+fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
     let (mark, db) = (context.out.mark(), context.client.db);
     context.client.pipeline.is_owed |= owes(&context.state.cluster, &parts);
     let caller = Requester { client: context.client.shared.id, ..Requester::default() };
-    context.client.pipeline.push(Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller));
+    context.client.pipeline.push(Forwarded::new(mark, db, Proto::Resp2, parts, merge, caller))
 }

@@ -10,6 +10,7 @@ use crate::engine::table::facts::Fact;
 use crate::state::acl::User;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::pubsub::tracking::Tracker;
+use crate::state::regions::flushes::Flush;
 use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto};
 use smallvec::SmallVec;
 use std::cell::RefCell;
@@ -140,6 +141,8 @@ pub struct Forwarded {
     pub distributed: Option<Box<Distributed>>,
     /// The sharding by which its parts have their targets, or an earlier one. Once that is outdated, they are not sent.
     pub(crate) sharding: Sharding,
+    /// Set if it is a flush, during which no key may move.
+    pub(crate) flush: Option<Flush>,
     /// The client it is sent for.
     pub caller: Requester,
 }
@@ -167,6 +170,7 @@ impl Forwarded {
             untried: None,
             distributed: None,
             sharding: Sharding::default(),
+            flush: None,
             caller,
         }
     }

@@ -3,7 +3,7 @@
 
 use super::forwarded::{Part, Parts, Target, by_primary};
 use super::redirect::is_redirected;
-use crate::engine::context::RequestContext;
+use crate::engine::context::{Flow, RequestContext};
 use crate::engine::table;
 use crate::engine::table::Row;
 use crate::engine::table::command::{Command, Merge, Spread, flag};
@@ -94,6 +94,15 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
         Spread::Nodes(merge) => on_nodes(merge),
         Spread::Apart | Spread::Together | Spread::Keys(..) => None,
     }
+}
+
+/// Forwards the `parts` of a flush, unless it has to wait for a step of a region.
+pub(super) fn push_flush(context: &mut RequestContext, parts: Parts) -> Flow {
+    let Some(flush) = context.state.regions.flushes.begin() else { return Flow::Reserved };
+    super::push(context, parts, Merge::Same).flush = Some(flush);
+    // Steps wait until its whole batch is answered, and a later request might wait for a step.
+    context.client.pipeline.is_barred = true;
+    Flow::Next
 }
 
 /// Whether a request on the whole keyspace has to wait for distributed transactions: a write for all, as they may be

@@ -214,6 +214,9 @@ pub enum Ask {
     },
     /// Return how much memory this database may still take.
     Space(usize),
+    /// To any member: begin no flush until the table of regions with this revision is replaced. The answer is
+    /// [`Answer::Busy`] while one is under way.
+    HoldFlushes(u64),
 }
 
 /// How much of their values the copies of keys have.
