@@ -9,7 +9,7 @@
 
 use super::metadata::{Change, Metadata, PARTITIONS, Setting};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const NAME: &str = "table of regions";
 /// The first byte of the setting.
@@ -46,6 +46,8 @@ pub(crate) struct Regions {
     all: Vec<Region>,
     /// For each partition, the version of the last step that has concerned it; empty before the first.
     stamps: Vec<u64>,
+    /// How many steps each database has had.
+    pub(crate) moves: BTreeMap<usize, u64>,
 }
 
 /// A step, and the partitions that it concerns.
@@ -198,6 +200,7 @@ impl Regions {
             after.add(next);
         }
         after.version = (random | 1) << 16 | u64::from(steps_of(self.version).wrapping_add(1));
+        *after.moves.entry(region.db).or_default() += 1;
         after.stamps.resize(PARTITIONS, 0);
         concerned.iter().for_each(|partition| after.stamps[usize::from(*partition)] = after.version);
         let sources = if region.is_ending { BTreeSet::from([region.home()]) } else { away };

@@ -11,18 +11,20 @@ use shoal_protocol::resp::{Args, Output};
 /// The default of COUNT.
 const COUNT: usize = 10;
 
-/// The bits of a cursor over partitions that tell under which table of regions it was made. The partition and the position in
+/// The bits of a cursor over partitions that tell after how many moves of keys it was made. The partition and the position in
 /// it lie below them. Together they fit into the floating-point numbers of JavaScript and Lua.
 pub(crate) const MARKS: u64 = 0xFFF << 40;
+/// The last bit that fits as well. It is set once a move has made the scan begin again.
+pub(crate) const RESTARTED: u64 = 1 << 52;
 
-/// These bits for the table of regions with this `version`.
-pub(crate) fn mark(version: u64) -> u64 {
-    if version == 0 { 0 } else { (1 + (version & 0xFFFF) % 0xFFF) << 40 }
+/// The [`MARKS`] for a database that has had so many `moves`.
+pub(crate) fn mark(moves: u64) -> u64 {
+    if moves == 0 { 0 } else { (1 + moves % 0xFFF) << 40 }
 }
 
 /// The partition at which a scan goes on; `None` if the `cursor` is beyond the last.
 pub(crate) fn partition_at(cursor: u64) -> Option<u8> {
-    u8::try_from((cursor & !MARKS) >> 32).ok()
+    u8::try_from((cursor & !(MARKS | RESTARTED)) >> 32).ok()
 }
 
 /// The options.

@@ -8,7 +8,8 @@
 use super::{describe, edit, home, may_move, measure, measure_once, require_upgraded};
 use crate::cluster::regions::{Region, Regions};
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet, Requests};
-use crate::transaction::{Net, within};
+use crate::state::transaction::{Answer, Ask};
+use crate::transaction::{Net, ask, join_all, within};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -57,6 +58,9 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     }
     // The node that counts enough transactions first is the one that most of them come to.
     let home = home::choose(net, (db, prefix), usage.bytes, Some(state.cluster.me())).await?;
+    if is_rescanned(net, db).await {
+        return Err("a scan would have to begin once more".into());
+    }
     edit(net, |table| {
         has_place(table, db, prefix)?;
         take_in(table, db, prefix);
@@ -66,6 +70,12 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     .await?;
     tracing::info!("{} is made, as transactions keep using its keys together", describe(db, prefix));
     Ok(())
+}
+
+/// Whether a scan of database `db` goes on that a move has made begin again. It might never end if further moves did not wait.
+async fn is_rescanned(net: &Net, db: usize) -> bool {
+    let nodes = net.worker().state.cluster.serving_nodes();
+    join_all(nodes.into_iter().map(|node| ask(net, node, Ask::IsRescanned(db)))).await.contains(&Answer::Busy)
 }
 
 /// Fails unless `table` can take an automatic region with `prefix`.
@@ -177,6 +187,9 @@ async fn check(net: &Net, region: &Region, seen: &mut Seen) {
         Seen { since_ns, .. } if now_ns - *since_ns > IDLE_NS => "it has not been used for a day",
         _ => return,
     };
+    if state.makes_regions() && is_rescanned(net, *db).await {
+        return;
+    }
     let end = |table: &mut Regions| {
         table.get_mut(*db, prefix).into_iter().for_each(|it| it.is_ending |= it.is_automatic);
         Ok(())

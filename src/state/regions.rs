@@ -30,6 +30,8 @@ const MAX_DOUBLINGS: u32 = 8;
 /// otherwise.
 const MAX_DEFAULT_BYTES: u64 = 64 << 20;
 const DEFAULT_SHARE: u64 = 16;
+/// A scan that has not been continued for so long counts as ended, in ns.
+const SCAN_PAUSE_NS: u64 = 10_000_000_000;
 
 /// What is called with the outcome of an order; the error is a part of a sentence.
 pub(crate) type Done<T> = Box<dyn FnOnce(Result<T, String>) + Send>;
@@ -65,6 +67,8 @@ pub(crate) struct Listed {
 pub(crate) struct Wishes {
     pub(crate) orders: Mailbox<Order>,
     pub(crate) flushes: Flushes,
+    /// For each database, when a scan that had to begin again was last continued here.
+    rescanned_ns: Mutex<HashMap<usize, u64>>,
     tallies: Mutex<HashMap<Box<[u8]>, Tally>>,
 }
 
@@ -132,6 +136,16 @@ impl Wishes {
             self.orders.send(Order::ReleaseFlushes(revision));
         }
         self.flushes.have_ended()
+    }
+
+    /// Notes a request of a scan that a move in database `db` has made begin again.
+    pub(crate) fn note_rescan(&self, db: usize, now_ns: u64) {
+        self.rescanned_ns.lock().insert(db, now_ns);
+    }
+
+    /// Whether such a scan may still go on.
+    pub(crate) fn is_rescanned(&self, db: usize, now_ns: u64) -> bool {
+        self.rescanned_ns.lock().get(&db).is_some_and(|at_ns| now_ns < at_ns + SCAN_PAUSE_NS)
     }
 
     /// Counts a distributed transaction whose keys have this `prefix` and these `hashes`.

@@ -70,6 +70,10 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::HoldFlushes(revision) => {
             return if worker.state.regions.hold_flushes(revision) { Answer::Done } else { Answer::Busy };
         }
+        Ask::IsRescanned(db) if worker.state.regions.is_rescanned(db, cluster.now_ns()) => {
+            return Answer::Busy;
+        }
+        Ask::IsRescanned(_) => return Answer::Done,
         Ask::IsRunning(id) if !cluster.coordinated.is_running(id.number) => return Answer::Aborted,
         Ask::IsRunning(_) if worker.state.scripts.is_busy() => return Answer::Slow,
         Ask::IsRunning(_) => return Answer::Done,
@@ -209,7 +213,8 @@ fn try_answer(worker: &Worker, ask: &Ask) -> Option<(Answer, Waits)> {
         | Ask::IsRunning(_)
         | Ask::Measure { .. }
         | Ask::Space(_)
-        | Ask::HoldFlushes(_) => Some(Answer::Refused),
+        | Ask::HoldFlushes(_)
+        | Ask::IsRescanned(_) => Some(Answer::Refused),
         Ask::Unused0 | Ask::Unused1 | Ask::Unused3 => Some(Answer::Refused),
     }?;
     Some((answer, participant.end()))

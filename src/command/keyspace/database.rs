@@ -327,8 +327,13 @@ pub(crate) fn walk_partitions(
     mut scan_one: impl FnMut(&Db, u64, &mut usize, &mut dyn FnMut(&Entry)) -> u64,
     mut found: impl FnMut(&Entry),
 ) -> u64 {
-    let mark = scan::mark(cx.state.keyspace.regions_version());
-    if mark != 0 && cursor != 0 && cursor & scan::MARKS != mark {
+    let mut mark = scan::mark(cx.state.keyspace.moves(cx.keys.db));
+    let is_outdated = mark != 0 && cursor != 0 && cursor & scan::MARKS != mark;
+    if is_outdated || mark != 0 && cursor & scan::RESTARTED != 0 {
+        mark |= scan::RESTARTED;
+        cx.state.regions.note_rescan(cx.keys.db, cx.state.cluster.now_ns());
+    }
+    if is_outdated {
         // Keys may have moved into partitions that the scan has passed, so it begins again.
         return mark | u64::from(*range.start()) << 32;
     }

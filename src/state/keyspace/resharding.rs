@@ -33,6 +33,8 @@ pub(super) struct Present {
     /// Its stamp and its version, which need no lock.
     stamp: AtomicU64,
     version: AtomicU64,
+    /// How often the keys of each database have moved. It changes before the version does.
+    moves: RwLock<BTreeMap<usize, u64>>,
 }
 
 /// All partitions, and the right to replace the sharding.
@@ -95,6 +97,11 @@ impl Keyspace {
     #[inline]
     pub(crate) fn regions_version(&self) -> u64 {
         self.present.version.load(Ordering::Acquire)
+    }
+
+    /// How often keys of database `db` may have changed their partitions.
+    pub(crate) fn moves(&self, db: usize) -> u64 {
+        self.present.moves.read().get(&db).copied().unwrap_or(0)
     }
 
     /// Keeps `sharding` the present one for a caller that holds no partition, until the result is dropped. `None` if it is not.
@@ -186,6 +193,7 @@ impl State {
         }
         if is_alone && move_keys(&mut locked.held, &dbs, unsharded) {
             // Scans have to begin again.
+            dbs.iter().for_each(|db| *locked.present.moves.write().entry(*db).or_default() += 1);
             next.version += 2;
         }
         if is_alone && self.log.is_on() {
@@ -214,6 +222,7 @@ impl State {
         }
         let locked = self.keyspace.try_lock_for_resharding();
         let Some(mut locked) = locked.filter(|locked| !locked.is_scripted()) else { return false };
+        locked.present.moves.write().clone_from(&table.moves);
         let regions = (table.iter().len() > 0).then(|| Arc::new(table.clone()));
         let next = Sharding { version: table.version, regions, ..locked.sharding.clone() };
         let before = locked.replace(next.clone(), self.keyspace.databases);

@@ -217,6 +217,8 @@ pub enum Ask {
     /// To any member: begin no flush until the table of regions with this revision is replaced. The answer is
     /// [`Answer::Busy`] while one is under way.
     HoldFlushes(u64),
+    /// Answer [`Answer::Busy`] while a scan of this database goes on that a move has made begin again.
+    IsRescanned(usize),
 }
 
 /// How much of their values the copies of keys have.

@@ -2,6 +2,7 @@
 
 use super::{home_of, regions, say};
 use crate::harness::cluster::Cluster;
+use crate::harness::text;
 use crate::scripts::pipeline;
 use shoal_testkit::resp::Client;
 
@@ -71,4 +72,29 @@ fn a_region_that_turns_out_to_be_a_cache_is_dissolved() {
         regions(&cluster.nodes[0]).is_empty()
     });
     assert_eq!(say(&mut client, "LLEN app:wait"), ":600");
+}
+
+/// Each region that came or went made a scan begin again, so a long one might never end.
+#[test]
+fn regions_wait_for_a_scan_that_has_had_to_begin_again() {
+    let cluster = Cluster::start_with(2, AUTO);
+    let (mut client, mut other) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
+    let scan = |client: &mut Client, cursor: &str| {
+        text(&client.line(&format!("SCAN {cursor} COUNT 1")).expect("a reply").items()[0])
+    };
+    pipeline(&mut client, (0..300).map(|i| format!("SET key:{i} x")));
+    let outdated = scan(&mut client, "0");
+    say(&mut other, "SELECT 1");
+    for (client, prefix) in [(&mut client, "scanned:"), (&mut other, "other:")] {
+        add_jobs(client, prefix, 600, "x");
+        await_region(&cluster, prefix);
+    }
+    let cursor = scan(&mut client, &outdated);
+    assert_eq!(say(&mut client, "CONFIG SET region-max-size 1"), "+OK");
+    cluster.await_that("the region of the other database stays", || {
+        scan(&mut client, &cursor);
+        !regions(&cluster.nodes[0]).contains_key("other:")
+    });
+    assert_eq!(regions(&cluster.nodes[0])["scanned:"]["state"], "ready");
+    cluster.await_that("it stays after the scan", || regions(&cluster.nodes[0]).is_empty());
 }

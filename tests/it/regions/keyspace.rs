@@ -2,6 +2,7 @@
 
 use super::{say, while_keys_move};
 use crate::harness::cluster::{Cluster, member_with};
+use crate::harness::text;
 use crate::scripts::pipeline;
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
@@ -47,4 +48,23 @@ fn a_flush_removes_each_key_once_while_keys_move() {
     for _ in 0..3 {
         while_keys_move(&cluster, "app:", &[&first, &second, &third]);
     }
+}
+
+/// Each step of a region made all scans begin again, also those of other databases.
+#[test]
+fn a_scan_goes_on_while_keys_of_another_database_move() {
+    let cluster = Cluster::start(2);
+    let mut client = cluster.nodes[0].connect();
+    pipeline(&mut client, (0..300).map(|i| format!("SET key:{i} x")));
+    assert_eq!(say(&mut client, "CLUSTER REGION ADD 0 key:7"), "+OK");
+    let (mut cursor, mut found) = ("0".to_string(), 0);
+    for verb in ["ADD", "DEL"].repeat(4) {
+        let reply = client.line(&format!("SCAN {cursor} COUNT 100")).expect("a reply");
+        (cursor, found) = (text(&reply.items()[0]), found + reply.items()[1].items().len());
+        if cursor == "0" {
+            break;
+        }
+        assert_eq!(say(&mut client, &format!("CLUSTER REGION {verb} 1 key:")), "+OK");
+    }
+    assert_eq!((cursor.as_str(), found), ("0", 300));
 }
