@@ -1,5 +1,7 @@
 //! Files that released versions have written open whole. `samples/` has one of each format.
 
+mod regions;
+
 use crate::harness::{node, text};
 use crate::scripts::pipeline;
 use shoal_testkit::TempDir;
