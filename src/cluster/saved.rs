@@ -91,6 +91,11 @@ impl<'m> Survey<'m> {
         self.saved.values().any(Saved::has_snapshot)
     }
 
+    /// Whether any member would, or will once its rules have made it save.
+    pub(crate) fn expects_snapshots(&self) -> bool {
+        self.saved.values().any(|saved| matches!(saved, Saved::Snapshots(_)))
+    }
+
     /// Whether any member would start from a log.
     pub(crate) fn has_logs(&self) -> bool {
         self.saved.values().any(|saved| *saved == Saved::Log)

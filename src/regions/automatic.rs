@@ -4,6 +4,9 @@
 //! A cache whose keys share a prefix must stay spread, even if some script keeps using two of them. So a candidate
 //! (`state/regions.rs`) first stands a trial: its keys must be used mainly by those transactions, and must be no more than
 //! these could have made. A region is made only with half the size at which it is dissolved, so that it does not flap.
+//!
+//! Nothing is made or dissolved unasked in a cluster that would restart from snapshots. A partition that came back from a
+//! snapshot would lack the keys that have moved there since, while the partitions that they have left go on without them.
 
 use super::{describe, edit, home, may_move, measure, measure_once, require_upgraded};
 use crate::cluster::regions::{Region, Regions};
@@ -33,6 +36,9 @@ const COMMANDS_PER_ATOMIC: u64 = 32;
 /// A region without requests for so long is dissolved, in ns.
 const IDLE_NS: u64 = 24 * 3600 * 1_000_000_000;
 
+/// Why keys stay where they are in a cluster with snapshots.
+const SAVED_KEYS_STAY: &str = "keys move only on order while a node has snapshots and no append-only log";
+
 /// Makes a candidate a region if it stands its trial.
 pub(super) async fn try_out(net: &Net, db: usize, prefix: &[u8]) {
     if let Err(why) = make(net, db, prefix).await {
@@ -60,6 +66,13 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     let home = home::choose(net, (db, prefix), usage.bytes, Some(state.cluster.me())).await?;
     if is_rescanned(net, db).await {
         return Err("a scan would have to begin once more".into());
+    }
+    if state.expects_snapshots() {
+        tracing::info!(
+            "{} would speed up transactions, but {SAVED_KEYS_STAY}: see CLUSTER REGION ADD",
+            describe(db, prefix)
+        );
+        return Ok(());
     }
     edit(net, |table| {
         has_place(table, db, prefix)?;
@@ -128,6 +141,8 @@ struct Seen {
     /// At how many checks in a row it has been used as a cache.
     as_cache: u32,
     checked_ns: u64,
+    /// The last reason to dissolve it that the log has warned of.
+    warned_of: Option<&'static str>,
 }
 
 /// Whether the requests between two counts, `apart_ns`, are those of a cache, which all nodes should share.
@@ -187,6 +202,16 @@ async fn check(net: &Net, region: &Region, seen: &mut Seen) {
         Seen { since_ns, .. } if now_ns - *since_ns > IDLE_NS => "it has not been used for a day",
         _ => return,
     };
+    // To turn automatic regions off is an order.
+    if state.makes_regions() && state.expects_snapshots() {
+        if seen.warned_of.replace(why) != Some(why) {
+            tracing::warn!(
+                "{} stays although {why}, as {SAVED_KEYS_STAY}: see CLUSTER REGION DEL",
+                describe(*db, prefix)
+            );
+        }
+        return;
+    }
     if state.makes_regions() && is_rescanned(net, *db).await {
         return;
     }

@@ -53,6 +53,12 @@ impl State {
         has_own || Survey::of(&self.cluster.map()).has_snapshots()
     }
 
+    /// Whether any member would, or will once its rules have made it save.
+    pub(crate) fn expects_snapshots(&self) -> bool {
+        matches!(self.saved(), Some(Saved::Snapshots(_)))
+            || Survey::of(&self.cluster.map()).expects_snapshots()
+    }
+
     /// The purpose of a snapshot that nobody has asked for. Nodes without `save` write one only where their files are all
     /// there is: the cluster is saved by hand, or this node is about to go.
     pub(crate) fn own_purpose(&self) -> Purpose {

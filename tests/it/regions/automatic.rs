@@ -98,3 +98,23 @@ fn regions_wait_for_a_scan_that_has_had_to_begin_again() {
     assert_eq!(regions(&cluster.nodes[0])["scanned:"]["state"], "ready");
     cluster.await_that("it stays after the scan", || regions(&cluster.nodes[0]).is_empty());
 }
+
+/// A queue that had been saved got a region, and the holders of its home crashed before the next save. The home came back from
+/// a snapshot without the queue, although no disk was lost. A region that dissolved could lose its keys in the same way.
+#[test]
+fn saved_keys_move_only_on_order() {
+    let cluster = Cluster::start_with(2, AUTO);
+    let mut client = cluster.nodes[0].connect();
+    add_jobs(&mut client, "early:", 600, "x");
+    await_region(&cluster, "early:");
+    add_jobs(&mut client, "late:", 100, "x");
+    assert_eq!(say(&mut client, "SAVE"), "+OK");
+    add_jobs(&mut client, "late:", 500, "x");
+    cluster.await_that("no region is suggested", || cluster.logs().contains("see CLUSTER REGION ADD"));
+    assert_eq!(say(&mut client, "CONFIG SET region-max-size 1"), "+OK");
+    cluster.await_that("there is no warning", || cluster.logs().contains("see CLUSTER REGION DEL"));
+    let all = regions(&cluster.nodes[0]);
+    assert_eq!((all.len(), &*all["early:"]["state"]), (1, "ready"));
+    assert_eq!(say(&mut client, "CONFIG SET region-auto no"), "+OK");
+    cluster.await_that("it is not dissolved", || regions(&cluster.nodes[0]).is_empty());
+}
