@@ -120,6 +120,12 @@ impl Memcache {
         flushes.remove(&db);
         Some(db)
     }
+
+    /// Whether a delayed flush is due, or will be before a step of a region that begins now can be expected to end.
+    pub(crate) fn is_flush_near(&self, now_ms: i64) -> bool {
+        const NEAR_MS: i64 = 5000;
+        self.flushes.lock().values().any(|at_ms| *at_ms <= now_ms + NEAR_MS)
+    }
 }
 
 /// The counters of all keys that share a prefix.

@@ -67,6 +67,9 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
             return measure::measure(net, &partitions, (db, &prefix), enough).await;
         }
         Ask::Space(db) => return Answer::Space(measure::space(&worker.state, db)),
+        Ask::HoldFlushes(_) if worker.state.memcache.is_flush_near(crate::state::unix_ms()) => {
+            return Answer::Busy;
+        }
         Ask::HoldFlushes(revision) => {
             return if worker.state.regions.hold_flushes(revision) { Answer::Done } else { Answer::Busy };
         }

@@ -68,3 +68,14 @@ fn a_scan_goes_on_while_keys_of_another_database_move() {
     }
     assert_eq!((cursor.as_str(), found), ("0", 300));
 }
+
+/// Each node runs a delayed flush by its own timer. A key that moved just then could escape it.
+#[test]
+fn keys_do_not_move_shortly_before_a_delayed_flush() {
+    let cluster = Cluster::start(2);
+    let mut client = cluster.nodes[0].connect();
+    pipeline(&mut client, (0..30).map(|i| format!("SET app:{i} x")));
+    assert_eq!(cluster.nodes[1].connect_memcached().line("flush_all 5").expect("a reply"), "OK\r\n");
+    assert_eq!(say(&mut client, "CLUSTER REGION ADD 0 app:"), "+OK");
+    assert_eq!(say(&mut client, "DBSIZE"), ":0");
+}
