@@ -4,7 +4,7 @@
 //! The partitions of a step serve nothing until its keys have moved, so each step is made as wide as keeps that short.
 
 use super::{describe, flushes, may_move, propose};
-use crate::cluster::metadata::{Metadata, PARTITIONS};
+use crate::cluster::metadata::PARTITIONS;
 use crate::cluster::regions::{Region, Regions, Step};
 use crate::transaction::{Failure, Net, Refiled, refile, within};
 use std::time::Duration;
@@ -34,8 +34,9 @@ pub(super) async fn run(net: Net) {
             state.cluster.newer(map.version).await;
             continue;
         }
-        let Some(region) =
-            table.next_moving(|region| may_move(state, region.db).is_ok()).filter(|_| is_served(&map))
+        let Some(region) = table
+            .next_moving(|region| may_move(state, region.db).is_ok())
+            .filter(|_| state.cluster.local_map().is_all_served())
         else {
             within(&net, MAX_DELAY, state.cluster.newer(map.version)).await;
             continue;
@@ -59,7 +60,7 @@ pub(super) async fn run(net: Net) {
             net.sleep(flushes::HOLD).await;
             continue;
         }
-        if !is_served(&state.cluster.map()) {
+        if !state.cluster.local_map().is_all_served() {
             continue;
         }
         let (step, began_ns) = (table.step(region, width, fastrand::u64(..)), state.cluster.now_ns());
@@ -79,25 +80,20 @@ pub(super) async fn run(net: Net) {
     }
 }
 
-/// Whether all partitions have a primary that serves.
-fn is_served(map: &Metadata) -> bool {
-    map.partitions.iter().all(|assignment| assignment.primary().is_some_and(|node| map.serves(node)))
-}
-
 /// Has all agree on `step`, and moves its keys; `None` if that is left to a refiling of all partitions.
 async fn take(net: &Net, step: &Step) -> Option<Refiled> {
     propose(net, &step.after).await.ok().filter(|is_made| *is_made)?;
     let mut delay = FIRST_DELAY;
-    while delay < MAX_DELAY {
+    // Giving up would help nobody: a refiling of all partitions needs these nodes, too.
+    loop {
         match refile(net, Some(step)).await {
             Ok(refiled) => return Some(refiled),
             // Other nodes get the table a moment later.
             Err(Failure::Aborted) => net.sleep(delay).await,
-            Err(Failure::Outdated) => break,
+            Err(Failure::Outdated) => return None,
         }
-        delay *= 2;
+        delay = MAX_DELAY.min(delay * 2);
     }
-    None
 }
 
 /// The width of the step after one of this `width`.

@@ -122,7 +122,10 @@ impl Tally {
         }
         self.transactions += 1;
         for h in hashes.iter().copied() {
-            let is_recurring = std::mem::replace(&mut self.recent[h as usize % RECENT_KEYS], h) == h;
+            let is_recurring = self.recent.contains(&h);
+            if !is_recurring {
+                self.recent[self.totals.fresh as usize % RECENT_KEYS] = h;
+            }
             (self.keys, self.totals.keys) = (self.keys + 1, self.totals.keys + 1);
             *if is_recurring { &mut self.recurring } else { &mut self.totals.fresh } += 1;
         }
@@ -226,6 +229,13 @@ mod tests {
         assert_eq!(trials((100..600).map(|job| vec![1, 2, 3, job])), 1);
         assert_eq!(trials((100..50_000).map(|item| vec![1, item])), 0);
         assert_eq!(trials((100..50_000).map(|item| vec![item, item + 1_000_000])), 0);
+    }
+
+    /// Two keys of a queue whose hashes had the same place among the recent ones kept pushing each other out. So one queue
+    /// in twenty never got its region.
+    #[test]
+    fn a_queue_is_a_candidate_whatever_its_hashes_are() {
+        assert_eq!(trials((100..600).map(|job| vec![1 << 16, 2 << 16, 3 << 16, job << 16])), 1);
     }
 
     #[test]
