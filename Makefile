@@ -89,14 +89,14 @@ target/tools/python/bin/ruff:
 	python3 -m venv target/tools/python
 	target/tools/python/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
 
-# Full: about half an hour. Wants the servers that the tests compare with, and nothing else running. It draws charts in CHARTS.
+# Full: over an hour, or half that with OPTIONS='--rounds 3'. Wants the servers that the tests compare with, and nothing else running. It draws charts in CHARTS.
 CHARTS ?= target/charts
 COMPARE := PATH="$$PATH:$(CURDIR)/target/tools/bin" cargo run --release --package shoal-compare --
 
 bench-compare:
 	cargo build --profile dist
 	tests/clients/run --install
-	$(COMPARE) all --charts $(CHARTS)
+	$(COMPARE) all --charts $(CHARTS) $(OPTIONS)
 	cargo bench --profile dist --bench embedded
 
 bench-compare-quick:
@@ -123,8 +123,8 @@ instructions record-instructions:
 
 # Whether GET and SET store to a cache line that all workers write; needs valgrind, pkg-config and gcc.
 shared-lines:
-	cargo test $(ALL) --no-run --test it
-	benches/shared_lines.py target/debug/shoal
+	cargo build --release
+	benches/shared_lines.py target/release/shoal
 
 # A minute for each codec; needs a nightly compiler and cargo-fuzz. `make -j fuzz` runs them side by side. It begins with the inputs
 # in protocol/fuzz/corpus and keeps what it finds in target/fuzz.

@@ -5,7 +5,8 @@
 
 A node with two workers runs under a valgrind tool (shared_lines.c). Clients of the two take turns, each with
 partitions of its own. A line that then passes between the workers with every few requests is reported, with the code
-that writes it. The check proves itself on clients that use the same key.
+that writes it. The check proves itself on clients that use the same key. SHOAL must be an optimised build with
+symbols: in a slower one, timers fire as often as requests come.
 """
 
 import binascii
@@ -18,7 +19,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from instructions import Client, Node, await_result, free_port, resp
+from instructions import VALUE, Client, Node, await_result, free_port, memcached_get, memcached_set, resp
 
 # Housekeeping visits each partition a few times a second, and the allocator reports every 8 KB.
 MAX_MOVES_PER_REQUEST = 0.1
@@ -26,13 +27,16 @@ KEYS = 48
 ROUNDS = 8
 # So many clients in a row get the same worker.
 CLIENTS_PER_WORKER = 4
-VALUE = "x" * 64
 TOOL = "shared-lines"
+# These clients take turns, so the log's writer sleeps before each request. Under load it does not, and nobody wakes it.
+WAKES_WRITER = re.compile("Log::wake_writer|Condvar::notify_one")
 
 Exchange = Callable[[str], tuple[bytes, bytes]]
 EXCHANGES: dict[str, Exchange] = {
     "SET": lambda key: (resp("SET", key, VALUE), b"+OK\r\n"),
     "GET": lambda key: (resp("GET", key), f"${len(VALUE)}\r\n{VALUE}\r\n".encode()),
+    "memcached set": memcached_set,
+    "memcached get": memcached_get,
 }
 
 
@@ -63,14 +67,18 @@ def build_tool(directory: Path) -> None:
     os.environ["VALGRIND_LIB"] = str(directory)
 
 
-def two_workers(node: Node) -> list[Client]:
-    """Clients of a node that has only its own client yet. The first and the last have different workers."""
-    clients = [node.client]
+def two_workers(node: Node) -> dict[str, list[Client]]:
+    """Clients for each command, of a node that has only its own yet. The first and the last have different workers."""
+    await_result("a node goes on loading", lambda: "\nloading:0" in node.client.ask("INFO", "persistence"))
+    of_redis, of_memcached = [node.client], []
+    # Each sends a request, as the next one must not be accepted before it.
     for _ in range(CLIENTS_PER_WORKER):
-        # The next one must not be accepted before the last.
-        clients[-1].ask("PING")
-        clients.append(Client(node.port))
-    return clients
+        of_redis.append(Client(node.port))
+        of_redis[-1].ask("PING")
+    for _ in range(CLIENTS_PER_WORKER + 1):
+        of_memcached.append(Client(node.memcached_port))
+        of_memcached[-1].play([(b"mn\r\n", b"MN\r\n")], 1, checks=True)
+    return {command: of_memcached if command.startswith("memcached") else of_redis for command in EXCHANGES}
 
 
 def shared(watched: Node, clients: list[Client], exchange: Exchange, keys: list[list[str]]) -> list[str]:
@@ -89,7 +97,7 @@ def shared(watched: Node, clients: list[Client], exchange: Exchange, keys: list[
     return [
         f"{share:.2f} per request: {' < '.join(stack)}"
         for share, stack in moved
-        if share > MAX_MOVES_PER_REQUEST
+        if share > MAX_MOVES_PER_REQUEST and not any(map(WAKES_WRITER.search, stack))
     ]
 
 
@@ -119,9 +127,10 @@ def findings(shoal: str) -> Iterator[tuple[str, list[str]]]:
             node = Node(stack, shoal, ["--workers", "2", *directives], watching)
             clients = two_workers(node)
             for command, exchange in EXCHANGES.items():
-                yield f"{command} {name}", shared(node, clients, exchange, keys_of([range(16384)]))
-            if not shared(node, clients, EXCHANGES["SET"], [["one"] * KEYS] * 2):
-                raise RuntimeError("the tool does not see two workers write one key")
+                yield f"{command} {name}", shared(node, clients[command], exchange, keys_of([range(16384)]))
+            for command in ("SET", "memcached set"):
+                if not shared(node, clients[command], EXCHANGES[command], [["one"] * KEYS] * 2):
+                    raise RuntimeError("the tool does not see two workers write one key")
     with contextlib.ExitStack() as stack:
 
         def member(directives: list[str], options: list[str] | None) -> Node:
@@ -142,8 +151,9 @@ def findings(shoal: str) -> Iterator[tuple[str, list[str]]]:
             ("forwarded from another node", others, node),
             ("at its replica", others, other),
         ]:
+            keys = keys_of(slots_of(primary))
             for command, exchange in EXCHANGES.items():
-                yield f"{command} {name}", shared(node, clients, exchange, keys_of(slots_of(primary)))
+                yield f"{command} {name}", shared(node, clients[command], exchange, keys)
 
 
 def main() -> None:

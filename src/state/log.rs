@@ -224,6 +224,12 @@ impl Log {
         self.work.notify_one();
     }
 
+    /// Wakes the writer for the first record after a rest. `benches/shared_lines.py` looks for this name.
+    #[inline(never)]
+    fn wake_writer(&self) {
+        self.order(|_| {});
+    }
+
     // The writer's side.
 
     /// Records whether partitions append to the log.

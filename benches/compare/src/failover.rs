@@ -106,7 +106,7 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
         return Ok(true);
     }
     contender::pin(None);
-    let times = if options.quick { 3 } else { 10 };
+    let times = options.rounds;
     let mut held = true;
     println!(
         "\n{WRITERS} writers at 4,000 calls/s, {times} times each: the longest silence, s (median / worst)"

@@ -40,7 +40,7 @@ const USAGE: &str = "usage: shoal-compare [targets|cost|memory|full|growth|scale
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
   --only TEXT     only workloads whose names contain TEXT (are TEXT, after =), or one of several separated by commas
-  --rounds N      measured rounds per workload and server
+  --rounds N      measured rounds per workload and server, and times that each fault strikes
   --keys N        to how many keys the servers grow: 10 million, at most 50
   --charts DIR    draw the results as SVG files in this directory
   --trace FILE    also count the misses on this trace of big-endian 32-bit keys; may be repeated
