@@ -12,7 +12,9 @@ pub use self::mimalloc::Mimalloc;
 pub(crate) use self::mimalloc::{Heap, Occupancy};
 pub(crate) use aside::{Aside, aside, bytes_aside};
 pub use limit::has_room;
-pub(crate) use limit::{Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies};
+pub(crate) use limit::{
+    ALWAYS_ALLOWED, Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies,
+};
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;

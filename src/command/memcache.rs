@@ -273,7 +273,8 @@ fn on_key<'s>(
     };
     let cluster = &context.state.cluster;
     let is_stale = || is_late(context.client, &guard) || is_misrouted(context.state, context.client);
-    if cluster.is_on() && (!guard.is_led() || is_stale() || !cluster.has_lease()) {
+    if cluster.is_on() && (!guard.is_led() || is_stale() || !cluster.has_lease() || cluster.is_stuck(&guard))
+    {
         context.client.refuse();
         return Flow::Contended;
     }

@@ -27,7 +27,7 @@ use tokio::sync::Notify;
 /// A connection goes to its own task after one to two such intervals.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// How many output buffers are kept for connections that get parked, and up to which size.
-const MAX_SPARES: usize = 256;
+const MAX_SPARES: usize = 128;
 const MAX_SPARE_BYTES: usize = 20 << 10;
 
 /// The parked connections of a worker.

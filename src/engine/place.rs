@@ -42,7 +42,7 @@ use forwarded::Requester;
 use shoal_protocol::resp::Args;
 use smallvec::{SmallVec, smallvec};
 use waves::Turn;
-use whole::{shared, waits_for_transactions, whole};
+use whole::{is_refiling_stuck, shared, waits_for_transactions, whole};
 
 /// How many requests a pipeline gets room for once it has more than a few.
 const USUAL_PIPELINE: usize = 16;
@@ -137,7 +137,15 @@ fn decide(context: &mut RequestContext, row: &'static Row, args: Args, held: &He
             end_whole(context);
             return Some(Flow::Next);
         }
-        return waits_for_transactions(context, command, held).then_some(Flow::Reserved);
+        if !waits_for_transactions(context, command, held) {
+            return None;
+        }
+        // Its sender has a deadline.
+        if context.client.is_peer() && is_refiling_stuck(context, held) {
+            context.client.refuse();
+            return Some(Flow::Next);
+        }
+        return Some(Flow::Reserved);
     }
     if held.is_empty() {
         return None;

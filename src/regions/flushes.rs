@@ -57,7 +57,7 @@ pub(super) async fn release(net: &Net, revision: u64) {
         };
         within(net, CUT_OFF_TIMEOUT, ruling_out).await;
     }
-    state.regions.flushes.release(revision);
+    state.regions.flushes.release();
     state.cluster.note_release();
 }
 

@@ -12,14 +12,17 @@ use super::{
     Asked, Asks, Inserts, account, ask_all, into_vec, is_final, keep_room, large, note_sizes, without_report,
 };
 use crate::command::script;
+use crate::config::{id, notify};
 use crate::engine::client::Client;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, recycle};
 use crate::engine::place::owes;
 use crate::engine::record::report::Report;
 use crate::engine::table::command::Merge;
+use crate::memory::ALWAYS_ALLOWED;
 use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::replication::Waits;
+use crate::store::prefetch::prefetch;
 use crate::worker::Worker;
 use shoal_protocol::resp::Output;
 use std::collections::VecDeque;
@@ -114,12 +117,16 @@ impl Flight {
         // The parts would wait for their own requests.
         let (forwarded, began, version) =
             (client.pipeline.take(), Instant::now(), worker.state.cluster.version());
+        let mut bytes = 0;
         let read = |(request, part): (&Forwarded, &Part)| {
             let run = self.numbers.run(0, part, false, began, version);
             let answer = pin!(run_here(worker, client, request, part, run, Patience::GivesUp))
                 .poll(&mut Context::from_waker(Waker::noop()));
             let Poll::Ready(answer) = answer else { unreachable!("it gives up instead of waiting") };
-            Some((answer.ok()?, std::mem::take(&mut client.report)))
+            let (answer, report) = (answer.ok()?, std::mem::take(&mut client.report));
+            // More is left to the way that checks the memory after each request.
+            bytes += answer.len();
+            (bytes <= ALWAYS_ALLOWED).then_some((answer, report))
         };
         let answers: Option<VecDeque<_>> = unsent(&forwarded, &self.asked).map(read).collect();
         client.pipeline.forwarded = forwarded;
@@ -131,6 +138,10 @@ impl Flight {
     pub(crate) fn end(&mut self, worker: &Worker, client: &mut Client, out: &mut Output) {
         let (mut forwarded, mut inserts, mut bytes) = (client.pipeline.take(), Inserts::new(), 0);
         inserts.reserve(forwarded.len());
+        // Counting a request reads its name, which has left the processor's cache by now.
+        for part in forwarded.iter().flat_map(|request| &request.parts) {
+            part.requests.iter().take(1).for_each(|args| prefetch(args.as_args()[0].as_ptr()));
+        }
         let mut asked = self.asked.iter_mut();
         let mut arrived = |report: &mut Report| {
             let Asked { reply, .. } = asked.next()?.as_mut()?;
@@ -183,11 +194,12 @@ fn is_plain(state: &State, request: &Forwarded) -> bool {
     };
     let has_plain_parts = match request.merge {
         Merge::Only => request.parts.len() == 1,
-        // A read that is dropped must leave no trace, as one of a stale value or of a key upstream does.
+        // A read that is dropped must leave no trace, as it would by the rules of a cache, a fetch or an event.
         Merge::Places | Merge::Items | Merge::Sum => {
             request.parts.iter().all(|part| part.is_repeatable)
                 && state.caches_with_rules() & bit(request.db) == 0
                 && !state.is_warming(request.db)
+                && state.config.int(id::NOTIFY_KEYSPACE_EVENTS) & notify::KEY_MISS == 0
         }
         _ => false,
     };

@@ -22,6 +22,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The answer to a part of several keys begins with so many bytes of room for each, up to so many keys.
+const GUESSED_BYTES: usize = 96;
+const GUESSED_KEYS: usize = 32;
+
 /// What a part does if it cannot run at once.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Patience {
@@ -40,7 +44,7 @@ pub(super) async fn run_here(
     run: Run,
     patience: Patience,
 ) -> Result<Vec<u8>, CallError> {
-    let mut out = Output::new(proto(request));
+    let mut out = Output::with_capacity(proto(request), part.places.len().min(GUESSED_KEYS) * GUESSED_BYTES);
     let db = std::mem::replace(&mut client.db, request.db);
     let (multi, fetches) = (client.multi.take(), std::mem::take(&mut client.request.fetches));
     let cover = match part.target {

@@ -6,6 +6,7 @@ use crate::engine::place::merge;
 use crate::engine::table::command::Merge;
 use crate::memory;
 use shoal_protocol::resp::Proto;
+use smallvec::SmallVec;
 
 /// Merges the answers to all parts. Empty answers are ignored.
 pub(super) fn merge(request: &Forwarded, proto: Proto, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
@@ -23,6 +24,6 @@ pub(super) fn merge(request: &Forwarded, proto: Proto, mut answers: Vec<Vec<u8>>
         let wants_one = request.parts.first().is_none_or(|part| part.form != Form::Memcached);
         return if wants_one { [UNSERVED, b"\r\n"].concat() } else { Vec::new() };
     }
-    let places: Vec<&[usize]> = request.parts.iter().map(|part| &*part.places).collect();
+    let places: SmallVec<[&[usize]; 8]> = request.parts.iter().map(|part| &*part.places).collect();
     merge::merge(request.merge, &places, proto, answers)
 }

@@ -17,6 +17,7 @@ pub use lease::LeaseCheck;
 pub(crate) use map::LocalMap;
 
 use super::keyspace::Held;
+use super::keyspace::partition::Partition;
 use super::replication::ReplicationStream;
 use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
@@ -452,8 +453,7 @@ impl Cluster {
             if !held.iter().any(|(_, partition)| partition.is_reserved()) {
                 return if self.has_lease() { Route::Here } else { Route::Nowhere };
             }
-            // A refiling may need any partition. While one has no node, the wait must have a deadline.
-            let is_stuck = !map.is_all_served() && held.iter().any(|(_, partition)| partition.is_misfiled());
+            let is_stuck = held.iter().any(|(_, partition)| self.is_stuck(partition));
             return if is_stuck { Route::Nowhere } else { Route::Reserved };
         }
         let mut at = None;
@@ -468,6 +468,13 @@ impl Cluster {
             Some(node) if map.is_elsewhere(held[0].0, me) => Route::At(node),
             _ => Route::Nowhere,
         }
+    }
+
+    /// Whether `partition` waits to be refiled while any partition has no node. A refiling may need them all, so requests
+    /// treat it as unserved, and wait only until their deadline.
+    #[inline]
+    pub(crate) fn is_stuck(&self, partition: &Partition) -> bool {
+        partition.is_misfiled() && !self.local_map().is_all_served()
     }
 
     /// Whether other nodes have copies of any of the `held` partitions.

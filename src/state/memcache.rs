@@ -100,6 +100,8 @@ pub struct Memcache {
     pub(crate) tombstones: tombstones::Tombstones,
     /// Databases to flush, with the Unix time in ms at which to do so.
     flushes: Mutex<BTreeMap<usize, i64>>,
+    /// Held from before a due flush is taken until it has run.
+    pub(crate) flushing: Mutex<()>,
 }
 
 impl Memcache {
@@ -121,10 +123,10 @@ impl Memcache {
         Some(db)
     }
 
-    /// Whether a delayed flush is due, or will be before a step of a region that begins now can be expected to end.
+    /// Whether a delayed flush runs, or is due before a step of a region that begins now can be expected to end.
     pub(crate) fn is_flush_near(&self, now_ms: i64) -> bool {
         const NEAR_MS: i64 = 5000;
-        self.flushes.lock().values().any(|at_ms| *at_ms <= now_ms + NEAR_MS)
+        self.flushes.lock().values().any(|at_ms| *at_ms <= now_ms + NEAR_MS) || self.flushing.is_locked()
     }
 }
 

@@ -133,12 +133,12 @@ impl Tally {
 }
 
 impl Wishes {
-    /// Holds new flushes back until the table with this `revision` is replaced. Returns whether the earlier ones have ended.
+    /// Holds new flushes back until the table with this `revision` is replaced. Returns whether a step may follow.
     pub(crate) fn hold_flushes(&self, revision: u64) -> bool {
         if self.flushes.hold(revision) {
             self.orders.send(Order::ReleaseFlushes(revision));
         }
-        self.flushes.have_ended()
+        self.flushes.allow_step(revision)
     }
 
     /// Notes a request of a scan that a move in database `db` has made begin again.

@@ -235,6 +235,40 @@ fn a_transaction_at_one_primary_waits_for_its_replicas_once() {
     assert!(!cluster.logs().contains("no longer acknowledges"), "the replica was given up first");
 }
 
+/// A read of keys on all nodes is answered without its connection's task, unless it is too large for that. Either way it must
+/// have its values in order, follow the writes before it, and count once.
+#[test]
+fn reads_of_all_nodes_keep_their_places_and_count_once() {
+    let cluster = Cluster::start_with(3, &STEADY);
+    let node = &cluster.nodes[0];
+    let keys = Vec::from_iter(cluster.nodes.iter().map(|node| key_at(node, "key")));
+    let (mut client, names, reads) = (node.connect(), keys.join(" "), 20);
+    for own_bytes in [1, 500_000] {
+        let values = ["x".repeat(own_bytes), format!("second{own_bytes}"), format!("third{own_bytes}")];
+        let before = ["keyspace_hits", "keyspace_misses"].map(|name| figure(node, name));
+        let mut pipeline =
+            Vec::from_iter(keys.iter().zip(&values).flat_map(|(key, value)| encode(&["SET", key, value])));
+        pipeline.extend(format!("MGET {names} none\r\nEXISTS none {names}\r\n").repeat(reads).bytes());
+        client.send_raw(&pipeline).expect("sent");
+        keys.iter().for_each(|_| assert_eq!(client.recv().expect("a reply").to_string(), "+OK"));
+        for _ in 0..reads {
+            let reply = client.recv().expect("a reply");
+            assert!(
+                reply.items()[..3].iter().map(text).eq(values.clone()) && reply.items()[3] == Value::NullBulk
+            );
+            assert_eq!(client.recv().expect("a reply"), Value::Int(3));
+        }
+        let after = ["keyspace_hits", "keyspace_misses"].map(|name| figure(node, name));
+        assert_eq!([after[0] - before[0], after[1] - before[1]], [6 * reads as u64, 2 * reads as u64]);
+        let items = keys
+            .iter()
+            .zip(&values)
+            .map(|(key, value)| format!("VALUE {key} 0 {}\r\n{value}\r\n", value.len()));
+        let got = node.connect_memcached().line(&format!("get none {names}")).expect("a reply");
+        assert!(got == items.collect::<String>() + "END\r\n");
+    }
+}
+
 /// A message leaves before replicas have what was written ahead of it. So a node must not answer from its own copy, even
 /// if that has all acknowledged writes.
 #[test]

@@ -95,6 +95,11 @@ impl Output {
         Output { proto, ..Self::default() }
     }
 
+    /// Creates an empty output with room for so many `bytes`.
+    pub fn with_capacity(proto: Proto, bytes: usize) -> Self {
+        Output { buf: buffer(bytes), ..Self::new(proto) }
+    }
+
     // ---- Replies ----
 
     /// Writes a status, for example `OK`. Line ends in it are replaced with spaces.

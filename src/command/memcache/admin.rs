@@ -218,6 +218,7 @@ fn flush(keys: &mut Keys) {
 pub fn flush_due(state: &State, stats: &WorkerStats) {
     let now_ms = unix_ms();
     state.memcache.tombstones.sweep(now_ms);
+    let Some(_flushing) = state.memcache.flushing.try_lock() else { return };
     while let Some(db) = state.memcache.due_flush(now_ms) {
         let mut keys = Keys::new(state, stats, Held::new(), Routed::new(), db, now_ms);
         flush(&mut keys);

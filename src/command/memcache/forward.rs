@@ -91,7 +91,7 @@ fn note_too_large(context: &RequestContext) {
 fn is_served(context: &RequestContext, partition: u8) -> bool {
     context.state.cluster.leads(partition)
         // A locked partition may be served here; this is checked again when it is entered.
-        && context.state.keyspace.try_enter(partition).is_none_or(|guard| guard.is_led())
+        && context.state.keyspace.try_enter(partition).is_none_or(|guard| guard.is_led() && !context.state.cluster.is_stuck(&guard))
         && context.state.cluster.has_lease()
 }
 

@@ -9,6 +9,7 @@ use crate::text::number::parse_i64;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::{OwnedFrame, Resp2Frame};
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
+use smallvec::{SmallVec, smallvec};
 
 /// While answers up to this size are merged, their elements count against `maxmemory`.
 const MAX_COUNTED_BYTES: usize = 64 << 10;
@@ -130,7 +131,8 @@ fn figures(out: &mut Output, frames: &[OwnedFrame]) {
 /// Puts the elements of the `answers`, which are arrays of strings, at the places of their keys. They are copied as they are.
 fn places(parts: &[&[usize]], proto: Proto, answers: &[Vec<u8>]) -> Vec<u8> {
     let null: &[u8] = if proto == Proto::Resp3 { b"_\r\n" } else { b"$-1\r\n" };
-    let mut places = vec![null; parts.iter().map(|part| part.len()).sum()];
+    let mut digits = itoa::Buffer::new();
+    let mut places: SmallVec<[&[u8]; 32]> = smallvec![null; parts.iter().map(|part| part.len()).sum()];
     for (part, answer) in parts.iter().zip(answers) {
         let mut rest = line(answer).map_or(&[][..], |(_, start)| &answer[start..]);
         for place in *part {
@@ -140,7 +142,6 @@ fn places(parts: &[&[usize]], proto: Proto, answers: &[Vec<u8>]) -> Vec<u8> {
             (places[*place], rest) = (if len.is_some() { element } else { null }, after);
         }
     }
-    let mut digits = itoa::Buffer::new();
     let head = [b"*", digits.format(places.len()).as_bytes(), b"\r\n"];
     let mut reply = Vec::with_capacity(head.iter().chain(&places).map(|piece| piece.len()).sum());
     head.iter().chain(&places).for_each(|piece| reply.extend_from_slice(piece));

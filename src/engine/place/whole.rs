@@ -131,6 +131,14 @@ pub(super) fn waits_for_transactions(context: &RequestContext, command: &Command
     waits
 }
 
+/// Whether any partition of such a request [is stuck](crate::state::cluster::Cluster::is_stuck).
+pub(super) fn is_refiling_stuck(context: &RequestContext, held: &Held<'_>) -> bool {
+    let is_stuck = |partition: &Partition| partition.is_led() && context.state.cluster.is_stuck(partition);
+    let is_stuck_at =
+        |number| context.state.keyspace.glance(number).is_some_and(|partition| is_stuck(&partition));
+    held.iter().any(|(_, partition)| is_stuck(partition)) || context.client.cover().iter().any(is_stuck_at)
+}
+
 /// Lets transactions begin again after a request on the whole keyspace, unless it has to be sent again.
 pub(in crate::engine) fn end_whole(context: &RequestContext) {
     let cluster = &context.state.cluster;

@@ -25,23 +25,38 @@ impl Flushes {
         held_for.is_none().then(|| self.original.clone())
     }
 
-    /// Holds new flushes back for the step that follows `revision`. If the result is true, the caller must have them released.
+    /// Holds new flushes back for the step that follows `revision`, unless they are held already: they get a turn between
+    /// two steps. If the result is true, the caller must have them released.
     pub(super) fn hold(&self, revision: u64) -> bool {
         let mut held_for = self.held_for.lock();
-        let is_new = *held_for < Some(revision);
-        if is_new {
-            *held_for = Some(revision);
-        }
+        let is_new = held_for.is_none();
+        held_for.get_or_insert(revision);
         is_new
     }
 
-    /// Ends that, unless they are held for a later step by now.
-    pub(crate) fn release(&self, revision: u64) {
-        self.held_for.lock().take_if(|held_for| *held_for == revision);
+    /// Ends that.
+    pub(crate) fn release(&self) {
+        *self.held_for.lock() = None;
     }
 
-    /// Whether all that have begun have ended.
-    pub(super) fn have_ended(&self) -> bool {
-        Arc::strong_count(&self.original.0) == 1
+    /// Whether they are held for the step that follows `revision`, and all that have begun have ended.
+    pub(super) fn allow_step(&self, revision: u64) -> bool {
+        *self.held_for.lock() == Some(revision) && Arc::strong_count(&self.original.0) == 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_waits_for_flushes_and_these_get_a_turn_before_the_next() {
+        let flushes = Flushes::default();
+        let running = flushes.begin();
+        assert!(flushes.hold(1) && !flushes.allow_step(1) && flushes.begin().is_none());
+        drop(running);
+        assert!(flushes.allow_step(1) && !flushes.hold(2) && !flushes.allow_step(2));
+        flushes.release();
+        assert!(flushes.begin().is_some());
     }
 }

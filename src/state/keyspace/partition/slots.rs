@@ -148,13 +148,14 @@ impl PartitionSet {
     /// The partitions in the set, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u8> + use<> {
         let (mut words, mut at) = (self.0, 0);
-        std::iter::from_fn(move || {
-            while *words.get(at)? == 0 {
+        // With its length known, a list of locks is allocated once.
+        (0..words.map(u64::count_ones).iter().sum::<u32>()).map(move |_| {
+            while words[at] == 0 {
                 at += 1;
             }
             let bit = words[at].trailing_zeros();
             words[at] &= words[at] - 1;
-            Some(at as u8 * 64 + bit as u8)
+            at as u8 * 64 + bit as u8
         })
     }
 
