@@ -19,7 +19,16 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from instructions import VALUE, Client, Node, await_result, free_port, memcached_get, memcached_set, resp
+from instructions import (
+    VALUE,
+    Client,
+    Node,
+    await_result,
+    free_port,
+    memcached_get,
+    memcached_set,
+    resp,
+)
 
 # Housekeeping visits each partition a few times a second, and the allocator reports every 8 KB.
 MAX_MOVES_PER_REQUEST = 0.1
