@@ -37,8 +37,9 @@ ROUNDS = 8
 # So many clients in a row get the same worker.
 CLIENTS_PER_WORKER = 4
 TOOL = "shared-lines"
-# These clients take turns, so the log's writer sleeps before each request. Under load it does not, and nobody wakes it.
-WAKES_WRITER = re.compile("Log::wake_writer|Condvar::notify_one")
+# A worker calls the log's writer at most twice for each write to the file. Here each request is such a write; under load
+# hundreds share one.
+CALLS_WRITER = re.compile("Log::order|Condvar::notify_one")
 
 Exchange = Callable[[str], tuple[bytes, bytes]]
 EXCHANGES: dict[str, Exchange] = {
@@ -106,7 +107,7 @@ def shared(watched: Node, clients: list[Client], exchange: Exchange, keys: list[
     return [
         f"{share:.2f} per request: {' < '.join(stack)}"
         for share, stack in moved
-        if share > MAX_MOVES_PER_REQUEST and not any(map(WAKES_WRITER.search, stack))
+        if share > MAX_MOVES_PER_REQUEST and not any(map(CALLS_WRITER.search, stack))
     ]
 
 

@@ -13,8 +13,8 @@ use crate::state::log::{Goal, Log};
 use crate::state::replication::Record;
 use crate::state::replication::effect;
 use crate::store::hasher::hash;
-use crate::worker::Worker;
 use crate::worker::prefetch::Expected;
+use crate::worker::{Worker, tasks};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -76,7 +76,7 @@ impl Applier {
         let mut queue = this.queue.borrow_mut();
         queue.push_back((sender.clone(), frame));
         if queue.len() == 1 {
-            tokio::task::spawn_local(Applier::work_off(Rc::clone(this)));
+            tasks::spawn(Applier::work_off(Rc::clone(this)));
         }
     }
 
@@ -120,7 +120,7 @@ impl Applier {
         }
         unlogged.push_back((sender, id, goal));
         if unlogged.len() == 1 {
-            tokio::task::spawn_local(Applier::await_log(Rc::clone(this)));
+            tasks::spawn(Applier::await_log(Rc::clone(this)));
         }
     }
 

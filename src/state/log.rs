@@ -215,19 +215,14 @@ impl Log {
         self.order(|orders| orders.is_closed = true);
     }
 
-    /// Calls the writer, with the orders that `give` changes.
+    /// Calls the writer, with the orders that `give` changes. `benches/shared_lines.py` looks for this name.
+    #[inline(never)]
     pub(crate) fn order(&self, give: impl FnOnce(&mut Orders)) {
         let mut queue = self.queue.lock();
         give(&mut queue.orders);
         queue.is_called = true;
         drop(queue);
         self.work.notify_one();
-    }
-
-    /// Wakes the writer for the first record after a rest. `benches/shared_lines.py` looks for this name.
-    #[inline(never)]
-    fn wake_writer(&self) {
-        self.order(|_| {});
     }
 
     // The writer's side.

@@ -8,6 +8,7 @@ pub(crate) mod prefetch;
 pub(crate) mod proxy;
 pub(crate) mod run_memcache;
 pub(crate) mod run_resp;
+pub(crate) mod tasks;
 pub mod tick;
 
 use crate::cluster::link::{Link, Sender};

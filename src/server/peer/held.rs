@@ -7,6 +7,7 @@ use crate::cluster::link::Sender;
 use crate::engine::record::report::Report;
 use crate::state::replication::Waits;
 use crate::worker::proxy::REQUEST_TIMEOUT;
+use crate::worker::tasks;
 use std::future::poll_fn;
 
 /// The short answers of the present batch that cannot leave yet.
@@ -46,7 +47,7 @@ impl Held {
     /// Has all answers sent once they may leave.
     pub(super) fn end(&mut self, sender: &Sender) {
         for group in self.0.drain(..) {
-            tokio::task::spawn_local(group.send(sender.clone()));
+            tasks::spawn(group.send(sender.clone()));
         }
     }
 }

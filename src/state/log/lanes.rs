@@ -189,7 +189,7 @@ impl Drop for Record<'_> {
             self.lane.last.store(position, Ordering::SeqCst);
             if self.log.is_idle.load(Ordering::SeqCst) {
                 // The writer locks the lanes while it has the queue.
-                MutexGuard::unlocked(&mut self.records, || self.log.wake_writer());
+                MutexGuard::unlocked(&mut self.records, || self.log.order(|_| {}));
             }
         }
     }

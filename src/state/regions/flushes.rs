@@ -25,7 +25,7 @@ impl Flushes {
         held_for.is_none().then(|| self.original.clone())
     }
 
-    /// Holds new flushes back for the step that follows `revision`, unless they are held already: they get a turn between
+    /// Holds new flushes back for the step that follows `revision`, unless they are held already: they get a chance between
     /// two steps. If the result is true, the caller must have them released.
     pub(super) fn hold(&self, revision: u64) -> bool {
         let mut held_for = self.held_for.lock();

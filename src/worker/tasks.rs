@@ -1,0 +1,62 @@
+//! Background work that begins with every batch. Each new task takes its id from a counter that all threads write, so
+//! tasks that have finished wait for further work.
+
+use std::cell::RefCell;
+use std::pin::Pin;
+use tokio::sync::oneshot;
+
+/// How many tasks of a thread wait for work at most.
+const MAX_IDLE: usize = 64;
+
+type Work = Pin<Box<dyn Future<Output = ()>>>;
+
+thread_local! {
+    static IDLE: RefCell<Vec<oneshot::Sender<Work>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Runs `work` as [`tokio::task::spawn_local`] would.
+pub(crate) fn spawn(work: impl Future<Output = ()> + 'static) {
+    let work: Work = Box::pin(work);
+    // An idle task may have ended with its runtime.
+    let left = match IDLE.with_borrow_mut(Vec::pop) {
+        Some(task) => task.send(work).err(),
+        None => Some(work),
+    };
+    if let Some(work) = left {
+        tokio::task::spawn_local(work_on(work));
+    }
+}
+
+async fn work_on(first: Work) {
+    first.await;
+    while IDLE.with_borrow(Vec::len) < MAX_IDLE {
+        let (sender, next) = oneshot::channel();
+        IDLE.with_borrow_mut(|idle| idle.push(sender));
+        let Ok(work) = next.await else { return };
+        work.await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::runtime::{Builder, LocalOptions};
+
+    #[test]
+    fn a_task_gets_further_work_once_it_has_finished() {
+        let task_of_next = async || {
+            let (sender, id) = oneshot::channel();
+            spawn(async { sender.send(tokio::task::id()).unwrap() });
+            id.await.unwrap()
+        };
+        // The second runtime finds the tasks of the first one gone.
+        for _ in 0..2 {
+            Builder::new_current_thread().build_local(LocalOptions::default()).unwrap().block_on(async {
+                let first = task_of_next().await;
+                assert_eq!(task_of_next().await, first);
+                spawn(std::future::pending());
+                assert_ne!(task_of_next().await, first);
+            });
+        }
+    }
+}
