@@ -80,12 +80,13 @@ fn read(path: &Path) -> Result<Vec<u32>, Failure> {
 }
 
 fn compare(name: String, trace: &[u32], memory_bytes: usize, options: &Options) -> Result<Row, Failure> {
-    let percent = |kind, policy| -> Result<f64, Failure> {
+    let percent = |kind: Kind, policy| -> Result<f64, Failure> {
         let server = Contender::start(kind, &SERVER_CORE.to_string(), &RESP, options)?;
         server.set("maxmemory-policy", policy)?;
         server.set("maxmemory", &memory_bytes.to_string())?;
         contender::pin(contender::load_core());
-        let misses = replay(&mut Client::connect(server.addr(Protocol::Resp))?, trace)?;
+        let misses = replay(&mut Client::connect(server.addr(Protocol::Resp))?, trace)
+            .map_err(|why| format!("{name}: {} with {policy} {why}", kind.name()))?;
         Ok(100.0 * misses as f64 / trace.len() as f64)
     };
     let (lru, lfu) = (percent(Kind::Redis, "allkeys-lru")?, percent(Kind::Redis, "allkeys-lfu")?);

@@ -38,14 +38,14 @@ const GROUPS: &[Group] = &[
 /// Measures and prints the results; returns whether all bounds were met.
 pub fn report(options: &Options) -> Result<bool, Failure> {
     let mut rows = Vec::new();
-    for group in GROUPS {
-        rows.extend(group(options)?);
-    }
     println!("\nThe targets, as ratios: lower is better\n");
     println!("| {:<64} | ratio             | from |", "");
     println!("|{:-<66}|:------------------|:-----|", "");
-    for row in &rows {
-        println!("| {:<64} | {:<17} | {} |", row.name, judged(row.figure, row.bound, "").0, row.detail);
+    for group in GROUPS {
+        for row in group(options)? {
+            println!("| {:<64} | {:<17} | {} |", row.name, judged(row.figure, row.bound, "").0, row.detail);
+            rows.push(row);
+        }
     }
     chart::save("targets", "Shoal and its targets, as ratios", &rows, options)?;
     Ok(rows.iter().all(Row::is_within_bound))
