@@ -89,7 +89,7 @@ target/tools/python/bin/ruff:
 	python3 -m venv target/tools/python
 	target/tools/python/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
 
-# Full: over an hour, or half that with OPTIONS='--rounds 3'. Wants the servers that the tests compare with, and nothing else running. It draws charts in CHARTS.
+# Full: about two hours, or half that with OPTIONS='--rounds 3'. Wants the servers that the tests compare with, and nothing else running. It draws charts in CHARTS.
 CHARTS ?= target/charts
 COMPARE := PATH="$$PATH:$(CURDIR)/target/tools/bin" cargo run --release --package shoal-compare --
 
