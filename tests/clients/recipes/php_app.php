@@ -24,7 +24,6 @@ switch (parse_url($_SERVER['REQUEST_URI'], PHP_URL_PATH)) {
         break;
     case '/logout':
         session_destroy();
-        setcookie(session_name(), '', 1, '/');
         $answer = 'out';
         break;
 }

@@ -2,12 +2,15 @@
 
 import signal
 import subprocess
-import threading
-from contextlib import ExitStack
 
 import stage
+from node_loss import NodeLoss
 from stage import SITES
 from visitors import AllSites, Browser, RequestFailed, logged_in, pool
+
+REUSE_IDENTIFIERS = {"PHP with phpredis", "PHP with memcached", "Laravel"}
+# Those get no tombstone, but phpredis does not save a session whose lock has expired.
+UNPROTECTED = REUSE_IDENTIFIERS - {"PHP with phpredis"}
 
 
 class ThreeNodes(AllSites):
@@ -42,7 +45,7 @@ class ThreeNodes(AllSites):
             self.assertIsInstance(slow.exception(), RequestFailed | None)
             self.assertEqual(stolen.get("/visit"), "nobody 1")
 
-        self.on_all(check)
+        self.on_all(check, [site for site in SITES if site.heading not in UNPROTECTED])
 
     def test_a_visitor_has_a_working_session_right_after_a_logout(self):
         def check(site):
@@ -63,6 +66,17 @@ class ThreeNodes(AllSites):
                 self.assertEqual(len(new), 1, new)
                 self.assertGreater(sessions.ttl(new.pop()), 0)
 
+    def test_only_frameworks_that_never_reuse_an_identifier_get_tombstones(self):
+        sessions = stage.node(1, db=1)
+        for site in SITES:
+            with self.subTest(site.heading):
+                before = set(sessions.keys())
+                browser = logged_in(site, "ann")
+                (key,) = set(sessions.keys()) - before
+                browser.get("/logout")
+                sessions.set(key, "written back")
+                self.assertEqual(sessions.delete(key) == 1, site.heading in REUSE_IDENTIFIERS)
+
     def test_requests_take_turns_by_a_lock_that_is_deleted_and_written_again(self):
         paths = {"PHP with phpredis": "/visit", "PHP with memcached": "/visit", "Laravel": "/locked-visit"}
 
@@ -81,70 +95,16 @@ def connections_with_unread_requests():
     return sum(line.split()[0] != "0" for line in lines)
 
 
-class NodeDies(AllSites):
-    GROUPS = 3
-    USERS_IN_GROUP = 5
+def kill(node):
+    # Stopped for a moment, it dies with requests that it has not answered.
+    node.send_signal(signal.SIGSTOP)
+    stage.eventually(lambda: connections_with_unread_requests() >= len(SITES), "requests wait at the node")
+    node.kill()
 
-    def setUp(self):
-        self.dying, self.dead = threading.Event(), threading.Event()
-        # However the test ends, the visits end.
-        self.addCleanup(self.dead.set)
 
-    def keep_visiting(self, site, group, has_begun):
-        """Lets some users visit in turn, until each has been there twice since the node's death."""
-        users = {f"user{group}.{n}": 1 for n in range(self.USERS_IN_GROUP)}
-        try:
-            browsers = {user: logged_in(site, user) for user in users}
-        finally:
-            has_begun.set()
-        rounds_left = 2
-        while rounds_left:
-            rounds_left -= self.dead.is_set()
-            for user, browser in browsers.items():
-                began_before_death = not self.dead.is_set()
-                try:
-                    name, visits = browser.get("/visit").split()
-                except RequestFailed:
-                    if site.repeats or not (began_before_death and self.dying.is_set()):
-                        raise
-                    continue
-                self.assertEqual(name, user, "the user is still logged in")
-                self.assertGreater(int(visits), users[user], "no visit that was answered is forgotten")
-                users[user] = int(visits)
-
-    def kill_the_node_of_the_sites(self):
-        node = stage.node_of_the_sites()
-        self.dying.set()
-        # Stopped for a moment, it dies with requests that it has not answered.
-        node.send_signal(signal.SIGSTOP)
-        stage.eventually(
-            lambda: connections_with_unread_requests() >= len(SITES), "requests wait at the node"
-        )
-        node.kill()
-        node.wait()
-        self.dead.set()
-
+class NodeDies(NodeLoss):
     def test_nobody_is_logged_out(self):
-        dawdlers = {site: logged_in(site, "dawdler") for site in SITES}
-        has_begun = {(site, group): threading.Event() for site in SITES for group in range(self.GROUPS)}
-        with ExitStack() as held:
-            slow = {site: held.enter_context(dawdlers[site].slow_visit()) for site in SITES}
-            visits = {key: pool.submit(self.keep_visiting, *key, event) for key, event in has_begun.items()}
-            for event in has_begun.values():
-                event.wait()
-            self.kill_the_node_of_the_sites()
-
-        def check(site):
-            for group in range(self.GROUPS):
-                visits[site, group].result()
-            if site.repeats:
-                self.assertEqual(slow[site].result(), "dawdler 2")
-                self.assertEqual(dawdlers[site].get("/visit"), "dawdler 3", "the slow visit was saved")
-            else:
-                self.assertIsInstance(slow[site].exception(), RequestFailed | None)
-            self.assertEqual(dawdlers[site].get("/user"), "dawdler")
-
-        self.on_all(check)
+        self.check_that_nobody_is_logged_out("kill", kill)
 
 
 if __name__ == "__main__":

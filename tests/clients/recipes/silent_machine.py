@@ -5,7 +5,7 @@ import subprocess
 
 import stage
 from stage import SITES
-from visitors import AllSites, RequestFailed, logged_in
+from visitors import AllSites, RequestFailed, Stopwatch, logged_in
 
 # phpredis spends its whole timeout on the first address of a name.
 STAY_WITH_FIRST_ADDRESS = {"PHP with phpredis", "Laravel"}
@@ -22,15 +22,17 @@ def silence_first_node():
 class SilentMachine(AllSites):
     def test_nobody_is_logged_out(self):
         browsers = {site: logged_in(site, "ann") for site in SITES}
+        stopwatch = Stopwatch()
         silence_first_node()
 
         def before(site):
             if site.heading in STAY_WITH_FIRST_ADDRESS:
-                self.assertRaises(RequestFailed, browsers[site].get, "/user")
+                self.assertRaises(RequestFailed, stopwatch.get, browsers[site], "/user")
             else:
-                self.assertEqual(browsers[site].get("/user"), "ann")
+                self.assertEqual(stopwatch.get(browsers[site], "/user"), "ann")
 
         self.on_all(before)
+        stopwatch.report("silent machine")
         stage.write_hosts(without="127.0.0.1")
         self.on_all(lambda site: self.assertEqual(browsers[site].get("/visit"), "ann 2"))
 

@@ -21,6 +21,7 @@ import sys
 import tempfile
 import time
 import unittest
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -29,6 +30,8 @@ import redis
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 PATIENCE_S = 60
+# A lease that outlasts the pauses of a busy machine, and still ends within the recipes' timeouts.
+LEASE_MS = os.environ.get("LEASE_MS", "1000")
 CLIENT_PORTS = [6379, 6380, 11212]
 # What web servers log of requests that went well.
 ROUTINE = re.compile(r" 200 |(Accepted|Closing|started)$")
@@ -118,21 +121,17 @@ def start_network(work):
     os.environ["RESOLV_MULTI"] = "on"
 
 
-def start_nodes(work):
+def start_nodes(work, template):
     for number in (1, 2, 3):
         directory = work / f"cache{number}"
         directory.mkdir()
-        shutil.copy(ROOT / "conf/sessions.conf", directory)
+        (directory / "sessions.conf").write_text(template)
         (directory / "shoal.conf").write_text(
             blocks("The nodes")["conf"].replace("127.0.0.1", f"127.0.0.{number}")
         )
-        # A lease that outlasts the pauses of a busy machine, and still ends within the recipes' timeouts.
-        nodes.append(
-            start(
-                [os.environ["SHOAL"], "shoal.conf", "--workers", "1", "--cluster-lease-time", "1000"],
-                directory,
-            )
-        )
+        command = [os.environ["SHOAL"], "shoal.conf", "--workers", "1", "--cluster-lease-time", LEASE_MS]
+        nodes.append(start(command, directory))
+    await_nodes()
 
 
 def await_nodes():
@@ -163,7 +162,7 @@ def node_of_the_sites():
     return nodes[0]
 
 
-def start_sites(work):
+def start_sites(work, adapt=lambda recipe: recipe):
     (work / "node_modules").symlink_to(HERE.parent / "node/node_modules")
     (work / "package.json").write_text('{"type": "module"}')
     processes = []
@@ -172,7 +171,7 @@ def start_sites(work):
         directory.mkdir()
         shutil.copy(HERE / site.source, directory)
         for language, code in blocks(site.heading).items():
-            (directory / f"recipe.{language}").write_text(code)
+            (directory / f"recipe.{language}").write_text(adapt(code))
         command = [
             word.format(python=sys.executable, source=site.source, port=site.port)
             for word in site.command.split()
@@ -185,23 +184,28 @@ def start_sites(work):
 def show_logs(work):
     for log in sorted(work.glob("*/log")):
         lines = [line for line in log.read_text(errors="replace").splitlines() if not ROUTINE.search(line)]
-        print(f"== {log.parent.name}", *lines[-20:], sep="\n")
+        print(f"== {log.parent.name}", *lines[-20:], sep="\n", file=sys.stderr)
 
 
-def run_tests(classes):
-    """Sets the stage, runs these test cases of the main module in their order, and exits."""
+@contextmanager
+def own_network():
+    """Yields an empty directory on a network with the page's hosts. Shows the logs in it if the block fails."""
     enter_namespaces()
-    passed = False
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
         work = Path(directory)
         os.chdir(work)
+        start_network(work)
         try:
-            start_network(work)
-            start_nodes(work)
-            await_nodes()
-            start_sites(work)
-            passed = unittest.main(defaultTest=classes, exit=False).result.wasSuccessful()
-        finally:
-            if not passed:
-                show_logs(work)
-    sys.exit(not passed)
+            yield work
+        except BaseException:
+            show_logs(work)
+            raise
+
+
+def run_tests(classes):
+    """Sets the stage and runs these test cases of the main module in their order."""
+    with own_network() as work:
+        start_nodes(work, (ROOT / "conf/sessions.conf").read_text())
+        start_sites(work)
+        if not unittest.main(defaultTest=classes, exit=False).result.wasSuccessful():
+            sys.exit(1)

@@ -1,6 +1,7 @@
 """Browsers that visit the sites, and a test case that checks all sites at the same time."""
 
 import socket
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -59,6 +60,33 @@ def logged_in(site, user):
     browser.get("/visit")
     browser.get(f"/login?user={user}")
     return browser
+
+
+class Stopwatch:
+    """Times requests for the table in docs/sessions.md. No test depends on these times."""
+
+    def __init__(self):
+        self.waits_s = {site: [] for site in SITES}
+        self.failures = []
+
+    def get(self, browser, path):
+        began = time.monotonic()
+        try:
+            return browser.get(path)
+        except RequestFailed:
+            self.failures.append(browser.site)
+            raise
+        finally:
+            self.waits_s[browser.site].append(time.monotonic() - began)
+
+    def report(self, cause):
+        # tests/clients/run looks for these lines, so none may begin with unittest's dots.
+        print()
+        for site, waits_s in self.waits_s.items():
+            failed = f"{self.failures.count(site)} of {len(waits_s)} requests failed"
+            print(
+                f"measured: {cause}, {site.heading}: longest wait {max(waits_s, default=0):.1f} s, {failed}"
+            )
 
 
 class AllSites(unittest.TestCase):
