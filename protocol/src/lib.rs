@@ -3,3 +3,4 @@
 
 pub mod memcache;
 pub mod resp;
+pub mod state_server;
