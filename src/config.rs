@@ -28,7 +28,9 @@ mod encoding;
 pub(crate) mod features;
 mod file;
 pub mod id;
+pub(crate) mod key_patterns;
 mod memcached;
+pub(crate) mod networks;
 pub mod notify;
 mod rewrite;
 mod substitute;
@@ -46,12 +48,13 @@ use table::{COUNT, Id, Kind, Mutability, TABLE};
 use value::{OutputLimits, Reason, Value};
 
 /// The directives that name a port.
-const PORTS: [Id; 7] = [
+const PORTS: [Id; 8] = [
     id::PORT,
     id::TLS_PORT,
     id::MEMCACHED_PORT,
     id::MEMCACHED_TLS_PORT,
     id::SENTINEL_PORT,
+    id::STATE_SERVER_PORT,
     id::ADMIN_PORT,
     id::CLUSTER_PORT,
 ];

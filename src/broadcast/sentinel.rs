@@ -1,53 +1,55 @@
-//! Tells this node's clients when another node has stopped serving, as Redis Sentinel does: clients that are set up for
-//! it then connect elsewhere at once (`command/cluster/sentinel.rs`). Also tells the other nodes where they are to send such clients.
+//! Tells this node's clients when another node has stopped serving, so that they connect elsewhere at once: as Redis
+//! Sentinel does (`command/cluster/sentinel.rs`), and as StackExchange.Redis expects.
 
-use crate::cluster::metadata::Member;
-use crate::command::cluster::sentinel;
-use crate::config::id;
-use crate::process::until_due;
+use crate::cluster::metadata::{Member, Metadata};
+use crate::command::cluster::{ports, sentinel};
 use crate::state::State;
+use crate::state::pubsub::Kind;
 use crate::worker::Worker;
-use std::future::poll_fn;
 use std::rc::Rc;
-use std::time::Duration;
 
 const CHANNEL: &[u8] = b"+switch-master";
-/// How often `sentinel-port` is compared with what the other nodes know of it.
-const PORT_INTERVAL: Duration = Duration::from_millis(200);
+/// StackExchange.Redis asks for the slots again after a message on this channel. The message names no server to blame.
+const STACKEXCHANGE_CHANNEL: &[u8] = b"__Booksleeve_MasterChanged";
+const STACKEXCHANGE_MESSAGE: &[u8] = b"*";
 
 /// Announces this node in place of each one that goes, for ever.
 pub(crate) async fn run(worker: Rc<Worker>) {
     let cluster = &worker.state.cluster;
-    let mut before = cluster.map();
+    let (mut before, mut is_taking_over) = (cluster.map(), false);
     loop {
         cluster.newer(before.version).await;
         let map = cluster.map();
         if let Some(me) = map.members.get(&cluster.me()) {
-            let gone = before.members.values().filter(|node| before.is_up(node.id) && !map.is_up(node.id));
-            gone.for_each(|node| announce(&worker.state, node, me));
+            for gone in before.members.values().filter(|node| before.is_up(node.id) && !map.is_up(node.id)) {
+                announce(&worker.state, &before, gone, me);
+                is_taking_over = true;
+            }
+        }
+        if is_taking_over && has_taken_over(&map) {
+            worker.state.pubsub.publish(Kind::Channel, STACKEXCHANGE_CHANNEL, STACKEXCHANGE_MESSAGE);
+            is_taking_over = false;
         }
         before = map;
     }
 }
 
-/// Keeps this node's `sentinel-port` among the shared settings, for ever.
-pub(crate) async fn share_port(worker: Rc<Worker>) {
-    let (config, cluster) = (&worker.state.config, &worker.state.cluster);
-    loop {
-        tokio::time::sleep(until_due(PORT_INTERVAL)).await;
-        let port = u16::try_from(config.int(id::SENTINEL_PORT)).ok().filter(|port| *port != 0);
-        if cluster.has_lease() && sentinel::port_of(&cluster.map(), cluster.me()) != port {
-            let value = port.map(|port| port.to_string().into_bytes());
-            let asked = cluster.propose_settings(vec![(sentinel::port_setting(cluster.me()), value)]);
-            poll_fn(|task| asked.poll(task)).await;
-        }
-    }
+/// Whether each partition that has a copy on a running node has its primary on one.
+fn has_taken_over(map: &Metadata) -> bool {
+    map.numbered()
+        .all(|(_, one)| one.in_sync.iter().position(|node| map.is_up(*node)).is_none_or(|at| at == 0))
 }
 
-/// Only this node's clients hear it: those of other nodes are told to use theirs.
-fn announce(state: &State, gone: &Member, me: &Member) {
-    for name in sentinel::names(state) {
-        let text = format!("{name} {} {} {} {}", gone.host, gone.port, me.host, me.port);
-        state.pubsub.announce(CHANNEL, text.as_bytes());
+/// Only this node's clients hear it: those of other nodes are told to use theirs. Each is given the ports of its own kind.
+fn announce(state: &State, map: &Metadata, gone: &Member, me: &Member) {
+    let caches = state.caches.all();
+    let with_ports = caches.iter().filter(|cache| cache.db != 0 && cache.port != 0).map(|cache| cache.db);
+    for first_db in [0].into_iter().chain(with_ports) {
+        let [from, to] =
+            [gone, me].map(|node| ports::of_cache(state, map, node.id, first_db).unwrap_or(node.port));
+        for name in sentinel::names(state) {
+            let text = format!("{name} {} {from} {} {to}", gone.host, me.host);
+            state.pubsub.announce(first_db, CHANNEL, text.as_bytes());
+        }
     }
 }

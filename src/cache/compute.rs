@@ -21,7 +21,8 @@ impl Cache {
     ///
     /// Of all callers on all nodes, one computes and the others wait for its value. If it fails, panics or is
     /// cancelled, the next one computes; if its node dies, after at most three seconds. A value that somebody sets
-    /// meanwhile is not overwritten. `compute` must not itself ask for `key`, or lock it.
+    /// meanwhile is not overwritten. If `key` is removed meanwhile, the result is returned and not stored, as it may be out of
+    /// date. `compute` must not itself ask for `key`, or lock it.
     pub async fn get_or_compute<T, E>(
         &self,
         key: &str,
@@ -41,19 +42,25 @@ impl Cache {
         {
             return Ok(value);
         }
-        let lock = self.lock(key, HOLD, Duration::MAX).await?;
+        let mut lock = self.lock(key, HOLD, Duration::MAX).await?;
         if let Some(value) = lock.value()? {
             return Ok(value);
         }
         let _renewing = self.keep_renewing(&lock);
         let value = compute.await?;
-        let request = conditional_set(key, Version::MISSING, &value, options)?;
-        match self.store(key, request).await {
-            Ok(_) | Err(Error::Conflict) => {}
+        let request = lock.filling(&value, options)?;
+        let stored = match lock.end(request).await {
+            // The key's node is of the last release, which lacks that request.
+            Err(Error::Refused(why)) if why == "ERR syntax error" => {
+                let request = conditional_set(key, Version::MISSING, &value, options)?;
+                self.store(key, request).await.map(drop)
+            }
+            stored => stored,
+        };
+        match stored {
+            Ok(()) | Err(Error::Conflict | Error::LockLost) => {}
             Err(error) => return Err(error.into()),
         }
-        // The value is stored, whatever has become of the lock.
-        let _ = lock.unlock().await;
         Ok(value)
     }
 

@@ -65,7 +65,7 @@ impl Lock {
     }
 
     /// Ends the lock; [`Error::LockLost`] if it had already ended.
-    pub async fn unlock(self) -> Result<(), Error> {
+    pub async fn unlock(mut self) -> Result<(), Error> {
         let request = self.holder().request("ITEM.UNLOCK");
         self.end(request).await
     }
@@ -73,7 +73,7 @@ impl Lock {
     /// Stores `value` and ends the lock in one step. If the lock had already ended, this stores nothing and returns
     /// [`Error::LockLost`]. The key keeps its lifetime and its tags, unless `options` has others.
     pub async fn set_and_unlock<T: Serialize + ?Sized>(
-        self,
+        mut self,
         value: &T,
         options: &Options,
     ) -> Result<(), Error> {
@@ -81,11 +81,17 @@ impl Lock {
         self.end(request).await
     }
 
+    /// The request that ends the lock, and stores `value` if the key is still missing.
+    pub(super) fn filling<T: Serialize>(&self, value: &T, options: &Options) -> Result<Request, Error> {
+        Ok(self.holder().request("ITEM.UNLOCK").arg("VALUE").value(value)?.arg("NX").options(options))
+    }
+
     pub(super) fn holder(&self) -> &Holder {
         self.holder.as_ref().expect("ending a lock consumes its guard")
     }
 
-    async fn end(mut self, request: Request) -> Result<(), Error> {
+    /// Runs a `request` that ends the lock. After that, the guard can only be dropped.
+    pub(super) async fn end(&mut self, request: Request) -> Result<(), Error> {
         let ended = self.holder().run(request).await;
         if matches!(ended, Ok(()) | Err(Error::LockLost)) {
             self.holder = None;

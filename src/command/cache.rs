@@ -21,7 +21,7 @@ use crate::state::State;
 use crate::state::keyspace::partition::{Partition, Unsharded};
 use crate::state::stats::CacheStats;
 use crate::store::db::Db;
-use shoal_protocol::resp::Args;
+use shoal_protocol::resp::{Args, Output};
 use std::io::Write;
 use std::sync::Arc;
 
@@ -122,17 +122,24 @@ fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         };
         entered.into_iter().for_each(|mut partition| held.add(state, &mut partition, cache.db));
     }
-    let settings: Vec<_> = cache.settings().into_iter().chain(cache.upstream.shown()).collect();
+    // Nodes add up their figures by position, also with those of the last release. So later settings come after them.
+    let [early @ .., (_, patterns), state_server_port] = cache.settings();
+    let early: Vec<_> =
+        [("name", cache.name.clone())].into_iter().chain(early).chain(cache.upstream.shown()).collect();
+    // `keys` is the name of a figure.
+    let late = [("key-patterns", patterns), state_server_port];
     let figures = figures(state, cache.db, held);
-    cx.out.map(1 + settings.len() + figures.len() + 1);
-    for (name, value) in [("name", cache.name.clone())].into_iter().chain(settings) {
-        cx.out.bulk(name.as_bytes());
-        cx.out.bulk(value.as_bytes());
-    }
+    let write = |out: &mut Output, (name, value): &(&str, String)| {
+        out.bulk(name.as_bytes());
+        out.bulk(value.as_bytes());
+    };
+    cx.out.map(early.len() + figures.len() + 1 + late.len());
+    early.iter().for_each(|setting| write(cx.out, setting));
     for (name, value) in figures.into_iter().chain([("total-memory", state.usage.of(cache.db) as u64)]) {
         cx.out.bulk(name.as_bytes());
         cx.out.int(value as i64);
     }
+    late.iter().for_each(|setting| write(cx.out, setting));
     Ok(())
 }
 
@@ -191,7 +198,8 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let lines = [
         "SET <name> [<setting>=<value> ...]",
         "    Create a cache, or change some of its settings: db, maxmemory, policy, ttl, sliding, ack,",
-        "    sharded, replicated, tombstone, stale, port, memcached-port, upstream and upstream-*.",
+        "    sharded, replicated, tombstone, stale, keys, port, memcached-port, state-server-port,",
+        "    upstream and upstream-*.",
         "LIST",
         "    Return the names of all caches.",
         "INFO <name>",
@@ -266,5 +274,6 @@ pub(super) fn concerned(state: &State, after: &Caches, sharded: Option<&[u8]>) -
     let resharded: Vec<usize> = wanted.differences(state.keyspace.sharding().unsharded, databases).collect();
     let switched: Vec<usize> =
         (0..databases).filter(|db| switched & crate::state::caches::bit(*db) != 0).collect();
-    (before != *after || !resharded.is_empty()).then_some(Concerned { resharded, switched })
+    let needs_upgrade = after.iter().any(Cache::needs_upgrade);
+    (before != *after || !resharded.is_empty()).then_some(Concerned { resharded, switched, needs_upgrade })
 }

@@ -13,12 +13,13 @@ pub(crate) mod import;
 mod load;
 mod meet;
 mod memory;
+pub(crate) mod ports;
 mod region;
 pub mod replication;
 pub(crate) mod safety;
 pub mod sentinel;
 pub(super) mod slots;
-mod stackexchange;
+pub(crate) mod stackexchange;
 mod status;
 pub mod view;
 

@@ -133,8 +133,8 @@ fn reset(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     tracking::stop(cx.state, cx.client);
     cx.state.monitors.remove(&cx.client.shared);
     cx.client.hear_less();
-    cx.client.select(cx.client.first_db());
-    cx.keys.db = cx.client.first_db();
+    cx.client.select(cx.client.shared.first_db());
+    cx.keys.db = cx.client.shared.first_db();
     set_proto(cx, Proto::Resp2);
     let client = &mut *cx.client;
     client.log_out(cx.state.acl.default_user());

@@ -52,12 +52,12 @@ pub const COMMANDS: &[Command] = &[
         .tips(ORDERLESS)
         .complexity("O(N)")
         .doc("2.0.0", "key", "Returns all fields and values in a hash."),
-    command("hincrby", 4, Group::Hash, hincrby).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    command("hincrby", 4, Group::Hash, hincrby).inspect(&Inspect::COUNTING).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "2.0.0",
         "key field increment",
         "Increments the integer value of a field in a hash by a number. Uses 0 as initial value if the field doesn't exist.",
     ),
-    command("hincrbyfloat", 4, Group::Hash, hincrbyfloat).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    command("hincrbyfloat", 4, Group::Hash, hincrbyfloat).inspect(&Inspect::COUNTING).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "2.6.0",
         "key field increment",
         "Increments the floating point value of a field by a number. Uses 0 as initial value if the field doesn't exist.",

@@ -166,6 +166,7 @@ fn rename_key(cx: &mut Cx, from: &[u8], to: &[u8], only_new: bool) -> Result<boo
     }
     cx.keys.modified(notify::GENERIC, "rename_from", from);
     cx.keys.modified(notify::GENERIC, "rename_to", to);
+    cx.keys.note_delete(from, true);
     Ok(true)
 }
 

@@ -20,6 +20,7 @@ pub mod script;
 pub mod server;
 pub mod set;
 pub mod sorted_set;
+pub(crate) mod state_server;
 pub mod stream;
 pub mod string;
 pub(crate) mod tag;
@@ -74,6 +75,7 @@ pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
     sorted_set::combine::COMMANDS,
     sorted_set::pop::COMMANDS,
     sorted_set::range::COMMANDS,
+    state_server::COMMANDS,
     stream::COMMANDS,
     stream::claim::COMMANDS,
     stream::group::COMMANDS,

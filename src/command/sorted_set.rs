@@ -52,7 +52,7 @@ pub const COMMANDS: &[Command] = &[
         "key",
         "Returns the number of members in a sorted set.",
     ),
-    row("zincrby", 4, zincrby).edits(Edit::Members).flags(WRITE).keys(spec::ACCESS_UPDATE).complexity("O(log(N))").doc(
+    row("zincrby", 4, zincrby).inspect(&Inspect::COUNTING).edits(Edit::Members).flags(WRITE).keys(spec::ACCESS_UPDATE).complexity("O(log(N))").doc(
         "1.2.0",
         "key increment member",
         "Increments the score of a member in a sorted set.",
@@ -442,12 +442,15 @@ fn zscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// What the engine can ask about ZADD and GEOADD, whose options end at the first number.
 pub(super) const ADDS: Inspect = Inspect {
-    is_conditional: |args| {
-        let is_option = |word: &&[u8]| word.iter().all(u8::is_ascii_alphabetic) && !parse::is(word, "inf");
-        args.iter().skip(2).take_while(is_option).any(|word| parse::is(word, "nx"))
-    },
+    is_conditional: |args| has_leading_option(args, "nx"),
+    counts: |args| has_leading_option(args, "incr"),
     ..Inspect::NONE
 };
+
+fn has_leading_option(args: Args, option: &str) -> bool {
+    let is_option = |word: &&[u8]| word.iter().all(u8::is_ascii_alphabetic) && !parse::is(word, "inf");
+    args.iter().skip(2).take_while(is_option).any(|word| parse::is(word, option))
+}
 
 // Released paths.
 #[doc(hidden)]

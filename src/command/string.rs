@@ -58,11 +58,11 @@ pub const COMMANDS: &[Command] = &[
         "key",
         "Returns the string value of a key.",
     ),
-    command("getdel", 2, Group::String, getdel)
+    command("getdel", 2, Group::String, getdel).fact(Fact::LooksFirst)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::ACCESS_DELETE)
         .doc("6.2.0", "key", "Returns the string value of a key after deleting the key."),
-    command("getex", -2, Group::String, getex)
+    command("getex", -2, Group::String, getex).fact(Fact::LooksFirst)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::ACCESS_UPDATE)
         .doc(
@@ -75,7 +75,7 @@ pub const COMMANDS: &[Command] = &[
         "key start end",
         "Returns a substring of the string stored at a key.",
     ),
-    command("getset", 3, Group::String, getset)
+    command("getset", 3, Group::String, getset).inspect(&Inspect::CONDITIONAL)
         .flags(KEEP)
         .keys(spec::ACCESS_UPDATE)
         .deprecated("6.2.0", "`SET` with `GET`")

@@ -3,7 +3,7 @@
 //! Each partition has its own index (`store/db/index.rs`), so a search visits all partitions, as KEYS does. It skips
 //! the keys that the user has no right to.
 
-use super::keyspace::database::scan_partitions;
+use super::keyspace::database::{Walk, scan_partitions};
 use crate::engine::admit::permission::KeyFilter;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
@@ -130,9 +130,12 @@ fn tag_scan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let count = scan::Options::parse(args, at + 1, |_, _| Ok(false))?.count;
     let range = cx.state.keyspace.sharding().partitions(cx.keys.db);
-    scan_partitions(cx, cursor, range, count, false, |db, cursor, left, found| {
-        selection.scan(db, cursor, left, found)
-    });
+    scan_partitions(
+        cx,
+        cursor,
+        Walk { range, count, is_alone: false, lists_stale: None },
+        |db, cursor, left, found| selection.scan(db, cursor, left, found),
+    );
     Ok(())
 }
 

@@ -5,6 +5,7 @@
 //!
 //! Invariant: no two caches of a [`Caches`] have the same name, database or port.
 
+use super::key_patterns::KeyPatterns;
 use super::table::{Id, Kind};
 use super::upstream::{Overrides, has_password};
 use super::value::print_memory;
@@ -50,8 +51,11 @@ pub(crate) struct Cache {
     pub tombstone_ms: i64,
     /// For how long an expired string is served to all readers but one.
     pub stale_ms: i64,
+    /// The keys to which `ttl_ms`, `sliding`, `tombstone_ms` and `stale_ms` apply.
+    pub keys: KeyPatterns,
     pub port: u16,
     pub memcached_port: u16,
+    pub state_server_port: u16,
     /// The servers that it stands in front of.
     pub upstream: Overrides,
 }
@@ -62,7 +66,7 @@ impl Cache {
     }
 
     /// All settings but those of `upstream`, with their values as they are written.
-    pub(crate) fn settings(&self) -> [(&'static str, String); 12] {
+    pub(crate) fn settings(&self) -> [(&'static str, String); 14] {
         let switch = |on: bool| if on { "yes" } else { "no" };
         let ack = |at_once: bool| if at_once { "primary" } else { "copy" };
         [
@@ -78,7 +82,14 @@ impl Cache {
             ("stale", print_duration(self.stale_ms)),
             ("port", self.port.to_string()),
             ("memcached-port", self.memcached_port.to_string()),
+            ("keys", self.keys.to_string()),
+            ("state-server-port", self.state_server_port.to_string()),
         ]
+    }
+
+    /// Whether it has settings that the last release does not know.
+    pub(crate) fn needs_upgrade(&self) -> bool {
+        !self.keys.is_all() || self.state_server_port != 0
     }
 
     /// Applies a word of the form `setting=value`, which is one of these `words`.
@@ -87,6 +98,9 @@ impl Cache {
         let setting = setting.to_ascii_lowercase();
         if setting.starts_with("upstream") {
             return self.upstream.set(&setting, value);
+        }
+        if setting == "keys" {
+            return KeyPatterns::parse(value).map(|keys| self.keys = keys);
         }
         let value = value.to_ascii_lowercase();
         let must_be = |what: &str| format!("{setting} must be {what}, not {}", shown(&value));
@@ -128,6 +142,7 @@ impl Cache {
             ("stale", _) => self.stale_ms = duration()?,
             ("port", _) => self.port = port()?,
             ("memcached-port", _) => self.memcached_port = port()?,
+            ("state-server-port", _) => self.state_server_port = port()?,
             _ => {
                 let known = self.settings().map(|(name, _)| name).join(", ");
                 return Err(format!("unknown setting {}; the settings are {known}", shown(&setting)));
@@ -150,6 +165,9 @@ impl Cache {
         if self.port != 0 && self.port == self.memcached_port {
             return Err(format!("port and memcached-port are both {}", self.port));
         }
+        if self.ports().filter(|port| *port == self.state_server_port).count() > 1 {
+            return Err(format!("state-server-port {} is another of its ports", self.state_server_port));
+        }
         for other in others {
             if other.db == self.db {
                 return Err(format!("database {} belongs to cache '{}'", self.db, other.name));
@@ -162,7 +180,7 @@ impl Cache {
     }
 
     fn ports(&self) -> impl Iterator<Item = u16> {
-        [self.port, self.memcached_port].into_iter().filter(|port| *port != 0)
+        [self.port, self.memcached_port, self.state_server_port].into_iter().filter(|port| *port != 0)
     }
 }
 

@@ -35,6 +35,8 @@ impl Features {
     pub(crate) const SUBSCRIBED: Features = Features(1 << 17);
     /// The caller is queueing a transaction.
     pub(crate) const MULTI: Features = Features(1 << 18);
+    /// The caller has come by the port of a cache.
+    pub(crate) const CACHE_PORT: Features = Features(1 << 19);
 
     /// These, and `other` if `is_on`.
     #[inline(always)]
@@ -53,6 +55,15 @@ impl Features {
     pub(crate) const fn are_at_most(self, ignored: Features) -> bool {
         self.0 & !ignored.0 == 0
     }
+
+    /// These, but for `other`.
+    #[inline(always)]
+    pub(crate) const fn without(self, other: Features) -> Features {
+        Features(self.0 & !other.0)
+    }
+
+    /// The features under which a request may mean something else than it says.
+    pub(crate) const ALIASES: Features = Features::RENAMES.with(Features::CACHE_PORT, true);
 
     /// The features that limit memory.
     pub(crate) const MEMORY: Features = Features::MAXMEMORY.with(Features::QUOTAS, true);

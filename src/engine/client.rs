@@ -178,7 +178,7 @@ impl Client {
         let caller = match shared.has_flag(client_flag::EMBEDDED) {
             true => Caller::Embedded,
             false if is_importer(shared.id) => Caller::Importer,
-            false => Caller::Socket { first_db: 0 },
+            false => Caller::Socket,
         };
         Client {
             caller,
@@ -250,11 +250,6 @@ impl Client {
     /// Whether the requests that a peer has sent behind this one must not run before it has the answer.
     pub(crate) fn bars_followers(&self) -> bool {
         self.peer().is_some_and(|peer| peer.refused || peer.is_unrecorded)
-    }
-
-    /// The database in which it began.
-    pub(crate) fn first_db(&self) -> usize {
-        if let Caller::Socket { first_db } = self.caller { first_db } else { 0 }
     }
 
     /// Whether its changes are those of an importer, on this node or another.

@@ -58,6 +58,7 @@ impl<'s> RequestContext<'s, '_> {
             && client.multi.is_none()
             && client.subscriptions.is_empty()
             && !client.is_importer()
+            && client.shared.first_db() == 0
         {
             return node;
         }
@@ -90,6 +91,7 @@ fn with_those_of(client: &Client, node: Features) -> Features {
         .with(Features::MULTI, client.multi.is_some())
         .with(Features::SUBSCRIBED, !client.subscriptions.is_empty())
         .with(Features::IMPORT, client.is_importer())
+        .with(Features::CACHE_PORT, client.shared.first_db() != 0)
 }
 
 /// What has been computed for a request before it runs, if anything.

@@ -2,7 +2,7 @@
 //!
 //! | stage | question | what acts there |
 //! |---|---|---|
-//! | [`table`] | Which command is it, and what does it need? | `rename-command` |
+//! | [`table`] | Which command is it, and what does it need? | `rename-command`, database 0 on a cache's port |
 //! | [`admit`] | May it run now? | **ACLs**, `maxmemory` and the **quotas** of caches, subscribers' limits, a slow script, REPLICAOF, `min-replicas-to-write`, snapshots and failing disks, CLIENT PAUSE |
 //! | [`run`] | Which partitions does it lock? Later: does it block? | MULTI, scripts, blocking commands |
 //! | [`place`] | Where does it run? | forwarding, redirections, distributed transactions; before the locks, proxy mode |
@@ -48,27 +48,28 @@ use table::command::flag;
 #[inline(always)]
 pub fn call(context: &mut RequestContext, args: Args, prefetched: &Prefetched) -> Flow {
     let features = context.features();
-    if features.any(Features::RENAMES) {
-        return call_renamed(context, features, args, prefetched);
+    if features.any(Features::ALIASES) {
+        return call_by_alias(context, features.without(Features::ALIASES), args, prefetched);
     }
     call_by_own_name(context, features, args, prefetched)
 }
 
-#[cold]
-fn call_renamed(
+#[inline(never)]
+fn call_by_alias(
     context: &mut RequestContext,
     features: Features,
     args: Args,
     prefetched: &Prefetched,
 ) -> Flow {
-    match table::rename::resolve_for(&context.state.config, &context.client.caller, args) {
-        Ok(None) => call_by_own_name(context, features, args, prefetched),
-        Ok(Some(own)) => {
-            context.client.request.len = None;
-            call_by_own_name(context, features, own.as_args(), &Prefetched::default())
-        }
-        Err(error) => admit::reject(context, args, &error),
-    }
+    let first_db = context.client.shared.first_db();
+    let own = match table::rename::resolve_for(&context.state.config, &context.client.caller, args) {
+        Ok(None) => table::first_db::resolve(first_db, prefetched.row, args),
+        Ok(Some(own)) => table::first_db::resolve(first_db, None, own.as_args()).or(Some(own)),
+        Err(error) => return admit::reject(context, args, &error),
+    };
+    let Some(own) = own else { return call_by_own_name(context, features, args, prefetched) };
+    context.client.request.len = None;
+    call_by_own_name(context, features, own.as_args(), &Prefetched::default())
 }
 
 #[inline(never)]

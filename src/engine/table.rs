@@ -2,6 +2,7 @@
 
 pub mod command;
 pub(crate) mod facts;
+pub(crate) mod first_db;
 pub(crate) mod footprint;
 pub(crate) mod inspect;
 pub mod needs;

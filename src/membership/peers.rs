@@ -7,6 +7,7 @@ use crate::cluster::link::{Frame, LinkError, Peer, Sender};
 use crate::cluster::metadata::{Change, Member, NodeId};
 use crate::cluster::recovery::{self, EXPELLED};
 use crate::server::jobs::Job;
+use crate::state::caches;
 use crate::transport::{self, Begin, HANDSHAKE_TIMEOUT, Purpose, log_refused_link};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -77,6 +78,11 @@ impl Membership {
             _ if sender.peer().is_of_last_release() && self.state.keyspace.regions_version() != 0 => {
                 Err("this cluster has had regions, and takes no node of an earlier version".into())
             }
+            // It would take the caches for plain databases.
+            _ if sender.peer().is_of_last_release() && caches::need_upgrade(&self.map()) => Err(
+                "a cache has keys or state-server-port, so this cluster takes no node of an earlier version"
+                    .into(),
+            ),
             kind if consensus::is_own_kind(kind) => match self.consensus() {
                 Some(consensus) => consensus.handle(kind, &payload).await.map_err(Into::into),
                 None => Err("not a member".into()),

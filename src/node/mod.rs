@@ -390,7 +390,7 @@ fn seed_hash(config: &Config) {
 
 /// Checks that clients can connect at all. An embedded node needs no port: see [`Node::connect`].
 pub fn must_be_reached(config: &Config) -> Result<(), Error> {
-    let ports = [id::PORT, id::TLS_PORT, id::MEMCACHED_PORT, id::MEMCACHED_TLS_PORT];
+    let ports = [id::PORT, id::TLS_PORT, id::MEMCACHED_PORT, id::MEMCACHED_TLS_PORT, id::STATE_SERVER_PORT];
     let has_port = ports.into_iter().any(|port| config.int(port) != 0);
     let has_socket =
         [id::UNIXSOCKET, id::MEMCACHED_UNIXSOCKET].into_iter().any(|path| config.path(path).is_some());
@@ -478,7 +478,7 @@ fn run_worker(
             tokio::task::spawn_local(eviction::run(worker.clone()));
             tokio::task::spawn_local(persistence::jobs::run(worker.clone()));
             tokio::task::spawn_local(sentinel::run(worker.clone()));
-            tokio::task::spawn_local(sentinel::share_port(worker.clone()));
+            tokio::task::spawn_local(crate::broadcast::ports::run(worker.clone()));
         }
         let freed = Arc::clone(&state);
         tokio::task::spawn_local(async move { freed.lazyfree.take_back().await });

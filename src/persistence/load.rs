@@ -321,6 +321,7 @@ impl Loader<'_> {
             (POLICIES[caches.policy(config, key.db)], key.entry.memory_bytes() + TABLE_BYTES);
         let is_evictable = policy.starts_with("allkeys")
             || policy.starts_with("volatile") && key.entry.expires_at().is_some();
+        let is_evictable = is_evictable && !key.entry.attachment().is_of_session();
         let exceeds = |sum: &AtomicUsize, limit: usize| {
             (sum.fetch_add(bytes, Ordering::Relaxed) + bytes) / TOLERATED_TENTHS > limit / 10
         };

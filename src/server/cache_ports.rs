@@ -45,8 +45,12 @@ impl CachePorts {
     pub(crate) fn open(&self, config: &Config, must: bool) -> Result<Opened, Unavailable> {
         let (known, mut opened) = (self.ports.lock(), BTreeMap::new());
         for cache in config.named_caches().iter() {
-            for (protocol, port) in [(Protocol::Resp, cache.port), (Protocol::Memcache, cache.memcached_port)]
-            {
+            let speaking = |protocol| Service::of_cache(protocol, is_encrypted(config, protocol), cache.db);
+            for (port, service) in [
+                (cache.port, speaking(Protocol::Resp)),
+                (cache.memcached_port, speaking(Protocol::Memcache)),
+                (cache.state_server_port, Service::state_server(cache.db)),
+            ] {
                 let Some(port) = config.cache_port(port) else { continue };
                 let sockets = match (!known.contains_key(&port)).then(|| bind(config, port)).transpose() {
                     Ok(sockets) => sockets,
@@ -60,7 +64,6 @@ impl CachePorts {
                         None
                     }
                 };
-                let service = Service::of_cache(protocol, is_encrypted(config, protocol), cache.db);
                 opened.insert(port, Port { service, sockets });
             }
         }

@@ -5,11 +5,11 @@
 
 use super::jobs::{Jobs, Seat};
 use super::listeners::Listeners;
+use super::state_server;
 use crate::config::id;
 use crate::connection::pipe::Pipe;
 use crate::connection::socket::{Encrypted, Stream};
 use crate::connection::{Batches, Connection};
-use crate::engine::client::Caller;
 use crate::engine::client::Client;
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
@@ -50,21 +50,34 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Service {
     pub protocol: Protocol,
     is_encrypted: bool,
-    /// Whether it has only the commands of a Redis Sentinel.
-    is_sentinel: bool,
+    role: Role,
     /// The database in which its connections begin.
     db: usize,
 }
 
+/// What the node is to the clients of a port.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Cache,
+    /// It has only the commands of a Redis Sentinel.
+    Sentinel,
+    /// ASP.NET's State Server, whose requests are translated to RESP.
+    StateServer,
+}
+
 impl Service {
-    pub const SENTINEL: Service = Service { is_sentinel: true, ..Service::plain(Protocol::Resp) };
+    pub const SENTINEL: Service = Service { role: Role::Sentinel, ..Service::plain(Protocol::Resp) };
 
     pub const fn plain(protocol: Protocol) -> Service {
-        Service { protocol, is_encrypted: false, is_sentinel: false, db: 0 }
+        Service { protocol, is_encrypted: false, role: Role::Cache, db: 0 }
     }
 
     pub const fn encrypted(protocol: Protocol) -> Service {
         Service { is_encrypted: true, ..Service::plain(protocol) }
+    }
+
+    pub const fn state_server(db: usize) -> Service {
+        Service { role: Role::StateServer, db, ..Service::plain(Protocol::Resp) }
     }
 
     pub const fn of_cache(protocol: Protocol, is_encrypted: bool, db: usize) -> Service {
@@ -149,12 +162,18 @@ pub(crate) fn receive(batches: &Rc<Batches>, listeners: &Arc<Listeners>, arrival
             let Ok(stream) = TcpStream::from_std(stream) else { return };
             let local = stream.local_addr().map_or_else(|_| String::new(), |addr| addr.to_string());
             set_up(&batches.worker, &stream);
-            if service.is_encrypted {
+            if service.role == Role::StateServer {
+                if let Some((pipe, client)) =
+                    state_server::admit(&batches.worker, stream, peer, local, service.db)
+                {
+                    serve(batches, protocol, seat, Stream::Pipe(pipe), client);
+                }
+            } else if service.is_encrypted {
                 let listeners = Arc::clone(listeners);
                 let arrival = agree(Rc::clone(batches), service, seat, listeners, stream, peer, local);
                 drop(tokio::task::spawn_local(arrival));
             } else if let Some(client) = admit_tcp(batches, service, seat, Stream::Tcp(stream), peer, local) {
-                client.set_flag(client_flag::SENTINEL, service.is_sentinel);
+                client.set_flag(client_flag::SENTINEL, service.role == Role::Sentinel);
             }
         }
     }
@@ -279,7 +298,7 @@ fn admit(
         _ => state.acl.default_user(),
     };
     let mut client = Client::new(Arc::clone(&shared), Arc::clone(user));
-    client.caller = Caller::Socket { first_db: service.db };
+    shared.first_db.store(service.db, Ordering::Relaxed);
     client.select(service.db);
     serve(batches, protocol, seat, stream, client);
     Some(shared)

@@ -5,6 +5,7 @@ pub(crate) mod jobs;
 pub(crate) mod listen;
 pub(crate) mod listeners;
 pub(crate) mod peer;
+mod state_server;
 pub(crate) mod tls;
 pub(crate) mod unix;
 

@@ -3,15 +3,17 @@
 //! The directive `cache` is the source of all this (`config/cache.rs`).
 
 use super::State;
-use crate::cluster::metadata::Setting;
+use crate::cluster::metadata::{Metadata, Setting};
 use crate::config::allowance;
 use crate::config::cache::{Cache, MAX_CACHES, POLICIES};
 use crate::config::features::Features;
+use crate::config::key_patterns::KeyPatterns;
 use crate::config::{Config, id};
+use crossbeam::sync::ShardedLock;
 use parking_lot::{Mutex, RwLock};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
+use std::sync::{Arc, PoisonError};
 
 /// Renewals that would add less than one part in this many of `ttl` are left out, so that most reads write nothing.
 const RENEWAL_STEPS: i64 = 100;
@@ -28,8 +30,15 @@ pub(crate) fn members(set: u64) -> impl Iterator<Item = usize> {
     rests.take_while(|rest| *rest != 0).map(|rest| rest.trailing_zeros() as usize)
 }
 
+/// Whether the caches that a cluster has agreed on have settings that the last release does not know.
+pub(crate) fn need_upgrade(map: &Metadata) -> bool {
+    let agreed = map.settings.get(&Setting::Directive(id::CACHE.name().into())).and_then(Option::as_deref);
+    let caches = crate::config::cache::Caches::parse(&String::from_utf8_lossy(agreed.unwrap_or_default()));
+    caches.is_ok_and(|caches| caches.iter().any(Cache::needs_upgrade))
+}
+
 /// What a cache does to its keys; see [`Cache`].
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Rules {
     pub ttl_ms: i64,
     pub sliding: bool,
@@ -55,6 +64,7 @@ struct Settings {
     sliding: AtomicBool,
     tombstone_ms: AtomicI64,
     stale_ms: AtomicI64,
+    has_patterns: AtomicBool,
 }
 
 /// The caches.
@@ -65,8 +75,11 @@ pub(crate) struct Caches {
     named: AtomicU64,
     limited: AtomicU64,
     unreplicated: AtomicU64,
+    have_ports: AtomicBool,
     /// By database; the last stands for all further ones.
     settings: Box<[Settings; MAX_CACHES + 1]>,
+    /// The keys that have rules, by database. Each thread reads them through a lock of its own.
+    patterns: ShardedLock<Vec<KeyPatterns>>,
     /// Held by a command from reading the caches until it has changed them.
     pub changing: Mutex<()>,
 }
@@ -79,7 +92,9 @@ impl Default for Caches {
             named: AtomicU64::new(0),
             limited: AtomicU64::new(0),
             unreplicated: AtomicU64::new(0),
+            have_ports: AtomicBool::new(false),
             settings: Box::new(std::array::from_fn(|_| Settings::default())),
+            patterns: ShardedLock::new(vec![KeyPatterns::default(); MAX_CACHES + 1]),
             changing: Mutex::default(),
         }
     }
@@ -91,8 +106,11 @@ impl Caches {
         let (configured, allowances) = (config.named_caches(), config.allowances());
         let (mut all, none) = (self.all.write(), Cache::default());
         *all = configured.iter().cloned().map(Arc::new).collect();
+        let mut patterns = self.patterns.write().unwrap_or_else(PoisonError::into_inner);
         for (db, settings) in self.settings.iter().enumerate() {
             let cache = configured.iter().find(|cache| cache.db == db).unwrap_or(&none);
+            patterns[db].clone_from(&cache.keys);
+            settings.has_patterns.store(!cache.keys.is_all(), Relaxed);
             let policy = POLICIES.iter().position(|policy| Some(*policy) == cache.policy);
             settings.policy.store(policy.map_or(0, |place| place + 1), Relaxed);
             let allowed = allowances.iter().filter(|allowance| allowance.is_for(cache));
@@ -106,6 +124,7 @@ impl Caches {
         self.limited.store(configured.overriding(0, |cache| Some(cache.max_bytes > 0)), Relaxed);
         config.switches.set(Features::QUOTAS, self.limited() != 0);
         self.unreplicated.store(configured.unreplicated(), Relaxed);
+        self.have_ports.store(configured.iter().any(|cache| cache.port != 0), Relaxed);
         self.version.fetch_add(1, Relaxed);
     }
 
@@ -117,6 +136,12 @@ impl Caches {
     /// The cache with this `name`.
     pub(crate) fn find(&self, name: &[u8]) -> Option<Arc<Cache>> {
         self.all.read().iter().find(|cache| cache.name.as_bytes() == name).cloned()
+    }
+
+    /// Whether any cache has a port for RESP.
+    #[inline]
+    pub(crate) fn have_ports(&self) -> bool {
+        self.have_ports.load(Relaxed)
     }
 
     /// A number that grows whenever a cache changes.
@@ -155,7 +180,15 @@ impl Caches {
         self.of(db).policy.load(Relaxed).checked_sub(1).unwrap_or_else(|| config.size(id::MAXMEMORY_POLICY))
     }
 
-    /// The rules of database `db`.
+    /// The rules for `key` in database `db`.
+    #[inline]
+    pub(crate) fn rules_for(&self, db: usize, key: &[u8]) -> Rules {
+        let is_exempt = self.of(db).has_patterns.load(Relaxed)
+            && !self.patterns.read().unwrap_or_else(PoisonError::into_inner)[db].contains(key);
+        if is_exempt { Rules::default() } else { self.rules(db) }
+    }
+
+    /// The rules of database `db`, for those of its keys that have any.
     #[inline]
     pub(crate) fn rules(&self, db: usize) -> Rules {
         let settings = self.of(db);

@@ -111,7 +111,9 @@ pub mod client_flag {
     pub(crate) const REPORTS: u32 = 1 << 20;
     /// Connected to `sentinel-port`.
     pub(crate) const SENTINEL: u32 = 1 << 21;
-    /// Used by the typed API of the program that embeds the node. What is configured for clients from outside does not
+    /// Has shown there that it is StackExchange.Redis.
+    pub(crate) const STACKEXCHANGE: u32 = 1 << 22;
+    /// Used by the typed API of the program that embeds the node, or for the State Server. What is configured for clients from outside does not
     /// apply to it: passwords, renamed commands, redirections, the idle timeout.
     pub(crate) const EMBEDDED: u32 = 1 << 28;
 }
@@ -163,6 +165,8 @@ pub struct ClientShared {
     pub labels: Mutex<Labels>,
     /// The selected database.
     pub db: AtomicUsize,
+    /// See [`ClientShared::first_db`].
+    pub(crate) first_db: AtomicUsize,
     /// The number of its last command.
     pub command: AtomicUsize,
     /// Whether pushes are encoded as RESP3.
@@ -187,6 +191,12 @@ pub struct ClientShared {
 }
 
 impl ClientShared {
+    /// The database in which it began, and which it calls 0: that of a cache if it came by the cache's port.
+    #[inline(always)]
+    pub(crate) fn first_db(&self) -> usize {
+        self.first_db.load(Ordering::Relaxed)
+    }
+
     /// The socket's file descriptor.
     pub fn fd(&self) -> usize {
         self.figures.fd.load(Ordering::Relaxed)
@@ -381,6 +391,7 @@ impl Clients {
             active_ms: AtomicI64::new(now_ms),
             labels: Mutex::default(),
             db: AtomicUsize::new(0),
+            first_db: AtomicUsize::new(0),
             command: AtomicUsize::new(usize::MAX),
             resp3: AtomicBool::new(false),
             flags: AtomicU32::new(0),

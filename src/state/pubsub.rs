@@ -12,6 +12,7 @@ use super::clients::{ClientShared, Mail, client_flag};
 use super::keyspace::partition::PartitionSet;
 use crate::store::hasher::hash;
 use crate::text::glob::glob_match;
+use crate::text::number::parse_i64;
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 use shoal_protocol::resp::{Output, Proto};
@@ -42,6 +43,8 @@ pub struct PubSub {
     count: AtomicUsize,
     /// The number of subscriptions that may receive keyspace events.
     for_events: AtomicUsize,
+    /// The number of subscriptions of clients that have come by the port of a cache.
+    of_cache_ports: AtomicUsize,
     by_partition: channels::Channels,
     /// Locked while a message is sent, by channel: all receivers get the messages of a channel in the same order.
     sending: [Mutex<()>; 32],
@@ -61,6 +64,14 @@ fn hears_events(kind: Kind, name: &[u8]) -> bool {
     literal.starts_with(EVENTS) || kind == Kind::Pattern && EVENTS.starts_with(literal)
 }
 
+/// If `channel` is that of a keyspace event: its database, and the same channel of database 0.
+fn in_database_zero(channel: &[u8]) -> Option<(usize, Vec<u8>)> {
+    let start = [b"__keyspace@", b"__keyevent@"].into_iter().find(|start| channel.starts_with(*start))?;
+    let rest = &channel[start.len()..];
+    let (number, end) = rest.split_at(memchr::memchr(b'_', rest)?);
+    Some((parse_i64(number)?.try_into().ok()?, [&start[..], b"0", end].concat()))
+}
+
 /// A message in the protocol versions of its receivers, each encoded when first needed.
 struct Message<'a> {
     words: &'a [&'a [u8]],
@@ -69,10 +80,10 @@ struct Message<'a> {
 }
 
 impl Message<'_> {
-    /// Sends it to those of the receivers that have none of the `excluded` flags.
-    fn send(&mut self, to: &Receivers, excluded: u32) -> usize {
+    /// Sends it to those of the receivers for which it `is_meant`.
+    fn send(&mut self, to: &Receivers, is_meant: impl Fn(&ClientShared) -> bool) -> usize {
         let mut receivers = 0;
-        for client in to.iter().filter(|client| !client.is_closed() && !client.has_flag(excluded)) {
+        for client in to.iter().filter(|client| !client.is_closed() && is_meant(client)) {
             receivers += 1;
             let resp3 = client.resp3.load(Ordering::Relaxed);
             let (slot, proto) =
@@ -97,6 +108,7 @@ fn message<'a>(words: &'a [&'a [u8]]) -> Message<'a> {
 impl PubSub {
     /// Subscribes `client`, which must not have this subscription yet.
     pub fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
+        self.of_cache_ports.fetch_add(usize::from(client.first_db() != 0), Ordering::Relaxed);
         let client = Arc::clone(client);
         match kind {
             Kind::Channel => self.channels.write().entry(name.into()).or_default().push(client),
@@ -129,6 +141,7 @@ impl PubSub {
                 }
             }
         }
+        self.of_cache_ports.fetch_sub(usize::from(client.first_db() != 0), Ordering::Relaxed);
         self.count.fetch_sub(1, Ordering::Relaxed);
         self.by_partition.remove(kind, name);
         self.for_events.fetch_sub(usize::from(hears_events(kind, name)), Ordering::Relaxed);
@@ -151,33 +164,66 @@ impl PubSub {
 
     /// Sends `text` to the subscribers of the channel or shard channel `channel`, and returns their number.
     pub fn publish(&self, kind: Kind, channel: &[u8], text: &[u8]) -> usize {
-        self.send(kind, channel, text, client_flag::SENTINEL)
-    }
-
-    /// Publishes an event of a sentinel. The subscribers on `sentinel-port` get nothing else.
-    pub(crate) fn announce(&self, channel: &[u8], text: &[u8]) {
-        self.send(Kind::Channel, channel, text, 0);
-    }
-
-    #[inline]
-    fn send(&self, kind: Kind, channel: &[u8], text: &[u8], excluded: u32) -> usize {
         if self.count.load(Ordering::Relaxed) == 0 {
             return 0;
         }
+        if kind == Kind::Channel
+            && self.of_cache_ports.load(Ordering::Relaxed) > 0
+            && let Some((db, alias)) = in_database_zero(channel)
+        {
+            return self.publish_event(db, channel, &alias, text);
+        }
+        self.send(kind, channel, text, |client, _| !client.has_flag(client_flag::SENTINEL))
+    }
+
+    /// Publishes an event of database `db`. The clients of a cache's port get that cache's as those of database 0, on the
+    /// channel `alias`, and no others under that number.
+    fn publish_event(&self, db: usize, channel: &[u8], alias: &[u8], text: &[u8]) -> usize {
+        let as_zero = self.send(Kind::Channel, alias, text, |client, _| {
+            client.first_db() == db && !client.has_flag(client_flag::SENTINEL)
+        });
+        if db == 0 {
+            return as_zero;
+        }
+        as_zero
+            + self.send(Kind::Channel, channel, text, |client, pattern| {
+                let has_it = client.first_db() == db
+                    && pattern.is_some_and(|pattern| glob_match(pattern, alias, false));
+                !has_it && !client.has_flag(client_flag::SENTINEL)
+            })
+    }
+
+    /// Publishes an event of a sentinel to the clients that began in `first_db`. The subscribers on `sentinel-port` get
+    /// nothing else.
+    pub(crate) fn announce(&self, first_db: usize, channel: &[u8], text: &[u8]) {
+        self.send(Kind::Channel, channel, text, |client, _| client.first_db() == first_db);
+    }
+
+    /// Sends `text` to the subscribers for which it `is_meant`, who have subscribed by name or by a pattern.
+    #[inline]
+    fn send(
+        &self,
+        kind: Kind,
+        channel: &[u8],
+        text: &[u8],
+        is_meant: impl Fn(&ClientShared, Option<&[u8]>) -> bool,
+    ) -> usize {
+        let by_name = |client: &ClientShared| is_meant(client, None);
         let _sending = self.sending[hash(channel) as usize % self.sending.len()].lock();
         if kind == Kind::Shard {
             let shards = self.shards.read();
             return shards
                 .get(channel)
-                .map_or(0, |clients| message(&[b"smessage", channel, text]).send(clients, excluded));
+                .map_or(0, |clients| message(&[b"smessage", channel, text]).send(clients, by_name));
         }
         let mut receivers = 0;
         if let Some(clients) = self.channels.read().get(channel) {
-            receivers += message(&[b"message", channel, text]).send(clients, excluded);
+            receivers += message(&[b"message", channel, text]).send(clients, by_name);
         }
         for (pattern, clients) in self.patterns.read().iter() {
             if glob_match(pattern, channel, false) {
-                receivers += message(&[b"pmessage", pattern, channel, text]).send(clients, excluded);
+                receivers += message(&[b"pmessage", pattern, channel, text])
+                    .send(clients, |client| is_meant(client, Some(pattern)));
             }
         }
         receivers

@@ -53,6 +53,13 @@ pub struct TransactionId {
     pub number: u64,
 }
 
+impl TransactionId {
+    /// Its number in the tombstones that it may overwrite, which is the same on all its nodes.
+    pub(crate) fn run(self) -> i64 {
+        (self.node ^ self.number) as i64
+    }
+}
+
 /// A partition's part in distributed transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {

@@ -15,6 +15,8 @@ use smallvec::SmallVec;
 pub(crate) const MAX_TAG_BYTES: usize = 1024;
 /// Maximum number of tags of a key, and in a query.
 pub(crate) const MAX_TAGS: usize = 4096;
+/// How the one tag of a session of ASP.NET's State Server begins (`command/state_server.rs`).
+pub(crate) const SESSION_TAG: &str = "aspnet-session ";
 
 const NO_LOCK: u8 = 0;
 const LOCK: u8 = 1;
@@ -60,6 +62,17 @@ impl<'a> Attachment<'a> {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.lock.is_none() && self.tags.is_empty()
+    }
+
+    /// Whether its key must not be evicted: it is locked, or a session of the State Server, whose user would be logged out.
+    #[inline]
+    pub(crate) fn pins(&self) -> bool {
+        self.lock.is_some() || self.is_of_session()
+    }
+
+    #[inline]
+    pub(crate) fn is_of_session(&self) -> bool {
+        self.tags.iter().next().is_some_and(|tag| tag.starts_with(SESSION_TAG.as_bytes()))
     }
 
     /// Decodes bytes of unknown origin; `None` if they are no attachment.

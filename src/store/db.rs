@@ -373,6 +373,15 @@ impl Db {
         true
     }
 
+    /// Says whether a named cache has given `key` its expiry.
+    pub(crate) fn set_default_lifetime(&mut self, h: u32, key: &[u8], is_default: bool) {
+        self.preserve_all_but_value(h);
+        self.table
+            .find_hashed_mut(h, key)
+            .into_iter()
+            .for_each(|entry| entry.set_default_lifetime(is_default));
+    }
+
     /// Records that the value of `key` was modified in place, which clears its CAS version.
     #[inline]
     pub fn changed(&mut self, h: u32, key: &[u8]) {

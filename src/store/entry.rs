@@ -43,6 +43,12 @@ const CLIENT_FLAGS: u8 = 8;
 const RAW: u8 = 16;
 /// The bits of [`Mark`].
 const MARKS: u8 = 32 | 64 | 128;
+/// Added to an expiry that a named cache has given, and not a client: the flags have no bit left. The sum is below
+/// [`EARLIEST_MS`], to which all earlier times are raised.
+const DEFAULT_LIFETIME: i64 = i64::MIN;
+const EARLIEST_MS: i64 = i64::MIN / 2;
+/// What says the same among the bits of [`Marks`], with which it reaches replicas and files.
+const DEFAULT_LIFETIME_MARK: u8 = 1;
 
 /// Marks that memcached's meta commands keep on a value. A new value has none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,7 +62,7 @@ pub enum Mark {
     Won = 128,
 }
 
-/// A set of [`Mark`]s.
+/// A set of [`Mark`]s, and whether the key has the default lifetime of its cache.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Marks(u8);
 
@@ -68,7 +74,12 @@ impl Marks {
 
     /// Converts the result of [`Marks::bits`] back; other bits are ignored.
     pub fn from_bits(bits: u8) -> Marks {
-        Marks(bits & MARKS)
+        Marks(bits & (MARKS | DEFAULT_LIFETIME_MARK))
+    }
+
+    /// What stays of them when the value changes, and the expiry does not.
+    pub(crate) fn of_new_value(self) -> Marks {
+        Marks(self.0 & !MARKS)
     }
 }
 
@@ -275,6 +286,7 @@ impl Entry {
 
     /// Replaces the value, in the same allocation if the new layout allows it. Tags and lock stay.
     pub fn assign(&mut self, payload: Payload<'_>, extras: Extras) {
+        let stays_default = extras.expires_at.is_some() && self.keeps_default_lifetime(extras);
         let old = *self.header();
         let mut header = Self::shape(self.key(), &payload, extras, old.is_attached());
         header.clock = old.clock;
@@ -287,13 +299,16 @@ impl Entry {
             let mut new = Entry::with_attachment(self.key(), payload, extras, self.attachment());
             new.set_clock(self.clock());
             *self = new;
-            return;
+        } else {
+            self.drop_value();
+            // SAFETY: same allocation and same key position, so no bounds change; the old value was dropped and `fill`
+            // writes the new one before anything reads it.
+            unsafe { self.0.write(header) };
+            self.fill(header, key_len, payload, extras);
         }
-        self.drop_value();
-        // SAFETY: same allocation and same key position, so no bounds change; the old value was dropped and `fill`
-        // writes the new one before anything reads it.
-        unsafe { self.0.write(header) };
-        self.fill(header, key_len, payload, extras);
+        if stays_default {
+            self.set_default_lifetime(true);
+        }
     }
 
     #[inline]
@@ -330,7 +345,7 @@ impl Entry {
         // to 8 as the allocation is.
         unsafe {
             if let Some(at_ms) = extras.expires_at {
-                self.at_mut::<i64>(HEADER).write(at_ms);
+                self.at_mut::<i64>(HEADER).write(at_ms.max(EARLIEST_MS));
             }
             if extras.cas != 0 {
                 self.at_mut::<u64>(header.cas_at()).write(extras.cas);
@@ -428,8 +443,34 @@ impl Entry {
     /// Unix time in ms at which the entry expires.
     #[inline]
     pub fn expires_at(&self) -> Option<i64> {
+        let word = self.expiry_word()?;
+        Some(if word < EARLIEST_MS { word - DEFAULT_LIFETIME } else { word })
+    }
+
+    #[inline(always)]
+    fn expiry_word(&self) -> Option<i64> {
         // SAFETY: the flag says that an expiry lies there.
         (self.header().flags & EXPIRY != 0).then(|| unsafe { self.at::<i64>(HEADER).read() })
+    }
+
+    /// Whether a named cache has given it its expiry. That ends with any other expiry.
+    #[inline]
+    pub(crate) fn has_default_lifetime(&self) -> bool {
+        matches!(self.expiry_word(), Some(..EARLIEST_MS))
+    }
+
+    /// Says whether a named cache has given it its expiry, if it has one that a cache could give.
+    pub(crate) fn set_default_lifetime(&mut self, is_default: bool) {
+        if let Some(at_ms) = self.expires_at().filter(|at_ms| (0..-EARLIEST_MS).contains(at_ms)) {
+            let word = if is_default { at_ms + DEFAULT_LIFETIME } else { at_ms };
+            // SAFETY: an expiry has just been read from there.
+            unsafe { self.at_mut::<i64>(HEADER).write(word) };
+        }
+    }
+
+    #[inline]
+    fn keeps_default_lifetime(&self, new: Extras) -> bool {
+        self.has_default_lifetime() && self.expires_at() == new.expires_at
     }
 
     /// Whether the entry has expired at `now_ms`. A locked value has not, and a placeholder has at any time.
@@ -476,7 +517,9 @@ impl Entry {
             && (extras.cas != 0) == (header.flags & CAS != 0)
             && (extras.client_flags != 0) == (header.flags & CLIENT_FLAGS != 0);
         if same_shape {
-            return self.write_extras(header, extras);
+            let stays_default = self.keeps_default_lifetime(extras);
+            self.write_extras(header, extras);
+            return self.set_default_lifetime(stays_default);
         }
         let object = self.displace();
         *self = self.rebuilt(object, extras, self.attachment());
@@ -488,6 +531,7 @@ impl Entry {
         let mut new = Entry::with_attachment(self.key(), payload, extras, attachment);
         new.set_clock(self.clock());
         new.header_mut().flags |= self.header().flags & (RAW | MARKS);
+        new.set_default_lifetime(self.keeps_default_lifetime(extras));
         new
     }
 
@@ -546,13 +590,16 @@ impl Entry {
 
     /// All marks of the value.
     pub fn marks(&self) -> Marks {
-        Marks(self.header().flags & MARKS)
+        Marks(
+            self.header().flags & MARKS | if self.has_default_lifetime() { DEFAULT_LIFETIME_MARK } else { 0 },
+        )
     }
 
     /// Replaces all marks.
     pub fn set_marks(&mut self, marks: Marks) {
         let header = self.header_mut();
-        header.flags = header.flags & !MARKS | marks.0;
+        header.flags = header.flags & !MARKS | marks.0 & MARKS;
+        self.set_default_lifetime(marks.0 & DEFAULT_LIFETIME_MARK != 0);
     }
 
     /// Marks a string as modified in place, which makes its encoding `raw`.
@@ -622,6 +669,7 @@ impl Entry {
         let mut copy = Entry::with_attachment(key, self.copy_of_value(), extras, self.attachment());
         copy.header_mut().flags |= self.header().flags & RAW;
         copy.set_clock(self.clock());
+        copy.set_default_lifetime(self.has_default_lifetime());
         copy
     }
 
@@ -634,6 +682,7 @@ impl Entry {
         let payload = Payload::Object(self.take_object());
         let mut entry = Entry::with_attachment(key, payload, extras, self.attachment());
         entry.set_clock(clock);
+        entry.set_default_lifetime(self.has_default_lifetime());
         entry
     }
 

@@ -456,10 +456,13 @@ async fn watches_hold(attempt: &mut Attempt, watching: &Watching) -> Result<bool
     let holds_here = |(db, key): &(usize, Box<[u8]>)| {
         // If the partition of a key watched here has moved, the key may have changed there.
         let partition = attempt.sharding.partition_of(*db, key);
-        attempt.is_here(partition)
-            && !keyspace.enter(partition).dbs[*db]
+        attempt.is_here(partition) && {
+            let table = &mut keyspace.enter(partition).dbs[*db];
+            table.waive_tombstone(key, attempt.id.run());
+            !table
                 .find(hash(key), key)
                 .is_some_and(|entry| entry.is_expired(unix_ms()) && !entry.is_placeholder())
+        }
     };
     Ok(watching.keys.iter().all(holds_here)
         && !watching.changed.load(Ordering::Relaxed)

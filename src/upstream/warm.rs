@@ -185,7 +185,7 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
 
 /// Gives the `entry` that `fetch` has found the `lifetime` that it had at the Unix time `asked_ms`.
 fn expiring(state: &State, fetch: &Fetch, mut entry: Entry, lifetime: Lifetime, asked_ms: i64) -> Entry {
-    let of_cache = Some(state.caches.rules(fetch.db).ttl_ms).filter(|ttl_ms| *ttl_ms > 0);
+    let of_cache = Some(state.caches.rules_for(fetch.db, &fetch.key).ttl_ms).filter(|ttl_ms| *ttl_ms > 0);
     let left_ms = match lifetime {
         Lifetime::Ms(left_ms) => Some(left_ms),
         Lifetime::Unlimited => of_cache.inspect(|_| fetch.is_cut_short.store(true, Ordering::Relaxed)),
@@ -193,6 +193,7 @@ fn expiring(state: &State, fetch: &Fetch, mut entry: Entry, lifetime: Lifetime, 
     };
     let expires_at = left_ms.map(|left_ms| asked_ms.saturating_add(left_ms));
     entry.set_extras(Extras { expires_at, ..entry.extras() });
+    entry.set_default_lifetime(of_cache.is_some() && !matches!(lifetime, Lifetime::Ms(_)));
     entry
 }
 

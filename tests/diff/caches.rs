@@ -28,6 +28,7 @@ const SETTINGS: &[(&str, &[&str])] = &[
     ("sliding", &["no", "yes"]),
     ("tombstone", &["0", "1h", "1h"]),
     ("stale", &["0", "1h"]),
+    ("keys", &["*", "*", "*1,*2", "!s*"]),
     ("maxmemory", &["0", "100mb"]),
     ("policy", &["default", "noeviction", "allkeys-lfu", "allkeys-adaptive"]),
     ("ack", &["default", "copy", "primary"]),
@@ -35,7 +36,13 @@ const SETTINGS: &[(&str, &[&str])] = &[
     ("replicated", &["yes", "yes", "yes", "yes", "yes", "no"]),
 ];
 /// The settings that say how a cache is reached, not what it does.
-const ADDRESSES: &[&str] = &["name", "db", "port", "memcached-port"];
+const ADDRESSES: &[&str] = &["name", "db", "port", "memcached-port", "state-server-port"];
+
+/// The requests that show a key's lifetime, which a read may renew, and its stale value. Of two reads in a row, at most one is
+/// asked to refill that.
+const STALE_VALUES: &[&str] = &["PEXPIRETIME #", "GET #", "GET #"];
+/// Those that show whether its lifetime is the cache's, and whether it has a tombstone. They overwrite it.
+const LAST: &[&str] = &["EXPIRE # 100000 NX", "GET #", "GET #", "SET # 1", "EXISTS #"];
 
 /// The grammar's own SET has no tags, as no reference has.
 static TAGGED_SET: Row =
@@ -79,6 +86,7 @@ impl Servers {
         // Its statistics are numbers.
         for pair in info.items().chunks(2).filter(|pair| pair[1].int().is_none()) {
             let name = String::from_utf8_lossy(pair[0].text().unwrap_or_default());
+            let name = name.replace("key-patterns", "keys");
             let is_drawn = SETTINGS.iter().any(|(known, _)| *known == name);
             assert!(is_drawn || ADDRESSES.contains(&&*name), "SETTINGS lacks {name}");
         }
@@ -121,6 +129,7 @@ impl Servers {
                     3 => Some(format!("EXPIRE {key} 100000")),
                     4 => Some(format!("TAG.SET {key} {}", TAGS[rng.usize(..TAGS.len())])),
                     5 => Some(format!("ITEM.LOCK {key} 100000000 CREATE")),
+                    6 if rng.bool() => Some(format!("ASPNET.SET {key} cart 2000")),
                     _ => None,
                 };
                 blocks
@@ -179,6 +188,10 @@ impl Servers {
         if let Some(found) = eventually(|| compare_events(&mut sides))? {
             return Ok(Some(found));
         }
+        // KEYS ends stale values, so they are compared before it.
+        if let Some(found) = compare(&mut sides, 0, &for_each_key(sequence, STALE_VALUES))? {
+            return Ok(Some(found));
+        }
         let contents = contents(&mut sides[0].clients[0])?;
         if let Some(found) = compare(&mut sides, 0, &contents)? {
             return Ok(Some(found));
@@ -190,7 +203,7 @@ impl Servers {
             }
             sides[1].clients[node].line("READWRITE")?;
         }
-        compare(&mut sides, 0, &remains(sequence))
+        compare(&mut sides, 0, &for_each_key(sequence, LAST))
     }
 }
 
@@ -246,6 +259,10 @@ impl Side {
             (b"ITEM.GET", Value::Array(pair)) if pair.len() == 2 => take("$version", &mut pair[1]),
             (b"ITEM.LOCK", Value::Array(pair)) if pair.len() == 2 => take("$handle", &mut pair[1]),
             (b"ITEM.SET", version @ Value::Int(_)) => take("$version", version),
+            // The last two are times.
+            (name, Value::Array(locked)) if name.starts_with(b"ASPNET.") && locked.len() == 4 => {
+                locked.truncate(2)
+            }
             (b"ITEM.LOCKS", Value::Array(locks)) => {
                 locks.iter_mut().for_each(|lock| *lock = lock.items()[0].clone());
             }
@@ -340,8 +357,8 @@ fn contents(single: &mut Client) -> io::Result<Vec<Request>> {
     Ok(all)
 }
 
-/// The requests that show which of the keys of a sequence have a stale value or a tombstone. They overwrite all.
-fn remains(sequence: &Sequence) -> Vec<Request> {
+/// These `lines` for each key of a sequence in each cache, which takes the place of `#`.
+fn for_each_key(sequence: &Sequence, lines: &[&str]) -> Vec<Request> {
     let requests = sequence.blocks.iter().flat_map(|block| &block.requests);
     let requests = requests.flat_map(|request| request.parts.iter().chain([request]));
     let keys: BTreeSet<_> = requests.flat_map(|request| &request.words).filter(|word| is_key(word)).collect();
@@ -349,10 +366,10 @@ fn remains(sequence: &Sequence) -> Vec<Request> {
     for select in ["SELECT 0", "SELECT 1"] {
         all.push(Request::of(select));
         for key in keys.iter().map(|key| String::from_utf8_lossy(key)) {
-            // Of two reads in a row, at most one is asked to refill a stale value.
-            let lines =
-                [format!("GET {key}"), format!("GET {key}"), format!("SET {key} 1"), format!("EXISTS {key}")];
-            all.extend(lines.iter().map(|line| Request::of(line)));
+            all.extend(lines.iter().map(|line| {
+                let reply = if line.starts_with("PEXPIRETIME") { Reply::Near(10_000) } else { Reply::Exact };
+                Request { reply, ..Request::of(&line.replace('#', &key)) }
+            }));
         }
     }
     all

@@ -92,6 +92,8 @@ fn once(argument: &Value) -> &'static [Arg] {
         // Each server gets the last one that it has given out for the key.
         (_, "version") => Some(Arg::Of(&["$version", "$version", "0"])),
         (_, "handle") => Some(Arg::Of(&["$handle"])),
+        (_, "cookie") => Some(Arg::Of(&["1", "2", "2", "3"])),
+        (_, "minutes") => Some(Arg::Of(&["2000", "2000", "3000", "0"])),
         (_, "seconds") => Some(Arg::Seconds),
         (_, "milliseconds") => Some(Arg::Millis),
         (_, "unix-time-seconds") => Some(Arg::Instant),

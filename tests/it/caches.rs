@@ -1,6 +1,8 @@
 //! Named caches: how they are defined, shared and reached. The modules test what their settings do.
 
 mod between_nodes;
+mod neighbours;
+mod ports;
 mod quotas;
 mod restarts;
 mod rules;
@@ -98,6 +100,9 @@ fn bad_input_is_named_and_changes_nothing() {
         ("CACHE SET a policy=lru", "policy must be one of"),
         ("CACHE SET a sliding=yes", "needs a ttl"),
         ("CACHE SET a replicated=no ack=copy", "keeps none"),
+        ("CACHE SET a keys=", "keys has an empty pattern"),
+        ("CACHE SET a 'keys=a b'", "keys must have no spaces"),
+        ("CACHE SET a port=1 state-server-port=1", "another of its ports"),
         ("CACHE SET a port=65536", "port must be a number"),
         ("CACHE SET b db=2 maxmemory=41mb", "add up to 101mb, and this node's maxmemory is 100mb"),
         ("CONFIG SET maxmemory 50mb", "add up to 60mb"),
@@ -136,11 +141,13 @@ fn a_rewritten_file_has_a_line_for_each_cache() {
     let mut command = harness::command();
     command.arg(&file).args(["--port", &port.to_string(), "--memcached-port", "0", "--workers", "1"]);
     let node = Server::other(command, Some(local(port)), None).expect("it starts");
-    let changes = ["CACHE SET b ttl=1h", "CACHE DROP included", "CONFIG REWRITE"];
+    let changes = [r"CACHE SET b ttl=1h keys=Sé:{#}*,!a\*", "CACHE DROP included", "CONFIG REWRITE"];
     check(&mut node.connect(), &changes.map(|line| (line, "+OK")));
-    assert!(std::fs::read_to_string(&file).expect("read").starts_with("cache a db=1\ncache b db=2 ttl=1h\n"));
+    assert!(
+        std::fs::read_to_string(&file).expect("read").starts_with("cache a db=1\ncache b db=2 ttl=1h keys=")
+    );
     let read = shoal::config::Config::load(&file).expect("a correct file");
-    assert_eq!(read.get(&[b"cache"])[0].1, "a db=1 b db=2 ttl=1h");
+    assert_eq!(read.get(&[b"cache"])[0].1, r"a db=1 b db=2 ttl=1h keys=Sé:{#}*,!a\*");
 }
 
 #[test]

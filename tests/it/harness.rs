@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use shoal_testkit::{Server, Value};
 
+pub mod aspnet;
 pub mod cluster;
 pub mod disk;
 pub mod network;

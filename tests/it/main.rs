@@ -53,6 +53,7 @@ mod sandbox;
 mod scripts;
 mod sentinel;
 mod snapshots;
+mod state_server;
 mod statistics;
 mod stored;
 mod tags;

@@ -221,6 +221,23 @@ fn sentinels_name_each_other_and_announce_a_new_master() {
     cluster.await_that("it knows the other", || ports(&mut client) == [addrs[1].port().to_string()]);
     cluster
         .await_that("the usual port names usual ports", || ports(&mut cluster.nodes[0].connect()).len() == 2);
+    // Only what StackExchange.Redis sends there makes the other nodes replicas.
+    assert_eq!(client.line("SENTINEL REPLICAS mymaster").expect("a reply").to_string(), "[]");
+    for line in [
+        "SENTINEL MASTERS",
+        "INFO replication",
+        "INFO server",
+        "PING",
+        "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster",
+    ] {
+        assert!(!client.line(line).expect("a reply").is_error(), "{line}");
+    }
+    cluster.await_that("it names their usual ports", || {
+        let replicas = client.line("SENTINEL REPLICAS mymaster").expect("a reply").to_string();
+        cluster.nodes[1..]
+            .iter()
+            .all(|node| replicas.contains(&format!(r#""port" "{}""#, node.resp_addr().port())))
+    });
     listener.line("SUBSCRIBE +switch-master").expect("a reply");
     signal(&cluster.nodes[1], "KILL");
     let [own, gone] = [0, 1].map(|at| cluster.nodes[at].resp_addr().port());

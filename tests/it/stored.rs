@@ -2,11 +2,34 @@
 
 mod regions;
 
-use crate::harness::{node, text};
+use crate::harness::{eventually, node, text};
 use crate::scripts::pipeline;
 use shoal_testkit::TempDir;
 use shoal_testkit::server::free_port;
 use std::process::Command;
+
+/// The sample has a cache with `keys`, a lifetime that it has given, and a locked session of the State Server.
+#[test]
+fn a_snapshot_with_the_lifetime_of_a_cache_and_a_session() {
+    let (sample, dir) = (
+        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/samples/shoal-1-sessions.rdb"),
+        TempDir::new().expect("a directory"),
+    );
+    std::fs::copy(sample, dir.join("dump.rdb")).expect("room for the file");
+    let node = node(&["--dir", &dir.to_string_lossy()]);
+    let mut client = node.connect();
+    eventually("it has loaded", || pipeline(&mut client, ["DBSIZE"]) == [":3"]);
+    let lines = [
+        "CONFIG GET cache",
+        "EXPIRE sess:given 100 NX",
+        "EXPIRE sess:own 100 NX",
+        "ITEM.BREAK aspnet:ann",
+        "ASPNET.GET aspnet:ann",
+    ];
+    let replies =
+        [r#"["cache" "c db=0 ttl=3650d keys=sess:*"]"#, ":1", ":0", ":1", r#"["found" :2 :45 :0 "cart"]"#];
+    assert_eq!(pipeline(&mut client, lines), replies);
+}
 
 /// The sample is from version 0.1.0: the last node of a cluster with a user, a library and a shared directive.
 #[test]

@@ -32,6 +32,7 @@ transcripts! {
     caches
     cluster
     connection
+    dotnet
     dump
     expire
     geo

@@ -511,3 +511,26 @@ fn elements_of_large_values_move_between_releases() {
         }
     }
 }
+
+/// A replica of the previous release would find the cache's lifetime in the way of `EXPIRE ... NX`.
+#[test]
+fn an_older_replica_follows_the_rules_of_a_cache_and_is_given_no_setting_that_it_lacks() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 3].map(|()| Seat::new());
+    let binaries = [&previous, Path::new(BINARY), &previous];
+    let cluster = Cluster {
+        nodes: seats.iter().zip(binaries).map(|(seat, binary)| seat.start(binary, &seats[0])).collect(),
+    };
+    cluster.settle(3);
+    let ([mut old, mut new], key) =
+        ([0, 1].map(|at| cluster.nodes[at].connect()), key_at(&cluster.nodes[1], "limit"));
+    for line in ["CACHE SET c db=0 ttl=14d".into(), format!("INCR {key}"), format!("EXPIRE {key} 600 NX")] {
+        assert!(!new.line(&line).expect("a reply").is_error(), "{line}");
+    }
+    assert!(text(&new.line("CACHE SET c keys=sess:*").expect("a reply")).contains("to be upgraded"));
+    for client in [&mut old, &mut new] {
+        assert!(client.line("CACHE INFO c").expect("a reply").to_string().contains(r#""keys" :1 "#));
+    }
+    signal(&cluster.nodes[1], "KILL");
+    assert!((1..=600).contains(&number(&old.line(&format!("TTL {key}")).expect("a reply"))));
+}

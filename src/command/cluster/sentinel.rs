@@ -8,10 +8,9 @@
 mod monitoring;
 pub(crate) mod port;
 
-use super::stackexchange;
 use super::view::{Place, View};
+use super::{ports, stackexchange};
 use crate::cluster::lease::LEASE_MS;
-use crate::cluster::metadata::{Metadata, NodeId, Setting};
 use crate::command::server::container;
 use crate::config::id;
 use crate::engine::error::CmdError;
@@ -141,24 +140,22 @@ fn check_name(cx: &Cx, name: &[u8]) -> Result<(), CmdError> {
     if is_known { Ok(()) } else { Err(NO_SUCH_MASTER) }
 }
 
-/// The shared setting by which a node tells the others its `sentinel-port`.
-pub(crate) fn port_setting(node: NodeId) -> Setting {
-    Setting::Directive(format!("sentinel-port@{node:016x}"))
+/// The other nodes that a client may ask.
+fn usable(view: &View) -> impl Iterator<Item = &Place> {
+    view.places.iter().filter(|place| place.id != view.me && place.is_up && !place.is_doubted)
 }
 
-/// The `sentinel-port` of a member, if it has one.
-pub(crate) fn port_of(map: &Metadata, node: NodeId) -> Option<u16> {
-    std::str::from_utf8(map.settings.get(&port_setting(node))?.as_ref()?).ok()?.parse().ok()
-}
-
-/// The other nodes that a client may ask, with ports of the kind that it uses here.
+/// These, with ports of the kind that it uses here.
 fn others(cx: &Cx, view: &View) -> Vec<Place> {
     let map = cx.state.cluster.map();
-    let usable = view.places.iter().filter(|place| place.id != view.me && place.is_up && !place.is_doubted);
     let port = |place: &Place| {
-        if port::is_used_by(cx.client) { port_of(&map, place.id).map(i64::from) } else { Some(place.port) }
+        if port::is_used_by(cx.client) {
+            ports::told(&map, id::SENTINEL_PORT, place.id).map(i64::from)
+        } else {
+            Some(place.port)
+        }
     };
-    usable.filter_map(|place| Some(Place { port: port(place)?, ..place.clone() })).collect()
+    usable(view).filter_map(|place| Some(Place { port: port(place)?, ..place.clone() })).collect()
 }
 
 /// The lines of INFO for each name: what a sentinel knows of that master.
@@ -249,10 +246,24 @@ fn masters(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// There are none: every node answers reads and writes alike.
+/// There are none, as every node answers reads and writes alike: clients that read from replicas would check their role.
+///
+/// But StackExchange.Redis connects ahead only to the servers that are listed. For a master that it does not know, it asks all
+/// sentinels once more, and waits for the dead one again. So it is given the other nodes.
 fn replicas(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     check_name(cx, &args[2])?;
-    cx.out.array(0);
+    let (view, is_told) = (View::of(cx), stackexchange::is_behind(cx.client));
+    let (others, me): (Vec<_>, _) = (usable(&view).filter(|_| is_told).collect(), view.place(view.me));
+    let further = [
+        ("role-reported", "master".into()),
+        ("master-link-status", "ok".into()),
+        ("master-host", me.map(|me| me.host.clone()).unwrap_or_default()),
+        ("master-port", me.map_or(0, |me| me.port).to_string()),
+    ];
+    cx.out.array(others.len());
+    for place in others {
+        instance(cx.out, place, &format!("{}:{}", place.host, place.port), "slave", &further);
+    }
     Ok(())
 }
 
@@ -317,7 +328,7 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             "PENDING-SCRIPTS",
             "    Return an empty list: a node runs no scripts on a failover.",
             "REPLICAS <master-name>",
-            "    Return an empty list: every node answers reads and writes alike.",
+            "    Return an empty list, or the other nodes to StackExchange.Redis.",
             "RESET <pattern>",
             "    Return the number of master names that match.",
             "SENTINELS <master-name>",

@@ -6,6 +6,9 @@
 //! this client gets the errors of a standalone Redis.
 
 use crate::engine::client::Client;
+use crate::engine::parse::is;
+use crate::state::clients::client_flag;
+use shoal_protocol::resp::Args;
 
 /// The start of its library's name; frameworks append their own.
 const LIBRARY: &[u8] = b"SE.Redis";
@@ -16,5 +19,15 @@ const DEFAULT_NAME: &[u8] = b"(SE.Redis-";
 /// Whether `client` is a connection of StackExchange.Redis.
 pub(super) fn is_behind(client: &Client) -> bool {
     let labels = client.shared.labels.lock();
-    labels.lib_name.starts_with(LIBRARY) || memchr::memmem::find(&labels.name, DEFAULT_NAME).is_some()
+    client.shared.has_flag(client_flag::STACKEXCHANGE)
+        || labels.lib_name.starts_with(LIBRARY)
+        || memchr::memmem::find(&labels.name, DEFAULT_NAME).is_some()
+}
+
+/// Notes which `sections` of INFO a client asks a sentinel for. This client tells a sentinel no name, but asks it about
+/// replication, of which a sentinel has nothing to say.
+pub(crate) fn note_sentinel_info(client: &Client, sections: Args) {
+    if sections.len() == 1 && is(&sections[0], "replication") {
+        client.shared.set_flag(client_flag::STACKEXCHANGE, true);
+    }
 }

@@ -74,8 +74,20 @@ impl View {
         self.place(self.me).map(|me| format!("{}:{}", me.host, me.port)).unwrap_or_default()
     }
 
-    /// The cluster as known to the node that runs the command.
+    /// The cluster as known to the node that runs the command. A client that has come by the port of a cache is told only
+    /// the ports of that cache: at any other, it would be in another database.
     pub fn of(cx: &Cx) -> View {
+        let (mut view, map, client) = (View::with_usual_ports(cx), cx.state.cluster.map(), &cx.client.shared);
+        for place in &mut view.places {
+            if let Some(port) = super::ports::of_cache(cx.state, &map, place.id, client.first_db()) {
+                place.port = port.into();
+                place.tls_port = if client.has_flag(client_flag::TLS) { place.port } else { 0 };
+            }
+        }
+        view
+    }
+
+    fn with_usual_ports(cx: &Cx) -> View {
         let (host, port) = own_address(cx);
         let cluster = &cx.state.cluster;
         let (map, me, is_leased) = (cluster.map(), cluster.me(), cluster.has_lease());

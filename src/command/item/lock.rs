@@ -1,6 +1,6 @@
 //! Commands on the locks of keys, for pessimistic concurrency.
 //!
-//! A lock is advisory, and belongs to a key's name: it outlasts new values, and ends when the key is removed. Its
+//! A lock is advisory, and belongs to a key's name: it outlasts new values, and ends when the key is deleted, even a missing one. Its
 //! handle is a random number, so no two locks share one, whichever nodes have granted them.
 //!
 //! Requests wait in the key's queue, like BLPOP. Whatever ends a lock has that queue served; the housekeeping ends
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     // It is not refused when memory is used up, as the key would stay locked. The lock before it is.
     command("item.unlock", -3, Group::String, item_unlock).fact(Fact::UsesExtras).flags(CHANGE).keys(spec::UPDATE).doc(
         SINCE,
-        "key handle [VALUE value] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [TAGS tag-count tag [tag ...]]",
+        "key handle [VALUE value] [NX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [TAGS tag-count tag [tag ...]]",
         "Ends a lock that has the given handle, optionally after changing the key.",
     ),
 ];
@@ -86,6 +86,19 @@ fn own_lock(cx: &mut Cx, key: &[u8], handle: &[u8]) -> Result<Lock, CmdError> {
         Some(lock) if handle_text(lock.handle).as_bytes() == handle => Ok(lock),
         Some(_) => Err(CmdError::new("NOTLOCKED the key is locked with another handle")),
         None => Err(CmdError::new("NOTLOCKED the key has no lock: it has run out or was ended")),
+    }
+}
+
+/// A lock on an existing key that the client of `cx` takes now.
+pub(crate) fn new_lock(cx: &Cx, until_ms: i64) -> Lock {
+    let author = cx.client.author;
+    Lock {
+        handle: fastrand::u64(..),
+        since_ms: cx.keys.now_ms,
+        until_ms,
+        node: if author.node == 0 { cx.state.cluster.me() } else { author.node },
+        client: author.client,
+        is_placeholder: false,
     }
 }
 
@@ -131,15 +144,7 @@ fn item_lock(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         None if creates => cx.out.null(),
         None => return Err(error::NO_SUCH_KEY),
     }
-    let author = cx.client.author;
-    let lock = Lock {
-        handle: fastrand::u64(..),
-        since_ms: cx.keys.now_ms,
-        until_ms,
-        node: if author.node == 0 { cx.state.cluster.me() } else { author.node },
-        client: author.client,
-        is_placeholder: !exists,
-    };
+    let lock = Lock { is_placeholder: !exists, ..new_lock(cx, until_ms) };
     cx.keys.set_lock(key, Some(lock));
     cx.out.bulk(handle_text(lock.handle).as_bytes());
     Ok(())
@@ -154,17 +159,23 @@ fn item_renew(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// ITEM.UNLOCK key handle [VALUE value] [EX seconds | ... | PERSIST] [TAGS tag-count tag ...]
+/// ITEM.UNLOCK key handle [VALUE value] [NX] [EX seconds | ... | PERSIST] [TAGS tag-count tag ...]
 fn item_unlock(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let (key, mut value) = (&args[1], None);
+    let (key, mut value, mut only_missing) = (&args[1], None, false);
     let changes = Changes::parse(cx, args, 3, |args, at| {
-        let is_known = is(&args[*at], "value") && value.is_none();
-        if is_known {
-            value = Some(operand(args, at)?);
+        match &args[*at] {
+            word if is(word, "value") && value.is_none() => value = Some(operand(args, at)?),
+            word if is(word, "nx") => only_missing = true,
+            _ => return Ok(false),
         }
-        Ok(is_known)
+        Ok(true)
     })?;
     own_lock(cx, key, &args[2])?;
+    if only_missing && cx.keys.exists(key) {
+        cx.keys.set_lock(key, None);
+        cx.out.null();
+        return Ok(());
+    }
     // The key may be past its expiry, and exist only as long as it is locked.
     match value {
         Some(value) => {

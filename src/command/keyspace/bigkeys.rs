@@ -2,7 +2,7 @@
 //!
 //! A step visits a fixed number of keys and none of their elements, so it takes as long for any values.
 
-use super::database::walk_partitions;
+use super::database::{Walk, walk_partitions};
 use crate::command::tag::SINCE;
 use crate::engine::admit::permission::KeyFilter;
 use crate::engine::error::CmdError;
@@ -40,7 +40,8 @@ fn bigkeys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             found(entry);
         })
     };
-    let next = walk_partitions(cx, cursor, range, VISITED, false, scan_one, |entry| {
+    let walk = Walk { range, count: VISITED, is_alone: false, lists_stale: None };
+    let next = walk_partitions(cx, cursor, walk, scan_one, |entry| {
         let bytes = entry.weight();
         let place = biggest.partition_point(|(other, ..)| *other >= bytes);
         if place < REPORTED && filter.allows(entry.key()) {

@@ -28,6 +28,8 @@ use shoal_protocol::resp::Args;
 use std::ops::{Range, RangeInclusive};
 
 const ALL_AT_ONCE: Flags = flags([flag::WRITE, flag::WHOLE, flag::ATOMIC]);
+/// So many tombstones and stale values count as one step of a scan: they take less time than keys, which are sent.
+const REMAINS_PER_STEP: usize = 8;
 const EVERYWHERE: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 
 /// The commands of this family.
@@ -249,17 +251,24 @@ fn keys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let searched = partitions(&cx.state.keyspace.sharding(), db, pattern);
     let Cx { keys, out, .. } = cx;
     let array = out.deferred_array();
-    let mut len = 0;
-    for partition in searched {
-        keys.visit(partition, |partition| {
-            for entry in partition.dbs[db].iter() {
-                let is_told = pattern.is_none_or(|pattern| matches(pattern, entry.key()));
-                if is_told && !entry.is_expired(due_ms) {
+    let is_listed = |entry: &Entry| pattern.is_none_or(|pattern| matches(pattern, entry.key()));
+    let (ends_stale, mut expired, mut len) = (keys.may_end_stale(), Vec::<Box<[u8]>>::new(), 0);
+    for number in searched {
+        keys.visit(number, |partition| {
+            for entry in partition.dbs[db].iter().filter(|entry| is_listed(entry)) {
+                if !entry.is_expired(due_ms) {
                     out.bulk(entry.key());
                     len += 1;
+                } else if ends_stale {
+                    expired.push(entry.key().into());
                 }
             }
         });
+        if ends_stale {
+            // These would become stale values afterwards.
+            expired.drain(..).for_each(|key| keys.reap(number, &key));
+            keys.end_stale(number, (0, 0), is_listed);
+        }
     }
     out.set_deferred(array, len);
     Ok(())
@@ -287,10 +296,14 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let range = partitions(&cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
     // A client that receives redirections scans every node separately.
     let is_alone = crate::engine::place::redirect::redirects(cx.state) && !cx.client.is_peer();
-    scan_partitions(cx, cursor, range, options.count, is_alone, |db, cursor, left, found| {
+    let is_listed = |entry: &Entry| {
+        wanted_type.is_none_or(|name| is(name, entry.type_name())) && options.accepts(entry.key())
+    };
+    let walk = Walk { range, count: options.count, is_alone, lists_stale: Some(&is_listed) };
+    scan_partitions(cx, cursor, walk, |db, cursor, left, found| {
         db.scan(cursor, *left, |entry| {
             *left = left.saturating_sub(1);
-            if wanted_type.is_none_or(|name| is(name, entry.type_name())) && options.accepts(entry.key()) {
+            if is_listed(entry) {
                 found(entry);
             }
         })
@@ -298,22 +311,30 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Continues a scan of the partitions in `range` for about `count` steps, and writes the reply. With `is_alone`, it
-/// skips those of other nodes.
+/// What one call of a scan goes through.
+pub(crate) struct Walk<'a> {
+    pub range: RangeInclusive<u8>,
+    /// About how many steps it takes.
+    pub count: usize,
+    /// Whether it skips the partitions of other nodes.
+    pub is_alone: bool,
+    /// Whether the scan would have listed a stale value, which then ends. Its cursors must be those of [`Db::scan`].
+    pub lists_stale: Option<&'a dyn Fn(&Entry) -> bool>,
+}
+
+/// Continues a scan, and writes the reply.
 ///
 /// `scan_one` gets a partition's database, the cursor there, the steps that are left, and where to report entries. It
 /// returns the next cursor, or 0.
 pub(crate) fn scan_partitions(
     cx: &mut Cx,
     cursor: u64,
-    range: RangeInclusive<u8>,
-    count: usize,
-    is_alone: bool,
+    walk: Walk,
     scan_one: impl FnMut(&Db, u64, &mut usize, &mut dyn FnMut(&Entry)) -> u64,
 ) {
     let mut reply = scan::Reply::new(cx.out);
     let found = |entry: &Entry| reply.push(Element::Str(entry.key()));
-    let next = walk_partitions(cx, cursor, range, count, is_alone, scan_one, found);
+    let next = walk_partitions(cx, cursor, walk, scan_one, found);
     reply.send(cx.out, next);
 }
 
@@ -321,9 +342,7 @@ pub(crate) fn scan_partitions(
 pub(crate) fn walk_partitions(
     cx: &mut Cx,
     cursor: u64,
-    range: RangeInclusive<u8>,
-    count: usize,
-    is_alone: bool,
+    Walk { range, count, is_alone, lists_stale }: Walk,
     mut scan_one: impl FnMut(&Db, u64, &mut usize, &mut dyn FnMut(&Entry)) -> u64,
     mut found: impl FnMut(&Entry),
 ) -> u64 {
@@ -359,6 +378,7 @@ pub(crate) fn walk_partitions(
             break;
         }
         went_on = true;
+        let from = cursor;
         cursor = cx.keys.with_partition(number, |partition| {
             scan_one(&partition.dbs[db], cursor, &mut left, &mut |entry| {
                 if entry.is_expired(due_ms) {
@@ -369,6 +389,10 @@ pub(crate) fn walk_partitions(
             })
         });
         expired.drain(..).for_each(|key| cx.keys.reap(number, &key));
+        if let Some(is_listed) = lists_stale.filter(|_| cx.keys.may_end_stale()) {
+            left =
+                left.saturating_sub(cx.keys.end_stale(number, (from, cursor), is_listed) / REMAINS_PER_STEP);
+        }
         partition += usize::from(cursor == 0);
     }
     let done = partition > usize::from(*range.end());

@@ -102,12 +102,22 @@ fn set_time(cx: &mut Cx, args: Args, time: Time) -> Result<(), CmdError> {
     let key = &args[1];
     let condition = Condition::parse(args.from(3))?;
     let at_ms = time.to_unix_ms(parse::int(&args[2])?, cx.keys.now_ms, cx.command.name)?;
-    let fits = cx.keys.entry_mut(key).is_some_and(|entry| condition.holds(entry.expires_at(), at_ms));
-    if fits && cx.keys.is_past(at_ms) {
-        expire_now(cx, key);
-    } else if fits {
-        cx.keys.set_expiry(key, Some(at_ms));
-        cx.keys.modified(notify::GENERIC, "expire", key);
+    let is_ignored =
+        if condition.absent { cx.keys.has_default_lifetime(key) } else { cx.keys.is_lifetime_hidden(key) };
+    let old = cx.keys.entry_mut(key).map(|entry| entry.expires_at().filter(|_| !is_ignored));
+    let fits = old.is_some_and(|old| condition.holds(old, at_ms));
+    match (fits, cx.keys.is_past(at_ms)) {
+        (true, true) => expire_now(cx, key),
+        (true, false) => {
+            cx.keys.set_expiry(key, Some(at_ms));
+            cx.keys.modified(notify::GENERIC, "expire", key);
+        }
+        (false, true) => cx.keys.note_delete(key, false),
+        (false, false) => {}
+    }
+    if fits && is_ignored {
+        // At a replica, the condition would meet the lifetime that was ignored here.
+        cx.keys.replay_as(args.first(3).iter(), key);
     }
     cx.out.int(fits.into());
     Ok(())
@@ -194,6 +204,7 @@ fn tell_time(cx: &mut Cx, args: Args, as_asked: impl FnOnce(i64, i64) -> i64) ->
     let time = match cx.keys.read_untouched(&args[1]).map(|entry| entry.expires_at()) {
         None => -2,
         Some(None) => -1,
+        Some(_) if cx.keys.is_lifetime_hidden(&args[1]) => -1,
         // An existing key expires in the future, except for clients that import data.
         Some(Some(at_ms)) => as_asked(at_ms, now_ms),
     };

@@ -12,7 +12,7 @@ use crate::state::memcache::watchers::Topic;
 use crate::state::memcache::{Count, PrefixCounts};
 use crate::state::stats::WorkerStats;
 use crate::state::warm::Access;
-use crate::store::entry::{Entry, Extras, Mark, Marks, Payload, ValueRef};
+use crate::store::entry::{Entry, Extras, Mark, Payload, ValueRef};
 use crate::store::long::Long;
 use shoal_protocol::memcache::{Fault, Limits, Verb, expires_at};
 use shoal_protocol::resp::Output;
@@ -355,7 +355,7 @@ fn attach(keys: &mut Keys, key: &[u8], storing: &Storing) -> Result<Stored, Faul
         _ => value.extend_from_slice(storing.data),
     });
     if let Some(entry) = keys.entry_mut(key) {
-        entry.set_marks(Marks::default());
+        entry.set_marks(entry.marks().of_new_value());
     }
     let event = if storing.verb == Verb::Prepend { "prepend" } else { "append" };
     keys.modified(notify::STRING, event, key);
@@ -386,6 +386,7 @@ pub(super) fn count(
     compare: u64,
 ) -> Result<Result<u64, Uncounted>, Fault> {
     let counts = &keys.stats().memcache;
+    keys.purpose = Purpose::Count;
     let Some(entry) = keys.entry_mut(key) else { return Ok(Err(Uncounted::NotFound)) };
     if matches!(entry.value(), ValueRef::Object(_)) {
         return Err(Fault::WrongType);
@@ -403,7 +404,7 @@ pub(super) fn count(
     if grows {
         counts.add(Count::TotalItems);
     }
-    let marks = if grows { Marks::default() } else { entry.marks() };
+    let marks = if grows { entry.marks().of_new_value() } else { entry.marks() };
     entry.set_marks(marks);
     if !i64::try_from(sum).is_ok_and(|n| entry.set_int(n)) {
         let extras = Extras { cas: 0, ..entry.extras() };

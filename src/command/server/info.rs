@@ -101,6 +101,7 @@ const SENTINEL_SECTIONS: &[Section] = &[
 /// INFO [section [section ...]]
 fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if crate::command::cluster::sentinel::port::is_used_by(cx.client) {
+        crate::command::cluster::stackexchange::note_sentinel_info(cx.client, args.from(1));
         let text = write_sections(cx, SENTINEL_SECTIONS, args.from(1));
         cx.out.bulk(&text);
     } else {

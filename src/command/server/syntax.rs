@@ -67,9 +67,8 @@ fn operand_kind(name: &str) -> &'static str {
             | "end" | "stop" | "seconds" | "milliseconds" | "ms" | "timeout" | "index" | "index1"
             | "index2" | "db" | "cursor" | "ttl" | "port" | "bit" | "rank" | "maxlen" | "len"
             | "protover" | "threshold" | "slot" | "frequency" | "numreplicas" | "numlocal" | "entries"
-            | "version" | "samples" | "retrycount" | "decrement" | "position" | "epoch" | "k" | "ratio" => {
-                "integer"
-            }
+            | "version" | "samples" | "retrycount" | "decrement" | "position" | "epoch" | "k" | "ratio"
+            | "minutes" | "cookie" => "integer",
             _ => "string",
         },
     }

@@ -7,7 +7,7 @@ use crate::engine::encoding::sorted_set_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
-use crate::engine::table::facts::Edit;
+use crate::engine::table::facts::{Edit, Fact};
 use crate::engine::table::spec;
 use crate::store::types::zset::{AddOptions, Iter, LexRange, ScoreRange, ZSet};
 use shoal_protocol::resp::Args;
@@ -73,12 +73,12 @@ pub const COMMANDS: &[Command] = &[
             "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
             "Stores a range of members from sorted set in a key.",
         ),
-    row("zremrangebylex", 4, zremrangebylex).edits(Edit::Ranks(|args, zset| ranks(By::Lex, args, zset))).flags(REMOVE).keys(spec::DELETE).complexity("O(log(N)+M)").doc(
+    row("zremrangebylex", 4, zremrangebylex).fact(Fact::LooksFirst).edits(Edit::Ranks(|args, zset| ranks(By::Lex, args, zset))).flags(REMOVE).keys(spec::DELETE).complexity("O(log(N)+M)").doc(
         "2.8.9",
         "key min max",
         "Removes members in a sorted set within a lexicographical range. Deletes the sorted set if all members were removed.",
     ),
-    row("zremrangebyrank", 4, zremrangebyrank).edits(Edit::Ranks(|args, zset| ranks(By::Rank, args, zset)))
+    row("zremrangebyrank", 4, zremrangebyrank).fact(Fact::LooksFirst).edits(Edit::Ranks(|args, zset| ranks(By::Rank, args, zset)))
         .flags(REMOVE)
         .keys(spec::DELETE)
         .complexity("O(log(N)+M)")
@@ -87,7 +87,7 @@ pub const COMMANDS: &[Command] = &[
             "key start stop",
             "Removes members in a sorted set within a range of indexes. Deletes the sorted set if all members were removed.",
         ),
-    row("zremrangebyscore", 4, zremrangebyscore).edits(Edit::Ranks(|args, zset| ranks(By::Score, args, zset)))
+    row("zremrangebyscore", 4, zremrangebyscore).fact(Fact::LooksFirst).edits(Edit::Ranks(|args, zset| ranks(By::Score, args, zset)))
         .flags(REMOVE)
         .keys(spec::DELETE)
         .complexity("O(log(N)+M)")

@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("bitfield", -2, Group::Bitmap, bitfield).inspect(&Inspect { usage: Some(usage), ..Inspect::NONE }).edits(Edit::BitFields)
+    command("bitfield", -2, Group::Bitmap, bitfield).inspect(&Inspect { usage: Some(usage), counts: |args| args.from(2).iter().any(|word| is(word, "incrby")), ..Inspect::NONE }).edits(Edit::BitFields)
         .flags(flags([flag::WRITE, flag::DENYOOM]))
         .keys(spec::SET)
         .complexity("O(N)")

@@ -283,6 +283,11 @@ fn increx_float(cx: &mut Cx, key: &[u8], options: &Options) -> Result<(), CmdErr
 fn store(cx: &mut Cx, key: &[u8], value: Payload, event: &'static str, expiry: Ttl, only_new: bool) {
     let extras = cx.keys.entry_mut(key).map(|entry| entry.extras()).unwrap_or_default();
     let old = extras.expires_at;
+    if only_new && cx.keys.has_default_lifetime(key) {
+        store(cx, key, value, event, expiry, false);
+        // A replica that ran the command would keep that lifetime.
+        return cx.keys.note_states();
+    }
     let expiry = if only_new && old.is_some() { Ttl::Keep } else { expiry };
     let expires_at = match expiry {
         Ttl::Keep => old,

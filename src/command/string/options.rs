@@ -11,7 +11,7 @@ const COMPARISONS: &[&str] = &["ifeq", "ifne", "ifdeq", "ifdne"];
 
 pub(super) const OF_SET: Inspect = Inspect {
     usage: Some(usage_of_set),
-    is_conditional: |args| parse::has_option(args.from(3), &["nx", "ifne", "ifdne"]),
+    is_conditional: |args| parse::has_option(args.from(3), &["nx", "ifne", "ifdne", "get"]),
     replaces: |args| {
         args.len() == 3
             || args.len() == 5 && ["ex", "px", "exat", "pxat"].iter().any(|unit| is(&args[3], unit))

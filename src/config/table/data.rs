@@ -59,8 +59,8 @@ pub(super) const CACHES: Group = Group {
             Kind::Caches,
             "",
             "A database with a name and its own rules, one line for each: cache sessions db=1 maxmemory=2gb ttl=20m. \
-             The settings are db, maxmemory, policy, ttl, sliding, ack, sharded, replicated, tombstone, stale, port \
-             and memcached-port; see docs/caches.md.",
+             The settings are db, maxmemory, policy, ttl, sliding, ack, sharded, replicated, tombstone, stale, keys, \
+             port, memcached-port and state-server-port; see docs/caches.md.",
         )
         .shared(),
         row(

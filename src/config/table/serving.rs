@@ -45,6 +45,20 @@ pub(super) const NETWORK: Group = Group {
         row("memcached-flush-all", BOOL, "yes", "Whether flush_all may be used by the memcached protocol."),
         row("memcached-shutdown", BOOL, "no", "Whether shutdown may be used by the memcached protocol."),
         row(
+            "state-server-port",
+            PORT,
+            "0",
+            "TCP port on which classic ASP.NET finds a State Server, usually 42424; 0 turns it off. Its sessions lie in \
+             database 0; a cache can have such a port too. It has no password: see docs/state-server.md.",
+        ),
+        row(
+            "state-server-allow",
+            Kind::Words(crate::config::networks::check),
+            "",
+            "The only addresses and networks, such as 10.0.0.0/24, that may connect to a state-server-port. Without \
+             any, only this machine may, or everybody if there is neither protected-mode nor a password.",
+        ),
+        row(
             "admin-port",
             PORT,
             "0",

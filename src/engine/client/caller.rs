@@ -7,11 +7,8 @@ use crate::state::replication::completions::Attempt;
 /// Who sends the requests of a client.
 pub enum Caller {
     /// A connection, or this node itself.
-    Socket {
-        /// The database in which it began: that of a cache if it came by the cache's port, else 0.
-        first_db: usize,
-    },
-    /// The program that embeds the node, or the dashboard. It uses the commands' own names.
+    Socket,
+    /// The program that embeds the node, the dashboard, or the State Server. It uses the commands' own names.
     Embedded,
     /// The importer, which writes what a source has sent (REPLICAOF).
     Importer,

@@ -35,6 +35,25 @@ impl Keys<'_> {
         }
     }
 
+    /// Ends the lock of `key` if that is missing. Its holder is making a value, which a delete has just outdated.
+    pub(super) fn void_lock_of_missing(&mut self, key: &[u8]) {
+        let db = self.db;
+        // A replica is told of it: the deletes of the last release, and in its logs, have ended no such lock.
+        if !self.is_confined && self.enter(key).0.remove_placeholder(db, key) {
+            self.dirty += 1;
+            self.awake(key);
+        }
+    }
+
+    /// Gives `key`, which must exist, a new expiry, tags and lock. Watchers hear nothing, and the effects lack its value.
+    pub(crate) fn renew(&mut self, key: &[u8], until_ms: i64, attachment: Attachment) {
+        let (db, now_ms) = (self.db, self.now_ms);
+        let (partition, h) = self.enter(key);
+        partition.set_lifetime(db, key, until_ms, now_ms);
+        partition.dbs[db].set_attachment(h, key, attachment, now_ms);
+        self.set_lock(key, attachment.lock);
+    }
+
     /// The version of `key` for a client, if the key exists. Replicas are told a new one, so that it stays valid if
     /// one of them takes over.
     pub(crate) fn shown_version(&mut self, key: &[u8]) -> Option<u64> {

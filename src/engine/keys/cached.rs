@@ -6,14 +6,19 @@
 //!
 //! A write that a tombstone stops is carried out, so that its reply is the usual one. Nobody is told of it, and the key is
 //! removed again before anybody else can see it.
+//!
+//! Lifetimes are given after each command, also in a transaction or script, so that no way of ending one can leave them out.
+//! The run itself does not see them (`cached/runs.rs`).
+
+mod runs;
 
 use super::Keys;
 use crate::engine::table::command::{Command, flag};
 use crate::engine::table::facts::Fact;
 use crate::state::caches::{Rules, bit};
-use crate::state::transaction::TransactionId;
-use crate::store::db::Tombstone;
+use crate::store::db::{Tombstone, is_stale};
 use crate::store::entry::Entry;
+use crate::store::table::Keyed;
 use crate::store::table::Place;
 use shoal_protocol::resp::Args;
 use std::collections::BTreeMap;
@@ -28,6 +33,8 @@ pub(crate) enum Purpose {
     Read,
     /// It stores what it brings, whether or not its keys exist, so tombstones stop it.
     PlainWrite,
+    /// It adds to a counter, whose window must neither begin late nor grow.
+    Count,
     /// Anything else.
     Other,
 }
@@ -37,6 +44,9 @@ impl Purpose {
     pub(crate) fn of(command: &Command, args: Args) -> Purpose {
         if command.is(Fact::ReadsStrings) {
             return Purpose::Read;
+        }
+        if command.is(Fact::Counts) || (command.inspect.counts)(args) {
+            return Purpose::Count;
         }
         // What a command takes from another key would be lost.
         let is_plain = command.flags.has(flag::DENYOOM)
@@ -52,6 +62,7 @@ impl Purpose {
 enum Use {
     Read,
     Written,
+    Counted,
     /// It has set the key's expiry, or brought it along.
     Timed,
     /// It has removed the expiry and nothing else.
@@ -66,13 +77,7 @@ enum Use {
 pub(super) struct Pending {
     /// By key, with its database.
     uses: BTreeMap<Box<[u8]>, (usize, Use)>,
-    /// See [`Tombstone::run`]; `None` until it is needed.
-    run: Option<i64>,
-}
-
-/// The [`Tombstone::run`] of a distributed transaction, which is the same on all its nodes.
-fn run_of(id: TransactionId) -> i64 {
-    (id.node ^ id.number) as i64
+    run: runs::Run,
 }
 
 impl Keys<'_> {
@@ -84,6 +89,17 @@ impl Keys<'_> {
 
     fn rules(&self) -> Rules {
         self.state.caches.rules(self.db)
+    }
+
+    fn rules_for(&self, key: &[u8]) -> Rules {
+        self.state.caches.rules_for(self.db, key)
+    }
+
+    /// Whether `key` has a lifetime that its cache has given it. Replicas never see one, so a command that acts on it must
+    /// not be sent to them as it stands.
+    #[inline]
+    pub(crate) fn has_default_lifetime(&self, key: &[u8]) -> bool {
+        self.is_cache() && self.peek(key).is_some_and(Entry::has_default_lifetime)
     }
 
     /// [`Keys::alive`] in a cache.
@@ -107,11 +123,37 @@ impl Keys<'_> {
 
     /// Whether the reader of a missing `key` gets its stale value.
     fn gets_stale(&mut self, key: &[u8]) -> bool {
-        let (db, now_ms, stale_ms) = (self.db, self.now_ms, self.rules().stale_ms);
+        let (state, db, now_ms, stale_ms) = (self.state, self.db, self.now_ms, self.rules().stale_ms);
         let (partition, h) = self.enter(key);
         stale_ms > 0
             && partition.dbs[db].stale(h, key, now_ms).is_some()
+            && state.caches.rules_for(db, key).stale_ms > 0
             && !partition.dbs[db].takes_turn_to_refill(h, key, now_ms, REFILL_MS.min(stale_ms / 2))
+    }
+
+    /// Whether the present database keeps stale values that the command may end.
+    pub(crate) fn may_end_stale(&self) -> bool {
+        self.is_cache() && self.rules().stale_ms > 0 && !self.looks_only
+    }
+
+    /// Ends the stale values that a scan of `partition` would have listed between two cursors, as frameworks clear a cache by
+    /// deleting what it lists. Returns how many remains it has looked at.
+    pub(crate) fn end_stale(
+        &mut self,
+        partition: u8,
+        (from, to): (u64, u64),
+        is_listed: impl Fn(&Entry) -> bool,
+    ) -> usize {
+        let (state, db, mut looks) = (self.state, self.db, 0);
+        self.visit(partition, |partition| {
+            let mut listed: Vec<Box<[u8]>> = Vec::new();
+            partition.dbs[db].scan_remains(from, to, |remains| {
+                looks += 1;
+                listed.extend((is_stale(remains) && is_listed(remains)).then(|| remains.key().into()));
+            });
+            listed.iter().for_each(|key| partition.end_stale(state, db, key));
+        });
+        looks
     }
 
     /// Notes that a read has found `key` at `place` of the held partition `at`, and whether it will `touch` it.
@@ -122,6 +164,7 @@ impl Keys<'_> {
         if self.rules().renewal(expires_at, self.now_ms).is_some()
             && (touch || self.purpose == Purpose::Read && !self.no_touch)
             && self.use_of(key).is_none()
+            && self.rules_for(key).sliding
             && self.may_expire()
         {
             self.note_use(key, Use::Read);
@@ -132,9 +175,9 @@ impl Keys<'_> {
     #[inline(never)]
     pub(super) fn note_put(&mut self, at: usize, h: u32, key: &[u8]) {
         let tombstone = self.held[at].1.dbs[self.db].tombstone(h, key, self.now_ms);
-        // Whoever deletes a key and writes it again in one transaction or script means it.
+        // Whoever deletes a key or finds it missing, and writes it in the same transaction or script, means it.
         if let Some(tombstone) = tombstone.filter(|_| self.purpose == Purpose::PlainWrite)
-            && self.rules().tombstone_ms > 0
+            && self.rules_for(key).tombstone_ms > 0
             && tombstone.run != self.run(at)
         {
             self.note_use(key, Use::Dropped(tombstone));
@@ -149,6 +192,7 @@ impl Keys<'_> {
             (Some(Use::Dropped(_)), _) => return true,
             (_, "expire" | "restore") => Use::Timed,
             (None | Some(Use::Read), "persist") => Use::Persisted,
+            (None | Some(Use::Read), _) if is_change && self.purpose == Purpose::Count => Use::Counted,
             (None | Some(Use::Read), _) if is_change => Use::Written,
             _ => return false,
         };
@@ -158,9 +202,25 @@ impl Keys<'_> {
         false
     }
 
+    /// Notes that a client has set the expiry of `key`, perhaps to the very time that its cache had given it. Replicas do
+    /// this too.
+    #[inline(never)]
+    pub(super) fn note_own_lifetime(&mut self, key: &[u8]) {
+        if self.state.caches.named() & bit(self.db) != 0
+            && self.peek(key).is_some_and(Entry::has_default_lifetime)
+        {
+            let db = self.db;
+            let (partition, h) = self.enter(key);
+            partition.dbs[db].set_default_lifetime(h, key, false);
+        }
+    }
+
     /// Notes that a client has deleted `key`, whether or not that `existed`. Call it after [`Keys::modified`].
     #[inline(always)]
     pub(crate) fn note_delete(&mut self, key: &[u8], existed: bool) {
+        if !existed {
+            self.void_lock_of_missing(key);
+        }
         if self.is_cache() {
             self.note_delete_in_cache(key, existed);
         }
@@ -175,7 +235,7 @@ impl Keys<'_> {
         if !was_there && partition.dbs[db].stale(h, key, now_ms).is_some() {
             partition.drop_remains(db, key);
             state.key_changed(partition, db, key, by);
-        } else if existed && self.rules().tombstone_ms > 0 {
+        } else if existed && self.rules_for(key).tombstone_ms > 0 {
             self.note_use(key, Use::Deleted);
         }
     }
@@ -188,19 +248,6 @@ impl Keys<'_> {
     fn note_use(&mut self, key: &[u8], what: Use) {
         let db = self.db;
         self.rare().pending.uses.insert(key.into(), (db, what));
-    }
-
-    /// Makes a command on scratch copies a part of transaction `id`, which may write the keys that it has deleted.
-    pub(crate) fn run_in(&mut self, id: TransactionId) {
-        self.rare().pending.run = Some(run_of(id));
-    }
-
-    /// The number of the transaction or script that holds partition `at`, or else of this request.
-    fn run(&mut self, at: usize) -> i64 {
-        match self.held[at].1.uncommitted.as_ref().and_then(|uncommitted| uncommitted.owner) {
-            Some(id) => run_of(id),
-            None => *self.rare().pending.run.get_or_insert_with(|| fastrand::i64(..)),
-        }
     }
 
     /// Applies the rules to the keys of a command whose own effects are written.
@@ -224,7 +271,7 @@ impl Keys<'_> {
     }
 
     fn apply_rule(&mut self, at: usize, h: u32, key: &[u8], what: Use) {
-        let (db, now_ms, rules) = (self.db, self.now_ms, self.rules());
+        let (db, now_ms, rules) = (self.db, self.now_ms, self.rules_for(key));
         let tombstone = match what {
             Use::Dropped(tombstone) => {
                 self.stats.cache(db).dropped_writes.add(1);
@@ -234,18 +281,22 @@ impl Keys<'_> {
                 self.held[at].1.save_remains(db, key, None);
                 Tombstone { until_ms: now_ms + rules.tombstone_ms, run: self.run(at) }
             }
-            Use::Read | Use::Written | Use::Timed | Use::Persisted => {
-                let partition = &mut *self.held[at].1;
-                let until_ms = match (what, partition.dbs[db].find(h, key).map(Entry::expires_at)) {
-                    (Use::Written | Use::Timed, Some(None)) => {
+            Use::Read | Use::Written | Use::Counted | Use::Timed | Use::Persisted => {
+                let Some(entry) = self.held[at].1.dbs[db].find(h, key) else { return };
+                let old = entry.expires_at();
+                let until_ms = match (what, old) {
+                    (Use::Written | Use::Counted | Use::Timed, None) => {
                         (rules.ttl_ms > 0).then_some(now_ms + rules.ttl_ms)
                     }
-                    (Use::Written | Use::Read, Some(expires_at)) => rules.renewal(expires_at, now_ms),
+                    (Use::Written | Use::Read, _) => rules.renewal(old, now_ms),
+                    (Use::Counted, _) if entry.has_default_lifetime() => rules.renewal(old, now_ms),
                     _ => None,
                 };
-                return until_ms
-                    .into_iter()
-                    .for_each(|until_ms| partition.set_lifetime(db, key, until_ms, now_ms));
+                if let Some(until_ms) = until_ms {
+                    self.held[at].1.set_lifetime(db, key, until_ms, now_ms);
+                    self.note_timed(key, old);
+                }
+                return;
             }
         };
         let mut remains = tombstone.entry(key);

@@ -1,7 +1,7 @@
 //! Where features attach to the keys of a request: once its partitions are locked, and around each of its commands.
 
 use super::{Keys, Purpose, tracking};
-use crate::engine::client::{Caller, Client};
+use crate::engine::client::{Caller, Client, Waiting};
 use crate::engine::context::Flow;
 use crate::engine::place::changes_at_once;
 use crate::engine::table::command::{Command, Spread};
@@ -48,7 +48,14 @@ impl Keys<'_> {
         args: Args,
     ) -> Before {
         if self.is_cache() {
-            self.purpose = Purpose::of(command, args);
+            self.purpose = match Purpose::of(command, args) {
+                // A script acts on what it reads: it would extend a lock that has expired.
+                Purpose::Read if client.request.in_script => Purpose::Other,
+                purpose => purpose,
+            };
+            if client.request.waiting == Waiting::Denied {
+                self.continue_run(command, args);
+            }
         }
         Before(self.state.upstreams.is_on().then(|| {
             self.load_all(command, args, &mut client.request.fetches);

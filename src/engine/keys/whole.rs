@@ -189,6 +189,8 @@ impl Keys<'_> {
             let h = hash(key);
             if partition.dbs[db].find(h, key).is_some_and(|entry| entry.is_expired(now_ms)) {
                 expiry.remove_key(partition, db, h, key);
+                // The end of the command does that only for the partitions that it holds.
+                partition.note_states();
             }
         });
         self.conclude(expiry);

@@ -19,7 +19,7 @@ pub fn redirects(state: &State) -> bool {
 
 /// Whether `client` gets redirections.
 pub(in crate::engine) fn is_redirected(state: &State, client: &Client) -> bool {
-    matches!(client.caller, Caller::Socket { .. }) && redirects(state)
+    matches!(client.caller, Caller::Socket) && redirects(state)
 }
 
 /// The redirection to the node that serves all keys of a request, if that is another node and redirections
@@ -29,7 +29,8 @@ pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<
     let (sharding, db) = (context.state.keyspace.sharding(), context.client.present_db());
     let is_unsharded = sharding.home(db).is_some();
     // At the other node's own port, the client of a cache's port would be in another database.
-    if !is_redirected(context.state, context.client) || is_unsharded || context.client.first_db() != 0 {
+    if !is_redirected(context.state, context.client) || is_unsharded || context.client.shared.first_db() != 0
+    {
         return None;
     }
     let (mut first, mut partitions, mut is_displaced) = (None, Vec::new(), false);

@@ -99,6 +99,8 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
     let watching = std::mem::take(&mut context.client.watching);
     let multi = context.client.multi.take().unwrap_or_default();
     let queue = &multi.queue;
+    // A write of a watched key is not blind.
+    watching.keys.iter().for_each(|(db, key)| keys.waive_tombstone(*db, key));
     if !valid {
         context.out.null_array();
     } else if !scripted || !context.state.cluster.is_on() {

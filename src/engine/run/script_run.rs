@@ -16,7 +16,7 @@ use crate::engine::place::distributed::runs_script;
 use crate::engine::table::command::{Command, Cx, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{is_keyless, reach};
-use crate::engine::table::{self, Row, rename};
+use crate::engine::table::{self, Row, first_db, rename};
 use crate::engine::{record, run};
 use crate::script::shebang::ScriptFlags;
 use crate::script::shebang::script_flags;
@@ -242,6 +242,12 @@ impl Run<'_, '_, '_> {
             return Err("ERR Unknown command called from script".into());
         };
         let args = own.as_ref().map_or(args, OwnedArgs::as_args);
+        let own = first_db::resolve(self.cx.client.shared.first_db(), None, args);
+        let args = own.as_ref().map_or(args, OwnedArgs::as_args);
+        if self.cx.client.shared.is_detached && self.needs_first_db(args) {
+            self.cx.keys.stray(Stray::Partition);
+            return Err(GIVEN_UP.into());
+        }
         let row = self.admit(args).inspect_err(|error| {
             record::error(self.cx.state, self.cx.stats, self.cx.client, error.as_bytes(), false);
             if let Some(row) = table::find_any_count(args) {
@@ -272,6 +278,16 @@ impl Run<'_, '_, '_> {
         let reply = remote.call(call, suspend).inspect_err(|Ended| cx.keys.stray(Stray::Partition));
         note_remote(&mut context, row, args, reply.map_err(|Ended| GIVEN_UP)?);
         Ok(())
+    }
+
+    /// Whether a forwarded script has to start again at its client's node: only that knows by which port the client has come,
+    /// and so what database 0 is.
+    fn needs_first_db(&self, args: Args) -> bool {
+        self.cx.state.caches.have_ports()
+            && self.cx.keys.is_tentative()
+            && self.remote.is_none()
+            && table::find_any_count(args)
+                .is_some_and(|row| !first_db::places_of_zero(row.command, args).is_empty())
     }
 
     /// Has the partitions that a command needs locked; false if the script may not have them, or is killed meanwhile.

@@ -33,6 +33,8 @@ pub(crate) enum Fact {
     ReadsStrings,
     /// Reads a string as a number, which memcached may have padded.
     Counts,
+    /// Locks and limiters look at their key with it, although it may write. A run that finds the key missing so is not blind.
+    LooksFirst,
     /// Changes keys that COMMAND INFO calls read-only, as in Redis.
     ChangesReadKeys,
     /// Uses versions, locks or tags. So it is never a plain write, and memcached cannot run it.

@@ -31,8 +31,11 @@ pub(crate) struct Inspect {
     pub(crate) reach: for<'a> fn(&State, &Client, Args<'a>) -> Reach<'a>,
     /// What a request does to its key, if that depends on its options.
     pub(crate) usage: Option<fn(Args) -> &'static [Usage]>,
-    /// Whether a request writes only if its key, field or member is missing or differs. Tombstones do not stop it.
+    /// Whether a request writes only if its key, field or member is missing or differs, or tells its client what was there.
+    /// Tombstones do not stop it.
     pub(crate) is_conditional: fn(Args) -> bool,
+    /// Whether a request adds to a counter that is not a whole string. Tombstones do not stop it either.
+    pub(crate) counts: fn(Args) -> bool,
     /// Whether a request stores strings without needing what was there, not even for its reply.
     pub(crate) replaces: fn(Args) -> bool,
     /// Whether a request may set tags.
@@ -66,6 +69,8 @@ pub(crate) struct Concerned {
     pub(crate) resharded: Vec<usize>,
     /// Those that get replicas, or lose them. They must have no keys.
     pub(crate) switched: Vec<usize>,
+    /// Whether nodes of the last release could not read the new settings.
+    pub(crate) needs_upgrade: bool,
 }
 
 impl Inspect {
@@ -79,6 +84,7 @@ impl Inspect {
         reach: |_, _, _| Reach::Node,
         usage: None,
         is_conditional: |_| false,
+        counts: |_| false,
         replaces: |_| false,
         has_tags: |_| false,
         is_secret: |_, _| false,
@@ -90,6 +96,9 @@ impl Inspect {
 
     /// The answers for a command that writes only what is missing.
     pub(crate) const CONDITIONAL: Inspect = Inspect { is_conditional: |_| true, ..Inspect::NONE };
+
+    /// The answers for a command that adds to a counter.
+    pub(crate) const COUNTING: Inspect = Inspect { counts: |_| true, ..Inspect::NONE };
 
     /// The answers for a command that always stores strings, whatever was there.
     pub(crate) const REPLACING: Inspect = Inspect { replaces: |_| true, ..Inspect::NONE };

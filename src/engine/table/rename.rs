@@ -17,7 +17,7 @@ pub(crate) fn resolve_for(
     args: Args,
 ) -> Result<Option<OwnedArgs>, CmdError> {
     match caller {
-        Caller::Socket { .. } => resolve(config, args),
+        Caller::Socket => resolve(config, args),
         // A source may use either name.
         Caller::Importer => Ok(resolve(config, args).unwrap_or_default()),
         Caller::Peer(_) | Caller::Embedded => Ok(None),

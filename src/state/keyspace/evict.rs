@@ -24,11 +24,11 @@ use super::access::{AccessClock, Recorder};
 use crate::cluster::metadata::NodeId;
 use crate::config::cache::{MAX_CACHES, POLICIES};
 use crate::config::{id, notify};
-use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::memcache::watchers::Topic;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::stats::WorkerStats;
+use crate::state::{State, unix_ms};
 use crate::store::db::is_stale;
 use crate::store::entry::Entry;
 use crate::store::table::Keyed;
@@ -54,6 +54,8 @@ const OWED_TIMEOUT_MS: i64 = 500;
 /// While only entries served by other nodes are left to evict, or copies are being given up, memory may exceed its limit
 /// by one part in this many.
 const OWED_DIVISOR: usize = 4;
+/// Other nodes are asked for all of an excess that is at most one part in this many of the limit.
+const SMALL_EXCESS_DIVISOR: usize = 32;
 /// How many copies of an evicted key exist while notifications are sent: the key itself, the message, and the
 /// buffer it is sent from.
 const ON_ITS_WAY: usize = 3;
@@ -340,7 +342,7 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
     let Policy { volatile, order } = best.policy;
     // The entry may have been used since it was sampled.
     let still_fits = |entry: &Entry| {
-        !entry.has_lock()
+        !entry.is_pinned()
             && (!volatile || entry.expires_at().is_some())
             && score(entry, order, clock, now_ms)
                 .map_or(entry.clock() == best.bits, |score| score >= best.score)
@@ -445,9 +447,33 @@ pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
     if scope == Scope::Shared {
         state.eviction.evictable.store((may_go * 1000).checked_div(all).unwrap_or(1000), Relaxed);
     }
-    let owed = eviction.owed.swap(0, Relaxed);
+    let owed = take_owed(state, scope);
     let share = |copied: usize| owed.saturating_mul(copied) / foreign.max(1);
     copies.into_iter().map(|(node, copied)| (node, share(copied))).filter(|(_, bytes)| *bytes > 0).collect()
+}
+
+/// How many bytes the other nodes are to evict in this round.
+///
+/// If they are over their limits as well, they evict unasked, and this node evicts for them: each byte may be freed once for
+/// each copy. So they owe no more than the excess that is left, and are asked for a part of a large one.
+fn take_owed(state: &State, scope: Scope) -> usize {
+    let Progress { owed, borne_until_ms, .. } = state.eviction.of(scope);
+    let all @ 1.. = owed.swap(0, Relaxed) else { return 0 };
+    // A cache also evicts to make room on a full node.
+    let of_node = || {
+        Some(state.config.size(id::MAXMEMORY))
+            .filter(|max| *max != 0)
+            .map_or(0, |max| node_bytes(state).saturating_sub(max))
+    };
+    let excess = scope.excess(state).max(of_node());
+    let part = (excess / (state.config.size(id::COPIES) + 1)).max(scope.limit(state) / SMALL_EXCESS_DIVISOR);
+    let all = all.min(excess);
+    if all > part {
+        owed.fetch_add(all - part, Relaxed);
+        // This node must not evict in their place what they have not been asked for.
+        borne_until_ms.fetch_max(unix_ms() + OWED_TIMEOUT_MS / 2, Relaxed);
+    }
+    all.min(part)
 }
 
 #[cfg(test)]

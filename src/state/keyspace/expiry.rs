@@ -142,9 +142,12 @@ impl<'a> Expiry<'a> {
             return self.dispose(entry);
         }
         self.stats.cache(db).expiries.add(1);
-        let stale_ms = self.state.caches.rules(db).stale_ms;
+        let stale_ms = self.state.caches.rules_for(db, entry.key()).stale_ms;
+        // The State Server reads no stale value, and nobody could evict it.
+        let may_be_stale =
+            !matches!(entry.value(), ValueRef::Object(_)) && !entry.attachment().is_of_session();
         match entry.expires_at().map(|at_ms| at_ms.saturating_add(stale_ms)) {
-            Some(until_ms) if until_ms > self.now_ms && !matches!(entry.value(), ValueRef::Object(_)) => {
+            Some(until_ms) if until_ms > self.now_ms && may_be_stale => {
                 partition.keep_stale(db, entry, until_ms, self.now_ms);
             }
             _ => self.dispose(entry),

@@ -28,6 +28,7 @@ mod uncommitted;
 mod warm;
 
 pub use crate::cluster::metadata::PARTITIONS;
+pub(crate) use cached::Timed;
 pub use dbs::Dbs;
 pub(crate) use filing::{Requests, UNFILED};
 pub(crate) use sharding::{Sharding, Unsharded};

@@ -16,6 +16,11 @@ impl Db {
         self.index.as_ref().map_or(0, |index| index.placeholders)
     }
 
+    /// Number of sessions of the State Server, which are never evicted.
+    pub(crate) fn sessions(&self) -> usize {
+        self.index.as_ref().map_or(0, |index| index.sessions)
+    }
+
     /// Number of records in the index of tags: one for each tag of each key.
     pub(crate) fn tag_records(&self) -> usize {
         self.index.as_ref().map_or(0, |index| index.tag_records())

@@ -58,12 +58,17 @@ pub(super) struct Index {
     locks: BTreeMap<(i64, u32), u16>,
     /// The number of locks on missing keys.
     pub(super) placeholders: usize,
+    /// The number of entries that must not be evicted, and of the sessions among them.
+    pub(super) pinned: usize,
+    pub(super) sessions: usize,
 }
 
 impl Index {
     /// Records that the key with hash `h` has `new` attached in place of `old`.
     pub(super) fn update(this: &mut Option<Box<Index>>, h: u32, old: Attachment, new: Attachment) {
         let index = this.get_or_insert_default();
+        index.pinned = index.pinned + usize::from(new.pins()) - usize::from(old.pins());
+        index.sessions = index.sessions + usize::from(new.is_of_session()) - usize::from(old.is_of_session());
         if old.tags != new.tags {
             index.retag(h, old.tags, new.tags);
         }
@@ -102,11 +107,6 @@ impl Index {
     /// For each lock, when it runs out and the hash of its key; the earliest first.
     pub(super) fn locks(&self) -> impl Iterator<Item = (i64, u32)> {
         self.locks.keys().copied()
-    }
-
-    /// The number of records of locks: at most that of the locked keys.
-    pub(super) fn lock_records(&self) -> usize {
-        self.locks.len()
     }
 
     /// Its estimated size in bytes.

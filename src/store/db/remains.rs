@@ -16,7 +16,7 @@ use crate::store::table::Keyed;
 pub(crate) struct Tombstone {
     /// When it ends, as Unix time in ms.
     pub until_ms: i64,
-    /// Identifies the command, transaction or script that deleted the key.
+    /// Identifies the request that may write the key: the one that has deleted it, or was the last to find it missing.
     pub run: i64,
 }
 
@@ -58,6 +58,24 @@ impl Db {
             self.remains()?.find(h, key).filter(|found| !found.is_expired(now_ms) && !is_stale(found))?;
         let ValueRef::Int(run) = found.value() else { return None };
         Some(Tombstone { until_ms: found.expires_at()?, run })
+    }
+
+    /// Lets `run` write `key` in spite of its tombstone. Nobody else need know, as no run outlives its primary.
+    pub(crate) fn waive_tombstone(&mut self, key: &[u8], run: i64) {
+        let found = self.remains_mut().and_then(|remains| remains.find_mut(hash(key), key));
+        found.filter(|found| !is_stale(found)).into_iter().for_each(|tombstone| _ = tombstone.set_int(run));
+    }
+
+    /// Visits the remains that a scan passes between two cursors, of which the second is 0 at the end.
+    pub(crate) fn scan_remains(&self, from: u64, to: u64, mut visit: impl FnMut(&Entry)) {
+        let Some(remains) = self.remains() else { return };
+        remains.table.scan_until(from, |entry| {
+            let is_beyond = to != 0 && u64::from(hash(entry.key()).reverse_bits()) >= to;
+            if !is_beyond {
+                visit(entry);
+            }
+            is_beyond
+        });
     }
 
     /// The stale value of `key`, if it has one at `now_ms`.

@@ -8,14 +8,14 @@ use smallvec::SmallVec;
 
 impl Db {
     /// About `count` random entries as candidates for eviction; with `volatile`, only entries with an expiry.
-    /// Locked entries are none. The result is empty only if there is no candidate at all.
+    /// Pinned entries are none. The result is empty only if there is no candidate at all.
     pub fn sample(
         &mut self,
         rng: &mut fastrand::Rng,
         volatile: bool,
         count: usize,
     ) -> SmallVec<[&Entry; 16]> {
-        let is_candidate = |entry: &&Entry| (!volatile || entry.expires_at().is_some()) && !entry.has_lock();
+        let is_candidate = |entry: &&Entry| (!volatile || entry.expires_at().is_some()) && !entry.is_pinned();
         if volatile && self.volatile * 2 < self.len() {
             let draws = 0..count.min(self.volatile);
             let drawn: SmallVec<[u32; 16]> = draws.filter_map(|_| self.draw_volatile(rng)).collect();
@@ -31,7 +31,7 @@ impl Db {
         // Without the prefetch, sequential cache misses would take most of the time of an eviction.
         run.iter().for_each(Entry::prefetch_head);
         let found: SmallVec<_> = run.iter().filter(is_candidate).collect();
-        if !found.is_empty() || self.index.as_ref().is_some_and(|index| index.lock_records() >= self.len()) {
+        if !found.is_empty() || self.index.as_ref().is_some_and(|index| index.pinned >= self.len()) {
             return found;
         }
         let segments =

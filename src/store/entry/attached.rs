@@ -101,10 +101,10 @@ impl Entry {
             || self.is_no_key() && attachment.tags.is_empty()
     }
 
-    /// Whether it has a lock, which may just have run out. Such an entry is not evicted.
+    /// Whether it must not be evicted.
     #[inline]
-    pub(crate) fn has_lock(&self) -> bool {
-        self.is_attached() && self.attachment().lock.is_some()
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.is_attached() && self.attachment().pins()
     }
 
     /// Its lock, unless that has run out at `now_ms`.

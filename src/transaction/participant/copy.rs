@@ -86,7 +86,7 @@ pub(super) fn touch_keys(state: &State, partition: &mut Partition, wanted: &Want
             continue;
         };
         recorder.read(entry, now_ms);
-        let renewal = state.caches.rules(db).renewal(entry.expires_at(), now_ms);
+        let renewal = state.caches.rules_for(db, key).renewal(entry.expires_at(), now_ms);
         if let Some(until_ms) = renewal.filter(|_| !wanted.applies_rules) {
             partition.set_lifetime(db, key, until_ms, now_ms);
         }

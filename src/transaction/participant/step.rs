@@ -274,7 +274,10 @@ impl<'w> Running<'_, 'w, '_> {
         let output = match work {
             Work::Call(call) => self.call(&call)?,
             Work::Check(number, watched) => {
-                let held = self.enter(PartitionSet::from_iter([number]))?;
+                let mut held = self.enter(PartitionSet::from_iter([number]))?;
+                for watched in &watched {
+                    held[0].1.dbs.get_mut(watched.db)?.waive_tombstone(&watched.key, self.id.run());
+                }
                 let epoch = watch_epoch(number, &held[0].1);
                 let is_same = watched.iter().all(|watched| is_unchanged(&held[0].1, epoch, watched));
                 if watched.is_empty() {

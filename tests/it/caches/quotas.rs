@@ -155,3 +155,22 @@ fn a_cache_without_replicas_has_one_copy_that_moves_with_its_partitions_and_dies
     assert!(count("nil") > 200 && count("nil") + count("\"new\"") == 900 && count("nil") < 700, "{found:?}");
     check(&mut client, &[("SELECT 2", "+OK"), ("DBSIZE", ":100")]);
 }
+
+/// Each node evicted its share, and asked the others to evict what they had evicted already.
+#[test]
+fn a_lower_quota_evicts_only_the_excess() {
+    let cache = "c db=0 maxmemory=20mb policy=allkeys-lru";
+    let cluster = Cluster::start_with(3, &["--cache", cache, "--cluster-lease-time", "2000"]);
+    let mut client = cluster.nodes[0].connect();
+    assert_eq!(fill(&mut client, "k", 15_000), 0);
+    check(&mut client, &[("CACHE SET c maxmemory=3mb", "+OK")]);
+    // Requests to evict may still be on their way when all nodes fit.
+    let (mut last, mut calm) = (0, 0);
+    cluster.await_that("eviction has ended", || {
+        let evictions = figure(&mut client, "c", "evictions");
+        calm = if std::mem::replace(&mut last, evictions) == evictions { calm + 1 } else { 0 };
+        calm > 15 && figure(&mut client, "c", "memory") <= 3 * MB
+    });
+    let kept = figure(&mut client, "c", "total-memory");
+    assert!(kept > 3 * 3 * MB * 3 / 4, "{kept} bytes");
+}

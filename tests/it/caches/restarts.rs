@@ -30,6 +30,7 @@ fn check_sessions(node: &Server) {
         assert!(left_s > Some(3000), "{key}: {left_s:?}");
     }
     check(&mut client, &[("SET deleted v", "+OK"), ("EXISTS deleted", ":0")]);
+    check(&mut client, &[("EXPIRE plain 100 NX", ":1"), ("EXPIRE plain 100 NX", ":0")]);
 }
 
 #[test]

@@ -115,11 +115,12 @@ fn a_tombstone_drops_plain_writes_and_nothing_else() {
     assert_eq!(again, "DELETED\r\nSTORED\r\nVALUE k 0 1\r\n4\r\nEND\r\n");
     assert_eq!(pipeline(&mut client, ["MULTI", "DEL k", "SET k 5", "EXEC", "GET k"])[4], "\"5\"");
     check(&mut client, &[("DEL k", ":1"), ("RENAME other k", "+OK"), ("GET k", "\"v\"")]);
+    check(&mut client, &[("SET other v", "+OK"), ("SETNX other v", ":1")]);
     // Neither an empty queue nor a key that never was leaves a tombstone.
     pipeline(&mut client, ["RPUSH q a", "LPOP q", "RPUSH q b", "DEL new", "SET new v"]);
     check(
         &mut client,
-        &[("EXISTS q new", ":2"), ("CACHE SET c tombstone=50ms", "+OK"), ("DEL k q new", ":3")],
+        &[("EXISTS q new", ":2"), ("CACHE SET c tombstone=50ms", "+OK"), ("DEL k q new other", ":4")],
     );
     eventually("they end", || figure(&mut client, "c", "remains") == 0);
     assert_eq!(figure(&mut client, "c", "memory"), 0);

@@ -249,6 +249,15 @@ async fn locks_are_awaited_in_order_and_end_with_their_guards() {
 }
 
 #[tokio::test]
+async fn a_value_that_was_computed_before_a_removal_is_not_stored() {
+    let node = node(&[]);
+    let shop = node.cache("shop");
+    let outdated = async { shop.remove("k").await.map(|_| 1) };
+    assert_eq!(shop.get_or_compute("k", &Options::new(), outdated).await.unwrap(), 1);
+    assert_eq!(shop.get::<u8>("k").await.unwrap(), None);
+}
+
+#[tokio::test]
 async fn a_computation_that_fails_or_is_cancelled_leaves_its_turn_to_the_next() {
     let node = node(&[]);
     let (shop, options) = (node.cache("shop"), Options::new());

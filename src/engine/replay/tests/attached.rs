@@ -36,6 +36,14 @@ const LINES: &[&str] = &[
     "ITEM.UNLOCK K H TAGS 1 T",
     "ITEM.UNLOCK K H VALUE 6",
     "ITEM.BREAK K",
+    "ITEM.UNLOCK K H VALUE 7 NX",
+    "DEL K K",
+    "ASPNET.SET K 8 20 COOKIE 2",
+    "ASPNET.SET K 9 10 UNINITIALIZED",
+    "ASPNET.GET K LOCK",
+    "ASPNET.UNLOCK K 2",
+    "ASPNET.TOUCH K",
+    "ASPNET.DEL K 3",
 ];
 
 /// Lines that concern whole databases.

@@ -62,7 +62,8 @@ impl Table {
 
 /// The number of entries of a database that may be evicted, with the remains of keys.
 pub(super) fn evictable(db: &Db, policy: Policy) -> usize {
-    remains(db) + if policy.volatile { db.volatile_len() } else { db.len() }
+    let keys = if policy.volatile { db.volatile_len() } else { db.len() };
+    remains(db) + keys.saturating_sub(db.sessions())
 }
 
 fn remains(db: &Db) -> usize {
@@ -114,6 +115,10 @@ pub(super) fn fill(
             let keys = &mut partition.dbs[db];
             let Some(table) = (if is_remains { keys.remains_mut() } else { Some(keys) }) else { continue };
             let is_random = policy.order == Order::Random;
+            // Among many sessions, each further sample may take a walk through a whole table.
+            if table.sessions() > table.len() - table.len() / wanted.max(2) {
+                wanted = 1;
+            }
             let entries = table.sample(rng, policy.volatile, if is_random { 1 } else { wanted });
             if entries.is_empty() {
                 continue;

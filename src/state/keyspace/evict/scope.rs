@@ -145,8 +145,12 @@ pub(super) fn beside_quotas(state: &State, bytes: usize) -> usize {
     let (mut quotas, mut used, mut staying) = (0usize, 0, 0);
     for db in members(state.caches.limited()) {
         let (quota, own) = (state.caches.quota(db), state.usage.of(db));
-        // A cache that is over its quota is about to evict, if it may.
-        staying += if own > quota && Policy::of(state, db).is_some() { quota } else { own };
+        // A cache that is over its quota is about to evict, if it can.
+        staying += if own > quota && Policy::of(state, db).is_some() && !super::is_used_up(state, db) {
+            quota
+        } else {
+            own
+        };
         (quotas, used) = (quotas.saturating_add(quota), used + own);
     }
     let max = state.config.size(id::MAXMEMORY);

@@ -3,24 +3,48 @@
 //! Only a primary applies the rules. Each change here is an effect of its own, so replicas and the log need not know the
 //! settings, which may have been others at the time.
 
-use super::Partition;
+use super::{DbKey, Partition};
+use crate::state::State;
+use crate::state::pubsub::tracking::NOBODY;
 use crate::state::replication::effect::{self, Reader, kind};
 use crate::store::attachment::Lock;
 use crate::store::entry::{Entry, Extras};
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 use crate::store::undo::Part;
+use std::collections::BTreeSet;
+
+/// The keys that had no lifetime until their cache gave them one, during a transaction or script. That does not see those
+/// lifetimes, as if they were given at its end.
+#[derive(Default)]
+pub(crate) struct Timed(BTreeSet<DbKey>);
+
+impl Timed {
+    /// Notes that the cache gives `key` a lifetime, in place of the `old` expiry.
+    pub(crate) fn note(&mut self, db: usize, key: &[u8], old: Option<i64>) {
+        let key = (db, key.into());
+        let _ = if old.is_none() { self.0.insert(key) } else { self.0.remove(&key) };
+    }
+
+    pub(crate) fn contains(&self, db: usize, key: &[u8]) -> bool {
+        self.0.contains(&(db, key.into()))
+    }
+}
 
 impl Partition {
-    /// Sets the expiry of `key`, if it exists. That is no change for watchers, and keeps its version.
+    /// Gives `key` a default lifetime, if it exists. That is no change for watchers, and keeps its version.
     pub(crate) fn set_lifetime(&mut self, db: usize, key: &[u8], until_ms: i64, now_ms: i64) {
         let h = hash(key);
         let Some(entry) = self.dbs[db].find(h, key) else { return };
         if let Some(uncommitted) = &mut self.uncommitted {
             uncommitted.save_part(db, entry, Part::Nothing);
+            if uncommitted.owner.is_some() {
+                uncommitted.timed.note(db, key, entry.expires_at());
+            }
         }
         let extras = Extras { expires_at: Some(until_ms), ..entry.extras() };
         self.dbs[db].set_extras(h, key, extras, now_ms);
+        self.dbs[db].set_default_lifetime(h, key, true);
         self.cache_effect(db, |out| effect::write_until(out, kind::LIFETIME, db, key, until_ms));
     }
 
@@ -47,6 +71,17 @@ impl Partition {
         let old = self.dbs[db].take_remains(hash(key), key);
         self.cache_effect(db, |out| effect::write_until(out, kind::DROP_REMAINS, db, key, 0));
         self.save_remains(db, key, old);
+    }
+
+    /// Ends the stale value of `key` for a request that only visits the partition.
+    pub(crate) fn end_stale(&mut self, state: &State, db: usize, key: &[u8]) {
+        // The rollback of somebody else's transaction must not bring it back.
+        let foreign = self.uncommitted.take_if(|uncommitted| !uncommitted.is_running);
+        self.drop_remains(db, key);
+        self.uncommitted = foreign.or(self.uncommitted.take());
+        if state.tracking.is_active() {
+            state.tracking.changed(self, key, NOBODY);
+        }
     }
 
     /// Notes the remains that `key` had, if changes may have to be undone.
@@ -88,7 +123,8 @@ impl Partition {
         Some(())
     }
 
-    fn cache_effect(&mut self, db: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    /// Writes an effect, unless database `db` has no replicas and no log.
+    pub(super) fn cache_effect(&mut self, db: usize, write: impl FnOnce(&mut Vec<u8>)) {
         if let Some(own) = self.replication.as_mut().filter(|own| own.copies(db)) {
             write(own.effects());
         }

@@ -26,6 +26,20 @@ impl Partition {
         self.note_change(db, key);
     }
 
+    /// Ends the lock of `key` if that is missing, by an effect of its own; returns whether it did.
+    pub(crate) fn remove_placeholder(&mut self, db: usize, key: &[u8]) -> bool {
+        let table = &self.dbs[db];
+        if table.placeholders() == 0 || !table.find(hash(key), key).is_some_and(Entry::is_placeholder) {
+            return false;
+        }
+        let old = self.dbs[db].remove(hash(key), key);
+        if let Some(uncommitted) = &mut self.uncommitted {
+            uncommitted.save(db, key, old);
+        }
+        self.cache_effect(db, |out| effect::write_remove(out, db, key));
+        true
+    }
+
     /// Tells the replicas the version, the tags and the lock of `key`. A replica that lacks the key ignores that.
     pub(crate) fn note_attachment(&mut self, db: usize, key: &[u8]) {
         if let Some(own) = self.replication.as_mut().filter(|own| own.copies(db))

@@ -6,7 +6,7 @@
 //! Invariant: only a primary has uncommitted changes, and those of a distributed transaction never outlive its
 //! reservation.
 
-use super::{DbKey, Dbs, Partition};
+use super::{DbKey, Dbs, Partition, Timed};
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Role;
@@ -60,6 +60,8 @@ pub(crate) struct Uncommitted {
     pub(crate) deferred: Vec<DbKey>,
     /// The effects of a distributed transaction for the replicas.
     pub(crate) effects: Vec<u8>,
+    /// The keys to which their cache has given a lifetime during a distributed transaction.
+    pub(crate) timed: Timed,
     /// The stamp that the partition was filed under, if that has changed.
     pub(super) filed: Option<u64>,
 }
@@ -184,6 +186,7 @@ impl Undo {
                 if let Some(mut entry) = dbs[db].remove(hash(old.key()), old.key()) {
                     part.restore(&mut entry);
                     entry.set_extras(old.extras());
+                    entry.set_default_lifetime(old.has_default_lifetime());
                     entry.set_attachment(old.attachment());
                     dbs[db].insert(entry, now_ms);
                 }
@@ -218,6 +221,7 @@ impl Partition {
             events: Vec::new(),
             deferred: Vec::new(),
             effects: Vec::new(),
+            timed: Timed::default(),
             filed: None,
         }));
     }
