@@ -1,4 +1,4 @@
-//! The move of docs/migrate.md: an application on three memcached servers is pointed at three nodes under load.
+//! The move of docs/warm.md: an application on three memcached servers is pointed at three nodes under load.
 
 use super::{PATIENT, check, figure, memcached, set_upstream, upstream};
 use crate::harness::cluster::Cluster;
