@@ -1,5 +1,6 @@
 //! Applies what a shard has received: its snapshot, then its stream, in batches.
 
+use super::repair::{self, Repairs};
 use super::session::{End, Session};
 use super::shard::{Fate, Shard};
 use super::snapshot;
@@ -18,12 +19,21 @@ const BATCH_BYTES: u64 = 64 << 10;
 /// Applies everything that `shard` receives, until it is closed.
 pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
     let (mut parser, mut db, mut offset, mut snapshots) = (StreamParser::default(), 0, 0, 0);
-    let mut bytes = Vec::new();
+    let (mut bytes, mut repairs) = (Vec::new(), Repairs::default());
     loop {
-        shard.until(|feed| feed.snapshot.is_some() || feed.stream.len() > 0 || feed.is_closed).await;
+        if shard.feed().snapshots == snapshots {
+            repairs.read_if_due(session, shard).await?;
+        }
+        if repairs.is_due(offset) {
+            repairs.store(session, &mut *session.writer.lock().await, shard.number, Some(offset)).await?;
+        }
+        let has_work = shard.until(|feed| feed.snapshot.is_some() || feed.stream.len() > 0 || feed.is_closed);
+        if tokio::time::timeout(repair::INTERVAL, has_work).await.is_err() {
+            continue;
+        }
         let address = shard.feed().address.clone();
         if let Some(snapshot) = shard.change(|feed| feed.snapshot.take()) {
-            snapshots = shard.feed().snapshots;
+            (snapshots, repairs) = (shard.feed().snapshots, Repairs::default());
             offset = shard.change(|feed| feed.received - feed.stream.len());
             (parser, db) = (StreamParser::default(), snapshot::load(session, shard, snapshot).await?);
         } else if shard.feed().stream.len() > 0 {
@@ -32,7 +42,9 @@ pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
             read.map_err(|error| End::Restart(format!("cannot read back what {address} has sent: {error}")))?;
             parser.feed(&bytes);
             let mut writer = session.writer.lock().await;
-            let applied = apply(session, &mut writer, shard.number, &mut parser, &mut db, &mut offset).await;
+            let applied =
+                apply(session, &mut writer, &mut repairs, shard.number, &mut parser, &mut db, &mut offset)
+                    .await;
             // What came before a command that cannot be followed is kept.
             if matches!(applied, Ok(()) | Err(End::Stop(_))) {
                 writer.commit(session).await?;
@@ -51,15 +63,17 @@ pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
         }
     }
     if shard.feed().fate == Fate::Gone {
-        session.writer.lock().await.recheck(session, |owner, _| owner == shard.number).await?;
+        session.writer.lock().await.recheck(session, |owner, _| owner == shard.number).await
+    } else {
+        repairs.finish(session, shard).await
     }
-    Ok(())
 }
 
 /// Hands the whole units in `parser` to `writer`, and advances `offset`.
 async fn apply(
     session: &Session,
     writer: &mut Writer,
+    repairs: &mut Repairs,
     shard: Option<usize>,
     parser: &mut StreamParser,
     db: &mut usize,
@@ -82,7 +96,7 @@ async fn apply(
             match meaning {
                 Meaning::Nothing => {}
                 Meaning::Select(selected) => *db = selected,
-                Meaning::Run => writer.add(shard, *db, command)?,
+                Meaning::Run => writer.replay(shard, *db, command)?,
                 Meaning::FlushShard { all } => {
                     writer.flush_shard(session, shard, Some(*db).filter(|_| !all)).await?
                 }
@@ -94,6 +108,9 @@ async fn apply(
             }
         }
         *offset += bytes;
+        if repairs.is_due(*offset) {
+            repairs.store(session, writer, shard, Some(*offset)).await?;
+        }
     }
     Ok(())
 }

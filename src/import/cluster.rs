@@ -63,12 +63,8 @@ fn joined(ended: Result<Result<(), End>, tokio::task::JoinError>) -> Result<(), 
 /// Connects to the cluster, for the writer and for the caller; `None` if the import ends before that succeeds.
 async fn open(session: &Session) -> Result<Option<Deployment>, End> {
     loop {
-        match tokio::try_join!(session.open(session.source()), session.open(session.source())) {
-            Ok((cluster, _)) if !cluster.is_cluster() => {
-                return Err(End::Restart("the source is no cluster".into()));
-            }
-            Ok((cluster, other)) => {
-                session.writer.lock().await.source = Some(other);
+        match try_open(session).await {
+            Ok(cluster) => {
                 session.note_problem(None);
                 return Ok(Some(cluster));
             }
@@ -80,6 +76,16 @@ async fn open(session: &Session) -> Result<Option<Deployment>, End> {
         }
         sleep(RETRY_DELAY).await;
     }
+}
+
+async fn try_open(session: &Session) -> Result<Deployment, Break> {
+    let cluster = session.open(session.source()).await?;
+    if !cluster.is_cluster() {
+        return Err(End::Restart("the source is no cluster".into()).into());
+    }
+    // This checks all shards, as the first snapshot to arrive removes the keys of all.
+    session.writer.lock().await.open_source(session).await?;
+    Ok(cluster)
 }
 
 impl Shards {

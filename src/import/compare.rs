@@ -1,14 +1,15 @@
-//! `shoal compare SOURCE TARGET`: checks that two servers or clusters hold the same keys, values and expiries.
+//! `shoal compare SOURCE TARGET`: checks that two servers or clusters hold the same keys, values, expiries and functions.
 //!
 //! Each side is scanned once. A key that differs is only a suspect, as a change may be on its way: it is read again a
 //! few times, and counts as different if it has stayed as it is on both sides.
 
+mod libraries;
 mod options;
 mod values;
 
 use super::tool;
 use crate::client::deployment::{Cursor, Deployment, Dump};
-use crate::client::{ClientError, shown};
+use crate::client::{ClientError, mentions, shown};
 use indicatif::ProgressBar;
 use options::{Options, USAGE};
 use std::ffi::OsString;
@@ -64,11 +65,16 @@ async fn compare(options: Options) -> Result<u8, String> {
     for pair in pairs {
         comparison.database(pair).await.map_err(|(side, error)| failed(side)(error))?;
     }
+    // Libraries belong to no database.
+    let libraries = match options.dbs {
+        Some(_) => 0,
+        None => comparison.libraries().await.map_err(|(side, error)| failed(side)(error))?,
+    };
     let Comparison { bar, keys, different, changing, .. } = comparison;
     drop(bar);
     let unsure = if changing == 0 { String::new() } else { format!(", {changing} kept changing") };
     let _ = writeln!(std::io::stdout(), "{keys} keys compared: {different} differ{unsure}");
-    Ok(if different > 0 {
+    Ok(if different > 0 || libraries > 0 {
         DIFFERENT
     } else if changing > 0 {
         CHANGING
@@ -127,6 +133,48 @@ impl Comparison<'_> {
         self.judge().await
     }
 
+    /// Compares the function libraries, reports the result, and returns how many differ.
+    async fn libraries(&mut self) -> Result<usize, Failure> {
+        let mut delays_ms = RECHECK_DELAYS_MS.into_iter();
+        let (count, mut lines) = loop {
+            let mut both = <[libraries::Libraries; 2]>::default();
+            for (side, name) in ["source", "target"].into_iter().enumerate() {
+                both[side] = match libraries::read(&mut self.sides[side]).await {
+                    Ok(libraries) => libraries,
+                    // A target without the command, such as Redis 6, has none that clients could call.
+                    Err(ClientError::Refused(text)) if side == 1 && mentions(&text, "unknown command") => {
+                        continue;
+                    }
+                    Err(ClientError::Refused(text))
+                        if text.starts_with(b"ERR") || text.starts_with(b"NOPERM") =>
+                    {
+                        self.print(&format!(
+                            "functions are not compared, as the {name} says: {}",
+                            shown(&text)
+                        ));
+                        return Ok(0);
+                    }
+                    Err(error) => return Err((side, error)),
+                };
+            }
+            let (count, lines) = libraries::differences(&both);
+            match delays_ms.next().filter(|_| !lines.is_empty()) {
+                Some(delay_ms) => tokio::time::sleep(Duration::from_millis(delay_ms)).await,
+                None => break (count, lines),
+            }
+        };
+        let different = lines.len();
+        lines.truncate(self.options.max_lines as usize);
+        lines.extend((count > 0).then(|| format!("{count} libraries compared: {different} differ")));
+        lines.iter().for_each(|line| self.print(line));
+        Ok(different)
+    }
+
+    fn print(&self, line: &str) {
+        // The exit code tells the result to a reader that has gone.
+        let _ = self.bar.suspend(|| writeln!(std::io::stdout(), "{line}"));
+    }
+
     /// Reads `keys` on both sides, and adds those that differ to the suspects.
     async fn read(&mut self, keys: Vec<Suspect>) -> Result<(), Failure> {
         let (mut left, [source, target]) = (keys.into_iter(), &mut self.sides);
@@ -169,10 +217,7 @@ impl Comparison<'_> {
             *(if is_steady { &mut self.different } else { &mut self.changing }) += 1;
             if self.different + self.changing <= self.options.max_lines {
                 let what = if is_steady { &difference } else { "keeps changing" };
-                // The exit code tells the result to a reader that has gone.
-                let _ = self.bar.suspend(|| {
-                    writeln!(std::io::stdout(), "db {} \"{}\": {what}", self.dbs[0], shown(&key))
-                });
+                self.print(&format!("db {} \"{}\": {what}", self.dbs[0], shown(&key)));
             }
         }
         Ok(())

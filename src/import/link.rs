@@ -3,6 +3,7 @@
 //! The link only fills spools, and never waits for Shoal: a primary drops a replica that does not read. It acknowledges
 //! what the nodes have, so WAIT at the source covers them.
 
+use super::lineage::{self, Primary};
 use super::session::{Break, End, Method, RETRY_DELAY, Session};
 use super::shard::Shard;
 use super::spool::Spool;
@@ -13,6 +14,7 @@ use shoal_protocol::resp::Reply;
 use shoal_protocol::resp::replication::{SyncEvent, SyncParser};
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, sleep};
@@ -25,7 +27,7 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(20);
 const VALKEY_VERSION: &str = "9.1.0";
 
 /// Keeps a link open, until the session has to end.
-pub(super) async fn run(session: &Session, shard: &Shard) -> End {
+pub(super) async fn run(session: &Rc<Session>, shard: &Shard) -> End {
     let mut delay = FIRST_RETRY_DELAY;
     loop {
         let (address, began) = (shard.feed().address.clone(), Instant::now());
@@ -49,9 +51,9 @@ pub(super) async fn run(session: &Session, shard: &Shard) -> End {
 }
 
 /// Opens a link and receives until it breaks.
-async fn receive(session: &Session, shard: &Shard, address: &Address) -> Result<Infallible, Break> {
+async fn receive(session: &Rc<Session>, shard: &Shard, address: &Address) -> Result<Infallible, Break> {
     let mut client = session.connect(address.clone()).await?;
-    greet(session, shard, &mut client).await?;
+    let mut primary = greet(session, shard, address, &mut client).await?;
     let (id, next) = (shard.feed().id.clone(), shard.feed().received + 1);
     client.queue(if id.is_empty() {
         ["PSYNC", "?", "-1"].map(String::from)
@@ -70,6 +72,15 @@ async fn receive(session: &Session, shard: &Shard, address: &Address) -> Result<
         let garbled =
             |error| Break::End(End::Stop(format!("{address} sends no replication stream: {error}")));
         while let Some((event, len)) = parser.parse(client.input()).map_err(garbled)? {
+            match &event {
+                SyncEvent::FullSync { id, .. } => {
+                    // A server takes a new id for its first replica.
+                    primary.identity.replication_id.clone_from(id);
+                    lineage::admit(session, shard.number, primary.clone()).await?;
+                }
+                SyncEvent::Continue(_) => lineage::admit_heir(session, primary.clone()).await?,
+                _ => {}
+            }
             link.take(event)?;
             client.consume(len);
         }
@@ -101,7 +112,12 @@ async fn receive(session: &Session, shard: &Shard, address: &Address) -> Result<
 }
 
 /// Checks what kind of server this is, and tells it about its replica.
-async fn greet(session: &Session, shard: &Shard, client: &mut Client) -> Result<(), Break> {
+async fn greet(
+    session: &Session,
+    shard: &Shard,
+    address: &Address,
+    client: &mut Client,
+) -> Result<Primary, Break> {
     if let Reply::Error(text) = client.call(["PING"]).await?
         && !text.starts_with(b"NOPERM")
     {
@@ -135,7 +151,7 @@ async fn greet(session: &Session, shard: &Shard, client: &mut Client) -> Result<
     client.queue(["REPLCONF", "version", VALKEY_VERSION]);
     // A server need not know all of these.
     client.replies().await?;
-    Ok(())
+    Ok(Primary::ask(client, address, &info, session.state.keyspace.databases()).await?)
 }
 
 /// A link after PSYNC.

@@ -11,7 +11,11 @@
 mod apply;
 mod cluster;
 pub mod compare;
+mod doubts;
+mod lineage;
 mod link;
+mod recorder;
+mod repair;
 pub mod restore;
 mod scan;
 mod session;
@@ -26,7 +30,8 @@ use crate::client::{Address, Client};
 use crate::cluster::metadata::Settings;
 use crate::connection::{Batches, open_internal};
 use crate::engine::client;
-use crate::state::import::{Order, Plan, Progress, new_importer};
+use crate::persistence::following;
+use crate::state::import::{Data, Order, Plan, Progress, new_importer};
 use crate::state::{State, unix_ms};
 use crate::worker::{Worker, mail};
 use session::{End, Method, Setup};
@@ -83,17 +88,20 @@ fn is_own_turn(state: &State, plan: &Plan) -> bool {
 async fn import(batches: &Rc<Batches>, mut plan: Plan) {
     let (worker, state) = (&batches.worker, &batches.worker.state);
     // An earlier importer has probably replaced the data.
-    let has_begun = Arc::new(AtomicBool::new(plan.client != 0));
+    let has_begun = Arc::new(AtomicBool::new(plan.client != 0 || plan.record.data != Data::Old));
     let (mut method, mut restarts, mut delay) = (Method::Psync, 0, RESTART_DELAY);
     let outcome = loop {
         (plan.node, plan.client) = (state.cluster.me(), new_importer());
         let (client, began) = (plan.client, Instant::now());
-        if !agree(worker, plan.claim()).await || state.import.refuses(client) {
+        if agree(worker, plan.claim()).await.is_err() || state.import.refuses(client) {
             return;
         }
         let replaced = || state.import.changes.wait_for(|_| state.import.refuses(client));
         let is_ending = || state.import.plan().is_some_and(|plan| plan.is_ending);
-        let setup = Setup { state: Arc::clone(state), client, method, has_begun: Arc::clone(&has_begun) };
+        let (requests, asked) = tokio::sync::mpsc::unbounded_channel();
+        spawn_local(recorder::serve(Rc::clone(worker), client, asked));
+        let setup =
+            Setup { state: Arc::clone(state), requests, client, method, has_begun: Arc::clone(&has_begun) };
         let ended = tokio::select! {
             ended = run_session(batches, setup) => ended,
             () = replaced() => return,
@@ -119,17 +127,11 @@ async fn import(batches: &Rc<Batches>, mut plan: Plan) {
                 tracing::error!(
                     "the import has stopped: {why}. REPLICAOF starts it again; REPLICAOF NO ONE ends it"
                 );
-                let last = state.import_progress().map(|(_, progress)| progress).unwrap_or_default();
-                state.note_import_progress(Progress { client, stopped: Some(why.clone()), ..last });
-                // Whoever has asked for the cut-over expects all data, and is told that some is missing.
-                while is_ending() && !state.import.refuses(client) && !agree(worker, Plan::not_ending()).await
-                {
-                    sleep(LOOK_INTERVAL).await;
+                stay_stopped(worker, client, &why).await;
+                if state.import.refuses(client) {
+                    return;
                 }
-                tokio::select! {
-                    () = state.import.changes.wait_for(|_| is_ending()) => break Err(why),
-                    () = replaced() => return,
-                }
+                break Err(why);
             }
         };
         if state.import.refuses(client) {
@@ -139,9 +141,30 @@ async fn import(batches: &Rc<Batches>, mut plan: Plan) {
     if let Err(why) = outcome {
         tracing::warn!("the import ends, but is incomplete: {why}");
     }
-    while !state.import.refuses(plan.client) && !agree(worker, Plan::end()).await {
+    while !state.import.refuses(plan.client)
+        && let Err(why) = agree(worker, Plan::end()).await
+    {
+        if state.cluster.is_on() {
+            sleep(LOOK_INTERVAL).await;
+        } else {
+            // The next start would take the import up again, and replace what clients have written.
+            tracing::error!("the import cannot end: {why}");
+            stay_stopped(worker, plan.client, &why).await;
+        }
+    }
+}
+
+/// Shows `why` the import of `client` has stopped, until it is replaced or another cut-over is asked for.
+async fn stay_stopped(worker: &Rc<Worker>, client: u64, why: &str) {
+    let state = &*worker.state;
+    let is_ending = || state.import.plan().is_some_and(|plan| plan.is_ending);
+    let last = state.import_progress().map(|(_, progress)| progress).unwrap_or_default();
+    state.note_import_progress(Progress { client, stopped: Some(why.into()), ..last });
+    // Whoever has asked for the cut-over expects all data, and is told that some is missing.
+    while is_ending() && !state.import.refuses(client) && agree(worker, Plan::not_ending()).await.is_err() {
         sleep(LOOK_INTERVAL).await;
     }
+    state.import.changes.wait_for(|_| is_ending() || state.import.refuses(client)).await;
 }
 
 /// Reports `progress` for the time of a `delay`, or until the plan changes.
@@ -168,21 +191,21 @@ async fn run_session(batches: &Rc<Batches>, setup: Setup) -> Result<(), End> {
 
 /// Ready once a partition has started again, empty.
 async fn loses_data(state: &State) {
-    let epochs = || state.cluster.map().partitions.iter().map(|partition| partition.empty_since).sum::<u64>();
-    let before = epochs();
+    let before = state.partition_losses();
     loop {
         let seen = state.cluster.version();
-        if epochs() != before {
+        if state.partition_losses() != before {
             return;
         }
         state.cluster.newer(seen).await;
     }
 }
 
-/// Changes the plan at all nodes; false if that may not have happened.
-async fn agree(worker: &Rc<Worker>, changes: Settings) -> bool {
-    worker.state.change_import_alone(&changes)
-        || settings::agreed(worker, vec![worker.state.cluster.propose_settings(changes)]).await
+/// Changes the plan at all nodes. The error is a reply, and means that this may not have happened.
+async fn agree(worker: &Rc<Worker>, changes: Settings) -> Result<(), String> {
+    let is_agreed = following::change(&worker.state, &changes).await.map_err(|why| format!("ERR {why}"))?
+        || settings::agreed(worker, vec![worker.state.cluster.propose_settings(changes)]).await;
+    if is_agreed { Ok(()) } else { Err(NOT_AGREED.into()) }
 }
 
 async fn take_orders(worker: Rc<Worker>) {
@@ -229,22 +252,22 @@ async fn follow(worker: &Rc<Worker>, source: Address) -> Result<&'static str, St
         }
         // The new source may be able to go on with the stream of the old one.
         Some((plan, Progress { stopped: None, .. })) => Plan { host, port, ..plan }.source(),
-        _ => {
-            let plan = Plan::new(host, port, state.cluster.me());
-            [plan.source(), plan.claim()].concat()
+        stopped => {
+            let mut plan = Plan::new(host, port, state.cluster.me());
+            // The data stays what it is, but the servers are forgotten: the source is wanted as it is now.
+            plan.record.data = stopped.map_or(Data::Old, |(stopped, _)| stopped.record.data);
+            plan.settings()
         }
     };
     tracing::info!("REPLICAOF {source}: its data will replace all keys and functions");
-    if agree(worker, changes).await { Ok("OK") } else { Err(NOT_AGREED.into()) }
+    agree(worker, changes).await.map(|()| "OK")
 }
 
 /// REPLICAOF NO ONE
 async fn cut_over(worker: &Rc<Worker>) -> Result<&'static str, String> {
     let import = &worker.state.import;
     let Some(plan) = import.plan() else { return Ok("OK") };
-    if !agree(worker, plan.ending()).await {
-        return Err(NOT_AGREED.into());
-    }
+    agree(worker, plan.ending()).await?;
     let present = || import.plan().filter(|present| present.id == plan.id);
     import.changes.wait_for(|_| present().is_none_or(|present| !present.is_ending)).await;
     if present().is_some() {

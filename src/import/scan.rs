@@ -1,6 +1,11 @@
 //! Follows a source that refuses PSYNC: subscribes to its key events, copies all keys, and then each key again whenever
 //! an event names it. After a lost connection or too many events, all keys are copied again.
+//!
+//! No event tells what a consumer group reads, claims or acknowledges. So the groups are polled, and the cut-over copies
+//! all streams again.
 
+use super::doubts::Name;
+use super::lineage;
 use super::session::{Break, End, RETRY_DELAY, Session};
 use crate::client::deployment::{Cursor, Deployment};
 use crate::client::{Address, Client, ClientError};
@@ -14,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The memory for the names of changed keys, and what each takes besides its bytes.
 const MAX_CHANGED_BYTES: usize = 64 << 20;
@@ -22,8 +28,12 @@ const KEY_OVERHEAD: usize = 64;
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two copies of the changed keys.
 const COPY_INTERVAL: Duration = Duration::from_millis(10);
-/// How often a cluster is asked for its primaries.
+/// How often a cluster is asked for its primaries, and streams for their groups.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// With many streams, the pause is so many times as long as the asking.
+const PAUSE_FACTOR: u32 = 10;
+/// How many streams are asked at a time.
+const BATCH_STREAMS: usize = 500;
 /// During a cut-over, how many attempts may fail.
 const MAX_FAILURES: usize = 3;
 const EVENTS: &str = "notify-keyspace-events";
@@ -44,9 +54,9 @@ struct Heard {
 /// Follows the source, which has answered PSYNC with this `refusal`, until the cut-over.
 pub(super) async fn follow(session: &Session, refusal: &str) -> Result<(), End> {
     session.progress.borrow_mut().is_scanning = true;
-    let (mut is_first, mut failures) = (true, 0);
+    let mut failures = 0;
     while session.has_begun.load(Ordering::Relaxed) || !session.is_ending() {
-        match attempt(session, refusal, &mut is_first).await {
+        match attempt(session, refusal).await {
             Ok(()) => break,
             Err(Break::End(end)) => return Err(end),
             Err(Break::Link(why)) if failures == MAX_FAILURES => return Err(End::Stop(why)),
@@ -58,7 +68,7 @@ pub(super) async fn follow(session: &Session, refusal: &str) -> Result<(), End> 
     Ok(())
 }
 
-async fn attempt(session: &Session, refusal: &str, is_first: &mut bool) -> Result<(), Break> {
+async fn attempt(session: &Session, refusal: &str) -> Result<(), Break> {
     let mut source = session.open(session.source()).await?;
     let (primaries, heard) = (source.primaries(), Rc::new(RefCell::new(Heard::default())));
     let (mut subscribers, mut has_events) = (JoinSet::new(), true);
@@ -77,7 +87,7 @@ async fn attempt(session: &Session, refusal: &str, is_first: &mut bool) -> Resul
         });
     }
     let missed = if has_events {
-        "This misses FLUSHALL, FLUSHDB, SWAPDB, messages and the progress of consumer groups, and splits transactions"
+        "This misses FLUSHALL, FLUSHDB, SWAPDB and messages, and splits transactions"
     } else {
         "Key events cannot be turned on or confirmed (notify-keyspace-events EA): any change may be missed until \
          REPLICAOF NO ONE copies all keys again"
@@ -89,29 +99,32 @@ async fn attempt(session: &Session, refusal: &str, is_first: &mut bool) -> Resul
     source.scan(0, &mut Cursor::default()).await?;
     source.dump(0, &[Vec::new()]).await?;
     let mut copier = Copier { session, heard: &heard, primaries: &primaries, source };
-    session.writer.lock().await.source = Some(session.open(session.source()).await?);
+    session.writer.lock().await.open_source(session).await?;
     session.note_problem(None);
     session.has_begun.store(true, Ordering::Relaxed);
-    copier.copy_all(std::mem::take(is_first)).await?;
-    let mut refreshed = Instant::now();
+    copier.copy_all().await?;
+    let mut refresh_at = Instant::now() + REFRESH_INTERVAL;
     while !session.is_ending() {
         copier.copy_changed(Phase::Following, Vec::new()).await?;
         sleep(COPY_INTERVAL).await;
-        if refreshed.elapsed() > REFRESH_INTERVAL {
+        let now = Instant::now();
+        if now > refresh_at {
             copier.check_primaries().await?;
-            refreshed = Instant::now();
+            copier.copy_advanced_streams().await?;
+            refresh_at = Instant::now() + REFRESH_INTERVAL.max(now.elapsed() * PAUSE_FACTOR);
         }
     }
     let asked = Instant::now();
     copier.check_primaries().await?;
     if !has_events {
-        copier.copy_all(false).await?;
+        copier.copy_all().await?;
     }
     while heard.borrow().until.iter().any(|until| *until < asked) {
         copier.copy_changed(Phase::Following, Vec::new()).await?;
         sleep(COPY_INTERVAL).await;
     }
-    copier.copy_changed(Phase::Following, Vec::new()).await?;
+    let streams = copier.streams().await;
+    copier.copy_changed(Phase::Following, streams).await?;
     copier.copy_functions().await
 }
 
@@ -180,14 +193,14 @@ struct Copier<'a> {
 
 impl Copier<'_> {
     /// Copies all keys of the source, and removes those that it lacks.
-    async fn copy_all(&mut self, is_first: bool) -> Result<(), Break> {
+    async fn copy_all(&mut self) -> Result<(), Break> {
         self.copy_changed(Phase::Loading, Vec::new()).await?;
         self.session.progress.borrow_mut().full_syncs += 1;
         let mut writer = self.session.writer.lock().await;
-        if is_first {
-            writer.clear(self.session, None).await?;
-        } else {
+        if writer.is_cleared {
             writer.recheck(self.session, |_, _| true).await?;
+        } else {
+            writer.clear(self.session, None).await?;
         }
         drop(writer);
         for db in self.source.databases().await?.into_keys() {
@@ -223,10 +236,39 @@ impl Copier<'_> {
         Ok(writer.commit(self.session).await?)
     }
 
+    async fn streams(&self) -> Vec<Name> {
+        self.session.writer.lock().await.streams.keys().cloned().collect()
+    }
+
+    /// Copies the streams whose groups have read or acknowledged something since the last look.
+    async fn copy_advanced_streams(&mut self) -> Result<(), Break> {
+        let streams = self.streams().await;
+        for batch in streams.chunk_by(|a, b| a.0 == b.0).flat_map(|of_db| of_db.chunks(BATCH_STREAMS)) {
+            let keys: Vec<&[u8]> = batch.iter().map(|(_, key)| &key[..]).collect();
+            let ask = |client: &mut Client, at: usize, _| client.queue([&b"XINFO"[..], b"GROUPS", keys[at]]);
+            let replies = self.source.run(batch[0].0, &keys, ask).await?;
+            let (mut writer, mut advanced) = (self.session.writer.lock().await, Vec::new());
+            for (name, [groups]) in batch.iter().zip(replies) {
+                let seen = xxh3_64(format!("{groups:?}").as_bytes());
+                if groups != Reply::Array(Vec::new())
+                    && writer.streams.insert(name.clone(), seen) != Some(seen)
+                {
+                    advanced.push(name.clone());
+                }
+            }
+            drop(writer);
+            self.copy_changed(Phase::Following, advanced).await?;
+        }
+        Ok(())
+    }
+
     /// Copies the libraries, if the source has such and shows them.
     async fn copy_functions(&mut self) -> Result<(), Break> {
-        if let Reply::Bulk(dump) = self.source.call(&self.primaries[0], &["FUNCTION", "DUMP"]).await? {
-            let mut writer = self.session.writer.lock().await;
+        let mut writer = self.session.writer.lock().await;
+        let source = writer.source.as_mut().expect("it is opened before anything is copied");
+        let dump = source.call(&self.primaries[0], &["FUNCTION", "DUMP"]).await?;
+        lineage::admit_all(self.session, &mut writer).await?;
+        if let Reply::Bulk(dump) = dump {
             writer.add(
                 None,
                 0,

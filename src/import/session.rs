@@ -1,5 +1,6 @@
 //! One run of an import, from its full sync to the cut-over or a failure: what its tasks share.
 
+use super::recorder::{Recorder, Request};
 use super::shard::{Fate, Shard};
 use super::writer::Writer;
 use super::{cluster, scan};
@@ -8,7 +9,7 @@ use crate::client::{Address, Client, ClientError, Endpoint};
 use crate::config::id;
 use crate::server::tls;
 use crate::state::State;
-use crate::state::import::{Plan, Progress};
+use crate::state::import::{Phase, Plan, Progress};
 use crate::transport::LOOKUP_TIMEOUT;
 use std::cell::RefCell;
 use std::os::unix::net::UnixStream;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::runtime::LocalOptions;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 
 /// How often the progress is published.
 const REPORT_INTERVAL: Duration = Duration::from_millis(20);
@@ -70,6 +71,7 @@ impl From<End> for Break {
 /// What a session starts with.
 pub(super) struct Setup {
     pub(super) state: Arc<State>,
+    pub(super) requests: mpsc::UnboundedSender<Request>,
     /// The id under which it writes.
     pub(super) client: u64,
     pub(super) method: Method,
@@ -81,6 +83,7 @@ pub(super) struct Setup {
 pub(super) struct Session {
     pub(super) state: Arc<State>,
     pub(super) has_begun: Arc<AtomicBool>,
+    pub(super) recorder: Recorder,
     /// Held from the first request of a batch until its last reply.
     pub(super) writer: Mutex<Writer>,
     pub(super) shards: RefCell<Vec<Rc<Shard>>>,
@@ -98,17 +101,23 @@ pub(super) fn run(setup: Setup, socket: UnixStream, mut ended: oneshot::Sender<R
             Err(error) => return drop(ended.send(Err(failed(error)))),
         };
     let outcome = runtime.block_on(async {
-        let Setup { state, client, method, has_begun } = setup;
+        let Setup { state, requests, client, method, has_begun } = setup;
         let own = Client::over(tokio::net::UnixStream::from_std(socket).map_err(failed)?, Duration::MAX);
         let session = Rc::new(Session {
             writer: Mutex::new(Writer::new(Arc::clone(&state), own)),
+            recorder: Recorder::new(&state, requests),
             shards: RefCell::default(),
             progress: RefCell::new(Progress { client, ..Progress::default() }),
             state,
             has_begun,
         });
+        let until_cut_over = async {
+            follow(&session, method).await?;
+            session.recorder.check_cut_over(&session).await
+        };
         tokio::select! {
-            outcome = follow(&session, method) => outcome,
+            outcome = until_cut_over => outcome,
+            Err(end) = session.recorder.run(&session) => Err(end),
             () = session.report() => Ok(()),
             () = ended.closed() => Ok(()),
         }
@@ -137,7 +146,7 @@ async fn follow(session: &Rc<Session>, method: Method) -> Result<(), End> {
 }
 
 /// Follows a server that is no node of a cluster.
-async fn follow_server(session: &Session) -> Result<(), End> {
+async fn follow_server(session: &Rc<Session>) -> Result<(), End> {
     let shard = session.add_shard(None, session.source());
     let steer = async {
         loop {
@@ -177,6 +186,15 @@ impl Session {
     /// Whether REPLICAOF NO ONE has asked to cut over.
     pub(super) fn is_ending(&self) -> bool {
         self.plan().is_ending
+    }
+
+    /// Whether this session has loaded a full sync of each shard, and none is being loaded.
+    pub(super) fn is_loaded(&self) -> bool {
+        let (shards, progress) = (self.shards.borrow(), self.progress.borrow());
+        if progress.is_scanning {
+            return progress.phase() == Phase::Following;
+        }
+        !shards.is_empty() && shards.iter().all(|shard| shard.feed().applied.is_some())
     }
 
     /// How long the source may be silent.

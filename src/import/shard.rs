@@ -8,6 +8,7 @@ use crate::state::import::{Phase, ShardProgress};
 use crate::state::sync::event_count::EventCount;
 use std::cell::{Ref, RefCell};
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -143,16 +144,20 @@ impl Shard {
     }
 
     /// Follows it until its fate ends that.
-    pub(super) async fn follow(&self, session: &Session) -> Result<(), End> {
+    pub(super) async fn follow(&self, session: &Rc<Session>) -> Result<(), End> {
         let receive = async {
-            tokio::select! {
-                end = link::run(session, self) => return Err(end),
-                () = self.receives_last(session) => {}
-            }
+            let outcome = tokio::select! {
+                end = link::run(session, self) => match end {
+                    // What has been received is applied first, as the source may have lost it.
+                    End::Stop(_) => Err(end),
+                    _ => return Err(end),
+                },
+                () = self.receives_last(session) => Ok(()),
+            };
             self.change(|feed| feed.is_closed = true);
-            Ok(())
+            Ok(outcome)
         };
-        tokio::try_join!(receive, apply::run(session, self)).map(drop)
+        tokio::try_join!(receive, apply::run(session, self))?.0
     }
 
     /// Ready once nothing more need be received, or can be.

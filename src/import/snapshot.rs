@@ -109,6 +109,9 @@ fn command(Key { entry, .. }: &Key) -> OwnedArgs {
 
 /// The command that gives `key` the value of which `payload` is the dump.
 pub(super) fn restore(key: &[u8], payload: &[u8], expires_at: Option<i64>) -> OwnedArgs {
+    if rdb::is_empty_hash(payload) {
+        return OwnedArgs::from_iter([&b"UNLINK"[..], key]);
+    }
     let at_ms = expires_at.map_or(0, |at_ms| at_ms.max(1)).to_string();
     OwnedArgs::from_iter([&b"RESTORE"[..], key, at_ms.as_bytes(), payload, b"REPLACE", b"ABSTTL"])
 }

@@ -4,12 +4,14 @@
 //! the streams of two shards are not. So once a slot has moved, and always without PSYNC, a change only marks a key as
 //! stale, and [`Writer::commit`] copies it from the source as it is then.
 //!
-//! Invariant: a reply that the source's command did not get ends the session.
+//! Invariant: a reply that the source's command did not get ends the session, unless its key is copied again.
 
+use super::doubts::{Doubts, Name, Watch, Watches};
+use super::lineage;
 use super::session::{self, Break, End, RETRY_DELAY, Session};
 use super::snapshot::restore;
 use crate::client::deployment::{self, Deployment};
-use crate::client::{Client, ClientError, mentions, shown};
+use crate::client::{Address, Client, ClientError, mentions, shown};
 use crate::config::id;
 use crate::engine::parse::is;
 use crate::engine::table;
@@ -17,10 +19,11 @@ use crate::engine::table::command::{Command, flag};
 use crate::persistence::foreign;
 use crate::state::State;
 use crate::state::keyspace::partition::{SLOTS, slot};
+use crate::store::rdb;
 use crate::store::rdb::file::{SKIP_ADVICE, Unknown};
 use shoal_protocol::resp::{Args, OwnedArgs, Reply};
 use smallvec::SmallVec;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -39,6 +42,16 @@ const PATIENCE: Duration = Duration::from_secs(10);
 struct Sent {
     name: &'static str,
     key: SmallVec<[u8; LABEL_BYTES]>,
+    watch: Option<Watch>,
+}
+
+/// Where a command comes from.
+#[derive(Clone, Copy)]
+enum Origin {
+    /// The source has run it.
+    Stream,
+    /// It stores a value as the source has it.
+    Copy,
 }
 
 /// What becomes of a command of the source.
@@ -58,13 +71,18 @@ pub(super) struct Writer {
     /// Whether MULTI has been queued, and EXEC not yet.
     in_multi: bool,
     /// Whether the data from before the import has been removed.
-    is_cleared: bool,
+    pub(super) is_cleared: bool,
     /// For each slot of a cluster, the shard whose commands are run; `None` if it has moved.
     pub(super) owners: Vec<Option<usize>>,
     /// The keys to copy, by database.
     pub(super) stale: BTreeSet<(usize, Vec<u8>)>,
     /// From where they are copied.
     pub(super) source: Option<Deployment>,
+    /// Its count of reconnections and its primaries when `lineage.rs` last checked it.
+    pub(super) admitted: Option<(usize, Vec<Address>)>,
+    /// The streams among the copied keys, each with a hash of what `scan.rs` has last seen of its groups.
+    pub(super) streams: BTreeMap<Name, u64>,
+    pub(super) doubts: Doubts,
 }
 
 impl Writer {
@@ -81,7 +99,16 @@ impl Writer {
             owners: vec![None; SLOTS.into()],
             stale: BTreeSet::new(),
             source: None,
+            admitted: None,
+            streams: BTreeMap::new(),
+            doubts: Doubts::default(),
         }
+    }
+
+    /// Connects to the source to copy keys from it, unless it has lost its data.
+    pub(super) async fn open_source(&mut self, session: &Session) -> Result<(), Break> {
+        (self.source, self.admitted) = (Some(session.open(session.source()).await?), None);
+        lineage::admit_all(session, self).await
     }
 
     /// What to do with a command of the source in database `db`, unless the import cannot go on.
@@ -119,7 +146,16 @@ impl Writer {
     }
 
     /// Adds a command that the source, or that `shard` of it, has run in database `db`.
+    pub(super) fn replay(&mut self, shard: Option<usize>, db: usize, args: Args) -> Result<(), End> {
+        self.add_from(Origin::Stream, shard, db, args)
+    }
+
+    /// Adds a command that stores something as the source, or that `shard` of it, has it.
     pub(super) fn add(&mut self, shard: Option<usize>, db: usize, args: Args) -> Result<(), End> {
+        self.add_from(Origin::Copy, shard, db, args)
+    }
+
+    fn add_from(&mut self, origin: Origin, shard: Option<usize>, db: usize, args: Args) -> Result<(), End> {
         let verdict = self.check(db, args)?;
         if let Verdict::Skip(unknown) = &verdict {
             self.state.note_skipped(unknown);
@@ -140,6 +176,14 @@ impl Writer {
             || keys.iter().all(|key| self.owners[owner(key)] == shard)
         {
             self.select(db);
+            self.doubts.observe(command.name, args);
+            let Watches { before, own, after } = match origin {
+                Origin::Stream if command.flags.has(flag::WRITE) => {
+                    self.doubts.watches(shard, db, command.name, args, &keys)
+                }
+                _ => Watches::default(),
+            };
+            self.probe(command.name, before);
             // Each shard of a cluster has the same libraries.
             let has = |word| args.iter().any(|arg| is(arg, word));
             match command.name {
@@ -156,13 +200,30 @@ impl Writer {
                 }
                 name => self.queue(name, keys.first().copied().unwrap_or_default(), args),
             }
+            self.watch_last(own);
+            self.probe(command.name, after);
         } else {
-            for key in keys {
-                self.owners[owner(key)] = None;
-                self.stale.insert((db, key.to_vec()));
-            }
+            keys.into_iter().for_each(|key| self.note_moved(db, key));
         }
         Ok(())
+    }
+
+    /// Takes the slot of `key` to have moved, and has the key copied.
+    pub(super) fn note_moved(&mut self, db: usize, key: &[u8]) {
+        self.owners[usize::from(slot(key))] = None;
+        self.stale.insert((db, key.to_vec()));
+    }
+
+    /// Adds a request that looks at the key of the command `name`.
+    fn probe(&mut self, name: &'static str, probe: Option<(OwnedArgs, Watch)>) {
+        if let Some((request, watch)) = probe {
+            self.queue(name, &request.as_args()[1], request.as_args());
+            self.watch_last(Some(watch));
+        }
+    }
+
+    fn watch_last(&mut self, watch: Option<Watch>) {
+        self.sent.last_mut().expect("a request was queued").watch = watch;
     }
 
     /// Whether keys of the source may be missing here, as their types are unknown.
@@ -176,7 +237,11 @@ impl Writer {
         key: &[u8],
         request: impl IntoIterator<Item = A>,
     ) {
-        self.sent.push(Sent { name, key: SmallVec::from_slice(&key[..key.len().min(LABEL_BYTES)]) });
+        self.sent.push(Sent {
+            name,
+            watch: None,
+            key: SmallVec::from_slice(&key[..key.len().min(LABEL_BYTES)]),
+        });
         self.client.queue(request);
     }
 
@@ -231,12 +296,19 @@ impl Writer {
         };
         let of_db = self.stale.iter().take_while(|(other, _)| *other == db);
         let keys: Vec<Vec<u8>> = of_db.take(source.batch_keys()).map(|(_, key)| key.clone()).collect();
-        for (key, dump) in keys.iter().zip(source.dump(db, &keys).await?) {
+        let dumps = source.dump(db, &keys).await?;
+        lineage::admit_all(session, self).await?;
+        for (key, dump) in keys.iter().zip(dumps) {
+            let name = self.stale.pop_first().expect("the keys are the first stale ones");
+            if dump.as_ref().is_some_and(|dump| rdb::is_stream(&dump.payload)) {
+                self.streams.entry(name).or_default();
+            } else {
+                self.streams.remove(&name);
+            }
             let command = match dump {
                 Some(dump) => restore(key, &dump.payload, dump.expires_at),
                 None => OwnedArgs::from_iter([&b"UNLINK"[..], key]),
             };
-            self.stale.pop_first();
             self.add(None, db, command.as_args())?;
         }
         session.progress.borrow_mut().keys += keys.len() as u64;
@@ -254,12 +326,27 @@ impl Writer {
             match reply {
                 Reply::Simple(text) if text == b"QUEUED" => queued.push(sent),
                 Reply::Array(replies) if sent.name == "exec" => {
-                    queued.drain(..).zip(replies).try_for_each(|(sent, reply)| self.judge(sent, reply))?;
+                    queued
+                        .drain(..)
+                        .zip(replies)
+                        .try_for_each(|(sent, reply)| self.take_reply(sent, reply))?;
                 }
-                reply => self.judge(sent, reply)?,
+                reply => self.take_reply(sent, reply)?,
             }
         }
         Ok(())
+    }
+
+    fn take_reply(&mut self, sent: &Sent, reply: &Reply) -> Result<(), End> {
+        let judged = self.judge(sent, reply);
+        let failure = match &judged {
+            Ok(()) => None,
+            Err(End::Stop(why)) => Some(why),
+            Err(_) => return judged,
+        };
+        let is_copied_again =
+            sent.watch.as_ref().is_some_and(|watch| self.doubts.learn(watch, reply, failure));
+        if is_copied_again { Ok(()) } else { judged }
     }
 
     /// Fails if `reply` shows that the data differs from the source's.
@@ -294,6 +381,8 @@ impl Writer {
 
     /// Makes way for a full sync of the source, or of that `shard` of it.
     pub(super) async fn clear(&mut self, session: &Session, shard: Option<usize>) -> Result<(), End> {
+        session.recorder.begin_sync(&self.state).await?;
+        self.doubts.of(shard).clear();
         if std::mem::replace(&mut self.is_cleared, true) && shard.is_some() {
             return self.flush_shard(session, shard, None).await;
         }
@@ -339,6 +428,28 @@ impl Writer {
             }
         })
         .await
+    }
+
+    /// Whether the nodes have more than `most` keys in these `slots`.
+    pub(super) async fn has_more_keys(&mut self, slots: &[bool], most: u64) -> Result<bool, End> {
+        let mut count = 0;
+        for db in (0..self.state.keyspace.databases()).filter(|_| slots.contains(&true)) {
+            self.select(db);
+            self.run().await?;
+            let mut cursor = 0;
+            loop {
+                let keys;
+                (cursor, keys) = deployment::scan(&mut self.client, cursor).await.map_err(lost)?;
+                count += keys.iter().filter(|key| slots[usize::from(slot(key))]).count() as u64;
+                if count > most {
+                    return Ok(true);
+                }
+                if cursor == 0 {
+                    break;
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Visits all keys that have been imported, with their database selected.

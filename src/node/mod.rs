@@ -131,6 +131,7 @@ impl Node {
             listeners.caches.move_to(&state.config, listeners.caches.open(&state.config, true)?, false);
         }
         persistence::start::prepare(&state);
+        persistence::following::resume(&state, setup.cluster().is_some()).map_err(Error::Conflict)?;
         let (loading, loaded) = mpsc::channel();
         let (jobs, given) = Jobs::new(workers);
         let jobs = Arc::new(jobs);

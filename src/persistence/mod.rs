@@ -10,6 +10,7 @@ pub(crate) mod claim;
 mod coordinator;
 pub(crate) mod export;
 pub(crate) mod file;
+pub(crate) mod following;
 pub(crate) mod foreign;
 pub(crate) mod jobs;
 pub(crate) mod kept;

@@ -191,6 +191,7 @@ pub(super) fn save(
     let (path, began) = (super::start::path(&state.config), Instant::now());
     let copies = snapshot.head.fields.iter().find(|(name, _)| name == restored::FIELD).cloned();
     let saved = kept::replace(state, &path, copies.as_ref().map(|(_, field)| &field[..]), |file| {
+        super::following::before_storing(state)?;
         if state.config.flag(id::RDB_SAVE_INCREMENTAL_FSYNC) {
             snapshot.write_unless(Writeback::new(file), gives_up)
         } else {

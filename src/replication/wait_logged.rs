@@ -4,6 +4,7 @@
 //! The primaries together stand for the local disk of Redis; the number of replicas is the lowest of all partitions.
 
 use crate::cluster::metadata::NodeId;
+use crate::cluster::saved::Saved;
 use crate::engine::client::job::WaitRequest;
 use crate::engine::place::forwarded::by_primary;
 use crate::state::State;
@@ -88,6 +89,28 @@ async fn count(worker: &Rc<Worker>, written: PartitionSet, is_local: &mut bool) 
         *is_synced = ask(worker, *node, &[]).await.is_some_and(|(is_synced, _)| is_synced);
     }
     copies.iter().map(|nodes| nodes.iter().filter(|node| synced[*node]).count()).min().unwrap_or(0)
+}
+
+/// Has every serving node that would start from its log sync that; false if one cannot.
+pub(crate) async fn sync_all(worker: &Rc<Worker>) -> bool {
+    let (state, map) = (&worker.state, worker.state.cluster.map());
+    for node in map.serving_nodes().filter(|node| *node != state.cluster.me()) {
+        if Saved::of(&map, node) == Some(Saved::Log)
+            && !matches!(ask(worker, node, &[]).await, Some((true, _)))
+        {
+            return false;
+        }
+    }
+    // A log counts only once it has its first base.
+    let log = &state.log;
+    while log.is_on()
+        && !log.is_complete()
+        && !log.is_failing()
+        && log.status.lock().rewriting_since.is_some()
+    {
+        sleep(RETRY_DELAY).await;
+    }
+    !log.is_on() || sync(state).await
 }
 
 async fn ask(worker: &Rc<Worker>, node: NodeId, partitions: &[u8]) -> Option<Answer> {

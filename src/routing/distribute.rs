@@ -2,7 +2,7 @@
 //! attempts at it.
 
 mod keys;
-mod redefine;
+pub(crate) mod redefine;
 mod watch;
 
 pub(crate) use keys::{cancel, wait_here};

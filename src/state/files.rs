@@ -11,4 +11,6 @@ pub(crate) struct Files {
     pub(crate) snapshot: Mutex<Option<(PathBuf, OwnedFd)>>,
     /// The directory of the log that this process has loaded or written. Any other log has data that it has never seen.
     pub(crate) log: Mutex<Option<PathBuf>>,
+    /// The file that has the plan of a lone node's import. It is locked while that plan changes.
+    pub(crate) import: Mutex<Option<PathBuf>>,
 }

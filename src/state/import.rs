@@ -1,15 +1,17 @@
 //! Whether this node follows a Redis (REPLICAOF), and who may write meanwhile. `import/` does the work.
 //!
-//! The [`Plan`] is three settings, which a cluster shares and a lone node keeps to itself. Commands write the source and
-//! the wish to cut over; the node that imports writes its claim, and removes the source at the end. So no late proposal
-//! undoes another.
+//! The [`Plan`] is four settings, which a cluster shares and a lone node keeps in a file. Commands write the source and
+//! the wish to cut over; the node that imports writes its claim and its record, and removes the source at the end. So no
+//! late proposal undoes another.
 //!
 //! Invariant: while a source is followed, only the client named by the latest claim may write, at any node. What an
 //! earlier importer still has on its way is refused.
 
 mod progress;
+mod record;
 
 pub(crate) use progress::{Phase, Progress, ShardProgress};
+pub(crate) use record::{Data, Identity, Record};
 
 use super::State;
 use super::clients::waiting::Waiter;
@@ -24,10 +26,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-/// The names of the settings. Their values are `id port host`, `id node client` and `id`.
+/// The names of the settings. Their values are `id port host`, `id node client`, `id`, and the id with the record as JSON.
 const SOURCE: &str = "import-source";
 const CLAIM: &str = "import-claim";
 const ENDING: &str = "import-ending";
+const RECORD: &str = "import-record";
 /// The ids of importers' clients begin here, far beyond those of connections.
 const FIRST_IMPORTER: u64 = 1 << 62;
 /// How long a report of progress is believed, in ns.
@@ -57,6 +60,7 @@ pub(crate) struct Plan {
     pub(crate) client: u64,
     /// Whether REPLICAOF NO ONE has asked to cut over.
     pub(crate) is_ending: bool,
+    pub(crate) record: Record,
 }
 
 impl Plan {
@@ -75,6 +79,11 @@ impl Plan {
         setting(CLAIM, Some(format!("{} {} {}", self.id, self.node, self.client)))
     }
 
+    /// The setting that holds the record.
+    pub(crate) fn recorded(&self) -> Settings {
+        setting(RECORD, Some(serde_json::to_string(&(self.id, &self.record)).expect("its keys are strings")))
+    }
+
     /// The setting that asks to cut over.
     pub(crate) fn ending(&self) -> Settings {
         setting(ENDING, Some(self.id.to_string()))
@@ -90,14 +99,26 @@ impl Plan {
         setting(SOURCE, None)
     }
 
-    fn settings(&self) -> Settings {
-        [self.source(), self.claim(), if self.is_ending { self.ending() } else { Vec::new() }].concat()
+    /// What `changes` make of a `plan`.
+    pub(crate) fn changed(plan: Option<&Plan>, changes: &Settings) -> Option<Plan> {
+        Plan::read(&plan.into_iter().flat_map(Plan::settings).chain(changes.iter().cloned()).collect())
+    }
+
+    /// All its settings.
+    pub(crate) fn settings(&self) -> Settings {
+        [
+            self.source(),
+            self.claim(),
+            self.recorded(),
+            if self.is_ending { self.ending() } else { Vec::new() },
+        ]
+        .concat()
     }
 
     fn read(settings: &BTreeMap<Setting, Option<Vec<u8>>>) -> Option<Plan> {
+        let value = |name: &str| settings.get(&Setting::Directive(name.into())).and_then(Option::as_deref);
         let words = |name: &str| -> Vec<&str> {
-            let value = settings.get(&Setting::Directive(name.into())).and_then(Option::as_deref);
-            value
+            value(name)
                 .and_then(|value| std::str::from_utf8(value).ok())
                 .unwrap_or_default()
                 .splitn(3, ' ')
@@ -109,8 +130,11 @@ impl Plan {
             _ => (0, 0),
         };
         let is_ending = words(ENDING) == [id];
+        let id = id.parse().ok()?;
+        let record = value(RECORD).and_then(|json| serde_json::from_slice::<(u64, Record)>(json).ok());
         Some(Plan {
-            id: id.parse().ok()?,
+            id,
+            record: record.filter(|(of, _)| *of == id).unwrap_or_default().1,
             host: host.into(),
             port: port.parse().ok()?,
             node,
@@ -238,9 +262,19 @@ impl State {
         if self.cluster.is_on() {
             return false;
         }
-        let settings = own.iter().flat_map(Plan::settings).chain(changes.iter().cloned()).collect();
-        self.replace_plan(&mut own, Plan::read(&settings));
+        let plan = Plan::changed(own.as_ref(), changes);
+        self.replace_plan(&mut own, plan);
         true
+    }
+
+    /// Takes the `plan` that the node had before its restart.
+    pub(crate) fn resume_import(&self, plan: Plan) {
+        self.replace_plan(&mut self.import.plan.lock(), Some(plan));
+    }
+
+    /// A number that changes whenever a partition starts again, empty.
+    pub(crate) fn partition_losses(&self) -> u64 {
+        self.cluster.map().partitions.iter().map(|partition| partition.empty_since).sum()
     }
 
     fn replace_plan(&self, own: &mut Option<Plan>, plan: Option<Plan>) {

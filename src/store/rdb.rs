@@ -98,6 +98,21 @@ mod kind {
     pub const ARRAY: u8 = 28;
 }
 
+/// Whether this is the dump of a stream.
+pub(crate) fn is_stream(dump: &[u8]) -> bool {
+    matches!(dump, [kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5, ..])
+}
+
+/// Whether this is the dump of a hash with fields that expire.
+pub(crate) fn has_expiring_fields(dump: &[u8]) -> bool {
+    matches!(dump, [kind::HASH_EXPIRING..=kind::HASH_EXPIRING_PACK_REDIS, ..])
+}
+
+/// Whether this is the dump of a hash without fields, as Valkey's COPY makes of one whose fields have all expired.
+pub(crate) fn is_empty_hash(dump: &[u8]) -> bool {
+    matches!(dump, [kind::HASH | kind::HASH_EXPIRING, 0, ..])
+}
+
 /// The kinds of nodes of a [`kind::LIST_OF_PACKS`]: a single element, or a listpack.
 const NODE_PLAIN: u64 = 1;
 const NODE_PACK: u64 = 2;

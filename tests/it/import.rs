@@ -2,6 +2,8 @@
 
 pub mod cluster;
 mod faults;
+mod fields;
+mod restarts;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -48,6 +50,15 @@ const CHANGES: &[&str] = &[
     "HEXPIRE fields 1000 FIELDS 1 f%",
     "HSETEX fields PX 5 FIELDS 1 short #",
     "HGETDEL fields FIELDS 1 f1",
+    "HSETEX brief% PX 2 FIELDS 2 a # b #",
+    "HSET brief% kept #",
+    "HEXPIRE brief1 1000 FIELDS 2 a kept",
+    "HPERSIST brief1 FIELDS 2 b kept",
+    "HINCRBY brief1 count 1",
+    "EXPIRE brief2 1000 NX",
+    "HDEL brief2 a b kept",
+    "COPY brief3 brief-copy REPLACE",
+    "HINCRBY brief-copy a 1",
     "MSETEX 2 a% # b% # EX 1000",
     "MULTI",
     "DECR left",
@@ -124,7 +135,7 @@ fn compare(args: &[&str]) -> (Option<i32>, String) {
 
 fn assert_same(source: &Server, node: &Server) {
     let (code, said) = compare(&[&source.resp_addr().to_string(), &node.resp_addr().to_string()]);
-    assert!(code == Some(0) && !said.starts_with("0 keys"), "{said}{}", log(node));
+    assert!(code == Some(0) && !said.lines().any(|line| line.starts_with("0 keys")), "{said}{}", log(node));
 }
 
 /// A client that makes [`CHANGES`], round after round.
@@ -409,4 +420,55 @@ fn compare_names_each_difference() {
     ];
     assert_eq!((code, &lines[..]), (Some(1), &expected[..]));
     assert_eq!([compare(&["--help"]).0, compare(&["one"]).0], [Some(0), Some(2)]);
+}
+
+/// No key event tells of reading, claiming and acknowledging, so finished jobs were delivered again.
+#[test]
+fn consumer_groups_keep_their_progress_without_psync() {
+    let Some(source) = source("redis-server", &["--rename-command", "psync", ""]) else { return };
+    let (node, mut client) = (harness::node(&[]), source.connect());
+    let mut run = |line: &str| assert!(!client.line(line).expect("a reply").is_error(), "{line}");
+    run("SELECT 2");
+    (1..=4).for_each(|id| run(&format!("XADD jobs {id} f v")));
+    run("XGROUP CREATE jobs g 0");
+    run("XGROUP CREATECONSUMER jobs g a");
+    run("XGROUP CREATECONSUMER jobs g b");
+    follow(&node, &source);
+    await_info(&node, "master_link_status", "up");
+    run("XREADGROUP GROUP g a COUNT 3 STREAMS jobs >");
+    let mut reader = node.connect();
+    reader.line("SELECT 2").expect("a reply");
+    await_that(&node, "the group is polled", || {
+        reader.line("XPENDING jobs g").expect("a reply").to_string().contains("3-0")
+    });
+    run("XACK jobs g 1");
+    run("XCLAIM jobs g b 0 2");
+    cut_over(&node);
+    assert_same(&source, &node);
+}
+
+#[test]
+fn compare_covers_functions() {
+    let Some(source) = source("redis-server", &[]) else { return };
+    let node = harness::node(&[]);
+    for (server, own) in [(&source, "theirs"), (&node, "ours")] {
+        for (name, result) in [("same", ""), ("changed", own), (own, "")] {
+            let code = format!(
+                "#!lua name={name}\nredis.register_function('{name}', function() return '{result}' end)"
+            );
+            assert!(!server.connect().call(&["FUNCTION", "LOAD", &code]).expect("a reply").is_error());
+        }
+    }
+    let run = || compare(&[&source.resp_addr().to_string(), &node.resp_addr().to_string()]);
+    let expected = [
+        r#"library "changed": the code differs"#,
+        r#"library "ours": only in the target"#,
+        r#"library "theirs": missing in the target"#,
+        "4 libraries compared: 3 differ",
+        "0 keys compared: 0 differ\n",
+    ];
+    assert_eq!(run(), (Some(1), expected.join("\n")));
+    ask(&source, "ACL SETUSER default -function");
+    let (code, said) = run();
+    assert!(code == Some(0) && said.starts_with("functions are not compared"), "{said}");
 }

@@ -7,11 +7,11 @@ use std::ffi::OsString;
 pub(super) const USAGE: &str = "\
 Usage: shoal compare [OPTION]... SOURCE TARGET
 
-Checks that two servers or clusters (Redis, Valkey, Shoal) have the same keys, values and expiries.
+Checks that two servers or clusters (Redis, Valkey, Shoal) have the same keys, values, expiries and functions.
 It only reads. A key that differs is read again for 1.5 s, in case a change is on its way.
 
   SOURCE, TARGET          host:port, or redis://[[user]:password@]host[:port][/database]; rediss:// for TLS.
-                          Without a database, all are compared. Any node stands for its cluster
+                          Without a database, all are compared, and functions. Any node stands for its cluster
   --expiry-tolerance MS   by how much expiries may differ (1000)
   --max-lines N           print at most so many keys (100)
   --timeout SECONDS       how long to wait for a reply (30)

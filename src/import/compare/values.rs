@@ -13,7 +13,7 @@ const FOOTER_BYTES: usize = 10;
 
 /// How the source's and the target's `dumps` of a key differ, if they do.
 pub(super) fn difference(dumps: [Option<&Dump>; 2], tolerance_ms: u64) -> Option<String> {
-    let (source, target) = match dumps {
+    let (source, target) = match dumps.map(|dump| dump.filter(|dump| !has_no_live_field(dump))) {
         [None, None] => return None,
         [Some(_), None] => return Some("missing in the target".into()),
         [None, Some(_)] => return Some("only in the target".into()),
@@ -22,10 +22,7 @@ pub(super) fn difference(dumps: [Option<&Dump>; 2], tolerance_ms: u64) -> Option
     let [theirs, ours] =
         [source, target].map(|dump| &dump.payload[..dump.payload.len().saturating_sub(FOOTER_BYTES)]);
     if theirs != ours {
-        let leniency = Leniency { any_version: true, ..Leniency::default() };
-        let [Ok(theirs), Ok(ours)] =
-            [source, target].map(|dump| rdb::restore(&dump.payload, &Limits::default(), leniency))
-        else {
+        let [Some(theirs), Some(ours)] = [source, target].map(value) else {
             return Some("the dumps differ, and one is of a type that Shoal lacks".into());
         };
         let (kind, other) = (type_name(&theirs), type_name(&ours));
@@ -41,6 +38,19 @@ pub(super) fn difference(dumps: [Option<&Dump>; 2], tolerance_ms: u64) -> Option
     let is_close =
         are_close([source, target].map(|dump| dump.expires_at.map(i64::unsigned_abs)), tolerance_ms);
     (!is_close).then(|| format!("expires {} in the source, {} in the target", left(source), left(target)))
+}
+
+fn value(dump: &Dump) -> Option<Value> {
+    rdb::restore(&dump.payload, &Limits::default(), Leniency { any_version: true, ..Leniency::default() })
+        .ok()
+}
+
+/// Whether this is a hash whose fields have all expired. Each server removes it in its own time.
+fn has_no_live_field(dump: &Dump) -> bool {
+    let is_due =
+        |value| matches!(value, Value::Object(Object::Hash(hash)) if includes(&Hash::new(), &hash, 0));
+    rdb::is_empty_hash(&dump.payload)
+        || rdb::has_expiring_fields(&dump.payload) && value(dump).is_some_and(is_due)
 }
 
 fn are_close(expiries: [Option<u64>; 2], tolerance_ms: u64) -> bool {

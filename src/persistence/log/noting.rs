@@ -5,7 +5,7 @@
 
 use super::directory::{Directory, Reach};
 use super::known::{self, Known};
-use crate::persistence::{file, start};
+use crate::persistence::{file, following, start};
 use crate::state::State;
 use std::fmt::Write as _;
 use std::fs::File;
@@ -85,6 +85,7 @@ impl<'a> Saving<'a> {
 
 /// Notes that the log in `directory` is about to get a first base, which is newer than all snapshots so far.
 pub(super) fn first_base(state: &State, directory: &Directory) -> io::Result<()> {
+    following::before_storing(state)?;
     let reach = directory.manifest().map(|manifest| directory.reach(manifest)).unwrap_or_default();
     let present = present(state, reach)?;
     change(state, directory, present.name, |lines| {

@@ -124,7 +124,7 @@ fn must_be_empty(state: &State, dbs: &Concerned) -> Vec<usize> {
 }
 
 /// Has the cluster save a snapshot.
-async fn save(worker: &Worker) -> Result<(), String> {
+pub(crate) async fn save(worker: &Worker) -> Result<(), String> {
     let (answer, outcome) = tokio::sync::oneshot::channel();
     worker.state.snapshots.requests.send(Box::new(|outcome| drop(answer.send(outcome))));
     outcome.await.unwrap_or_else(|_| Err("the node stops".into()))

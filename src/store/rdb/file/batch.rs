@@ -114,7 +114,7 @@ impl<'a> Encoded<'a> {
 
     /// Whether it is a hash with fields that expire.
     pub(crate) fn has_expiring_fields(&self) -> bool {
-        matches!(self.bytes.first(), Some(kind::HASH_EXPIRING..=kind::HASH_EXPIRING_PACK_REDIS))
+        rdb::has_expiring_fields(self.bytes)
     }
 
     /// Its entry; `None` for an empty collection.

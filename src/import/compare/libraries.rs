@@ -1,0 +1,52 @@
+//! Reads the function libraries of a server or cluster, and tells how two sides differ.
+
+use crate::client::deployment::Deployment;
+use crate::client::{ClientError, shown};
+use shoal_protocol::resp::Reply;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// For each name, the code that the primaries have. Each node of a Redis Cluster has its own.
+pub(super) type Libraries = BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>;
+
+/// The libraries of a `side`.
+pub(super) async fn read(side: &mut Deployment) -> Result<Libraries, ClientError> {
+    let mut all = Libraries::new();
+    for address in side.primaries() {
+        let libraries = match side.call(&address, &["FUNCTION", "LIST", "WITHCODE"]).await? {
+            Reply::Array(libraries) => libraries,
+            Reply::Error(text) => return Err(ClientError::Refused(text)),
+            other => return Err(ClientError::unexpected("FUNCTION LIST", other)),
+        };
+        for library in libraries {
+            let Some((name, code)) = field(&library, b"library_name").zip(field(&library, b"library_code"))
+            else {
+                return Err(ClientError::unexpected("FUNCTION LIST", library));
+            };
+            all.entry(name).or_default().insert(code);
+        }
+    }
+    Ok(all)
+}
+
+fn field(library: &Reply, wanted: &[u8]) -> Option<Vec<u8>> {
+    let Reply::Array(fields) = library else { return None };
+    fields.chunks(2).find_map(|pair| match pair {
+        [Reply::Bulk(name), Reply::Bulk(value)] if name == wanted => Some(value.clone()),
+        _ => None,
+    })
+}
+
+/// How many libraries there are, and a line for each that differs.
+pub(super) fn differences([source, target]: &[Libraries; 2]) -> (usize, Vec<String>) {
+    let names: BTreeSet<&Vec<u8>> = source.keys().chain(target.keys()).collect();
+    let lines = names.iter().filter_map(|name| {
+        let what = match (source.get(*name), target.get(*name)) {
+            (theirs, ours) if theirs == ours => return None,
+            (_, None) => "missing in the target",
+            (None, _) => "only in the target",
+            _ => "the code differs",
+        };
+        Some(format!("library \"{}\": {what}", shown(name)))
+    });
+    (names.len(), lines.collect())
+}

@@ -1,0 +1,156 @@
+//! Finds the hashes for which the source's stream does not tell what the source has done. `repair.rs` copies them.
+//!
+//! A field that has expired stays in its hash until the source removes it. The source's commands pass over it meanwhile,
+//! but are sent on as they came, and without their time. Even the source's own replicas differ then:
+//!
+//! - HPERSIST and HPEXPIREAT of several fields revive it.
+//! - HDEL removes the key with its expiry, where the source keeps both.
+//! - COPY and RESTORE keep it, where the source drops it and so never sends an HDEL.
+//!
+//! A source without expiring fields pays nothing for this.
+
+use crate::client::mentions;
+use crate::engine::parse::is;
+use crate::persistence::foreign;
+use crate::state::unix_ms;
+use crate::store::rdb;
+use shoal_protocol::resp::{Args, OwnedArgs, Reply, parse_u64};
+use std::collections::BTreeMap;
+
+/// How far the source's clock may be ahead.
+const CLOCK_SKEW_MS: i64 = 1000;
+
+/// A database and a key.
+pub(super) type Name = (usize, Vec<u8>);
+
+/// When the reply to a request puts its keys in doubt, besides when one of them is already.
+#[derive(Clone, Copy)]
+enum Sign {
+    Never,
+    Always,
+    /// HPEXPIRETIME names a time that has passed.
+    Expired,
+    /// EXISTS does not find the key.
+    Gone,
+    /// RENAME does not find the key. Valkey can have hashes without any field.
+    NoSuchKey,
+    /// SWAPDB takes the doubts along.
+    Swap(usize, usize),
+}
+
+/// What to look for in the reply to a request.
+pub(super) struct Watch {
+    shard: Option<usize>,
+    names: Vec<Name>,
+    sign: Sign,
+}
+
+/// The watch for a command, and the requests to send before and after it.
+#[derive(Default)]
+pub(super) struct Watches {
+    pub(super) before: Option<(OwnedArgs, Watch)>,
+    pub(super) own: Option<Watch>,
+    pub(super) after: Option<(OwnedArgs, Watch)>,
+}
+
+/// The keys that may differ from the source's.
+#[derive(Default)]
+pub(super) struct Doubts {
+    has_expiring_fields: bool,
+    /// By shard; each with the failure of a command on it, if there was one.
+    keys: BTreeMap<Option<usize>, BTreeMap<Name, Option<String>>>,
+}
+
+impl Doubts {
+    /// The keys of a `shard`.
+    pub(super) fn of(&mut self, shard: Option<usize>) -> &mut BTreeMap<Name, Option<String>> {
+        self.keys.entry(shard).or_default()
+    }
+
+    /// Notes whether a command with this `name` shows that the source lets fields expire.
+    pub(super) fn observe(&mut self, name: &str, args: Args) {
+        self.has_expiring_fields |= matches!(name, "hpexpireat" | "hsetex") || restores_expiring_fields(args);
+    }
+
+    /// How to watch a command of the stream, which has this `name` and these `keys`.
+    pub(super) fn watches(
+        &self,
+        shard: Option<usize>,
+        db: usize,
+        name: &str,
+        args: Args,
+        keys: &[&[u8]],
+    ) -> Watches {
+        let mut watches = Watches::default();
+        if !self.has_expiring_fields {
+            return watches;
+        }
+        let watch = |sign| Watch { shard, names: keys.iter().map(|key| (db, key.to_vec())).collect(), sign };
+        let (mut own, number) = (watch(Sign::Never), |at| Some(parse_u64(args.get(at)?)? as usize));
+        match name {
+            "hpersist" | "hpexpireat" => {
+                // A command for one field is sent only if it has changed that.
+                if let Some(at) = (2..args.len()).find(|at| is(&args[*at], "fields"))
+                    && let Some(count @ 2..) = number(at + 1)
+                {
+                    let fields = args.from(at).iter().take(count.saturating_add(2));
+                    let request = [&b"HPEXPIRETIME"[..], &args[1]].into_iter().chain(fields).collect();
+                    watches.before = Some((request, watch(Sign::Expired)));
+                }
+            }
+            "hdel" | "hgetdel" if let [key] = keys => {
+                watches.after = Some((OwnedArgs::from_iter([&b"EXISTS"[..], *key]), watch(Sign::Gone)));
+            }
+            "copy" if let Some((db, key)) = foreign::replaced_key(db, args) => {
+                (own.names, own.sign) = (vec![(db, key.to_vec())], Sign::Always);
+            }
+            "rename" | "renamenx" => own.sign = Sign::NoSuchKey,
+            "move" => own.names.extend(number(2).map(|db| (db, args[1].to_vec()))),
+            "swapdb" if let Some((a, b)) = number(1).zip(number(2)) => own.sign = Sign::Swap(a, b),
+            _ if restores_expiring_fields(args) => own.sign = Sign::Always,
+            _ => {}
+        }
+        Watches { own: Some(own), ..watches }
+    }
+
+    /// Takes in the `reply` to a watched request. True if its keys are in doubt, so that a copy will mend its `failure`.
+    pub(super) fn learn(&mut self, watch: &Watch, reply: &Reply, failure: Option<&String>) -> bool {
+        let keys = self.of(watch.shard);
+        let is_shown = match (watch.sign, reply) {
+            (Sign::NoSuchKey, Reply::Error(text)) => mentions(text, "no such key"),
+            (_, Reply::Error(_)) => false,
+            (Sign::Always, _) | (Sign::Gone, Reply::Int(0)) => true,
+            (Sign::Expired, Reply::Array(times)) => {
+                let past = 0..unix_ms() + CLOCK_SKEW_MS;
+                times.iter().any(|time| matches!(time, Reply::Int(at_ms) if past.contains(at_ms)))
+            }
+            (Sign::Swap(a, b), _) => {
+                let swapped = |db| {
+                    if db == a {
+                        b
+                    } else if db == b {
+                        a
+                    } else {
+                        db
+                    }
+                };
+                *keys = std::mem::take(keys)
+                    .into_iter()
+                    .map(|((db, key), why)| ((swapped(db), key), why))
+                    .collect();
+                false
+            }
+            _ => false,
+        };
+        let is_doubtful = is_shown || watch.names.iter().any(|name| keys.contains_key(name));
+        for name in watch.names.iter().filter(|_| is_doubtful) {
+            let first = keys.entry(name.clone()).or_default();
+            *first = first.take().or_else(|| failure.cloned());
+        }
+        is_doubtful
+    }
+}
+
+fn restores_expiring_fields(args: Args) -> bool {
+    foreign::is_restore(args) && args.get(3).is_some_and(rdb::has_expiring_fields)
+}

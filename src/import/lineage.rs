@@ -1,0 +1,176 @@
+//! Keeps a source that has lost its data from erasing the copy here, which may be the last one.
+//!
+//! The process that has been followed may remove what it likes. Any other is checked before its keys replace those here.
+//! It is seldom quite empty, as its clients write again at once.
+
+use super::session::{Break, End, Session};
+use super::writer::Writer;
+use crate::client::deployment::Deployment;
+use crate::client::{Address, Client, ClientError, Info};
+use crate::state::import::{Data, Identity, Record};
+use crate::state::keyspace::partition::SLOTS;
+use shoal_protocol::resp::Reply;
+use std::rc::Rc;
+
+/// What a primary of the source says about itself.
+#[derive(Clone)]
+pub(super) struct Primary {
+    address: String,
+    pub(super) identity: Identity,
+    /// The replication id that its data had before a promotion or a restart.
+    former_id: String,
+    is_replica: bool,
+    /// Whether it is known to have loaded no key at its start.
+    began_empty: bool,
+    /// `None` if it does not tell.
+    keys: Option<u64>,
+}
+
+impl Primary {
+    /// Reads the `info` that `client` has got. Without one, it counts the keys of so many `databases`.
+    pub(super) async fn ask(
+        client: &mut Client,
+        address: &Address,
+        info: &Info,
+        databases: usize,
+    ) -> Result<Primary, ClientError> {
+        let text = |name| info.field(name).unwrap_or_default().to_string();
+        if text("loading") == "1" {
+            return Err(ClientError::Refused(b"LOADING the source is loading its data".to_vec()));
+        }
+        let listed = info.fields().filter(|(name, _)| name.starts_with("db"));
+        let listed = listed.filter_map(|(_, db)| db.strip_prefix("keys=")?.split(',').next()?.parse().ok());
+        let keys = match info.fields().next() {
+            Some(_) => Some(listed.fold(0, u64::saturating_add)),
+            None => count_keys(client, databases).await?,
+        };
+        Ok(Primary {
+            address: address.to_string(),
+            identity: Identity { run_id: text("run_id"), replication_id: text("master_replid") },
+            former_id: text("master_replid2"),
+            is_replica: text("role") == "slave",
+            began_empty: text("rdb_last_load_keys_loaded") == "0" && text("aof_enabled") == "0",
+            keys,
+        })
+    }
+
+    /// The most keys here that it may replace; `None` for any number.
+    fn may_replace(&self, record: &Record, source: &str) -> Option<u64> {
+        let Identity { run_id, replication_id } = &self.identity;
+        // A replica is emptied by the restart of its own primary.
+        let is_same = |known: &Identity| {
+            !run_id.is_empty()
+                && known.run_id == *run_id
+                && (!self.is_replica || known.replication_id == *replication_id)
+        };
+        // Whoever names a source wants its data, whatever that is.
+        if record.data == Data::Old || record.source != source || record.servers.values().any(is_same) {
+            return None;
+        }
+        let is_heir = |known: &Identity| [replication_id, &self.former_id].contains(&&known.replication_id);
+        if self.began_empty
+            && record.servers.contains_key(&self.address)
+            && !record.servers.values().any(is_heir)
+        {
+            return Some(0);
+        }
+        self.keys.map(|keys| keys.saturating_mul(2))
+    }
+
+    /// Fails if more than `most` keys here are in these `slots`.
+    async fn check(&self, writer: &mut Writer, slots: &[bool], most: u64) -> Result<(), End> {
+        if !writer.has_more_keys(slots, most).await? {
+            return Ok(());
+        }
+        Err(End::Stop(format!(
+            "{} seems to have restarted empty (it has {} keys now), so the keys here are kept. Repeat REPLICAOF to replace them",
+            self.address,
+            self.keys.unwrap_or(0)
+        )))
+    }
+}
+
+/// Checks a `primary` that offers a full sync of the source, or of that `shard` of it, and records it as followed.
+pub(super) async fn admit(session: &Rc<Session>, shard: Option<usize>, primary: Primary) -> Result<(), End> {
+    let (session, source) = (Rc::clone(session), session.source().to_string());
+    // The link may be dropped at any time, and the writer must not be left with a reply to come.
+    let admitted = tokio::task::spawn_local(async move {
+        if let Some(most) = primary.may_replace(&session.recorder.record().await, &source) {
+            let mut writer = session.writer.lock().await;
+            let slots: Vec<bool> = writer.owners.iter().map(|owner| *owner == shard).collect();
+            primary.check(&mut writer, &slots, most).await?;
+        }
+        note(&session, source, vec![primary]).await
+    });
+    admitted.await.unwrap_or_else(|error| Err(End::Stop(error.to_string())))
+}
+
+/// Records a `primary` that goes on with the stream, which proves that it has the data.
+pub(super) async fn admit_heir(session: &Rc<Session>, primary: Primary) -> Result<(), End> {
+    let (session, source) = (Rc::clone(session), session.source().to_string());
+    let noted = tokio::task::spawn_local(async move { note(&session, source, vec![primary]).await });
+    noted.await.unwrap_or_else(|error| Err(End::Stop(error.to_string())))
+}
+
+/// Checks all primaries from which `writer` copies keys, unless it still has the connections of the last check. Whatever
+/// has been read from them must be used only after this.
+pub(super) async fn admit_all(session: &Session, writer: &mut Writer) -> Result<(), Break> {
+    let Some(deployment) = &mut writer.source else { return Ok(()) };
+    let connections = Some((deployment.reconnections, deployment.primaries()));
+    if writer.admitted == connections {
+        return Ok(());
+    }
+    let source = session.source().to_string();
+    let (primaries, record) = (ask_all(session, deployment).await?, session.recorder.record().await);
+    for (primary, slots) in &primaries {
+        if let Some(most) = primary.may_replace(&record, &source) {
+            primary.check(writer, slots, most).await?;
+        }
+    }
+    note(session, source, primaries.into_iter().map(|(primary, _)| primary).collect()).await?;
+    writer.admitted = connections;
+    Ok(())
+}
+
+/// The primaries that may have keys, each with whether it serves each slot.
+async fn ask_all(session: &Session, source: &mut Deployment) -> Result<Vec<(Primary, Vec<bool>)>, Break> {
+    let (mut primaries, shards) = (Vec::new(), source.shards().to_vec());
+    for shard in shards {
+        let mut slots = vec![!source.is_cluster(); SLOTS.into()];
+        shard.each_slot().for_each(|slot| slots[slot] = true);
+        if !slots.contains(&true) {
+            continue;
+        }
+        // With this connection open, a later restart shows as a reconnection.
+        source.call(&shard.address, &["PING"]).await?;
+        let mut client = session.connect(shard.address.clone()).await?;
+        let (info, databases) = (client.info().await?, session.state.keyspace.databases());
+        primaries.push((Primary::ask(&mut client, &shard.address, &info, databases).await?, slots));
+    }
+    Ok(primaries)
+}
+
+async fn note(session: &Session, source: String, primaries: Vec<Primary>) -> Result<(), End> {
+    let add = |record: &mut Record| {
+        if record.source != source {
+            (record.source, record.servers) = (source, Default::default());
+        }
+        record.servers.extend(primaries.into_iter().map(|primary| (primary.address, primary.identity)));
+    };
+    session.recorder.change(add).await
+}
+
+async fn count_keys(client: &mut Client, databases: usize) -> Result<Option<u64>, ClientError> {
+    let mut sum = 0_u64;
+    for db in 0..databases {
+        if db > 0 && matches!(client.call(["SELECT", &db.to_string()]).await?, Reply::Error(_)) {
+            break;
+        }
+        match client.call(["DBSIZE"]).await? {
+            Reply::Int(keys) => sum = sum.saturating_add(keys.unsigned_abs()),
+            Reply::Error(text) if text.starts_with(b"LOADING") => return Err(ClientError::Refused(text)),
+            _ => return Ok(None),
+        }
+    }
+    Ok(Some(sum))
+}

@@ -1,0 +1,33 @@
+//! What an import has done to the data so far. It outlives sessions, the importing node and restarts.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// What the nodes hold, in memory and in the files that they would start from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Data {
+    /// What they had before the import.
+    #[default]
+    Old,
+    /// Perhaps only a part of the source's keys.
+    Partial,
+    /// A whole full sync, as long as [`State::partition_losses`](crate::state::State::partition_losses) stays at this.
+    Whole { losses: u64 },
+}
+
+/// Tells a server's process and its data from later ones. The texts are empty if it refuses INFO.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    pub(crate) run_id: String,
+    pub(crate) replication_id: String,
+}
+
+/// The part of the plan that the importer keeps up to date.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) data: Data,
+    /// The address that REPLICAOF had named when `servers` were followed.
+    pub(crate) source: String,
+    /// The primaries that have been followed, by their addresses.
+    pub(crate) servers: BTreeMap<String, Identity>,
+}
