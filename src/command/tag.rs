@@ -86,6 +86,11 @@ pub(super) fn option(args: &Args, at: &mut usize) -> Result<OwnedTags, CmdError>
 /// TAG.SET key [tag ...]
 fn tag_set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let tags = OwnedTags::new(args.from(2).iter()).map_err(exceeded)?;
+    if cx.keys.peek(&args[1]).is_some_and(|entry| entry.attachment().is_of_session()) {
+        return Err(CmdError::new(
+            "ERR the key is a session of the State Server, whose tag holds its timeout",
+        ));
+    }
     let exists = cx.keys.set_tags(&args[1], tags.as_tags());
     cx.out.int(exists.into());
     Ok(())

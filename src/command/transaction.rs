@@ -87,8 +87,13 @@ fn watch(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         // An expired key is removed now, so that its removal is not treated as a change.
         cx.keys.exists(key);
-        let flag = &watching.changed;
-        cx.keys.with_partition(cx.keys.partition_of(key), |partition| partition.watch(db, key, flag));
+        let (flag, may_end_stale, now_ms) = (&watching.changed, cx.keys.may_end_stale(), cx.keys.now_ms);
+        cx.keys.with_partition(cx.keys.partition_of(key), |partition| {
+            if may_end_stale {
+                partition.end_stale_for_watch(cx.state, db, key, now_ms);
+            }
+            partition.watch(db, key, flag);
+        });
     }
     cx.out.ok();
     Ok(())

@@ -585,6 +585,7 @@ impl<'w> Participant<'w> {
             if partition.dbs[db].find(h, key).is_some_and(|entry| entry.is_expired(now_ms)) {
                 expiry.remove_key(&mut partition, db, h, key);
             }
+            partition.end_stale_for_watch(state, db, key, now_ms);
         }
         let mut see = |key: &Vec<u8>| {
             let (h, mut is_new) = (hash(key), false);

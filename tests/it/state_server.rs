@@ -119,6 +119,8 @@ fn an_administrator_sees_sessions_and_breaks_their_locks() {
         (harness::text(&locks.items()[0].items()[0]), &locks.items()[0].items()[4]),
         (key.clone(), &say("PEXPIRETIME #"))
     );
+    let tags = say("TAG.GET #");
+    assert_eq!((say("TAG.SET # ann").int(), say("TAG.GET #")), (None, tags));
     assert_eq!(say("ITEM.BREAK #").int(), Some(1));
     assert_eq!(site.ask("GET ann Exclusive:acquire").number("LockCookie"), Some(3));
     assert_eq!([site.put("ann", 2, b"late"), site.put("ann", 3, b"more")], [423, 200]);

@@ -104,6 +104,7 @@ impl Play {
             ("EVAL \"return redis.call('scan', 0, 'match', '*a*', 'count', 1000)\" 0", true),
             ("EVAL \"return redis.call('scan', 0, 'type', 'hash', 'count', 1000)\" 0", false),
             ("EXPIRE $a 0", true),
+            ("WATCH $a; UNWATCH", true),
             // It is never the reader that refills, nor one that gets the old value.
             (
                 "EVAL \"redis.call('get', KEYS[1]) if redis.call('get', KEYS[1]) then redis.call('del', KEYS[1]) end\" 1 $a",

@@ -84,6 +84,14 @@ impl Partition {
         }
     }
 
+    /// Ends the stale value of a `key` that a client begins to watch, if it has one. The client acts on what it reads next:
+    /// it would extend a lock that has expired.
+    pub(crate) fn end_stale_for_watch(&mut self, state: &State, db: usize, key: &[u8], now_ms: i64) {
+        if self.dbs[db].stale(hash(key), key, now_ms).is_some() {
+            self.end_stale(state, db, key);
+        }
+    }
+
     /// Notes the remains that `key` had, if changes may have to be undone.
     pub(crate) fn save_remains(&mut self, db: usize, key: &[u8], old: Option<Entry>) {
         if let Some(uncommitted) = &mut self.uncommitted {
