@@ -41,6 +41,7 @@ pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
             let read = shard.change(|feed| (&mut feed.stream).take(BATCH_BYTES).read_to_end(&mut bytes));
             read.map_err(|error| End::Restart(format!("cannot read back what {address} has sent: {error}")))?;
             parser.feed(&bytes);
+            repairs.follow(&shard.feed().id);
             let mut writer = session.writer.lock().await;
             let applied =
                 apply(session, &mut writer, &mut repairs, shard.number, &mut parser, &mut db, &mut offset)

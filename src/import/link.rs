@@ -43,6 +43,7 @@ pub(super) async fn run(session: &Rc<Session>, shard: &Shard) -> End {
         }
         let has_worked = shard.feed().link == Phase::Following && began.elapsed() > RETRY_DELAY;
         shard.change(|feed| {
+            feed.is_checking = false;
             (feed.link, feed.problem, feed.failures) = (Phase::Connecting, Some(why), feed.failures + 1)
         });
         delay = if has_worked { FIRST_RETRY_DELAY } else { RETRY_DELAY.min(delay * 2) };
@@ -76,7 +77,9 @@ async fn receive(session: &Rc<Session>, shard: &Shard, address: &Address) -> Res
                 SyncEvent::FullSync { id, .. } => {
                     // A server takes a new id for its first replica.
                     primary.identity.replication_id.clone_from(id);
+                    shard.change(|feed| feed.is_checking = true);
                     lineage::admit(session, shard.number, primary.clone()).await?;
+                    shard.change(|feed| (feed.is_checking, feed.heard) = (false, Some(Instant::now())));
                 }
                 SyncEvent::Continue(_) => lineage::admit_heir(session, primary.clone()).await?,
                 _ => {}

@@ -21,9 +21,12 @@ use std::time::{Duration, Instant};
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 /// A pause is also so many times as long as the reading before it, as large hashes keep the source busy.
 const PAUSE_FACTOR: u32 = 4;
-/// How many keys are asked for at a time, and after how many bytes a reading ends.
+/// How many keys are asked for at a time.
 const BATCH_KEYS: usize = 64;
+/// After how much a reading ends. The stream is not applied meanwhile.
+const MAX_KEYS: usize = 16 << 10;
 const MAX_BYTES: usize = 16 << 20;
+const MAX_TIME: Duration = Duration::from_millis(250);
 
 /// A key as the source had it at an offset.
 struct Reading {
@@ -37,6 +40,8 @@ struct Reading {
 pub(super) struct Repairs {
     /// In the order of their offsets.
     waiting: VecDeque<Reading>,
+    /// The replication id of the stream that these offsets are in.
+    id: String,
     not_before: Option<Instant>,
 }
 
@@ -54,6 +59,14 @@ impl Repairs {
             Err(Break::End(end)) => Err(end),
             // The keys stay in doubt, and the link shows what is wrong with the source.
             Err(Break::Link(_)) | Ok(()) => Ok(()),
+        }
+    }
+
+    /// Drops the copies unless they are of the stream `id`: the heir of a primary may lack its last writes, and has others
+    /// at their offsets. Their keys stay in doubt.
+    pub(super) fn follow(&mut self, id: &str) {
+        if self.id != id {
+            (self.id, self.waiting) = (id.into(), VecDeque::new());
         }
     }
 
@@ -92,6 +105,7 @@ impl Repairs {
 
     /// Copies all keys that are in doubt, once the stream has ended.
     pub(super) async fn finish(&mut self, session: &Session, shard: &Shard) -> Result<(), End> {
+        self.follow(&shard.feed().id);
         loop {
             let mut writer = session.writer.lock().await;
             self.store(session, &mut writer, shard.number, None).await?;
@@ -108,12 +122,14 @@ impl Repairs {
     }
 
     async fn read(&mut self, session: &Session, shard: &Shard) -> Result<(), Break> {
-        let names: Vec<Name> = session.writer.lock().await.doubts.of(shard.number).keys().cloned().collect();
+        let names: Vec<Name> =
+            session.writer.lock().await.doubts.of(shard.number).keys().take(MAX_KEYS).cloned().collect();
         if names.is_empty() {
             return Ok(());
         }
         let (address, id) = (shard.feed().address.clone(), shard.feed().id.clone());
-        let (mut client, mut bytes) = (session.connect(address).await?, 0);
+        self.follow(&id);
+        let (mut client, mut bytes, began) = (session.connect(address).await?, 0, Instant::now());
         client.max_reply_bytes = u32::MAX as usize;
         for batch in names.chunks(BATCH_KEYS) {
             batch.iter().for_each(|name| queue(&mut client, name));
@@ -141,7 +157,7 @@ impl Repairs {
                     Err(error) => return Err(error.into()),
                 }
             }
-            if bytes > MAX_BYTES {
+            if bytes > MAX_BYTES || began.elapsed() > MAX_TIME {
                 break;
             }
         }
@@ -193,4 +209,20 @@ fn parse(name: &Name, replies: &mut [Reply], id: &str) -> Result<Reading, Client
         _ => return Err(garbled()),
     };
     Ok(Reading { name: name.clone(), dump, offset })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_is_not_stored_in_the_stream_of_another_primary() {
+        let mut repairs = Repairs::default();
+        repairs.follow("first");
+        repairs.waiting.push_back(Reading { name: (0, b"key".to_vec()), dump: None, offset: 9 });
+        repairs.follow("first");
+        assert!(repairs.is_due(9));
+        repairs.follow("heir");
+        assert!(!repairs.is_due(9));
+    }
 }

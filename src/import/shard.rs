@@ -57,6 +57,8 @@ pub(super) struct Feed {
     pub(super) link: Phase,
     pub(super) snapshot_bytes: (u64, Option<u64>),
     pub(super) heard: Option<Instant>,
+    /// Whether the link reads nothing because the primary is being checked, which takes long with many keys.
+    pub(super) is_checking: bool,
     pub(super) failures: u64,
     pub(super) problem: Option<String>,
     /// Whether nothing more will be received.
@@ -90,6 +92,9 @@ impl Feed {
 
     /// How long the source has been silent, at most since `began`.
     pub(super) fn silence(&self, began: Instant) -> Duration {
+        if self.is_checking {
+            return Duration::ZERO;
+        }
         self.heard.map_or(began, |heard| heard.max(began)).elapsed()
     }
 }
