@@ -61,8 +61,10 @@ fn a_large_set_is_copied_while_it_changes() {
     cluster.nodes.push(second);
     let mut moved = 0;
     cluster.await_that("the second node has all copies", || {
-        assert_eq!(client.line(&format!("SREM set {moved}")).unwrap().int(), Some(1));
-        assert_eq!(client.line(&format!("SADD set new{moved}")).unwrap().int(), Some(1));
+        for line in [format!("SREM set {moved}"), format!("SADD set new{moved}")] {
+            let reply = client.line(&line).unwrap();
+            assert_eq!(reply.int(), Some(1), "{line}: {reply}");
+        }
         moved += 1;
         cluster.is_spread(2)
     });
