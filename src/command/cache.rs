@@ -7,6 +7,7 @@ use super::server::{config, container, shared_settings};
 use super::tag::SINCE;
 use crate::config::cache::is_setting;
 use crate::config::cache::{Cache, Caches, shown};
+use crate::config::table::Id;
 use crate::config::upstream::has_password;
 use crate::config::{SetError, id};
 use crate::engine::error::CmdError;
@@ -90,7 +91,7 @@ fn drop_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let cache = find(cx.state, &args[2])?;
     // In a cluster, all nodes have removed its keys by now.
     if !cx.state.cluster.is_on() {
-        cx.keys.flush(cache.db..cache.db + 1, true);
+        cx.keys.flush_here(cache.db);
     }
     let _changing = cx.state.caches.changing.lock();
     store(cx, &after_drop(cx.state, args))
@@ -102,7 +103,7 @@ fn flush(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     match args.len() {
         3 => super::keyspace::database::flush(cx, args.first(1), db..db + 1)?,
         // The upstream servers keep their keys.
-        4 if crate::engine::parse::is(&args[3], "local") => cx.keys.flush(db..db + 1, true),
+        4 if crate::engine::parse::is(&args[3], "local") => cx.keys.flush_here(db),
         _ => return Err(crate::engine::error::SYNTAX),
     }
     cx.out.ok();
@@ -254,26 +255,36 @@ const OF_SET: Inspect = Inspect {
     is_secret: |args, at| {
         at > 2 && !is_setting(&args[at]) || has_password(&args[at]) || at > 0 && has_password(&args[at - 1])
     },
-    ..redefining(|state, args| concerned(state, &after_set(state, args).ok()?, None))
+    ..redefining(|state, args| concerned(state, &after_set(state, args).ok()?, |_| None))
 };
 
 /// What it can ask about CACHE DROP.
-const OF_DROP: Inspect = redefining(|state, args| concerned(state, &after_drop(state, args), None));
+const OF_DROP: Inspect = redefining(|state, args| concerned(state, &after_drop(state, args), |_| None));
 
 const fn redefining(concerned: fn(&State, Args) -> Option<Concerned>) -> Inspect {
     let refusal = |_: Args, why: &str| CmdError::with(format!("ERR {why}"));
     Inspect { redefinition: Some(Redefinition { applies: |_| true, concerned, refusal }), ..Inspect::NONE }
 }
 
-/// The databases whose keys are concerned by the caches `after` a change, and perhaps another value of `sharded`.
+/// The databases whose keys are concerned by the caches `after` a change, and the values that are `given` for directives.
 /// `None` if that is invalid, or nothing changes.
-pub(super) fn concerned(state: &State, after: &Caches, sharded: Option<&[u8]>) -> Option<Concerned> {
+pub(super) fn concerned<'a>(
+    state: &State,
+    after: &Caches,
+    given: impl Fn(Id) -> Option<&'a [u8]>,
+) -> Option<Concerned> {
     let before = state.config.named_caches();
     let (databases, switched) = (state.keyspace.databases(), before.unreplicated() ^ after.unreplicated());
-    let wanted = Unsharded(state.config.unsharded_with(sharded, after)?);
+    let wanted = Unsharded(state.config.unsharded_with(given(id::SHARDED), after)?);
     let resharded: Vec<usize> = wanted.differences(state.keyspace.sharding().unsharded, databases).collect();
     let switched: Vec<usize> =
         (0..databases).filter(|db| switched & crate::state::caches::bit(*db) != 0).collect();
-    let needs_upgrade = after.iter().any(Cache::needs_upgrade);
-    (before != *after || !resharded.is_empty()).then_some(Concerned { resharded, switched, needs_upgrade })
+    let upstream = state.switch_to(&state.config.upstreams_with(after, given).ok()?);
+    let needs_upgrade = upstream.begins_copying || after.iter().any(Cache::needs_upgrade);
+    (before != *after || !resharded.is_empty() || upstream != Default::default()).then_some(Concerned {
+        resharded,
+        switched,
+        needs_upgrade,
+        upstream,
+    })
 }

@@ -518,6 +518,9 @@ pub fn move_element(
         // Without this, replicas would be sent both lists.
         cx.keys.replay_as([pop_at(from).as_bytes(), source].into_iter(), source);
         cx.keys.replay_as([push_at(to).as_bytes(), destination, &element].into_iter(), destination);
+    } else {
+        cx.keys.copy_as([pop_at(from).as_bytes(), source], source);
+        cx.keys.copy_as([push_at(to).as_bytes(), destination, &element], destination);
     }
     cx.out.bulk(&element);
     Ok(true)

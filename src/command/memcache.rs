@@ -21,6 +21,7 @@ mod permission;
 mod stats;
 mod unconfirmed;
 mod upstream;
+mod warm;
 
 use crate::config::features::Features;
 use crate::engine::context::{Flow, RequestContext};
@@ -107,10 +108,12 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
     }
     let flow = if needs_confirmation(context) {
         unconfirmed::text(context, request, raw, progress, |context, progress| {
-            run(context, request, progress)
+            let flow = run(context, request, progress);
+            warm::end_text(context, request, flow)
         })
     } else {
-        run(context, request, progress)
+        let flow = run(context, request, progress);
+        warm::end_text(context, request, flow)
     };
     ran(context, flow)
 }
@@ -150,9 +153,13 @@ pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], prog
         return Flow::Contended;
     }
     let flow = if needs_confirmation(context) {
-        unconfirmed::binary(context, frame, raw, |context| binary::run(context, frame, progress))
+        unconfirmed::binary(context, frame, raw, |context| {
+            let flow = binary::run(context, frame, progress);
+            warm::end_binary(context, frame, flow)
+        })
     } else {
-        binary::run(context, frame, progress)
+        let flow = binary::run(context, frame, progress);
+        warm::end_binary(context, frame, flow)
     };
     ran(context, flow)
 }
@@ -287,12 +294,10 @@ fn on_key<'s>(
     }
     let held = Held::from_buf([(located.partition, guard)]);
     let mut keys = context.keys(held, Routed::from_buf([located]));
-    let has_upstream = context.state.upstreams.is_on();
-    if has_upstream {
-        if access != Access::Replace && keys.needs_fetch(keys.db, key, &mut context.client.request.fetches) {
-            return Flow::Reserved;
-        }
-        keys.load(keys.db, key, access, &mut context.client.request.fetches);
+    if context.state.warm.is_on()
+        && let Some(flow) = warm::load(context.client, &mut keys, key, access)
+    {
+        return flow;
     }
     let watchers = &context.state.memcache.watchers;
     if watchers.want(Topic::Fetchers) {
@@ -300,9 +305,6 @@ fn on_key<'s>(
     }
     work(&mut keys, context.out);
     keys.note_states();
-    if has_upstream {
-        keys.remove_upstream(keys.db, key, access, keys.dirty > 0, &context.client.request.fetches);
-    }
     settle::unlock(context, &mut keys);
     Flow::Next
 }
@@ -346,8 +348,9 @@ fn get(
                 out.raw(sent.map_or_else(Fault::line, |_| write::END));
             }
         });
-        if flow != Flow::Next {
-            *progress = Progress::Keys(at);
+        // An item that cannot be fetched does not keep the others back.
+        if flow != Flow::Next && context.client.request.refusal.take_if(|_| several).is_none() {
+            *progress = if several { Progress::Keys(at) } else { Progress::Fresh };
             return flow;
         }
     }
@@ -387,7 +390,7 @@ fn too_large(context: &mut RequestContext, key: &WireKey, evict: bool, noreply: 
 /// Deletes the existing item if necessary and counts the rejected value; returns false if the partition is
 /// locked.
 fn refuse_large(context: &mut RequestContext, key: &[u8], evict: bool) -> bool {
-    let discard = |keys: &mut Keys, _: &mut Output| _ = item::discard(keys, key);
+    let discard = |keys: &mut Keys, _: &mut Output| warm::discard_refused(keys, key);
     if evict && on_key(context, key, Access::Replace, discard) != Flow::Next {
         return false;
     }

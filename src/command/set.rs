@@ -161,6 +161,9 @@ fn smove(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             // Without this, replicas would be sent both sets.
             cx.keys.replay_as([b"srem", source, member].into_iter(), source);
             cx.keys.replay_as([b"sadd", destination, member].into_iter(), destination);
+        } else {
+            cx.keys.copy_as([b"srem", source, member], source);
+            cx.keys.copy_as([b"sadd", destination, member], destination);
         }
     }
     cx.out.int(i64::from(found));
@@ -273,8 +276,8 @@ fn spop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     };
     let rng = &mut fastrand::Rng::new();
     let mut garbage = None;
-    // Replicas receive the removed members if they are fewer than the remaining ones.
-    let (is_told, mut taken) = (cx.state.writes_effects(), Vec::new());
+    // Replicas and upstream receive the removed members if they are fewer than the remaining ones.
+    let (is_told, mut taken) = (cx.state.writes_effects() || cx.state.warm.is_on(), Vec::new());
     let mut tell = |member: &[u8]| {
         if is_told {
             taken.push(member.to_vec());

@@ -161,6 +161,11 @@ struct Trim {
 }
 
 impl Trim {
+    /// Whether it only removes the first entries.
+    fn is_plain(&self) -> bool {
+        self.references == References::Keep
+    }
+
     fn run(&self, stream: &mut Stream) -> u64 {
         match self.references {
             References::Keep => stream.trim(self.keep, self.approximate, self.limit),
@@ -408,14 +413,24 @@ fn xadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(CmdError::new("ERR Elements are too large to be stored"));
     }
     let stream = cx.keys.create_as::<Stream>(key)?;
-    stream.add(id, pairs, limits);
+    stream.add(id, pairs.clone(), limits);
     if let Some((producer, name)) = named {
         let producers = stream.producers.get_or_insert_default();
         producers.remember(producer, &name, id);
         producers.added = producers.added.wrapping_add(1);
     }
-    let trimmed = options.trim.map_or(0, |trim| trim.run(stream));
+    let trimmed = options.trim.as_ref().map_or(0, |trim| trim.run(stream));
     cx.keys.modified(notify::STREAM, "xadd", key);
+    if cx.keys.has_written() && options.trim.as_ref().is_none_or(Trim::is_plain) {
+        let id = id.spelled();
+        cx.keys.copy_as(
+            [b"xadd", key, &id].into_iter().chain(pairs.flat_map(|(field, value)| [field, value])),
+            key,
+        );
+        if trimmed > 0 {
+            copy_trim(cx, key);
+        }
+    }
     if trimmed > 0 {
         cx.keys.event(notify::STREAM, "xtrim", key);
     }
@@ -479,9 +494,18 @@ fn xtrim(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let gone = stream.map_or(0, |stream| trim.run(stream));
     if gone > 0 {
         cx.keys.modified(notify::STREAM, "xtrim", key);
+        if cx.keys.has_written() && trim.is_plain() {
+            copy_trim(cx, key);
+        }
     }
     cx.out.int(gone as i64);
     Ok(())
+}
+
+/// Has upstream trim the stream at `key` to its length here. With `~`, it would keep other entries.
+fn copy_trim(cx: &mut Cx, key: &[u8]) {
+    let len = cx.keys.peek_as::<Stream>(key).ok().flatten().map_or(0, Stream::len);
+    cx.keys.copy_as([b"xtrim", key, b"maxlen", len.to_string().as_bytes()], key);
 }
 
 /// XLEN key

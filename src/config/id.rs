@@ -167,6 +167,7 @@ pub(crate) const REPLICA_IGNORE_MAXMEMORY: Id = Id::of("replica-ignore-maxmemory
 pub const REPL_BACKLOG_SIZE: Id = Id::of("repl-backlog-size");
 pub(crate) const UPSTREAM: Id = Id::of("upstream");
 pub(crate) const UPSTREAM_MODE: Id = Id::of("upstream-mode");
+pub(crate) const UPSTREAM_WRITES: Id = Id::of("upstream-writes");
 pub(crate) const UPSTREAM_HASH: Id = Id::of("upstream-hash");
 pub(crate) const UPSTREAM_DISTRIBUTION: Id = Id::of("upstream-distribution");
 pub(crate) const UPSTREAM_HASH_TAG: Id = Id::of("upstream-hash-tag");

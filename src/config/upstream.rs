@@ -4,16 +4,17 @@
 //! A cache writes commas where a directive has blanks. It takes what it lacks from the directives, but a cache with
 //! servers of its own never gets their password.
 
-use super::cache::{MAX_CACHES, shown};
+use super::cache::{Caches, MAX_CACHES, shown};
 use super::table::Id;
 use super::{Config, id, to_bytes, value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The directives that describe the servers together.
-pub(crate) const DIRECTIVES: [Id; 8] = [
+pub(crate) const DIRECTIVES: [Id; 9] = [
     id::UPSTREAM,
     id::UPSTREAM_MODE,
+    id::UPSTREAM_WRITES,
     id::UPSTREAM_HASH,
     id::UPSTREAM_DISTRIBUTION,
     id::UPSTREAM_HASH_TAG,
@@ -52,6 +53,13 @@ pub(crate) enum Mode {
     Warm,
     /// At the servers.
     Proxy,
+}
+
+/// What a write does to its key at the servers, in warm mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Writes {
+    Remove,
+    Copy,
 }
 
 /// A server as it is configured.
@@ -165,6 +173,7 @@ pub(super) fn hash_tag(text: &str) -> Result<(), &'static str> {
 pub(crate) struct Settings {
     pub kind: Kind,
     pub mode: Mode,
+    pub writes: Writes,
     /// At least one. Those of a Redis Cluster are only the first to be asked for its nodes.
     pub servers: Vec<Server>,
     /// The words of `upstream-hash` and `upstream-distribution`.
@@ -187,6 +196,7 @@ impl Settings {
         let settings = Settings {
             kind,
             mode: if text(id::UPSTREAM_MODE) == "proxy" { Mode::Proxy } else { Mode::Warm },
+            writes: if text(id::UPSTREAM_WRITES) == "copy" { Writes::Copy } else { Writes::Remove },
             servers,
             hash: text(id::UPSTREAM_HASH),
             distribution: text(id::UPSTREAM_DISTRIBUTION),
@@ -248,6 +258,11 @@ impl Overrides {
         })
     }
 
+    /// Whether the cache has its own value for a directive.
+    pub(super) fn has(&self, directive: Id) -> bool {
+        self.0.contains_key(directive.name())
+    }
+
     /// [`Overrides::written`] without the password.
     pub(crate) fn shown(&self) -> impl Iterator<Item = (&'static str, String)> {
         let is_secret = |name| name == id::UPSTREAM_AUTH.name();
@@ -283,14 +298,26 @@ pub(crate) fn without_secrets(id: Id, text: &str) -> String {
 impl Config {
     /// The servers of each database; the last element stands for all further ones.
     pub(crate) fn upstreams(&self) -> Result<Vec<Option<Settings>>, String> {
-        let mut all = vec![Settings::of(|id| self.print(id), None)?; MAX_CACHES + 1];
-        for cache in self.named_caches().iter().filter(|cache| !cache.upstream.0.is_empty()) {
+        self.upstreams_with(&self.named_caches(), |_| None)
+    }
+
+    /// [`Config::upstreams`] as they would be with these `caches`, and with the valid values that are `given` for directives.
+    pub(crate) fn upstreams_with<'a>(
+        &self,
+        caches: &Caches,
+        given: impl Fn(Id) -> Option<&'a [u8]>,
+    ) -> Result<Vec<Option<Settings>>, String> {
+        let parsed = |id: Id| value::parse(id.row(), &[&String::from_utf8_lossy(given(id)?)], "").ok();
+        let print =
+            |id: Id| parsed(id).map_or_else(|| self.print(id), |new| value::print(id.row().kind, &new));
+        let mut all = vec![Settings::of(print, None)?; MAX_CACHES + 1];
+        for cache in caches.iter().filter(|cache| !cache.upstream.0.is_empty()) {
             let own = &cache.upstream.0;
             let has_servers = own.contains_key(id::UPSTREAM.name());
             let text = |id: Id| match own.get(id.name()) {
                 Some(text) => text.clone(),
                 None if has_servers && id == id::UPSTREAM_AUTH => String::new(),
-                None => self.print(id),
+                None => print(id),
             };
             let db = own.get(DB_SETTING).and_then(|db| db.parse().ok()).or(has_servers.then_some(0));
             all[cache.db] = Settings::of(text, db).map_err(|why| format!("cache '{}': {why}", cache.name))?;

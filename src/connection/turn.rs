@@ -254,7 +254,7 @@ impl Connection {
     #[inline]
     fn is_settled(&self) -> bool {
         self.client.pipeline.proxied.is_none()
-            && (!self.worker.state.writes_effects() && !self.client.conditions.waits.has_removals()
+            && (!self.worker.state.writes_effects() && !self.client.conditions.waits.has_receipts()
                 || self.client.pipeline.forwarded.is_empty()
                     && self.client.conditions.is_empty()
                     && self.client.request.other_clients.is_none())

@@ -157,8 +157,9 @@ struct Rare {
     is_uncovered: bool,
     /// What the answer has to wait for in partitions that were visited and left.
     waits: Waits,
-    /// Whether a removal upstream has been started. The log must have that debt before the reply, even if no key has changed.
+    /// Whether it has left a debt to upstream. The log must have that before the reply, even if no key has changed.
     has_debt: bool,
+    written: warm::Written,
     /// If the held partitions are scratch copies: the keys they contain.
     fetched: Option<Fetched>,
     /// What a run that may yet be given up has left to do.

@@ -23,7 +23,7 @@ use crate::state::replication::effect::{self, Reader};
 use crate::state::replication::{Replication, Role};
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::PartitionChange;
-use crate::state::warm::notes::Debt;
+use crate::state::warm::record::Record;
 use crate::store::attachment::Attachment;
 use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
 use crate::store::hasher::hash;
@@ -219,7 +219,7 @@ impl Replayer {
                     held[0].1.put_remains(db, remains, clock.unix_ms);
                 }
                 UPSTREAM_OWED | UPSTREAM_PAID => {
-                    held[0].1.follow_debt(kind, reader.db(state)?, Debt::read(&mut reader)?);
+                    held[0].1.follow_debt(state, reader.db(state)?, Record::read(kind, &mut reader)?);
                 }
                 MOVE => held[0].1.follow_move(reader.byte()? == 1, &state.lazyfree),
                 CLEAR => {

@@ -120,11 +120,15 @@ pub(crate) fn execute<'s>(
 ) -> Result<(), CmdError> {
     let (state, stats, command, mark, pause) =
         (context.state, context.stats, row.command, context.out.mark(), context.pause);
-    let before = keys.before_command(context.client, command, args);
+    let admitted = keys.before_command(context.client, command, args);
     let (client, out, clock) = (&mut *context.client, &mut *context.out, &mut *context.clock);
-    let result =
-        run_bounded(&mut Cx { state, stats, client, keys: &mut *keys, out, clock, pause, command }, args);
-    keys.after_command(context.client, command, args, before, result.is_ok());
+    let result = match admitted {
+        Ok(()) => {
+            run_bounded(&mut Cx { state, stats, client, keys: &mut *keys, out, clock, pause, command }, args)
+        }
+        Err(refusal) => Err(refusal.into()),
+    };
+    keys.after_command(context.client, command, args);
     if let Err(error) = &result {
         context.out.truncate(mark);
         context.out.error(error.text());

@@ -31,6 +31,8 @@ pub(super) fn merge(parts: &[Part], answers: &[Vec<u8>]) -> Vec<u8> {
             Some(items) => items,
             // A key that is not a string is a miss, as if one node served all keys.
             None if *answer == Fault::WrongType.line() => continue,
+            // So is one that warm mode cannot fetch.
+            None if answer.starts_with(b"SERVER_ERROR upstream: ") => continue,
             None => return answer.clone(),
         };
         let args = part.requests[0].as_args();
@@ -99,6 +101,7 @@ mod tests {
         assert_eq!(merged(&parts, &["END\r\n", "END\r\n"]), "END\r\n");
         let no_string = String::from_utf8(Fault::WrongType.line().to_vec()).expect("text");
         assert_eq!(merged(&parts, &[&no_string, other]), "VALUE y 0 0\r\n\r\nEND\r\n");
+        assert_eq!(merged(&parts, &["SERVER_ERROR upstream: no\r\n", other]), "VALUE y 0 0\r\n\r\nEND\r\n");
         assert_eq!(merged(&parts, &["END\r\n", "SERVER_ERROR no\r\n"]), "SERVER_ERROR no\r\n");
     }
 

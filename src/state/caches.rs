@@ -30,11 +30,13 @@ pub(crate) fn members(set: u64) -> impl Iterator<Item = usize> {
     rests.take_while(|rest| *rest != 0).map(|rest| rest.trailing_zeros() as usize)
 }
 
-/// Whether the caches that a cluster has agreed on have settings that the last release does not know.
+/// Whether a cluster has agreed on settings of caches that the last release does not know.
 pub(crate) fn need_upgrade(map: &Metadata) -> bool {
     let agreed = map.settings.get(&Setting::Directive(id::CACHE.name().into())).and_then(Option::as_deref);
     let caches = crate::config::cache::Caches::parse(&String::from_utf8_lossy(agreed.unwrap_or_default()));
-    caches.is_ok_and(|caches| caches.iter().any(Cache::needs_upgrade))
+    let writes =
+        map.settings.get(&Setting::Directive(id::UPSTREAM_WRITES.name().into())).and_then(Option::as_deref);
+    writes == Some(b"copy") || caches.is_ok_and(|caches| caches.iter().any(Cache::needs_upgrade))
 }
 
 /// What a cache does to its keys; see [`Cache`].

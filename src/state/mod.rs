@@ -85,7 +85,7 @@ pub struct State {
     pub(crate) log: Arc<log::Log>,
     /// The import from a Redis (REPLICAOF).
     pub(crate) import: import::Import,
-    /// The fetches and removals of warm mode.
+    /// The fetches and payments of warm mode.
     pub(crate) warm: warm::Warm,
     /// Versions of values.
     pub versions: keyspace::version::Versions,
@@ -160,7 +160,9 @@ impl State {
         let caches = caches::Caches::default();
         caches.configure(&config);
         let upstreams = upstream::Upstreams::new(switches());
-        upstreams.configure(config.upstreams().unwrap_or_default());
+        let configured = config.upstreams().unwrap_or_default();
+        let warm = warm::Warm::new(&configured);
+        upstreams.configure(configured);
         State {
             acl,
             caches,
@@ -183,7 +185,7 @@ impl State {
             hints: replication::hints::Hints::default(),
             log,
             import: import::Import::new(&config),
-            warm: warm::Warm::default(),
+            warm,
             versions: keyspace::version::Versions::new(unix_ms()),
             memcache: memcache::Memcache::default(),
             files: files::Files::default(),
@@ -318,7 +320,11 @@ impl State {
             logins.transpose().map_err(|error| (id::MEMCACHED_AUTH_FILE, crate::error::chain(&error)))?;
         let mut of_upstreams = crate::config::upstream::DIRECTIVES.into_iter().chain([id::CACHE]);
         let upstreams = of_upstreams.find(|id| change.touches(*id));
-        let upstreams = upstreams.map(|id| self.config.upstreams().map_err(|why| (id, why))).transpose()?;
+        let checked =
+            |all: Vec<_>| if change.is_adopted { Ok(all) } else { self.check_upstreams(&all).map(|()| all) };
+        let upstreams = upstreams
+            .map(|id| self.config.upstreams().and_then(checked).map_err(|why| (id, why)))
+            .transpose()?;
         let unsharded = self.keyspace.sharding().unsharded;
         if let Some(directive) = [id::SHARDED, id::CACHE].into_iter().find(|id| change.touches(*id)) {
             let wanted = keyspace::partition::Unsharded(self.config.unsharded());
@@ -332,7 +338,7 @@ impl State {
             caches::members(before & !self.caches.named()).for_each(|db| self.stats.reset_cache(db));
         }
         if let Some(upstreams) = upstreams {
-            self.upstreams.configure(upstreams);
+            self.configure_upstreams(upstreams);
         }
         if [id::PRIMARYAUTH, id::PRIMARYUSER, id::TLS_REPLICATION].into_iter().any(|id| change.touches(id)) {
             self.import.login_set_ms.store(unix_ms(), Ordering::Relaxed);

@@ -1,22 +1,37 @@
-//! Warm mode: a key that is missing here is fetched from upstream, and a key that is written here is removed there.
+//! Warm mode: a key that is missing here is fetched from upstream, and a key that is written here is removed or copied there.
 //!
-//! The node that serves a key does both, as [`Job`]s that `upstream/warm.rs` carries out. A request waits for its fetches,
-//! is called again, and stores what they found under the partition's lock (`keyspace/partition/warm.rs`). A write does not
-//! wait for its removal; only its reply does.
+//! The node that serves a key does both, on the thread of `upstream/warm.rs`. A request waits for its fetches, is called again,
+//! and stores what they found under the partition's lock (`keyspace/partition/warm.rs`). A write leaves a debt (`notes.rs`); only
+//! its reply waits for the payment.
 
 mod fetch;
 pub(crate) mod notes;
-mod removal;
+pub(crate) mod payment;
+pub(crate) mod plan;
+mod receipt;
+pub(crate) mod record;
+pub(crate) mod switch;
 
 pub(crate) use fetch::{Fetch, Fetches, Outcome};
-pub(crate) use removal::{Removal, Removals};
+pub(crate) use receipt::{Promise, Receipt, Receipts};
 
+use super::caches::bit;
+use super::keyspace::partition::PartitionSet;
 use super::stats::{Counter, Stats};
 use super::sync::event_count::EventCount;
+use crate::config::upstream::Settings;
 use parking_lot::Mutex;
+use payment::Flush;
+use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
+/// A hash of a server's address and database.
+pub(crate) type ServerId = u64;
+
+/// With so many keys whose payments have failed, a node refuses writes that a Redis would have to hear of.
+const MAX_FAILED: usize = 500_000;
 /// The name that stands for all upstream servers.
 pub(crate) const ALL_SERVERS: &str = "*";
 /// The number of samples, one for each second, that the recent share of reads covers.
@@ -32,18 +47,53 @@ pub(crate) enum Access {
     Replace,
 }
 
+/// Why a request cannot use a key. It has changed nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Refusal {
+    /// The key's server has not answered, or is not ready.
+    Silent,
+    /// It does not let Shoal read the key.
+    Denied,
+    /// Shoal lacks the type of the value.
+    UnknownType,
+    /// There is no memory for the value.
+    NoRoom,
+    /// The servers have missed too many writes.
+    FarBehind,
+    /// The servers are taking over.
+    Switching,
+}
+
+impl Refusal {
+    /// The error for a client of RESP.
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Refusal::Silent => "ERR upstream: the key cannot be fetched, as its server does not answer",
+            Refusal::Denied => "ERR upstream: the key cannot be fetched, as its server refuses that",
+            Refusal::UnknownType => "ERR upstream: the key has a type that Shoal cannot hold",
+            Refusal::NoRoom => "OOM upstream: the key cannot be fetched, as there is no memory for it",
+            Refusal::FarBehind => "ERR upstream: the servers have missed too many writes",
+            Refusal::Switching => "TRYAGAIN upstream: the mode is changing",
+        }
+    }
+
+    /// The same without its code, for a client of memcached.
+    pub(crate) fn reason(self) -> &'static str {
+        self.text().split_once(' ').map_or("", |(_, reason)| reason)
+    }
+}
+
 /// Work for the upstream servers. It has failed if it is dropped before its end, so nobody waits for ever.
 pub(crate) enum Job {
     Fetch(Arc<Fetch>),
-    Remove(Arc<Removal>),
+    Flush { flush: Arc<Flush>, _promise: Promise },
 }
 
 impl Drop for Job {
     fn drop(&mut self) {
         match self {
-            Job::Fetch(fetch) => fetch.end(Outcome::Failed),
-            Job::Remove(removal) if removal.failed_at().is_none() => removal.end(vec![ALL_SERVERS.into()]),
-            Job::Remove(_) => {}
+            Job::Fetch(fetch) => fetch.end(Outcome::Failed(Refusal::Silent)),
+            Job::Flush { flush, .. } => _ = flush.failed_at.set(vec![ALL_SERVERS.into()]),
         }
     }
 }
@@ -56,11 +106,21 @@ pub(crate) struct WarmStats {
     pub misses: Counter,
     pub fetch_errors: Counter,
     pub removals: Counter,
+    pub copies: Counter,
+    pub unfit: Counter,
 }
 
 impl WarmStats {
     pub(crate) fn reset(&self) {
-        let all = [&self.reads, &self.hits, &self.misses, &self.fetch_errors, &self.removals];
+        let all = [
+            &self.reads,
+            &self.hits,
+            &self.misses,
+            &self.fetch_errors,
+            &self.removals,
+            &self.copies,
+            &self.unfit,
+        ];
         all.into_iter().for_each(Counter::reset);
     }
 }
@@ -75,6 +135,9 @@ pub(crate) struct Figures {
     pub misses: u64,
     pub fetch_errors: u64,
     pub removals: u64,
+    pub copies: u64,
+    /// Writes that upstream could not hold.
+    pub unfit: u64,
     pub removals_pending: u64,
     pub servers_abandoned: u64,
     pub read_share: f64,
@@ -84,15 +147,88 @@ pub(crate) struct Figures {
 /// A node's jobs and figures.
 #[derive(Default)]
 pub(crate) struct Warm {
+    pub plans: plan::Plans,
+    /// Grows whenever there may be notes to maintain.
+    pub woken: EventCount,
+    /// The partitions that may have payments to begin or to settle.
+    due: Mutex<PartitionSet>,
+    became_due: EventCount,
+    /// The set of the databases whose writes are held back, and until which Unix time in ms.
+    held: AtomicU64,
+    held_until_ms: AtomicI64,
     jobs: Mutex<Vec<Job>>,
     started: EventCount,
     /// Reads and hits at recent times, the oldest first.
     samples: Mutex<VecDeque<(u64, u64)>>,
-    /// The numbers of pending removals and of abandoned servers.
-    backlog: Mutex<(usize, usize)>,
+    /// The numbers of keys whose payments have failed, and of abandoned servers.
+    failed: AtomicUsize,
+    abandoned: AtomicUsize,
 }
 
 impl Warm {
+    pub(crate) fn new(configured: &[Option<Settings>]) -> Warm {
+        let warm = Warm::default();
+        warm.plans.configure(configured, false);
+        if warm.is_on() {
+            warm.wake();
+        }
+        warm
+    }
+
+    /// Whether any database is in warm mode, or still remembers it.
+    #[inline(always)]
+    pub(crate) fn is_on(&self) -> bool {
+        self.plans.tracked() != 0
+    }
+
+    /// Has the notes maintained now.
+    pub(crate) fn wake(&self) {
+        self.woken.increase();
+    }
+
+    /// Whether any partition may have notes.
+    pub(crate) fn is_awake(&self) -> bool {
+        self.woken.get() > 0
+    }
+
+    /// Whether writes to database `db` have to wait, as its servers are about to take over.
+    pub(crate) fn holds_writes(&self, db: usize) -> bool {
+        self.held.load(Ordering::SeqCst) & bit(db) != 0
+            && super::unix_ms() < self.held_until_ms.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn release_writes(&self) {
+        self.held.store(0, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_far_behind(&self) -> bool {
+        self.failed.load(Ordering::Relaxed) > MAX_FAILED
+    }
+
+    /// Has the payments of a partition looked at.
+    pub(crate) fn note_due(&self, partition: u8) {
+        let mut due = self.due.lock();
+        let is_first = due.is_empty();
+        due.insert(partition);
+        drop(due);
+        if is_first {
+            self.became_due.increase();
+        }
+    }
+
+    /// Takes those partitions, once there are any.
+    pub(crate) async fn next_due(&self) -> PartitionSet {
+        self.became_due.wait_for(|_| !self.due.lock().is_empty()).await;
+        std::mem::take(&mut *self.due.lock())
+    }
+
+    /// Starts `flush`, unless another partition has.
+    pub(crate) fn start_flush(&self, flush: &Arc<Flush>) {
+        if let Some(promise) = flush.unstarted.lock().take() {
+            self.start(Job::Flush { flush: Arc::clone(flush), _promise: promise });
+        }
+    }
+
     /// Has `job` carried out.
     pub(crate) fn start(&self, job: Job) {
         let mut jobs = self.jobs.lock();
@@ -126,7 +262,8 @@ impl Warm {
 
     /// Records what a round of maintenance has left.
     pub(crate) fn note_backlog(&self, backlog: &notes::Backlog) {
-        *self.backlog.lock() = (backlog.removals, backlog.abandoned.len());
+        self.failed.store(backlog.failed, Ordering::Relaxed);
+        self.abandoned.store(backlog.abandoned.len(), Ordering::Relaxed);
     }
 
     pub(crate) fn figures(&self, stats: &Stats) -> Figures {
@@ -135,15 +272,17 @@ impl Warm {
             let samples = self.samples.lock();
             samples.front().copied().filter(|_| samples.len() == RECENT_SAMPLES).unwrap_or_default()
         };
-        let ((reads, hits), (pending, abandoned)) = (reads_and_hits(stats), *self.backlog.lock());
+        let (reads, hits) = reads_and_hits(stats);
         Figures {
             reads,
             hits,
             misses: stats.sum(|worker| &worker.warm.misses),
             fetch_errors: stats.sum(|worker| &worker.warm.fetch_errors),
             removals: stats.sum(|worker| &worker.warm.removals),
-            removals_pending: pending as u64,
-            servers_abandoned: abandoned as u64,
+            copies: stats.sum(|worker| &worker.warm.copies),
+            unfit: stats.sum(|worker| &worker.warm.unfit),
+            removals_pending: self.failed.load(Ordering::Relaxed) as u64,
+            servers_abandoned: self.abandoned.load(Ordering::Relaxed) as u64,
             read_share: share(hits, reads),
             recent_read_share: share(hits.saturating_sub(earlier_hits), reads.saturating_sub(earlier_reads)),
         }

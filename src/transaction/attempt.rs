@@ -57,6 +57,8 @@ pub(super) enum Abort {
     NoMemory,
     /// A node refuses writes, as it cannot store them.
     Unsaved,
+    /// A key cannot be had in warm mode.
+    Unfetched(crate::state::warm::Refusal),
     /// A script that has exceeded its time limit holds a partition.
     Slow,
 }
@@ -315,7 +317,10 @@ impl Attempt {
     }
 
     fn note_answer(&mut self, node: NodeId, answer: Answer) -> Result<(), Abort> {
-        if matches!(answer, Answer::Busy | Answer::NoMemory | Answer::Unsaved | Answer::Slow) {
+        if matches!(
+            answer,
+            Answer::Busy | Answer::NoMemory | Answer::Unsaved | Answer::Unfetched(_) | Answer::Slow
+        ) {
             // Nothing was reserved.
             self.enlisted(node).wanted = PartitionSet::default();
         }
@@ -324,6 +329,7 @@ impl Attempt {
             Answer::Busy => return Err(Abort::Conflict),
             Answer::NoMemory => return Err(Abort::NoMemory),
             Answer::Unsaved => return Err(Abort::Unsaved),
+            Answer::Unfetched(why) => return Err(Abort::Unfetched(why)),
             Answer::Slow => return Err(Abort::Slow),
             _ => return Err(Abort::Unserved),
         };

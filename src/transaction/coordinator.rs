@@ -130,7 +130,7 @@ impl<'a> Coordinator<'a> {
             self.client.select(db);
             self.learned.extend(&attempt.reached);
             // A client that is refused must not find what is left of its script, which may count as slow.
-            if matches!(abort, Abort::NoMemory | Abort::Unsaved)
+            if matches!(abort, Abort::NoMemory | Abort::Unsaved | Abort::Unfetched(_))
                 && let Some(release) = attempt.abort()
             {
                 release.await;
@@ -145,6 +145,7 @@ impl<'a> Coordinator<'a> {
                 Abort::NoMemory => {
                     return self.refuse(request, &error::out_of_memory(&net.worker().state, db));
                 }
+                Abort::Unfetched(why) => return self.refuse(request, &why.into()),
                 Abort::Unsaved => return self.refuse(request, &UNSAVED),
                 Abort::Slow => return self.refuse(request, &script_run::busy_elsewhere()),
                 Abort::Unserved => {

@@ -77,6 +77,7 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
             return Answer::Busy;
         }
         Ask::IsRescanned(_) => return Answer::Done,
+        Ask::Drain(dbs) => return Answer::Lag(worker.state.drain(dbs)),
         Ask::IsRunning(id) if !cluster.coordinated.is_running(id.number) => return Answer::Aborted,
         Ask::IsRunning(_) if worker.state.scripts.is_busy() => return Answer::Slow,
         Ask::IsRunning(_) => return Answer::Done,
@@ -138,8 +139,11 @@ async fn take_step(net: &Net, step: Step) -> Answer {
         }
         step::help_snapshot(net, &step).await;
     }
-    if state.upstreams.is_on() {
-        client.request.fetches = Box::pin(warm::fetch_for(net, &step)).await;
+    if state.warm.is_on() {
+        match Box::pin(warm::fetch_for(net, &step)).await {
+            Ok(fetches) => client.request.fetches = fetches,
+            Err(answer) => return answer,
+        }
     }
     let began_ns = cluster.now_ns();
     if let Err(answer) = step::reserve(net, &step).await {
@@ -217,6 +221,7 @@ fn try_answer(worker: &Worker, ask: &Ask) -> Option<(Answer, Waits)> {
         | Ask::Measure { .. }
         | Ask::Space(_)
         | Ask::HoldFlushes(_)
+        | Ask::Drain(_)
         | Ask::IsRescanned(_) => Some(Answer::Refused),
         Ask::Unused0 | Ask::Unused1 | Ask::Unused3 => Some(Answer::Refused),
     }?;
@@ -423,6 +428,7 @@ impl<'w> Participant<'w> {
             partition.note_states_of(&change.keys);
             let mut filing = Vec::new();
             partition.write_filing(&mut filing);
+            partition.write_debts(&mut filing);
             partition.replication.iter_mut().for_each(|own| own.effects().extend(&filing));
         }
         self.conclude(id, number, &mut partition, |out| write_finish(out, id, !sends_state, other_partners));

@@ -4,6 +4,7 @@
 //! threads but the settings and statistics (`state/upstream.rs`).
 
 mod exchange;
+mod flags;
 mod hash;
 mod placement;
 mod pool;

@@ -1,20 +1,29 @@
-//! Warm mode's side of the upstream servers: carries out the fetches and removals of `state/warm.rs`.
+//! Warm mode's side of the upstream servers: carries out the fetches and payments of `state/warm.rs`.
 //!
 //! That happens on a thread of its own, which exists once a database is in warm mode. So a script can wait for a key that
 //! it has not declared, although it blocks its worker. The thread never waits for a partition.
 
 mod ahead;
+mod drain;
+mod flush;
 mod memcached;
+mod payments;
 mod redis;
+mod redis_writes;
 
 pub(crate) use ahead::fetch_ahead;
+pub(crate) use drain::{before_import, drain};
 
 use super::{Pool, Target, pool};
 use crate::config::upstream::Kind;
-use crate::state::State;
-use crate::state::warm::notes::{Backlog, is_abandoned};
-use crate::state::warm::{ALL_SERVERS, Fetch, Job, Outcome, Removal};
+use crate::state::keyspace::evict;
+use crate::state::warm::notes::{Backlog, Notes, Tell, is_abandoned};
+use crate::state::warm::plan::layout;
+use crate::state::warm::{ALL_SERVERS, Fetch, Job, Outcome, Refusal, ServerId};
+use crate::state::{State, unix_ms};
 use crate::store::entry::{Entry, Extras};
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,6 +35,10 @@ use tokio::time::{Instant, timeout};
 
 /// The time between two rounds of maintenance.
 const ROUND: Duration = Duration::from_millis(250);
+/// How many written keys of a database a node remembers for earlier settings.
+const MAX_REMEMBERED: usize = 100_000;
+/// Refused writes are logged at most once in this time.
+const LOG_INTERVAL_MS: i64 = 10_000;
 /// The lifetime of a value whose server does not tell it, unless its cache has a `ttl`.
 const UNKNOWN_LIFETIME_MS: i64 = 3_600_000;
 
@@ -40,8 +53,24 @@ enum Lifetime {
 /// A server has not answered, or not as it should.
 struct Failed;
 
+impl From<Failed> for Refusal {
+    fn from(_: Failed) -> Refusal {
+        Refusal::Silent
+    }
+}
+
+/// What a server has made of an order.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Paid {
+    Done,
+    /// It did not have the value that the order builds on.
+    Differs,
+    /// It cannot hold the value, and does not have the key now.
+    Unfit,
+}
+
 /// A value and its lifetime, if a server has one.
-type Found = Result<Option<(Entry, Lifetime)>, Failed>;
+type Found = Result<Option<(Entry, Lifetime)>, Refusal>;
 
 /// Starts the thread once it is needed, and joins it when the node stops.
 pub(crate) async fn run(state: Arc<State>) {
@@ -51,7 +80,7 @@ pub(crate) async fn run(state: Arc<State>) {
             let _ = self.0.take().map(JoinHandle::join);
         }
     }
-    until_on(&state).await;
+    state.warm.woken.wait_for(|times| times > 0).await;
     let own = Arc::clone(&state);
     let work = move || match Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
         Ok(runtime) => {
@@ -67,15 +96,9 @@ pub(crate) async fn run(state: Arc<State>) {
     state.stopped().await;
 }
 
-/// Ready once a database is in warm mode.
-async fn until_on(state: &State) {
-    while let (version, 0) = (state.upstreams.version(), state.upstreams.warm()) {
-        state.upstreams.changed(version).await;
-    }
-}
-
 async fn serve(state: &Arc<State>) {
     spawn_local(maintain(Arc::clone(state)));
+    spawn_local(payments::run(Arc::clone(state)));
     loop {
         tokio::select! {
             () = state.stopped() => return,
@@ -88,13 +111,11 @@ async fn serve(state: &Arc<State>) {
 
 /// Maintains the notes of all partitions, and samples the counters.
 async fn maintain(state: Arc<State>) {
-    let (mut sampled, mut abandoned) = (Instant::now(), Default::default());
+    let (mut sampled, mut logged, mut sweeps) = (Instant::now(), BTreeSet::new(), JoinSet::new());
     loop {
-        let (version, mut backlog) = (state.upstreams.version(), Backlog::default());
-        // Until then, the settings of the cluster may be missing.
-        let has_started = !state.snapshots.is_loading() && !state.cluster.is_learning();
+        let (woken, mut backlog) = (state.warm.woken.get(), Backlog::default());
         for number in 0..=u8::MAX {
-            match state.keyspace.try_enter(number).filter(|_| has_started) {
+            match state.keyspace.try_enter(number).filter(|_| !state.snapshots.is_loading()) {
                 Some(mut partition) => partition.maintain_notes(&state, number, &mut backlog),
                 None => backlog.has_notes = true,
             }
@@ -103,48 +124,100 @@ async fn maintain(state: Arc<State>) {
             }
         }
         state.warm.note_backlog(&backlog);
-        for server in backlog.abandoned.difference(&abandoned) {
-            tracing::warn!(
-                "upstream server {server} has missed a flush or too many removals, and is not read any more"
-            );
+        warn(&state, &backlog, &mut logged);
+        while sweeps.try_join_next().is_some() {}
+        for db in if sweeps.is_empty() { backlog.unflushed } else { BTreeSet::new() } {
+            let state = Arc::clone(&state);
+            sweeps.spawn_local(async move { flush::sweep(&state, db).await });
         }
-        if state.upstreams.warm() == 0 {
-            abandoned.clear();
+        for (db, _) in backlog.remembered.into_iter().filter(|(_, keys)| *keys > MAX_REMEMBERED) {
+            forget_past(&state, db).await;
         }
-        abandoned.append(&mut backlog.abandoned);
+        if state.import.is_following() {
+            state.warm.release_writes();
+        }
         if sampled.elapsed() >= Duration::from_secs(1) {
             sampled = Instant::now();
             state.warm.sample(&state.stats);
         }
         crate::memory::report();
-        if state.upstreams.warm() == 0 && !backlog.has_notes {
-            until_on(&state).await;
+        let next = state.warm.woken.wait_for(|times| times != woken);
+        if state.warm.is_on() || backlog.has_notes {
+            let _ = timeout(ROUND, next).await;
         } else {
-            let _ = timeout(ROUND, state.upstreams.changed(version)).await;
+            next.await;
         }
     }
 }
 
+/// Logs what the operator has to know, unless it has been `logged` in this use of warm mode.
+fn warn(state: &State, backlog: &Backlog, logged: &mut BTreeSet<String>) {
+    if state.upstreams.warm() == 0 {
+        logged.clear();
+    }
+    let warm = (0..state.keyspace.databases()).filter(|db| state.upstreams.is_warm(*db));
+    let modes = BTreeSet::from_iter(warm.map(|db| state.warm.plans.of(db).copies)).into_iter().map(|copies| if copies {
+        "warm mode: writes and flushes are copied to the upstream servers".into()
+    } else {
+        "warm mode: writes remove their keys from the upstream servers, and flushes empty them. To keep a way back, set upstream-writes copy".into()
+    });
+    let abandoned = backlog.abandoned.iter().map(|server| {
+        format!("upstream server {server} has missed a flush or too many removals, and is not read any more")
+    });
+    modes
+        .chain(abandoned)
+        .filter(|line| logged.insert(line.clone()))
+        .for_each(|line| tracing::warn!("{line}"));
+}
+
+async fn forget_past(state: &State, db: usize) {
+    tracing::info!(
+        "database {db} no longer remembers the writes that its earlier upstream servers have missed"
+    );
+    state.warm.plans.forget(db);
+    for number in 0..=u8::MAX {
+        edit_notes(state, number, db, Notes::forget_past).await;
+    }
+}
+
+/// Runs `work` on a partition's notes about database `db`, if it has any; false if this node has no say over them.
+async fn edit_notes(state: &State, number: u8, db: usize, work: impl Fn(&mut Notes, Tell)) -> bool {
+    loop {
+        if let Some(mut partition) = state.keyspace.try_enter(number) {
+            state.warm.note_due(number);
+            return partition.edit_notes(state, number, |own, notes, _, tell| {
+                if own == db {
+                    work(notes, tell)
+                }
+            });
+        }
+        tokio::time::sleep(payments::LOCK_DELAY).await;
+    }
+}
+
+fn warm_pool(state: &Arc<State>, db: usize) -> Option<Rc<Pool>> {
+    pool(state, db).filter(|_| state.upstreams.is_warm(db))
+}
+
 async fn carry_out(state: Arc<State>, job: Job) {
     let counts = &state.stats.worker(0).warm;
-    let pool = |db| pool(&state, db).filter(|_| state.upstreams.is_warm(db));
     match &job {
         Job::Fetch(fetch) => {
-            let outcome = match pool(fetch.db) {
+            let outcome = match warm_pool(&state, fetch.db) {
                 Some(pool) => find(&state, pool, fetch).await,
-                None => Outcome::Missing,
+                None => Outcome::Failed(Refusal::Switching),
             };
             counts.misses.add(matches!(outcome, Outcome::Missing).into());
-            counts.fetch_errors.add(matches!(outcome, Outcome::Failed).into());
+            counts.fetch_errors.add(matches!(outcome, Outcome::Failed(_)).into());
             fetch.end(outcome);
             // Requests of other nodes wait for that.
             state.cluster.note_release();
         }
-        Job::Remove(removal) => {
-            let Some(pool) = pool(removal.db) else { return removal.end(Vec::new()) };
-            let failed_at = remove(pool, removal).await;
+        Job::Flush { flush, .. } => {
+            let failed_at = flush::flush(&state, flush.db).await;
             counts.removals.add(failed_at.is_empty().into());
-            removal.end(failed_at);
+            let _ = flush.failed_at.set(failed_at);
+            (0..=u8::MAX).for_each(|number| state.warm.note_due(number));
         }
     }
 }
@@ -152,9 +225,11 @@ async fn carry_out(state: Arc<State>, job: Job) {
 /// Asks the servers that may have a key, and takes the first value that arrives.
 async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome {
     // A lifetime counts from the request, so that a value never outlives its original.
-    let (asked_ms, mut asked) = (crate::state::unix_ms(), JoinSet::new());
-    let is_read =
-        |target: &Target| fetch.abandoned.is_empty() || !is_abandoned(&fetch.abandoned, &name(&pool, target));
+    let (asked_ms, mut asked) = (unix_ms(), JoinSet::new());
+    let is_read = |target: &Target| {
+        (fetch.abandoned.is_empty() || !is_abandoned(&fetch.abandoned, &name(&pool, target)))
+            && fetch.sources.as_ref().is_none_or(|sources| sources.contains(&identity(&pool, target)))
+    };
     for target in pool.holders(&fetch.key).into_iter().filter(is_read) {
         let (state, pool, fetch) = (Arc::clone(state), Rc::clone(&pool), Arc::clone(fetch));
         asked.spawn_local(async move {
@@ -168,16 +243,20 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
         let mut outcome = Outcome::Missing;
         while let Some(found) = asked.join_next().await {
             match found {
+                Ok(Ok(Some(_))) if evict::has_no_room(state, fetch.db) => {
+                    return Outcome::Failed(Refusal::NoRoom);
+                }
                 Ok(Ok(Some((entry, lifetime)))) => {
                     return Outcome::Found(expiring(state, fetch, entry, lifetime, asked_ms));
                 }
                 Ok(Ok(None)) => {}
-                Ok(Err(Failed)) | Err(_) => outcome = Outcome::Failed,
+                Ok(Err(why)) => outcome = Outcome::Failed(why),
+                Err(_) => outcome = Outcome::Failed(Refusal::Silent),
             }
         }
         outcome
     };
-    let outcome = timeout(pool.settings().timeout, first).await.unwrap_or(Outcome::Failed);
+    let outcome = timeout(pool.settings().timeout, first).await.unwrap_or(Outcome::Failed(Refusal::Silent));
     // A request that runs into its own timeout marks its server as failed, so that the next ones do not wait.
     asked.detach_all();
     outcome
@@ -197,22 +276,30 @@ fn expiring(state: &State, fetch: &Fetch, mut entry: Entry, lifetime: Lifetime, 
     entry
 }
 
-/// Carries out a removal at all servers that it concerns; returns those that have not confirmed it.
-async fn remove(pool: Rc<Pool>, removal: &Removal) -> Vec<String> {
-    let key = removal.key.as_deref();
-    let targets = match key {
-        Some(key) => pool.holders(key).into_vec(),
-        None => match pool.servers().await {
-            Ok(all) => all,
-            Err(_) => return vec![ALL_SERVERS.into()],
-        },
-    };
-    let confirmed = match pool.settings().kind {
-        Kind::Memcached => memcached::remove(Rc::clone(&pool), &targets, key).await,
-        Kind::Redis | Kind::RedisCluster => redis::remove(Rc::clone(&pool), &targets, key).await,
-    };
-    let failed = targets.iter().zip(confirmed).filter(|(_, is_confirmed)| !is_confirmed);
-    failed.map(|(target, _)| name(&pool, target)).collect()
+/// Logs the `error` with which a server has refused a write.
+fn refused(error: &[u8]) -> Failed {
+    thread_local!(static LOGGED_MS: Cell<i64> = const { Cell::new(0) });
+    if unix_ms() - LOGGED_MS.get() >= LOG_INTERVAL_MS {
+        LOGGED_MS.set(unix_ms());
+        // A Redis quotes the arguments of an unknown command after a comma.
+        let reason = error.split(|byte| *byte == b',').next().unwrap_or_default().trim_ascii_end();
+        tracing::warn!(
+            "an upstream server refuses a write, which is tried again: {}",
+            String::from_utf8_lossy(reason)
+        );
+    }
+    Failed
+}
+
+/// What stands for a server among those that have confirmed a write.
+fn identity(pool: &Pool, target: &Target) -> ServerId {
+    match name(pool, target) {
+        name if name == ALL_SERVERS => layout(pool.settings()),
+        name => xxhash_rust::xxh3::xxh3_64_with_seed(
+            name.as_bytes(),
+            pool.settings().db.map_or(0, |db| db as u64 + 1),
+        ),
+    }
 }
 
 /// The name by which a server is abandoned. The nodes of a Redis Cluster pass their keys on, so they count as one.

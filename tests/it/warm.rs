@@ -1,6 +1,9 @@
-//! Tests of warm mode: misses are fetched from old servers, and writes remove keys there.
+//! Tests of warm mode: misses are fetched from old servers, and writes remove or copy keys there.
 
+mod copies;
 mod faults;
+mod harmless;
+mod model;
 mod moving;
 mod relay;
 
@@ -67,6 +70,39 @@ fn figure(node: &Server, name: &str) -> f64 {
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in {info}"))
 }
 
+/// The lifetime of an item at a memcached; -1 if it has none.
+fn seconds_left(old: &Server, key: &str) -> i64 {
+    let reply = ask(old, &format!("mg {key} t"));
+    reply.strip_prefix("HD t").and_then(|left| left.parse().ok()).unwrap_or_else(|| panic!("{key}: {reply}"))
+}
+
+/// Runs requests, none of which may fail.
+#[track_caller]
+fn run(server: &Server, requests: &[&str]) {
+    let mut client = server.connect();
+    for request in requests {
+        let reply = says(&mut client, request);
+        assert!(!reply.starts_with('-'), "{request}: {reply}");
+    }
+}
+
+fn await_sync(nodes: &[Server]) {
+    eventually("upstream has everything", || nodes.iter().all(|node| figure(node, "in_sync") == 1.0));
+}
+
+/// The value of `key` and its expiry, in a form that is the same for all servers.
+fn contents(client: &mut Client, key: &str) -> String {
+    let reads: &[&str] = match &*says(client, &format!("TYPE {key}")) {
+        "+list" => &["LRANGE # 0 -1"],
+        "+set" => &["SORT # ALPHA"],
+        "+zset" => &["ZRANGE # 0 -1 WITHSCORES"],
+        "+hash" => &["HLEN #", "HMGET # a b c"],
+        "+stream" => &["XRANGE # - +", "XPENDING # g"],
+        _ => &["GET #"],
+    };
+    reads.iter().chain(&["PEXPIRETIME #"]).map(|read| says(client, &read.replace('#', key)) + " ").collect()
+}
+
 fn items_arrive_and_leave(node: &Server, old: &Server) {
     let keys =
         ["a", "b", "c", "add", "incr", "append", "touch", "delete", "set", "meta", "binary", "gat", "flush"];
@@ -94,8 +130,9 @@ fn items_arrive_and_leave(node: &Server, old: &Server) {
     let left = node.connect().line("TTL a").expect("a reply").int();
     assert!(matches!(left, Some(900..=1000)), "{left:?}");
     // Only what has changed is gone.
-    assert_eq!(ask(old, "get incr append touch gat delete set|mg YSBi b"), "END|EN");
+    assert_eq!(ask(old, "get incr append touch delete set|mg YSBi b"), "END|EN");
     assert_eq!(ask(old, "mg a|mg add"), "HD|HD");
+    assert!(matches!(seconds_left(old, "gat"), 4900..=5000));
     // A miss is not remembered.
     assert_eq!(ask(old, "set nothing 0 0 1|x"), "STORED");
     assert_eq!(ask(node, "get nothing"), "VALUE nothing 0 1|x|END");
@@ -289,7 +326,7 @@ async fn a_named_cache_of_an_embedded_node_has_its_own_servers() {
     let mut client = Client::over(node.connect().expect("the node runs"));
     check(&mut client, &[("GET a", "nil"), ("SELECT 1", "+OK")]);
     assert!(matches!(client.line("TTL a").expect("a reply").int(), Some(1..=100)));
-    harness::eventually("it cannot outlive that upstream", || ask(&old, "get a") == "END");
+    harness::eventually("it cannot outlive that upstream", || matches!(seconds_left(&old, "a"), 1..=100));
 }
 
 #[test]

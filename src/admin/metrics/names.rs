@@ -142,7 +142,11 @@ pub(super) const OF_NODE: &[(&str, Metric)] = &[
     ("upstream_misses", ("shoal_upstream_misses_total", "Fetches that found nothing upstream.")),
     ("upstream_fetch_errors", ("shoal_upstream_fetch_errors_total", "Fetches that failed.")),
     ("upstream_read_share_recent", ("shoal_upstream_read_ratio", "The recent share of reads from upstream.")),
-    ("upstream_removals_pending", ("shoal_upstream_removals_pending", "Removals that are being retried.")),
+    ("upstream_removals_pending", ("shoal_upstream_removals_pending", "Removals and copies that are being retried.")),
+    ("upstream_copies", ("shoal_upstream_copies_total", "Values and lifetimes that upstream has confirmed.")),
+    ("upstream_copies_unfit", ("shoal_upstream_copies_unfit_total", "Values that upstream could not hold.")),
+    ("upstream_writes_pending", ("shoal_upstream_writes_pending", "Keys that upstream has yet to confirm.")),
+    ("upstream_in_sync", ("shoal_upstream_in_sync", "Whether upstream has all writes of this node.")),
     ("upstream_servers_abandoned", ("shoal_upstream_servers_abandoned", "Servers that are not read any more.")),
 ];
 

@@ -144,8 +144,7 @@ pub(crate) fn flush(cx: &mut Cx, args: Args, dbs: Range<usize>) -> Result<(), Cm
         2 if is(&args[1], "sync") => false,
         _ => return Err(error::SYNTAX),
     };
-    cx.keys.flush_upstream(dbs.clone());
-    cx.keys.flush(dbs, in_thread);
+    cx.keys.flush_with_upstream(dbs, in_thread);
     // As in Redis 8, a client that has the reply has also been told to empty its own cache.
     let is_awaited = !args.get(1).is_some_and(|word| is(word, "async"));
     if is_awaited && cx.client.request.waiting == Waiting::Allowed && !cx.client.is_peer() {

@@ -210,8 +210,7 @@ fn flush(keys: &mut Keys) {
             tombstones.add(db, entry.key(), Count::GetFlushed, now_ms);
         }
     });
-    keys.flush_upstream(db..db + 1);
-    keys.flush(db..db + 1, true);
+    keys.flush_with_upstream(db..db + 1, true);
 }
 
 /// Flushes the databases whose delayed `flush_all` is due, and forgets earlier flushes.

@@ -225,7 +225,7 @@ fn store_nothing(
 ) -> Flow {
     if storing.verb == Verb::Set && storing.compare.is_none() {
         let flow = on_key(context, key, Access::Replace, |keys, out| {
-            discard(keys, key);
+            super::warm::discard_refused(keys, key);
             answer(out);
         });
         if flow != Flow::Next {

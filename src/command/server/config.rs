@@ -85,7 +85,13 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if shared_settings::are_shared(&pairs) {
         shared_settings::must_be_known(cx.state)?;
     }
-    if let Some(directive) = moving_directive(args).filter(|_| cx.client.request.waiting == Waiting::Denied) {
+    let moves_keys = |directive: &Id| {
+        [id::SHARDED, id::CACHE].contains(directive)
+            || concerned(cx.state, &cx.state.config.named_caches(), |id| given_value(args, id)).is_some()
+    };
+    if let Some(directive) =
+        moving_directive(args).filter(|it| cx.client.request.waiting == Waiting::Denied && moves_keys(it))
+    {
         return Err(CmdError::with(format!("ERR {} cannot be changed in a transaction", directive.name())));
     }
     if is_password_of_another_node(cx.state, &pairs) {
@@ -229,7 +235,7 @@ const OF_SET: Inspect = Inspect {
             let given =
                 given_value(args, id::CACHE).map(|value| Caches::parse(&String::from_utf8_lossy(value)));
             let after = given.unwrap_or_else(|| Ok(state.config.named_caches())).ok()?;
-            concerned(state, &after, given_value(args, id::SHARDED))
+            concerned(state, &after, |id| given_value(args, id))
         },
         refusal: |args, why| {
             let argument = moving_directive(args).unwrap_or(id::CACHE).name().into();
@@ -239,9 +245,11 @@ const OF_SET: Inspect = Inspect {
     ..Inspect::NONE
 };
 
-/// The directive of a CONFIG SET that decides in which partitions keys lie, if it has one.
+/// The directive of a CONFIG SET that decides in which partitions or at which servers keys lie, if it has one.
 fn moving_directive(args: Args) -> Option<Id> {
-    [id::SHARDED, id::CACHE].into_iter().find(|id| given_value(args, *id).is_some())
+    [id::SHARDED, id::CACHE, id::UPSTREAM_MODE, id::UPSTREAM_WRITES]
+        .into_iter()
+        .find(|id| given_value(args, *id).is_some())
 }
 
 /// The value that a CONFIG SET request gives a `directive`, if any.

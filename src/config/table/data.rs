@@ -99,6 +99,13 @@ pub(super) const UPSTREAM: Group = Group {
         )
         .shared(),
         row(
+            "upstream-writes",
+            Kind::Enum(&["remove", "copy"]),
+            "remove",
+            "Whether a write in warm mode removes its key at the servers, or is made there too.",
+        )
+        .shared(),
+        row(
             "upstream-hash",
             Kind::Enum(&[
                 "fnv1a_64", "fnv1_64", "fnv1a_32", "fnv1_32", "one_at_a_time", "md5", "crc16", "crc32", "crc32a",

@@ -6,7 +6,7 @@ use crate::engine::keys::Located;
 use crate::engine::run::blocking::{Nothing, Timeout};
 use crate::engine::run::sliced::Progress;
 use crate::state::clients::waiting::Waiter;
-use crate::state::warm::Fetches;
+use crate::state::warm::{Fetches, Refusal};
 use shoal_protocol::resp::OwnedArgs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,6 +28,8 @@ pub struct InFlight {
     pub(crate) progress: Option<Box<Progress>>,
     /// What is fetched from upstream for it, and for those after it.
     pub(crate) fetches: Fetches,
+    /// Why a request of memcached cannot have its item from upstream, until that is answered.
+    pub(crate) refusal: Option<Refusal>,
     /// What CLIENT LIST, KILL and UNBLOCK have left to be done before their replies may be sent.
     pub(crate) other_clients: Option<Box<OtherClients>>,
     /// Its length, if it has come as a plain array of bulk strings and may be forwarded as it is. Whoever has it placed with other

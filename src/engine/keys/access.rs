@@ -1,7 +1,7 @@
 //! What requests do with their keys, as far as warm mode (`state/warm.rs`) needs to know.
 
-use crate::engine::table::command::{Command, flag};
-use crate::engine::table::facts::Fact;
+use crate::engine::table::command::{Command, Group, flag};
+use crate::engine::table::facts::{Edit, Fact};
 use crate::engine::table::needs::other_database;
 use crate::engine::table::spec::{self, Usage};
 use crate::state::warm::Access;
@@ -32,4 +32,18 @@ pub(crate) fn visit_keys(
     if let Some((other, key)) = other_database(command, args) {
         visit(other, key, Access::Update);
     }
+}
+
+/// Whether a Redis that runs this request changes its one key just as Shoal has.
+pub(crate) fn is_repeatable(command: &Command, args: Args) -> bool {
+    let is_in_place = match command.group {
+        Group::List | Group::Hash | Group::Set | Group::SortedSet | Group::Geo | Group::Stream => true,
+        _ => matches!(command.edit, Edit::Append | Edit::Bytes | Edit::Bit | Edit::BitFields),
+    };
+    let mut keys = 0;
+    spec::visit(command, args, &mut |_, _| keys += 1);
+    is_in_place
+        && keys == 1
+        && !command.flags.has(flag::BY_RESULT)
+        && !command.tips.contains(&"nondeterministic_output")
 }

@@ -1,6 +1,7 @@
 //! The tags, locks and versions of keys.
 
 use super::Keys;
+use super::warm::Touch;
 use crate::config::notify;
 use crate::store::attachment::{Attachment, Lock, Tags};
 
@@ -52,6 +53,7 @@ impl Keys<'_> {
         partition.set_lifetime(db, key, until_ms, now_ms);
         partition.dbs[db].set_attachment(h, key, attachment, now_ms);
         self.set_lock(key, attachment.lock);
+        self.note_touch(key, || Touch::Lifetime);
     }
 
     /// The version of `key` for a client, if the key exists. Replicas are told a new one, so that it stays valid if

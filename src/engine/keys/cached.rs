@@ -13,6 +13,7 @@
 mod runs;
 
 use super::Keys;
+use super::warm::Touch;
 use crate::engine::table::command::{Command, flag};
 use crate::engine::table::facts::Fact;
 use crate::state::caches::{Rules, bit};
@@ -220,6 +221,9 @@ impl Keys<'_> {
     pub(crate) fn note_delete(&mut self, key: &[u8], existed: bool) {
         if !existed {
             self.void_lock_of_missing(key);
+            if self.state.warm.is_on() {
+                self.delete_upstream(key);
+            }
         }
         if self.is_cache() {
             self.note_delete_in_cache(key, existed);
@@ -295,6 +299,7 @@ impl Keys<'_> {
                 if let Some(until_ms) = until_ms {
                     self.held[at].1.set_lifetime(db, key, until_ms, now_ms);
                     self.note_timed(key, old);
+                    self.note_touch(key, || Touch::Lifetime);
                 }
                 return;
             }

@@ -1,6 +1,7 @@
 //! Announces changes of keys: to WATCH, client-side caches, blocked clients, and as keyspace events.
 
 use super::Keys;
+use super::warm::Touch;
 use crate::state::pubsub::tracking::Reader;
 
 impl Keys<'_> {
@@ -20,6 +21,7 @@ impl Keys<'_> {
         self.dirty += changes;
         let db = self.db;
         self.enter(key).0.note_change(db, key);
+        self.note_touch(key, || Touch::Edited);
     }
 
     /// Lets the clients that are blocked on `key` look at it again.
@@ -56,6 +58,7 @@ impl Keys<'_> {
         if partition.is_awaited(db, key) {
             self.rare().ready.push((db, key.into()));
         }
+        self.note_touch(key, || Touch::of(event));
         state.notify(class, event, db, key);
     }
 

@@ -24,6 +24,9 @@ impl<'a> Keys<'a> {
             self.note_changes(command, args);
         }
         self.apply_rules();
+        if self.has_written() {
+            self.owe_written(Some((command, args)));
+        }
     }
 
     #[inline(never)]
@@ -46,11 +49,23 @@ impl<'a> Keys<'a> {
             self.write_effects(None, Args::new(&[], &[]));
         }
         self.apply_rules();
+        if self.has_written() {
+            self.owe_written(None);
+        }
     }
 
-    /// Lets replicas run this command in place of the present one, which is not deterministic or also concerns
+    /// Lets replicas and upstream run this command in place of the present one, which is not deterministic or also concerns
     /// other partitions, if that has changed anything. `key` must be the command's key.
     pub fn replay_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
+        if self.has_written() {
+            let words: Vec<&[u8]> = args.collect();
+            self.copy_as(words.iter().copied(), key);
+            return self.replicate_as(words.into_iter(), key);
+        }
+        self.replicate_as(args, key);
+    }
+
+    fn replicate_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
         let (db, now_ms) = (self.db, self.effect_time());
         if let Some((at, _)) = self.held_at(key).filter(|_| !self.sees_more_than_replicas()) {
             self.held[at].1.note_command(db, now_ms, args, || Some(vec![(db, key.into())]));

@@ -5,11 +5,8 @@ use crate::engine::client::{Caller, Client, Waiting};
 use crate::engine::context::Flow;
 use crate::engine::place::changes_at_once;
 use crate::engine::table::command::{Command, Spread};
+use crate::state::warm::Refusal;
 use shoal_protocol::resp::Args;
-
-/// What [`Keys::after_command`] compares with: in warm mode, the number of changes before the command.
-#[derive(Clone, Copy)]
-pub(in crate::engine) struct Before(Option<u64>);
 
 impl Keys<'_> {
     /// Gets ready for a request that runs on this node; `None` unless it has to wait for keys from upstream.
@@ -20,10 +17,14 @@ impl Keys<'_> {
         command: &Command,
         args: Args,
     ) -> Option<Flow> {
-        if self.state.upstreams.is_on()
-            && self.need_fetches(self.db, command, args, &mut client.request.fetches)
-        {
-            return Some(Flow::Reserved);
+        if self.state.warm.is_on() {
+            if command.may_change() && self.state.is_warming(self.db) && self.state.warm.holds_writes(self.db)
+            {
+                return Some(Flow::Contended);
+            }
+            if self.need_fetches(self.db, command, args, &mut client.request.fetches) {
+                return Some(Flow::Reserved);
+            }
         }
         if let Caller::Peer(peer) = &client.caller {
             if let Some(cover) = peer.cover {
@@ -46,7 +47,7 @@ impl Keys<'_> {
         client: &mut Client,
         command: &Command,
         args: Args,
-    ) -> Before {
+    ) -> Result<(), Refusal> {
         if self.is_cache() {
             self.purpose = match Purpose::of(command, args) {
                 // A script acts on what it reads: it would extend a lock that has expired.
@@ -57,25 +58,16 @@ impl Keys<'_> {
                 self.continue_run(command, args);
             }
         }
-        Before(self.state.upstreams.is_on().then(|| {
-            self.load_all(command, args, &mut client.request.fetches);
-            self.dirty
-        }))
+        if self.state.warm.is_on() {
+            self.load_all(command, args, &mut client.request.fetches)
+        } else {
+            Ok(())
+        }
     }
 
     #[inline(always)]
-    pub(in crate::engine) fn after_command(
-        &mut self,
-        client: &Client,
-        command: &Command,
-        args: Args,
-        before: Before,
-        has_succeeded: bool,
-    ) {
+    pub(in crate::engine) fn after_command(&mut self, client: &Client, command: &Command, args: Args) {
         self.note_effects(command, args);
-        if let Some(before) = before.0.filter(|before| has_succeeded || self.dirty > *before) {
-            self.remove_all_upstream(command, args, self.dirty > before, &client.request.fetches);
-        }
         if let Some(tracked) = &client.tracking {
             tracking::remember(self, tracked, command, args);
         }

@@ -1,15 +1,62 @@
 //! The keys of a request in warm mode (`state/warm.rs`).
 //!
-//! Commands know nothing of it. A request first waits for the fetches of its missing keys. Each of its commands then finds
-//! the values in place, and afterwards has the keys that it wrote removed upstream.
+//! Commands know nothing of it. A request first waits for the fetches of its missing keys, and fails if it cannot have one. Each
+//! of its commands then finds the values in place, and the keys whose changes it announces become debts.
 
 use super::Keys;
-use super::access::visit_keys;
+use super::access::{is_repeatable, visit_keys};
+use crate::engine::error::CmdError;
 use crate::engine::table::command::{Command, flag};
-use crate::state::warm::{Access, Fetches, Job, Removal};
+use crate::state::keyspace::partition::DbKey;
+use crate::state::warm::notes::Standing;
+use crate::state::warm::payment::{Change, Flush, SMALL_BYTES};
+use crate::state::warm::plan::Phase;
+use crate::state::warm::{Access, Fetches, Promise, Refusal};
 use crate::store::hasher::hash;
 use shoal_protocol::resp::Args;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
+
+/// What a command has done to a key. A later variant covers the earlier ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Touch {
+    Lifetime,
+    /// It has changed the value in a way that the same command would elsewhere.
+    Edited,
+    /// It has changed the value in another way.
+    Changed,
+    /// It has stored a string, or deleted the key.
+    Replaced,
+}
+
+impl Touch {
+    pub(super) fn of(event: &str) -> Touch {
+        match event {
+            "expire" | "persist" => Touch::Lifetime,
+            "hexpire" | "tag" => Touch::Changed,
+            "set" | "del" => Touch::Replaced,
+            _ => Touch::Edited,
+        }
+    }
+}
+
+/// The keys of the running command that upstream has to hear of.
+#[derive(Default)]
+pub(super) struct Written {
+    /// Each with the steps that the command has named in place of itself.
+    keys: BTreeMap<DbKey, (Touch, Option<Change>)>,
+    /// The keys that count as missing because their memcached has failed.
+    unfetched: BTreeSet<DbKey>,
+    /// Whether the command has fetched its keys.
+    has_fetched: bool,
+}
+
+impl From<Refusal> for CmdError {
+    fn from(refusal: Refusal) -> CmdError {
+        CmdError::new(refusal.text())
+    }
+}
 
 impl Keys<'_> {
     /// Whether a request in database `db` has to wait for its client's `fetches`, which this starts.
@@ -34,82 +81,220 @@ impl Keys<'_> {
         self.warm_at(db, key).is_some_and(|at| self.held[at].1.needs_fetch(self.state, db, key, fetches))
     }
 
+    /// Fails if a request in database `db`, which has waited for its `fetches`, must not run.
+    #[cold]
+    pub(crate) fn admit_all(
+        &mut self,
+        db: usize,
+        command: &Command,
+        args: Args,
+        fetches: &Fetches,
+    ) -> Result<(), Refusal> {
+        let mut result = Ok(());
+        visit_keys(db, command, args, |db, key, access| {
+            if let Some(at) = self.warm_at(db, key) {
+                result = result.and_then(|()| self.held[at].1.admit(self.state, (db, key), access, fetches));
+            }
+        });
+        result
+    }
+
     /// Stores what upstream has of the keys that a command is about to read. Only a script has not waited for that, if it
     /// has not declared them: it cannot let others run, so its thread blocks.
     #[cold]
-    pub(crate) fn load_all(&mut self, command: &Command, args: Args, fetches: &mut Fetches) {
-        if !command.flags.has(flag::SCRIPT) {
-            visit_keys(self.db, command, args, |db, key, access| self.load(db, key, access, fetches));
+    pub(crate) fn load_all(
+        &mut self,
+        command: &Command,
+        args: Args,
+        fetches: &mut Fetches,
+    ) -> Result<(), Refusal> {
+        if command.flags.has(flag::SCRIPT) {
+            return self.admit_all(self.db, command, args, fetches);
         }
+        let mut result = Ok(());
+        visit_keys(self.db, command, args, |db, key, access| {
+            result = result.and_then(|()| self.load(db, key, access, fetches));
+        });
+        result
+    }
+
+    /// [`Keys::load_all`] for a request that has waited for the keys `awaited`. Its destination may have been evicted since.
+    #[cold]
+    pub(crate) fn load_for_waiter(
+        &mut self,
+        command: &Command,
+        args: Args,
+        awaited: &[Box<[u8]>],
+    ) -> Result<(), Refusal> {
+        let (mut result, mut fetches) = (Ok(()), Fetches::default());
+        if awaited.iter().any(|key| self.peek(key).is_some()) {
+            visit_keys(self.db, command, args, |db, key, access| {
+                if !awaited.iter().any(|other| **other == *key) {
+                    result = result.and_then(|()| self.load(db, key, access, &mut fetches));
+                }
+            });
+        }
+        result
     }
 
     /// [`Keys::load_all`] for one key.
     #[cold]
-    pub(crate) fn load(&mut self, db: usize, key: &[u8], access: Access, fetches: &mut Fetches) {
-        let Some(at) = self.warm_at(db, key).filter(|_| access != Access::Replace) else { return };
-        let partition = &mut *self.held[at].1;
-        if partition.load((self.state, self.stats), (db, key), self.now_ms, fetches)
-            && partition.is_awaited(db, key)
-        {
-            self.rare().ready.push((db, key.into()));
-        }
-    }
-
-    /// Has the keys of a command that has run removed upstream, as far as it has written them. It `has_changed` any, or
-    /// none.
-    #[cold]
-    pub(crate) fn remove_all_upstream(
-        &mut self,
-        command: &Command,
-        args: Args,
-        has_changed: bool,
-        fetches: &Fetches,
-    ) {
-        visit_keys(self.db, command, args, |db, key, access| {
-            self.remove_upstream(db, key, access, has_changed, fetches);
-        });
-    }
-
-    /// [`Keys::remove_all_upstream`] for one key.
-    #[cold]
-    pub(crate) fn remove_upstream(
+    pub(crate) fn load(
         &mut self,
         db: usize,
         key: &[u8],
         access: Access,
-        has_changed: bool,
-        fetches: &Fetches,
-    ) {
-        let Some(at) = self.warm_at(db, key).filter(|_| access != Access::Read) else { return };
-        let (partition, has_failed) = (&mut *self.held[at].1, fetches.miss(db, key));
-        // A write that has found no key would have changed one that could not be fetched.
-        let is_here = || partition.dbs[db].find(hash(key), key).is_some_and(|entry| !entry.is_placeholder());
-        if !has_changed && (has_failed == Some(false) || is_here()) {
-            return;
+        fetches: &mut Fetches,
+    ) -> Result<(), Refusal> {
+        let Some(at) = self.warm_at(db, key) else { return Ok(()) };
+        // Before anything is stored, and again for a fetch that fails only now.
+        self.held[at].1.admit(self.state, (db, key), access, fetches)?;
+        let (partition, is_fetched) =
+            (&mut *self.held[at].1, access != Access::Replace && self.state.is_warming(db));
+        if is_fetched {
+            if !partition.load((self.state, self.stats), (db, key), self.now_ms, fetches) {
+                partition.admit(self.state, (db, key), access, fetches)?;
+            } else if partition.is_awaited(db, key) {
+                self.rare().ready.push((db, key.into()));
+            }
         }
-        let removal = partition.remove_upstream(self.state, db, key);
-        self.rare().has_debt = true;
-        // A client waits for a slow server only once.
-        if has_failed != Some(true) {
-            self.rare().waits.add_removal(removal);
+        if access != Access::Read {
+            let written = &mut self.rare().written;
+            written.has_fetched = is_fetched;
+            written.unfetched.extend(fetches.failure(db, key).map(|_| (db, key.into())));
+        }
+        Ok(())
+    }
+
+    /// Notes that the running command has changed `key`.
+    #[inline(always)]
+    pub(super) fn note_touch(&mut self, key: &[u8], touch: impl FnOnce() -> Touch) {
+        if self.state.warm.is_on() {
+            self.note_written(key, touch());
         }
     }
 
-    /// Flushes the upstream servers of `dbs`. Call it before the keys are removed here, so that none is fetched in between.
-    pub(crate) fn flush_upstream(&mut self, dbs: Range<usize>) {
+    #[cold]
+    fn note_written(&mut self, key: &[u8], touch: Touch) {
+        let db = self.db;
+        if self.warm_at(db, key).is_some() {
+            let (known, _) = self.rare().written.keys.entry((db, key.into())).or_insert((touch, None));
+            *known = touch.max(*known);
+        }
+    }
+
+    /// Has `key`, which is not here, removed upstream, unless it is known not to be there either.
+    #[cold]
+    pub(crate) fn delete_upstream(&mut self, key: &[u8]) {
+        let db = self.db;
+        if let Some(at) = self.warm_at(db, key).filter(|_| self.peek(key).is_none()) {
+            // A server of an earlier list may have it.
+            let has_moved = self.held[at].1.notes(self.state, db).has_moved();
+            let written = &self.rare().written;
+            if has_moved || !written.has_fetched || written.unfetched.contains(&(db, key.into())) {
+                self.note_written(key, Touch::Replaced);
+            }
+        }
+    }
+
+    /// Lets upstream run this command in place of the present one, if that has changed `key`. Several calls add up.
+    #[inline]
+    pub(crate) fn copy_as<'k>(&mut self, words: impl IntoIterator<Item = &'k [u8]>, key: &[u8]) {
+        let written = self.rare.as_mut().map(|rare| &mut rare.written.keys).filter(|keys| !keys.is_empty());
+        if let Some((_, steps)) = written.and_then(|keys| keys.get_mut(&(self.db, key.into()))) {
+            *steps = Some(Change::step(words).after(steps.take()));
+        }
+    }
+
+    /// Whether upstream has to hear of the running command.
+    #[inline(always)]
+    pub(crate) fn has_written(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| !rare.written.keys.is_empty())
+    }
+
+    /// Makes debts of the keys that were changed, by this `request` if one describes that.
+    #[cold]
+    pub(super) fn owe_written(&mut self, request: Option<(&Command, Args)>) {
         let state = self.state;
-        for db in dbs.filter(|db| state.is_warming(*db)) {
-            let removal = Removal::new(db, None, false);
-            self.each_partition(|_, partition| partition.owe(&removal));
+        // No reader waits for the servers, and PFCOUNT changes nothing that they need.
+        let writes = request.map_or(self.dirty > 0, |(command, _)| command.flags.has(flag::WRITE));
+        let repeatable = request.filter(|(command, args)| is_repeatable(command, *args));
+        for (id, (touch, steps)) in std::mem::take(&mut self.rare().written.keys) {
+            let ((db, key), has_failed) = ((id.0, &*id.1), self.rare().written.unfetched.contains(&id));
+            let Some(at) = self.warm_at(db, key).filter(|_| writes || touch != Touch::Edited) else {
+                continue;
+            };
+            let partition = &mut *self.held[at].1;
+            let weight = partition.dbs[db].find(hash(key), key).map(|entry| entry.weight());
+            let notes = partition.notes(state, db);
+            if notes.plan.phase != Phase::Warm && touch != Touch::Replaced && weight.is_some() {
+                // The key was not fetched, so this value must not take the place of upstream's.
+                notes.standing = Standing::Apart;
+                continue;
+            }
+            let change = match touch {
+                Touch::Lifetime => Change::Lifetime,
+                Touch::Edited if notes.plan.copies && weight > Some(SMALL_BYTES) => steps
+                    .or_else(|| repeatable.map(|(_, args)| Change::step(args.iter())))
+                    .unwrap_or(Change::Whole),
+                Touch::Edited | Touch::Changed | Touch::Replaced => Change::Whole,
+            };
+            let is_write = writes || touch == Touch::Replaced;
+            // A client waits for a slow server only once.
+            let promise = (is_write && !has_failed && notes.plan.phase == Phase::Warm).then(Promise::default);
+            let receipt = promise.as_ref().map(Promise::receipt);
+            partition.owe(state, db, key, change, promise);
+            let rare = self.rare();
+            rare.has_debt |= is_write;
+            receipt.into_iter().for_each(|receipt| rare.waits.add_receipt(receipt));
+        }
+    }
+
+    /// [`Keys::flush`], also at the upstream servers.
+    pub(crate) fn flush_with_upstream(&mut self, dbs: Range<usize>, in_thread: bool) {
+        let (state, mut committed) = (self.state, Vec::new());
+        // The debts come first, so that no key is fetched in between.
+        for db in dbs.clone() {
+            if !state.is_warming(db) || self.is_confined {
+                self.note_local_flush(db);
+                continue;
+            }
+            // The servers of earlier lists miss the flush, and no list of keys can make up for that.
+            if state.warm.plans.of(db).has_moved {
+                state.warm.plans.forget(db);
+            }
+            let promise = Promise::default();
             self.rare().has_debt = true;
-            self.rare().waits.add_removal(removal.clone());
-            state.warm.start(Job::Remove(removal));
+            self.rare().waits.add_receipt(promise.receipt());
+            let flush =
+                Arc::new(Flush { db, unstarted: Some(promise).into(), failed_at: Default::default() });
+            let mut is_committed = false;
+            self.each_partition(|_, partition| is_committed |= partition.owe_flush(state, &flush));
+            committed.extend(is_committed.then_some(flush));
+        }
+        self.flush(dbs, in_thread);
+        committed.iter().for_each(|flush| state.warm.start_flush(flush));
+    }
+
+    /// Removes all keys of database `db`, while the upstream servers keep theirs.
+    pub(crate) fn flush_here(&mut self, db: usize) {
+        self.note_local_flush(db);
+        self.flush(db..db + 1, true);
+    }
+
+    fn note_local_flush(&mut self, db: usize) {
+        let state = self.state;
+        if state.warm.is_awake() && !self.is_confined {
+            self.each_partition(|_, partition| partition.note_local_flush(state, db));
+            if !state.upstreams.is_warm(db) {
+                state.warm.plans.reset(db);
+            }
         }
     }
 
     /// The index of the partition of `key` among those held, if warm mode applies to it.
     fn warm_at(&self, db: usize, key: &[u8]) -> Option<usize> {
-        if !self.state.is_warming(db) || self.is_copy() {
+        if !self.state.tracks_writes(db) || self.is_copy() || self.is_confined {
             return None;
         }
         self.index_of(self.state.keyspace.partition_of(db, key)).filter(|at| self.held[*at].1.is_led())

@@ -338,13 +338,13 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
     };
     // The user's rights may have changed since the request was blocked.
     let counts = &stats.commands[row.id];
-    let admitted = permission::admit_waiting(state, cx.client, row, args);
+    let mut admitted = permission::admit_waiting(state, cx.client, row, args);
+    if admitted.is_ok() && state.warm.is_on() {
+        admitted = cx.keys.load_for_waiter(row.command, args, &waiter.keys).map_err(Into::into);
+    }
     let is_admitted = admitted.is_ok();
     let result = admitted.and_then(|()| crate::engine::reply::run_bounded(&mut cx, args));
     keys.note_effects(row.command, args);
-    if keys.dirty > 0 && state.upstreams.is_on() {
-        keys.remove_all_upstream(row.command, args, true, &client.request.fetches);
-    }
     let mut waits = Waits::default();
     let waits_on = || result == Err(error::WRONG_TYPE) && !row.command.flags.has(flag::NEEDS_KEY);
     let again = matches!(client.request.waiting, Waiting::Served { again: true }) || waits_on();

@@ -14,6 +14,7 @@ use crate::engine::table::needs::{Needs, needs, selected};
 use crate::engine::table::{self, Row};
 use crate::engine::{error, place};
 use crate::state::keyspace::Held;
+use crate::state::warm::Refusal;
 use shoal_protocol::resp::{Args, OwnedArgs};
 use smallvec::SmallVec;
 
@@ -91,9 +92,8 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
         }
     }
     let mut keys = context.keys(held, Routed::new());
-    if context.state.upstreams.is_on() && needs_fetches(context, &mut keys) {
-        return Flow::Reserved;
-    }
+    let admitted = if context.state.warm.is_on() { fetch_keys(context, &mut keys) } else { Some(Ok(())) };
+    let Some(admitted) = admitted else { return Flow::Reserved };
     let valid = super::multi::watches_hold(&context.client.watching, &keys);
     // Take the watches first: an UNWATCH in the queue must find nothing to end while partitions are held.
     let watching = std::mem::take(&mut context.client.watching);
@@ -101,7 +101,9 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
     let queue = &multi.queue;
     // A write of a watched key is not blind.
     watching.keys.iter().for_each(|(db, key)| keys.waive_tombstone(*db, key));
-    if !valid {
+    if let Err(refusal) = admitted {
+        context.answer_error(&error::exec_refused(&refusal.into()));
+    } else if !valid {
         context.out.null_array();
     } else if !scripted || !context.state.cluster.is_on() {
         run_queue(context, queue, &mut keys);
@@ -129,15 +131,17 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
     Flow::Next
 }
 
-/// Whether the transaction has to wait for keys from upstream.
+/// Fails if the transaction cannot have all its keys from upstream; `None` while it has to wait for them.
 #[cold]
-fn needs_fetches(context: &mut RequestContext, keys: &mut Keys) -> bool {
+fn fetch_keys(context: &mut RequestContext, keys: &mut Keys) -> Option<Result<(), Refusal>> {
+    let mut admitted = Ok(());
     let (client, mut db, mut waits) = (&mut *context.client, keys.db, false);
     for (row, args) in client.multi.iter().flat_map(|multi| &multi.queue) {
         waits |= keys.need_fetches(db, row.command, args.as_args(), &mut client.request.fetches);
+        admitted = admitted.and(keys.admit_all(db, row.command, args.as_args(), &client.request.fetches));
         db = selected(context.state, row.command, args.as_args()).unwrap_or(db);
     }
-    waits
+    (!waits).then_some(admitted)
 }
 
 /// Runs the queued commands of a transaction, under the locks of all its keys.

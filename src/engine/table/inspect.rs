@@ -71,6 +71,8 @@ pub(crate) struct Concerned {
     pub(crate) switched: Vec<usize>,
     /// Whether nodes of the last release could not read the new settings.
     pub(crate) needs_upgrade: bool,
+    /// Those that change between warm and proxy mode.
+    pub(crate) upstream: crate::state::warm::switch::Switch,
 }
 
 impl Inspect {

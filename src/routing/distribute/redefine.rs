@@ -1,4 +1,4 @@
-//! Changes of the sharding or of the caches, in a cluster. No key may be written until all nodes know of them.
+//! Changes of the sharding, the caches or the upstream mode, in a cluster. No key may be written until all nodes know of them.
 //!
 //! A database with keys changes its sharding by way of a region with the empty prefix: while that has all keys, the directive
 //! does not matter.
@@ -16,6 +16,7 @@ use crate::routing::{PendingRequest, UNKNOWN, network};
 use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::resharding::not_empty;
+use crate::state::warm::switch::Switch;
 use crate::transaction::Net;
 use crate::transaction::coordinator::Coordinator;
 use crate::worker::Worker;
@@ -70,10 +71,12 @@ impl PendingRequest<'_> {
             if dbs.needs_upgrade {
                 require_upgraded(&net).await?;
             }
+            crate::upstream::warm::drain(&net, dbs.upstream.to_proxy).await?;
             let empty = must_be_empty(state, &dbs);
             let mut coordinator = Coordinator::new(&net, self.client, self.request.proto, None);
             let frozen = match coordinator.freeze_empty(&empty).await? {
                 Ok(frozen) => frozen,
+                Err(db) if dbs.upstream.to_warm.contains(&db) => return Err(Switch::not_empty(db)),
                 Err(db) if dbs.switched.contains(&db) || state.is_warming(db) || gathered.contains(&db) => {
                     return Err(not_empty(db));
                 }
@@ -110,7 +113,10 @@ async fn require_upgraded(net: &Net) -> Result<(), String> {
     let map = cluster.map();
     for node in map.members.keys().copied().filter(|node| *node != cluster.me() && map.is_up(*node)) {
         if net.version(node).await.is_some_and(is_of_last_release) {
-            return Err(format!("keys and state-server-port need node {} to be upgraded", map.name(node)));
+            return Err(format!(
+                "upstream-writes, keys and state-server-port need node {} to be upgraded",
+                map.name(node)
+            ));
         }
     }
     Ok(())
@@ -120,7 +126,12 @@ async fn require_upgraded(net: &Net) -> Result<(), String> {
 fn must_be_empty(state: &State, dbs: &Concerned) -> Vec<usize> {
     let sharding = state.keyspace.sharding();
     let would_move = |db: &&usize| !sharding.whole(**db).is_some_and(|whole| whole.is_complete());
-    dbs.switched.iter().chain(dbs.resharded.iter().filter(would_move)).copied().collect()
+    dbs.switched
+        .iter()
+        .chain(&dbs.upstream.to_warm)
+        .chain(dbs.resharded.iter().filter(would_move))
+        .copied()
+        .collect()
 }
 
 /// Has the cluster save a snapshot.

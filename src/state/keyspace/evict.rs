@@ -347,7 +347,7 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
             && score(entry, order, clock, now_ms)
                 .map_or(entry.clock() == best.bits, |score| score >= best.score)
     };
-    let db = &mut partition.dbs[best.db];
+    let (db, is_owed) = partition.evictable(best.db);
     if best.is_remains {
         let Some(gone) = db.remains_mut().and_then(|all| all.remove_if(best.hash, still_fits)) else {
             return 0;
@@ -360,7 +360,7 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
         state.count_memory(&mut partition);
         return gone.weight() as i64;
     }
-    let Some(entry) = db.remove_if(best.hash, still_fits) else { return 0 };
+    let Some(entry) = db.remove_if(best.hash, |entry| still_fits(entry) && !is_owed(entry)) else { return 0 };
     // If there is little memory for all partitions, the space their tables reserve for new entries may be
     // most of it.
     db.release_unused();
@@ -369,6 +369,7 @@ fn evict_one(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, best
     }
     let mut notifications = growth(|| {
         state.key_changed(&mut partition, best.db, entry.key(), NOBODY);
+        partition.note_eviction(state, best.db, &entry);
         partition.tell_copies(best.partition);
     });
     state.count_memory(&mut partition);

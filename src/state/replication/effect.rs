@@ -57,7 +57,7 @@ pub mod kind {
     pub(crate) const DROP_REMAINS: u8 = 23;
     /// Begin or end to keep the keys of caches without replicas: see `unreplicated.rs`.
     pub(crate) const MOVE: u8 = 24;
-    /// Record that upstream has yet to forget something: see `state/warm/notes.rs`.
+    /// Record that something is outdated upstream: see `state/warm/record.rs`.
     pub(crate) const UPSTREAM_OWED: u8 = 25;
     /// Drop such a record.
     pub(crate) const UPSTREAM_PAID: u8 = 26;

@@ -2,27 +2,27 @@
 
 use super::ReplicationStream;
 use crate::state::log::{Goal, Log, LogHandle};
-use crate::state::warm::{Removal, Removals};
+use crate::state::warm::{Receipt, Receipts};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 /// The positions that must be acknowledged, by replicas and by the log, before a client gets its reply; in warm mode also
-/// the removals upstream that must have ended.
+/// the payments upstream that must have ended.
 #[derive(Default)]
 pub struct Waits {
     replicas: SmallVec<[(Arc<ReplicationStream>, u64); 2]>,
     /// See [`Waits::additions`].
     additions: u32,
     log: Option<(LogHandle, Goal)>,
-    removals: Option<Box<Removals>>,
+    receipts: Option<Box<Receipts>>,
 }
 
 impl Waits {
     /// Whether there is nothing to wait for.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.replicas.is_empty() && self.log.is_none() && self.removals.is_none()
+        self.replicas.is_empty() && self.log.is_none() && self.receipts.is_none()
     }
 
     /// A number that changes whenever a position is added, even one that is already awaited.
@@ -58,29 +58,29 @@ impl Waits {
     /// Whether `other` waits for the same replicas, and for the log if this does. Upstream servers may all be different.
     pub(crate) fn has_same_parties(&self, other: &Waits) -> bool {
         self.log.is_some() == other.log.is_some()
-            && !(self.has_removals() || other.has_removals())
+            && !(self.has_receipts() || other.has_receipts())
             && self.replicas.len() == other.replicas.len()
             && self.replicas.iter().zip(&other.replicas).all(|((own, _), (other, _))| Arc::ptr_eq(own, other))
     }
 
-    /// Whether it waits for removals upstream, as even a node without replicas and without a log may.
+    /// Whether it waits for upstream servers, as even a node without replicas and without a log may.
     #[inline]
-    pub(crate) fn has_removals(&self) -> bool {
-        self.removals.is_some()
+    pub(crate) fn has_receipts(&self) -> bool {
+        self.receipts.is_some()
     }
 
-    /// Adds a removal upstream. Its failure changes no reply.
-    pub(crate) fn add_removal(&mut self, removal: Arc<Removal>) {
-        self.removals.get_or_insert_default().0.push(removal);
+    /// Adds the receipt of a payment upstream, whose failure changes no reply.
+    pub(crate) fn add_receipt(&mut self, receipt: Arc<Receipt>) {
+        self.receipts.get_or_insert_default().0.push(receipt);
     }
 
     /// Adds everything that `other` waits for.
     pub fn append(&mut self, other: Waits) {
         other
-            .removals
+            .receipts
             .into_iter()
-            .flat_map(|removals| removals.0)
-            .for_each(|removal| self.add_removal(removal));
+            .flat_map(|receipts| receipts.0)
+            .for_each(|receipt| self.add_receipt(receipt));
         other.log.iter().for_each(|(handle, goal)| self.add_logged(handle.log(), *goal));
         other.replicas.iter().for_each(|(stream, position)| self.add(stream, *position));
     }
@@ -100,9 +100,9 @@ impl Waits {
                 other => return other,
             }
         }
-        if let Some(removals) = &mut self.removals {
-            std::task::ready!(removals.poll(task));
-            self.removals = None;
+        if let Some(receipts) = &mut self.receipts {
+            std::task::ready!(receipts.poll(task));
+            self.receipts = None;
         }
         Poll::Ready(true)
     }

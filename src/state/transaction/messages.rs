@@ -219,6 +219,8 @@ pub enum Ask {
     HoldFlushes(u64),
     /// Answer [`Answer::Busy`] while a scan of this database goes on that a move has made begin again.
     IsRescanned(usize),
+    /// To any member: hold back the writes to this set of databases, and answer [`Answer::Lag`].
+    Drain(u64),
 }
 
 /// How much of their values the copies of keys have.
@@ -300,6 +302,10 @@ pub enum Answer {
     Measured(super::regions::Usage),
     /// The memory that the database may take.
     Space(super::regions::Space),
+    /// A key cannot be had in warm mode; nothing was done.
+    Unfetched(crate::state::warm::Refusal),
+    /// How far the upstream servers are behind.
+    Lag(crate::state::warm::switch::Lag),
 }
 
 impl Answer {

@@ -1,12 +1,14 @@
 //! The fetch of a key from upstream, which all requests for that key share, and the fetches of one client.
 
+use super::notes::Notes;
+use super::{Refusal, ServerId};
 use crate::state::keyspace::partition::DbKey;
 use crate::state::sync::event_count::EventCount;
 use crate::store::entry::Entry;
 use hashbrown::HashMap;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How many fetches a client waits for at once, so that none times out in a queue. A request with more keys takes several
@@ -20,7 +22,7 @@ pub(crate) enum Outcome {
     /// A request has stored what was found.
     Taken,
     Missing,
-    Failed,
+    Failed(Refusal),
 }
 
 /// The fetch of one key.
@@ -31,6 +33,10 @@ pub(crate) struct Fetch {
     pub epoch: u64,
     /// The servers that must not be asked.
     pub abandoned: Vec<String>,
+    /// The only ones that may be, if the key has been written.
+    pub sources: Option<Vec<ServerId>>,
+    /// Whether the key has been written since. Earlier fetches of the key share this, as their clients may still rely on a miss.
+    is_outdated: Arc<AtomicBool>,
     /// Whether its cache has given a lifetime to a value that has none upstream.
     pub is_cut_short: AtomicBool,
     outcome: Mutex<Outcome>,
@@ -40,9 +46,32 @@ pub(crate) struct Fetch {
 }
 
 impl Fetch {
-    pub(crate) fn new(db: usize, key: &[u8], epoch: u64, abandoned: Vec<String>) -> Fetch {
-        let (outcome, ended, blocked) = (Mutex::new(Outcome::Pending), EventCount::default(), Condvar::new());
-        Fetch { db, key: key.into(), epoch, abandoned, is_cut_short: false.into(), outcome, ended, blocked }
+    pub(crate) fn new(db: usize, key: &[u8], epoch: u64, notes: &Notes) -> Fetch {
+        Fetch {
+            db,
+            key: key.into(),
+            epoch,
+            abandoned: notes.abandoned.clone(),
+            sources: notes.sources(key).map(Vec::from),
+            is_outdated: notes
+                .fetches
+                .get(key)
+                .map(|earlier| Arc::clone(&earlier.is_outdated))
+                .unwrap_or_default(),
+            is_cut_short: false.into(),
+            outcome: Mutex::new(Outcome::Pending),
+            ended: EventCount::default(),
+            blocked: Condvar::new(),
+        }
+    }
+
+    pub(super) fn outdate(&self) {
+        self.is_outdated.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether anybody but its partition has it, or an earlier fetch of its key.
+    pub(crate) fn is_in_use(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) > 1 || Arc::strong_count(&self.is_outdated) > 1
     }
 
     /// Ends it, unless it has ended.
@@ -64,20 +93,11 @@ impl Fetch {
         matches!(*self.outcome.lock(), Outcome::Found(_))
     }
 
-    /// Whether it has failed, if it has ended without a value.
-    fn miss(&self) -> Option<bool> {
-        match *self.outcome.lock() {
-            Outcome::Missing => Some(false),
-            Outcome::Failed => Some(true),
-            Outcome::Pending | Outcome::Found(_) | Outcome::Taken => None,
-        }
-    }
-
     /// Blocks the thread until it has ended; it fails after `timeout`.
     pub(crate) fn block(&self, timeout: Duration) {
         let is_pending = |outcome: &mut Outcome| matches!(outcome, Outcome::Pending);
         self.blocked.wait_while_for(&mut self.outcome.lock(), is_pending, timeout);
-        self.end(Outcome::Failed);
+        self.end(Outcome::Failed(Refusal::Silent));
     }
 
     /// Takes what it has found, unless that has expired by `now_ms`.
@@ -125,9 +145,23 @@ impl Fetches {
         }
     }
 
-    /// Whether the fetch of `key` has failed, if it has ended without a value.
-    pub(crate) fn miss(&self, db: usize, key: &[u8]) -> Option<bool> {
-        self.0.as_ref()?.all.get(&(db, key.into()))?.miss()
+    fn of(&self, db: usize, key: &[u8]) -> Option<&Arc<Fetch>> {
+        self.0.as_ref()?.all.get(&(db, key.into()))
+    }
+
+    /// Whether the fetch of `key` has ended without a value, and need not be repeated.
+    pub(crate) fn has_missed(&self, db: usize, key: &[u8]) -> bool {
+        self.of(db, key).is_some_and(|fetch| match *fetch.outcome.lock() {
+            // The key may have been written, copied and evicted since.
+            Outcome::Missing => !fetch.is_outdated.load(Ordering::Relaxed),
+            Outcome::Failed(_) => true,
+            Outcome::Pending | Outcome::Found(_) | Outcome::Taken => false,
+        })
+    }
+
+    /// Why the fetch of `key` has failed, if it has.
+    pub(crate) fn failure(&self, db: usize, key: &[u8]) -> Option<Refusal> {
+        if let Outcome::Failed(why) = *self.of(db, key)?.outcome.lock() { Some(why) } else { None }
     }
 
     /// Whether the client has to wait before it starts another fetch.

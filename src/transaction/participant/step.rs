@@ -17,6 +17,7 @@ use crate::state::transaction::{
     Answer, Call, CopiedKeys, End, Expect, Holder, Output, PartitionChange, Step, Stepped, TransactionId,
     Values, Wanted, Work,
 };
+use crate::state::warm::Access;
 use crate::store::hasher::hash;
 use crate::transaction::foresight::number_in;
 use crate::transaction::{Net, within};
@@ -394,6 +395,7 @@ impl<'w> Running<'_, 'w, '_> {
             {
                 let fetches = &mut self.context.client.request.fetches;
                 partition.load((state, self.context.stats), (db, key), self.stepped.now_ms, fetches);
+                partition.admit(state, (db, key), Access::Read, fetches).ok()?;
             }
         }
         let keys = wanted_of(partition, wanted, is_wanted);
@@ -416,12 +418,15 @@ impl<'w> Running<'_, 'w, '_> {
         (replayer.author, replayer.records) = (self.context.client.author, partition.is_syncing());
         let mut partition = replayer.change(state, stats, number, partition, &change, &mut ready)?;
         partition.uncommitted.as_mut()?.events.extend(events);
+        let debts = if state.warm.is_on() {
+            super::warm::debts_of(state, &mut partition, &change)
+        } else {
+            Vec::new()
+        };
         if !replayer.records {
             *partition.replication.as_mut()?.effects() = change.effects;
         }
-        for (db, key) in change.keys.iter().filter(|(db, _)| state.is_warming(*db)) {
-            partition.remove_upstream(state, *db, key);
-        }
+        debts.into_iter().for_each(|((db, key), change)| partition.owe(state, db, &key, change, None));
         let mut held = Held::from_iter([(number, partition)]);
         self.defer(&mut held, ready);
         self.leave(held);

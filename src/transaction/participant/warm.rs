@@ -1,37 +1,119 @@
 //! Warm mode (`state/warm.rs`) at a participant: it waits for the fetches of keys before it reserves or watches them.
 
-use crate::engine::keys::access::visit_keys;
+use crate::cluster::link::is_of_last_release;
+use crate::engine::keys::access::{is_repeatable, visit_keys};
 use crate::engine::table;
-use crate::state::transaction::{Step, Work};
-use crate::state::unix_ms;
+use crate::state::keyspace::partition::{DbKey, Partition};
+use crate::state::replication::effect::{Reader, kind};
+use crate::state::transaction::{Answer, PartitionChange, Step, Work};
+use crate::state::warm::notes::Standing;
+use crate::state::warm::payment::{Change, SMALL_BYTES};
 use crate::state::warm::{Access, Fetches};
+use crate::state::{State, unix_ms};
+use crate::store::hasher::hash;
 use crate::transaction::Net;
+use shoal_protocol::resp::OwnedArgs;
+use std::collections::BTreeMap;
 
-/// Fetches the missing keys that `step` reads.
-pub(super) async fn fetch_for(net: &Net, step: &Step) -> Fetches {
-    fetch(net, |want| {
-        for work in &step.work {
-            match work {
-                Work::Call(call) => {
-                    let Ok(row) = table::find(call.args.as_args()) else { continue };
-                    visit_keys(call.db, row.command, call.args.as_args(), |db, key, access| {
-                        if access != Access::Replace {
-                            want(db, key);
-                        }
-                    });
-                }
-                Work::Copy { wanted, dbs, .. } => {
-                    dbs.iter().for_each(|db| wanted.keys.iter().for_each(|key| want(*db, key)));
-                }
-                Work::Check(..)
-                | Work::Apply(..)
-                | Work::Under { .. }
-                | Work::Filing(_)
-                | Work::Leaving { .. } => {}
+/// Fetches the missing keys that `step` reads. If it cannot have one, the error is the answer to it.
+pub(super) async fn fetch_for(net: &Net, step: &Step) -> Result<Fetches, Answer> {
+    let state = &*net.worker().state;
+    let mut keys = keys_of(step);
+    keys.retain(|((db, _), _)| state.tracks_writes(*db));
+    let read = keys.iter().filter(|(_, access)| *access != Access::Replace);
+    let fetches = fetch(net, |want| read.clone().for_each(|((db, key), _)| want(*db, key))).await;
+    for ((db, key), access) in keys {
+        let admitted = loop {
+            match state.keyspace.try_enter(state.keyspace.partition_of(db, &key)) {
+                Some(mut own) if own.is_led() => break own.admit(state, (db, &key), access, &fetches),
+                Some(_) => break Ok(()),
+                None => net.give_way().await,
             }
+        };
+        if let Err(refusal) = admitted {
+            // A coordinator of the last release does not know that answer. It tries again until its time is up.
+            let node = step.id.node;
+            let is_old =
+                node != state.cluster.me() && net.version(node).await.is_some_and(is_of_last_release);
+            return Err(if is_old { Answer::Elsewhere } else { Answer::Unfetched(refusal) });
         }
-    })
-    .await
+    }
+    Ok(fetches)
+}
+
+fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {
+    let mut keys = Vec::new();
+    let mut add = |db, key: &[u8], access| keys.push(((db, key.into()), access));
+    for work in &step.work {
+        match work {
+            Work::Call(call) => {
+                let Ok(row) = table::find(call.args.as_args()) else { continue };
+                visit_keys(call.db, row.command, call.args.as_args(), &mut add);
+            }
+            Work::Copy { wanted, dbs, .. } => {
+                dbs.iter().for_each(|db| wanted.keys.iter().for_each(|key| add(*db, key, Access::Read)));
+            }
+            Work::Apply(_, change) => change.keys.iter().for_each(|(db, key)| add(*db, key, Access::Replace)),
+            Work::Check(..) | Work::Under { .. } | Work::Filing(_) | Work::Leaving { .. } => {}
+        }
+    }
+    keys
+}
+
+/// What upstream has to hear of a `change` that the coordinator has worked out, and that `partition` has applied.
+pub(super) fn debts_of(
+    state: &State,
+    partition: &mut Partition,
+    change: &PartitionChange,
+) -> Vec<(DbKey, Change)> {
+    // After the end of warm mode the keys were not fetched, and regions may bring keys without their notes.
+    for db in (0..state.keyspace.databases()).filter(|db| state.tracks_writes(*db) && !state.is_warming(*db))
+    {
+        if !partition.dbs[db].is_empty() {
+            partition.notes(state, db).standing = Standing::Apart;
+        }
+    }
+    let mut debts = steps_in(state, &change.effects).unwrap_or_default();
+    let weight = |db: usize, key: &[u8]| partition.dbs[db].find(hash(key), key).map(|entry| entry.weight());
+    for (db, key) in change.keys.iter().filter(|(db, _)| state.tracks_writes(*db)) {
+        let debt = debts.entry((*db, key[..].into())).or_insert(Change::Whole);
+        if weight(*db, key) <= Some(SMALL_BYTES) {
+            *debt = Change::Whole;
+        }
+    }
+    debts.retain(|(db, key), _| {
+        state.is_warming(*db) || state.tracks_writes(*db) && weight(*db, key).is_none()
+    });
+    debts.into_iter().collect()
+}
+
+/// The changes in `effects`, if these hold only lifetimes and commands that upstream can repeat, as those of LMOVE do.
+fn steps_in(state: &State, effects: &[u8]) -> Option<BTreeMap<DbKey, Change>> {
+    let (mut reader, mut changes) = (Reader(effects), BTreeMap::new());
+    let mut add = |id: DbKey, change: Change| {
+        let earlier = changes.remove(&id);
+        changes.insert(id, change.after(earlier));
+    };
+    while let Some(effect) = reader.byte() {
+        let db = reader.db(state)?;
+        match effect {
+            kind::LIFETIME => {
+                let (key, _until_ms) = (reader.bytes()?, reader.number()?);
+                add((db, key.into()), Change::Lifetime);
+            }
+            kind::COMMAND => {
+                let (_now_ms, count) = (reader.number()?, reader.number()?);
+                let words: OwnedArgs = (0..count).map(|_| reader.bytes()).collect::<Option<_>>()?;
+                let args = words.as_args();
+                let row = table::find(args).ok().filter(|row| is_repeatable(row.command, args))?;
+                visit_keys(db, row.command, args, |db, key, _| {
+                    add((db, key.into()), Change::step(args.iter()))
+                });
+            }
+            _ => return None,
+        }
+    }
+    Some(changes)
 }
 
 /// Stores what upstream has of `keys` of a partition that are about to be watched. Later that would count as a change.

@@ -1,13 +1,21 @@
-//! Fetches and removes the items of memcached servers.
+//! Fetches and writes the items of memcached servers.
 
-use super::{Failed, Found, Lifetime};
+use super::{Failed, Found, Lifetime, Paid, refused};
 use crate::client::memcached::{is_plain_key, meta, values};
-use crate::store::entry::{Entry, Extras, Payload};
+use crate::engine::keys::text;
+use crate::state::unix_ms;
+use crate::state::warm::payment::Order;
+use crate::store::entry::{Entry, Extras, Mark, Payload};
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use shoal_protocol::memcache::MAX_KEY;
 use std::rc::Rc;
 use std::str::FromStr;
+
+/// memcached takes longer lifetimes for Unix time.
+const MAX_RELATIVE_S: i64 = 30 * 86_400;
+/// A lifetime that was set so few ms ago still counts as its whole seconds.
+const SLACK_MS: i64 = 50;
 
 /// Fetches an item by `mg`, or by `get` from a server before version 1.6, which does not tell lifetimes.
 pub(super) async fn fetch(pool: Rc<Pool>, target: &Target, key: &[u8]) -> Found {
@@ -29,7 +37,7 @@ pub(super) async fn fetch(pool: Rc<Pool>, target: &Target, key: &[u8]) -> Found 
     match values(reply).find(|value| value.key == key) {
         Some(value) => Ok(Some((entry(key, value.data, value.flags), Lifetime::Unknown))),
         None if reply == b"END\r\n" => Ok(None),
-        None => Err(Failed),
+        None => Err(Failed.into()),
     }
 }
 
@@ -41,7 +49,7 @@ fn of_meta(key: &[u8], reply: &[u8]) -> Found {
     match reply.code {
         b"VA" if !is_void => {}
         b"VA" | b"EN" => return Ok(None),
-        _ => return Err(Failed),
+        _ => return Err(Failed.into()),
     }
     let lifetime = match number::<i64>(reply.flag(b't'))? {
         -1 => Lifetime::Unlimited,
@@ -50,26 +58,75 @@ fn of_meta(key: &[u8], reply: &[u8]) -> Found {
     Ok(Some((entry(key, reply.data, number(reply.flag(b'f'))?), lifetime)))
 }
 
-/// Removes `key`, or all items; returns for each of the `targets` whether it has confirmed that.
-pub(super) async fn remove(pool: Rc<Pool>, targets: &[Target], key: Option<&[u8]>) -> Vec<bool> {
-    let is_meta = key.is_some_and(|key| !is_plain_key(key));
-    let request = match key.map(meta_key) {
-        None => b"flush_all".to_vec(),
-        Some(Some(word)) => [if is_meta { &b"md "[..] } else { b"delete " }, &word].concat(),
-        Some(None) => return vec![true; targets.len()],
+/// Has a server carry out an `order` for `key`.
+pub(super) async fn pay(pool: &Rc<Pool>, target: &Target, key: &[u8], order: &Order) -> Result<Paid, Failed> {
+    let Some(word) = meta_key(key) else {
+        return Ok(if matches!(order, Order::Store(_)) { Paid::Unfit } else { Paid::Done });
     };
-    let mut exchange = Exchange::new(pool, Dialect::Text);
-    let expect = if is_meta { Expect::Meta } else { Expect::Line };
-    let send = |target| exchange.send(target, expect, Effect::Writes, line(&[&request]));
-    let asked: Vec<_> = targets.iter().map(send).collect();
-    exchange.finish().await;
-    let confirms = |reply: &[u8]| match key {
-        None => reply == b"OK\r\n",
+    let is_plain = is_plain_key(key);
+    let ask = async |expect, pieces: &[&[u8]]| {
+        let mut exchange = Exchange::new(Rc::clone(pool), Dialect::Text);
+        let asked = exchange.send(target, expect, Effect::Writes, line(pieces));
+        exchange.finish().await;
+        exchange.reply(asked).map(|reply| reply.trim_ascii_end().to_vec()).map_err(|_| Failed)
+    };
+    let mut paid = Paid::Done;
+    match order {
+        Order::Expire(at) if let Some(exptime) = exptime(*at) => {
+            let reply = if is_plain {
+                ask(Expect::Line, &[b"touch ", key, b" ", exptime.as_bytes()]).await?
+            } else {
+                ask(Expect::Meta, &[b"mg ", &word, b" T", exptime.as_bytes()]).await?
+            };
+            return match &*reply {
+                b"TOUCHED" | b"HD" | b"OK" => Ok(Paid::Done),
+                b"NOT_FOUND" | b"EN" => Ok(Paid::Differs),
+                other if !is_plain && is_unknown(other) => Ok(Paid::Done),
+                other => Err(refused(other)),
+            };
+        }
+        Order::Store(entry)
+            if let (Some(exptime), Ok(mut text)) = (exptime(entry.expires_at()), text(entry))
+                && !is_void(entry) =>
+        {
+            let (flags, data) = (entry.client_flags(), text.bytes());
+            let head = if is_plain {
+                [b"set ", key, format!(" {flags} {exptime} {}", data.len()).as_bytes()].concat()
+            } else {
+                format!("ms {} {} b F{flags} T{exptime}", BASE64_STANDARD.encode(key), data.len()).into()
+            };
+            match &*ask(Expect::Stored, &[&head, b"\r\n", data]).await? {
+                b"STORED" | b"HD" | b"OK" => return Ok(Paid::Done),
+                b"SERVER_ERROR object too large for cache" => paid = Paid::Unfit,
+                other => return Err(refused(other)),
+            }
+        }
+        _ => {}
+    }
+    let (expect, verb) = if is_plain { (Expect::Line, "delete ") } else { (Expect::Meta, "md ") };
+    match &*ask(expect, &[verb.as_bytes(), &word]).await? {
+        b"DELETED" | b"NOT_FOUND" | b"HD" | b"OK" | b"NF" => Ok(paid),
         // A server without meta commands is not asked for such a key either.
-        Some(_) if is_meta => matches!(reply, b"HD\r\n" | b"NF\r\n") || is_unknown(reply),
-        Some(_) => matches!(reply, b"DELETED\r\n" | b"NOT_FOUND\r\n"),
-    };
-    asked.into_iter().map(|asked| exchange.reply(asked).is_ok_and(confirms)).collect()
+        other if !is_plain && is_unknown(other) => Ok(paid),
+        other => Err(refused(other)),
+    }
+}
+
+/// Whether an item is stale, or only stands for a client's turn to make it.
+fn is_void(entry: &Entry) -> bool {
+    entry.is_marked(Mark::Stale)
+        || entry.is_marked(Mark::Won) && text(entry).is_ok_and(|mut text| text.is_empty())
+}
+
+/// An expiry as memcached takes it; `None` if less than a second is left. It is rounded down, as an item that outlived its
+/// key would be fetched again.
+fn exptime(expires_at: Option<i64>) -> Option<String> {
+    let Some(at_ms) = expires_at else { return Some("0".into()) };
+    match at_ms.saturating_sub(unix_ms() - SLACK_MS) / 1000 {
+        ..=0 => None,
+        left_s @ 1..=MAX_RELATIVE_S => Some(left_s.to_string()),
+        _ => Some((at_ms / 1000).min(i32::MAX.into()).to_string()),
+    }
 }
 
 /// `key` as meta commands take it; `None` if they cannot.

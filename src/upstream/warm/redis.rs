@@ -1,4 +1,4 @@
-//! Fetches and removes the keys of Redis servers.
+//! Fetches the keys of Redis servers.
 //!
 //! A value comes as a DUMP. If the server refuses that command, or Shoal the payload, the value is read with the commands of
 //! its type, and built by the corresponding writes on a scratch partition.
@@ -10,9 +10,11 @@ use crate::state::State;
 use crate::state::keyspace::ScratchPartitions;
 use crate::state::replication::effect;
 use crate::state::stats::WorkerStats;
+use crate::state::warm::Refusal;
 use crate::store::entry::{Entry, Extras, Payload};
 use crate::store::hasher::hash;
 use crate::store::rdb::{self, Leniency, Value};
+use crate::upstream::flags::flagged;
 use crate::upstream::{Dialect, Effect, Exchange, Pool, Target};
 use shoal_protocol::resp::Reply;
 use std::rc::Rc;
@@ -21,41 +23,40 @@ use std::rc::Rc;
 pub(super) async fn fetch(state: &State, pool: Rc<Pool>, target: &Target, key: &[u8]) -> Found {
     let mut exchange = Exchange::new(pool, Dialect::Resp2);
     let [dump, left] = ask(&mut exchange, target, [&[b"DUMP", key], &[b"PTTL", key]]).await?;
+    let (left, unit_ms) = match left {
+        Reply::Error(_) => ask(&mut exchange, target, [&[b"TTL", key]]).await.map(|[left]| (left, 1000))?,
+        left => (left, 1),
+    };
     let lifetime = match left {
         Reply::Int(-1) => Lifetime::Unlimited,
         Reply::Int(..0) => return Ok(None),
-        Reply::Int(left_ms) => Lifetime::Ms(left_ms),
-        Reply::Error(_) => Lifetime::Unknown,
-        _ => return Err(Failed),
+        Reply::Int(left) => Lifetime::Ms(left.saturating_mul(unit_ms)),
+        _ if matches!(dump, Reply::Null) => return Ok(None),
+        // With a lifetime that is made up, a written key would vanish.
+        _ => return Err(Refusal::Denied),
     };
     let value = match dump {
         Reply::Null => return Ok(None),
         Reply::Bulk(payload) => rdb::restore(&payload, &encoding::limits(state), Leniency::default()).ok(),
         Reply::Error(_) => None,
-        _ => return Err(Failed),
+        _ => return Err(Refusal::Silent),
     };
     let entry = match value {
-        Some(Value::String(text)) => Some(Entry::new(key, Payload::string(&text), Extras::default())),
+        Some(Value::String(text)) => Some(string(key, &text)),
         Some(Value::Object(object)) => Some(Entry::new(key, Payload::Object(object), Extras::default())),
         None => by_type(state, &mut exchange, target, key).await?,
     };
     Ok(entry.map(|entry| (entry, lifetime)))
 }
 
-/// Removes `key`, or all keys of the database; returns for each of the `targets` whether it has confirmed that.
-pub(super) async fn remove(pool: Rc<Pool>, targets: &[Target], key: Option<&[u8]>) -> Vec<bool> {
-    let request: Vec<&[u8]> = key.map_or_else(|| vec![&b"FLUSHDB"[..]], |key| vec![b"DEL", key]);
-    let mut exchange = Exchange::new(pool, Dialect::Resp2);
-    let asked: Vec<_> =
-        targets.iter().map(|target| exchange.command(target, Effect::Writes, &request)).collect();
-    exchange.finish().await;
-    let confirms =
-        |reply: &[u8]| matches!((key, reply), (None, b"+OK\r\n") | (Some(_), b":0\r\n" | b":1\r\n"));
-    asked.into_iter().map(|asked| exchange.reply(asked).is_ok_and(confirms)).collect()
+/// The entry for a string that a Redis has `stored`.
+fn string(key: &[u8], stored: &[u8]) -> Entry {
+    let (client_flags, data) = flagged(stored).unwrap_or((0, stored));
+    Entry::new(key, Payload::string(data), Extras { client_flags, ..Extras::default() })
 }
 
 /// Sends `requests` together, and decodes their replies.
-async fn ask<const N: usize>(
+pub(super) async fn ask<const N: usize>(
     exchange: &mut Exchange,
     target: &Target,
     requests: [&[&[u8]]; N],
@@ -73,8 +74,10 @@ async fn by_type(
     exchange: &mut Exchange,
     target: &Target,
     key: &[u8],
-) -> Result<Option<Entry>, Failed> {
-    let [Reply::Simple(kind)] = ask(exchange, target, [&[b"TYPE", key]]).await? else { return Err(Failed) };
+) -> Result<Option<Entry>, Refusal> {
+    let [Reply::Simple(kind)] = ask(exchange, target, [&[b"TYPE", key]]).await? else {
+        return Err(Refusal::Denied);
+    };
     let (read, write): (&[&[u8]], &[u8]) = match &*kind {
         b"none" => return Ok(None),
         b"string" => (&[b"GET", key], b"SET"),
@@ -83,14 +86,15 @@ async fn by_type(
         b"hash" => (&[b"HGETALL", key], b"HSET"),
         b"zset" => (&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"], b"ZADD"),
         b"stream" => (&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"], b"XADD"),
-        _ => return Err(Failed),
+        _ => return Err(Refusal::UnknownType),
     };
     let [reply] = ask(exchange, target, [read]).await?;
     let mut writes = Writes { effects: Vec::new(), now_ms: crate::state::unix_ms() };
     match &reply {
         Reply::Null => return Ok(None),
         Reply::Array(items) if items.is_empty() => return Ok(None),
-        Reply::Bulk(text) if kind == b"string" => writes.add(&[write, key, text]),
+        Reply::Bulk(text) if kind == b"string" => return Ok(Some(string(key, text))),
+        Reply::Error(_) => return Err(Refusal::Denied),
         Reply::Array(_) if kind == b"stream" => writes.add_stream(key, &reply).ok_or(Failed)?,
         _ => {
             let mut words = texts(&reply).ok_or(Failed)?;
@@ -101,7 +105,7 @@ async fn by_type(
             writes.add(&[&[write, key], &*words].concat());
         }
     }
-    writes.run(state, key).map(Some).ok_or(Failed)
+    writes.run(state, key).map(Some).ok_or(Refusal::Silent)
 }
 
 /// The commands that build a value.
@@ -158,7 +162,7 @@ fn text(reply: &Reply) -> Option<&[u8]> {
     if let Reply::Bulk(text) = reply { Some(text) } else { None }
 }
 
-fn texts(reply: &Reply) -> Option<Vec<&[u8]>> {
+pub(super) fn texts(reply: &Reply) -> Option<Vec<&[u8]>> {
     items(reply)?.iter().map(text).collect()
 }
 

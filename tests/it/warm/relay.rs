@@ -6,12 +6,14 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 
 /// What the relay does.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Mode {
     #[default]
     Open,
     /// The server gets the requests, but its replies are held back.
     Holds,
+    /// Requests are held back, and reach the server later even if their connection has been given up.
+    Stalls,
     /// Connections end at their next request.
     Dead,
     /// Requests get nonsense in reply.
@@ -81,6 +83,9 @@ impl Relay {
                 let mut seen = self.seen();
                 if seen.mode != Mode::Dead {
                     seen.lines.push(line.clone());
+                }
+                while seen.mode == Mode::Stalls {
+                    seen = self.shared.1.wait(seen).expect("no thread panics");
                 }
                 seen.mode
             };

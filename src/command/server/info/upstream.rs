@@ -4,7 +4,7 @@ use super::line;
 use crate::config::cache::MAX_CACHES;
 use crate::config::upstream::Mode;
 use crate::engine::table::command::Cx;
-use crate::state::State;
+use crate::state::warm::switch::Lag;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -38,11 +38,21 @@ pub(super) fn upstream(cx: &mut Cx, text: &mut Vec<u8>) {
         );
     }
     if cx.state.upstreams.warm() != 0 {
-        warm(cx.state, text);
+        warm(cx, text);
     }
 }
 
-fn warm(state: &State, text: &mut Vec<u8>) {
+fn warm(cx: &mut Cx, text: &mut Vec<u8>) {
+    let (state, mut pending, mut lag) = (cx.state, 0, Lag::None);
+    let mut served = 0;
+    cx.keys.look_at_each(|partition| {
+        lag = lag.max(partition.lag(state, state.upstreams.warm()));
+        (pending, served) = (pending + partition.pending_upstream(state), served + 1);
+    });
+    // The debts of a partition that this node is still taking over are not counted yet.
+    let (cluster, map) = (&state.cluster, state.cluster.map());
+    let own = (0..=u8::MAX).filter(|at| map.primary(*at) == Some(cluster.me())).count();
+    let is_all = !cluster.is_on() || cluster.has_lease() && served >= own;
     let figures = state.warm.figures(&state.stats);
     line(text, "upstream_reads", figures.reads);
     line(text, "upstream_hits", figures.hits);
@@ -53,4 +63,8 @@ fn warm(state: &State, text: &mut Vec<u8>) {
     line(text, "upstream_removals", figures.removals);
     line(text, "upstream_removals_pending", figures.removals_pending);
     line(text, "upstream_servers_abandoned", figures.servers_abandoned);
+    line(text, "upstream_copies", figures.copies);
+    line(text, "upstream_copies_unfit", figures.unfit);
+    line(text, "upstream_writes_pending", pending);
+    line(text, "upstream_in_sync", u8::from(lag == Lag::None && is_all));
 }

@@ -112,14 +112,15 @@ pub(super) fn fill(
         let is_inside = |table: &Table| at.checked_sub(table.count).map(|rest| at = rest).is_none();
         let chosen = tables.iter().position(is_inside).unwrap_or(0);
         for &Table { db, is_remains, policy, .. } in tables[chosen..].iter().chain(&tables[..chosen]) {
-            let keys = &mut partition.dbs[db];
+            let (keys, is_owed) = partition.evictable(db);
             let Some(table) = (if is_remains { keys.remains_mut() } else { Some(keys) }) else { continue };
             let is_random = policy.order == Order::Random;
             // Among many sessions, each further sample may take a walk through a whole table.
             if table.sessions() > table.len() - table.len() / wanted.max(2) {
                 wanted = 1;
             }
-            let entries = table.sample(rng, policy.volatile, if is_random { 1 } else { wanted });
+            let mut entries = table.sample(rng, policy.volatile, if is_random { 1 } else { wanted });
+            entries.retain(|entry| !is_owed(entry));
             if entries.is_empty() {
                 continue;
             }

@@ -11,6 +11,7 @@ use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Role;
 use crate::state::transaction::{Event, PartitionChange, TransactionId};
+use crate::state::warm::notes::Notes;
 use crate::state::{State, unix_ms};
 use crate::store::db::Db;
 use crate::store::entry::{Entry, Payload};
@@ -139,6 +140,11 @@ impl Uncommitted {
         self.effects.append(effects);
     }
 
+    /// Whether a rollback may give keys back to database `db`.
+    pub(super) fn has_taken_from(&self, db: usize) -> bool {
+        self.log.iter().any(|undo| matches!(undo, Undo::Entry(own, _) | Undo::Table(own, _) if *own == db))
+    }
+
     /// Whether anything may have changed.
     fn is_dirty(&self) -> bool {
         !self.log.is_empty() || !self.expired.is_empty() || !self.effects.is_empty() || self.filed.is_some()
@@ -253,6 +259,7 @@ impl Partition {
             self.replication.as_ref().is_none_or(|own| !matches!(own.role, Role::Replica | Role::None)),
             "only a primary has uncommitted changes"
         );
+        self.commit_debts(state, uncommitted.number);
         let Uncommitted { log, changed, watchers, events, effects, .. } = *uncommitted;
         self.dbs.counting_removals().for_each(|db| db.count_deferred_removals(|_| true));
         watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
@@ -272,6 +279,7 @@ impl Partition {
     /// is prepared stays so, as it does on a replica.
     pub fn roll_back(&mut self) {
         let Some(uncommitted) = self.end_undoable() else { return };
+        self.warm.values_mut().for_each(Notes::roll_back);
         // A full sync has counted the changed keys as sent.
         let lacking = if self.is_syncing() {
             uncommitted.keys()

@@ -1,19 +1,26 @@
-//! A partition's part in warm mode (`state/warm.rs`): it starts fetches and removals, and stores what was fetched.
+//! What requests do to a partition in warm mode (`state/warm.rs`): they start fetches, store what was fetched, and leave debts.
 //!
 //! Only a fetch that is listed in the partition's notes may be stored, and a write takes it off the list. Both happen under
 //! the partition's lock, so an old value never overtakes a write.
 
+mod upkeep;
+
 use super::Partition;
 use crate::state::State;
+use crate::state::caches::bit;
 use crate::state::keyspace::access::Recorder;
-use crate::state::keyspace::evict;
 use crate::state::pubsub::tracking::NOBODY;
-use crate::state::replication::effect::kind::{UPSTREAM_OWED, UPSTREAM_PAID};
 use crate::state::stats::WorkerStats;
-use crate::state::warm::notes::{Backlog, Debt, Notes};
-use crate::state::warm::{Fetch, Fetches, Job, Removal};
-use crate::store::attachment::Lock;
+use crate::state::warm::notes::{Notes, Standing, Tell};
+use crate::state::warm::payment::{Change, Flush};
+use crate::state::warm::plan::{Phase, Plan};
+use crate::state::warm::record::{Debt, Record, Remark};
+use crate::state::warm::{Access, Fetch, Fetches, Job, Promise, Refusal};
+use crate::store::attachment::{Lock, Tags};
+use crate::store::db::Db;
+use crate::store::entry::Entry;
 use crate::store::hasher::hash;
+use crate::store::table::Keyed;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -30,7 +37,14 @@ impl State {
 
     /// Whether database `db` is in warm mode. That rests while the source of an import decides about the keys.
     pub(crate) fn is_warming(&self, db: usize) -> bool {
-        self.upstreams.is_warm(db) && db < self.keyspace.databases() && !self.import.is_following()
+        self.upstreams.is_warm(db) && self.tracks_writes(db)
+    }
+
+    /// Whether database `db` is in warm mode, or still remembers it.
+    pub(crate) fn tracks_writes(&self, db: usize) -> bool {
+        self.warm.plans.tracked() & bit(db) != 0
+            && db < self.keyspace.databases()
+            && !self.import.is_following()
     }
 }
 
@@ -53,6 +67,29 @@ impl Partition {
         is_awaited
     }
 
+    /// Fails if a request that has waited for its `fetches` must not have this `access` to `key`.
+    pub(crate) fn admit(
+        &mut self,
+        state: &State,
+        (db, key): (usize, &[u8]),
+        access: Access,
+        fetches: &Fetches,
+    ) -> Result<(), Refusal> {
+        let Plan { phase, is_redis, .. } = self.notes(state, db).plan;
+        match phase {
+            Phase::Off | Phase::Ended => Ok(()),
+            // It was admitted or forwarded just before the mode changed.
+            Phase::Proxy => Err(Refusal::Switching),
+            Phase::Warm if access != Access::Read && state.warm.holds_writes(db) => Err(Refusal::Switching),
+            Phase::Warm if !is_redis => Ok(()),
+            Phase::Warm if access != Access::Read && state.warm.is_far_behind() => Err(Refusal::FarBehind),
+            Phase::Warm => fetches
+                .failure(db, key)
+                .filter(|_| access != Access::Replace && !self.knows(db, key))
+                .map_or(Ok(()), Err),
+        }
+    }
+
     /// Gives a missing `key` the value that upstream has, for a command that is about to read it; returns whether there
     /// is one. The thread blocks unless the request has waited for the fetch.
     pub(crate) fn load(
@@ -64,8 +101,10 @@ impl Partition {
     ) -> bool {
         stats.warm.reads.add(1);
         let Some(fetch) = self.fetch(state, db, key, fetches) else { return false };
-        if let Some(upstream) = state.upstreams.of(db).filter(|_| fetch.is_pending()) {
-            fetch.block(upstream.settings.timeout * 2);
+        if fetch.is_pending() {
+            fetch.block(
+                state.upstreams.of(db).map(|upstream| upstream.settings.timeout * 2).unwrap_or_default(),
+            );
         }
         let Some(mut entry) = fetch.take(now_ms) else {
             fetches.join(&fetch, false);
@@ -88,29 +127,35 @@ impl Partition {
         }
         state.key_changed(self, db, key, NOBODY);
         self.note_states();
-        // It would come back whenever it has expired here.
+        // It would come back whenever it has expired here. No rollback undoes this either.
         if fetch.is_cut_short.load(Ordering::Relaxed) {
-            self.remove_upstream(state, db, key);
+            self.notes(state, db).owe(key, Change::Lifetime, None);
+            self.owe(state, db, key, Change::Lifetime, None);
         }
         true
     }
 
-    /// The fetch that may have a value for `key`, which is started if there is none; `None` if upstream has no say.
-    fn fetch(&mut self, state: &State, db: usize, key: &[u8], fetches: &Fetches) -> Option<Arc<Fetch>> {
+    /// Whether upstream has no say about `key`.
+    fn knows(&self, db: usize, key: &[u8]) -> bool {
         let (table, h) = (&self.dbs[db], hash(key));
-        let is_known = table.find(h, key).is_some_and(|entry| !entry.is_placeholder())
-            || table.remains().is_some_and(|remains| remains.find(h, key).is_some());
-        if is_known || !self.is_led() || evict::has_no_room(state, db) {
+        table.find(h, key).is_some_and(|entry| !entry.is_placeholder())
+            || table.remains().is_some_and(|remains| remains.find(h, key).is_some())
+            || self.warm.get(&db).and_then(|notes| notes.sources(key)).is_some_and(<[_]>::is_empty)
+    }
+
+    /// The fetch that may have a value for `key`, which is started if there is none.
+    fn fetch(&mut self, state: &State, db: usize, key: &[u8], fetches: &Fetches) -> Option<Arc<Fetch>> {
+        if !self.is_led() || self.notes(state, db).plan.phase != Phase::Warm || self.knows(db, key) {
             return None;
         }
         let epoch = self.replication.as_ref().map_or(0, |own| own.epoch);
-        let notes = self.notes(db);
+        let notes = self.notes(state, db);
         match notes.fetches.get(key).filter(|fetch| fetch.epoch == epoch) {
             Some(fetch) if fetch.has_found() => Some(Arc::clone(fetch)),
-            _ if notes.hides(key) || fetches.miss(db, key).is_some() => None,
+            _ if fetches.has_missed(db, key) => None,
             Some(fetch) if fetch.is_pending() || fetch.has_found() => Some(Arc::clone(fetch)),
             _ => {
-                let fetch = Arc::new(Fetch::new(db, key, epoch, notes.abandoned.clone()));
+                let fetch = Arc::new(Fetch::new(db, key, epoch, notes));
                 notes.fetches.insert(key.into(), Arc::clone(&fetch));
                 state.warm.start(Job::Fetch(Arc::clone(&fetch)));
                 Some(fetch)
@@ -118,72 +163,152 @@ impl Partition {
         }
     }
 
-    /// Has `key`, which was written here, removed upstream.
-    pub(crate) fn remove_upstream(&mut self, state: &State, db: usize, key: &[u8]) -> Arc<Removal> {
-        let removal = Removal::new(db, Some(key), false);
-        self.owe(&removal);
-        state.warm.start(Job::Remove(Arc::clone(&removal)));
-        removal
-    }
-
-    /// Fetches nothing that `removal` is about until that is done, and tells the replicas.
-    pub(crate) fn owe(&mut self, removal: &Arc<Removal>) {
-        let debt = removal.key.as_deref().map_or(Debt::Flush, Debt::Key);
-        self.notes(removal.db).add(debt, Some(Arc::clone(removal)));
-        if let Some(own) = self.replication.as_mut().filter(|own| own.is_copied()) {
-            debt.write(own.effects(), UPSTREAM_OWED, removal.db);
-        }
-    }
-
-    /// Applies an effect of `kind` about a `debt` of database `db`.
-    pub(crate) fn follow_debt(&mut self, kind: u8, db: usize, debt: Debt) {
-        match kind {
-            UPSTREAM_OWED => self.notes(db).add(debt, None),
-            _ => self.notes(db).remove(debt),
-        }
-        self.warm.retain(|_, notes| !notes.is_empty());
-    }
-
-    /// Whether upstream has yet to forget anything.
-    pub(crate) fn has_debts(&self) -> bool {
-        self.warm.values().any(|notes| notes.debts().next().is_some())
-    }
-
-    /// Writes the effects that give another copy the debts of this one.
-    pub(super) fn write_debts(&self, out: &mut Vec<u8>) {
-        for (db, notes) in &self.warm {
-            notes.debts().for_each(|debt| debt.write(out, UPSTREAM_OWED, *db));
-        }
-    }
-
-    /// Drops the notes that are not needed any more, and tries failed removals again. `number` is the partition's own.
-    pub(crate) fn maintain_notes(&mut self, state: &State, number: u8, backlog: &mut Backlog) {
-        // The effects of a transaction reach the replicas at its end, and must not come after those written here.
-        let decides = self.is_led() && self.uncommitted.is_none() && !self.is_reserved() && !self.is_paused;
-        let (has_notes, mut effects) = (!self.warm.is_empty(), Vec::new());
-        self.warm.retain(|db, notes| {
-            notes.fetches.retain(|_, fetch| Arc::strong_count(fetch) > 1);
-            if decides && !state.upstreams.is_warm(*db) {
-                notes.debts().for_each(|debt| debt.write(&mut effects, UPSTREAM_PAID, *db));
-                return false;
+    /// Has upstream told of a `change` of `key` once that is committed, and tells the replicas of this debt.
+    pub(crate) fn owe(
+        &mut self,
+        state: &State,
+        db: usize,
+        key: &[u8],
+        change: Change,
+        promise: Option<Promise>,
+    ) {
+        let is_tentative = self.is_tentative();
+        self.with_notes(state, db, |notes, _, tell| {
+            tell(if change.is_lifetime() {
+                Record::Remark(Remark::Lifetime(key.into()))
+            } else {
+                Record::Owed(Debt::Key(key))
+            });
+            if !is_tentative {
+                return notes.owe(key, change, promise);
             }
-            if decides {
-                notes.maintain(&state.warm, *db, backlog, |debt, is_owed| {
-                    debt.write(&mut effects, if is_owed { UPSTREAM_OWED } else { UPSTREAM_PAID }, *db);
-                });
-            }
-            !notes.is_empty()
+            notes.outdate_fetch(key);
+            let (earlier, promises) = notes.tentative.keys.remove(key).unzip();
+            // One is enough for a run.
+            let promises = promises.filter(|all| !all.is_empty()).unwrap_or_else(|| Vec::from_iter(promise));
+            notes.tentative.keys.insert(key.into(), (change.after(earlier), promises));
         });
-        backlog.has_notes |= has_notes;
-        if !effects.is_empty()
-            && let Some(own) = self.replication.as_mut().filter(|own| own.is_copied())
-        {
-            own.effects().append(&mut effects);
-            own.commit(number);
+        if !is_tentative {
+            state.warm.note_due(state.keyspace.partition_of(db, key));
         }
     }
 
-    fn notes(&mut self, db: usize) -> &mut Notes {
-        self.warm.entry(db).or_default()
+    /// Fetches nothing until `flush` is done, and tells the replicas. False if the flush has to wait for a commit.
+    pub(crate) fn owe_flush(&mut self, state: &State, flush: &Arc<Flush>) -> bool {
+        let is_tentative = self.is_tentative();
+        self.with_notes(state, flush.db, |notes, _, tell| {
+            tell(Record::Owed(Debt::Flush));
+            if is_tentative {
+                notes.tentative.keys.clear();
+                notes.tentative.flush = Some(Arc::clone(flush));
+            } else {
+                notes.owe_flush(Arc::clone(flush));
+            }
+        });
+        !is_tentative
+    }
+
+    /// Notes that the keys of database `db` are about to be removed here, while upstream keeps its own.
+    pub(crate) fn note_local_flush(&mut self, state: &State, db: usize) {
+        if !self.warm.contains_key(&db) {
+            return;
+        }
+        self.with_notes(state, db, |notes, table, tell| {
+            if !state.is_warming(db) {
+                return notes.forget_all(tell);
+            }
+            // Their payments would take them for deleted.
+            let is_here = |key: &[u8]| table.find(hash(key), key).is_some();
+            let (copies, pending) = (notes.plan.copies, notes.pending());
+            notes.forget_keys(|key| copies && is_here(key), tell);
+            notes.tentative.keys.retain(|key, _| !(copies && is_here(key)));
+            if notes.pending() < pending {
+                notes.standing = Standing::Ahead;
+            }
+        });
+    }
+
+    /// The keys of database `db`, and which of them must not be evicted, as upstream has yet to get them.
+    pub(crate) fn evictable(&mut self, db: usize) -> (&mut Db, impl Fn(&Entry) -> bool + Copy) {
+        let notes = self.warm.get(&db);
+        (&mut self.dbs[db], move |entry: &Entry| notes.is_some_and(|notes| notes.pins(entry.key())))
+    }
+
+    /// Notes that `entry` has been evicted from database `db`.
+    pub(crate) fn note_eviction(&mut self, state: &State, db: usize, entry: &Entry) {
+        if !self.warm.contains_key(&db) {
+            return;
+        }
+        self.with_notes(state, db, |notes, _, tell| notes.forget_evicted(entry.key(), tell));
+        // It would come back without its tags, even after TAG.DEL.
+        if entry.attachment().tags != Tags::NONE && state.is_warming(db) && self.notes(state, db).plan.copies
+        {
+            self.owe(state, db, entry.key(), Change::Whole, None);
+        }
+    }
+
+    /// Whether the running command may yet be undone.
+    fn is_tentative(&self) -> bool {
+        self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_running)
+    }
+
+    /// Lets upstream hear of the changes that have just been committed. `number` is the partition's own.
+    pub(super) fn commit_debts(&mut self, state: &State, number: u8) {
+        for notes in self.warm.values_mut().filter(|notes| !notes.tentative.is_empty()) {
+            if let Some(flush) = notes.tentative.flush.take() {
+                state.warm.start_flush(&flush);
+                notes.owe_flush(flush);
+            }
+            notes.commit();
+            state.warm.note_due(number);
+        }
+    }
+
+    /// Applies a `record` about database `db`.
+    pub(crate) fn follow_debt(&mut self, state: &State, db: usize, record: Record) {
+        // Notes need maintenance even if this process has no upstream servers.
+        if self.warm.is_empty() {
+            state.warm.wake();
+        }
+        self.warm.entry(db).or_default().follow(record);
+    }
+
+    /// Whether [`Partition::write_debts`] has anything to write.
+    pub(crate) fn has_debts(&self) -> bool {
+        self.warm.values().any(Notes::has_records)
+    }
+
+    /// Writes the effects that give another copy the notes of this one.
+    pub(crate) fn write_debts(&self, out: &mut Vec<u8>) {
+        for (db, notes) in self.warm.iter().filter(|(_, notes)| notes.has_records()) {
+            notes.tell_all(&mut |record| record.write(out, *db));
+        }
+    }
+
+    /// The notes about database `db`, under its present plan. Only for the primary.
+    pub(crate) fn notes(&mut self, state: &State, db: usize) -> &mut Notes {
+        let is_empty =
+            self.dbs[db].is_empty() && !self.uncommitted.as_ref().is_some_and(|own| own.has_taken_from(db));
+        let (notes, version) = (self.warm.entry(db).or_default(), state.warm.plans.version());
+        if std::mem::replace(&mut notes.version, version) != version {
+            notes.adopt(state.warm.plans.of(db));
+        }
+        if is_empty && notes.plan.phase == Phase::Warm && !state.import.is_following() {
+            notes.note_empty();
+        }
+        notes
+    }
+
+    /// Runs `work` on the notes and the keys of database `db`. What it tells becomes part of the partition's next entry.
+    fn with_notes<R>(
+        &mut self,
+        state: &State,
+        db: usize,
+        work: impl FnOnce(&mut Notes, &Db, Tell) -> R,
+    ) -> R {
+        self.notes(state, db);
+        let mut copied = self.replication.as_mut().filter(|own| own.is_copied());
+        let mut tell = |record: Record| copied.iter_mut().for_each(|own| record.write(own.effects(), db));
+        work(self.warm.entry(db).or_default(), &self.dbs[db], &mut tell)
     }
 }

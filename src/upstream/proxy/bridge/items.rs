@@ -1,6 +1,6 @@
 //! Reads and changes strings with their flags and lifetimes, at a memcached or a Redis.
 //!
-//! A Redis has no place for flags and versions. So a value whose flags are not 0 is stored behind [`MARK`] and the flags,
+//! A Redis has no place for flags and versions. So flags are stored in the value (`upstream/flags.rs`),
 //! and the version of a value is its hash.
 
 use super::super::memcached::{OTHER_KEY, write_line, write_store};
@@ -8,13 +8,13 @@ use super::super::redis::{elements, int, outcome, string};
 use super::super::{Fault, parts};
 use crate::client::memcached::{is_error, meta, values};
 use crate::state::unix_ms;
+use crate::upstream::flags::{flagged, with_flags};
 use crate::upstream::{Dialect, Effect, Exchange, Expect, write_request};
 use shoal_protocol::memcache::{Store, Verb};
 use shoal_protocol::resp::{parse_i64, parse_u64};
 use std::borrow::Cow;
 use std::ops::Range;
 
-const MARK: &[u8] = b"\0shoal-flags\0";
 /// memcached takes longer lifetimes for Unix time.
 const MAX_RELATIVE_S: i64 = 30 * 86_400;
 /// Runs the command in `ARGV[2..]` on a key if that has the value `ARGV[1]`.
@@ -39,11 +39,7 @@ impl Item {
     }
 
     fn for_redis(&self) -> Cow<'_, [u8]> {
-        if self.flags == 0 {
-            Cow::from(&self.data)
-        } else {
-            [MARK, &self.flags.to_be_bytes(), &self.data].concat().into()
-        }
+        with_flags(&self.data, self.flags)
     }
 
     /// The item without the blanks that memcached leaves after a number that has become shorter.
@@ -59,12 +55,6 @@ impl Item {
     pub(super) fn hash(&self) -> u64 {
         xxhash_rust::xxh3::xxh3_64_with_seed(&self.data, self.flags.into()) >> 1 | 1
     }
-}
-
-/// The flags and the data in a string of a Redis, if it has flags.
-fn flagged(stored: &[u8]) -> Option<(u32, &[u8])> {
-    let (flags, data) = stored.strip_prefix(MARK)?.split_first_chunk()?;
-    Some((u32::from_be_bytes(*flags), data)).filter(|(flags, _)| *flags != 0)
 }
 
 /// How much of an item is read.

@@ -1,0 +1,166 @@
+//! What is done to a partition's notes between requests: payments, maintenance, and changes of the settings.
+
+use crate::state::caches::bit;
+use crate::state::keyspace::lazyfree::Garbage;
+use crate::state::keyspace::partition::Partition;
+use crate::state::pubsub::tracking::NOBODY;
+use crate::state::replication::{Role, Waits};
+use crate::state::warm::notes::{Backlog, Flushing, Notes, Standing, Tell};
+use crate::state::warm::payment::Payment;
+use crate::state::warm::plan::Phase;
+use crate::state::warm::switch::Lag;
+use crate::state::{State, unix_ms};
+use crate::store::db::Db;
+use crate::store::table::Keyed;
+use smallvec::SmallVec;
+
+impl Partition {
+    /// Runs `work` on the notes of each database, and tells the replicas; false if this node has no say over them now.
+    /// `number` is the partition's own.
+    pub(crate) fn edit_notes(
+        &mut self,
+        state: &State,
+        number: u8,
+        mut work: impl FnMut(usize, &mut Notes, &Db, Tell),
+    ) -> bool {
+        // Until the node has started, the settings of the cluster may be missing.
+        if !self.is_led() || self.is_paused || state.snapshots.is_loading() || state.cluster.is_learning() {
+            return false;
+        }
+        for db in self.noted_databases() {
+            self.with_notes(state, db, |notes, table, tell| {
+                // A new layout has to reach the replicas before what is paid under it.
+                notes.tell_standing(tell);
+                work(db, notes, table, tell);
+                notes.tell_standing(tell);
+            });
+        }
+        self.replication.iter_mut().for_each(|own| own.commit(number));
+        true
+    }
+
+    fn noted_databases(&self) -> SmallVec<[usize; 4]> {
+        self.warm.keys().copied().collect()
+    }
+
+    /// Takes in the payments that have `ended`, and begins others of about `room` bytes. These must not be sent before the
+    /// waits are over: a write that is lost with this node must not have removed or changed anything upstream.
+    pub(crate) fn pay(
+        &mut self,
+        state: &State,
+        number: u8,
+        ended: &mut [Payment],
+        mut room: usize,
+    ) -> (Vec<Payment>, Waits) {
+        let (mut begun, mut waits, now_ms, is_dirty) =
+            (Vec::new(), Waits::default(), unix_ms(), self.is_dirty());
+        let may_pay = !state.import.is_following() && (!state.cluster.is_on() || state.cluster.has_lease());
+        let decides = self.edit_notes(state, number, |db, notes, table, tell| {
+            ended.iter_mut().filter(|it| it.db == db).for_each(|payment| notes.settle(payment, now_ms, tell));
+            notes.conclude_flush(state.cluster.is_on(), now_ms, tell);
+            if may_pay && !is_dirty {
+                notes.catch_up(table, tell);
+            }
+            while may_pay
+                && room > 0
+                && let Some(payment) = notes.next_payment(db, table, now_ms)
+            {
+                room = room.saturating_sub(payment.bytes);
+                begun.push(payment);
+            }
+        });
+        for (db, notes) in self.warm.iter_mut().filter(|_| !(decides && may_pay)) {
+            ended.iter().filter(|it| it.db == *db).for_each(|payment| notes.give_up(payment));
+            notes.suspend();
+        }
+        if let Some(own) = self.replication.as_ref().filter(|_| !begun.is_empty()) {
+            own.add_waits(&mut waits, false);
+        }
+        (begun, waits)
+    }
+
+    /// Whether payments wait for their turn.
+    pub(crate) fn has_due(&self) -> bool {
+        self.warm.values().any(Notes::has_due)
+    }
+
+    /// Drops the notes that are not needed any more, and makes failed payments due again.
+    pub(crate) fn maintain_notes(&mut self, state: &State, number: u8, backlog: &mut Backlog) {
+        self.align_notes(state, number);
+        let now_ms = unix_ms();
+        self.edit_notes(state, number, |db, notes, _, tell| notes.maintain(db, now_ms, backlog, tell));
+        self.warm.retain(|db, notes| {
+            notes.fetches.retain(|_, fetch| fetch.is_in_use());
+            notes.has_records() || state.tracks_writes(*db)
+        });
+        if !self.warm.is_empty() {
+            backlog.has_notes = true;
+            state.warm.note_due(number);
+        }
+    }
+
+    /// Brings the notes in line with the settings.
+    pub(crate) fn align_notes(&mut self, state: &State, number: u8) {
+        for db in (0..state.keyspace.databases()).filter(|db| state.is_warming(*db)) {
+            if self.is_led() && !self.dbs[db].is_empty() {
+                self.warm.entry(db).or_default();
+            }
+        }
+        let (is_changing, mut given_back) = (self.is_changing(), Vec::new());
+        self.edit_notes(state, number, |db, notes, table, tell| {
+            notes.conclude_flush(state.cluster.is_on(), unix_ms(), tell);
+            if state.import.is_following() {
+                return notes.forget_all(tell);
+            }
+            if notes.plan.phase != Phase::Proxy || is_changing {
+                return;
+            }
+            // Clients now write at the servers, so the keys here would be outdated, and a payment would undo their writes.
+            given_back.extend((lag(notes) == Lag::None && !table.holds_nothing()).then_some(db));
+            notes.forget_all(tell);
+        });
+        for db in given_back {
+            let table = self.clear(db);
+            if state.tracking.is_active() {
+                table.iter().for_each(|entry| state.tracking.changed(self, entry.key(), NOBODY));
+            }
+            state.lazyfree.add(Garbage::Tables(vec![table]));
+            self.tell_copies(number);
+            state.count_memory(self);
+        }
+    }
+
+    /// How far the servers of the set `dbs` are behind this partition, if this node answers for it.
+    pub(crate) fn lag(&mut self, state: &State, dbs: u64) -> Lag {
+        match self.replication.as_ref().map_or(Role::Primary, |own| own.role) {
+            Role::Replica | Role::None => return Lag::None,
+            Role::Promoting | Role::Demoting => return Lag::Pending,
+            Role::Primary => {}
+        }
+        let mut worst = if self.is_changing() { Lag::Pending } else { Lag::None };
+        for db in (0..state.keyspace.databases()).filter(|db| dbs & bit(*db) != 0) {
+            if self.warm.contains_key(&db) || !self.dbs[db].is_empty() {
+                worst = worst.max(lag(self.notes(state, db)));
+            }
+        }
+        worst
+    }
+
+    /// The number of keys of warm databases that upstream has yet to confirm.
+    pub(crate) fn pending_upstream(&self, state: &State) -> usize {
+        self.warm.iter().filter(|(db, _)| state.is_warming(**db)).map(|(_, notes)| notes.pending()).sum()
+    }
+}
+
+fn lag(notes: &Notes) -> Lag {
+    let is_warm = notes.plan.phase == Phase::Warm;
+    let lacks_all = notes.standing == Standing::Ahead
+        || matches!(notes.flush, Some(Flushing::Failed | Flushing::Sweeping));
+    if notes.standing == Standing::Apart || !notes.abandoned.is_empty() || lacks_all && !notes.plan.copies {
+        Lag::Lasting
+    } else if lacks_all || notes.pending() > 0 || notes.flush.is_some() {
+        if is_warm { Lag::Pending } else { Lag::Lasting }
+    } else {
+        Lag::None
+    }
+}

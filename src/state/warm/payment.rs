@@ -1,0 +1,124 @@
+//! What upstream lacks of a key, and the attempts to give it that.
+
+use super::plan::Plan;
+use super::{Promise, ServerId};
+use crate::store::entry::{Entry, ValueRef};
+use crate::store::value::Object;
+use parking_lot::Mutex;
+use shoal_protocol::resp::OwnedArgs;
+use std::sync::OnceLock;
+
+/// A value of up to so many bytes is always sent whole, which is right whatever the server had.
+pub(crate) const SMALL_BYTES: usize = 1024;
+/// Steps that take more memory than this are replaced by the whole value.
+const MAX_STEP_BYTES: usize = 4 << 20;
+
+/// How a key has changed.
+pub(crate) enum Change {
+    Lifetime,
+    /// These commands, of so many bytes, make the new value of the old one. The lifetime may have changed too.
+    Steps(Vec<OwnedArgs>, usize),
+    Whole,
+}
+
+impl Change {
+    /// The change that one command makes.
+    pub(crate) fn step<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Change {
+        let mut bytes = size_of::<OwnedArgs>();
+        let step = words.into_iter().inspect(|word| bytes += word.len()).collect();
+        Change::Steps(vec![step], bytes)
+    }
+
+    /// This change together with an `earlier` one.
+    pub(crate) fn after(self, earlier: Option<Change>) -> Change {
+        match (earlier, self) {
+            (None | Some(Change::Lifetime), change) | (Some(change), Change::Lifetime) => change,
+            (Some(Change::Steps(mut steps, bytes)), Change::Steps(later, more)) if bytes < MAX_STEP_BYTES => {
+                steps.extend(later);
+                Change::Steps(steps, bytes + more)
+            }
+            _ => Change::Whole,
+        }
+    }
+
+    pub(crate) fn is_lifetime(&self) -> bool {
+        matches!(self, Change::Lifetime)
+    }
+}
+
+/// What a server is to do with a key.
+pub(crate) enum Order {
+    Remove,
+    /// Set or clear its expiry, a Unix time in ms.
+    Expire(Option<i64>),
+    Store(Entry),
+    /// Run these commands and set the expiry. Unless `length`, a command and its reply, holds then, the server had another value.
+    Steps {
+        steps: Vec<OwnedArgs>,
+        expires_at: Option<i64>,
+        length: (&'static str, usize),
+    },
+}
+
+impl Order {
+    /// The order for a key that has `entry` after a `change`, and about how many bytes it takes.
+    pub(super) fn of(plan: Plan, change: Change, entry: Option<&Entry>, key: &[u8]) -> (Order, usize) {
+        let Some(entry) = entry else { return (Order::Remove, 0) };
+        match change {
+            Change::Lifetime => (Order::Expire(entry.expires_at()), 0),
+            _ if !plan.copies || !plan.is_redis && matches!(entry.value(), ValueRef::Object(_)) => {
+                (Order::Remove, 0)
+            }
+            Change::Steps(steps, bytes) if plan.is_redis && entry.client_flags() == 0 => {
+                (Order::Steps { steps, expires_at: entry.expires_at(), length: length(entry) }, bytes)
+            }
+            Change::Steps(..) | Change::Whole => {
+                let mut copy = entry.copy_as(key);
+                copy.set_marks(entry.marks());
+                (Order::Store(copy), entry.weight())
+            }
+        }
+    }
+}
+
+fn length(entry: &Entry) -> (&'static str, usize) {
+    match entry.value() {
+        ValueRef::Inline(text) => ("STRLEN", text.len()),
+        ValueRef::Shared(text) => ("STRLEN", text.len()),
+        ValueRef::Int(number) => ("STRLEN", itoa::Buffer::new().format(number).len()),
+        ValueRef::Object(Object::List(list)) => ("LLEN", list.len()),
+        ValueRef::Object(Object::Hash(hash)) => ("HLEN", hash.len()),
+        ValueRef::Object(Object::Set(set)) => ("SCARD", set.len()),
+        ValueRef::Object(Object::ZSet(zset)) => ("ZCARD", zset.len()),
+        ValueRef::Object(Object::Stream(stream)) => ("XLEN", stream.len() as usize),
+    }
+}
+
+/// One attempt to bring the servers of a key up to date.
+pub(crate) struct Payment {
+    pub id: u64,
+    pub db: usize,
+    pub key: Box<[u8]>,
+    pub plan: Plan,
+    pub order: Order,
+    /// What it counts against the limit of payments in flight.
+    pub bytes: usize,
+    /// The servers that are up to date. They are not sent the order.
+    pub confirmed: Vec<ServerId>,
+    /// The names of the servers that have failed.
+    pub failed_at: Vec<String>,
+    /// Whether a server did not have the value that the order builds on.
+    pub differs: bool,
+    /// Whether a server cannot hold the value, and has removed the key instead.
+    pub is_unfit: bool,
+    pub promises: Vec<Promise>,
+}
+
+/// One attempt to flush the servers of a database, which all partitions of a node share.
+pub(crate) struct Flush {
+    pub db: usize,
+    /// Whoever takes this starts the attempt.
+    pub unstarted: Mutex<Option<Promise>>,
+    /// Once it has ended: the servers that have not confirmed it.
+    pub failed_at: OnceLock<Vec<String>>,
+}

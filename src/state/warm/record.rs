@@ -1,0 +1,83 @@
+//! The effects by which replicas, the log and snapshots get a partition's notes.
+//!
+//! Nodes of the last release know only [`Debt`]s. So a [`Remark`] is written as the end of a debt about a server that cannot
+//! exist, which they ignore.
+
+use super::ServerId;
+use super::notes::Standing;
+use crate::state::replication::effect::kind::{UPSTREAM_OWED, UPSTREAM_PAID};
+use crate::state::replication::effect::{self, Reader};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::{Deserialize, Serialize};
+
+/// No server's name begins with this.
+const REMARK: char = '+';
+
+/// Something that is outdated upstream.
+#[derive(Clone, Copy)]
+pub(crate) enum Debt<'a> {
+    Key(&'a [u8]),
+    /// All keys.
+    Flush,
+    /// Unknown keys of the server with this name.
+    Abandoned(&'a str),
+}
+
+/// More about the debts. Logs store these, so variants are only ever appended.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Remark {
+    /// How the keys stand to the servers with this layout.
+    Standing(u64, Standing),
+    /// The lifetime of this key is outdated upstream.
+    Lifetime(Box<[u8]>),
+    /// These servers are up to date for the key, and others have yet to be.
+    Confirmed(Box<[u8]>, Vec<ServerId>),
+    /// The same, but the others do not hold the key under the present list.
+    Resting(Box<[u8]>, Vec<ServerId>),
+}
+
+/// One effect.
+pub(crate) enum Record<'a> {
+    Owed(Debt<'a>),
+    Paid(Debt<'a>),
+    Remark(Remark),
+}
+
+impl<'a> Record<'a> {
+    /// Writes it, for database `db`.
+    pub(crate) fn write(&self, out: &mut Vec<u8>, db: usize) {
+        let (kind, debt) = match self {
+            Record::Owed(debt) => (UPSTREAM_OWED, *debt),
+            Record::Paid(debt) => (UPSTREAM_PAID, *debt),
+            Record::Remark(remark) => {
+                let text = BASE64_STANDARD.encode(postcard::to_stdvec(remark).expect("it is plain data"));
+                return Record::Paid(Debt::Abandoned(&format!("{REMARK}{text}"))).write(out, db);
+            }
+        };
+        let (tag, name) = match debt {
+            Debt::Key(key) => (0, key),
+            Debt::Flush => (1, &[][..]),
+            Debt::Abandoned(server) => (2, server.as_bytes()),
+        };
+        out.push(kind);
+        effect::number(out, db as u64);
+        out.push(tag);
+        effect::bytes(out, name);
+    }
+
+    /// Reads what follows the database in an effect of `kind`.
+    pub(crate) fn read(kind: u8, reader: &mut Reader<'a>) -> Option<Record<'a>> {
+        let debt = match (reader.byte()?, reader.bytes()?) {
+            (0, key) => Debt::Key(key),
+            (1, _) => Debt::Flush,
+            (2, server) => Debt::Abandoned(std::str::from_utf8(server).ok()?),
+            _ => return None,
+        };
+        if let Debt::Abandoned(name) = debt
+            && let Some(text) = name.strip_prefix(REMARK)
+        {
+            return postcard::from_bytes(&BASE64_STANDARD.decode(text).ok()?).ok().map(Record::Remark);
+        }
+        Some(if kind == UPSTREAM_OWED { Record::Owed(debt) } else { Record::Paid(debt) })
+    }
+}

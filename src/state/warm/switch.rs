@@ -1,0 +1,168 @@
+//! Changes of the settings, and whether the old servers could take over.
+//!
+//! Proxy mode and REPLICAOF put the servers' keys in place of Shoal's. So writes are held back first, until the servers have
+//! everything; if they cannot get it, the change is refused.
+
+use super::plan::Phase;
+use crate::config::cache::MAX_CACHES;
+use crate::config::upstream::{Mode, Settings, Writes};
+use crate::state::caches::bit;
+use crate::state::keyspace::partition::Partition;
+use crate::state::{State, unix_ms};
+use serde::{Deserialize, Serialize};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How often, and at what interval, a change looks whether the servers have everything.
+pub(crate) const DRAIN: (usize, Duration) = (400, Duration::from_millis(5));
+/// For how long writes are held back at most, should the change never come.
+const HOLD_MS: i64 = 5000;
+/// How many ms a change waits for locked partitions in all. The transaction that makes it may hold some.
+const LOCK_PATIENCE_MS: usize = 200;
+
+/// How far the old servers are behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Lag {
+    /// They have everything.
+    None,
+    /// What they lack is on its way.
+    Pending,
+    /// They lack something, and will not get it.
+    Lasting,
+}
+
+impl Lag {
+    /// Fails unless the servers can take over.
+    pub(crate) fn check(self) -> Result<(), String> {
+        match self {
+            Lag::None => Ok(()),
+            Lag::Pending => Err("the upstream servers have yet to confirm writes of warm mode: see INFO upstream".into()),
+            Lag::Lasting => Err("the upstream servers lack writes of warm mode: change upstream-writes from remove to copy, and wait for upstream_in_sync:1".into()),
+        }
+    }
+}
+
+/// The databases that new settings concern.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Switch {
+    /// The set of those that go from warm to proxy mode.
+    pub to_proxy: u64,
+    /// Those that go the other way. They must have no keys, as these have missed the writes of proxy mode.
+    pub to_warm: Vec<usize>,
+    /// Whether any begins to copy its writes.
+    pub begins_copying: bool,
+}
+
+impl Switch {
+    /// Why database `db` cannot leave proxy mode.
+    pub(crate) fn not_empty(db: usize) -> String {
+        format!(
+            "database {db} has keys from before proxy mode, which may be outdated: remove its upstream servers, and then flush it"
+        )
+    }
+}
+
+impl State {
+    /// What a change to the `configured` servers means.
+    pub(crate) fn switch_to(&self, configured: &[Option<Settings>]) -> Switch {
+        let mut switch = Switch::default();
+        for db in 0..self.keyspace.databases() {
+            let (plan, Some(new)) = (self.warm.plans.of(db), &configured[db.min(MAX_CACHES)]) else {
+                continue;
+            };
+            match (plan.phase, new.mode) {
+                (Phase::Warm, Mode::Proxy) => switch.to_proxy |= bit(db),
+                (Phase::Proxy, Mode::Warm) => switch.to_warm.push(db),
+                _ => {}
+            }
+            switch.begins_copying |= new.writes == Writes::Copy && !plan.copies;
+        }
+        switch
+    }
+
+    /// Checks a change to the `configured` servers. In a cluster, `routing/distribute/redefine.rs` has checked the keys.
+    pub(crate) fn check_upstreams(&self, configured: &[Option<Settings>]) -> Result<(), String> {
+        if self.warm.plans.take_warning(configured) {
+            return Err("these servers have missed more writes than Shoal remembers, so deleted values could return: flush them, then repeat this command".into());
+        }
+        if self.cluster.is_on() || self.snapshots.is_loading() {
+            return Ok(());
+        }
+        let (switch, mut filled) = (self.switch_to(configured), None);
+        if !switch.to_warm.is_empty() {
+            self.align_partitions();
+            let has_seen_all = self.each_unlocked(|_, partition| {
+                filled = filled.or(switch.to_warm.iter().copied().find(|db| !partition.dbs[*db].is_empty()));
+            });
+            if !has_seen_all {
+                return Err("a script or transaction is running".into());
+            }
+        }
+        filled.map_or(Ok(()), |db| Err(Switch::not_empty(db)))?;
+        if switch.to_proxy == 0 {
+            return Ok(());
+        }
+        for _ in 0..DRAIN.0 {
+            if self.drain(switch.to_proxy) != Lag::Pending {
+                break;
+            }
+            std::thread::sleep(DRAIN.1);
+        }
+        self.drain(switch.to_proxy).check().inspect_err(|_| self.warm.release_writes())
+    }
+
+    /// Holds back the writes to the set `dbs`, and tells how far their servers are behind this node.
+    pub(crate) fn drain(&self, dbs: u64) -> Lag {
+        self.warm.held_until_ms.store(unix_ms() + HOLD_MS, Ordering::SeqCst);
+        self.warm.held.store(dbs, Ordering::SeqCst);
+        let lag = |number| match self.keyspace.enter_unless_scripted(number) {
+            Some(mut partition) => partition.lag(self, dbs),
+            None => Lag::Pending,
+        };
+        (0..=u8::MAX).map(lag).max().unwrap_or(Lag::None)
+    }
+
+    /// The set of the databases whose written keys may be missing at a source with this `port`.
+    pub(crate) fn endangered_by_import(&self, port: u16) -> u64 {
+        if self.import.is_following() { 0 } else { self.upstreams.warm() | self.warm.plans.once_before(port) }
+    }
+
+    /// Takes over the `configured` servers.
+    pub(crate) fn configure_upstreams(&self, configured: Vec<Option<Settings>>) {
+        let has_served = !self.snapshots.is_loading() && !self.cluster.is_learning();
+        let is_in_use = has_served && self.warm.plans.tracked() != 0;
+        // Settings may follow each other faster than maintenance comes round, and no partition may miss any.
+        if is_in_use {
+            self.align_partitions();
+        }
+        // The pools must have the new servers before a partition acts on the new plan.
+        self.upstreams.configure(configured.clone());
+        self.warm.plans.configure(&configured, has_served);
+        if is_in_use {
+            self.align_partitions();
+        }
+        self.warm.release_writes();
+        if self.warm.is_on() {
+            self.warm.wake();
+        }
+    }
+
+    fn align_partitions(&self) {
+        self.each_unlocked(|number, partition| partition.align_notes(self, number));
+    }
+
+    /// Visits the partitions; false if some have stayed locked.
+    fn each_unlocked(&self, mut visit: impl FnMut(u8, &mut Partition)) -> bool {
+        let mut left: Vec<u8> = (0..=u8::MAX).collect();
+        for _ in 0..LOCK_PATIENCE_MS {
+            left.retain(|number| {
+                self.keyspace.try_enter(*number).map(|mut own| visit(*number, &mut own)).is_none()
+            });
+            if left.is_empty() {
+                return true;
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        false
+    }
+}
