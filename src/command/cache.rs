@@ -91,7 +91,7 @@ fn drop_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let cache = find(cx.state, &args[2])?;
     // In a cluster, all nodes have removed its keys by now.
     if !cx.state.cluster.is_on() {
-        cx.keys.flush_here(cache.db);
+        cx.keys.flush_here(cache.db)?;
     }
     let _changing = cx.state.caches.changing.lock();
     store(cx, &after_drop(cx.state, args))
@@ -103,7 +103,7 @@ fn flush(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     match args.len() {
         3 => super::keyspace::database::flush(cx, args.first(1), db..db + 1)?,
         // The upstream servers keep their keys.
-        4 if crate::engine::parse::is(&args[3], "local") => cx.keys.flush_here(db),
+        4 if crate::engine::parse::is(&args[3], "local") => cx.keys.flush_here(db)?,
         _ => return Err(crate::engine::error::SYNTAX),
     }
     cx.out.ok();
@@ -279,9 +279,13 @@ pub(super) fn concerned<'a>(
     let resharded: Vec<usize> = wanted.differences(state.keyspace.sharding().unsharded, databases).collect();
     let switched: Vec<usize> =
         (0..databases).filter(|db| switched & crate::state::caches::bit(*db) != 0).collect();
+    // The directive shuts out nodes of the last release even while no servers are listed.
+    let begins_copying =
+        given(id::UPSTREAM_WRITES).is_some_and(|word| crate::engine::parse::is(word, "copy"));
     let upstream = state.switch_to(&state.config.upstreams_with(after, given).ok()?);
-    let needs_upgrade = upstream.begins_copying || after.iter().any(Cache::needs_upgrade);
-    (before != *after || !resharded.is_empty() || upstream != Default::default()).then_some(Concerned {
+    let needs_upgrade = begins_copying || after.iter().any(Cache::needs_upgrade);
+    let changes = before != *after || !resharded.is_empty() || upstream != Default::default();
+    (changes || begins_copying && state.cluster.is_on()).then_some(Concerned {
         resharded,
         switched,
         needs_upgrade,

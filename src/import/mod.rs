@@ -244,7 +244,7 @@ async fn follow(worker: &Rc<Worker>, source: Address) -> Result<&'static str, St
     if matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(info)) if info.is_shoal()) {
         return Err(format!("ERR {IS_SHOAL}"));
     }
-    crate::upstream::warm::before_import(&crate::routing::network::of(worker), source.port).await?;
+    crate::upstream::warm::before_import(&crate::routing::network::of(worker)).await?;
     let Address { host, port } = source.clone();
     let changes = match state.import_progress() {
         Some((plan, _)) if plan.is_ending => return Err("ERR REPLICAOF NO ONE is still cutting over".into()),

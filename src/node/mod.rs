@@ -475,7 +475,7 @@ fn run_worker(
             tokio::task::spawn_local(crate::broadcast::key_counts::run(worker.clone()));
             tokio::task::spawn_local(crate::broadcast::load::run(worker.clone()));
             tokio::task::spawn_local(crate::broadcast::awaited::run(worker.clone()));
-            tokio::task::spawn_local(crate::upstream::warm::run(Arc::clone(&state)));
+            tokio::task::spawn_local(crate::upstream::warm::run(network::of(&worker)));
             tokio::task::spawn_local(eviction::run(worker.clone()));
             tokio::task::spawn_local(persistence::jobs::run(worker.clone()));
             tokio::task::spawn_local(sentinel::run(worker.clone()));

@@ -269,7 +269,9 @@ fn enter_at_rest<'a>(state: &'a State, gives_up: &dyn Fn() -> bool) -> Option<(H
                 partition.ledger().and_then(|ledger| ledger.holder()).filter(|_| partition.is_dirty());
             let is_old = holder
                 .is_some_and(|holder| state.cluster.now_ns().saturating_sub(holder.since_ns) > YOUNG_NS);
-            partition.is_paused || is_old && began.elapsed() < PATIENCE && !state.is_stopping()
+            partition.is_paused
+                || partition.delays_snapshot(state, began.elapsed())
+                || is_old && began.elapsed() < PATIENCE && !state.is_stopping()
         };
         if let Some(mut held) = held.filter(|held| !held.iter().any(|(_, partition)| is_long(partition)))
             && let Some(head) = Head::now(state)

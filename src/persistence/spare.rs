@@ -68,8 +68,9 @@ fn load_file(state: &State, cluster: u64, path: &Path, numbers: &[u8]) -> Result
         let unreplicated = own.unreplicated;
         partition.discard_unreplicated(unreplicated, &state.lazyfree);
         replayer
-            .apply(state, &stats, number, partition, &ledger)
-            .or(Err("its field shoal-copies is damaged"))?;
+            .apply_and_hold(state, &stats, number, partition, &ledger)
+            .or(Err("its field shoal-copies is damaged"))?
+            .withhold_debts();
     }
     Ok(())
 }

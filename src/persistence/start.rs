@@ -64,7 +64,8 @@ pub(crate) fn restore(state: &State, cluster: Option<u64>) {
             "This node starts empty, as it has no snapshot and no log. What no other node has is lost"
         );
     }
-    match loaded.and_then(|_| log::open(state)) {
+    let resume = |_| if state.cluster.is_on() { Ok(()) } else { state.resume_warm_mode() };
+    match loaded.and_then(resume).and_then(|()| log::open(state)) {
         Ok(()) => _ = state.snapshots.set(Condition::Loading, false),
         Err(_) if state.is_stopping() => {}
         Err(why) => state.fail(why),
@@ -115,6 +116,7 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
     let Some(cluster) = cluster else {
         if let Some(own) = description.as_ref().filter(|description| description.cluster == 0) {
             restore_debts(state, own)?;
+            state.withhold_debts();
         }
         if description.is_some_and(|description| description.copies.contains(&None)) {
             tracing::warn!(
@@ -131,6 +133,7 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
     replay
         .describe(&description.unwrap_or_else(|| Description::of_all(state.keyspace.sharding().unsharded)))?;
     replay.finish(Some(restored::Source::Snapshot))?;
+    state.withhold_debts();
     spare::load(state, cluster, PartitionSet::ALL).map(|()| true)
 }
 

@@ -10,10 +10,11 @@ pub(crate) mod payment;
 pub(crate) mod plan;
 mod receipt;
 pub(crate) mod record;
+mod restart;
 pub(crate) mod switch;
 
 pub(crate) use fetch::{Fetch, Fetches, Outcome};
-pub(crate) use receipt::{Promise, Receipt, Receipts};
+pub(crate) use receipt::{Promise, Receipt, Receipts, TransactionWaits};
 
 use super::caches::bit;
 use super::keyspace::partition::PartitionSet;
@@ -148,6 +149,7 @@ pub(crate) struct Figures {
 #[derive(Default)]
 pub(crate) struct Warm {
     pub plans: plan::Plans,
+    pub transactions: TransactionWaits,
     /// Grows whenever there may be notes to maintain.
     pub woken: EventCount,
     /// The partitions that may have payments to begin or to settle.

@@ -202,6 +202,9 @@ impl<'a> Coordinator<'a> {
         self.messages.drain(..).for_each(|message| message.publish(&state));
         attempt.used.report(&state);
         self.client.written.extend(&attempt.reached.iter().filter(|_| !request.changes_nothing()).collect());
+        if state.upstreams.warm() != 0 && !request.changes_nothing() {
+            Box::pin(attempt.await_upstream()).await;
+        }
         Ok(self.answer(attempt, request, all))
     }
 

@@ -27,6 +27,8 @@ use std::time::Duration;
 
 /// How long a message may take that a participant answers at once, and that can be sent again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the reply to a committed transaction waits for the upstream servers of warm mode at most.
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before another attempt to reach a partition's primary.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 

@@ -17,11 +17,13 @@ pub(crate) use drain::{before_import, drain};
 use super::{Pool, Target, pool};
 use crate::config::upstream::Kind;
 use crate::state::keyspace::evict;
-use crate::state::warm::notes::{Backlog, Notes, Tell, is_abandoned};
+use crate::state::warm::notes::{Backlog, is_abandoned};
 use crate::state::warm::plan::layout;
 use crate::state::warm::{ALL_SERVERS, Fetch, Job, Outcome, Refusal, ServerId};
 use crate::state::{State, unix_ms};
 use crate::store::entry::{Entry, Extras};
+use crate::transaction::Net;
+use flush::Notices;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -73,18 +75,19 @@ enum Paid {
 type Found = Result<Option<(Entry, Lifetime)>, Refusal>;
 
 /// Starts the thread once it is needed, and joins it when the node stops.
-pub(crate) async fn run(state: Arc<State>) {
+pub(crate) async fn run(net: Net) {
     struct Joined(Option<JoinHandle<()>>);
     impl Drop for Joined {
         fn drop(&mut self) {
             let _ = self.0.take().map(JoinHandle::join);
         }
     }
+    let state = &net.worker().state;
     state.warm.woken.wait_for(|times| times > 0).await;
-    let own = Arc::clone(&state);
+    let (own, (notices, mut noticed)) = (Arc::clone(state), tokio::sync::mpsc::unbounded_channel());
     let work = move || match Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
         Ok(runtime) => {
-            runtime.block_on(serve(&own));
+            runtime.block_on(serve(&own, notices));
             runtime.shutdown_background();
         }
         Err(error) => own.fail(format!("cannot start the runtime of warm mode: {error}")),
@@ -93,17 +96,20 @@ pub(crate) async fn run(state: Arc<State>) {
     let failed =
         |error: &std::io::Error| state.fail(format!("cannot start the thread of warm mode: {error}"));
     let _thread = Joined(thread.inspect_err(failed).ok());
+    while let Some(notice) = noticed.recv().await {
+        spawn_local(notice.spread(Rc::clone(&net)));
+    }
     state.stopped().await;
 }
 
-async fn serve(state: &Arc<State>) {
+async fn serve(state: &Arc<State>, notices: Notices) {
     spawn_local(maintain(Arc::clone(state)));
     spawn_local(payments::run(Arc::clone(state)));
     loop {
         tokio::select! {
             () = state.stopped() => return,
             jobs = state.warm.next_jobs() => for job in jobs {
-                spawn_local(carry_out(Arc::clone(state), job));
+                spawn_local(carry_out(Arc::clone(state), job, notices.clone()));
             },
         }
     }
@@ -111,7 +117,7 @@ async fn serve(state: &Arc<State>) {
 
 /// Maintains the notes of all partitions, and samples the counters.
 async fn maintain(state: Arc<State>) {
-    let (mut sampled, mut logged, mut sweeps) = (Instant::now(), BTreeSet::new(), JoinSet::new());
+    let (mut sampled, mut logged) = (Instant::now(), BTreeSet::new());
     loop {
         let (woken, mut backlog) = (state.warm.woken.get(), Backlog::default());
         for number in 0..=u8::MAX {
@@ -125,11 +131,7 @@ async fn maintain(state: Arc<State>) {
         }
         state.warm.note_backlog(&backlog);
         warn(&state, &backlog, &mut logged);
-        while sweeps.try_join_next().is_some() {}
-        for db in if sweeps.is_empty() { backlog.unflushed } else { BTreeSet::new() } {
-            let state = Arc::clone(&state);
-            sweeps.spawn_local(async move { flush::sweep(&state, db).await });
-        }
+        state.warm.transactions.prune();
         for (db, _) in backlog.remembered.into_iter().filter(|(_, keys)| *keys > MAX_REMEMBERED) {
             forget_past(&state, db).await;
         }
@@ -176,22 +178,17 @@ async fn forget_past(state: &State, db: usize) {
     );
     state.warm.plans.forget(db);
     for number in 0..=u8::MAX {
-        edit_notes(state, number, db, Notes::forget_past).await;
-    }
-}
-
-/// Runs `work` on a partition's notes about database `db`, if it has any; false if this node has no say over them.
-async fn edit_notes(state: &State, number: u8, db: usize, work: impl Fn(&mut Notes, Tell)) -> bool {
-    loop {
-        if let Some(mut partition) = state.keyspace.try_enter(number) {
-            state.warm.note_due(number);
-            return partition.edit_notes(state, number, |own, notes, _, tell| {
-                if own == db {
-                    work(notes, tell)
-                }
-            });
-        }
-        tokio::time::sleep(payments::LOCK_DELAY).await;
+        let mut partition = loop {
+            if let Some(partition) = state.keyspace.try_enter(number) {
+                break partition;
+            }
+            tokio::time::sleep(payments::LOCK_DELAY).await;
+        };
+        partition.edit_notes(state, number, |own, notes, _, tell| {
+            if own == db {
+                notes.forget_past(tell);
+            }
+        });
     }
 }
 
@@ -199,7 +196,7 @@ fn warm_pool(state: &Arc<State>, db: usize) -> Option<Rc<Pool>> {
     pool(state, db).filter(|_| state.upstreams.is_warm(db))
 }
 
-async fn carry_out(state: Arc<State>, job: Job) {
+async fn carry_out(state: Arc<State>, job: Job, notices: Notices) {
     let counts = &state.stats.worker(0).warm;
     match &job {
         Job::Fetch(fetch) => {
@@ -214,7 +211,7 @@ async fn carry_out(state: Arc<State>, job: Job) {
             state.cluster.note_release();
         }
         Job::Flush { flush, .. } => {
-            let failed_at = flush::flush(&state, flush.db).await;
+            let failed_at = flush::flush(&state, flush, &notices).await;
             counts.removals.add(failed_at.is_empty().into());
             let _ = flush.failed_at.set(failed_at);
             (0..=u8::MAX).for_each(|number| state.warm.note_due(number));

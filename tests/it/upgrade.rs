@@ -351,6 +351,41 @@ fn previous() -> Option<PathBuf> {
     Some(std::fs::canonicalize(path).expect("SHOAL_PREVIOUS names a file"))
 }
 
+/// `upstream-writes copy` was accepted while no servers were listed, and then locked the older nodes out.
+#[test]
+fn both_releases_share_warm_mode_but_do_not_copy() {
+    let Some(previous) = previous() else { return };
+    let Ok(upstream) = Server::redis(&[]) else { return shoal_testkit::missing("redis-server") };
+    let seats = [(); 3].map(|()| Seat::new());
+    let binaries = [&previous, Path::new(BINARY), &previous];
+    let cluster = Cluster {
+        nodes: seats.iter().zip(binaries).map(|(seat, binary)| seat.start(binary, &seats[0])).collect(),
+    };
+    cluster.settle(3);
+    let says = |server: &Server, line: &str| server.connect().line(line).expect("a reply").to_string();
+    let (old, new) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let list = format!("CONFIG SET upstream-timeout 8000 upstream \"redis {}\"", upstream.resp_addr());
+    for line in ["CONFIG SET upstream-writes remove", &list] {
+        assert_eq!(says(new, line), "+OK");
+        for copy in ["CONFIG SET upstream-writes COPY", "CACHE SET c db=1 upstream-writes=copy"] {
+            assert!(says(new, copy).contains("to be upgraded"), "{copy} after {line}");
+        }
+    }
+    let [a, b, timed] = [(old, "a"), (new, "b"), (new, "timed")].map(|(node, name)| key_at(node, name));
+    assert_eq!(says(&upstream, &format!("MSET {a} 1 {b} 2 {timed} 3")), "+OK");
+    assert_eq!(says(&upstream, "ACL SETUSER default -del -unlink"), "+OK");
+    assert_eq!(says(new, &format!("RENAME {a} {b}")), "+OK");
+    assert_eq!(says(old, &format!("RENAME {b} {a}")), "+OK");
+    assert_eq!(says(old, &format!("EXPIRE {timed} 1000")), ":1");
+    // The older nodes inherit the removal that the server has refused.
+    signal(new, "KILL");
+    let get = format!("MGET {a} {b} {timed}");
+    cluster.await_that("they take over", || !says(old, &get).starts_with('-'));
+    assert_eq!(says(old, &get), r#"["1" nil "3"]"#);
+    assert_eq!(says(&upstream, "ACL SETUSER default +@all"), "+OK");
+    eventually("they make it up", || says(&upstream, &get) == r#"[nil nil "3"]"#);
+}
+
 /// The previous release shares some policies under another name.
 #[test]
 fn both_releases_agree_on_the_eviction_policy() {

@@ -2,10 +2,14 @@
 
 mod copies;
 mod faults;
+mod flushes;
 mod harmless;
+mod losses;
 mod model;
 mod moving;
+mod pauses;
 mod relay;
+mod restarts;
 
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::disk::says;
@@ -18,6 +22,10 @@ use std::net::SocketAddr;
 
 /// Directives with which no stall of the machine decides a test.
 const PATIENT: [&str; 4] = ["--upstream-timeout", "8000", "--cluster-lease-time", "3000"];
+
+const COPY: &str = "CONFIG SET upstream-writes copy";
+/// Has all keys copied over those of the servers.
+const COPY_ALL: [&str; 2] = ["CONFIG SET upstream-writes remove", COPY];
 
 /// A memcached, or else a node in its place.
 fn memcached() -> Server {
@@ -84,6 +92,23 @@ fn run(server: &Server, requests: &[&str]) {
         let reply = says(&mut client, request);
         assert!(!reply.starts_with('-'), "{request}: {reply}");
     }
+}
+
+#[track_caller]
+fn assert_refused(node: &Server, requests: &str, why: &str) {
+    let mut client = node.connect();
+    let reply = requests.split(';').fold(String::new(), |_, request| says(&mut client, request));
+    assert!(reply.starts_with('-') && reply.contains(why), "{requests}: {reply}");
+}
+
+/// Has the `nodes` evict all that they may, which leaves no more than `kept` keys.
+fn evict(nodes: &[Server], kept: i64) {
+    nodes.iter().for_each(|node| run(node, &["CONFIG SET maxmemory-policy allkeys-lru maxmemory 1"]));
+    let mut client = nodes[0].connect();
+    eventually("the keys are evicted", || {
+        client.line("DBSIZE").expect("a reply").int().is_some_and(|left| left <= kept)
+    });
+    nodes.iter().for_each(|node| run(node, &["CONFIG SET maxmemory 0"]));
 }
 
 fn await_sync(nodes: &[Server]) {

@@ -35,7 +35,7 @@ pub(super) fn replicaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         if !(1..=MAX_HOST_BYTES).contains(&args[1].len()) || !args[1].iter().all(u8::is_ascii_graphic) {
             return Err(CmdError::new("ERR Invalid master host"));
         }
-        if !may_wait && cx.state.endangered_by_import(port) != 0 {
+        if !may_wait && cx.state.endangered_by_import() != 0 {
             return Err(CmdError::new(
                 "ERR REPLICAOF waits for the writes of warm mode, which a transaction cannot",
             ));

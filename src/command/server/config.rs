@@ -247,7 +247,7 @@ const OF_SET: Inspect = Inspect {
 
 /// The directive of a CONFIG SET that decides in which partitions or at which servers keys lie, if it has one.
 fn moving_directive(args: Args) -> Option<Id> {
-    [id::SHARDED, id::CACHE, id::UPSTREAM_MODE, id::UPSTREAM_WRITES]
+    [id::SHARDED, id::CACHE, id::UPSTREAM_MODE, id::UPSTREAM_WRITES, id::UPSTREAM]
         .into_iter()
         .find(|id| given_value(args, *id).is_some())
 }

@@ -8,7 +8,7 @@ use super::access::{is_repeatable, visit_keys};
 use crate::engine::error::CmdError;
 use crate::engine::table::command::{Command, flag};
 use crate::state::keyspace::partition::DbKey;
-use crate::state::warm::notes::Standing;
+use crate::state::replication::Waits;
 use crate::state::warm::payment::{Change, Flush, SMALL_BYTES};
 use crate::state::warm::plan::Phase;
 use crate::state::warm::{Access, Fetches, Promise, Refusal};
@@ -227,12 +227,10 @@ impl Keys<'_> {
             let partition = &mut *self.held[at].1;
             let weight = partition.dbs[db].find(hash(key), key).map(|entry| entry.weight());
             let notes = partition.notes(state, db);
-            if notes.plan.phase != Phase::Warm && touch != Touch::Replaced && weight.is_some() {
-                // The key was not fetched, so this value must not take the place of upstream's.
-                notes.standing = Standing::Apart;
-                continue;
-            }
+            // A list that was not fetched is also deleted when its last element goes, which says nothing about upstream's.
+            let is_blind = if weight.is_some() { touch != Touch::Replaced } else { notes.withholds(key) };
             let change = match touch {
+                _ if is_blind && notes.plan.phase != Phase::Warm => Change::Blind,
                 Touch::Lifetime => Change::Lifetime,
                 Touch::Edited if notes.plan.copies && weight > Some(SMALL_BYTES) => steps
                     .or_else(|| repeatable.map(|(_, args)| Change::step(args.iter())))
@@ -250,24 +248,41 @@ impl Keys<'_> {
         }
     }
 
+    /// Takes what the reply to a command of a distributed transaction has to wait for.
+    pub(crate) fn take_waits(&mut self) -> Waits {
+        self.rare.as_mut().map(|rare| std::mem::take(&mut rare.waits)).unwrap_or_default()
+    }
+
     /// [`Keys::flush`], also at the upstream servers.
     pub(crate) fn flush_with_upstream(&mut self, dbs: Range<usize>, in_thread: bool) {
         let (state, mut committed) = (self.state, Vec::new());
+        // A request that does not find all its partitions here is sent again, and must flush the servers only then.
+        if state.warm.is_on() {
+            self.each_partition(|_, _| {});
+            if self.is_uncovered() {
+                return;
+            }
+        }
         // The debts come first, so that no key is fetched in between.
         for db in dbs.clone() {
             if !state.is_warming(db) || self.is_confined {
-                self.note_local_flush(db);
+                self.forget_warm_mode(db);
                 continue;
             }
             // The servers of earlier lists miss the flush, and no list of keys can make up for that.
-            if state.warm.plans.of(db).has_moved {
+            let plan = state.warm.plans.of(db);
+            if plan.has_moved {
                 state.warm.plans.forget(db);
             }
             let promise = Promise::default();
             self.rare().has_debt = true;
             self.rare().waits.add_receipt(promise.receipt());
-            let flush =
-                Arc::new(Flush { db, unstarted: Some(promise).into(), failed_at: Default::default() });
+            let flush = Arc::new(Flush {
+                db,
+                layout: plan.layout,
+                unstarted: Some(promise).into(),
+                failed_at: Default::default(),
+            });
             let mut is_committed = false;
             self.each_partition(|_, partition| is_committed |= partition.owe_flush(state, &flush));
             committed.extend(is_committed.then_some(flush));
@@ -277,17 +292,30 @@ impl Keys<'_> {
     }
 
     /// Removes all keys of database `db`, while the upstream servers keep theirs.
-    pub(crate) fn flush_here(&mut self, db: usize) {
-        self.note_local_flush(db);
+    pub(crate) fn flush_here(&mut self, db: usize) -> Result<(), CmdError> {
+        let (state, mut has_uncopied) = (self.state, false);
+        if state.is_warming(db) && !self.is_confined {
+            self.each_partition(|_, partition| has_uncopied |= partition.has_uncopied(state, db));
+        } else {
+            self.forget_warm_mode(db);
+        }
+        if has_uncopied {
+            return Err(CmdError::new(
+                "ERR the upstream servers lack writes of this cache: wait for upstream_in_sync:1, or end its warm mode to drop them",
+            ));
+        }
         self.flush(db..db + 1, true);
+        Ok(())
     }
 
-    fn note_local_flush(&mut self, db: usize) {
+    fn forget_warm_mode(&mut self, db: usize) {
         let state = self.state;
         if state.warm.is_awake() && !self.is_confined {
-            self.each_partition(|_, partition| partition.note_local_flush(state, db));
+            self.each_partition(|_, partition| partition.forget_debts(state, db));
             if !state.upstreams.is_warm(db) {
                 state.warm.plans.reset(db);
+                // The partitions have to store the new history.
+                state.warm.wake();
             }
         }
     }

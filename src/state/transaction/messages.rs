@@ -221,6 +221,11 @@ pub enum Ask {
     IsRescanned(usize),
     /// To any member: hold back the writes to this set of databases, and answer [`Answer::Lag`].
     Drain(u64),
+    /// To any member: a node has flushed the upstream servers of this database, of which these have not confirmed it. Answer
+    /// [`Answer::Lag`], which is none once all partitions have noted that.
+    Flushed(usize, Vec<String>),
+    /// Answer once upstream has been sent the writes of this committed transaction.
+    AwaitUpstream(TransactionId),
 }
 
 /// How much of their values the copies of keys have.

@@ -3,17 +3,21 @@
 //! A debt names a key and holds no value: it is paid with what the key has by then (`notes/paying.rs`). It is no entry, so it is
 //! neither evicted nor does it expire. It is part of the effects of its write, so replicas, the log and snapshots have it.
 //!
-//! Invariant: if a server may have an outdated value of a key, a debt covers that key and no fetch asks that server.
+//! Invariant: if a server may have an outdated value of a key, a debt covers that key or it is withheld, and no fetch asks that
+//! server. Only if Shoal has lost the key's newer value is the older one fetched again.
 
 mod paying;
+mod telling;
 
 pub(crate) use paying::Backlog;
 
-use super::payment::{Change, Flush};
-use super::plan::{Phase, Plan};
-use super::record::{Debt, Record, Remark};
+use super::payment::{Change, Flush, Life};
+use super::plan::{History, Phase, Plan};
+use super::record::{Debt, Record};
 use super::{ALL_SERVERS, Fetch, Promise, ServerId};
-use hashbrown::HashMap;
+use crate::state::unix_ms;
+use crate::store::db::Db;
+use hashbrown::{HashMap, HashSet};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -52,6 +56,8 @@ struct Owed {
     payment: Option<u64>,
     /// False if only the lifetime is outdated.
     is_value: bool,
+    /// `None` if the key is deleted, or is to be removed upstream anyway.
+    life: Option<Life>,
     /// Whether a client has written it, so that the servers of earlier lists are outdated too.
     is_written: bool,
     confirmed: Vec<ServerId>,
@@ -71,6 +77,11 @@ impl Owed {
         self.confirmed.clear();
     }
 
+    /// Whether the key has been lost if it is missing at `now_ms`, as it was neither deleted nor can it have expired.
+    fn should_exist(&self, now_ms: i64) -> bool {
+        self.life.is_some_and(|life| life.lasts_beyond(now_ms))
+    }
+
     /// Has it paid in a way that builds on no earlier payment.
     fn start_over(&mut self) {
         self.unsent = Some(if self.is_value { Change::Whole } else { Change::Lifetime });
@@ -80,10 +91,14 @@ impl Owed {
 /// A flush that upstream has not confirmed.
 pub(crate) enum Flushing {
     Sent(Arc<Flush>),
-    /// It has failed, or another process has sent it.
-    Failed,
-    /// It is being made up for key by key.
-    Sweeping,
+    /// Another process has sent it, with an unknown outcome.
+    Inherited,
+}
+
+/// A written key whose present servers are up to date. Another list makes it a debt again.
+struct Resting {
+    confirmed: Vec<ServerId>,
+    life: Option<Life>,
 }
 
 /// What a transaction or script has done that may yet be undone. Upstream hears of it at the commit.
@@ -105,26 +120,33 @@ pub(crate) struct Notes {
     /// The plan that they follow, and its version.
     pub plan: Plan,
     pub version: u64,
+    /// The history that ends in that plan.
+    pub history: Arc<History>,
+    /// Whether the keys come from an import, so that the history says nothing about them.
+    pub is_imported: bool,
     pub fetches: HashMap<Box<[u8]>, Arc<Fetch>>,
     keys: HashMap<Box<[u8]>, Owed>,
     /// The keys to pay next.
     due: VecDeque<Box<[u8]>>,
-    /// Written keys whose present servers are up to date, with those servers. Another list makes them debts again.
-    resting: HashMap<Box<[u8]>, Vec<ServerId>>,
+    resting: HashMap<Box<[u8]>, Resting>,
+    /// Keys for which either side may be outdated. They are neither fetched nor sent, until a client writes them or the operator
+    /// has all keys copied.
+    withheld: HashSet<Box<[u8]>>,
     pub tentative: Tentative,
     pub flush: Option<Flushing>,
     pub abandoned: Vec<String>,
     pub standing: Standing,
     /// The layout that `standing` and `resting` refer to; 0 for none.
     layout: u64,
-    /// What the replicas know of the two.
-    told: (u64, Standing),
+    told: telling::Told,
     /// Whether the layout has changed. Unlike the plan, this notices a change at a restart.
     has_moved: bool,
     /// Whether upstream could not hold a key. That sets the standing apart once all others are copied.
     has_unfit: bool,
     /// How far the copying of all keys has come.
     cursor: u64,
+    /// Whether an earlier flush has failed, and may still arrive after the present one.
+    follows_failed_flush: bool,
     /// Until this Unix time in ms, a late flush may remove what is copied.
     flushed_until_ms: i64,
     /// The number of retries that have worked since the last round.
@@ -132,17 +154,45 @@ pub(crate) struct Notes {
 }
 
 impl Notes {
-    /// Whether they hold anything that another copy of the partition needs.
-    pub(crate) fn has_records(&self) -> bool {
+    /// Whether maintenance has anything to do for them.
+    pub(crate) fn need_maintenance(&self) -> bool {
         self.remembered() + self.abandoned.len() > 0
             || self.flush.is_some()
             || self.standing != Standing::Apart
-            || self.told.1 != Standing::Apart
     }
 
     /// The number of keys that upstream has yet to confirm.
     pub(crate) fn pending(&self) -> usize {
-        self.keys.len() + self.tentative.keys.len()
+        self.keys.len() + self.withheld.len() + self.tentative.keys.len()
+    }
+
+    /// Whether the standing refers to the servers of the plan.
+    pub(crate) fn is_of_planned_layout(&self) -> bool {
+        self.layout == self.plan.layout
+    }
+
+    /// Whether `table` has a key that is to be copied, and that upstream may lack.
+    pub(crate) fn has_uncopied(&self, table: &Db) -> bool {
+        let mut pending = self.keys.keys().chain(&self.withheld).chain(self.tentative.keys.keys());
+        let may_lack_any = self.standing == Standing::Ahead || !self.abandoned.is_empty();
+        self.plan.copies
+            && !table.is_empty()
+            && (may_lack_any || pending.any(|key| Life::of(table, key).is_some()))
+    }
+
+    /// Whether Shoal's state of `key` is known to supersede upstream's.
+    pub(crate) fn supersedes(&self, key: &[u8]) -> bool {
+        match self.tentative.keys.get(key) {
+            Some((change, _)) => !matches!(change, Change::Blind),
+            None => self.keys.contains_key(key),
+        }
+    }
+
+    pub(crate) fn withholds(&self, key: &[u8]) -> bool {
+        match self.tentative.keys.get(key) {
+            Some((change, _)) => matches!(change, Change::Blind),
+            None => self.withheld.contains(key),
+        }
     }
 
     /// Whether the servers of an earlier list may have keys.
@@ -151,30 +201,32 @@ impl Notes {
     }
 
     fn remembered(&self) -> usize {
-        self.keys.len() + self.resting.len()
+        self.keys.len() + self.resting.len() + self.withheld.len()
     }
 
-    /// The only servers that may be asked for `key`; `None` if all may.
+    /// The only servers that may be asked for the missing `key`; `None` if all may.
     pub(crate) fn sources(&self, key: &[u8]) -> Option<&[ServerId]> {
         let is_flushing = self.flush.as_ref().is_some_and(|flush| match flush {
             Flushing::Sent(flush) => !flush.failed_at.get().is_some_and(Vec::is_empty),
-            Flushing::Failed | Flushing::Sweeping => true,
+            Flushing::Inherited => true,
         });
         if is_flushing || self.tentative.flush.is_some() || self.tentative.keys.contains_key(key) {
             return Some(&[]);
         }
         match self.keys.get(key) {
+            Some(owed) if owed.should_exist(unix_ms()) => Some(&*owed.confirmed).filter(|it| !it.is_empty()),
             Some(_) => Some(&[]),
-            None => self.resting.get(key).map(Vec::as_slice),
+            None if self.withheld.contains(key) => Some(&[]),
+            None => self.resting.get(key).map(|resting| &*resting.confirmed),
         }
     }
 
-    /// Whether `key` must not be evicted, as paying its debt would then remove it upstream as well.
+    /// Whether `key` must not be evicted, as upstream could not give it back.
     pub(crate) fn pins(&self, key: &[u8]) -> bool {
         let Plan { phase, copies, is_redis, .. } = self.plan;
         // A memcached that fails must not make a cache refuse writes.
         let is_needed = |owed: &Owed| (copies || !owed.is_value) && (is_redis || owed.failures == 0);
-        let is_unread = self.flush.is_some() || !self.abandoned.is_empty();
+        let is_unread = self.flush.is_some() || !self.abandoned.is_empty() || self.withheld.contains(key);
         // A replica that has just taken over has no plan yet.
         self.version == 0 && self.keys.contains_key(key)
             || phase == Phase::Warm
@@ -192,16 +244,32 @@ impl Notes {
 
     fn owed(&mut self, key: &[u8]) -> &mut Owed {
         self.outdate_fetch(key);
-        let was_resting = self.resting.remove(key).is_some();
+        let was_written = self.resting.remove(key).is_some() | self.withheld.remove(key);
         let owed = self.keys.entry(key.into()).or_default();
-        owed.is_written |= was_resting;
+        owed.is_written |= was_written;
         owed
     }
 
-    /// Adds a committed `change` of `key`. The `promises` end with the first attempt to pay for it.
-    pub(crate) fn owe(&mut self, key: &[u8], change: Change, promises: impl IntoIterator<Item = Promise>) {
-        let is_warm = self.plan.phase == Phase::Warm;
+    /// What the debt for a `change` of `key` in `table` keeps of the key's life.
+    fn life_after(&self, change: &Change, table: &Db, key: &[u8]) -> Option<Life> {
+        let is_value = || !change.is_lifetime() || self.keys.get(key).is_some_and(|owed| owed.is_value);
+        if !self.plan.copies && is_value() { None } else { Life::of(table, key) }
+    }
+
+    /// Adds a committed `change` of `key` in `table`. The `promises` end with the first attempt to pay for it.
+    pub(crate) fn owe(
+        &mut self,
+        table: &Db,
+        key: &[u8],
+        change: Change,
+        promises: impl IntoIterator<Item = Promise>,
+    ) {
+        if matches!(change, Change::Blind) {
+            return self.withhold(key);
+        }
+        let (is_warm, life) = (self.plan.phase == Phase::Warm, self.life_after(&change, table, key));
         let owed = self.owed(key);
+        owed.life = life;
         let is_queued = owed.unsent.is_some() && !owed.promises.is_empty();
         owed.is_written |= !change.is_lifetime();
         owed.add(change);
@@ -213,48 +281,87 @@ impl Notes {
         }
     }
 
-    /// Has upstream get the state of `key`, which no client has changed.
-    pub(crate) fn owe_copy(&mut self, key: &[u8], tell: Tell) {
-        self.owed(key).add(Change::Whole);
+    /// Has upstream get the state of `key` in `table`, which no client has changed.
+    fn owe_copy(&mut self, table: &Db, key: &[u8], tell: Tell) {
+        self.tell_change(table, key, &Change::Whole, tell);
+        let owed = self.owed(key);
+        owed.life = Life::of(table, key);
+        owed.add(Change::Whole);
         self.due.push_back(key.into());
-        tell(Record::Owed(Debt::Key(key)));
     }
 
-    /// Adds a committed flush.
-    pub(crate) fn owe_flush(&mut self, flush: Arc<Flush>) {
+    fn withhold(&mut self, key: &[u8]) {
+        self.outdate_fetch(key);
+        self.keys.remove(key);
+        self.resting.remove(key);
+        self.withheld.insert(key.into());
+        self.standing = Standing::Apart;
+    }
+
+    /// Withholds what a snapshot with the keys of `table` says is owed. It may have been paid since, and upstream may have
+    /// later writes, which a second payment would undo. Returns the number of withheld keys.
+    pub(crate) fn withhold_all(&mut self, table: &Db) -> usize {
+        for (key, owed) in std::mem::take(&mut self.keys) {
+            let is_lost = owed.should_exist(unix_ms()) && Life::of(table, &key).is_none();
+            if !is_lost {
+                self.withhold(&key);
+            }
+        }
+        if self.standing == Standing::Ahead {
+            self.standing = Standing::Apart;
+        }
+        self.withheld.len()
+    }
+
+    /// Adds a committed flush, which takes the place of all that the servers have missed.
+    pub(crate) fn owe_flush(&mut self, flush: Flushing) {
         self.outdate_fetches();
-        self.flush = Some(Flushing::Sent(flush));
+        self.follows_failed_flush |= !std::mem::take(&mut self.abandoned).is_empty();
+        self.flush = Some(flush);
+        self.withheld.clear();
+        self.resting.values_mut().for_each(|resting| resting.life = None);
         // A payment in flight may reach its server after the flush.
-        self.keys.values_mut().for_each(|owed| owed.add(Change::Whole));
+        for owed in self.keys.values_mut() {
+            owed.life = None;
+            owed.add(Change::Whole);
+        }
     }
 
-    /// Forgets an evicted `key` that is only remembered for earlier settings: a later payment would take it for deleted.
-    pub(crate) fn forget_evicted(&mut self, key: &[u8], tell: Tell) {
-        let has_ended = self.plan.phase != Phase::Warm;
-        if self.plan.copies
-            && (self.resting.remove(key).is_some() || has_ended && self.keys.remove(key).is_some())
-        {
-            tell(Record::Paid(Debt::Key(key)));
+    /// Keeps upstream's outdated value of `key` from returning, now that the key is evicted from `table`. If it `had_tags`, any
+    /// value is outdated: it would come back without them, even after TAG.DEL.
+    pub(crate) fn note_eviction(&mut self, table: &Db, key: &[u8], had_tags: bool, tell: Tell) {
+        let is_outdated = self.keys.get(key).is_some_and(|owed| owed.life.is_some());
+        if (is_outdated || had_tags && self.plan.copies) && !self.withholds(key) {
+            let change = match self.plan.phase {
+                Phase::Warm => Change::Whole,
+                Phase::Ended => Change::Blind,
+                Phase::Off | Phase::Proxy => return,
+            };
+            self.tell_change(table, key, &change, tell);
+            self.owe(table, key, change, None);
         }
     }
 
     /// Notes that the partition has no key that upstream could lack.
     pub(crate) fn note_empty(&mut self) {
-        (self.standing, self.cursor, self.has_unfit) = (Standing::Mirrored, 0, false);
-    }
-
-    /// Forgets the debts of the keys that are `chosen`.
-    pub(crate) fn forget_keys(&mut self, chosen: impl Fn(&[u8]) -> bool, tell: Tell) {
-        let owed = self.keys.extract_if(|key, _| chosen(key)).map(|(key, _)| key);
-        let resting = self.resting.extract_if(|key, _| chosen(key)).map(|(key, _)| key);
-        owed.chain(resting).for_each(|key| tell(Record::Paid(Debt::Key(&key))));
+        if self.withheld.is_empty() {
+            (self.standing, self.cursor, self.has_unfit) = (Standing::Mirrored, 0, false);
+        }
     }
 
     /// Forgets everything about upstream.
     pub(crate) fn forget_all(&mut self, tell: Tell) {
-        self.forget_keys(|_| true, tell);
-        self.abandoned.drain(..).for_each(|server| tell(Record::Paid(Debt::Abandoned(&server))));
-        self.flush.take().iter().for_each(|_| tell(Record::Paid(Debt::Flush)));
+        self.forget_untold();
+        self.tell_forgotten(tell);
+    }
+
+    /// The same, but the replicas hear of it only with the standing.
+    fn forget_untold(&mut self) {
+        let (keys, resting) = (std::mem::take(&mut self.keys), std::mem::take(&mut self.resting));
+        let all = keys.into_keys().chain(resting.into_keys()).chain(std::mem::take(&mut self.withheld));
+        self.told.forgotten_keys.extend(all);
+        self.told.forgotten_servers.append(&mut self.abandoned);
+        self.told.has_forgotten_flush |= self.flush.take().is_some();
         (self.standing, self.has_moved) = (Standing::Apart, false);
     }
 
@@ -267,8 +374,13 @@ impl Notes {
         self.has_moved = false;
     }
 
-    /// Follows another `plan`.
-    pub(crate) fn adopt(&mut self, plan: Plan) {
+    /// Follows the plan of another `history`.
+    pub(crate) fn adopt(&mut self, history: Arc<History>) {
+        let plan = history.plan;
+        if std::mem::replace(&mut self.history, history).is_left_for(&self.history) {
+            self.forget_untold();
+            self.layout = 0;
+        }
         if std::mem::replace(&mut self.plan, plan) != plan {
             self.outdate_fetches();
             self.cursor = 0;
@@ -289,7 +401,7 @@ impl Notes {
         if [0, layout].contains(&std::mem::replace(&mut self.layout, layout)) {
             return;
         }
-        // Making up for the flush could empty servers that it was never meant for.
+        // Its outcome says nothing about the new servers, which may have the same keys.
         if self.flush.take().is_some() {
             self.abandon(ALL_SERVERS, &mut |_| {});
         }
@@ -297,82 +409,13 @@ impl Notes {
         if self.standing == Standing::Mirrored {
             self.standing = Standing::Ahead;
         }
-        for (key, confirmed) in std::mem::take(&mut self.resting) {
-            self.keys.insert(key, Owed { confirmed, is_written: true, ..Owed::default() });
+        for (key, Resting { confirmed, life }) in std::mem::take(&mut self.resting) {
+            self.keys.insert(key, Owed { confirmed, life, is_written: true, ..Owed::default() });
         }
         for owed in self.keys.values_mut() {
             owed.is_value |= owed.is_written;
             owed.start_over();
         }
-    }
-
-    /// Tells the standing, if that has changed.
-    pub(crate) fn tell_standing(&mut self, tell: Tell) {
-        if self.standing != Standing::Ahead && std::mem::take(&mut self.has_unfit) {
-            self.standing = Standing::Apart;
-        }
-        if std::mem::replace(&mut self.told, (self.layout, self.standing)) != self.told {
-            tell(Record::Remark(Remark::Standing(self.layout, self.standing)));
-        }
-    }
-
-    /// Tells all that another copy of the partition needs.
-    pub(crate) fn tell_all(&self, tell: Tell) {
-        tell(Record::Remark(Remark::Standing(self.layout, self.standing)));
-        for (key, owed) in &self.keys {
-            tell(if owed.is_value {
-                Record::Owed(Debt::Key(key))
-            } else {
-                Record::Remark(Remark::Lifetime(key.clone()))
-            });
-            if !owed.confirmed.is_empty() {
-                tell(Record::Remark(Remark::Confirmed(key.clone(), owed.confirmed.clone())));
-            }
-        }
-        for (key, confirmed) in &self.resting {
-            tell(Record::Remark(Remark::Resting(key.clone(), confirmed.clone())));
-        }
-        self.flush.iter().for_each(|_| tell(Record::Owed(Debt::Flush)));
-        self.abandoned.iter().for_each(|server| tell(Record::Owed(Debt::Abandoned(server))));
-    }
-
-    /// Applies what another process has told.
-    pub(crate) fn follow(&mut self, record: Record) {
-        match record {
-            Record::Owed(Debt::Key(key)) => self.inherit(key, Change::Whole),
-            Record::Remark(Remark::Lifetime(key)) => self.inherit(&key, Change::Lifetime),
-            Record::Owed(Debt::Flush) => {
-                self.outdate_fetches();
-                self.flush = Some(Flushing::Failed);
-            }
-            Record::Owed(Debt::Abandoned(server)) => self.abandon(server, &mut |_| {}),
-            Record::Paid(Debt::Key(key)) => drop((self.keys.remove(key), self.resting.remove(key))),
-            Record::Paid(Debt::Flush) => self.flush = None,
-            Record::Paid(Debt::Abandoned(server)) => self.abandoned.retain(|other| other != server),
-            Record::Remark(Remark::Confirmed(key, confirmed)) => {
-                if let Some(owed) = self.keys.get_mut(&key) {
-                    owed.confirmed = confirmed;
-                }
-            }
-            Record::Remark(Remark::Resting(key, confirmed)) => {
-                self.keys.remove(&key);
-                self.resting.insert(key, confirmed);
-                self.has_moved = true;
-            }
-            Record::Remark(Remark::Standing(layout, standing)) => {
-                self.move_to(layout);
-                (self.standing, self.told) = (standing, (layout, standing));
-            }
-        }
-        (self.version, self.cursor) = (0, 0);
-    }
-
-    fn inherit(&mut self, key: &[u8], change: Change) {
-        let owed = self.owed(key);
-        owed.is_written |= !change.is_lifetime();
-        owed.add(change);
-        // The other process may have a payment in flight.
-        owed.doubt = Doubt::Raised;
     }
 
     fn abandon(&mut self, server: &str, tell: Tell) {

@@ -2,9 +2,12 @@
 
 use super::plan::Plan;
 use super::{Promise, ServerId};
+use crate::store::db::Db;
 use crate::store::entry::{Entry, ValueRef};
+use crate::store::hasher::hash;
 use crate::store::value::Object;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use shoal_protocol::resp::OwnedArgs;
 use std::sync::OnceLock;
 
@@ -13,12 +16,39 @@ pub(crate) const SMALL_BYTES: usize = 1024;
 /// Steps that take more memory than this are replaced by the whole value.
 const MAX_STEP_BYTES: usize = 4 << 20;
 
+/// How long a key lasts after its latest write. If it is missing earlier, Shoal has lost it, which is no reason to remove it
+/// upstream.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Life {
+    pub expires_at: Option<i64>,
+    /// When the first field expires, for a hash that may end with its fields.
+    fields_expire_at: Option<i64>,
+}
+
+impl Life {
+    /// That of `key` in `table`; `None` if it has been deleted.
+    pub(crate) fn of(table: &Db, key: &[u8]) -> Option<Life> {
+        let entry = table.find(hash(key), key).filter(|entry| !entry.is_placeholder())?;
+        let fields_expire_at = match entry.value() {
+            ValueRef::Object(Object::Hash(hash)) => hash.next_expiry().map(|at_ms| at_ms as i64),
+            _ => None,
+        };
+        Some(Life { expires_at: entry.expires_at(), fields_expire_at })
+    }
+
+    pub(super) fn lasts_beyond(self, now_ms: i64) -> bool {
+        [self.expires_at, self.fields_expire_at].into_iter().flatten().all(|at_ms| at_ms > now_ms)
+    }
+}
+
 /// How a key has changed.
 pub(crate) enum Change {
     Lifetime,
     /// These commands, of so many bytes, make the new value of the old one. The lifetime may have changed too.
     Steps(Vec<OwnedArgs>, usize),
     Whole,
+    /// It was edited after the end of warm mode, without a fetch. The result must not take the place of upstream's value.
+    Blind,
 }
 
 impl Change {
@@ -32,6 +62,7 @@ impl Change {
     /// This change together with an `earlier` one.
     pub(crate) fn after(self, earlier: Option<Change>) -> Change {
         match (earlier, self) {
+            (Some(Change::Blind), Change::Blind) => Change::Blind,
             (None | Some(Change::Lifetime), change) | (Some(change), Change::Lifetime) => change,
             (Some(Change::Steps(mut steps, bytes)), Change::Steps(later, more)) if bytes < MAX_STEP_BYTES => {
                 steps.extend(later);
@@ -66,6 +97,7 @@ impl Order {
         let Some(entry) = entry else { return (Order::Remove, 0) };
         match change {
             Change::Lifetime => (Order::Expire(entry.expires_at()), 0),
+            Change::Blind => unreachable!("such a key is withheld, and has no debt"),
             _ if !plan.copies || !plan.is_redis && matches!(entry.value(), ValueRef::Object(_)) => {
                 (Order::Remove, 0)
             }
@@ -117,6 +149,7 @@ pub(crate) struct Payment {
 /// One attempt to flush the servers of a database, which all partitions of a node share.
 pub(crate) struct Flush {
     pub db: usize,
+    pub layout: u64,
     /// Whoever takes this starts the attempt.
     pub unstarted: Mutex<Option<Promise>>,
     /// Once it has ended: the servers that have not confirmed it.

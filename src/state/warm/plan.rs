@@ -2,17 +2,19 @@
 //!
 //! A server that leaves the list, or whose keys go to another, misses writes. So after such a change, and after the end of warm
 //! mode, partitions remember the written keys in case the earlier settings return. Once these are too many they are forgotten,
-//! and the operator is warned before such a return.
+//! and the operator is warned before such a return. Each partition stores this [`History`], so it outlasts a restart.
 
 use crate::config::cache::MAX_CACHES;
-use crate::config::upstream::{Kind, Mode, Server, Settings, Writes};
+use crate::config::upstream::{Kind, Mode, Settings, Writes};
 use crate::state::caches::bit;
 use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Where a database is in a move.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) enum Phase {
     #[default]
     Off,
@@ -23,7 +25,7 @@ pub(crate) enum Phase {
 }
 
 /// The settings of a database, as far as its partitions need them.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub phase: Phase,
     /// Whether writes are made upstream too.
@@ -45,25 +47,80 @@ pub(crate) fn layout(settings: &Settings) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&bytes)
 }
 
-#[derive(Default)]
-struct Database {
-    plan: Plan,
-    /// The settings that it has had since warm mode began, the latest last.
-    used: Vec<Settings>,
-    /// The layouts and the servers that have missed writes which nobody remembers.
-    outdated: (BTreeSet<u64>, BTreeSet<String>),
+/// A list of servers that a database has had.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Listing {
+    layout: u64,
+    /// The address of each, and the database there.
+    servers: Vec<(String, Option<usize>)>,
 }
 
-impl Database {
+impl Listing {
+    fn of(settings: &Settings) -> Listing {
+        let servers = settings.servers.iter().map(|server| (server.address(), settings.db)).collect();
+        Listing { layout: layout(settings), servers }
+    }
+}
+
+/// The plan of a database, and the settings before it. Logs and snapshots store this.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct History {
+    pub plan: Plan,
+    /// The lists that it has had since warm mode began, the latest last.
+    used: Vec<Listing>,
+    /// The layouts and the servers that have missed writes which nobody remembers.
+    outdated: (BTreeSet<u64>, BTreeSet<(String, Option<usize>)>),
+}
+
+impl History {
+    /// Whether it has no bearing on later settings.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.plan.phase == Phase::Off && self.outdated.0.is_empty() && self.outdated.1.is_empty()
+    }
+
+    /// Whether the servers of `settings` are owed the remembered writes. After the end of warm mode, a list without any
+    /// earlier server belongs to another move.
+    pub(crate) fn owes(&self, settings: &Settings) -> bool {
+        self.plan.phase == Phase::Warm
+            || self.plan.phase == Phase::Ended && self.has_used(&Listing::of(settings))
+    }
+
+    /// Whether the history `next` begins another move: see [`History::owes`].
+    pub(crate) fn is_left_for(&self, next: &History) -> bool {
+        self.plan.phase == Phase::Ended && !next.used.iter().any(|listing| self.has_used(listing))
+    }
+
+    /// Whether an import may come from a server that lacks the written keys. Its address proves nothing: it may be another
+    /// name, a replica, or a further node of a Redis Cluster.
+    pub(crate) fn concerns_import(&self) -> bool {
+        self.plan.phase == Phase::Warm || self.plan.phase == Phase::Ended && self.plan.is_redis
+    }
+
+    fn has_used(&self, listing: &Listing) -> bool {
+        self.used.iter().flat_map(|it| &it.servers).any(|server| listing.servers.contains(server))
+    }
+
+    /// Whether `settings` would read servers that have missed forgotten writes. That is told only once.
+    pub(crate) fn take_warning(&mut self, settings: Option<&Settings>) -> bool {
+        let Some(listing) = settings.filter(|it| it.mode == Mode::Warm).map(Listing::of) else {
+            return false;
+        };
+        let is_outdated = self.outdated.0.remove(&listing.layout);
+        listing.servers.iter().fold(is_outdated, |any, server| any | self.outdated.1.remove(server))
+    }
+
     fn configure(&mut self, settings: Option<&Settings>) {
         let Some(settings) = settings else {
             self.plan.phase = if self.used.is_empty() { Phase::Off } else { Phase::Ended };
             return;
         };
+        if self.plan.phase == Phase::Ended && !self.owes(settings) {
+            self.forget();
+        }
         let (is_warm, own) = (settings.mode == Mode::Warm, layout(settings));
         if is_warm || !self.used.is_empty() {
-            self.used.retain(|earlier| layout(earlier) != own);
-            self.used.push(settings.clone());
+            self.used.retain(|earlier| earlier.layout != own);
+            self.used.push(Listing::of(settings));
         }
         self.plan = Plan {
             phase: if is_warm { Phase::Warm } else { Phase::Proxy },
@@ -80,17 +137,30 @@ impl Database {
 
     fn forget(&mut self) {
         let present = self.used.pop_if(|_| self.plan.phase != Phase::Ended);
-        let listed: Vec<_> = present.iter().flat_map(|it| &it.servers).map(Server::address).collect();
+        let listed: Vec<_> = present.iter().flat_map(|it| &it.servers).cloned().collect();
         for earlier in std::mem::replace(&mut self.used, Vec::from_iter(present)) {
-            self.outdated.0.insert(layout(&earlier));
-            self.outdated
-                .1
-                .extend(earlier.servers.iter().map(Server::address).filter(|it| !listed.contains(it)));
+            self.outdated.0.insert(earlier.layout);
+            self.outdated.1.extend(earlier.servers.into_iter().filter(|it| !listed.contains(it)));
         }
         self.plan.has_moved = false;
         if self.plan.phase == Phase::Ended {
             self.plan.phase = Phase::Off;
         }
+    }
+}
+
+#[derive(Default)]
+struct Database {
+    history: Arc<History>,
+    settings: Option<Settings>,
+    /// False until the history has been recalled or changed. So far it only has the settings that the node has started with.
+    is_known: bool,
+}
+
+impl Database {
+    fn edit(&mut self) -> &mut History {
+        self.is_known = true;
+        Arc::make_mut(&mut self.history)
     }
 }
 
@@ -109,34 +179,50 @@ impl Plans {
         self.change(|all| {
             for (database, settings) in all.iter_mut().zip(configured) {
                 if !has_served {
-                    database.used.clear();
+                    *database = Database::default();
                 }
-                database.configure(settings.as_ref());
+                if database.settings != *settings {
+                    database.edit().configure(settings.as_ref());
+                    (database.settings, database.is_known) = (settings.clone(), has_served);
+                }
+            }
+        });
+    }
+
+    /// Goes on from the history that a partition has `stored` for database `db`, if this node has only just started or joined.
+    pub(crate) fn recall(&self, db: usize, stored: &History) {
+        let db = db.min(MAX_CACHES);
+        if stored.is_blank() || self.all.read().get(db).is_some_and(|database| database.is_known) {
+            return;
+        }
+        self.change(|all| {
+            if !all[db].is_known {
+                let mut history = stored.clone();
+                history.configure(all[db].settings.as_ref());
+                *all[db].edit() = history;
             }
         });
     }
 
     /// Forgets the earlier settings of database `db`, as its written keys are forgotten.
     pub(crate) fn forget(&self, db: usize) {
-        self.change(|all| all[db.min(MAX_CACHES)].forget());
+        self.change(|all| all[db.min(MAX_CACHES)].edit().forget());
     }
 
     /// Lets database `db`, which has been emptied outside warm mode, begin anew.
     pub(crate) fn reset(&self, db: usize) {
         self.change(|all| {
-            let database = &mut all[db.min(MAX_CACHES)];
-            database.forget();
-            database.outdated = Default::default();
+            let history = all[db.min(MAX_CACHES)].edit();
+            history.forget();
+            history.outdated = Default::default();
         });
     }
 
-    /// Whether `configured` would read servers that have missed forgotten writes. That is told only once.
+    /// [`History::take_warning`] for all databases.
     pub(crate) fn take_warning(&self, configured: &[Option<Settings>]) -> bool {
         let mut is_outdated = false;
         for (database, settings) in self.all.write().iter_mut().zip(configured) {
-            let Some(settings) = settings.as_ref().filter(|it| it.mode == Mode::Warm) else { continue };
-            is_outdated |= database.outdated.0.remove(&layout(settings));
-            settings.servers.iter().for_each(|it| is_outdated |= database.outdated.1.remove(&it.address()));
+            is_outdated |= Arc::make_mut(&mut database.history).take_warning(settings.as_ref());
         }
         is_outdated
     }
@@ -145,24 +231,17 @@ impl Plans {
         let mut all = self.all.write();
         all.resize_with(MAX_CACHES + 1, Database::default);
         change(&mut all);
-        let tracked = all.iter().enumerate().filter(|(_, database)| !database.used.is_empty());
+        let tracked = all.iter().enumerate().filter(|(_, database)| !database.history.used.is_empty());
         self.tracked.store(tracked.fold(0, |dbs, (db, _)| dbs | bit(db)), Ordering::Relaxed);
         self.version.fetch_add(1, Ordering::Release);
     }
 
     pub(crate) fn of(&self, db: usize) -> Plan {
-        self.all.read().get(db.min(MAX_CACHES)).map(|database| database.plan).unwrap_or_default()
+        self.all.read().get(db.min(MAX_CACHES)).map(|database| database.history.plan).unwrap_or_default()
     }
 
-    /// The databases that have been in warm mode before a server with this port. Its host may go by several names.
-    pub(crate) fn once_before(&self, port: u16) -> u64 {
-        let has_port = |it: &Database| it.used.iter().flat_map(|it| &it.servers).any(|it| it.port == port);
-        self.all
-            .read()
-            .iter()
-            .enumerate()
-            .filter(|(_, it)| has_port(it))
-            .fold(0, |dbs, (db, _)| dbs | bit(db))
+    pub(crate) fn history(&self, db: usize) -> Arc<History> {
+        self.all.read().get(db.min(MAX_CACHES)).map(|it| Arc::clone(&it.history)).unwrap_or_default()
     }
 
     /// A number that grows whenever a plan may have changed.

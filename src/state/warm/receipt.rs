@@ -1,9 +1,13 @@
 //! How the reply to a write waits for the upstream servers.
 
+use crate::state::replication::Waits;
+use crate::state::transaction::TransactionId;
 use atomic_waker::AtomicWaker;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 /// Tells when the first attempt to pass a write on has ended.
 #[derive(Default)]
@@ -44,5 +48,27 @@ impl Receipts {
             self.0.pop();
         }
         Poll::Ready(())
+    }
+}
+
+/// The receipts of distributed transactions at a participant. Their payments begin only after the commit, so the coordinator
+/// asks for them then.
+#[derive(Default)]
+pub(crate) struct TransactionWaits(Mutex<BTreeMap<TransactionId, Waits>>);
+
+impl TransactionWaits {
+    pub(crate) fn add(&self, id: TransactionId, waits: Waits) {
+        if waits.has_receipts() {
+            self.0.lock().entry(id).or_default().append(waits);
+        }
+    }
+
+    pub(crate) fn take(&self, id: TransactionId) -> Waits {
+        self.0.lock().remove(&id).unwrap_or_default()
+    }
+
+    /// Drops those that have ended, as nobody asks for the ones of an aborted transaction.
+    pub(crate) fn prune(&self) {
+        self.0.lock().retain(|_, waits| waits.poll(&mut Context::from_waker(Waker::noop())).is_pending());
     }
 }

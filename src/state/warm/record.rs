@@ -5,6 +5,8 @@
 
 use super::ServerId;
 use super::notes::Standing;
+use super::payment::Life;
+use super::plan::History;
 use crate::state::replication::effect::kind::{UPSTREAM_OWED, UPSTREAM_PAID};
 use crate::state::replication::effect::{self, Reader};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -34,6 +36,11 @@ pub(crate) enum Remark {
     Confirmed(Box<[u8]>, Vec<ServerId>),
     /// The same, but the others do not hold the key under the present list.
     Resting(Box<[u8]>, Vec<ServerId>),
+    /// The key of the record before this one exists. Without this remark, its debt may be paid by a removal.
+    Alive(Box<[u8]>, Life),
+    /// This key is neither fetched nor sent upstream.
+    Withheld(Box<[u8]>),
+    History(History),
 }
 
 /// One effect.

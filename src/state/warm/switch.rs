@@ -3,9 +3,10 @@
 //! Proxy mode and REPLICAOF put the servers' keys in place of Shoal's. So writes are held back first, until the servers have
 //! everything; if they cannot get it, the change is refused.
 
-use super::plan::Phase;
+use super::notes::{Notes, Standing};
+use super::plan::{History, Phase};
 use crate::config::cache::MAX_CACHES;
-use crate::config::upstream::{Mode, Settings, Writes};
+use crate::config::upstream::{Mode, Settings};
 use crate::state::caches::bit;
 use crate::state::keyspace::partition::Partition;
 use crate::state::{State, unix_ms};
@@ -19,6 +20,9 @@ pub(crate) const DRAIN: (usize, Duration) = (400, Duration::from_millis(5));
 const HOLD_MS: i64 = 5000;
 /// How many ms a change waits for locked partitions in all. The transaction that makes it may hold some.
 const LOCK_PATIENCE_MS: usize = 200;
+/// Why servers that have missed forgotten writes are refused.
+pub(super) const OUTDATED: &str =
+    "these servers have missed more writes than Shoal remembers, so deleted values could return";
 
 /// How far the old servers are behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -32,12 +36,25 @@ pub enum Lag {
 }
 
 impl Lag {
+    /// That of one partition and database.
+    pub(crate) fn of(notes: &Notes) -> Lag {
+        let is_ahead = notes.standing == Standing::Ahead;
+        if notes.standing == Standing::Apart || !notes.abandoned.is_empty() || is_ahead && !notes.plan.copies
+        {
+            Lag::Lasting
+        } else if is_ahead || notes.pending() > 0 || notes.flush.is_some() {
+            if notes.plan.phase == Phase::Warm { Lag::Pending } else { Lag::Lasting }
+        } else {
+            Lag::None
+        }
+    }
+
     /// Fails unless the servers can take over.
     pub(crate) fn check(self) -> Result<(), String> {
         match self {
             Lag::None => Ok(()),
             Lag::Pending => Err("the upstream servers have yet to confirm writes of warm mode: see INFO upstream".into()),
-            Lag::Lasting => Err("the upstream servers lack writes of warm mode: change upstream-writes from remove to copy, and wait for upstream_in_sync:1".into()),
+            Lag::Lasting => Err("the upstream servers lack writes of warm mode: change upstream-writes from remove to copy, and wait for upstream_in_sync:1. To drop Shoal's keys instead, flush it while it has no upstream".into()),
         }
     }
 }
@@ -49,11 +66,19 @@ pub(crate) struct Switch {
     pub to_proxy: u64,
     /// Those that go the other way. They must have no keys, as these have missed the writes of proxy mode.
     pub to_warm: Vec<usize>,
-    /// Whether any begins to copy its writes.
-    pub begins_copying: bool,
 }
 
 impl Switch {
+    /// Adds database `db`, if these `settings` concern it after its `history`.
+    pub(super) fn add(&mut self, db: usize, history: &History, settings: Option<&Settings>) {
+        let Some(new) = settings else { return };
+        match new.mode {
+            Mode::Proxy if history.owes(new) => self.to_proxy |= bit(db),
+            Mode::Warm if history.plan.phase == Phase::Proxy => self.to_warm.push(db),
+            Mode::Proxy | Mode::Warm => {}
+        }
+    }
+
     /// Why database `db` cannot leave proxy mode.
     pub(crate) fn not_empty(db: usize) -> String {
         format!(
@@ -67,15 +92,7 @@ impl State {
     pub(crate) fn switch_to(&self, configured: &[Option<Settings>]) -> Switch {
         let mut switch = Switch::default();
         for db in 0..self.keyspace.databases() {
-            let (plan, Some(new)) = (self.warm.plans.of(db), &configured[db.min(MAX_CACHES)]) else {
-                continue;
-            };
-            match (plan.phase, new.mode) {
-                (Phase::Warm, Mode::Proxy) => switch.to_proxy |= bit(db),
-                (Phase::Proxy, Mode::Warm) => switch.to_warm.push(db),
-                _ => {}
-            }
-            switch.begins_copying |= new.writes == Writes::Copy && !plan.copies;
+            switch.add(db, &self.warm.plans.history(db), configured[db.min(MAX_CACHES)].as_ref());
         }
         switch
     }
@@ -83,7 +100,7 @@ impl State {
     /// Checks a change to the `configured` servers. In a cluster, `routing/distribute/redefine.rs` has checked the keys.
     pub(crate) fn check_upstreams(&self, configured: &[Option<Settings>]) -> Result<(), String> {
         if self.warm.plans.take_warning(configured) {
-            return Err("these servers have missed more writes than Shoal remembers, so deleted values could return: flush them, then repeat this command".into());
+            return Err(format!("{OUTDATED}: flush them, then repeat this command"));
         }
         if self.cluster.is_on() || self.snapshots.is_loading() {
             return Ok(());
@@ -122,15 +139,25 @@ impl State {
         (0..=u8::MAX).map(lag).max().unwrap_or(Lag::None)
     }
 
-    /// The set of the databases whose written keys may be missing at a source with this `port`.
-    pub(crate) fn endangered_by_import(&self, port: u16) -> u64 {
-        if self.import.is_following() { 0 } else { self.upstreams.warm() | self.warm.plans.once_before(port) }
+    /// [`Notes::note_flushed`] for database `db` in all partitions. The lag is pending if one of them has missed that.
+    pub(crate) fn note_flushed(&self, db: usize, failed: &[String]) -> Lag {
+        let note = |number| {
+            let partition = self.keyspace.enter_unless_scripted(number);
+            partition.is_some_and(|mut partition| partition.note_flushed(self, number, db, failed))
+        };
+        if (0..=u8::MAX).all(note) { Lag::None } else { Lag::Pending }
+    }
+
+    /// The set of the databases whose written keys may be missing at the source of a new import.
+    pub(crate) fn endangered_by_import(&self) -> u64 {
+        let tracked = (0..self.keyspace.databases()).filter(|db| self.tracks_writes(*db));
+        tracked.filter(|db| self.warm.plans.history(*db).concerns_import()).fold(0, |dbs, db| dbs | bit(db))
     }
 
     /// Takes over the `configured` servers.
     pub(crate) fn configure_upstreams(&self, configured: Vec<Option<Settings>>) {
         let has_served = !self.snapshots.is_loading() && !self.cluster.is_learning();
-        let is_in_use = has_served && self.warm.plans.tracked() != 0;
+        let is_in_use = has_served && (self.warm.is_awake() || configured.iter().any(Option::is_some));
         // Settings may follow each other faster than maintenance comes round, and no partition may miss any.
         if is_in_use {
             self.align_partitions();

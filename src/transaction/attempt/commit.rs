@@ -12,7 +12,9 @@ use crate::cluster::metadata::NodeId;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, End, FORGET_DELAY_NS, PartitionChange, TransactionId, Work};
 use crate::transaction::participant::settle;
-use crate::transaction::{ANSWER_TIMEOUT, Net, RETRY_DELAY, Task, ask, ask_primary, join_all, within};
+use crate::transaction::{
+    ANSWER_TIMEOUT, Net, RETRY_DELAY, Task, UPSTREAM_TIMEOUT, ask, ask_primary, join_all, within,
+};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -89,6 +91,13 @@ impl Attempt {
             self.net().spawn(Box::pin(finishing));
         }
         self.leave(Committed::Yes)
+    }
+
+    /// Waits until the participants have tried to pass the committed writes upstream. Those of the last release cannot tell.
+    pub(in crate::transaction) async fn await_upstream(&self) {
+        let nodes = self.nodes_where(|_, member| !member.needs_two_phases);
+        let asked = nodes.into_iter().map(|node| ask(self.net(), node, Ask::AwaitUpstream(self.id)));
+        within(self.net(), UPSTREAM_TIMEOUT, join_all(asked)).await;
     }
 
     /// The node and the decider, if there is no other node and something may change.

@@ -369,6 +369,9 @@ impl<'w> Running<'_, 'w, '_> {
         }
         let began_ns = self.context.clock.now_ns();
         let result = keys.undoably(row.command, args, |keys| run::execute(self.context, row, args, keys));
+        if state.warm.is_on() {
+            state.warm.transactions.add(self.id, keys.take_waits());
+        }
         let (mut held, ready) = keys.into_held_and_ready();
         self.defer(&mut held, ready);
         self.leave(held);
@@ -419,14 +422,14 @@ impl<'w> Running<'_, 'w, '_> {
         let mut partition = replayer.change(state, stats, number, partition, &change, &mut ready)?;
         partition.uncommitted.as_mut()?.events.extend(events);
         let debts = if state.warm.is_on() {
-            super::warm::debts_of(state, &mut partition, &change)
+            super::warm::debts_of(state, number, &mut partition, &change)
         } else {
             Vec::new()
         };
         if !replayer.records {
             *partition.replication.as_mut()?.effects() = change.effects;
         }
-        debts.into_iter().for_each(|((db, key), change)| partition.owe(state, db, &key, change, None));
+        debts.into_iter().for_each(|debt| super::warm::owe(state, self.id, &mut partition, debt));
         let mut held = Held::from_iter([(number, partition)]);
         self.defer(&mut held, ready);
         self.leave(held);

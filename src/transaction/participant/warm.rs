@@ -4,16 +4,17 @@ use crate::cluster::link::is_of_last_release;
 use crate::engine::keys::access::{is_repeatable, visit_keys};
 use crate::engine::table;
 use crate::state::keyspace::partition::{DbKey, Partition};
+use crate::state::replication::Waits;
 use crate::state::replication::effect::{Reader, kind};
-use crate::state::transaction::{Answer, PartitionChange, Step, Work};
-use crate::state::warm::notes::Standing;
+use crate::state::transaction::{Answer, PartitionChange, Step, TransactionId, Work};
 use crate::state::warm::payment::{Change, SMALL_BYTES};
-use crate::state::warm::{Access, Fetches};
+use crate::state::warm::{Access, Fetches, Promise};
 use crate::state::{State, unix_ms};
 use crate::store::hasher::hash;
-use crate::transaction::Net;
+use crate::transaction::{Net, UPSTREAM_TIMEOUT, within};
 use shoal_protocol::resp::OwnedArgs;
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 
 /// Fetches the missing keys that `step` reads. If it cannot have one, the error is the answer to it.
 pub(super) async fn fetch_for(net: &Net, step: &Step) -> Result<Fetches, Answer> {
@@ -60,19 +61,13 @@ fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {
     keys
 }
 
-/// What upstream has to hear of a `change` that the coordinator has worked out, and that `partition` has applied.
+/// What upstream has to hear of a `change` that the coordinator has worked out, and that the `partition` with this `number` has applied.
 pub(super) fn debts_of(
     state: &State,
+    number: u8,
     partition: &mut Partition,
     change: &PartitionChange,
 ) -> Vec<(DbKey, Change)> {
-    // After the end of warm mode the keys were not fetched, and regions may bring keys without their notes.
-    for db in (0..state.keyspace.databases()).filter(|db| state.tracks_writes(*db) && !state.is_warming(*db))
-    {
-        if !partition.dbs[db].is_empty() {
-            partition.notes(state, db).standing = Standing::Apart;
-        }
-    }
     let mut debts = steps_in(state, &change.effects).unwrap_or_default();
     let weight = |db: usize, key: &[u8]| partition.dbs[db].find(hash(key), key).map(|entry| entry.weight());
     for (db, key) in change.keys.iter().filter(|(db, _)| state.tracks_writes(*db)) {
@@ -81,10 +76,35 @@ pub(super) fn debts_of(
             *debt = Change::Whole;
         }
     }
-    debts.retain(|(db, key), _| {
-        state.is_warming(*db) || state.tracks_writes(*db) && weight(*db, key).is_none()
-    });
+    // A key that a region takes to another partition is not deleted.
+    debts.retain(|(db, key), _| state.tracks_writes(*db) && state.keyspace.partition_of(*db, key) == number);
+    for ((db, key), debt) in debts.iter_mut().filter(|((db, _), _)| !state.is_warming(*db)) {
+        if partition.dbs[*db].find(hash(key), key).is_some() || partition.notes(state, *db).withholds(key) {
+            *debt = Change::Blind;
+        }
+    }
     debts.into_iter().collect()
+}
+
+/// Adds one of those debts, for the transaction `id`.
+pub(super) fn owe(
+    state: &State,
+    id: TransactionId,
+    partition: &mut Partition,
+    ((db, key), change): (DbKey, Change),
+) {
+    let (promise, mut waits) = (Promise::default(), Waits::default());
+    waits.add_receipt(promise.receipt());
+    state.warm.transactions.add(id, waits);
+    partition.owe(state, db, &key, change, Some(promise));
+}
+
+/// Waits for the first attempts to pay for the transaction `id`.
+pub(super) async fn await_payments(net: &Net, id: TransactionId) -> Answer {
+    let mut waits = net.worker().state.warm.transactions.take(id);
+    within(net, UPSTREAM_TIMEOUT, poll_fn(|task| waits.poll(task)))
+        .await
+        .map_or(Answer::Unknown, |_| Answer::Done)
 }
 
 /// The changes in `effects`, if these hold only lifetimes and commands that upstream can repeat, as those of LMOVE do.

@@ -1,19 +1,60 @@
-//! Flushes the servers, and makes up for a flush that a Redis has missed.
+//! Flushes the servers. That is tried once: a server that refuses or misses it keeps its keys, and is abandoned.
+//!
+//! In a cluster each node sends its own flush, which may remove what the others have copied since theirs. So a flush ends only
+//! when all nodes have heard of it, and copy their keys again.
 
-use super::redis::{ask, texts};
-use super::{edit_notes, name, warm_pool};
+use super::drain::ask_until_settled;
+use super::{name, warm_pool};
 use crate::config::upstream::Kind;
+use crate::state::State;
+use crate::state::transaction::Ask;
 use crate::state::warm::ALL_SERVERS;
-use crate::state::warm::notes::Flushing;
-use crate::state::{State, unix_ms};
+use crate::state::warm::payment::Flush;
+use crate::state::warm::plan::layout;
+use crate::state::warm::switch::Lag;
+use crate::transaction::Net;
 use crate::upstream::{Dialect, Effect, Exchange, Expect};
-use shoal_protocol::resp::Reply;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
 
-/// Flushes the servers of database `db`; returns those that have not confirmed it.
-pub(super) async fn flush(state: &Arc<State>, db: usize) -> Vec<String> {
-    let Some(pool) = warm_pool(state, db) else { return vec![ALL_SERVERS.into()] };
+/// A flush counts as failed unless all nodes have heard of it within this time.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The news of a flush. A worker spreads it, as the thread of warm mode has no links to other nodes.
+pub(super) struct Notice {
+    db: usize,
+    failed_at: Vec<String>,
+    is_spread: oneshot::Sender<bool>,
+}
+
+/// The way to that worker.
+pub(super) type Notices = mpsc::UnboundedSender<Notice>;
+
+impl Notice {
+    pub(super) async fn spread(self, net: Net) {
+        let lag =
+            ask_until_settled(&net, NOTICE_TIMEOUT, || Ask::Flushed(self.db, self.failed_at.clone())).await;
+        let _ = self.is_spread.send(lag == Lag::None);
+    }
+}
+
+/// Carries out a `flush`; returns the servers at which it has failed.
+pub(super) async fn flush(state: &Arc<State>, flush: &Flush, notices: &Notices) -> Vec<String> {
+    let failed_at = send(state, flush).await;
+    if !state.cluster.is_on() || !state.warm.plans.of(flush.db).copies {
+        return failed_at;
+    }
+    let (is_spread, outcome) = oneshot::channel();
+    let _ = notices.send(Notice { db: flush.db, failed_at: failed_at.clone(), is_spread });
+    if outcome.await == Ok(true) { failed_at } else { vec![ALL_SERVERS.into()] }
+}
+
+async fn send(state: &Arc<State>, flush: &Flush) -> Vec<String> {
+    // Servers that have been listed since were not meant.
+    let pool = warm_pool(state, flush.db).filter(|pool| layout(pool.settings()) == flush.layout);
+    let Some(pool) = pool else { return vec![ALL_SERVERS.into()] };
     let Ok(targets) = pool.servers().await else { return vec![ALL_SERVERS.into()] };
     let is_memcached = pool.settings().kind == Kind::Memcached;
     let mut exchange =
@@ -28,48 +69,4 @@ pub(super) async fn flush(state: &Arc<State>, db: usize) -> Vec<String> {
     exchange.finish().await;
     let failed = (0..targets.len()).filter(|at| !matches!(exchange.reply(*at), Ok(b"OK\r\n" | b"+OK\r\n")));
     failed.map(|at| name(&pool, &targets[at])).collect()
-}
-
-/// Makes a debt of each key at the servers whose partition has a failed flush of database `db`. Another flush would also
-/// remove what other nodes have copied since. `None` if this must be tried again.
-pub(super) async fn sweep(state: &Arc<State>, db: usize) -> Option<()> {
-    let (plan, pool) = (state.warm.plans.of(db), warm_pool(state, db)?);
-    for number in 0..=u8::MAX {
-        edit_notes(state, number, db, |notes, _| {
-            if matches!(notes.flush, Some(Flushing::Failed)) {
-                notes.flush = Some(Flushing::Sweeping);
-            }
-        })
-        .await;
-    }
-    let mut exchange = Exchange::new(Rc::clone(&pool), Dialect::Resp2);
-    let mut missed = Vec::new();
-    for target in pool.servers().await.ok()? {
-        let mut cursor = b"0".to_vec();
-        loop {
-            let [reply] = ask(&mut exchange, &target, [&[b"SCAN", &cursor, b"COUNT", b"1000"]]).await.ok()?;
-            let Reply::Array(parts) = reply else { return None };
-            let [Reply::Bulk(next), keys] = &*parts else { return None };
-            (state.warm.plans.of(db) == plan).then_some(())?;
-            for key in texts(keys)? {
-                let number = state.keyspace.partition_of(db, key);
-                let is_noted = edit_notes(state, number, db, |notes, tell| {
-                    if matches!(notes.flush, Some(Flushing::Sweeping)) {
-                        notes.owe_copy(key, tell);
-                    }
-                });
-                if !is_noted.await && !missed.contains(&number) {
-                    missed.push(number);
-                }
-            }
-            cursor = next.to_vec();
-            if cursor == b"0" {
-                break;
-            }
-        }
-    }
-    for number in (0..=u8::MAX).filter(|number| !missed.contains(number)) {
-        edit_notes(state, number, db, |notes, tell| notes.conclude_sweep(unix_ms(), tell)).await;
-    }
-    Some(())
 }

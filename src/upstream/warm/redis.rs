@@ -56,7 +56,7 @@ fn string(key: &[u8], stored: &[u8]) -> Entry {
 }
 
 /// Sends `requests` together, and decodes their replies.
-pub(super) async fn ask<const N: usize>(
+async fn ask<const N: usize>(
     exchange: &mut Exchange,
     target: &Target,
     requests: [&[&[u8]]; N],
@@ -162,7 +162,7 @@ fn text(reply: &Reply) -> Option<&[u8]> {
     if let Reply::Bulk(text) = reply { Some(text) } else { None }
 }
 
-pub(super) fn texts(reply: &Reply) -> Option<Vec<&[u8]>> {
+fn texts(reply: &Reply) -> Option<Vec<&[u8]>> {
     items(reply)?.iter().map(text).collect()
 }
 

@@ -2,16 +2,15 @@
 
 use super::relay::{Mode, Relay};
 use super::{
-    PATIENT, ask, await_sync, check, contents, figure, memcached, node, redis, run, seconds_left,
-    set_upstream, upstream,
+    COPY, COPY_ALL, PATIENT, ask, await_sync, check, contents, figure, memcached, node, redis, run,
+    seconds_left, set_upstream, upstream,
 };
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::disk::{Host, await_rewrite, says};
 use crate::harness::{self, eventually};
 use shoal_testkit::Server;
 use std::slice::from_ref;
 
-const COPY: &str = "CONFIG SET upstream-writes copy";
 const KEYS: [&str; 8] = ["text", "list", "other", "{list}2", "hash", "set", "zset", "stream"];
 const EDITS: &[&str] = &[
     "APPEND text x",
@@ -87,14 +86,56 @@ fn three_nodes_copy_large_values_in_steps() {
 }
 
 #[test]
-fn a_redis_cluster_gets_the_writes() {
-    let Some(shards) = crate::import::cluster::redis_cluster("redis-server", &[]) else { return };
-    let [node, proxy] = [(); 2].map(|()| node("redis-cluster", &[shards[0].resp_addr()]));
+fn a_redis_cluster_gets_the_writes_through_a_stall_and_a_failover() {
+    let Some(mut shards) = crate::import::cluster::redis_cluster("redis-server", &[]) else { return };
+    let [node, proxy] = [(); 2].map(|()| node("redis-cluster", &[shards[1].resp_addr()]));
     run(&proxy, &["CONFIG SET upstream-mode proxy"]);
     run(&node, &[COPY]);
     fill(&node);
     run(&node, EDITS);
     assert_same(from_ref(&node), &proxy);
+    // These replies do not wait for long, but a missing key could not be fetched.
+    let edits = Vec::from_iter(EDITS.iter().copied().filter(|edit| !edit.contains("nothing")));
+    let edit_during_fault = || {
+        run(&node, &["CONFIG SET upstream-timeout 100"]);
+        run(&node, &edits);
+        assert_eq!(figure(&node, "in_sync"), 0.0);
+        run(&node, &["CONFIG SET upstream-timeout 2000"]);
+    };
+    run(&shards[1], &["CLIENT PAUSE 60000 WRITE"]);
+    edit_during_fault();
+    run(&shards[1], &["CLIENT UNPAUSE"]);
+    assert_same(from_ref(&node), &proxy);
+    let mut primary = shards[0].connect();
+    check(&mut primary, &[("SET {b} last", "+OK")]);
+    eventually("the replica has everything", || says(&mut primary, "WAIT 1 100") == ":1");
+    drop(shards.remove(0));
+    edit_during_fault();
+    run(&shards[1], &["CLUSTER FAILOVER TAKEOVER"]);
+    assert_same(from_ref(&node), &proxy);
+}
+
+/// A client that went back right after such a reply could miss its own write.
+#[test]
+fn the_reply_to_a_distributed_transaction_waits_for_the_servers() {
+    let (old, cluster) = (redis(), Cluster::start_with(3, &PATIENT));
+    run(&cluster.nodes[0], &[COPY]);
+    set_upstream(&cluster.nodes[0], &upstream("redis", &[old.resp_addr()]));
+    let [a, b, c] = [(1, "a"), (2, "b"), (2, "c")].map(|(at, name)| key_at(&cluster.nodes[at], name));
+    let (mut ours, mut theirs) = (cluster.nodes[0].connect(), old.connect());
+    for (request, values) in [
+        (format!("MSETNX {a} 1 {b} 2"), r#"["1" "2" nil]"#),
+        (format!("RENAME {a} {b}"), r#"[nil "1" nil]"#),
+        (format!("RENAME {b} {c}"), r#"[nil nil "1"]"#),
+        (
+            format!(r#"EVAL "redis.call('incr', KEYS[1]) redis.call('incr', KEYS[2])" 2 {a} {c}"#),
+            r#"["1" nil "2"]"#,
+        ),
+    ] {
+        check(&mut theirs, &[("CLIENT PAUSE 200 WRITE", "+OK")]);
+        assert!(!ours.line(&request).expect("a reply").is_error(), "{request}");
+        assert_eq!(says(&mut theirs, &format!("MGET {a} {b} {c}")), values, "{request}");
+    }
 }
 
 #[test]
@@ -165,6 +206,11 @@ fn copies_that_fail_outlast_a_restart() {
         host.kill();
         relay.set(Mode::Open);
         check(&mut host.start(), &[("EXISTS hash", ":0"), ("LLEN list", ":799")]);
+        // A snapshot cannot tell whether they were made up before the crash, so that is left to the operator.
+        if appendonly == "no" {
+            assert_eq!(["writes_pending", "in_sync"].map(|name| figure(host.server(), name)), [3.0, 0.0]);
+            run(host.server(), &COPY_ALL);
+        }
         assert_same(from_ref(host.server()), &old);
     }
 }

@@ -1,19 +1,15 @@
 //! Warm mode destroys nothing that it has not got, and no change of the settings loses a key or brings one back.
 
 use super::relay::{Mode, Relay};
-use super::{PATIENT, ask, await_sync, check, figure, memcached, node, redis, run, set_upstream, upstream};
+use super::{
+    PATIENT, ask, assert_refused, await_sync, check, figure, memcached, node, redis, run, set_upstream,
+    upstream,
+};
 use crate::harness::cluster::Cluster;
 use crate::harness::disk::{Host, await_rewrite, says};
 use crate::harness::{self, eventually};
 use shoal_testkit::Server;
 use shoal_testkit::memcache_binary::{self, Packet};
-
-#[track_caller]
-fn assert_refused(node: &Server, requests: &str, why: &str) {
-    let mut client = node.connect();
-    let reply = requests.split(';').fold(String::new(), |_, request| says(&mut client, request));
-    assert!(reply.starts_with('-') && reply.contains(why), "{requests}: {reply}");
-}
 
 /// LPOP and EXPIRE once took such a key for missing, and removed it upstream.
 fn what_cannot_be_fetched_stays(nodes: &[Server], old: &Server) {
@@ -62,6 +58,13 @@ fn the_servers_take_over_only_with_all_writes(nodes: &[Server], old: &Server) {
     }
     set_upstream(node, "");
     assert_refused(node, &follow, "lack writes");
+    // The same server at another port.
+    let relay = Relay::to(old.resp_addr());
+    assert_refused(node, &format!("REPLICAOF 127.0.0.1 {}", relay.addr.port()), "lack writes");
+    let relisted =
+        format!("CONFIG SET upstream-mode proxy;CONFIG SET upstream \"redis {}\"", old.resp_addr());
+    assert_refused(node, &relisted, "lack writes");
+    run(node, &["CONFIG SET upstream-mode warm"]);
     set_upstream(node, &upstream("redis", &[old.resp_addr()]));
     run(node, &["CONFIG SET upstream-writes copy"]);
     await_sync(nodes);
@@ -146,6 +149,8 @@ fn a_confirmed_removal_is_not_repeated_even_after_a_restart() {
     let relays = [&bad, &good].map(|old| Relay::to(old.memcached_addr()));
     let [first, second] = relays.each_ref().map(|relay| relay.addr.to_string());
     let directives = [
+        "--appendonly",
+        "yes",
         "--upstream-distribution",
         "all",
         "--upstream-timeout",
@@ -158,7 +163,8 @@ fn a_confirmed_removal_is_not_repeated_even_after_a_restart() {
     let Some(mut host) = Host::new(&directives) else { return };
     await_rewrite(&mut host.start());
     relays[0].set(Mode::KeepsKeys);
-    run(host.server(), &["SET k new", "SAVE"]);
+    run(host.server(), &["SET k new", "BGREWRITEAOF"]);
+    await_rewrite(&mut host.server().connect());
     eventually("it is tried again", || relays[0].count("delete k") > 1);
     host.kill();
     relays[0].set(Mode::Open);

@@ -5,7 +5,7 @@
 //! model's keys. `WARM_SEED` chooses another run.
 
 use super::relay::{Mode, Relay};
-use super::{await_sync, contents, redis, run};
+use super::{await_sync, contents, evict, figure, redis, run};
 use crate::harness::cluster::Cluster;
 use crate::harness::disk::says;
 use crate::harness::{self, eventually};
@@ -50,10 +50,13 @@ const REQUESTS: &[&str] = &[
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Fault(Mode),
+    StallOfOneNode,
     OtherWrites,
     OtherServer,
     /// Warm mode ends for some writes.
     Pause,
+    /// Keys expire and are evicted in a pause.
+    LossInPause,
     Proxy,
     Eviction,
     Flush,
@@ -69,6 +72,8 @@ struct Run {
     /// Which of them is listed.
     listed: usize,
     copies: bool,
+    /// Whether there are edits from a pause, which are not copied unasked.
+    is_apart: bool,
     refused: usize,
 }
 
@@ -138,6 +143,9 @@ impl Run {
 
     /// Makes it safe to go back, and checks that it is.
     fn synchronize(&mut self) {
+        if std::mem::take(&mut self.is_apart) {
+            self.set("upstream-writes remove");
+        }
         self.copies = true;
         self.set("upstream-writes copy");
         await_sync(&self.nodes);
@@ -154,10 +162,36 @@ impl Run {
         relay.set(Mode::Open);
     }
 
+    fn during_stall_of_one_node(&mut self, work: impl FnOnce(&mut Run)) {
+        self.during(Mode::Open, |own| {
+            own.old[own.listed].1.stall(&own.nodes[own.rng.usize(..own.nodes.len())]);
+            work(own);
+        });
+    }
+
+    fn during_pause(&mut self, work: impl FnOnce(&mut Run)) {
+        self.audit();
+        self.set("upstream \"\"");
+        work(self);
+        self.list();
+        self.is_apart = true;
+    }
+
+    /// Flushes until the server has confirmed it to all nodes.
+    fn flush(&mut self) {
+        self.set("upstream-timeout 8000");
+        eventually("no server is abandoned", || {
+            self.requests(&["FLUSHDB"], 1);
+            self.nodes.iter().all(|node| figure(node, "servers_abandoned") == 0.0)
+        });
+        self.set("upstream-timeout 150");
+    }
+
     fn cause(&mut self, event: Event) {
         println!("== {event:?}, copying: {}", self.copies);
         match event {
             Event::Fault(mode) => self.during(mode, |own| own.requests(REQUESTS, 15)),
+            Event::StallOfOneNode => self.during_stall_of_one_node(|own| own.requests(REQUESTS, 20)),
             Event::OtherWrites => {
                 self.copies = !self.copies;
                 self.set(if self.copies { "upstream-writes copy" } else { "upstream-writes remove" });
@@ -171,12 +205,17 @@ impl Run {
                     own.list();
                 });
             }
-            Event::Pause => {
+            Event::Pause => self.during_pause(|own| own.requests(REQUESTS, 15)),
+            Event::LossInPause => {
+                self.requests(&["MSET s0 $ s1 $ s2 $"], 1);
+                self.synchronize();
+                self.during_pause(|own| {
+                    own.requests(&["PEXPIRE s0 1;SET s1 $;APPEND s2 $"], 1);
+                    eventually("it expires", || says(&mut own.clients[0], "GET s0") == "nil");
+                    evict(&own.nodes, 0);
+                    says(&mut own.model, "DEL s0 s1 s2");
+                });
                 self.audit();
-                self.set("upstream \"\" upstream-writes remove");
-                self.copies = false;
-                self.requests(REQUESTS, 15);
-                self.list();
             }
             Event::Proxy => {
                 self.synchronize();
@@ -188,17 +227,23 @@ impl Run {
                 self.synchronize();
                 self.during(Mode::Dead, |own| {
                     own.requests(REQUESTS, 10);
-                    let squeeze = [
-                        "CONFIG SET maxmemory-policy allkeys-lru maxmemory 1",
-                        "PING",
-                        "CONFIG SET maxmemory 0",
-                    ];
-                    own.nodes.iter().for_each(|node| run(node, &squeeze));
+                    own.requests(&["SET s0 $"], 1);
+                    // Only the keys that the server lacks stay.
+                    let pending: f64 = own.nodes.iter().map(|node| figure(node, "writes_pending")).sum();
+                    evict(&own.nodes, pending as i64);
+                    assert_eq!(says(&mut own.clients[0], "GET s0"), says(&mut own.model, "GET s0"));
                 });
+                self.synchronize();
+                evict(&self.nodes, 0);
             }
             Event::Flush => {
-                let mode = if self.rng.bool() { Mode::Stalls } else { Mode::Open };
-                self.during(mode, |own| own.requests(&["FLUSHDB"], 1));
+                self.during_stall_of_one_node(|own| {
+                    own.requests(&["FLUSHDB"], 1);
+                    own.requests(REQUESTS, 10);
+                });
+                self.audit();
+                assert!(self.nodes.iter().any(|node| figure(node, "in_sync") == 0.0));
+                self.flush();
                 self.requests(REQUESTS, 15);
                 self.synchronize();
             }
@@ -215,15 +260,26 @@ impl Run {
 }
 
 fn follows_the_model(nodes: Vec<Server>, seed: u64) {
-    use Event::{Eviction, Failover, Fault, Flush, OtherServer, OtherWrites, Pause, Proxy};
+    use Event::{
+        Eviction, Failover, Fault, Flush, LossInPause, OtherServer, OtherWrites, Pause, Proxy, StallOfOneNode,
+    };
     let seed = std::env::var("WARM_SEED").map_or(seed, |seed| seed.parse().expect("a number"));
     println!("WARM_SEED={seed}");
     let (model, clients) = (redis(), nodes.iter().map(Server::connect).collect());
     let old =
         [redis(), redis()].map(|old| (Relay::to(old.resp_addr()), old)).map(|(relay, old)| (old, relay));
     let rng = fastrand::Rng::with_seed(seed);
-    let mut own =
-        Run { rng, nodes, clients, model: model.connect(), old, listed: 0, copies: false, refused: 0 };
+    let mut own = Run {
+        rng,
+        nodes,
+        clients,
+        model: model.connect(),
+        old,
+        listed: 0,
+        copies: false,
+        is_apart: false,
+        refused: 0,
+    };
     let mut first = own.old[0].0.connect();
     for _ in 0..100 {
         let request = own.draw(REQUESTS);
@@ -238,7 +294,10 @@ fn follows_the_model(nodes: Vec<Server>, seed: u64) {
         OtherWrites,
         OtherServer,
         OtherServer,
+        StallOfOneNode,
         Pause,
+        Pause,
+        LossInPause,
         Proxy,
         Eviction,
         Flush,

@@ -1,5 +1,6 @@
 //! A relay in front of an old server, which a test can make fail.
 
+use shoal_testkit::Server;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
@@ -27,6 +28,8 @@ pub enum Mode {
 #[derive(Default)]
 struct Seen {
     mode: Mode,
+    /// The only process whose requests stall, if they do.
+    stalled_pid: Option<u32>,
     /// The lines of all requests.
     lines: Vec<Vec<u8>>,
     is_holding: bool,
@@ -58,7 +61,17 @@ impl Relay {
     }
 
     pub fn set(&self, mode: Mode) {
-        self.seen().mode = mode;
+        self.set_for(mode, None);
+    }
+
+    /// [`Mode::Stalls`] for the connections of one `node`.
+    pub fn stall(&self, node: &Server) {
+        self.set_for(Mode::Stalls, Some(node.pid()));
+    }
+
+    fn set_for(&self, mode: Mode, pid: Option<u32>) {
+        let mut seen = self.seen();
+        (seen.mode, seen.stalled_pid) = (mode, pid);
         self.shared.1.notify_all();
     }
 
@@ -77,6 +90,7 @@ impl Relay {
     }
 
     fn pass_requests(&self, mut near: &TcpStream, mut far: &TcpStream) {
+        let mut origins = std::collections::BTreeMap::new();
         for line in BufReader::new(near).split(b'\n').map_while(Result::ok) {
             // It is recorded first, as its reply may reach the test at once.
             let mode = {
@@ -84,7 +98,10 @@ impl Relay {
                 if seen.mode != Mode::Dead {
                     seen.lines.push(line.clone());
                 }
-                while seen.mode == Mode::Stalls {
+                let is_hit = seen
+                    .stalled_pid
+                    .is_none_or(|pid| *origins.entry(pid).or_insert_with(|| may_be_from(near, pid)));
+                while is_hit && seen.mode == Mode::Stalls {
                     seen = self.shared.1.wait(seen).expect("no thread panics");
                 }
                 seen.mode
@@ -113,4 +130,22 @@ impl Relay {
             let _ = near.write_all(&buffer[..read]);
         }
     }
+}
+
+/// Whether the process `pid` has the other end of `near`, or nobody has it any more.
+fn may_be_from(near: &TcpStream, pid: u32) -> bool {
+    let ports =
+        [near.peer_addr(), near.local_addr()].map(|end| format!(":{:04X}", end.map_or(0, |it| it.port())));
+    // The kernel's list may skip a socket while others come and go.
+    let inode = (0..3).find_map(|_| {
+        let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux lists its sockets");
+        let mut rows = table.lines().map(|row| Vec::from_iter(row.split_whitespace()));
+        let is_own =
+            |row: &Vec<&str>| row[1].ends_with(&ports[0]) && row[2].ends_with(&ports[1]) && row[9] != "0";
+        rows.find(is_own).map(|row| format!("socket:[{}]", row[9]))
+    });
+    let mut files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    inode.is_none_or(|inode| {
+        files.any(|file| file.path().read_link().is_ok_and(|it| it.as_os_str() == &*inode))
+    })
 }

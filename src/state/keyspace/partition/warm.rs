@@ -11,10 +11,10 @@ use crate::state::caches::bit;
 use crate::state::keyspace::access::Recorder;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::stats::WorkerStats;
-use crate::state::warm::notes::{Notes, Standing, Tell};
+use crate::state::warm::notes::{Flushing, Notes, Tell};
 use crate::state::warm::payment::{Change, Flush};
 use crate::state::warm::plan::{Phase, Plan};
-use crate::state::warm::record::{Debt, Record, Remark};
+use crate::state::warm::record::Record;
 use crate::state::warm::{Access, Fetch, Fetches, Job, Promise, Refusal};
 use crate::store::attachment::{Lock, Tags};
 use crate::store::db::Db;
@@ -129,7 +129,7 @@ impl Partition {
         self.note_states();
         // It would come back whenever it has expired here. No rollback undoes this either.
         if fetch.is_cut_short.load(Ordering::Relaxed) {
-            self.notes(state, db).owe(key, Change::Lifetime, None);
+            self.with_notes(state, db, |notes, table, _| notes.owe(table, key, Change::Lifetime, None));
             self.owe(state, db, key, Change::Lifetime, None);
         }
         true
@@ -173,14 +173,17 @@ impl Partition {
         promise: Option<Promise>,
     ) {
         let is_tentative = self.is_tentative();
-        self.with_notes(state, db, |notes, _, tell| {
-            tell(if change.is_lifetime() {
-                Record::Remark(Remark::Lifetime(key.into()))
-            } else {
-                Record::Owed(Debt::Key(key))
-            });
+        self.with_notes(state, db, |notes, table, tell| {
+            let change = match change {
+                Change::Blind if notes.supersedes(key) => Change::Whole,
+                // A lifetime does not settle which value is right, and steps may not fit upstream's.
+                Change::Lifetime if notes.withholds(key) => return,
+                Change::Steps(..) if notes.withholds(key) => Change::Whole,
+                change => change,
+            };
+            notes.tell_change(table, key, &change, tell);
             if !is_tentative {
-                return notes.owe(key, change, promise);
+                return notes.owe(table, key, change, promise);
             }
             notes.outdate_fetch(key);
             let (earlier, promises) = notes.tentative.keys.remove(key).unzip();
@@ -197,35 +200,27 @@ impl Partition {
     pub(crate) fn owe_flush(&mut self, state: &State, flush: &Arc<Flush>) -> bool {
         let is_tentative = self.is_tentative();
         self.with_notes(state, flush.db, |notes, _, tell| {
-            tell(Record::Owed(Debt::Flush));
+            notes.tell_flush(tell);
             if is_tentative {
                 notes.tentative.keys.clear();
                 notes.tentative.flush = Some(Arc::clone(flush));
             } else {
-                notes.owe_flush(Arc::clone(flush));
+                notes.owe_flush(Flushing::Sent(Arc::clone(flush)));
             }
         });
         !is_tentative
     }
 
-    /// Notes that the keys of database `db` are about to be removed here, while upstream keeps its own.
-    pub(crate) fn note_local_flush(&mut self, state: &State, db: usize) {
-        if !self.warm.contains_key(&db) {
-            return;
+    /// Forgets what database `db` owes, as it is flushed outside warm mode.
+    pub(crate) fn forget_debts(&mut self, state: &State, db: usize) {
+        if self.warm.contains_key(&db) {
+            self.with_notes(state, db, |notes, _, tell| notes.forget_all(tell));
         }
-        self.with_notes(state, db, |notes, table, tell| {
-            if !state.is_warming(db) {
-                return notes.forget_all(tell);
-            }
-            // Their payments would take them for deleted.
-            let is_here = |key: &[u8]| table.find(hash(key), key).is_some();
-            let (copies, pending) = (notes.plan.copies, notes.pending());
-            notes.forget_keys(|key| copies && is_here(key), tell);
-            notes.tentative.keys.retain(|key, _| !(copies && is_here(key)));
-            if notes.pending() < pending {
-                notes.standing = Standing::Ahead;
-            }
-        });
+    }
+
+    /// See [`Notes::has_uncopied`].
+    pub(crate) fn has_uncopied(&mut self, state: &State, db: usize) -> bool {
+        self.with_notes(state, db, |notes, table, _| notes.has_uncopied(table))
     }
 
     /// The keys of database `db`, and which of them must not be evicted, as upstream has yet to get them.
@@ -236,14 +231,12 @@ impl Partition {
 
     /// Notes that `entry` has been evicted from database `db`.
     pub(crate) fn note_eviction(&mut self, state: &State, db: usize, entry: &Entry) {
-        if !self.warm.contains_key(&db) {
-            return;
-        }
-        self.with_notes(state, db, |notes, _, tell| notes.forget_evicted(entry.key(), tell));
-        // It would come back without its tags, even after TAG.DEL.
-        if entry.attachment().tags != Tags::NONE && state.is_warming(db) && self.notes(state, db).plan.copies
-        {
-            self.owe(state, db, entry.key(), Change::Whole, None);
+        if self.warm.contains_key(&db) && state.tracks_writes(db) {
+            let (key, had_tags) = (entry.key(), entry.attachment().tags != Tags::NONE);
+            self.with_notes(state, db, |notes, table, tell| notes.note_eviction(table, key, had_tags, tell));
+            if self.has_due() {
+                state.warm.note_due(state.keyspace.partition_of(db, key));
+            }
         }
     }
 
@@ -254,12 +247,12 @@ impl Partition {
 
     /// Lets upstream hear of the changes that have just been committed. `number` is the partition's own.
     pub(super) fn commit_debts(&mut self, state: &State, number: u8) {
-        for notes in self.warm.values_mut().filter(|notes| !notes.tentative.is_empty()) {
+        for (db, notes) in self.warm.iter_mut().filter(|(_, notes)| !notes.tentative.is_empty()) {
             if let Some(flush) = notes.tentative.flush.take() {
                 state.warm.start_flush(&flush);
-                notes.owe_flush(flush);
+                notes.owe_flush(Flushing::Sent(flush));
             }
-            notes.commit();
+            notes.commit(&self.dbs[*db]);
             state.warm.note_due(number);
         }
     }
@@ -267,7 +260,7 @@ impl Partition {
     /// Applies a `record` about database `db`.
     pub(crate) fn follow_debt(&mut self, state: &State, db: usize, record: Record) {
         // Notes need maintenance even if this process has no upstream servers.
-        if self.warm.is_empty() {
+        if !state.warm.is_on() && !self.warm.values().any(Notes::need_maintenance) {
             state.warm.wake();
         }
         self.warm.entry(db).or_default().follow(record);
@@ -290,10 +283,16 @@ impl Partition {
         let is_empty =
             self.dbs[db].is_empty() && !self.uncommitted.as_ref().is_some_and(|own| own.has_taken_from(db));
         let (notes, version) = (self.warm.entry(db).or_default(), state.warm.plans.version());
-        if std::mem::replace(&mut notes.version, version) != version {
-            notes.adopt(state.warm.plans.of(db));
+        // What is being loaded must stay as it was stored, until it has been checked against the settings.
+        if state.snapshots.is_loading() {
+            return notes;
         }
-        if is_empty && notes.plan.phase == Phase::Warm && !state.import.is_following() {
+        if std::mem::replace(&mut notes.version, version) != version {
+            state.warm.plans.recall(db, &notes.history);
+            notes.adopt(state.warm.plans.history(db));
+        }
+        if is_empty && matches!(notes.plan.phase, Phase::Warm | Phase::Ended) && !state.import.is_following()
+        {
             notes.note_empty();
         }
         notes

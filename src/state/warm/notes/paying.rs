@@ -1,9 +1,9 @@
 //! Turns debts into payments, takes in their outcomes, and tries failed ones again.
 //!
-//! If too many fail at a memcached, that server is *abandoned*: it is not read any more, and they are forgotten. A Redis never
-//! is, as its other keys would vanish.
+//! If too many fail at a memcached, that server is *abandoned*: it is not read any more, and they are forgotten. A Redis is
+//! abandoned only for a failed flush, as otherwise its other keys would vanish.
 
-use super::{Doubt, Flushing, Notes, Owed, Standing, Tell, is_abandoned};
+use super::{Doubt, Flushing, Notes, Owed, Resting, Standing, Tell, is_abandoned};
 use crate::state::warm::ALL_SERVERS;
 use crate::state::warm::payment::{Change, Order, Payment};
 use crate::state::warm::plan::Phase;
@@ -37,9 +37,7 @@ pub(crate) struct Backlog {
     pub abandoned: BTreeSet<String>,
     /// The number of keys that are remembered for earlier settings, by database.
     pub remembered: BTreeMap<usize, usize>,
-    /// The databases with a failed flush that is to be made up for.
-    pub unflushed: BTreeSet<usize>,
-    /// Whether there are notes of any kind.
+    /// Whether there are notes that need another round.
     pub has_notes: bool,
 }
 
@@ -51,7 +49,7 @@ impl Notes {
     }
 
     /// Begins the next payment for database `db`, whose keys are in `table`.
-    pub(crate) fn next_payment(&mut self, db: usize, table: &Db, now_ms: i64) -> Option<Payment> {
+    pub(crate) fn next_payment(&mut self, db: usize, table: &Db, now_ms: i64, tell: Tell) -> Option<Payment> {
         while self.has_due() {
             let key = self.due.pop_front()?;
             // The table has an uncommitted value. The key is due again when that run ends.
@@ -61,7 +59,16 @@ impl Notes {
             let Some(change) = owed.unsent.take() else { continue };
             let entry =
                 table.find(hash(&key), &key).filter(|it| !it.is_expired(now_ms) && !it.is_placeholder());
-            let (order, bytes) = Order::of(self.plan, change, entry, &key);
+            let (order, bytes) = match owed.life.filter(|_| entry.is_none() && owed.should_exist(now_ms)) {
+                None => Order::of(self.plan, change, entry, &key),
+                Some(life) if !owed.is_value => (Order::Expire(life.expires_at), 0),
+                // Shoal has lost the key, so what upstream has is all that is left of it.
+                Some(_) => {
+                    owed.is_written &= !owed.confirmed.is_empty();
+                    self.close(&key, tell);
+                    continue;
+                }
+            };
             let stays_here = entry.is_some() && matches!(order, Order::Remove);
             if stays_here && !self.plan.copies {
                 self.standing = Standing::Ahead;
@@ -133,8 +140,9 @@ impl Notes {
         let Some((key, owed)) = self.keys.remove_entry(key) else { return };
         tell(Record::Paid(Debt::Key(&key)));
         if owed.is_written && self.has_moved() {
-            tell(Record::Remark(Remark::Resting(key.clone(), owed.confirmed.clone())));
-            self.resting.insert(key, owed.confirmed);
+            let resting = Resting { confirmed: owed.confirmed, life: owed.life };
+            resting.tell(&key, tell);
+            self.resting.insert(key, resting);
         }
     }
 
@@ -145,11 +153,11 @@ impl Notes {
     }
 
     /// Makes debts of what a run has done that is committed.
-    pub(crate) fn commit(&mut self) {
+    pub(crate) fn commit(&mut self, table: &Db) {
         for (key, (change, promises)) in std::mem::take(&mut self.tentative.keys) {
-            self.owe(&key, change, promises);
+            self.owe(table, &key, change, promises);
             // It may have lost its turn during the run.
-            if self.keys[&key].retry_ms == 0 && self.due.back() != Some(&key) {
+            if self.keys.get(&key).is_some_and(|owed| owed.retry_ms == 0) && self.due.back() != Some(&key) {
                 self.due.push_back(key);
             }
         }
@@ -161,9 +169,10 @@ impl Notes {
         let has_room =
             |notes: &Notes| notes.due.len() < CATCH_UP_KEYS && notes.keys.len() < 64 * CATCH_UP_KEYS;
         while is_wanted && self.standing == Standing::Ahead && has_room(self) {
+            std::mem::take(&mut self.withheld).iter().for_each(|key| self.owe_copy(table, key, tell));
             self.cursor = table.scan(self.cursor, CATCH_UP_KEYS, |entry| {
                 if !entry.is_placeholder() {
-                    self.owe_copy(entry.key(), tell);
+                    self.owe_copy(table, entry.key(), tell);
                 }
             });
             if self.cursor == 0 {
@@ -173,20 +182,13 @@ impl Notes {
     }
 
     /// Deals with a flush that has ended. It is never sent again: it would remove what has been written since.
-    pub(crate) fn conclude_flush(&mut self, is_in_cluster: bool, now_ms: i64, tell: Tell) {
+    pub(crate) fn conclude_flush(&mut self, now_ms: i64, tell: Tell) {
         let failed_at = match &self.flush {
             Some(Flushing::Sent(flush)) if let Some(servers) = flush.failed_at.get() => servers.clone(),
-            Some(Flushing::Failed) if self.plan.phase == Phase::Warm => vec![ALL_SERVERS.into()],
+            Some(Flushing::Inherited) => vec![ALL_SERVERS.into()],
             _ => return,
         };
-        if failed_at.is_empty() {
-            self.abandoned.drain(..).for_each(|server| tell(Record::Paid(Debt::Abandoned(&server))));
-        } else if self.plan.is_redis {
-            self.flush = Some(Flushing::Failed);
-            return;
-        }
-        // Each node flushes the servers, and another one may do so a little later.
-        if is_in_cluster {
+        if std::mem::take(&mut self.follows_failed_flush) {
             self.flushed_until_ms = now_ms + DOUBT_MS;
         }
         failed_at.iter().for_each(|server| self.abandon(server, tell));
@@ -194,13 +196,17 @@ impl Notes {
         tell(Record::Paid(Debt::Flush));
     }
 
-    /// Ends a failed flush, as all keys of the servers have become debts.
-    pub(crate) fn conclude_sweep(&mut self, now_ms: i64, tell: Tell) {
-        if self.flush.take_if(|flush| matches!(flush, Flushing::Sweeping)).is_some() {
-            // The flush may have run late, and removed copies.
-            (self.standing, self.cursor, self.flushed_until_ms) = (Standing::Ahead, 0, now_ms + DOUBT_MS);
-            tell(Record::Paid(Debt::Flush));
+    /// Notes that some node has flushed the servers, which may have removed copies. Where that has `failed`, it may yet do so.
+    pub(crate) fn note_flushed(&mut self, failed: &[String], tell: Tell) {
+        failed.iter().for_each(|server| self.abandon(server, tell));
+        if self.standing != Standing::Apart {
+            (self.standing, self.cursor) = (Standing::Ahead, 0);
         }
+    }
+
+    /// Whether any debt is on its way to a server that answers.
+    pub(crate) fn is_paying(&self) -> bool {
+        self.plan.phase == Phase::Warm && self.keys.values().any(|owed| owed.failures == 0)
     }
 
     /// Lets the waiting replies go, as this node cannot pay for now.
@@ -230,13 +236,6 @@ impl Notes {
         }
         backlog.failed += self.retry(now_ms);
         backlog.abandoned.extend(self.abandoned.iter().cloned());
-        match self.flush {
-            Some(Flushing::Failed | Flushing::Sweeping) if self.plan.copies => {
-                _ = backlog.unflushed.insert(db)
-            }
-            Some(Flushing::Failed | Flushing::Sweeping) => _ = backlog.abandoned.insert(ALL_SERVERS.into()),
-            _ => {}
-        }
         if self.keys.len() < self.keys.capacity() / 4 {
             self.keys.shrink_to_fit();
             self.due.shrink_to_fit();

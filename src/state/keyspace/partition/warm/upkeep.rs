@@ -5,14 +5,16 @@ use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::keyspace::partition::Partition;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::replication::{Role, Waits};
-use crate::state::warm::notes::{Backlog, Flushing, Notes, Standing, Tell};
+use crate::state::snapshots::Condition;
+use crate::state::warm::notes::{Backlog, Notes, Tell};
 use crate::state::warm::payment::Payment;
 use crate::state::warm::plan::Phase;
-use crate::state::warm::switch::Lag;
+use crate::state::warm::switch::{DRAIN, Lag};
 use crate::state::{State, unix_ms};
 use crate::store::db::Db;
 use crate::store::table::Keyed;
 use smallvec::SmallVec;
+use std::time::Duration;
 
 impl Partition {
     /// Runs `work` on the notes of each database, and tells the replicas; false if this node has no say over them now.
@@ -57,13 +59,13 @@ impl Partition {
         let may_pay = !state.import.is_following() && (!state.cluster.is_on() || state.cluster.has_lease());
         let decides = self.edit_notes(state, number, |db, notes, table, tell| {
             ended.iter_mut().filter(|it| it.db == db).for_each(|payment| notes.settle(payment, now_ms, tell));
-            notes.conclude_flush(state.cluster.is_on(), now_ms, tell);
+            notes.conclude_flush(now_ms, tell);
             if may_pay && !is_dirty {
                 notes.catch_up(table, tell);
             }
             while may_pay
                 && room > 0
-                && let Some(payment) = notes.next_payment(db, table, now_ms)
+                && let Some(payment) = notes.next_payment(db, table, now_ms, tell)
             {
                 room = room.saturating_sub(payment.bytes);
                 begun.push(payment);
@@ -77,6 +79,19 @@ impl Partition {
             own.add_waits(&mut waits, false);
         }
         (begun, waits)
+    }
+
+    /// [`Notes::note_flushed`] for database `db`; false if this node answers for the partition, but cannot do that now.
+    pub(crate) fn note_flushed(&mut self, state: &State, number: u8, db: usize, failed: &[String]) -> bool {
+        if self.replication.as_ref().is_some_and(|own| matches!(own.role, Role::Replica | Role::None)) {
+            return true;
+        }
+        state.warm.note_due(number);
+        self.edit_notes(state, number, |own, notes, _, tell| {
+            if own == db {
+                notes.note_flushed(failed, tell);
+            }
+        })
     }
 
     /// Whether payments wait for their turn.
@@ -93,7 +108,7 @@ impl Partition {
             notes.fetches.retain(|_, fetch| fetch.is_in_use());
             notes.has_records() || state.tracks_writes(*db)
         });
-        if !self.warm.is_empty() {
+        if self.warm.values().any(Notes::need_maintenance) {
             backlog.has_notes = true;
             state.warm.note_due(number);
         }
@@ -101,22 +116,32 @@ impl Partition {
 
     /// Brings the notes in line with the settings.
     pub(crate) fn align_notes(&mut self, state: &State, number: u8) {
-        for db in (0..state.keyspace.databases()).filter(|db| state.is_warming(*db)) {
-            if self.is_led() && !self.dbs[db].is_empty() {
+        for db in 0..state.keyspace.databases() {
+            let has_servers = || matches!(state.warm.plans.of(db).phase, Phase::Warm | Phase::Proxy);
+            if self.is_led() && !self.dbs[db].is_empty() && !self.warm.contains_key(&db) && has_servers() {
                 self.warm.entry(db).or_default();
+                state.warm.wake();
             }
+        }
+        // A replica has to remember writes from the moment at which it takes over.
+        if self.replication.as_ref().is_some_and(|own| own.role == Role::Replica && own.restored.is_none())
+            && !state.snapshots.is_loading()
+        {
+            self.warm.iter().for_each(|(db, notes)| state.warm.plans.recall(*db, &notes.history));
         }
         let (is_changing, mut given_back) = (self.is_changing(), Vec::new());
         self.edit_notes(state, number, |db, notes, table, tell| {
-            notes.conclude_flush(state.cluster.is_on(), unix_ms(), tell);
-            if state.import.is_following() {
+            notes.conclude_flush(unix_ms(), tell);
+            notes.is_imported = state.import.is_following();
+            if notes.is_imported {
                 return notes.forget_all(tell);
             }
             if notes.plan.phase != Phase::Proxy || is_changing {
                 return;
             }
             // Clients now write at the servers, so the keys here would be outdated, and a payment would undo their writes.
-            given_back.extend((lag(notes) == Lag::None && !table.holds_nothing()).then_some(db));
+            let is_at_servers = notes.is_of_planned_layout() && Lag::of(notes) == Lag::None;
+            given_back.extend((is_at_servers && !table.holds_nothing()).then_some(db));
             notes.forget_all(tell);
         });
         for db in given_back {
@@ -140,7 +165,7 @@ impl Partition {
         let mut worst = if self.is_changing() { Lag::Pending } else { Lag::None };
         for db in (0..state.keyspace.databases()).filter(|db| dbs & bit(*db) != 0) {
             if self.warm.contains_key(&db) || !self.dbs[db].is_empty() {
-                worst = worst.max(lag(self.notes(state, db)));
+                worst = worst.max(Lag::of(self.notes(state, db)));
             }
         }
         worst
@@ -150,17 +175,28 @@ impl Partition {
     pub(crate) fn pending_upstream(&self, state: &State) -> usize {
         self.warm.iter().filter(|(db, _)| state.is_warming(**db)).map(|(_, notes)| notes.pending()).sum()
     }
-}
 
-fn lag(notes: &Notes) -> Lag {
-    let is_warm = notes.plan.phase == Phase::Warm;
-    let lacks_all = notes.standing == Standing::Ahead
-        || matches!(notes.flush, Some(Flushing::Failed | Flushing::Sweeping));
-    if notes.standing == Standing::Apart || !notes.abandoned.is_empty() || lacks_all && !notes.plan.copies {
-        Lag::Lasting
-    } else if lacks_all || notes.pending() > 0 || notes.flush.is_some() {
-        if is_warm { Lag::Pending } else { Lag::Lasting }
-    } else {
-        Lag::None
+    /// Whether a snapshot that has `waited` so long should wait on, as upstream is about to confirm something. Whoever loads
+    /// the snapshot would have to take that for failed.
+    pub(crate) fn delays_snapshot(&self, state: &State, waited: Duration) -> bool {
+        self.warm.iter().filter(|_| !state.is_stopping() && !state.snapshots.is_loading()).any(
+            |(db, notes)| {
+                let timeout = || state.upstreams.of(*db).map(|it| it.settings.timeout).unwrap_or_default();
+                // Debts of keys only come to an end while requests are held, as they are before a node stops.
+                let is_confirming =
+                    notes.flush.is_some() || state.snapshots.is(Condition::Held) && notes.is_paying();
+                is_confirming && waited < timeout().max(DRAIN.1 * DRAIN.0 as u32)
+            },
+        )
+    }
+
+    /// The notes as they were loaded, each with the number and the keys of its database.
+    pub(crate) fn loaded_notes(&mut self) -> impl Iterator<Item = (usize, &mut Notes, &Db)> {
+        self.warm.iter_mut().map(|(db, notes)| (*db, notes, &self.dbs[*db]))
+    }
+
+    /// [`Notes::withhold_all`] for a copy that comes from a snapshot.
+    pub(crate) fn withhold_debts(&mut self) -> usize {
+        self.loaded_notes().map(|(_, notes, table)| notes.withhold_all(table)).sum()
     }
 }

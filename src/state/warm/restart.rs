@@ -1,0 +1,63 @@
+//! What a node makes of the notes in its files when it starts.
+
+use super::notes::Notes;
+use super::plan::History;
+use super::switch::{Lag, OUTDATED, Switch};
+use crate::config::cache::MAX_CACHES;
+use crate::config::upstream::Settings;
+use crate::state::State;
+use crate::store::db::Db;
+
+impl State {
+    /// [`Notes::withhold_all`] for a node that has loaded a snapshot.
+    pub(crate) fn withhold_debts(&self) {
+        let keys: usize = (0..=u8::MAX).map(|number| self.keyspace.enter(number).withhold_debts()).sum();
+        if keys > 0 {
+            tracing::warn!(
+                "the upstream servers had yet to confirm {keys} keys of the snapshot, and may have newer values by now. These \
+                 keys are neither fetched nor sent. To send them, change upstream-writes from remove to copy"
+            );
+        }
+    }
+
+    /// Treats the settings of a lone node as a change from those that its data was stored with, and fails where CONFIG SET
+    /// or REPLICAOF would. A member has the settings of its cluster instead.
+    pub(crate) fn resume_warm_mode(&self) -> Result<(), String> {
+        let configured = self.config.upstreams()?;
+        for number in 0..=u8::MAX {
+            let mut partition = self.keyspace.enter(number);
+            for (db, notes, table) in partition.loaded_notes() {
+                self.check_resumed(db, notes, table, configured[db.min(MAX_CACHES)].as_ref()).map_err(|why| {
+                    format!(
+                        "upstream, upstream-mode or replicaof have changed since the data was stored. Start with the earlier \
+                         settings, and make the change at run time, as {why}"
+                    )
+                })?;
+                self.warm.plans.recall(db, &notes.history);
+            }
+            partition.align_notes(self, number);
+        }
+        Ok(())
+    }
+
+    fn check_resumed(
+        &self,
+        db: usize,
+        notes: &Notes,
+        table: &Db,
+        settings: Option<&Settings>,
+    ) -> Result<(), String> {
+        if History::clone(&notes.history).take_warning(settings) {
+            return Err(OUTDATED.into());
+        }
+        let mut switch = Switch::default();
+        switch.add(db, &notes.history, settings);
+        if !switch.to_warm.is_empty() && !table.is_empty() {
+            return Err(Switch::not_empty(db));
+        }
+        if switch.to_proxy != 0 || self.import.is_following() && notes.history.concerns_import() {
+            Lag::of(notes).check()?;
+        }
+        Ok(())
+    }
+}
