@@ -78,7 +78,9 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         }
         Ask::IsRescanned(_) => return Answer::Done,
         Ask::Drain(dbs) => return Answer::Lag(worker.state.drain(dbs)),
-        Ask::Flushed(db, ref failed) => return Answer::Lag(worker.state.note_flushed(db, failed)),
+        Ask::Flushed { db, node, has_failed } => {
+            return Answer::Lag(worker.state.note_flushed(db, node, has_failed));
+        }
         Ask::AwaitUpstream(id) => return Box::pin(warm::await_payments(net, id)).await,
         Ask::IsRunning(id) if !cluster.coordinated.is_running(id.number) => return Answer::Aborted,
         Ask::IsRunning(_) if worker.state.scripts.is_busy() => return Answer::Slow,
@@ -224,7 +226,7 @@ fn try_answer(worker: &Worker, ask: &Ask) -> Option<(Answer, Waits)> {
         | Ask::Space(_)
         | Ask::HoldFlushes(_)
         | Ask::Drain(_)
-        | Ask::Flushed(..)
+        | Ask::Flushed { .. }
         | Ask::AwaitUpstream(_)
         | Ask::IsRescanned(_) => Some(Answer::Refused),
         Ask::Unused0 | Ask::Unused1 | Ask::Unused3 => Some(Answer::Refused),

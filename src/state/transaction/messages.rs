@@ -221,9 +221,16 @@ pub enum Ask {
     IsRescanned(usize),
     /// To any member: hold back the writes to this set of databases, and answer [`Answer::Lag`].
     Drain(u64),
-    /// To any member: a node has flushed the upstream servers of this database, of which these have not confirmed it. Answer
+    /// To any member: a node has flushed the upstream servers of a database. Answer
     /// [`Answer::Lag`], which is none once all partitions have noted that.
-    Flushed(usize, Vec<String>),
+    Flushed {
+        /// The database.
+        db: usize,
+        /// The node.
+        node: crate::cluster::metadata::NodeId,
+        /// Whether some server has not confirmed it.
+        has_failed: bool,
+    },
     /// Answer once upstream has been sent the writes of this committed transaction.
     AwaitUpstream(TransactionId),
 }

@@ -15,6 +15,7 @@ use super::payment::{Change, Flush, Life};
 use super::plan::{History, Phase, Plan};
 use super::record::{Debt, Record};
 use super::{ALL_SERVERS, Fetch, Promise, ServerId};
+use crate::cluster::metadata::NodeId;
 use crate::state::unix_ms;
 use crate::store::db::Db;
 use hashbrown::{HashMap, HashSet};
@@ -135,6 +136,8 @@ pub(crate) struct Notes {
     pub tentative: Tentative,
     pub flush: Option<Flushing>,
     pub abandoned: Vec<String>,
+    /// The nodes whose latest flush has failed. It may still arrive, and remove the copies of this partition.
+    pub late_flushers: Vec<NodeId>,
     pub standing: Standing,
     /// The layout that `standing` and `resting` refer to; 0 for none.
     layout: u64,
@@ -156,9 +159,15 @@ pub(crate) struct Notes {
 impl Notes {
     /// Whether maintenance has anything to do for them.
     pub(crate) fn need_maintenance(&self) -> bool {
-        self.remembered() + self.abandoned.len() > 0
+        self.remembered() > 0
+            || self.distrusts_servers()
             || self.flush.is_some()
             || self.standing != Standing::Apart
+    }
+
+    /// Whether a key that the servers have confirmed may not come back from them.
+    pub(crate) fn distrusts_servers(&self) -> bool {
+        !self.abandoned.is_empty() || !self.late_flushers.is_empty()
     }
 
     /// The number of keys that upstream has yet to confirm.
@@ -174,7 +183,7 @@ impl Notes {
     /// Whether `table` has a key that is to be copied, and that upstream may lack.
     pub(crate) fn has_uncopied(&self, table: &Db) -> bool {
         let mut pending = self.keys.keys().chain(&self.withheld).chain(self.tentative.keys.keys());
-        let may_lack_any = self.standing == Standing::Ahead || !self.abandoned.is_empty();
+        let may_lack_any = self.standing == Standing::Ahead || self.distrusts_servers();
         self.plan.copies
             && !table.is_empty()
             && (may_lack_any || pending.any(|key| Life::of(table, key).is_some()))
@@ -226,11 +235,11 @@ impl Notes {
         let Plan { phase, copies, is_redis, .. } = self.plan;
         // A memcached that fails must not make a cache refuse writes.
         let is_needed = |owed: &Owed| (copies || !owed.is_value) && (is_redis || owed.failures == 0);
-        let is_unread = self.flush.is_some() || !self.abandoned.is_empty() || self.withheld.contains(key);
+        let is_unsafe = self.flush.is_some() || self.distrusts_servers() || self.withheld.contains(key);
         // A replica that has just taken over has no plan yet.
         self.version == 0 && self.keys.contains_key(key)
             || phase == Phase::Warm
-                && (self.keys.get(key).is_some_and(is_needed) || copies && is_redis && is_unread)
+                && (self.keys.get(key).is_some_and(is_needed) || copies && is_redis && is_unsafe)
     }
 
     /// Makes the fetches of `key` count for nothing.
@@ -361,6 +370,7 @@ impl Notes {
         let all = keys.into_keys().chain(resting.into_keys()).chain(std::mem::take(&mut self.withheld));
         self.told.forgotten_keys.extend(all);
         self.told.forgotten_servers.append(&mut self.abandoned);
+        self.late_flushers.clear();
         self.told.has_forgotten_flush |= self.flush.take().is_some();
         (self.standing, self.has_moved) = (Standing::Apart, false);
     }

@@ -7,6 +7,7 @@ use super::ServerId;
 use super::notes::Standing;
 use super::payment::Life;
 use super::plan::History;
+use crate::cluster::metadata::NodeId;
 use crate::state::replication::effect::kind::{UPSTREAM_OWED, UPSTREAM_PAID};
 use crate::state::replication::effect::{self, Reader};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -41,6 +42,8 @@ pub(crate) enum Remark {
     /// This key is neither fetched nor sent upstream.
     Withheld(Box<[u8]>),
     History(History),
+    /// The nodes whose latest flush has failed.
+    LateFlushers(Vec<NodeId>),
 }
 
 /// One effect.

@@ -5,6 +5,7 @@
 
 use super::notes::{Notes, Standing};
 use super::plan::{History, Phase};
+use crate::cluster::metadata::NodeId;
 use crate::config::cache::MAX_CACHES;
 use crate::config::upstream::{Mode, Settings};
 use crate::state::caches::bit;
@@ -39,8 +40,7 @@ impl Lag {
     /// That of one partition and database.
     pub(crate) fn of(notes: &Notes) -> Lag {
         let is_ahead = notes.standing == Standing::Ahead;
-        if notes.standing == Standing::Apart || !notes.abandoned.is_empty() || is_ahead && !notes.plan.copies
-        {
+        if notes.standing == Standing::Apart || notes.distrusts_servers() || is_ahead && !notes.plan.copies {
             Lag::Lasting
         } else if is_ahead || notes.pending() > 0 || notes.flush.is_some() {
             if notes.plan.phase == Phase::Warm { Lag::Pending } else { Lag::Lasting }
@@ -140,10 +140,13 @@ impl State {
     }
 
     /// [`Notes::note_flushed`] for database `db` in all partitions. The lag is pending if one of them has missed that.
-    pub(crate) fn note_flushed(&self, db: usize, failed: &[String]) -> Lag {
+    pub(crate) fn note_flushed(&self, db: usize, node: NodeId, has_failed: bool) -> Lag {
+        let (map, now_ms) = (self.cluster.map(), unix_ms());
+        let primaries = (0..=u8::MAX).filter_map(|at| map.primary(at)).collect();
+        let work = |notes: &mut Notes| notes.note_flushed(node, has_failed, &primaries, now_ms);
         let note = |number| {
             let partition = self.keyspace.enter_unless_scripted(number);
-            partition.is_some_and(|mut partition| partition.note_flushed(self, number, db, failed))
+            partition.is_some_and(|mut partition| partition.edit_warm_notes(self, number, db, work))
         };
         if (0..=u8::MAX).all(note) { Lag::None } else { Lag::Pending }
     }

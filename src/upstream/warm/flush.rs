@@ -25,7 +25,7 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The news of a flush. A worker spreads it, as the thread of warm mode has no links to other nodes.
 pub(super) struct Notice {
     db: usize,
-    failed_at: Vec<String>,
+    has_failed: bool,
     is_spread: oneshot::Sender<bool>,
 }
 
@@ -34,8 +34,8 @@ pub(super) type Notices = mpsc::UnboundedSender<Notice>;
 
 impl Notice {
     pub(super) async fn spread(self, net: Net) {
-        let lag =
-            ask_until_settled(&net, NOTICE_TIMEOUT, || Ask::Flushed(self.db, self.failed_at.clone())).await;
+        let (db, has_failed, node) = (self.db, self.has_failed, net.worker().state.cluster.me());
+        let lag = ask_until_settled(&net, NOTICE_TIMEOUT, || Ask::Flushed { db, node, has_failed }).await;
         let _ = self.is_spread.send(lag == Lag::None);
     }
 }
@@ -47,7 +47,7 @@ pub(super) async fn flush(state: &Arc<State>, flush: &Flush, notices: &Notices) 
         return failed_at;
     }
     let (is_spread, outcome) = oneshot::channel();
-    let _ = notices.send(Notice { db: flush.db, failed_at: failed_at.clone(), is_spread });
+    let _ = notices.send(Notice { db: flush.db, has_failed: !failed_at.is_empty(), is_spread });
     if outcome.await == Ok(true) { failed_at } else { vec![ALL_SERVERS.into()] }
 }
 

@@ -29,7 +29,9 @@ fn the_late_flush_of_one_node_costs_no_copies() {
     let (relay, nodes) = (Relay::to(old.resp_addr()), &cluster.nodes);
     run(&nodes[0], &[COPY]);
     set_upstream(&nodes[0], &upstream("redis", &[relay.addr]));
-    let (key, mut flusher) = (key_at(&nodes[0], "k"), nodes[1].connect());
+    let (key, mut flusher) = (key_at(&nodes[0], "k"), nodes[2].connect());
+    // This opens its links. Without them, it would ask one node after the other.
+    check(&mut flusher, &[("DBSIZE", ":0")]);
     relay.stall(&nodes[2]);
     flusher.send(&["FLUSHDB"]).expect("it is connected");
     eventually("the others have flushed", || relay.count("FLUSHDB") == 2);
@@ -42,8 +44,10 @@ fn the_late_flush_of_one_node_costs_no_copies() {
     // One that has timed out may arrive at any time, so no node can vouch for its copies.
     relay.stall(&nodes[2]);
     run(&nodes[0], &["CONFIG SET upstream-timeout 300", "FLUSHDB"]);
-    for node in nodes {
-        eventually("it has abandoned the server", || figure(node, "servers_abandoned") >= 1.0);
-        assert_eq!(figure(node, "in_sync"), 0.0);
-    }
+    eventually("it has abandoned the server", || figure(&nodes[2], "servers_abandoned") >= 1.0);
+    run(&nodes[0], &[&format!("SET {key} newer")]);
+    nodes.iter().for_each(|node| assert_eq!(figure(node, "in_sync"), 0.0));
+    relay.set(Mode::Open);
+    run(&nodes[0], &["CONFIG SET upstream-timeout 8000", "FLUSHDB"]);
+    await_sync(nodes);
 }

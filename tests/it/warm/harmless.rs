@@ -133,8 +133,11 @@ fn a_server_that_has_missed_forgotten_writes_is_refused_once() {
     let old = redis();
     let node = node("redis", &[old.resp_addr()]);
     set_upstream(&node, "");
-    let words = Vec::from_iter(["DEL".into()].into_iter().chain((0..101_000).map(|n| n.to_string())));
-    assert_eq!(node.connect().call(&words).expect("a reply").int(), Some(0));
+    for batch in 0..101 {
+        let words =
+            Vec::from_iter(["DEL".into()].into_iter().chain((0..1000).map(|n| format!("{batch}:{n}"))));
+        assert_eq!(node.connect().call(&words).expect("a reply").int(), Some(0));
+    }
     let cluster = Cluster { nodes: vec![node] };
     eventually("they are forgotten", || cluster.logs().contains("no longer remembers"));
     let resume = format!("CONFIG SET upstream \"redis {}\"", old.resp_addr());

@@ -177,13 +177,11 @@ impl Run {
         self.is_apart = true;
     }
 
-    /// Flushes until the server has confirmed it to all nodes.
+    /// A flush that the server confirms to all nodes.
     fn flush(&mut self) {
         self.set("upstream-timeout 8000");
-        eventually("no server is abandoned", || {
-            self.requests(&["FLUSHDB"], 1);
-            self.nodes.iter().all(|node| figure(node, "servers_abandoned") == 0.0)
-        });
+        self.requests(&["FLUSHDB"], 1);
+        await_sync(&self.nodes);
         self.set("upstream-timeout 150");
     }
 
@@ -242,7 +240,8 @@ impl Run {
                     own.requests(REQUESTS, 10);
                 });
                 self.audit();
-                assert!(self.nodes.iter().any(|node| figure(node, "in_sync") == 0.0));
+                let behind = self.nodes.iter().filter(|node| figure(node, "in_sync") == 0.0).count();
+                assert!(behind >= if self.copies { self.nodes.len() } else { 1 });
                 self.flush();
                 self.requests(REQUESTS, 15);
                 self.synchronize();

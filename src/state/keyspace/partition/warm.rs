@@ -201,6 +201,10 @@ impl Partition {
         let is_tentative = self.is_tentative();
         self.with_notes(state, flush.db, |notes, _, tell| {
             notes.tell_flush(tell);
+            // No node will report this flush, which would otherwise end its earlier failure.
+            if !(state.cluster.is_on() && notes.plan.copies) {
+                notes.late_flushers.clear();
+            }
             if is_tentative {
                 notes.tentative.keys.clear();
                 notes.tentative.flush = Some(Arc::clone(flush));

@@ -4,6 +4,7 @@
 //! abandoned only for a failed flush, as otherwise its other keys would vanish.
 
 use super::{Doubt, Flushing, Notes, Owed, Resting, Standing, Tell, is_abandoned};
+use crate::cluster::metadata::NodeId;
 use crate::state::warm::ALL_SERVERS;
 use crate::state::warm::payment::{Change, Order, Payment};
 use crate::state::warm::plan::Phase;
@@ -196,9 +197,20 @@ impl Notes {
         tell(Record::Paid(Debt::Flush));
     }
 
-    /// Notes that some node has flushed the servers, which may have removed copies. Where that has `failed`, it may yet do so.
-    pub(crate) fn note_flushed(&mut self, failed: &[String], tell: Tell) {
-        failed.iter().for_each(|server| self.abandon(server, tell));
+    /// Notes that `node` has flushed the servers, which may have removed copies; if that `has_failed`, it may yet do so. Only
+    /// the `primaries` will flush again, so an earlier failure of any other node ends here too.
+    pub(crate) fn note_flushed(
+        &mut self,
+        node: NodeId,
+        has_failed: bool,
+        primaries: &BTreeSet<NodeId>,
+        now_ms: i64,
+    ) {
+        if !self.late_flushers.is_empty() {
+            self.flushed_until_ms = now_ms + DOUBT_MS;
+        }
+        self.late_flushers.retain(|other| *other != node && primaries.contains(other));
+        self.late_flushers.extend(has_failed.then_some(node));
         if self.standing != Standing::Apart {
             (self.standing, self.cursor) = (Standing::Ahead, 0);
         }

@@ -1,6 +1,7 @@
 //! Turns notes into records (`state/warm/record.rs`) for replicas, the log and snapshots, and those back into notes.
 
 use super::{Doubt, Flushing, Notes, Resting, Standing, Tell};
+use crate::cluster::metadata::NodeId;
 use crate::state::warm::payment::{Change, Life};
 use crate::state::warm::plan::History;
 use crate::state::warm::record::{Debt, Record, Remark};
@@ -13,6 +14,7 @@ use std::sync::Arc;
 pub(super) struct Told {
     standing: (u64, Standing),
     history: Option<Arc<History>>,
+    late_flushers: Vec<NodeId>,
     /// The debts that only they still have.
     pub forgotten_keys: Vec<Box<[u8]>>,
     pub forgotten_servers: Vec<String>,
@@ -62,7 +64,7 @@ impl Notes {
         }
     }
 
-    /// Tells the standing and the history, if they have changed.
+    /// Tells the standing, the history and the late flushers, if they have changed.
     pub(crate) fn tell_standing(&mut self, tell: Tell) {
         self.tell_forgotten(tell);
         if self.standing != Standing::Ahead && std::mem::take(&mut self.has_unfit) {
@@ -71,6 +73,10 @@ impl Notes {
         if self.stored_history() != self.told.history.as_ref() {
             self.told.history = self.stored_history().cloned();
             tell(Record::Remark(Remark::History(self.told.history.as_deref().cloned().unwrap_or_default())));
+        }
+        if self.told.late_flushers != self.late_flushers {
+            self.told.late_flushers.clone_from(&self.late_flushers);
+            tell(Record::Remark(Remark::LateFlushers(self.late_flushers.clone())));
         }
         if std::mem::replace(&mut self.told.standing, (self.layout, self.standing)) != self.told.standing {
             tell(Record::Remark(Remark::Standing(self.layout, self.standing)));
@@ -85,6 +91,9 @@ impl Notes {
         tell(standing());
         self.flush.iter().for_each(|_| tell(Record::Owed(Debt::Flush)));
         self.abandoned.iter().for_each(|server| tell(Record::Owed(Debt::Abandoned(server))));
+        if !self.late_flushers.is_empty() {
+            tell(Record::Remark(Remark::LateFlushers(self.late_flushers.clone())));
+        }
         for (key, owed) in &self.keys {
             tell_debt(key, owed.is_value, owed.life, tell);
             if !owed.confirmed.is_empty() {
@@ -136,6 +145,9 @@ impl Notes {
             Remark::Standing(layout, standing) => {
                 self.move_to(layout);
                 (self.standing, self.told.standing) = (standing, (layout, standing));
+            }
+            Remark::LateFlushers(nodes) => {
+                (self.told.late_flushers, self.late_flushers) = (nodes.clone(), nodes)
             }
             Remark::History(history) => {
                 (self.plan, self.history, self.is_imported) = (history.plan, Arc::new(history), false);

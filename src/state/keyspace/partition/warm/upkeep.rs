@@ -81,15 +81,25 @@ impl Partition {
         (begun, waits)
     }
 
-    /// [`Notes::note_flushed`] for database `db`; false if this node answers for the partition, but cannot do that now.
-    pub(crate) fn note_flushed(&mut self, state: &State, number: u8, db: usize, failed: &[String]) -> bool {
-        if self.replication.as_ref().is_some_and(|own| matches!(own.role, Role::Replica | Role::None)) {
+    /// [`Partition::edit_notes`] for database `db`, if that is in warm mode and this node answers for the partition; false if
+    /// it cannot be done now.
+    pub(crate) fn edit_warm_notes(
+        &mut self,
+        state: &State,
+        number: u8,
+        db: usize,
+        work: impl Fn(&mut Notes),
+    ) -> bool {
+        if !state.is_warming(db)
+            || self.replication.as_ref().is_some_and(|own| matches!(own.role, Role::Replica | Role::None))
+        {
             return true;
         }
         state.warm.note_due(number);
-        self.edit_notes(state, number, |own, notes, _, tell| {
+        self.warm.entry(db).or_default();
+        self.edit_notes(state, number, |own, notes, _, _| {
             if own == db {
-                notes.note_flushed(failed, tell);
+                work(notes);
             }
         })
     }
