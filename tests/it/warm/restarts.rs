@@ -29,14 +29,23 @@ fn assert_no_start(host: &mut Host, directives: &str, why: &str) {
     assert!(log.contains(why), "{directives}: {log}");
 }
 
-/// The snapshot of FLUSHALL had the flush as a debt, and the next process emptied the server again.
+/// A snapshot, such as that of FLUSHALL itself, had the flush as a debt, and the next process emptied the server again.
 #[test]
 fn a_flush_is_not_repeated() {
-    for persistence in PERSISTENCE {
+    for (persistence, flush) in
+        [(PERSISTENCE[0], "FLUSHALL"), (PERSISTENCE[0], "FLUSHDB"), (PERSISTENCE[1], "FLUSHDB")]
+    {
         let old = redis();
-        let Some(mut host) = start(persistence, old.resp_addr(), "copy") else { return };
-        run(&old, &["SET flushed 1", "CLIENT PAUSE 300 WRITE"]);
-        run(host.server(), &["FLUSHALL"]);
+        let relay = Relay::to(old.resp_addr());
+        let Some(mut host) = start(persistence, relay.addr, "copy") else { return };
+        run(&old, &["SET flushed 1", "CLIENT PAUSE 500 WRITE"]);
+        let mut flusher = host.server().connect();
+        flusher.send(&[flush]).expect("it is connected");
+        eventually("the flush is on its way", || relay.count("FLUSHDB") > 0);
+        if flush == "FLUSHDB" {
+            run(host.server(), &["SAVE"]);
+        }
+        assert_eq!(flusher.recv().expect("a reply").to_string(), "+OK");
         await_sync(from_ref(host.server()));
         run(host.server(), &["SET later 1"]);
         host.kill();
@@ -47,6 +56,26 @@ fn a_flush_is_not_repeated() {
             check(&mut client, &[("MGET flushed later theirs", r#"[nil "1" "1"]"#)]);
         }
     }
+}
+
+#[test]
+fn a_flush_with_an_unknown_outcome_is_not_repeated() {
+    let old = redis();
+    let relay = Relay::to(old.resp_addr());
+    let Some(mut host) = start(PERSISTENCE[1], relay.addr, "copy") else { return };
+    run(host.server(), &["SET flushed 1"]);
+    relay.set(Mode::Holds);
+    let mut flusher = host.server().connect();
+    flusher.send(&["FLUSHDB"]).expect("it is connected");
+    eventually("the server has flushed", || relay.is_holding());
+    // This reply waits for the log, which then has the flush too.
+    run(host.server(), &["CONFIG SET upstream \"\"", "SET k 1"]);
+    host.kill();
+    relay.set(Mode::Open);
+    run(&old, &["SET theirs 1"]);
+    check(&mut host.start(), &[("GET flushed", "nil")]);
+    eventually("it is abandoned", || figure(host.server(), "servers_abandoned") == 1.0);
+    check(&mut old.connect(), &[("GET theirs", r#""1""#)]);
 }
 
 #[test]
