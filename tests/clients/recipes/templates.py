@@ -40,6 +40,8 @@ SESSIONS = [
     "memcached://default:secret@cache:11212",
 ]
 DATABASE_OF_MEMCACHED_PORT = {11212: 1, 11213: 2}
+# Symfony's locks set this key for one millisecond, so only a fast run would see it.
+FLEETING_KEY = b"symfony_check_support_time"
 
 
 def template(file):
@@ -115,7 +117,7 @@ def use_sessions(site):
 
 def expire_keys(client):
     """Lets the keys that have a lifetime expire. Returns the lifetimes of all keys in hours, with -1 for none."""
-    lifetimes = {key: client.ttl(key) for key in client.scan_iter(count=1000)}
+    lifetimes = {key: client.ttl(key) for key in client.scan_iter(count=1000) if key != FLEETING_KEY}
     mortal = [key for key, seconds in lifetimes.items() if seconds >= 0]
     for key in mortal:
         client.pexpire(key, 5)
