@@ -118,4 +118,4 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "The import does not keep up with its source."
+          summary: "The import or standby does not keep up with its source."

@@ -50,6 +50,7 @@ mod connection;
 #[doc(hidden)]
 pub mod engine;
 pub mod error;
+mod export;
 #[doc(hidden)]
 pub mod import;
 mod membership;

@@ -4,6 +4,8 @@ use serde_json::{Map, Value};
 
 /// The request: the usual sections, the named caches and the upstream servers.
 pub(super) const REQUEST: [&str; 4] = ["INFO", "default", "caches", "upstream"];
+/// How the fields begin that describe followers.
+pub(super) const FOLLOWER: &str = "shoal_follower";
 
 /// The names and values of the fields in `text`.
 pub(super) fn fields(text: &str) -> impl Iterator<Item = (&str, &str)> {
@@ -29,11 +31,11 @@ pub(super) fn is_database(field: &str) -> bool {
     field.strip_prefix("db").is_some_and(|number| number.parse::<usize>().is_ok())
 }
 
-/// The fields as a JSON object; those of databases and caches are objects themselves.
+/// The fields as a JSON object; those of databases, caches and followers are objects themselves.
 pub(super) fn to_json(text: &str) -> Map<String, Value> {
     let scalar = |value: &str| value.parse().map_or_else(|_| value.into(), Value::Number);
     let convert = |(name, value): (&str, &str)| {
-        let value = if is_database(name) || name.starts_with("cache_") {
+        let value = if is_database(name) || name.starts_with("cache_") || name.starts_with(FOLLOWER) {
             figures(value).map(|(name, value)| (name, scalar(value))).collect()
         } else {
             scalar(value)

@@ -3,8 +3,8 @@
 //! Most come from INFO, by the tables in `metrics/names.rs`. Those of the commands and the cluster are read from the
 //! node's state, so they are there even while no worker answers.
 //!
-//! Invariant: no label holds a key or a client's name. Commands, error codes, databases, caches, members and upstream
-//! servers are bounded.
+//! Invariant: no label holds a key or a client's name. Commands, error codes, databases, caches, members, followers and
+//! upstream servers are bounded.
 
 mod names;
 
@@ -109,8 +109,8 @@ impl Scrape {
     ) {
         for (field, metric) in table {
             let value = match find(field) {
-                Some("ok" | "up") => 1.0,
-                Some("err" | "down" | "failing") => 0.0,
+                Some("ok" | "up" | "online") => 1.0,
+                Some("err" | "down" | "failing" | "syncing" | "away") => 0.0,
                 other => match other.and_then(|value| value.parse::<f64>().ok()) {
                     Some(value) => value,
                     None => continue,
@@ -131,9 +131,13 @@ impl Scrape {
         self.add_fields(names::OF_NODE, &[], |name| fields.get(name).copied());
         let labels = names::INSTANCE_LABELS.map(|name| (name, fields.get(name).copied().unwrap_or_default()));
         self.add(names::INSTANCE, &labels, 1.0);
+        // Followers behind one gateway may share an address, and a series must not come twice.
+        let mut followers = BTreeMap::new();
         for (name, figures) in info::fields(text) {
             if let Some(cache) = name.strip_prefix("cache_") {
                 self.add_figures(names::OF_CACHE, &[("cache", cache)], figures);
+            } else if name.starts_with(info::FOLLOWER) {
+                followers.extend(info::figure(figures, "addr").map(|address| (address, figures)));
             } else if info::is_database(name) {
                 self.add_figures(names::OF_DATABASE, &[("db", name)], figures);
             } else if name.starts_with("upstream_server")
@@ -146,6 +150,9 @@ impl Scrape {
                     figures,
                 );
             }
+        }
+        for (address, figures) in followers {
+            self.add_figures(names::OF_FOLLOWER, &[("follower", address)], figures);
         }
         // A series that ends shows its last value for minutes; one that drops to 0 does not.
         let usual = (0..databases.min(16)).map(|db| format!("db{db}"));

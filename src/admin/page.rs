@@ -21,6 +21,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/cluster.js", SCRIPT, include_str!("page/cluster.js")),
     ("/dom.js", SCRIPT, include_str!("page/dom.js")),
     ("/keys.js", SCRIPT, include_str!("page/keys.js")),
+    ("/replication.js", SCRIPT, include_str!("page/replication.js")),
     ("/stats.js", SCRIPT, include_str!("page/stats.js")),
     ("/verdicts.js", SCRIPT, include_str!("page/verdicts.js")),
     ("/uplot/uPlot.iife.min.js", SCRIPT, include_str!("page/uplot/uPlot.iife.min.js")),

@@ -248,6 +248,7 @@ impl Client {
 }
 
 /// What a server says about itself.
+#[derive(Default)]
 pub(crate) struct Info(String);
 
 impl Info {

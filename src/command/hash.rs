@@ -7,7 +7,7 @@ use crate::engine::encoding::hash_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
-use crate::engine::table::facts::Edit;
+use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::engine::{reply, scan};
@@ -26,7 +26,7 @@ const RANDOM: &[&str] = &["nondeterministic_output"];
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("hdel", -3, Group::Hash, hdel)
+    command("hdel", -3, Group::Hash, hdel).exports(ForFollowers::AsItIs)
         .flags(REMOVE)
         .keys(spec::DELETE)
         .complexity("O(N)")
@@ -52,12 +52,12 @@ pub const COMMANDS: &[Command] = &[
         .tips(ORDERLESS)
         .complexity("O(N)")
         .doc("2.0.0", "key", "Returns all fields and values in a hash."),
-    command("hincrby", 4, Group::Hash, hincrby).inspect(&Inspect::COUNTING).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    command("hincrby", 4, Group::Hash, hincrby).exports(ForFollowers::Field).inspect(&Inspect::COUNTING).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "2.0.0",
         "key field increment",
         "Increments the integer value of a field in a hash by a number. Uses 0 as initial value if the field doesn't exist.",
     ),
-    command("hincrbyfloat", 4, Group::Hash, hincrbyfloat).inspect(&Inspect::COUNTING).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    command("hincrbyfloat", 4, Group::Hash, hincrbyfloat).exports(ForFollowers::Field).inspect(&Inspect::COUNTING).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "2.6.0",
         "key field increment",
         "Increments the floating point value of a field by a number. Uses 0 as initial value if the field doesn't exist.",
@@ -110,7 +110,7 @@ pub const COMMANDS: &[Command] = &[
             "key field value [field value ...]",
             "Creates or modifies the value of a field in a hash.",
         ),
-    command("hsetnx", 4, Group::Hash, hsetnx).inspect(&Inspect::CONDITIONAL).flags(WRITE).keys(spec::INSERT).doc(
+    command("hsetnx", 4, Group::Hash, hsetnx).exports(ForFollowers::Field).inspect(&Inspect::CONDITIONAL).flags(WRITE).keys(spec::INSERT).doc(
         "2.0.0",
         "key field value",
         "Sets the value of a field in a hash only when the field doesn't exist.",

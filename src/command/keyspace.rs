@@ -13,7 +13,7 @@ use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{
     Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
 };
-use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::{Fact, ForFollowers};
 use crate::engine::table::spec;
 use shoal_protocol::resp::Args;
 
@@ -53,12 +53,12 @@ pub const COMMANDS: &[Command] = &[
         "key db",
         "Moves a key to another database.",
     ),
-    row("rename", 3, rename).spread(Spread::Together).flags(flag::WRITE).keys(spec::RENAME).doc(
+    row("rename", 3, rename).exports(ForFollowers::AsItIs).spread(Spread::Together).flags(flag::WRITE).keys(spec::RENAME).doc(
         "1.0.0",
         "key newkey",
         "Renames a key and overwrites the destination.",
     ),
-    row("renamenx", 3, renamenx)
+    row("renamenx", 3, renamenx).exports(ForFollowers::AsItIs)
         .spread(Spread::Together)
         .flags(WRITE)
         .keys(spec::RENAME_IF_ABSENT)

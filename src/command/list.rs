@@ -9,10 +9,11 @@ use crate::engine::parse::{self, is, operand};
 use crate::engine::reply;
 use crate::engine::run::blocking::one_of_several;
 use crate::engine::table::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
-use crate::engine::table::facts::Edit;
+use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::state::State;
+use crate::state::replication::exported::Audience;
 use crate::store::partial::Part;
 use crate::store::types::index_range;
 use crate::store::types::list::{End, List, ListLimits};
@@ -46,12 +47,12 @@ pub const COMMANDS: &[Command] = &[
         "key",
         "Returns the length of a list.",
     ),
-    command("lmove", 5, Group::List, lmove).edits(Edit::Move).inspect(&MOVES).spread(Spread::Together).flags(GROW).keys(spec::MOVE).doc(
+    command("lmove", 5, Group::List, lmove).exports(ForFollowers::Told).edits(Edit::Move).inspect(&MOVES).spread(Spread::Together).flags(GROW).keys(spec::MOVE).doc(
         "6.2.0",
         "source destination <LEFT | RIGHT> <LEFT | RIGHT>",
         "Returns an element after popping it from one list and pushing it to another. Deletes the list if the last element was moved.",
     ),
-    command("lmpop", -4, Group::List, lmpop).edits(Edit::PopNamed).inspect(&POPS_SEVERAL)
+    command("lmpop", -4, Group::List, lmpop).exports(ForFollowers::Told).edits(Edit::PopNamed).inspect(&POPS_SEVERAL)
         .flags(flags([flag::WRITE, flag::MOVABLE_KEYS]))
         .keys(spec::ACCESS_DELETE_COUNTED)
         .complexity("O(N+M)")
@@ -125,7 +126,7 @@ pub const COMMANDS: &[Command] = &[
             "key [count]",
             "Returns and removes one or more elements from the end of a list. Deletes the list if the last element was popped.",
         ),
-    command("rpoplpush", 3, Group::List, rpoplpush).edits(Edit::MoveLast).inspect(&MOVES_LAST)
+    command("rpoplpush", 3, Group::List, rpoplpush).exports(ForFollowers::Told).edits(Edit::MoveLast).inspect(&MOVES_LAST)
         .spread(Spread::Together)
         .flags(GROW)
         .keys(spec::MOVE)
@@ -521,6 +522,10 @@ pub fn move_element(
     } else {
         cx.keys.copy_as([pop_at(from).as_bytes(), source], source);
         cx.keys.copy_as([push_at(to).as_bytes(), destination, &element], destination);
+        if cx.keys.is_followed(source) {
+            let side = |end| if end == End::Front { &b"LEFT"[..] } else { b"RIGHT" };
+            cx.keys.export(source, Audience::All, [b"LMOVE", source, destination, side(from), side(to)]);
+        }
     }
     cx.out.bulk(&element);
     Ok(true)

@@ -62,6 +62,7 @@ pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
     pubsub::COMMANDS,
     server::memory::COMMANDS,
     server::persistence::COMMANDS,
+    server::followers::COMMANDS,
     cluster::replication::COMMANDS,
     script::function::COMMANDS,
     script::COMMANDS,

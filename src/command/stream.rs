@@ -2,6 +2,7 @@
 //! in [`stream_group`](super::stream::group).
 
 pub mod claim;
+mod exported;
 pub mod group;
 pub(crate) mod idempotent;
 pub mod info;
@@ -11,8 +12,9 @@ use crate::config::{id, notify};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
-use crate::engine::table::facts::Edit;
+use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::spec;
+use crate::store::extra::Extra;
 use crate::store::types::stream::{Entry, Keep, Producers, References, Stream, StreamId, StreamLimits};
 use crate::text::number;
 use shoal_protocol::resp::{Args, Output};
@@ -23,7 +25,7 @@ const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("xadd", -5, Group::Stream, xadd).edits(Edit::Trim)
+    command("xadd", -5, Group::Stream, xadd).exports(ForFollowers::Told).edits(Edit::Trim)
         .flags(WRITE.or(flag::SIGNAL))
         .keys(spec::UPDATE)
         .tips(&["nondeterministic_output"])
@@ -37,7 +39,7 @@ pub const COMMANDS: &[Command] = &[
             "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
             "Appends a new message to a stream. Creates the key if it doesn't exist.",
         ),
-    command("xcfgset", -2, Group::Stream, xcfgset)
+    command("xcfgset", -2, Group::Stream, xcfgset).exports(ForFollowers::Holding(Extra::StreamDetails))
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::UPDATE)
         .doc(
@@ -54,7 +56,7 @@ pub const COMMANDS: &[Command] = &[
             "key id [id ...]",
             "Returns the number of messages after removing them from a stream.",
         ),
-    command("xdelex", -5, Group::Stream, xdelex).edits(Edit::EntriesInGroups)
+    command("xdelex", -5, Group::Stream, xdelex).exports(ForFollowers::Told).edits(Edit::EntriesInGroups)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::DELETE)
         .complexity("O(N)")
@@ -96,7 +98,7 @@ pub const COMMANDS: &[Command] = &[
             "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
             "An internal command for replicating stream values.",
         ),
-    command("xtrim", -4, Group::Stream, xtrim).edits(Edit::Trim)
+    command("xtrim", -4, Group::Stream, xtrim).exports(ForFollowers::Told).edits(Edit::Trim)
         .flags(flag::WRITE)
         .keys(spec::DELETE)
         .tips(&["nondeterministic_output"])
@@ -166,11 +168,13 @@ impl Trim {
         self.references == References::Keep
     }
 
-    fn run(&self, stream: &mut Stream) -> u64 {
-        match self.references {
-            References::Keep => stream.trim(self.keep, self.approximate, self.limit),
-            references => stream.trim_referenced(self.keep, references, self.limit),
+    /// Returns how many entries it has removed, and their ids if it has looked at each.
+    fn run(&self, stream: &mut Stream) -> (u64, Vec<StreamId>) {
+        if self.is_plain() {
+            return (stream.trim(self.keep, self.approximate, self.limit), Vec::new());
         }
+        let ids = stream.trim_one_by_one(self.keep, self.references, self.limit);
+        (ids.len() as u64, ids)
     }
 }
 
@@ -414,12 +418,13 @@ fn xadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let stream = cx.keys.create_as::<Stream>(key)?;
     stream.add(id, pairs.clone(), limits);
-    if let Some((producer, name)) = named {
+    if let Some((producer, name)) = &named {
         let producers = stream.producers.get_or_insert_default();
-        producers.remember(producer, &name, id);
+        producers.remember(producer, name, id);
         producers.added = producers.added.wrapping_add(1);
     }
-    let trimmed = options.trim.as_ref().map_or(0, |trim| trim.run(stream));
+    let (trimmed, ids) = options.trim.as_ref().map(|trim| trim.run(stream)).unwrap_or_default();
+    exported::added(cx.keys, key, id, args.from(options.at + 1), named);
     cx.keys.modified(notify::STREAM, "xadd", key);
     if cx.keys.has_written() && options.trim.as_ref().is_none_or(Trim::is_plain) {
         let id = id.spelled();
@@ -431,7 +436,8 @@ fn xadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             copy_trim(cx, key);
         }
     }
-    if trimmed > 0 {
+    if let Some(trim) = options.trim.filter(|_| trimmed > 0) {
+        exported::trimmed(cx.keys, key, trim.references, &ids);
         cx.keys.event(notify::STREAM, "xtrim", key);
     }
     reply_id(cx.out, id);
@@ -491,8 +497,9 @@ fn xtrim(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let key = &args[1];
     let trim = trim_args(cx, args, false)?.trim.ok_or(error::SYNTAX)?;
     let stream = cx.keys.update_as::<Stream>(key)?;
-    let gone = stream.map_or(0, |stream| trim.run(stream));
+    let (gone, ids) = stream.map(|stream| trim.run(stream)).unwrap_or_default();
     if gone > 0 {
+        exported::trimmed(cx.keys, key, trim.references, &ids);
         cx.keys.modified(notify::STREAM, "xtrim", key);
         if cx.keys.has_written() && trim.is_plain() {
             copy_trim(cx, key);
@@ -541,8 +548,8 @@ fn xdelex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         ids.iter().for_each(|_| cx.out.int(-1));
         return Ok(());
     };
-    let mut gone = 0;
-    for id in stream_ids(ids)? {
+    let (ids, mut gone) = (stream_ids(ids)?, 0);
+    for id in ids.iter().copied() {
         let removed = stream.remove_referenced(id, references);
         gone += usize::from(removed == Some(true));
         cx.out.int(match removed {
@@ -551,6 +558,7 @@ fn xdelex(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             Some(false) => -1,
         });
     }
+    exported::deleted(cx.keys, key, references, &ids);
     if gone > 0 {
         cx.keys.modified(notify::STREAM, "xdel", key);
     } else if references == References::Delete {

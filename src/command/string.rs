@@ -13,8 +13,8 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::keys::text;
 use crate::engine::parse::{self, Time, is, operand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
-use crate::engine::table::facts::Edit;
 use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::memory;
@@ -62,7 +62,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::ACCESS_DELETE)
         .doc("6.2.0", "key", "Returns the string value of a key after deleting the key."),
-    command("getex", -2, Group::String, getex).fact(Fact::LooksFirst)
+    command("getex", -2, Group::String, getex).exports(ForFollowers::Lifetime).fact(Fact::LooksFirst)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::ACCESS_UPDATE)
         .doc(

@@ -11,12 +11,13 @@ use crate::engine::scan;
 use crate::engine::table::command::{
     Command, Cx, Flags, Group, Merge, Run, Spread, category, command, flag, flags,
 };
-use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::{Fact, ForFollowers};
 use crate::engine::table::spec;
 use crate::engine::tagged::{Selection, exceeded};
 use crate::state::acl::selector::Access;
 use crate::store::attachment::OwnedTags;
 use crate::store::entry::Entry;
+use crate::store::extra::Extra;
 use crate::store::table::Keyed;
 use shoal_protocol::resp::Args;
 
@@ -53,6 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "Iterates over the keys that have any or all of some tags.",
         ),
     row("tag.set", -2, tag_set)
+        .exports(ForFollowers::Holding(Extra::Tags))
         .fact(Fact::UsesExtras)
         .flags(flags([flag::WRITE, flag::DENYOOM]))
         .keys(spec::UPDATE)
@@ -86,7 +88,10 @@ pub(super) fn option(args: &Args, at: &mut usize) -> Result<OwnedTags, CmdError>
 /// TAG.SET key [tag ...]
 fn tag_set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let tags = OwnedTags::new(args.from(2).iter()).map_err(exceeded)?;
-    if cx.keys.peek(&args[1]).is_some_and(|entry| entry.attachment().is_of_session()) {
+    // A standby follows the changes that the State Server makes to that tag.
+    if !cx.keys.is_importing()
+        && cx.keys.peek(&args[1]).is_some_and(|entry| entry.attachment().is_of_session())
+    {
         return Err(CmdError::new(
             "ERR the key is a session of the State Server, whose tag holds its timeout",
         ));

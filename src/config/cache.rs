@@ -267,6 +267,16 @@ impl Caches {
         self.overriding(0, |cache| Some(!cache.replicated))
     }
 
+    /// These caches as another site has them, whose `own` caches of the same names give the ports and upstream servers.
+    pub(crate) fn at_site_with(&self, own: &Caches) -> Caches {
+        let moved = self.iter().map(|cache| {
+            let Cache { port, memcached_port, state_server_port, upstream, .. } =
+                own.iter().find(|own| own.name == cache.name).cloned().unwrap_or_default();
+            Cache { port, memcached_port, state_server_port, upstream, ..cache.clone() }
+        });
+        Caches(moved.collect())
+    }
+
     /// The sum of the quotas, in bytes.
     pub(crate) fn quota_bytes(&self) -> usize {
         self.iter().fold(0, |sum, cache| sum.saturating_add(cache.max_bytes))

@@ -10,6 +10,7 @@ mod awaiting;
 mod batch;
 mod ending;
 mod export;
+mod follower;
 mod migrate;
 mod other_clients;
 mod parking;
@@ -303,6 +304,11 @@ impl Connection {
                 BackgroundJob::Survey(survey, own) => {
                     tokio::task::spawn_local(crate::broadcast::survey::answer(worker, waiter, survey, own));
                 }
+                BackgroundJob::Follow(has) => {
+                    Box::pin(self.feed_follower(has)).await;
+                    return End::Closed;
+                }
+                BackgroundJob::AwaitFeeds => self.next = Some(Box::pin(self.await_feeds()).await),
                 BackgroundJob::Export => {
                     Box::pin(self.export(self.client.export)).await;
                     return End::Closed;

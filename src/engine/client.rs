@@ -113,6 +113,10 @@ pub struct Client {
     pub imports: bool,
     /// What SYNC sends it.
     pub(crate) export: crate::state::snapshots::Export,
+    /// What it has said of itself with REPLCONF.
+    pub(crate) greeting: Option<Box<crate::state::export::Greeting>>,
+    /// Whether its request runs again, after a wait for the feeds of followers.
+    pub(crate) has_awaited_feeds: bool,
     /// Whether it is exempt from CLIENT PAUSE.
     pub is_unpaused: bool,
     /// Channels, patterns and shard channels subscribed to.
@@ -192,6 +196,8 @@ impl Client {
             no_touch: false,
             imports: false,
             export: Default::default(),
+            greeting: None,
+            has_awaited_feeds: false,
             is_unpaused: false,
             subscriptions: Subscriptions::default(),
             tracking: None,

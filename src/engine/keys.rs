@@ -14,6 +14,7 @@ mod cached;
 mod changes;
 mod copied;
 mod effects;
+mod exported;
 mod fields;
 mod hooks;
 mod long;

@@ -15,23 +15,22 @@ use crate::state::keyspace::partition::{DbKey, Partition, Sharding};
 use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::{Author, NOBODY};
 use crate::state::replication::effect::kind::{
-    ATTACH, CLEAR, COMMAND, COMPLETE, DECIDE, DROP_REMAINS, EXPIRE_FIELDS, FILED, FINISH, FORGET, KEEP_STALE,
-    LIFETIME, MOVE, PARTNERS, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT, REMAINS, REMOVE, SWAP, UPSTREAM_OWED,
-    UPSTREAM_PAID,
+    ATTACH, CLEAR, COMMAND, COMPLETE, DECIDE, DROP_REMAINS, EXPIRE_FIELDS, EXPORTED, FILED, FINISH, FORGET,
+    KEEP_STALE, LIFETIME, MOVE, PARTNERS, PREPARE, PUT_OBJECT, PUT_RAW, PUT_TEXT, REMAINS, REMOVE, SWAP,
+    UPSTREAM_OWED, UPSTREAM_PAID,
 };
-use crate::state::replication::effect::{self, Reader};
+use crate::state::replication::effect::{self, Put, Reader};
+use crate::state::replication::exported::Exported;
 use crate::state::replication::{Replication, Role};
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::PartitionChange;
 use crate::state::warm::record::Record;
 use crate::store::attachment::Attachment;
-use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
+use crate::store::entry::{Entry, Extras};
 use crate::store::hasher::hash;
-use crate::store::rdb::{self, Value};
 use crate::store::table::Keyed;
 use shoal_protocol::resp::{Args, Output, Proto, Span};
 use smallvec::SmallVec;
-use std::sync::Arc;
 
 mod staged;
 #[cfg(test)]
@@ -60,7 +59,7 @@ pub struct Replayer {
     /// The client whose changes these are.
     pub author: Author,
     /// Whether it writes effects of its own for what it applies. A replica in full sync may lack the keys that the given
-    /// ones build on.
+    /// ones build on, and followers must be told which commands they may run.
     pub(crate) records: bool,
 }
 
@@ -221,6 +220,12 @@ impl Replayer {
                 UPSTREAM_OWED | UPSTREAM_PAID => {
                     held[0].1.follow_debt(state, reader.db(state)?, Record::read(kind, &mut reader)?);
                 }
+                EXPORTED => {
+                    if Exported::read(&mut reader)? == Exported::Followed && !state.snapshots.is_loading() {
+                        state.exports.taps.expect(state.cluster.now_ns());
+                        held[0].1.begin_tail(state);
+                    }
+                }
                 MOVE => held[0].1.follow_move(reader.byte()? == 1, &state.lazyfree),
                 CLEAR => {
                     let (db, partition) = (reader.db(state)?, &mut *held[0].1);
@@ -292,12 +297,16 @@ impl Replayer {
         &mut self,
         state: &'s State,
         stats: &'s WorkerStats,
-        held: Held<'s>,
+        mut held: Held<'s>,
         clock: &mut Clock,
         db: usize,
         args: Args,
     ) -> Option<Held<'s>> {
         let row = table::find(args).ok()?;
+        if self.records {
+            // The command's own effect would stand for the earlier changes, too.
+            held[0].1.note_states();
+        }
         self.client.db = db;
         // See `Keys::effect_time`.
         let sees_expired = clock.unix_ms < 0;
@@ -377,30 +386,8 @@ fn attach(
 }
 
 fn read_put(state: &State, reader: &mut Reader<'_>, kind: u8, now_ms: i64) -> Option<(usize, Entry)> {
-    let (db, key) = (reader.db(state)?, reader.bytes()?);
-    let expires_at = match reader.number()? {
-        0 => None,
-        at => Some((at - 1) as i64),
-    };
-    let (client_flags, cas) = (u32::try_from(reader.number()?).ok()?, reader.number()?);
-    let clock = u32::try_from(reader.number()?).ok()?;
-    let marks = Marks::from_bits(reader.byte()?);
-    let value = reader.bytes()?;
-    let payload = match kind {
-        PUT_OBJECT => match rdb::take_value(&mut rdb::Reader::new(value), &encoding::limits(state))? {
-            Value::Object(object) => Payload::Object(object),
-            Value::String(_) => return None,
-        },
-        _ if value.len() > INLINE_MAX => Payload::Shared(Arc::new(value.to_vec().into())),
-        PUT_RAW => Payload::Inline(value),
-        _ => Payload::string(value),
-    };
-    let mut entry = Entry::new(key, payload, Extras { expires_at, client_flags, cas });
-    entry.set_clock(clock);
-    Recorder::of(state, db).adopt(&mut entry, now_ms);
-    entry.set_marks(marks);
-    if kind == PUT_RAW && value.len() <= INLINE_MAX {
-        entry.set_raw();
-    }
-    Some((db, entry))
+    let put = Put::read(reader, kind).filter(|put| put.db < state.keyspace.databases())?;
+    let mut entry = put.entry(|| encoding::limits(state))?;
+    Recorder::of(state, put.db).adopt(&mut entry, now_ms);
+    Some((put.db, entry))
 }

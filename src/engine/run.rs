@@ -128,7 +128,7 @@ pub(crate) fn execute<'s>(
         }
         Err(refusal) => Err(refusal.into()),
     };
-    keys.after_command(context.client, command, args);
+    keys.after_command(context.client, command, args, result.is_ok());
     if let Err(error) = &result {
         context.out.truncate(mark);
         context.out.error(error.text());

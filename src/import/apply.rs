@@ -1,13 +1,16 @@
 //! Applies what a shard has received: its snapshot, then its stream, in batches.
 
+use super::caches;
 use super::repair::{self, Repairs};
 use super::session::{End, Session};
 use super::shard::{Fate, Shard};
 use super::snapshot;
+use super::standby::Echo;
 use super::writer::Writer;
 use crate::client::shown;
 use crate::engine::parse::is;
 use crate::persistence::foreign;
+use crate::state::export::standby::{CACHES, STALLED, TIME};
 use shoal_protocol::resp::replication::{StreamParser, Unit};
 use shoal_protocol::resp::{Args, OwnedArgs, parse_u64};
 use std::io::Read;
@@ -26,6 +29,9 @@ pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
         }
         if repairs.is_due(offset) {
             repairs.store(session, &mut *session.writer.lock().await, shard.number, Some(offset)).await?;
+        }
+        if shard.feed().is_shoal {
+            caches::retry_if_due(session).await?;
         }
         let has_work = shard.until(|feed| feed.snapshot.is_some() || feed.stream.len() > 0 || feed.is_closed);
         if tokio::time::timeout(repair::INTERVAL, has_work).await.is_err() {
@@ -47,15 +53,16 @@ pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
                 apply(session, &mut writer, &mut repairs, shard.number, &mut parser, &mut db, &mut offset)
                     .await;
             // What came before a command that cannot be followed is kept.
-            if matches!(applied, Ok(()) | Err(End::Stop(_))) {
+            if matches!(applied, Ok(_) | Err(End::Stop(_))) {
                 writer.commit(session).await?;
             }
-            applied.map_err(|end| match end {
+            let echo = applied.map_err(|end| match end {
                 End::Stop(why) => {
                     End::Stop(format!("at offset {offset} of the stream from {address}: {why}"))
                 }
                 other => other,
             })?;
+            shard.change(|feed| echo.into_iter().for_each(|echo| feed.clock.note(echo)));
         } else {
             break;
         }
@@ -70,7 +77,7 @@ pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
     }
 }
 
-/// Hands the whole units in `parser` to `writer`, and advances `offset`.
+/// Hands the whole units in `parser` to `writer`, and advances `offset`. Returns the last echo among them.
 async fn apply(
     session: &Session,
     writer: &mut Writer,
@@ -79,7 +86,8 @@ async fn apply(
     parser: &mut StreamParser,
     db: &mut usize,
     offset: &mut u64,
-) -> Result<(), End> {
+) -> Result<Option<Echo>, End> {
+    let mut last_echo = None;
     while let Some(Unit { commands, bytes }) = parser.parse().map_err(|error| End::Stop(error.to_string()))? {
         let meanings = commands.iter().map(|command| meaning(command.as_args(), shard.is_some()));
         let meanings: Vec<Meaning> = meanings.collect::<Result<_, _>>()?;
@@ -96,6 +104,8 @@ async fn apply(
         for (command, meaning) in commands.iter().map(OwnedArgs::as_args).zip(meanings) {
             match meaning {
                 Meaning::Nothing => {}
+                Meaning::Echo(echo) => last_echo = Some(echo),
+                Meaning::Caches => caches::define(session, writer, &command[2], &command[3]).await?,
                 Meaning::Select(selected) => *db = selected,
                 Meaning::Run => writer.replay(shard, *db, command)?,
                 Meaning::FlushShard { all } => {
@@ -113,12 +123,15 @@ async fn apply(
             repairs.store(session, writer, shard, Some(*offset)).await?;
         }
     }
-    Ok(())
+    Ok(last_echo)
 }
 
 /// What a command of the stream means for the import.
 enum Meaning {
     Nothing,
+    Echo(Echo),
+    /// [`CACHES`].
+    Caches,
     Select(usize),
     Run,
     /// A shard of a cluster has removed its keys, of all databases or of the selected one.
@@ -133,8 +146,17 @@ fn meaning(args: Args, in_cluster: bool) -> Result<Meaning, End> {
     let malformed = || End::Stop(format!("the source sends a malformed {}", shown(&args[0])));
     let is_named = |name| is(&args[0], name);
     let has_subcommand = |name| is_named("cluster") && args.get(1).is_some_and(|word| is(word, name));
-    // GETACK advances the offset, which the link acknowledges.
-    Ok(if is_named("ping") || is_named("replconf") || has_subcommand("syncslots") {
+    let has_option =
+        |name, values: usize| is_named("replconf") && args.len() >= 2 + values && is(&args[1], name);
+    Ok(if has_option(TIME, 1) || has_option(STALLED, 1) {
+        Meaning::Echo(Echo {
+            time: parse_u64(&args[2]).ok_or_else(malformed)?,
+            is_whole: has_option(TIME, 1),
+        })
+    } else if has_option(CACHES, 2) {
+        Meaning::Caches
+    } else if is_named("ping") || is_named("replconf") || has_subcommand("syncslots") {
+        // GETACK advances the offset, which the link acknowledges.
         Meaning::Nothing
     } else if is_named("select") {
         Meaning::Select(args.get(1).and_then(parse_u64).ok_or_else(malformed)? as usize)

@@ -115,7 +115,9 @@ impl Shards {
             match same.or_else(|| left.iter().position(|(known, _)| succeeds(known))) {
                 Some(at) => {
                     let (mut known, shard) = left.swap_remove(at);
-                    shard.change(|feed| feed.address = told.address.clone());
+                    shard.change(|feed| {
+                        (feed.address, feed.told) = (told.address.clone(), Some(told.clone()))
+                    });
                     // In a failover, nodes are for a moment neither the primary nor its replicas.
                     known.replicas.push((known.id, known.address));
                     known.replicas.retain(|(id, _)| {

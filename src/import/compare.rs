@@ -146,7 +146,8 @@ impl Comparison<'_> {
                         continue;
                     }
                     Err(ClientError::Refused(text))
-                        if text.starts_with(b"ERR") || text.starts_with(b"NOPERM") =>
+                        if both[0].is_empty()
+                            && (text.starts_with(b"ERR") || text.starts_with(b"NOPERM")) =>
                     {
                         self.print(&format!(
                             "functions are not compared, as the {name} says: {}",

@@ -3,10 +3,13 @@
 //! The process that has been followed may remove what it likes. Any other is checked before its keys replace those here.
 //! It is seldom quite empty, as its clients write again at once.
 
+use super::recorder::Job;
 use super::session::{Break, End, Session};
+use super::shard::Shard;
 use super::writer::Writer;
 use crate::client::deployment::Deployment;
 use crate::client::{Address, Client, ClientError, Info};
+use crate::state::export::standby::{Offer, Site};
 use crate::state::import::{Data, Identity, Record};
 use crate::state::keyspace::partition::SLOTS;
 use shoal_protocol::resp::Reply;
@@ -24,6 +27,8 @@ pub(super) struct Primary {
     began_empty: bool,
     /// `None` if it does not tell.
     keys: Option<u64>,
+    /// The site that it stands for, if it is Shoal.
+    pub(super) site: Option<Site>,
 }
 
 impl Primary {
@@ -51,20 +56,39 @@ impl Primary {
             is_replica: text("role") == "slave",
             began_empty: text("rdb_last_load_keys_loaded") == "0" && text("aof_enabled") == "0",
             keys,
+            site: None,
         })
+    }
+
+    /// Takes in what the primary says with a snapshot of the history `id`.
+    pub(super) fn note_snapshot(&mut self, id: &str, offer: Option<Offer>) {
+        // A server takes a new id for its first replica.
+        self.identity.replication_id = id.into();
+        if let Some((site, Offer { losses, keys })) = self.site.as_ref().zip(offer) {
+            // A member of a cluster gets its keys from the others.
+            self.began_empty &= site.id == self.identity.run_id;
+            let (run_id, replication_id) = (site.id.clone(), format!("{} after {losses}", site.id));
+            (self.identity, self.keys) = (Identity { run_id, replication_id }, Some(keys));
+        }
     }
 
     /// The most keys here that it may replace; `None` for any number.
     fn may_replace(&self, record: &Record, source: &str) -> Option<u64> {
         let Identity { run_id, replication_id } = &self.identity;
-        // A replica is emptied by the restart of its own primary.
+        // A replica is emptied by the restart of its own primary, and a site by the loss of its partitions.
         let is_same = |known: &Identity| {
             !run_id.is_empty()
                 && known.run_id == *run_id
-                && (!self.is_replica || known.replication_id == *replication_id)
+                && (!self.is_replica && self.site.is_none() || known.replication_id == *replication_id)
         };
-        // Whoever names a source wants its data, whatever that is.
-        if record.data == Data::Old || record.source != source || record.servers.values().any(is_same) {
+        if record.data == Data::Old || record.servers.values().any(is_same) {
+            return None;
+        }
+        if self.site.is_some() && record.servers.values().any(|known| known.run_id == *run_id) {
+            return Some(0);
+        }
+        // Whoever names another source wants its data, whatever that is.
+        if record.source != source {
             return None;
         }
         let is_heir = |known: &Identity| [replication_id, &self.former_id].contains(&&known.replication_id);
@@ -78,27 +102,45 @@ impl Primary {
     }
 
     /// Fails if more than `most` keys here are in these `slots`.
-    async fn check(&self, writer: &mut Writer, slots: &[bool], most: u64) -> Result<(), End> {
+    async fn check(
+        &self,
+        session: &Session,
+        writer: &mut Writer,
+        slots: &[bool],
+        most: u64,
+    ) -> Result<(), End> {
         if !writer.has_more_keys(slots, most).await? {
             return Ok(());
         }
-        Err(End::Stop(format!(
-            "{} seems to have restarted empty (it has {} keys now), so the keys here are kept. Repeat REPLICAOF to replace them",
+        let why = format!(
+            "{} seems to have restarted empty{} (it has {} keys now), so the keys here are kept. Repeat REPLICAOF to replace them",
             self.address,
+            if self.site.is_some() { " or lost partitions" } else { "" },
             self.keys.unwrap_or(0)
-        )))
+        );
+        session.recorder.change(|record| record.distrust = Some(why.clone())).await?;
+        Err(End::Stop(why))
     }
 }
 
 /// Checks a `primary` that offers a full sync of the source, or of that `shard` of it, and records it as followed.
-pub(super) async fn admit(session: &Rc<Session>, shard: Option<usize>, primary: Primary) -> Result<(), End> {
+pub(super) async fn admit(session: &Rc<Session>, shard: &Shard, primary: Primary) -> Result<(), End> {
+    let (number, told) = (shard.number, shard.feed().told.clone());
     let (session, source) = (Rc::clone(session), session.source().to_string());
     // The link may be dropped at any time, and the writer must not be left with a reply to come.
     let admitted = tokio::task::spawn_local(async move {
-        if let Some(most) = primary.may_replace(&session.recorder.record().await, &source) {
+        if primary.site.is_some() {
+            session.recorder.ask(Job::CheckVersions).await.map_err(End::Stop)?;
+        }
+        let record = session.recorder.record().await;
+        if let Some(most) = primary.may_replace(&record, &source) {
             let mut writer = session.writer.lock().await;
-            let slots: Vec<bool> = writer.owners.iter().map(|owner| *owner == shard).collect();
-            primary.check(&mut writer, &slots, most).await?;
+            let mut slots: Vec<bool> = writer.owners.iter().map(|owner| *owner == number).collect();
+            // Slots that have moved to it have no owner. A new shard may have got its first since it counted its keys.
+            if let Some(told) = told.filter(|_| record.servers.contains_key(&primary.address)) {
+                told.each_slot().for_each(|slot| slots[slot] = true);
+            }
+            primary.check(&session, &mut writer, &slots, most).await?;
         }
         note(&session, source, vec![primary]).await
     });
@@ -124,7 +166,7 @@ pub(super) async fn admit_all(session: &Session, writer: &mut Writer) -> Result<
     let (primaries, record) = (ask_all(session, deployment).await?, session.recorder.record().await);
     for (primary, slots) in &primaries {
         if let Some(most) = primary.may_replace(&record, &source) {
-            primary.check(writer, slots, most).await?;
+            primary.check(session, writer, slots, most).await?;
         }
     }
     note(session, source, primaries.into_iter().map(|(primary, _)| primary).collect()).await?;
@@ -153,8 +195,9 @@ async fn ask_all(session: &Session, source: &mut Deployment) -> Result<Vec<(Prim
 async fn note(session: &Session, source: String, primaries: Vec<Primary>) -> Result<(), End> {
     let add = |record: &mut Record| {
         if record.source != source {
-            (record.source, record.servers) = (source, Default::default());
+            *record = Record { data: record.data, source, ..Record::default() };
         }
+        record.site = primaries.first().and_then(|primary| primary.site.clone());
         record.servers.extend(primaries.into_iter().map(|primary| (primary.address, primary.identity)));
     };
     session.recorder.change(add).await

@@ -5,10 +5,12 @@
 
 use super::lineage::{self, Primary};
 use super::session::{Break, End, Method, RETRY_DELAY, Session};
-use super::shard::Shard;
-use super::spool::Spool;
+use super::shard::{Fate, Shard};
+use super::standby;
 use crate::client::{Address, Client, ClientError, mentions, shown};
 use crate::config::id;
+use crate::persistence::spool::Spool;
+use crate::state::export::standby::TIME;
 use crate::state::import::Phase;
 use shoal_protocol::resp::Reply;
 use shoal_protocol::resp::replication::{SyncEvent, SyncParser};
@@ -20,7 +22,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, sleep};
 
 /// How often the offset is acknowledged if it does not change.
-const ACK_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const ACK_INTERVAL: Duration = Duration::from_millis(250);
 /// The first pause before a link is opened again, which is short, as the source's backlog is small.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The newest Valkey whose snapshots Shoal reads. Valkey sends hashes with expiring fields only to those that say so.
@@ -65,23 +67,29 @@ async fn receive(session: &Rc<Session>, shard: &Shard, address: &Address) -> Res
     // The loop keeps the time.
     client.timeout = Duration::MAX;
     let dir = PathBuf::from(&*session.state.config.text(id::DIR));
-    let mut link = Link { session, shard, address, dir, sync: None };
+    let mut link = Link { session, shard, address, dir, is_shoal: primary.site.is_some(), sync: None };
+    let mut offer = None;
     let (mut parser, mut acknowledged, began) = (SyncParser::default(), None, Instant::now());
     let mut ticks = tokio::time::interval(ACK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let garbled =
             |error| Break::End(End::Stop(format!("{address} sends no replication stream: {error}")));
-        while let Some((event, len)) = parser.parse(client.input()).map_err(garbled)? {
+        loop {
+            if link.is_shoal && shard.feed().link == Phase::Connecting {
+                offer = offer.or_else(|| standby::take_offer(&mut client));
+            }
+            let Some((event, len)) = parser.parse(client.input()).map_err(garbled)? else { break };
             match &event {
                 SyncEvent::FullSync { id, .. } => {
-                    // A server takes a new id for its first replica.
-                    primary.identity.replication_id.clone_from(id);
+                    primary.note_snapshot(id, offer);
                     shard.change(|feed| feed.is_checking = true);
-                    lineage::admit(session, shard.number, primary.clone()).await?;
+                    lineage::admit(session, shard, primary.clone()).await?;
                     shard.change(|feed| (feed.is_checking, feed.heard) = (false, Some(Instant::now())));
                 }
-                SyncEvent::Continue(_) => lineage::admit_heir(session, primary.clone()).await?,
+                SyncEvent::Continue(_) if !link.is_shoal => {
+                    lineage::admit_heir(session, primary.clone()).await?
+                }
                 _ => {}
             }
             link.take(event)?;
@@ -92,7 +100,14 @@ async fn receive(session: &Rc<Session>, shard: &Shard, address: &Address) -> Res
             |feed: &super::shard::Feed| (feed.link == Phase::Following).then(|| feed.applied.unwrap_or(0));
         let offset = due(&shard.feed());
         if let Some(offset) = offset.filter(|_| offset != acknowledged) {
-            client.queue(["REPLCONF", "ACK", &offset.to_string()]);
+            // Each time that comes back is acknowledged, so only a cut-over, which waits for one, sends it every time.
+            let has_time = link.is_shoal && (acknowledged.is_none() || shard.feed().fate == Fate::CutOver);
+            let (offset, time) = (offset.to_string(), shard.feed().clock.time().to_string());
+            client.queue(
+                ["REPLCONF", "ACK", &offset]
+                    .into_iter()
+                    .chain([TIME, &time].into_iter().filter(|_| has_time)),
+            );
             let sent = tokio::time::timeout(session.timeout(), client.send()).await;
             sent.map_err(|_| Break::Link("the source reads nothing".into()))??;
         }
@@ -128,9 +143,18 @@ async fn greet(
     }
     let info = client.info().await?;
     let is_sentinel = ["redis_mode", "server_mode"].iter().any(|name| info.field(name) == Some("sentinel"));
+    if is_sentinel {
+        return Err(End::Stop("the source is a Sentinel: name its primary".into()).into());
+    }
+    let site = standby::greet(&session.state, client, &info).await?;
+    let known = session.recorder.record().await.site.map(|known| known.id);
     match (shard.number, info.field("role")) {
-        _ if info.is_shoal() => return Err(End::IsShoal.into()),
-        _ if is_sentinel => return Err(End::Stop("the source is a Sentinel: name its primary".into()).into()),
+        (None, _) if *address != session.source() && site.as_ref().map(|site| &site.id) != known.as_ref() => {
+            shard.change(|feed| feed.address = session.source());
+            return Err(Break::Link("it is no node of the source any more".into()));
+        }
+        (None, _) if site.is_some() => {}
+        _ if site.is_some() => return Err(End::Restart("the source has become Shoal".into()).into()),
         (None, _) if info.is_cluster() => return Err(End::Switch(Method::Cluster).into()),
         (None, None) => {
             session.warn(
@@ -154,7 +178,11 @@ async fn greet(
     client.queue(["REPLCONF", "version", VALKEY_VERSION]);
     // A server need not know all of these.
     client.replies().await?;
-    Ok(Primary::ask(client, address, &info, session.state.keyspace.databases()).await?)
+    let mut primary = Primary::ask(client, address, &info, session.state.keyspace.databases()).await?;
+    if let Some(site) = site {
+        primary.site = Some(standby::reached_at(site, address).await);
+    }
+    Ok(primary)
 }
 
 /// A link after PSYNC.
@@ -164,6 +192,7 @@ struct Link<'a> {
     address: &'a Address,
     /// Where the spools keep their files.
     dir: PathBuf,
+    is_shoal: bool,
     /// The snapshot that is arriving, with its replication id and offset.
     sync: Option<(Spool, String, u64)>,
 }
@@ -174,7 +203,8 @@ impl Link<'_> {
         let no_room = |error| format!("cannot keep what {address} sends in {}: {error}", dir.display());
         match event {
             SyncEvent::KeepAlive => {}
-            SyncEvent::Refused(text) if self.sync.is_none() && is_final(text) => {
+            // DUMP would leave tags and flags behind.
+            SyncEvent::Refused(text) if self.sync.is_none() && !self.is_shoal && is_final(text) => {
                 return Err(End::Switch(Method::Scan(shown(text))).into());
             }
             SyncEvent::Refused(text) => return Err(ClientError::Refused(text.to_vec()).into()),
@@ -208,7 +238,10 @@ impl Link<'_> {
             SyncEvent::SnapshotEnds => {
                 if let Some((spool, id, offset)) = self.sync.take() {
                     session.has_begun.store(true, Ordering::Relaxed);
-                    shard.change(|feed| feed.note_snapshot(spool, id, offset));
+                    shard.change(|feed| {
+                        feed.is_shoal = self.is_shoal;
+                        feed.note_snapshot(spool, id, offset)
+                    });
                 }
             }
             SyncEvent::Stream(bytes) => {

@@ -1,5 +1,5 @@
-//! Moves the data of a running Redis or Valkey in (REPLICAOF), compares two servers (`shoal compare`), and fills a
-//! running cluster from files (`shoal restore`).
+//! Moves the data of a running Redis, Valkey or Shoal in (REPLICAOF), compares two servers (`shoal compare`), and
+//! fills a running cluster from files (`shoal restore`).
 //!
 //! One node imports, for the whole cluster. It is a replica to the source and a client to Shoal, so routing, copies and
 //! the log treat its writes like any others. This file decides which node imports, and carries out REPLICAOF. The work
@@ -9,6 +9,7 @@
 //! earlier ones. So no command is applied twice, whatever was in flight when a session ended.
 
 mod apply;
+mod caches;
 mod cluster;
 pub mod compare;
 mod doubts;
@@ -21,7 +22,7 @@ mod scan;
 mod session;
 mod shard;
 mod snapshot;
-mod spool;
+mod standby;
 mod tool;
 mod writer;
 
@@ -31,10 +32,10 @@ use crate::cluster::metadata::Settings;
 use crate::connection::{Batches, open_internal};
 use crate::engine::client;
 use crate::persistence::following;
-use crate::state::import::{Data, Order, Plan, Progress, new_importer};
+use crate::state::import::{Data, Order, Plan, Progress, Record, new_importer};
 use crate::state::{State, unix_ms};
 use crate::worker::{Worker, mail};
-use session::{End, Method, Setup};
+use session::{Break, End, Method, Setup};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,11 +50,9 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
 /// How often it may start over during a cut-over.
 const MAX_RESTARTS_WHILE_ENDING: usize = 3;
-/// How long REPLICAOF waits to learn whether the source is a node of Shoal.
+/// How long REPLICAOF waits to learn whether the source is one that cannot be followed.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-const IS_SHOAL: &str = "the source is a Shoal node, and only Redis and Valkey can be followed: start a node with \
-                        --join host:port to give it copies";
 const NOT_AGREED: &str =
     "CLUSTERDOWN the nodes have not agreed on this so far: look at CLUSTER STATUS and ask again";
 const STOPPED_WHILE_ENDING: &str = "ERR the import has stopped before it had all data; INFO replication says why. Another \
@@ -88,12 +87,15 @@ fn is_own_turn(state: &State, plan: &Plan) -> bool {
 async fn import(batches: &Rc<Batches>, mut plan: Plan) {
     let (worker, state) = (&batches.worker, &batches.worker.state);
     // An earlier importer has probably replaced the data.
-    let has_begun = Arc::new(AtomicBool::new(plan.client != 0 || plan.record.data != Data::Old));
+    let has_begun = Arc::new(AtomicBool::new(plan.record.data != Data::Old));
     let (mut method, mut restarts, mut delay) = (Method::Psync, 0, RESTART_DELAY);
     let outcome = loop {
+        // A node that keeps no record may have made the plan.
+        let first_record = if plan.client == 0 { plan.recorded() } else { Vec::new() };
         (plan.node, plan.client) = (state.cluster.me(), new_importer());
         let (client, began) = (plan.client, Instant::now());
-        if agree(worker, plan.claim()).await.is_err() || state.import.refuses(client) {
+        if agree(worker, [plan.claim(), first_record].concat()).await.is_err() || state.import.refuses(client)
+        {
             return;
         }
         let replaced = || state.import.changes.wait_for(|_| state.import.refuses(client));
@@ -110,7 +112,7 @@ async fn import(batches: &Rc<Batches>, mut plan: Plan) {
         method = match ended {
             Ok(()) => break Ok(()),
             Err(End::Switch(method)) => method,
-            Err(End::IsShoal) if !has_begun.load(Ordering::Relaxed) => break Err(IS_SHOAL.to_string()),
+            Err(End::Unfit(why)) if !has_begun.load(Ordering::Relaxed) => break Err(why),
             Err(End::Restart(why)) if restarts < MAX_RESTARTS_WHILE_ENDING => {
                 tracing::warn!("the import starts over: {why}");
                 restarts += usize::from(is_ending());
@@ -122,8 +124,7 @@ async fn import(batches: &Rc<Batches>, mut plan: Plan) {
                 delay = MAX_RESTART_DELAY.min(delay * 2);
                 Method::Psync
             }
-            Err(end) => {
-                let why = if let End::Stop(why) | End::Restart(why) = end { why } else { IS_SHOAL.into() };
+            Err(End::Stop(why) | End::Restart(why) | End::Unfit(why)) => {
                 tracing::error!(
                     "the import has stopped: {why}. REPLICAOF starts it again; REPLICAOF NO ONE ends it"
                 );
@@ -140,6 +141,11 @@ async fn import(batches: &Rc<Batches>, mut plan: Plan) {
     };
     if let Err(why) = outcome {
         tracing::warn!("the import ends, but is incomplete: {why}");
+        if state.import.plan().is_some_and(|plan| plan.record.data == Data::Partial)
+            && let Err(why) = recorder::store(worker, false).await
+        {
+            tracing::error!("what has been imported cannot be stored: {why}");
+        }
     }
     while !state.import.refuses(plan.client)
         && let Err(why) = agree(worker, Plan::end()).await
@@ -191,10 +197,10 @@ async fn run_session(batches: &Rc<Batches>, setup: Setup) -> Result<(), End> {
 
 /// Ready once a partition has started again, empty.
 async fn loses_data(state: &State) {
-    let before = state.partition_losses();
+    let before = state.cluster.losses();
     loop {
         let seen = state.cluster.version();
-        if state.partition_losses() != before {
+        if state.cluster.losses() != before {
             return;
         }
         state.cluster.newer(seen).await;
@@ -240,9 +246,13 @@ async fn follow(worker: &Rc<Worker>, source: Address) -> Result<&'static str, St
     }
     let endpoint = session::endpoint(state, source.clone()).map_err(|why| format!("ERR {why}"))?;
     // As in Redis, a source that cannot be reached yet is no error.
-    let probe = async { Client::connect(&endpoint).await?.info().await };
-    if matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(info)) if info.is_shoal()) {
-        return Err(format!("ERR {IS_SHOAL}"));
+    let probe = async {
+        let mut client = Client::connect(&endpoint).await?;
+        let info = client.info().await?;
+        standby::greet(state, &mut client, &info).await
+    };
+    if let Ok(Err(Break::End(End::Unfit(why)))) = timeout(PROBE_TIMEOUT, probe).await {
+        return Err(format!("ERR {why}"));
     }
     crate::upstream::warm::before_import(&crate::routing::network::of(worker)).await?;
     let Address { host, port } = source.clone();
@@ -255,8 +265,11 @@ async fn follow(worker: &Rc<Worker>, source: Address) -> Result<&'static str, St
         Some((plan, Progress { stopped: None, .. })) => Plan { host, port, ..plan }.source(),
         stopped => {
             let mut plan = Plan::new(host, port, state.cluster.me());
+            plan.record = stopped.map(|(stopped, _)| stopped.record).unwrap_or_default();
             // The data stays what it is, but the servers are forgotten: the source is wanted as it is now.
-            plan.record.data = stopped.map_or(Data::Old, |(stopped, _)| stopped.record.data);
+            if plan.record.distrust.is_some() {
+                plan.record = Record { data: plan.record.data, ..Record::default() };
+            }
             plan.settings()
         }
     };

@@ -8,6 +8,7 @@ use crate::cluster::metadata::Settings;
 use crate::config::id;
 use crate::replication::wait_logged;
 use crate::routing::distribute::redefine;
+use crate::routing::network;
 use crate::state::State;
 use crate::state::import::{Data, Plan, Record};
 use crate::state::snapshots::has_rules;
@@ -26,6 +27,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// What a session leaves to a worker, which has the links to other nodes.
 pub(super) enum Job {
     Agree(Settings),
+    /// Fails unless all nodes understand what a standby is sent.
+    CheckVersions,
     /// Brings the files of all nodes up to date; also snapshots that no rule asks for, if one may be partial.
     Store {
         has_partial_snapshot: bool,
@@ -43,6 +46,9 @@ pub(super) async fn serve(worker: Rc<Worker>, client: u64, mut requests: mpsc::U
             // A session that has ended has recorded nothing that rests on the job.
             let _ = outcome.send(match job {
                 _ if worker.state.import.refuses(client) => Err("another import has begun".into()),
+                Job::CheckVersions => {
+                    redefine::require_upgraded(&network::of(&worker), "standby sites").await
+                }
                 Job::Agree(settings) => super::agree(&worker, settings).await,
                 Job::Store { has_partial_snapshot } => store(&worker, has_partial_snapshot).await,
             });
@@ -50,7 +56,7 @@ pub(super) async fn serve(worker: Rc<Worker>, client: u64, mut requests: mpsc::U
     }
 }
 
-async fn store(worker: &Rc<Worker>, has_partial_snapshot: bool) -> Result<(), String> {
+pub(super) async fn store(worker: &Rc<Worker>, has_partial_snapshot: bool) -> Result<(), String> {
     let state = &*worker.state;
     let starts_from_snapshot =
         if state.cluster.is_on() { state.expects_snapshots() } else { !state.config.flag(id::APPENDONLY) };
@@ -132,7 +138,7 @@ impl Recorder {
         self.complete(session).await?;
         match self.record().await.data {
             Data::Old => Ok(()),
-            Data::Whole { losses } if losses == session.state.partition_losses() => Ok(()),
+            Data::Whole { losses } if losses == session.state.cluster.losses() => Ok(()),
             _ => Err(End::Stop(
                 "the data here may be only a part of the source's, and the source cannot be reached for a full sync".into(),
             )),
@@ -145,7 +151,7 @@ impl Recorder {
         if self.plan.lock().await.record.data != Data::Partial || !session.is_loaded() {
             return Ok(());
         }
-        let (syncs, losses) = (self.syncs.get(), state.partition_losses());
+        let (syncs, losses) = (self.syncs.get(), state.cluster.losses());
         let has_partial_snapshot = match self.saves.get() {
             Some(saves) => {
                 let status = state.snapshots.status();
@@ -163,7 +169,7 @@ impl Recorder {
         .await
     }
 
-    async fn ask(&self, job: Job) -> Result<(), String> {
+    pub(super) async fn ask(&self, job: Job) -> Result<(), String> {
         let (sender, outcome) = oneshot::channel();
         self.requests.send((job, sender)).map_err(|_| "the node stops")?;
         outcome.await.map_err(|_| "the node stops")?

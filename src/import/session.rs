@@ -3,7 +3,7 @@
 use super::recorder::{Recorder, Request};
 use super::shard::{Fate, Shard};
 use super::writer::Writer;
-use super::{cluster, scan};
+use super::{cluster, scan, standby};
 use crate::client::deployment::Deployment;
 use crate::client::{Address, Client, ClientError, Endpoint};
 use crate::config::id;
@@ -45,7 +45,8 @@ pub(super) enum End {
     /// The data would differ from the source's, and trying again would not help.
     Stop(String),
     Switch(Method),
-    IsShoal,
+    /// The source is one that cannot be followed at all.
+    Unfit(String),
 }
 
 /// Why the work with the source is interrupted.
@@ -127,7 +128,10 @@ pub(super) fn run(setup: Setup, socket: UnixStream, mut ended: oneshot::Sender<R
 }
 
 async fn follow(session: &Rc<Session>, method: Method) -> Result<(), End> {
-    let source = session.source();
+    let (source, record) = (session.source(), session.recorder.record().await);
+    if let Some(why) = record.distrust.filter(|_| record.source == source.to_string()) {
+        return if session.is_ending() { Ok(()) } else { Err(End::Stop(why)) };
+    }
     let is_redirected = async {
         session.state.import.changes.wait_for(|_| session.source() != source).await;
         Err(End::Restart("REPLICAOF has named another source".into()))
@@ -145,14 +149,17 @@ async fn follow(session: &Rc<Session>, method: Method) -> Result<(), End> {
     }
 }
 
-/// Follows a server that is no node of a cluster.
+/// Follows a server that sends all keys in one stream.
 async fn follow_server(session: &Rc<Session>) -> Result<(), End> {
     let shard = session.add_shard(None, session.source());
     let steer = async {
+        let mut named = session.source();
         loop {
             let seen = session.state.import.changes.get();
             shard.change(|shard| {
-                shard.address = session.source();
+                if std::mem::replace(&mut named, session.source()) != named {
+                    shard.address = named.clone();
+                }
                 shard.fate = if session.is_ending() { Fate::CutOver } else { Fate::Follow };
             });
             session.state.import.changes.wait_for(|changes| changes != seen).await;
@@ -161,6 +168,7 @@ async fn follow_server(session: &Rc<Session>) -> Result<(), End> {
     tokio::select! {
         outcome = shard.follow(session) => outcome,
         never = steer => never,
+        Err(end) = standby::steer(session, &shard) => Err(end),
     }
 }
 
@@ -241,7 +249,9 @@ impl Session {
     async fn report(&self) {
         loop {
             let mut progress = self.progress.borrow().clone();
-            progress.shards.extend(self.shards.borrow().iter().map(|shard| shard.progress()));
+            progress.shards.extend(
+                self.shards.borrow().iter().map(|shard| shard.progress(self.state.import.is_standby())),
+            );
             self.state.note_import_progress(progress);
             tokio::time::sleep(REPORT_INTERVAL).await;
         }

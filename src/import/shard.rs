@@ -1,9 +1,10 @@
 //! One primary of the source: what its [`link`] has received and [`apply`] has yet to take, and the cut-over.
 
 use super::session::{Break, End, Session};
-use super::spool::Spool;
+use super::standby::{self, Clock};
 use super::{apply, link};
-use crate::client::Address;
+use crate::client::{Address, topology};
+use crate::persistence::spool::Spool;
 use crate::state::import::{Phase, ShardProgress};
 use crate::state::sync::event_count::EventCount;
 use std::cell::{Ref, RefCell};
@@ -16,7 +17,7 @@ use tokio::time::{sleep, timeout};
 /// During a cut-over: how long the source may take to tell its offset, how long it may then be silent, and how many
 /// connections may fail.
 const OFFSET_TIMEOUT: Duration = Duration::from_secs(2);
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_FAILURES: usize = 3;
 /// If it does not tell its offset: after which silence everything is taken to have arrived.
 const QUIET: Duration = Duration::from_millis(300);
@@ -38,7 +39,12 @@ pub(super) enum Fate {
 #[derive(Default)]
 pub(super) struct Feed {
     pub(super) address: Address,
+    /// What the source's cluster has last said of it.
+    pub(super) told: Option<topology::Shard>,
     pub(super) fate: Fate,
+    /// Whether the latest snapshot and `stream` come from Shoal, which keeps `clock` going.
+    pub(super) is_shoal: bool,
+    pub(super) clock: Clock,
     /// The replication id of the latest snapshot and of `stream`; empty before the first.
     pub(super) id: String,
     /// A whole snapshot that waits to be loaded.
@@ -133,8 +139,10 @@ impl Shard {
         self.changes.wait_for(|_| holds(&self.feed())).await;
     }
 
-    pub(super) fn progress(&self) -> ShardProgress {
+    pub(super) fn progress(&self, is_standby: bool) -> ShardProgress {
         let (feed, ms) = (self.feed(), |since: Instant| since.elapsed().as_millis() as u64);
+        let waited = feed.arrivals.front().map(|(_, at)| at.elapsed()).unwrap_or_default();
+        let lag = if is_standby { feed.clock.lag(link::ACK_INTERVAL) } else { waited };
         ShardProgress {
             address: feed.address.to_string(),
             phase: if feed.applied.is_none() { feed.link.min(Phase::Loading) } else { feed.link },
@@ -142,7 +150,7 @@ impl Shard {
             received: feed.received,
             applied: feed.applied.unwrap_or(0),
             snapshot_bytes: feed.snapshot_bytes,
-            lag_ms: feed.arrivals.front().map_or(0, |(_, at)| ms(*at)),
+            lag_ms: lag.as_millis() as u64,
             silent_ms: feed.heard.map_or(0, ms),
             problem: feed.problem.clone(),
         }
@@ -171,6 +179,21 @@ impl Shard {
         if self.feed().fate == Fate::Gone || !session.has_begun.load(Ordering::Relaxed) {
             return;
         }
+        let has_all = if session.state.import.is_standby() {
+            standby::catch_up(self).await
+        } else {
+            self.catch_up(session).await
+        };
+        if !has_all {
+            tracing::warn!(
+                "{} cannot be reached: the import ends with what it has received",
+                self.feed().address
+            );
+        }
+    }
+
+    /// Receives what a Redis has now; false if it cannot be reached.
+    async fn catch_up(&self, session: &Session) -> bool {
         for _ in 0..MAX_FAILURES {
             let (began, failures) = (Instant::now(), self.feed().failures);
             let offset =
@@ -181,7 +204,7 @@ impl Shard {
             };
             while self.feed().failures == failures && self.feed().silence(began) < SILENCE_TIMEOUT {
                 if self.feed().link == Phase::Following && has_all(&self.feed()) {
-                    return;
+                    return true;
                 }
                 sleep(Duration::from_millis(2)).await;
             }
@@ -189,10 +212,7 @@ impl Shard {
                 break;
             }
         }
-        tracing::warn!(
-            "{} cannot be reached: the import ends with what it has received",
-            self.feed().address
-        );
+        false
     }
 
     /// The primary's replication offset, if it tells.

@@ -4,14 +4,15 @@
 
 use super::session::{End, Session};
 use super::shard::Shard;
-use super::spool::Spool;
 use crate::client::shown;
 use crate::config::id;
 use crate::engine::encoding;
+use crate::persistence::settings::{self, DIRECTIVE_FIELD};
+use crate::persistence::spool::Spool;
 use crate::state::State;
 use crate::store::entry::ValueRef;
 use crate::store::rdb;
-use crate::store::rdb::file::{FileError, FileReader, Item, Key};
+use crate::store::rdb::file::{Batch, FileError, FileReader, Item, Key, Parcel};
 use crate::store::table::Keyed;
 use shoal_protocol::resp::{OwnedArgs, parse_u64};
 use std::io::BufReader;
@@ -21,17 +22,24 @@ use tokio::sync::mpsc::{Sender, channel};
 /// The size of the reads from the spool.
 const READ_BYTES: usize = 256 << 10;
 
-/// Commands that rebuild a part of a snapshot, each with its database.
-type Commands = Vec<(usize, OwnedArgs)>;
+/// What rebuilds a part of a snapshot.
+#[derive(Default)]
+struct Part {
+    /// Each with its database.
+    commands: Vec<(usize, OwnedArgs)>,
+    /// The directives `sharded` and `cache` of a Shoal source.
+    caches: Option<(String, String)>,
+}
 
 /// Replaces the keys of `shard` by those of `snapshot`, unless a later one arrives meanwhile. Returns the database in
 /// which the stream begins.
 pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> Result<usize, End> {
     let (address, number, bytes) = (shard.feed().address.clone(), shard.feed().snapshots, snapshot.len());
     let (state, (sender, mut batches)) = (Arc::clone(&session.state), channel(2));
-    let reader = tokio::task::spawn_blocking(move || read(&state, snapshot, &sender));
+    let is_shoal = shard.feed().is_shoal;
+    let reader = tokio::task::spawn_blocking(move || read(&state, snapshot, is_shoal, &sender));
     let mut is_first = true;
-    while let Some(commands) = batches.recv().await {
+    while let Some(Part { commands, caches }) = batches.recv().await {
         if shard.feed().snapshots != number {
             return Ok(0);
         }
@@ -39,11 +47,15 @@ pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> R
         if std::mem::take(&mut is_first) {
             writer.clear(session, shard.number).await?;
         }
+        if let Some((sharded, caches)) = caches {
+            super::caches::define(session, &mut writer, sharded.as_bytes(), caches.as_bytes()).await?;
+        }
         for (db, command) in &commands {
             writer.add(shard.number, *db, command.as_args())?;
         }
         writer.commit(session).await?;
-        let is_key = |command: &OwnedArgs| matches!(&command.as_args()[0], b"SET" | b"RESTORE");
+        let is_key =
+            |command: &OwnedArgs| matches!(&command.as_args()[0], b"SET" | b"RESTORE" | b"ITEM.RESTORE");
         session.progress.borrow_mut().keys +=
             commands.iter().filter(|(_, command)| is_key(command)).count() as u64;
     }
@@ -57,22 +69,27 @@ pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> R
 }
 
 /// Sends the commands for a `snapshot`, as long as they are wanted; first none, once it has been checked.
-fn read(state: &State, snapshot: Spool, batches: &Sender<Commands>) -> Result<usize, FileError> {
+fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) -> Result<usize, FileError> {
     let (limits, skips) = (&encoding::limits(state), state.config.flag(id::SKIP_UNKNOWN_TYPES));
     let mut check =
         FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot.peek()))?.skipping_unknown(skips);
     while !batches.is_closed() && check.next()?.is_some() {}
     drop(check);
     let mut file = FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot))?.skipping_unknown(skips);
-    let (mut commands, mut stream_db) = (Commands::new(), 0);
-    while batches.blocking_send(std::mem::take(&mut commands)).is_ok() {
-        let mut add = |request: [&[u8]; 3]| commands.push((0, OwnedArgs::from_iter(request)));
+    let (mut part, mut stream_db, mut sharded) = (Part::default(), 0, String::new());
+    while batches.blocking_send(std::mem::take(&mut part)).is_ok() {
+        let mut add = |request: [&[u8]; 3]| part.commands.push((0, OwnedArgs::from_iter(request)));
         match file.next()? {
             None => break,
             Some(Item::Aux { name, value }) => match &name[..] {
                 b"repl-stream-db" => stream_db = parse_u64(&value).unwrap_or(0) as usize,
                 // Redis 6 may call these scripts in its stream.
                 b"lua" => add([b"SCRIPT", b"LOAD", &value]),
+                DIRECTIVE_FIELD if is_shoal => match settings::read(&value) {
+                    Ok((id::SHARDED, value)) => sharded = value,
+                    Ok((_, caches)) => part.caches = Some((sharded.clone(), caches)),
+                    Err(why) => tracing::warn!("the standby leaves out a setting of its source: {why}"),
+                },
                 _ => {}
             },
             Some(Item::Library(source)) => add([b"FUNCTION", b"LOAD", &source]),
@@ -80,8 +97,9 @@ fn read(state: &State, snapshot: Spool, batches: &Sender<Commands>) -> Result<us
                 tracing::warn!("the import skips the settings of the module {}", shown(name.as_bytes()));
             }
             Some(Item::Skipped(unknown)) => state.note_skipped(&unknown),
+            Some(Item::Keys(batch)) if is_shoal => part.commands = parcels(&batch),
             Some(Item::Keys(batch)) => {
-                commands = batch
+                part.commands = batch
                     .decode(limits)
                     .map(|key| key.map(|key| (key.db, command(&key))))
                     .collect::<Result<_, _>>()?;
@@ -90,6 +108,18 @@ fn read(state: &State, snapshot: Spool, batches: &Sender<Commands>) -> Result<us
     }
     state.report_skipped();
     Ok(stream_db)
+}
+
+/// The commands that store the keys of a `batch` with their tags and flags. The nodes decode them, and refuse damaged ones.
+fn parcels(batch: &Batch) -> Vec<(usize, OwnedArgs)> {
+    let mut parcel = Vec::new();
+    let commands = batch.undecoded().map(|(db, encoded)| {
+        let key = encoded.key().unwrap_or_default();
+        parcel.clear();
+        Parcel::Key(encoded).write(&mut parcel);
+        (db, OwnedArgs::from_iter([&b"ITEM.RESTORE"[..], &key, b"REPLACE", &parcel]))
+    });
+    commands.collect()
 }
 
 /// The command that stores a key.

@@ -83,6 +83,7 @@ pub(super) struct Writer {
     /// The streams among the copied keys, each with a hash of what `scan.rs` has last seen of its groups.
     pub(super) streams: BTreeMap<Name, u64>,
     pub(super) doubts: Doubts,
+    pub(super) refused_caches: Option<super::caches::Refused>,
 }
 
 impl Writer {
@@ -102,6 +103,7 @@ impl Writer {
             admitted: None,
             streams: BTreeMap::new(),
             doubts: Doubts::default(),
+            refused_caches: None,
         }
     }
 
@@ -176,7 +178,10 @@ impl Writer {
             || keys.iter().all(|key| self.owners[owner(key)] == shard)
         {
             self.select(db);
-            self.doubts.observe(command.name, args);
+            // Shoal's stream tells of every field that expires.
+            if !self.state.import.is_standby() {
+                self.doubts.observe(command.name, args);
+            }
             let Watches { before, own, after } = match origin {
                 Origin::Stream if command.flags.has(flag::WRITE) => {
                     self.doubts.watches(shard, db, command.name, args, &keys)
@@ -382,13 +387,23 @@ impl Writer {
     /// Makes way for a full sync of the source, or of that `shard` of it.
     pub(super) async fn clear(&mut self, session: &Session, shard: Option<usize>) -> Result<(), End> {
         session.recorder.begin_sync(&self.state).await?;
-        self.doubts.of(shard).clear();
+        if shard.is_some() {
+            self.doubts.of(shard).clear()
+        } else {
+            self.doubts = Doubts::default()
+        }
         if std::mem::replace(&mut self.is_cleared, true) && shard.is_some() {
             return self.flush_shard(session, shard, None).await;
         }
         self.queue("flushall", b"", ["FLUSHALL", "SYNC"]);
         self.queue("function|flush", b"", ["FUNCTION", "FLUSH"]);
         self.run().await
+    }
+
+    /// Runs a `request` after all that was added, and leaves its reply to the caller.
+    pub(super) async fn call(&mut self, request: &[&[u8]]) -> Result<Reply, End> {
+        self.run().await?;
+        self.client.call(request).await.map_err(lost)
     }
 
     /// Removes the keys of a `shard`, in one database or all. It may also have had keys of slots that have moved.

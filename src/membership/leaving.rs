@@ -55,6 +55,7 @@ impl Membership {
             () = self.hand_over() => {}
             () = self.state.stopped() => {}
         }
+        crate::export::leaving::await_followers(&self.state).await;
         // Only this node can release what it has reserved on others.
         let cluster = &self.state.cluster;
         cluster.close_transactions();

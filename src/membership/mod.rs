@@ -90,7 +90,7 @@ pub(crate) fn run(state: &Arc<State>, setup: Setup, clients: &Listeners, jobs: A
         let body = Rc::clone(&own).run(setup);
         tokio::select! {
             () = body => {}
-            () = state.asked_to_leave() => {
+            true = async { state.asked_to_leave().await; state.cluster.is_on() } => {
                 own.leave().await;
                 clients.close();
                 let _ = timeout(CLOSE_CLIENTS_TIMEOUT, dismiss(state)).await;

@@ -465,6 +465,9 @@ fn run_worker(
         listeners.serve(&state, index, &jobs);
         let serving = tokio::task::spawn_local(serve_batches);
         if index == 0 {
+            tokio::task::spawn_local(crate::export::leaving::stop_lone_node(Arc::clone(
+                &batches.worker.state,
+            )));
             tokio::task::spawn_local(crate::import::run(std::rc::Rc::clone(&batches)));
         }
         tokio::task::spawn_local(jobs::work(batches, Arc::clone(&listeners), Arc::clone(&jobs), given));

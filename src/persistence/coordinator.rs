@@ -4,16 +4,16 @@
 //! cut, and releases them. No transaction is half done while all partitions are reserved, and no client changes
 //! anything, so the snapshots together are one state of the cluster. Clients wait for a few round trips.
 
-use super::session::{self, BUSY, NO_PART};
+use super::session::{self, BUSY, NO_PART, Start};
 use crate::cluster::link::CallError;
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::Client;
 use crate::routing::network;
-use crate::state::keyspace::partition::PartitionSet;
+use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
 use crate::state::snapshots::{Ask, Purpose};
 use crate::transaction::coordinator::Coordinator;
 use crate::transaction::join_all;
-use crate::transport::data::{kind, link};
+use crate::transport::data::{NOT_UNDERSTOOD, kind, link};
 use crate::worker::Worker;
 use crate::worker::proxy::REQUEST_TIMEOUT;
 use bytes::Bytes;
@@ -27,6 +27,8 @@ const CUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before another attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
+pub(super) const GARBLED: &str = "a node's answer cannot be understood";
+
 /// The sessions of one snapshot. Those that are left when this is dropped are closed.
 pub(super) struct Sessions {
     worker: Rc<Worker>,
@@ -35,6 +37,8 @@ pub(super) struct Sessions {
     pub(super) nodes: Vec<Option<NodeId>>,
     /// Whether the keys include hash fields that expire.
     pub(super) has_fields: bool,
+    /// That of all nodes together, for [`Purpose::Follow`].
+    pub(super) start: Start,
 }
 
 impl Sessions {
@@ -48,7 +52,13 @@ impl Sessions {
         let mut until = Instant::now() + REQUEST_TIMEOUT;
         loop {
             let (number, nodes) = (fastrand::u64(..), Vec::new());
-            let mut sessions = Sessions { worker: Rc::clone(worker), number, nodes, has_fields: false };
+            let mut sessions = Sessions {
+                worker: Rc::clone(worker),
+                number,
+                nodes,
+                has_fields: false,
+                start: Start::default(),
+            };
             match sessions.open_and_cut(purpose).await {
                 Ok(()) => return Ok(sessions),
                 Err(why) if why == BUSY && waits => until = Instant::now() + REQUEST_TIMEOUT,
@@ -87,11 +97,22 @@ impl Sessions {
         let (mut served, mut is_twice) = (PartitionSet::default(), false);
         for cut in cuts {
             let cut = cut?;
-            let (own, has_fields) = cut.split_first_chunk().ok_or("a node's answer cannot be understood")?;
+            let Some((own, [has_fields, start @ ..])) = cut.split_first_chunk() else {
+                return Err(GARBLED.into());
+            };
             let own = PartitionSet::from_bytes(own);
             is_twice |= served.intersects(&own);
             served.extend(&own);
-            self.has_fields |= has_fields == [1];
+            self.has_fields |= *has_fields == 1;
+            if let Purpose::Follow { .. } = purpose {
+                let Start { positions, offer } = postcard::from_bytes(start).map_err(|_| GARBLED)?;
+                self.start.positions.resize(PARTITIONS, Default::default());
+                for at in own.iter().map(usize::from) {
+                    self.start.positions[at] = *positions.get(at).ok_or(GARBLED)?;
+                }
+                self.start.offer.keys += offer.keys;
+                self.start.offer.losses = self.start.offer.losses.max(offer.losses);
+            }
         }
         if is_twice || is_complete && served != PartitionSet::ALL {
             return Err("partitions are moving; see CLUSTER STATUS".into());
@@ -158,6 +179,7 @@ async fn ask_node(worker: &Rc<Worker>, node: Option<NodeId>, number: u64, ask: A
     let sender = link(worker, node).await.ok_or("it cannot be reached")?;
     let question = postcard::to_stdvec(&(number, ask)).map_err(|error| error.to_string())?;
     sender.request(kind::SNAPSHOT, &question).await.map_err(|error| match error {
+        CallError::Refused(why) if why == NOT_UNDERSTOOD => "it must be upgraded first".into(),
         CallError::Refused(why) => String::from_utf8_lossy(&why).into_owned(),
         _ => "the link to it has ended".into(),
     })

@@ -1,33 +1,43 @@
-//! One RDB file of all nodes, for a client (SYNC, as `redis-cli --rdb` sends it).
+//! One RDB file of all nodes, for a client (SYNC, as `redis-cli --rdb` sends it) or a follower.
 //!
-//! All nodes cut at the same instant. This node then fetches the keys that each serves, a chunk at a time, and no faster
-//! than the client reads them.
+//! All nodes cut at the same instant. This node then fetches the keys that each serves, a chunk at a time. What it fetches
+//! before the client is ready for it waits in a spool.
 
-use super::coordinator::Sessions;
+use super::coordinator::{GARBLED, Sessions};
+use super::session::Start;
 use super::settings;
 use super::snapshot::{Head, LONG_DELAY, is_for_valkey};
+use super::spool::Spool;
+use crate::config::id;
+use crate::memory::aside;
+use crate::state::export::standby::Offer;
+use crate::state::export::{Dialect, Feed, Positions};
 use crate::state::snapshots::{Ask, Export, Purpose};
 use crate::store::rdb::file::{FileWriter, Version};
 use crate::worker::Worker;
-use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::Read;
+use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::Arc;
 
-/// How many bytes of a spooled file are read at once.
+/// How many bytes of the spool are read at once.
 const CHUNK_BYTES: u64 = 256 << 10;
 
-/// The reply to SYNC.
+/// The file, as a reply.
 pub(crate) struct Reply {
     /// The bytes before and after the file.
     before: Vec<u8>,
     after: Vec<u8>,
-    body: Body,
-}
-
-enum Body {
-    Live(Box<Live>),
-    /// A client that takes no mark at the end must be told the length first.
-    Spooled(File),
+    takes_mark: bool,
+    /// The parts of the file, in their order. `unspooled` is a chunk that the disk has not taken.
+    spool: Spool,
+    unspooled: Option<Vec<u8>>,
+    live: Live,
+    dir: PathBuf,
+    /// Why nothing more is spooled.
+    spool_failure: Option<String>,
+    /// What it holds, for a follower.
+    pub(crate) offer: Offer,
 }
 
 /// A file that is being made.
@@ -35,47 +45,42 @@ struct Live {
     sessions: Option<Sessions>,
     /// `None` once it is complete.
     writer: Option<FileWriter<Vec<u8>>>,
+    feed: Option<Arc<Feed>>,
 }
 
 impl Reply {
-    /// Has all nodes cut.
+    /// Has all nodes cut, for SYNC.
     pub(crate) async fn begin(worker: &Rc<Worker>, options: Export) -> Result<Reply, String> {
-        let live = Live::begin(worker, options).await?;
-        if options.takes_mark {
-            let mark: String = std::iter::repeat_with(|| fastrand::digit(16)).take(40).collect();
-            let (before, after) = (format!("$EOF:{mark}\r\n").into_bytes(), mark.into_bytes());
-            return Ok(Reply { before, after, body: Body::Live(Box::new(live)) });
-        }
-        let (len, file) = live.spool(worker).await?;
-        Ok(Reply { before: format!("${len}\r\n").into_bytes(), after: Vec::new(), body: Body::Spooled(file) })
-    }
-
-    /// The next bytes; `None` after the last.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
-        if !self.before.is_empty() {
-            return Ok(Some(std::mem::take(&mut self.before)));
-        }
-        let chunk = match &mut self.body {
-            Body::Live(live) => live.next().await?,
-            Body::Spooled(file) => {
-                let read = with_file(file, |file| {
-                    let mut chunk = Vec::new();
-                    file.take(CHUNK_BYTES).read_to_end(&mut chunk).map(|_| chunk)
-                });
-                Some(read.await?).filter(|chunk| !chunk.is_empty())
-            }
-        };
-        Ok(chunk.or_else(|| Some(std::mem::take(&mut self.after)).filter(|mark| !mark.is_empty())))
-    }
-}
-
-impl Live {
-    async fn begin(worker: &Rc<Worker>, options: Export) -> Result<Live, String> {
-        let (state, mut sessions) = (&*worker.state, None);
-        let for_valkey = is_for_valkey(state);
+        let (for_valkey, mut sessions) = (is_for_valkey(&worker.state), None);
         if !options.omits_keys {
             sessions = Some(Sessions::begin(worker, Purpose::Export { for_valkey }, true).await?);
         }
+        let mut reply = Reply::new(worker, sessions, for_valkey, options).await?;
+        reply.frame().await.map(|()| reply)
+    }
+
+    /// Has all nodes cut, and keep the entries after the returned positions for `feed`. The reply is yet to be
+    /// [framed](Reply::frame).
+    pub(crate) async fn for_follower(
+        worker: &Rc<Worker>,
+        feed: &Arc<Feed>,
+        options: Export,
+    ) -> Result<(Reply, Positions), String> {
+        let purpose = Purpose::Follow { feed: feed.number, dialect: feed.dialect };
+        let mut sessions = Sessions::begin(worker, purpose, true).await?;
+        let Start { positions, offer } = std::mem::take(&mut sessions.start);
+        let mut reply = Reply::new(worker, Some(sessions), feed.dialect == Dialect::Valkey, options).await?;
+        (reply.offer, reply.live.feed) = (offer, Some(Arc::clone(feed)));
+        Ok((reply, positions))
+    }
+
+    async fn new(
+        worker: &Worker,
+        sessions: Option<Sessions>,
+        for_valkey: bool,
+        options: Export,
+    ) -> Result<Reply, String> {
+        let state = &*worker.state;
         let mut head = loop {
             match Head::now(state) {
                 Some(head) => break head,
@@ -87,9 +92,80 @@ impl Live {
         let has_fields = sessions.as_ref().is_some_and(|sessions| sessions.has_fields);
         let version = if has_fields { Version::with_fields(for_valkey) } else { Version::COMMON };
         let writer = head.write(state, version, Vec::new()).map_err(|error| error.to_string())?;
-        Ok(Live { sessions, writer: Some(writer) })
+        Ok(Reply {
+            before: Vec::new(),
+            after: Vec::new(),
+            takes_mark: options.takes_mark,
+            spool: Spool::default(),
+            unspooled: None,
+            live: Live { sessions, writer: Some(writer), feed: None },
+            dir: PathBuf::from(&*state.config.text(id::DIR)),
+            spool_failure: None,
+            offer: Offer::default(),
+        })
     }
 
+    /// Decides how the client finds the end of the file. One that takes no mark must be told the length first.
+    pub(crate) async fn frame(&mut self) -> Result<(), String> {
+        if self.takes_mark {
+            let mark: String = std::iter::repeat_with(|| fastrand::digit(16)).take(40).collect();
+            (self.before, self.after) = (format!("$EOF:{mark}\r\n").into_bytes(), mark.into_bytes());
+            return Ok(());
+        }
+        while self.live.writer.is_some() {
+            self.work_ahead().await?;
+            self.spool_failure.take().map_or(Ok(()), Err)?;
+        }
+        self.before = format!("${}\r\n", self.spool.len()).into_bytes();
+        Ok(())
+    }
+
+    /// Whether this is for a follower, and there is more to spool.
+    pub(crate) fn may_work_ahead(&self) -> bool {
+        self.live.feed.is_some() && self.live.writer.is_some() && self.spool_failure.is_none()
+    }
+
+    /// Fetches the next chunk into the spool. Without room there, the rest is fetched as the client reads.
+    pub(crate) async fn work_ahead(&mut self) -> Result<(), String> {
+        let (Some(chunk), dir) = (self.live.next().await?, self.dir.clone()) else { return Ok(()) };
+        let pushed =
+            self.with_spool(move |spool| aside(|| spool.push(&chunk, &dir)).map_err(|error| (error, chunk)));
+        if let Err((error, chunk)) = pushed.await? {
+            let why = format!("cannot spool the snapshot in {}: {error}", self.dir.display());
+            tracing::warn!("{why}");
+            (self.unspooled, self.spool_failure) = (Some(chunk), Some(why));
+        }
+        Ok(())
+    }
+
+    /// The next bytes; `None` after the last.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
+        if !self.before.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.before)));
+        }
+        if self.spool.len() > 0 {
+            let read = self.with_spool(|spool| {
+                let mut chunk = Vec::new();
+                aside(|| spool.take(CHUNK_BYTES).read_to_end(&mut chunk)).map(|_| Some(chunk))
+            });
+            return read.await?.map_err(|error| format!("cannot read the spooled snapshot: {error}"));
+        }
+        let chunk = if self.unspooled.is_some() { self.unspooled.take() } else { self.live.next().await? };
+        Ok(chunk.or_else(|| Some(std::mem::take(&mut self.after)).filter(|mark| !mark.is_empty())))
+    }
+
+    async fn with_spool<R: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut Spool) -> R + Send + 'static,
+    ) -> Result<R, String> {
+        let mut spool = std::mem::take(&mut self.spool);
+        let (result, spool) = super::unblocked(move || Ok((work(&mut spool), spool))).await?;
+        self.spool = spool;
+        Ok(result)
+    }
+}
+
+impl Live {
     /// The next bytes, which may be none for now; `None` after the last.
     async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
         let (Some(writer), Some(sessions)) =
@@ -100,35 +176,16 @@ impl Live {
         // The nodes take turns, so that none keeps what its writes have saved for long.
         sessions.nodes.rotate_left(1);
         let answer = sessions.ask(sessions.nodes[0], Ask::Read).await?;
-        let (has_more, keys) = answer.split_last().ok_or("a node's answer cannot be understood")?;
+        let (has_more, mut keys) = answer.split_last().ok_or(GARBLED)?;
+        let mut extras = Default::default();
+        if self.feed.is_some() {
+            (extras, keys) = postcard::take_from_bytes(keys).map_err(|_| GARBLED)?;
+        }
         if *has_more == 0 {
             sessions.nodes.remove(0);
+            self.feed.iter().for_each(|feed| feed.leave_out(extras));
         }
-        crate::memory::aside(|| writer.keys(keys)).map_err(|error| error.to_string())?;
+        aside(|| writer.keys(keys)).map_err(|error| error.to_string())?;
         Ok(Some(std::mem::take(writer.stream())))
     }
-
-    /// Writes it all to a file without a name in the node's directory; returns its length and the file.
-    async fn spool(mut self, worker: &Worker) -> Result<(u64, File), String> {
-        let beside = super::start::path(&worker.state.config);
-        let created = super::file::create_beside(&beside)
-            .and_then(|(file, path)| std::fs::remove_file(path).map(|()| file));
-        let file =
-            created.map_err(|error| format!("cannot create a file beside {}: {error}", beside.display()))?;
-        while let Some(chunk) = self.next().await? {
-            with_file(&file, move |mut file| file.write_all(&chunk)).await?;
-        }
-        let len =
-            with_file(&file, |mut file| file.stream_position().and_then(|len| file.rewind().map(|()| len)));
-        Ok((len.await?, file))
-    }
-}
-
-async fn with_file<R: Send + 'static>(
-    file: &File,
-    work: impl FnOnce(File) -> io::Result<R> + Send + 'static,
-) -> Result<R, String> {
-    let file = file.try_clone();
-    super::unblocked(|| file.and_then(work).map_err(|error| format!("cannot spool the snapshot: {error}")))
-        .await
 }

@@ -25,6 +25,7 @@ pub(crate) mod settings;
 pub mod simulated;
 pub(crate) mod snapshot;
 pub(crate) mod spare;
+pub(crate) mod spool;
 pub(crate) mod start;
 pub(crate) mod stop;
 

@@ -17,6 +17,8 @@ use std::sync::Arc;
 pub(super) async fn reload(worker: &Rc<Worker>, options: Reload) -> Result<(), String> {
     let state = Arc::clone(&worker.state);
     super::unblocked(move || stop::hold(&state)).await?;
+    // Followers would be sent the flush, and not the keys that are loaded.
+    worker.state.exports.end_all("the data is loaded again");
     let outcome =
         if options.from_log { reload_log(worker).await } else { reload_held(worker, options).await };
     if !options.from_log && worker.state.log.is_on() {

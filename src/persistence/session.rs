@@ -13,6 +13,8 @@ use super::kept;
 use super::snapshot::{Scope, Snapshot, copies_of_member};
 use crate::cluster::link::{Frame, Sender};
 use crate::config::{ClientClass, id};
+use crate::state::export::Positions;
+use crate::state::export::standby::Offer;
 use crate::state::replication::restored;
 use crate::state::snapshots::{Ask, Condition, Order, Purpose, Turn, has_rules};
 use crate::state::{State, saved, unix_ms};
@@ -38,6 +40,13 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(90);
 const UNCUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often it checks meanwhile whether it has to end.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Where a feed begins: the last entries before the cut, and what the snapshot holds.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+pub(super) struct Start {
+    pub(super) positions: Positions,
+    pub(super) offer: Offer,
+}
 
 type Answer = Result<Bytes, String>;
 type Reply = Box<dyn FnOnce(Answer) + Send>;
@@ -78,7 +87,8 @@ fn open(state: &Arc<State>, number: u64, purpose: Purpose, reply: Reply) -> Resu
         let session = Session { state: &state, number, orders };
         reply(Ok(Bytes::new()));
         match purpose {
-            Purpose::Export { for_valkey } => session.send(turn, for_valkey),
+            Purpose::Export { for_valkey } => session.send(turn, Scope::Served { for_valkey }, None),
+            Purpose::Follow { feed, dialect } => session.send(turn, Scope::Followed(dialect), Some(feed)),
             _ => session.save(turn, purpose),
         };
     };
@@ -111,26 +121,35 @@ impl<'a> Session<'a> {
         None
     }
 
-    /// Cuts when asked to. The answer has the partitions that the node serves, and whether hash fields expire.
-    fn cut(&self, turn: Turn<'a>, scope: Scope) -> Option<Snapshot<'a>> {
+    /// Cuts when asked to. The answer has the partitions that the node serves, and whether hash fields expire. For a
+    /// `feed`, a [`Start`] follows.
+    fn cut(&self, turn: Turn<'a>, scope: Scope, feed: Option<u64>) -> Option<Snapshot<'a>> {
         let opened = Instant::now();
         let (Ask::Cut, reply) = self.next(&|| opened.elapsed() > UNCUT_TIMEOUT)? else { return None };
         let gives_up = || self.state.is_stopping() || !self.orders.is_empty();
+        let mut positions = None;
         let snapshot = Snapshot::cut(self.state, turn, scope, &gives_up, |held| {
+            positions = feed.map(|feed| self.state.exports.taps.open(self.state, feed, held));
             Some(if let Scope::Copies = scope { copies_of_member(self.state, held) } else { Vec::new() })
         })?;
         if let Scope::Copies = scope {
             self.state.snapshots.status().saving = Some((unix_ms(), self.number));
         }
         let has_fields = u8::from(snapshot.version != Version::COMMON);
-        reply(Ok([&snapshot.served.to_bytes()[..], &[has_fields]].concat().into()));
+        let mut answer = [&snapshot.served.to_bytes()[..], &[has_fields]].concat();
+        if let Some(positions) = positions {
+            let keys = self.state.snapshots.status().keys_total as u64;
+            let offer = Offer { keys, losses: self.state.cluster.losses() };
+            answer = postcard::to_extend(&Start { positions, offer }, answer).ok()?;
+        }
+        reply(Ok(answer.into()));
         Some(snapshot)
     }
 
     fn save(&self, turn: Turn<'a>, purpose: Purpose) -> Option<()> {
         self.state.snapshots.status().is_foreground = purpose == Purpose::Foreground;
         let placement = saved::placement(&self.state.cluster.map());
-        let snapshot = self.cut(turn, Scope::Copies)?;
+        let snapshot = self.cut(turn, Scope::Copies, None)?;
         let (mut finish, mut close) = (None, None);
         let mut gives_up = || {
             for (ask, reply) in self.orders.try_iter() {
@@ -155,9 +174,10 @@ impl<'a> Session<'a> {
         Some(())
     }
 
-    /// Answers each [`Ask::Read`] with keys and a byte that says whether more will follow.
-    fn send(&self, turn: Turn<'a>, for_valkey: bool) -> Option<()> {
-        let mut snapshot = self.cut(turn, Scope::Served { for_valkey })?;
+    /// Answers each [`Ask::Read`] with keys and a byte that says whether more will follow. For a `feed`, the counts of
+    /// the keys' extras so far come first.
+    fn send(&self, turn: Turn<'a>, scope: Scope, feed: Option<u64>) -> Option<()> {
+        let mut snapshot = self.cut(turn, scope, feed)?;
         let most = self.state.config.output_limit(ClientClass::Replica).hard_bytes as usize;
         // A client that reads slowly must not keep writes waiting.
         let is_too_slow = || most > 0 && self.state.snapshots.backlog.load(Ordering::Relaxed) > most;
@@ -172,6 +192,9 @@ impl<'a> Session<'a> {
                 }
                 return None;
             };
+            if feed.is_some() {
+                chunk.splice(..0, postcard::to_stdvec(&snapshot.outbox.extras()).ok()?);
+            }
             chunk.push(has_more.into());
             reply(Ok(chunk.into()));
             if !has_more {

@@ -8,6 +8,8 @@ use super::settings;
 use crate::command::script::function;
 use crate::config::cache::MAX_CACHES;
 use crate::config::id;
+use crate::state::caches::bit;
+use crate::state::export::Dialect;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::{PARTITIONS, Partition, PartitionSet};
@@ -47,6 +49,8 @@ pub(crate) enum Scope {
     Copies,
     /// Those that it serves, for a file in Valkey's dialect or in Redis's that another node may be writing.
     Served { for_valkey: bool },
+    /// The same for a follower, without the caches whose changes it would not get.
+    Followed(Dialect),
 }
 
 /// All that precedes the keys in a file.
@@ -58,7 +62,7 @@ pub(super) struct Head {
 /// A snapshot that has been cut. It is given up if it is dropped.
 pub(crate) struct Snapshot<'a> {
     state: &'a State,
-    outbox: Arc<Outbox>,
+    pub(super) outbox: Arc<Outbox>,
     pub(super) head: Head,
     pub(super) version: Version,
     /// The partitions that the node served at the cut: in a cluster, only those that a transaction had reserved.
@@ -130,15 +134,21 @@ impl<'a> Snapshot<'a> {
         let (mut held, mut head) = enter_at_rest(state, gives_up)?;
         head.fields.push(settings::allowance_field(state));
         head.fields.extend(at_cut(&mut held)?);
-        let (for_valkey, is_saved): (_, fn(&Partition) -> bool) = match scope {
-            Scope::Copies => (is_for_valkey(state), is_whole),
-            Scope::Served { for_valkey } => (for_valkey, Partition::is_led),
+        let (with_fields, is_saved): (_, fn(&Partition) -> bool) = match scope {
+            Scope::Copies => (Version::with_fields(is_for_valkey(state)), is_whole),
+            Scope::Served { for_valkey } => (Version::with_fields(for_valkey), Partition::is_led),
+            Scope::Followed(Dialect::Common) => (Version::COMMON, Partition::is_led),
+            Scope::Followed(dialect) => (Version::with_fields(dialect == Dialect::Valkey), Partition::is_led),
         };
-        let with_fields = Version::with_fields(for_valkey);
         let style = Style { version: with_fields, compress: state.config.flag(id::RDBCOMPRESSION) };
         let unsharded = state.keyspace.sharding().unsharded;
         let place = move |db, key: &[u8]| unsharded.partition_of(db, key);
         let outbox = Outbox::new(style, access_of(state), place, Arc::clone(&state.snapshots.backlog));
+        let mut left_out = 0;
+        if let Scope::Followed(_) = scope {
+            outbox.omit_placeholders();
+            left_out = state.caches.unreplicated();
+        }
         let (mut version, mut pending, mut served) =
             (Version::COMMON, VecDeque::new(), PartitionSet::default());
         for (number, partition) in held.iter_mut().filter(|(_, partition)| is_saved(partition)) {
@@ -146,7 +156,8 @@ impl<'a> Snapshot<'a> {
                 served.insert(*number);
             }
             let home = (matches!(scope, Scope::Copies) && partition.filing.has != 0).then_some(*number);
-            for (db, table) in partition.dbs.iter_mut().enumerate() {
+            for (db, table) in partition.dbs.iter_mut().enumerate().filter(|(db, _)| left_out & bit(*db) == 0)
+            {
                 table.begin_saving(db, home, &outbox);
                 version = if table.fielded_len() > 0 { with_fields } else { version };
             }
@@ -154,7 +165,7 @@ impl<'a> Snapshot<'a> {
         }
         let most = match scope {
             Scope::Copies => BACKLOG_BYTES.max(crate::memory::used() / BACKLOG_SHARE),
-            Scope::Served { .. } => usize::MAX,
+            Scope::Served { .. } | Scope::Followed(_) => usize::MAX,
         };
         state.snapshots.max_backlog.store(most, Ordering::Relaxed);
         state.snapshots.set(Condition::Walking, true);

@@ -186,6 +186,7 @@ pub fn take_over(state: &State, node: NodeId, asked: &[Question], told: &[Positi
 /// Records the last entry of a copy. Also keeps the entry itself if other replicas may lack it later.
 fn note_applied(own: &mut Replication, id: EntryId, effects: &[u8], are_others: bool) {
     debug_assert_eq!(id.sequence, own.sequence + 1, "entries are applied without a gap");
+    own.keep_in_tail(id, effects);
     if are_others && Recent::keeps(effects) {
         own.recent.push(own.last_entry(), LogEntry { id, effects: effects.to_vec() });
     } else {

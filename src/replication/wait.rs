@@ -1,19 +1,21 @@
 //! WAIT: counts the replicas that have everything a connection wrote.
 //!
 //! The primary of a partition knows what its replicas have acknowledged; other nodes are asked over the
-//! worker's link. The result is the lowest count of all partitions. The connection is blocked meanwhile; a
-//! separate task repeats the count until it suffices or the time is up, and mails the answer.
+//! worker's link. The result is the lowest count of all partitions, plus this node's followers that have it all. The
+//! connection is blocked meanwhile; a separate task repeats the count until it suffices or the time is up, and mails the answer.
 
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::job::WaitRequest;
 use crate::engine::place::forwarded::by_primary;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
+use crate::state::export::Receipts;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::{ReplicationStream, Role};
 use crate::transport::data::{kind, link};
 use crate::worker::Worker;
 use crate::worker::mail;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,20 +34,44 @@ pub(crate) async fn answer(
     request: WaitRequest,
     written: PartitionSet,
 ) {
-    let cluster = &worker.state.cluster;
-    // Keep the highest count: while a partition moves, its count is briefly unknown.
-    let mut most = 0;
-    loop {
-        let seen = cluster.version();
-        let until = request
-            .deadline
-            .map_or(Instant::now() + ROUND_TIMEOUT, |end| end.min(Instant::now() + ROUND_TIMEOUT));
-        most = most.max(count(&worker, written, request.wanted, until).await);
-        let is_over = request.deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        if most >= request.wanted || is_over {
-            return mail::answer(&worker, &waiter, Duration::ZERO, |out| out.int(most as i64));
+    let (replicas, mut receipts) = (Cell::new(0), Receipts::ask(&worker.state));
+    let followers_suffice = async {
+        loop {
+            let (confirmed, expected) = receipts.count();
+            if confirmed > 0 && replicas.get() + confirmed >= request.wanted {
+                return;
+            }
+            tokio::time::sleep(if confirmed + expected > 0 { POLL_INTERVAL } else { ROUND_TIMEOUT }).await;
         }
-        if waiter.is_over() {
+    };
+    tokio::select! {
+        () = count_replicas(&worker, &waiter, &request, written, &replicas) => {}
+        () = followers_suffice => {}
+    }
+    if !waiter.is_over() {
+        let count = replicas.get() + receipts.count().0;
+        mail::answer(&worker, &waiter, Duration::ZERO, |out| out.int(count as i64));
+    }
+}
+
+/// Counts until the replicas suffice or the wait is over. It keeps the `most` so far: while a partition moves, its count is
+/// briefly unknown.
+async fn count_replicas(
+    worker: &Rc<Worker>,
+    waiter: &Waiter,
+    request: &WaitRequest,
+    written: PartitionSet,
+    most: &Cell<usize>,
+) {
+    let cluster = &worker.state.cluster;
+    loop {
+        let (seen, end_of_round) = (cluster.version(), Instant::now() + ROUND_TIMEOUT);
+        let until = request.deadline.map_or(end_of_round, |end| end.min(end_of_round));
+        if cluster.is_on() {
+            most.set(most.get().max(count(worker, written, request.wanted, until).await));
+        }
+        let is_late = request.deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        if most.get() >= request.wanted || is_late || waiter.is_over() {
             return;
         }
         // Only another copy, or a link that was down, can raise the count now.
@@ -125,6 +151,7 @@ async fn here(state: &State, partitions: &[u8], wanted: usize, until: Instant) -
     // A copy that was given up does not count, whatever it acknowledged.
     let has =
         |(stream, position): &&(Arc<ReplicationStream>, u64)| !stream.is_over() && stream.has(*position);
+    let wanted = goals.iter().map(Vec::len).fold(wanted, usize::min);
     loop {
         let count = goals.iter().map(|copies| copies.iter().filter(has).count()).min().unwrap_or(0);
         if count >= wanted || Instant::now() >= until {

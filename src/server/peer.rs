@@ -128,6 +128,10 @@ impl Handler for Receiver {
             kind::TWO_PHASE => {
                 tokio::task::spawn_local(take_part(Rc::clone(&self.worker), sender.clone(), frame));
             }
+            kind::PULL => {
+                let state = Arc::clone(&self.worker.state);
+                tokio::task::spawn_local(crate::export::pull::answer(state, sender.clone(), frame));
+            }
             kind::SNAPSHOT => {
                 let state = Arc::clone(&self.worker.state);
                 tokio::task::spawn_local(crate::persistence::session::answer(state, sender.clone(), frame));

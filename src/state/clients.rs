@@ -113,6 +113,8 @@ pub mod client_flag {
     pub(crate) const SENTINEL: u32 = 1 << 21;
     /// Has shown there that it is StackExchange.Redis.
     pub(crate) const STACKEXCHANGE: u32 = 1 << 22;
+    /// Has sent PSYNC.
+    pub(crate) const FOLLOWER: u32 = 1 << 25;
     /// Used by the typed API of the program that embeds the node, or for the State Server. What is configured for clients from outside does not
     /// apply to it: passwords, renamed commands, redirections, the idle timeout.
     pub(crate) const EMBEDDED: u32 = 1 << 28;

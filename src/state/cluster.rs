@@ -10,6 +10,7 @@ pub(crate) mod disk;
 pub(crate) mod key_counts;
 mod lease;
 pub(crate) mod load;
+mod losses;
 mod map;
 pub(crate) mod unknown;
 
@@ -110,6 +111,8 @@ pub struct Cluster {
     port: AtomicU16,
     failovers: AtomicU64,
     begun_empty: AtomicU64,
+    /// See `losses.rs`.
+    last_loss: AtomicU64,
 }
 
 /// Settings of the cluster that a client has changed.
@@ -249,11 +252,6 @@ impl Cluster {
     /// How often this node has seen partitions get another primary without a hand-over.
     pub(crate) fn failovers(&self) -> u64 {
         self.failovers.load(Ordering::Relaxed)
-    }
-
-    /// Counts a partition that this node serves from now on although all its copies are lost.
-    pub(crate) fn note_begun_empty(&self) {
-        self.begun_empty.fetch_add(1, Ordering::Relaxed);
     }
 
     /// How many partitions have begun again here, empty.

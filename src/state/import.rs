@@ -1,4 +1,4 @@
-//! Whether this node follows a Redis (REPLICAOF), and who may write meanwhile. `import/` does the work.
+//! Whether this node follows another server (REPLICAOF), and who may write meanwhile. `import/` does the work.
 //!
 //! The [`Plan`] is four settings, which a cluster shares and a lone node keeps in a file. Commands write the source and
 //! the wish to cut over; the node that imports writes its claim and its record, and removes the source at the end. So no
@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// The names of the settings. Their values are `id port host`, `id node client`, `id`, and the id with the record as JSON.
 const SOURCE: &str = "import-source";
@@ -132,15 +132,13 @@ impl Plan {
         let is_ending = words(ENDING) == [id];
         let id = id.parse().ok()?;
         let record = value(RECORD).and_then(|json| serde_json::from_slice::<(u64, Record)>(json).ok());
-        Some(Plan {
-            id,
-            record: record.filter(|(of, _)| *of == id).unwrap_or_default().1,
-            host: host.into(),
-            port: port.parse().ok()?,
-            node,
-            client,
-            is_ending,
-        })
+        let record = match record {
+            Some((of, record)) if of == id => record,
+            _ if client == 0 => Record::default(),
+            // A node that keeps no record has begun to import.
+            _ => Record { data: Data::Partial, source: format!("{host}:{port}"), ..Record::default() },
+        };
+        Some(Plan { id, record, host: host.into(), port: port.parse().ok()?, node, client, is_ending })
     }
 }
 
@@ -172,12 +170,16 @@ pub(crate) struct Import {
     plan: Mutex<Option<Plan>>,
     /// The id of the only client that may write; 0 if no source is followed.
     writer: AtomicU64,
+    /// Whether the source is another Shoal site.
+    is_standby: AtomicBool,
     switches: Switches,
     /// Grows when the plan changes.
     pub(crate) changes: EventCount,
     pub(crate) orders: Mailbox<Order>,
     /// The latest report of the importer, and when it came, in ns.
     progress: Mutex<(Progress, u64)>,
+    /// Up to when the nodes were last reported to have the source's writes, or else when this node learned of the import, in ns.
+    current_ns: AtomicI64,
     /// When this node's directives for logging in were last changed, as Unix time in ms.
     pub(crate) login_set_ms: AtomicI64,
     /// The latest login that another node has told of.
@@ -198,6 +200,11 @@ impl Import {
     #[inline]
     pub(crate) fn is_following(&self) -> bool {
         self.writer.load(Ordering::Relaxed) != 0
+    }
+
+    /// Whether another Shoal site is followed.
+    pub(crate) fn is_standby(&self) -> bool {
+        self.is_standby.load(Ordering::Relaxed)
     }
 
     /// Whether the client with this id must not write.
@@ -222,6 +229,8 @@ impl Import {
     fn store(&self, own: &mut Option<Plan>, plan: Option<Plan>) {
         let writer = plan.as_ref().map_or(0, |plan| if plan.client == 0 { u64::MAX } else { plan.client });
         self.writer.store(writer, Ordering::SeqCst);
+        self.is_standby
+            .store(plan.as_ref().is_some_and(|plan| plan.record.site.is_some()), Ordering::Relaxed);
         self.switches.set(Features::IMPORT, writer != 0);
         *own = plan;
         self.changes.increase();
@@ -272,11 +281,6 @@ impl State {
         self.replace_plan(&mut self.import.plan.lock(), Some(plan));
     }
 
-    /// A number that changes whenever a partition starts again, empty.
-    pub(crate) fn partition_losses(&self) -> u64 {
-        self.cluster.map().partitions.iter().map(|partition| partition.empty_since).sum()
-    }
-
     fn replace_plan(&self, own: &mut Option<Plan>, plan: Option<Plan>) {
         if *own == plan {
             return;
@@ -284,6 +288,9 @@ impl State {
         if plan.is_none() {
             tracing::info!("no source is followed (replicaof no one): clients may write");
             *self.import.heard_login.lock() = Login::default();
+        }
+        if own.is_none() {
+            self.import.current_ns.store(self.cluster.now_ns() as i64, Ordering::Relaxed);
         }
         // CONFIG REWRITE must not write a file that is refused.
         if !self.config.flag(id::CLUSTER_ENABLED) {
@@ -309,8 +316,22 @@ impl State {
     /// Records what an importer reports, unless it has been replaced.
     pub(crate) fn note_import_progress(&self, progress: Progress) {
         if is_importer(progress.client) && !self.import.refuses(progress.client) {
+            if progress.phase() == Phase::Following {
+                let lag_ns = progress.max(|shard| shard.lag_ms).saturating_mul(1_000_000);
+                self.import
+                    .current_ns
+                    .store((self.cluster.now_ns() as i64).saturating_sub_unsigned(lag_ns), Ordering::Relaxed);
+            }
             *self.import.progress.lock() = (progress, self.cluster.now_ns());
         }
+    }
+
+    /// How far the nodes are behind, given this `progress`. A standby falls further behind while it does not follow.
+    pub(crate) fn import_lag_ms(&self, progress: &Progress) -> u64 {
+        if progress.phase() == Phase::Following || !self.import.is_standby() {
+            return progress.max(|shard| shard.lag_ms);
+        }
+        (self.cluster.now_ns() as i64).abs_diff(self.import.current_ns.load(Ordering::Relaxed)) / 1_000_000
     }
 
     /// The plan, and what its importer has reported of late; `None` if no source is followed.

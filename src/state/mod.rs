@@ -7,6 +7,7 @@ pub(crate) mod caches;
 pub mod clients;
 pub mod cluster;
 pub(crate) mod defrag;
+pub(crate) mod export;
 pub(crate) mod files;
 pub(crate) mod import;
 pub mod keyspace;
@@ -85,6 +86,8 @@ pub struct State {
     pub(crate) log: Arc<log::Log>,
     /// The import from a Redis (REPLICAOF).
     pub(crate) import: import::Import,
+    /// The servers that follow the cluster (PSYNC).
+    pub(crate) exports: export::Exports,
     /// The fetches and payments of warm mode.
     pub(crate) warm: warm::Warm,
     /// Versions of values.
@@ -185,6 +188,7 @@ impl State {
             hints: replication::hints::Hints::default(),
             log,
             import: import::Import::new(&config),
+            exports: export::Exports::default(),
             warm,
             versions: keyspace::version::Versions::new(unix_ms()),
             memcache: memcache::Memcache::default(),
@@ -224,10 +228,10 @@ impl State {
         self.note_interest();
     }
 
-    /// Whether changes may have to be written as effects: for replicas, or for the log.
+    /// Whether changes may have to be written as effects: for replicas, the log or followers.
     #[inline(always)]
     pub(crate) fn writes_effects(&self) -> bool {
-        self.cluster.is_on() | self.log.is_on()
+        self.cluster.is_on() | self.log.is_on() | self.exports.taps.is_on()
     }
 
     /// Whether replies may wait for something that can fail: for replicas, or for a sync of the log.
@@ -430,7 +434,7 @@ impl State {
 
     /// Asks the node to stop; in a cluster, it first hands over the partitions it serves.
     pub fn leave(&self) {
-        if !self.cluster.is_on() {
+        if !self.cluster.is_on() && self.exports.connected().is_empty() {
             return self.stop();
         }
         self.leaving.set(1);

@@ -12,6 +12,7 @@
 
 pub mod completions;
 pub mod effect;
+pub(crate) mod exported;
 pub mod full_sync;
 pub mod hints;
 mod link;
@@ -21,6 +22,7 @@ mod record;
 pub mod restored;
 pub(crate) mod staging;
 mod stream;
+pub(crate) mod tail;
 pub(crate) mod unreplicated;
 mod waits;
 
@@ -64,7 +66,7 @@ pub enum Role {
     None,
 }
 
-/// A partition's replication state. A node outside any cluster has none, unless it has had an append-only log.
+/// A partition's replication state. A node outside any cluster has none, unless it has had an append-only log or a follower.
 ///
 /// The fields before `epoch` are all that a read needs, so it [prefetches](Replication::prefetch) only those.
 #[repr(C)]
@@ -90,6 +92,8 @@ pub struct Replication {
     changed: Vec<DbKey>,
     /// Its end of the append-only log, while that is on.
     logged: Option<logged::Logged>,
+    /// Its latest entries, while there are followers.
+    pub(crate) tail: Option<Box<tail::Tail>>,
     /// The epoch of the partition's primary; it grows with every change of primary.
     pub epoch: u64,
     /// The number of the last entry written or applied.
@@ -141,6 +145,7 @@ impl Replication {
             unreplicated: 0,
             moving: None,
             logged: None,
+            tail: None,
             restored: None,
         }
     }
@@ -181,10 +186,12 @@ impl Replication {
         EntryId { epoch: self.made_in, sequence: self.sequence }
     }
 
-    /// Whether there are replicas to send changes to, or changes are recorded or logged anyway.
+    /// Whether there are replicas to send changes to, or changes are recorded, logged or followed anyway.
     #[inline]
     pub fn is_copied(&self) -> bool {
-        !self.replicas.is_empty() || self.is_recording || self.logged.is_some() && self.role == Role::Primary
+        !self.replicas.is_empty()
+            || self.is_recording
+            || (self.logged.is_some() || self.tail.is_some()) && self.role == Role::Primary
     }
 
     /// Records that `key` changed.
@@ -282,6 +289,7 @@ impl Replication {
     fn send(&mut self, partition: u8, record: Option<&mut log::Record>, haste: Haste) {
         debug_assert!(!matches!(self.role, Role::Replica | Role::None), "only a primary writes entries");
         debug_assert!(self.made_in <= self.epoch, "an entry follows one of a later epoch");
+        let previous = self.last_entry();
         self.sequence += 1;
         self.made_in = self.epoch;
         let refers = !self.referred.is_empty();
@@ -289,6 +297,10 @@ impl Replication {
             self.effects.insert(0, staging::kind::REFERS);
         }
         self.log_sent(partition, record);
+        let id = self.last_entry();
+        if let Some(tail) = &mut self.tail {
+            tail.push((previous, id), &self.effects, self.referred.iter().map(|argument| argument.text()));
+        }
         let needs_disks = self.logged.as_ref().is_some_and(|logged| logged.log.confirms());
         for replica in &mut self.replicas {
             let head = Head {

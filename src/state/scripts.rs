@@ -180,6 +180,11 @@ pub enum Unkillable {
 }
 
 impl Scripts {
+    /// A number that changes when the scripts are flushed or libraries change.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
     /// No scripts, on a node with this many workers.
     pub(crate) fn new(workers: usize) -> Scripts {
         Scripts { own: (0..=workers).map(|_| CachePadded::default()).collect(), ..Scripts::default() }

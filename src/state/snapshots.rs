@@ -1,6 +1,7 @@
 //! What a node knows of its snapshots: whether one is being saved or loaded, how the last one ended, and what that
 //! means for requests. `persistence/` does the work.
 
+use super::export::Dialect;
 use super::saved::SavedFiles;
 use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
@@ -75,6 +76,8 @@ pub struct Export {
     pub(crate) takes_mark: bool,
     pub(crate) omits_keys: bool,
     pub(crate) omits_libraries: bool,
+    /// Whether the file is all that it wants.
+    pub(crate) is_all: bool,
 }
 
 /// Why a snapshot is taken.
@@ -88,6 +91,8 @@ pub(crate) enum Purpose {
     Rules,
     /// To be sent to a client, in Valkey's dialect or in Redis's.
     Export { for_valkey: bool },
+    /// To be sent to the follower of the feed with this number, which gets the changes after the cut.
+    Follow { feed: u64, dialect: Dialect },
 }
 
 /// What the node that coordinates a snapshot asks each node: see `persistence/session.rs`.

@@ -56,6 +56,8 @@ pub enum Gone {
         count: usize,
         /// The removed entry, if no field was left.
         emptied: Option<Entry>,
+        /// Their names, if others are left.
+        names: Vec<Box<[u8]>>,
     },
 }
 
@@ -431,10 +433,10 @@ impl Db {
             let due: Vec<Box<[u8]>> =
                 self.table.with_hash(h).filter(is_due).map(|entry| entry.key().into()).collect();
             for key in due {
-                if let Some(Gone::Fields { key, count, emptied }) = self.expire_fields(h, &key, now_ms, limit)
+                if let Some(fields @ Gone::Fields { count, .. }) = self.expire_fields(h, &key, now_ms, limit)
                 {
                     removed += count;
-                    gone(Gone::Fields { key, count, emptied });
+                    gone(fields);
                 }
             }
         }
@@ -458,11 +460,17 @@ impl Db {
         let due_ms = now_ms.max(0) as u64;
         if fields.are_all_due(due_ms) {
             let count = fields.len();
-            return Some(Gone::Fields { key: key.into(), count, emptied: self.remove(h, key) });
+            return Some(Gone::Fields {
+                key: key.into(),
+                count,
+                emptied: self.remove(h, key),
+                names: Vec::new(),
+            });
         }
-        let count = fields.expire_due(due_ms, limit, |_| ());
+        let mut names = Vec::new();
+        let count = fields.expire_due(due_ms, limit, |name| names.push(name.into()));
         self.fielded -= usize::from(count > 0 && fields.next_expiry().is_none());
-        (count > 0).then(|| Gone::Fields { key: key.into(), count, emptied: None })
+        (count > 0).then(|| Gone::Fields { key: key.into(), count, emptied: None, names })
     }
 
     /// Updates the index after the earliest field expiry of a key with hash `h` has changed.

@@ -5,6 +5,7 @@ pub mod db;
 pub(crate) mod defrag;
 pub mod digest;
 pub mod entry;
+pub(crate) mod extra;
 pub mod hasher;
 pub(crate) mod journal;
 pub mod long;

@@ -74,6 +74,8 @@ pub(crate) mod kind {
     pub const TWO_PHASE: u8 = 0x85;
     /// A question about a snapshot: see `persistence/session.rs`.
     pub const SNAPSHOT: u8 = 0xa0;
+    /// Asks for the entries that a follower lacks: see `export/pull.rs`.
+    pub const PULL: u8 = 0xb9;
 }
 
 /// The reason a node gives for refusing a request that it cannot parse, so that sending it again is useless.

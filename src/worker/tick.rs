@@ -46,6 +46,7 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         memory.look(state.stats.commands_processed());
         if worker.index == 0 {
             state.keyspace.catch_up();
+            state.exports.taps.tidy(state);
             take_figures(state);
             ticks += 1;
             if ticks.is_multiple_of(TICKS_PER_SECOND) {

@@ -58,9 +58,9 @@ pub struct Servers {
 /// The settings of the caches in databases 0 and 1, and the requests.
 #[derive(Clone)]
 pub struct Sequence {
-    caches: [String; 2],
+    pub caches: [String; 2],
     resp: u8,
-    blocks: Vec<Block>,
+    pub blocks: Vec<Block>,
 }
 
 /// Something that the three nodes have done otherwise than the single one.
@@ -172,11 +172,14 @@ impl Servers {
         Ok(format!("{}\n{}{}", best.caches.join("\n"), transcript(&best.blocks), found.text))
     }
 
+    /// The single node and the cluster, each as the three nodes that a sequence talks to.
+    pub fn sides(&self) -> [[&Server; 3]; 2] {
+        [[&self.single; 3], [0, 1, 2].map(|n| &self.nodes[n])]
+    }
+
     fn play(&self, sequence: &Sequence) -> io::Result<Option<Difference>> {
-        let mut sides = [
-            Side::new([&self.single; 3], sequence)?,
-            Side::new([0, 1, 2].map(|n| &self.nodes[n]), sequence)?,
-        ];
+        let [single, three] = self.sides();
+        let mut sides = [Side::new(single, sequence)?, Side::new(three, sequence)?];
         for block in &sequence.blocks {
             if let Some(found) = compare(&mut sides, block.node, &block.requests)? {
                 return Ok(Some(found));
@@ -208,7 +211,7 @@ impl Servers {
 }
 
 /// The connections to the single node or to the cluster, and what it has told.
-struct Side {
+pub struct Side {
     clients: Vec<Client>,
     subscriber: Client,
     /// The events so far, by channel.
@@ -219,7 +222,7 @@ struct Side {
 
 impl Side {
     /// Empties the servers, and sets their caches.
-    fn new(servers: [&Server; 3], sequence: &Sequence) -> io::Result<Side> {
+    pub fn new(servers: [&Server; 3], sequence: &Sequence) -> io::Result<Side> {
         let connect = |server: &&Server| Client::connect_resp(server.resp_addr(), sequence.resp);
         let mut clients = servers.iter().map(connect).collect::<io::Result<Vec<_>>>()?;
         for line in ["FLUSHALL", &sequence.caches[0], &sequence.caches[1]] {
@@ -230,7 +233,7 @@ impl Side {
         Ok(Side { clients, subscriber, events: BTreeMap::new(), given: BTreeMap::new() })
     }
 
-    fn exchange(&mut self, node: usize, requests: &[Request]) -> io::Result<Vec<Value>> {
+    pub fn exchange(&mut self, node: usize, requests: &[Request]) -> io::Result<Vec<Value>> {
         let mut own = requests.to_vec();
         for word in own.iter_mut().flat_map(|request| &mut request.words) {
             for (name, given) in &self.given {
@@ -329,7 +332,7 @@ fn eventually(mut compare: impl FnMut() -> io::Result<Option<Difference>>) -> io
 }
 
 /// The requests that show all keys that the `single` node holds.
-fn contents(single: &mut Client) -> io::Result<Vec<Request>> {
+pub fn contents(single: &mut Client) -> io::Result<Vec<Request>> {
     let mut all = Vec::new();
     let unordered = |line: &str| Request { reply: Reply::Unordered, ..Request::of(line) };
     for select in ["SELECT 0", "SELECT 1", "SELECT 2", "SELECT 15"] {

@@ -14,6 +14,7 @@ mod cluster;
 mod commands;
 mod derived;
 mod drawn;
+mod followers;
 mod grammar;
 mod judge;
 mod known;
@@ -91,6 +92,27 @@ fn three_nodes_follow_the_rules_of_caches_as_one_does() {
 }
 
 #[test]
+fn followers_hold_what_one_node_and_three_hold() {
+    let Some(servers) = installed(followers::Servers::start(Path::new(env!("CARGO_BIN_EXE_shoal")))) else {
+        return;
+    };
+    let (first, deadline) = (first_seed(), Instant::now() + seconds());
+    let (mut seed, mut mistakes) = (first, Mistakes::new());
+    while mistakes.len() < ENOUGH && (seed == first || Instant::now() < deadline) {
+        let sequence = servers.sources.draw(seed, |against, row| chosen_rows(against)(row));
+        if let Some((kind, text)) =
+            servers.play(sequence).unwrap_or_else(|e| panic!("SHOAL_DIFF_SEED={seed}: {e}"))
+        {
+            mistakes.entry(kind).or_insert_with(|| (0, format!("SHOAL_DIFF_SEED={seed}\n{text}"))).0 += 1;
+        }
+        seed += 1;
+    }
+    println!("{} sequences", seed - first);
+    verdict(&mistakes);
+    servers.assert_undisturbed();
+}
+
+#[test]
 fn shoal_answers_as_memcached_does() {
     let Some(reference) = installed(Server::memcached(CALM)) else { return };
     compare_memcached::<Text>(&reference, &shoal(), seconds());
@@ -148,7 +170,7 @@ fn seconds() -> Duration {
 }
 
 /// The server; `None` if it is not installed.
-fn installed(server: io::Result<Server>) -> Option<Server> {
+fn installed<S>(server: io::Result<S>) -> Option<S> {
     match server {
         Ok(server) => Some(server),
         Err(e) if e.kind() == io::ErrorKind::NotFound => {

@@ -3,7 +3,9 @@
 pub mod cluster;
 mod faults;
 mod fields;
+mod followers;
 mod restarts;
+mod standby;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -169,15 +171,23 @@ impl Load {
     /// Waits for some more rounds.
     fn go_on(&self) {
         let wanted = self.rounds.load(Ordering::Relaxed) + 10;
-        harness::eventually("the load goes on", || self.rounds.load(Ordering::Relaxed) >= wanted);
+        for round in wanted - 9..=wanted {
+            harness::eventually("the load goes on", || self.rounds.load(Ordering::Relaxed) >= round);
+        }
+    }
+
+    /// Stops writing; returns the number of rounds.
+    fn stop(self) -> String {
+        self.stop.store(true, Ordering::Relaxed);
+        self.thread.join().expect("it ends");
+        self.rounds.load(Ordering::Relaxed).to_string()
     }
 
     /// Stops writing, cuts over at once, and checks that nothing is lost or doubled.
     fn end(self, source: &Server, node: &Server) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("it ends");
+        let rounds = self.stop();
         cut_over(node);
-        assert_eq!(read(node, "GET rounds"), self.rounds.load(Ordering::Relaxed).to_string());
+        assert_eq!(read(node, "GET rounds"), rounds);
         assert_same(source, node);
     }
 }
@@ -361,14 +371,16 @@ fn moved_data_outlives_all_nodes_and_its_backup_loads_in_redis() {
 }
 
 #[test]
-fn a_shoal_node_is_no_source() {
-    let other = harness::node(&[]);
-    let port = other.resp_addr().port().to_string();
-    let node = harness::node(&["--replicaof", "127.0.0.1", &port]);
-    await_info(&node, "role", "master");
-    assert!(log(&node).contains("--join"));
-    assert!(ask(&node, &format!("REPLICAOF 127.0.0.1 {port}")).contains("--join"));
-    assert_eq!(ask(&node, "SET a 1"), "+OK");
+fn a_node_does_not_follow_itself() {
+    let Some(mut host) = harness::disk::Host::new(&[]) else { return };
+    let port = host.place.addr.port().to_string();
+    host.args.extend(["--replicaof".into(), "127.0.0.1".into(), port.clone()]);
+    host.start();
+    let node = host.server();
+    await_info(node, "role", "master");
+    assert!(host.log().contains("--join"));
+    assert!(ask(node, &format!("REPLICAOF 127.0.0.1 {port}")).contains("--join"));
+    assert_eq!(ask(node, "SET a 1"), "+OK");
 }
 
 #[test]

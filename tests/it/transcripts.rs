@@ -67,6 +67,7 @@ fn hold(name: &str) {
 
 /// Commands that do not fit into a transcript, and the tests that run them.
 const ELSEWHERE: &[(&str, &str)] = &[
+    ("psync", "import/followers.rs"),
     ("item.restore", "restore.rs"),
     ("monitor", "tests/clients/tools/redis.sh"),
     ("pfselftest", "commands.rs"),

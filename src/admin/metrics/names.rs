@@ -126,12 +126,16 @@ pub(super) const OF_NODE: &[(&str, Metric)] = &[
     ("aof_base_size", ("redis_aof_base_size_bytes", "The size of its base.")),
     ("aof_buffer_length", ("redis_aof_buffer_length", "Bytes that wait to be written to it.")),
     ("aof_delayed_fsync", ("redis_aof_delayed_fsync", "Syncs of the log that were late.")),
-    ("connected_slaves", ("redis_connected_slaves", "Nodes with copies of this one's partitions.")),
+    ("connected_slaves", ("redis_connected_slaves", "Nodes with copies of this one's partitions, and its followers.")),
     ("master_repl_offset", ("redis_master_repl_offset", "The position of replication.")),
     ("shoal_keys_served", ("shoal_keys_served", "Keys in the partitions that this node serves.")),
     ("shoal_requests_served_for_others", ("shoal_forwarded_requests_total", "Requests that other nodes forwarded here.")),
     ("shoal_without_lease_ms", ("shoal_without_lease_seconds", "Time since this node's lease ended.")),
     ("shoal_zones_critical", ("shoal_zones_critical", "Zones that the cluster cannot lose.")),
+    ("sync_full", ("redis_replica_resyncs_full", "Snapshots that followers were sent.")),
+    ("sync_partial_ok", ("redis_replica_partial_resync_accepted", "Breaks after which a follower went on.")),
+    ("sync_partial_err", ("redis_replica_partial_resync_denied", "Breaks after which it could not.")),
+    ("shoal_standby", ("shoal_standby", "Whether the source that is followed is another Shoal site.")),
     ("master_link_status", ("shoal_import_link_up", "Whether an import follows its source.")),
     ("shoal_import_lag_bytes", ("shoal_import_lag_bytes", "What it has received and not applied.")),
     ("shoal_import_lag_ms", ("shoal_import_lag_seconds", "How far it is behind its source.")),
@@ -178,4 +182,17 @@ pub(super) const OF_UPSTREAM: &[(&str, Metric)] = &[
     ("state", ("shoal_upstream_server_up", "Whether an upstream server answers.")),
     ("answered", ("shoal_upstream_server_answers_total", "Requests that it answered.")),
     ("failed", ("shoal_upstream_server_failures_total", "Requests that it did not.")),
+];
+
+/// The figures of a follower.
+#[rustfmt::skip]
+pub(super) const OF_FOLLOWER: &[(&str, Metric)] = &[
+    ("state", ("shoal_follower_up", "Whether a follower has its snapshot and is connected.")),
+    ("lag_bytes", ("shoal_follower_lag_bytes", "What it has not acknowledged.")),
+    ("lag_ms", ("shoal_follower_lag_seconds", "The age of the oldest write that it may lack.")),
+    ("left_out_caches", ("shoal_follower_left_out_caches", "Caches whose keys it does not get.")),
+    ("left_out_tags", ("shoal_follower_left_out_tags_total", "Keys and writes sent without their tags.")),
+    ("left_out_flags", ("shoal_follower_left_out_flags_total", "Those sent without memcached's flags.")),
+    ("left_out_field_lifetimes", ("shoal_follower_left_out_field_lifetimes_total", "Those sent without the lifetimes of hash fields.")),
+    ("left_out_stream_details", ("shoal_follower_left_out_stream_details_total", "Those sent without idempotent producers or released entries.")),
 ];

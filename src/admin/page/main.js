@@ -3,6 +3,7 @@ import { act, ask, repeat, sleep, toast } from "./api.js";
 import { numberOf, showEvents, showNodes, showPartitions } from "./cluster.js";
 import { $, clock, note, plural, show } from "./dom.js";
 import { searchBigKeys, showHotKeys, showLocks, showSlowCommands } from "./keys.js";
+import { showReplication } from "./replication.js";
 import { chart, digest, showCaches } from "./stats.js";
 import { isFast, isFull, isSafe, showVerdict } from "./verdicts.js";
 
@@ -72,6 +73,7 @@ function useNodes(answer) {
   showVerdict("fast", isFast(stats, cluster));
   showVerdict("full", isFull(stats));
   showNodes(cluster, stats, may.drain);
+  showReplication(stats.nodes);
   showCaches(stats.caches, may.flush);
   chart(stats, numberOf);
   if (isFirst && may.bigkeys && stats.keys <= FEW_KEYS) searchBigKeys(databases());

@@ -1,6 +1,7 @@
 // The answers to the three questions at the top of the page. Each is a tone, a few words, and the reason.
 import { isGone } from "./cluster.js";
 import { $, bytes, count, micros, percent, plural } from "./dom.js";
+import { linksOf } from "./replication.js";
 import { NEARLY_FULL } from "./stats.js";
 
 /** Commands are slow if one in a hundred takes longer. */
@@ -30,6 +31,8 @@ export function isSafe(cluster, stats) {
     const answer = cluster.moving > 0 ? "Rebuilding copies" : "Copies are missing";
     return ["warn", answer, `${loss}${cluster.degraded} of 256 partitions have too few copies; all are served.`];
   }
+  const behind = linksOf(stats?.nodes ?? []).find((link) => !link.isCurrent);
+  if (behind) return ["warn", "Replication is behind", `${loss}The link with ${behind.address} is not current (${behind.state}).`];
   if (cluster.copies === 1) return ["warn", "One copy only", `${cluster.id ? copies : "No other node has joined this one"}. ${disk}`];
   if (voters.filter((node) => !isGone(node)).length - 1 <= voters.length / 2) {
     return ["warn", "Yes, with no node to spare", `${loss}${copies}, but the loss of a voter would stop the cluster.`];

@@ -107,11 +107,12 @@ pub(crate) fn info(state: &State, plan: &Plan, progress: &Progress) -> Vec<(Stri
     add("replica_announced", &1);
     add("shoal_import_state", &state_name(plan, progress));
     add("shoal_import_method", &if progress.is_scanning { "scan" } else { "psync" });
+    add("shoal_standby", &u8::from(plan.record.site.is_some()));
     if state.cluster.is_on() {
         add("shoal_import_node", &format!("{:016x}", plan.node));
     }
     add("shoal_import_lag_bytes", &received.saturating_sub(applied));
-    add("shoal_import_lag_ms", &progress.max(|shard| shard.lag_ms));
+    add("shoal_import_lag_ms", &state.import_lag_ms(progress));
     add("shoal_import_keys_copied", &progress.keys);
     add("shoal_import_keys_left", &progress.keys_left);
     add("shoal_import_full_syncs", &progress.full_syncs);
@@ -136,7 +137,8 @@ pub(super) fn status(state: &State) -> String {
         "this node".into()
     };
     let mut text = format!(
-        "import from {}:{} by {node}: {}, {} keys copied, {} waiting; read-only until REPLICAOF NO ONE\n",
+        "{} {}:{} by {node}: {}, {} keys copied, {} waiting; read-only until REPLICAOF NO ONE\n",
+        if plan.record.site.is_some() { "standby of" } else { "import from" },
         plan.host,
         plan.port,
         state_name(&plan, &progress),

@@ -4,6 +4,7 @@
 
 use super::import::{self, replicaof};
 use crate::cluster::metadata::NodeId;
+use crate::command::server::followers::awaits_feeds;
 use crate::config::id;
 use crate::engine::client::Waiting;
 use crate::engine::client::job::{BackgroundJob, WaitRequest};
@@ -13,9 +14,11 @@ use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
+use crate::state::export::{Feed, Phase};
 use crate::state::replication::ReplicationStream;
 use shoal_protocol::resp::Args;
 use std::sync::Arc;
+use std::time::Duration;
 
 const REPLICAOF: crate::engine::table::command::Flags =
     flags([flag::ADMIN, flag::NOSCRIPT, flag::STALE, flag::NO_ASYNC_LOADING]);
@@ -32,7 +35,7 @@ pub const COMMANDS: &[Command] = &[
     command("replicaof", 3, Group::Server, replicaof).flags(REPLICAOF).doc(
         "5.0.0",
         "<host port | NO ONE>",
-        "Follows a Redis or Valkey, whose data replaces all keys, or cuts over.",
+        "Follows a Redis, a Valkey or another Shoal, whose data replaces all keys, or cuts over.",
     ),
     command("role", 1, Group::Server, role)
         .fact(Fact::OfSentinel)
@@ -43,7 +46,7 @@ pub const COMMANDS: &[Command] = &[
     command("slaveof", 3, Group::Server, replicaof).flags(REPLICAOF).deprecated("5.0.0", "`REPLICAOF`").doc(
         "1.0.0",
         "<host port | NO ONE>",
-        "Follows a Redis or Valkey, whose data replaces all keys, or cuts over.",
+        "Follows a Redis, a Valkey or another Shoal, whose data replaces all keys, or cuts over.",
     ),
     command("wait", 3, Group::Generic, wait)
         .in_proxy(InProxy::Refused("connections to the servers are shared"))
@@ -169,8 +172,30 @@ pub fn offset(replicas: &[Replica]) -> u64 {
     replicas.iter().map(|replica| replica.offset).max().unwrap_or(0)
 }
 
+/// The [`replicas`] and the servers that have sent PSYNC to this node, each with the seconds since it was heard, and the
+/// offset of one that lacks nothing. Each has a stream of its own, so offsets count back from the end of the longest.
+pub(crate) fn replicas_and_followers(cx: &mut Cx) -> (u64, Vec<(Replica, u64)>) {
+    let (nodes, now_ns) = (replicas(cx), cx.state.cluster.now_ns());
+    let (feeds, of_nodes) = (cx.state.exports.connected(), offset(&nodes));
+    let longest = |feeds: &[Arc<Feed>]| feeds.iter().map(|feed| feed.status().goal(now_ns)).max();
+    let end = longest(&feeds).or_else(|| longest(&cx.state.exports.feeds.lock())).unwrap_or(of_nodes);
+    let nodes = nodes.into_iter().map(|node| {
+        // A node that acknowledges nothing for more than a second is disconnected.
+        let silent_s = node.is_behind.into();
+        (Replica { offset: end.saturating_sub(of_nodes - node.offset), ..node }, silent_s)
+    });
+    let followers = feeds.iter().map(|feed| {
+        let status = feed.status();
+        let (behind, is_online) = (status.bytes_behind(now_ns), status.phase == Phase::Online);
+        let (host, port, offset) = (feed.host.clone(), feed.port, end.saturating_sub(behind));
+        let silence = Duration::from_nanos(now_ns.saturating_sub(status.heard_ns));
+        (Replica { host, port, is_online, offset, is_behind: behind > 0 }, silence.as_secs())
+    });
+    (end, nodes.chain(followers).collect())
+}
+
 /// ROLE
-fn role(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+fn role(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if super::sentinel::port::is_used_by(cx.client) {
         super::sentinel::write_role(cx);
         return Ok(());
@@ -179,12 +204,15 @@ fn role(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         import::write_role(cx.out, &plan, &progress);
         return Ok(());
     }
-    let replicas = replicas(cx);
+    if awaits_feeds(cx, args) {
+        return Ok(());
+    }
+    let (offset, replicas) = replicas_and_followers(cx);
     cx.out.array(3);
     cx.out.bulk(b"master");
-    cx.out.int(offset(&replicas) as i64);
+    cx.out.int(offset as i64);
     cx.out.array(replicas.len());
-    for replica in replicas {
+    for (replica, _) in replicas {
         cx.out.array(3);
         cx.out.bulk(replica.host.as_bytes());
         cx.out.bulk_int(replica.port.into());
@@ -227,7 +255,8 @@ fn failover(_: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn wait(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let replicas = parse::int(&args[1])?;
     let timeout = blocking::timeout_ms(args, 2)?;
-    if cx.state.cluster.is_on() && cx.client.request.waiting == Waiting::Allowed {
+    let is_copied = cx.state.cluster.is_on() || !cx.state.exports.feeds.lock().is_empty();
+    if is_copied && cx.client.request.waiting == Waiting::Allowed {
         // The code that counts the replicas also replies after the timeout.
         blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Zero);
         let wanted = usize::try_from(replicas).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! ITEM.RESTORE: stores a key exactly as a snapshot has it. `shoal restore` sends it.
+//! ITEM.RESTORE: stores a key exactly as a snapshot has it. `shoal restore` sends it, and so does a site to its standby.
 
 use crate::command::tag::SINCE;
 use crate::engine::encoding;
@@ -15,7 +15,7 @@ use std::borrow::Cow;
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[command("item.restore", -4, Group::Generic, item_restore)
     .fact(Fact::UsesExtras)
-    .flags(flags([flag::WRITE, flag::DENYOOM, flag::BY_RESULT, flag::NOSCRIPT, flag::NO_MULTI]))
+    .flags(flags([flag::WRITE, flag::DENYOOM, flag::BY_RESULT, flag::NOSCRIPT]))
     .keys(spec::OVERWRITE)
     .categories(category::KEYSPACE.or(category::DANGEROUS))
     .doc(
@@ -42,7 +42,13 @@ fn item_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         Contents::Key(entry, _) if entry.key() != key => {
             return Err(CmdError::new("ERR the parcel is that of another key"));
         }
-        Contents::Key(mut entry, access) if !entry.is_expired(now_ms) || entry.is_locked(now_ms) => {
+        Contents::Key(mut entry, access)
+            if cx.keys.is_importing() || !entry.is_expired(now_ms) || entry.is_locked(now_ms) =>
+        {
+            // A standby is not told when a lock ends.
+            if cx.client.is_importer() {
+                entry = entry.with_lock(None);
+            }
             entry.set_clock(cx.keys.recorder().restored(access.idle_s, access.frequency, now_ms));
             Some(cx.keys.restore(key, entry, replaces))
         }

@@ -20,6 +20,7 @@ use crate::engine::table::inspect::Inspect;
 use crate::engine::table::needs::partitions;
 use crate::state::keyspace::events::silently;
 use crate::state::keyspace::partition::{PARTITIONS, Sharding};
+use crate::state::replication::exported::Whole;
 use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::table::Keyed;
@@ -184,7 +185,10 @@ fn swapdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             return Ok(());
         }
         let mut is_awaited = false;
-        cx.keys.each_partition(|_, partition| {
+        let whole = Whole::Swap(first, second);
+        let among = whole.partitions(cx.state);
+        cx.keys.each_partition(|number, partition| {
+            partition.export_whole(number, whole, among);
             partition.swap(first, second);
             is_awaited |= partition.awaited_len() > 0;
         });

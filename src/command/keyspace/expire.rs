@@ -4,7 +4,7 @@ use crate::config::{id, notify};
 use crate::engine::error::CmdError;
 use crate::engine::parse::{self, Time, is};
 use crate::engine::table::command::{Command, Cx, Flags, Group, category, command, flag, flags};
-use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::{Fact, ForFollowers};
 use crate::engine::table::spec;
 use shoal_protocol::resp::Args;
 
@@ -30,6 +30,7 @@ pub const COMMANDS: &[Command] = &[
         "Returns the expiration time of a key as a Unix timestamp.",
     ),
     command("persist", 2, Group::Generic, persist)
+        .exports(ForFollowers::Lifetime)
         .fact(Fact::FitsItems)
         .flags(WRITE)
         .keys(spec::UPDATE)
@@ -64,6 +65,7 @@ pub const COMMANDS: &[Command] = &[
 
 const fn set(name: &'static str, run: crate::engine::table::command::Run) -> Command {
     command(name, -3, Group::Generic, run)
+        .exports(ForFollowers::Lifetime)
         .flags(WRITE)
         .keys(spec::UPDATE)
         .categories(category::KEYSPACE)

@@ -9,7 +9,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::reply;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
-use crate::engine::table::facts::Edit;
+use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::store::partial::Part;
@@ -25,12 +25,12 @@ const POPS_SEVERAL: Inspect = Inspect::popping(|args, _| Several::part(args, 2))
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("blmove", 6, Group::List, blmove).edits(Edit::Move).inspect(&list::MOVES).spread(Spread::Together).flags(MOVE).keys(spec::MOVE).doc(
+    command("blmove", 6, Group::List, blmove).exports(ForFollowers::Told).edits(Edit::Move).inspect(&list::MOVES).spread(Spread::Together).flags(MOVE).keys(spec::MOVE).doc(
         "6.2.0",
         "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
         "Pops an element from a list, pushes it to another list and returns it. Blocks until an element is available otherwise. Deletes the list if the last element was moved.",
     ),
-    command("blmpop", -5, Group::List, blmpop).edits(Edit::PopNamed).inspect(&POPS_SEVERAL)
+    command("blmpop", -5, Group::List, blmpop).exports(ForFollowers::Told).edits(Edit::PopNamed).inspect(&POPS_SEVERAL)
         .flags(flags([flag::WRITE, flag::BLOCKING, flag::MOVABLE_KEYS]))
         .keys(spec::ACCESS_DELETE_COUNTED_SECOND)
         .complexity("O(N+M)")
@@ -39,7 +39,7 @@ pub const COMMANDS: &[Command] = &[
             "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
             "Pops the first element from one of multiple lists. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
         ),
-    command("blpop", -3, Group::List, blpop).edits(Edit::Pop(End::Front)).inspect(&POPS_FIRST)
+    command("blpop", -3, Group::List, blpop).exports(ForFollowers::Told).edits(Edit::Pop(End::Front)).inspect(&POPS_FIRST)
         .flags(POP)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(N)")
@@ -49,7 +49,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the first element in a list. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
         ),
-    command("brpop", -3, Group::List, brpop).edits(Edit::Pop(End::Back)).inspect(&POPS_LAST)
+    command("brpop", -3, Group::List, brpop).exports(ForFollowers::Told).edits(Edit::Pop(End::Back)).inspect(&POPS_LAST)
         .flags(POP)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(N)")
@@ -59,7 +59,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the last element in a list. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
         ),
-    command("brpoplpush", 4, Group::List, brpoplpush).edits(Edit::MoveLast).inspect(&list::MOVES_LAST)
+    command("brpoplpush", 4, Group::List, brpoplpush).exports(ForFollowers::Told).edits(Edit::MoveLast).inspect(&list::MOVES_LAST)
         .spread(Spread::Together)
         .flags(MOVE)
         .keys(spec::MOVE)

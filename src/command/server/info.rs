@@ -13,6 +13,7 @@ use crate::cluster::zones;
 use crate::config::id;
 use crate::engine::client::client_filter::{ClientKind, kind_of};
 use crate::engine::error::CmdError;
+use crate::engine::parse::is;
 use crate::engine::table;
 use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
 use crate::engine::table::facts::Fact;
@@ -104,11 +105,18 @@ fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         crate::command::cluster::stackexchange::note_sentinel_info(cx.client, args.from(1));
         let text = write_sections(cx, SENTINEL_SECTIONS, args.from(1));
         cx.out.bulk(&text);
-    } else {
+    } else if !(shows_offsets(args.from(1)) && super::followers::awaits_feeds(cx, args)) {
         let text = write_sections(cx, SECTIONS, args.from(1));
         cx.out.verbatim(*b"txt", &text);
     }
     Ok(())
+}
+
+/// Whether these `names` of sections include that on replication.
+fn shows_offsets(names: Args) -> bool {
+    let includes =
+        |name: &[u8]| ["replication", "default", "all", "everything"].iter().any(|word| is(name, word));
+    names.is_empty() || names.iter().any(includes)
 }
 
 /// The reply to INFO on the node's usual port.
@@ -288,8 +296,8 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "mem_fragmentation_ratio", format_args!("{:.2}", usage.fragmentation()));
     line(text, "mem_fragmentation_bytes", lost);
     line(text, "mem_not_counted_for_evict", crate::memory::bytes_aside());
-    line(text, "mem_replication_backlog", 0);
-    line(text, "mem_total_replication_buffers", 0);
+    line(text, "mem_replication_backlog", cx.state.exports.backlog_bytes());
+    line(text, "mem_total_replication_buffers", cx.state.exports.backlog_bytes());
     line(text, "mem_clients_slaves", 0);
     line(text, "mem_replicas_repl_buffer", 0);
     line(text, "mem_clients_normal", usage.clients);
@@ -323,7 +331,7 @@ fn stats(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "total_net_input_bytes", stats.sum(|worker| &worker.input_bytes));
     line(text, "total_net_output_bytes", stats.sum(|worker| &worker.output_bytes));
     line(text, "total_net_repl_input_bytes", 0);
-    line(text, "total_net_repl_output_bytes", 0);
+    line(text, "total_net_repl_output_bytes", cx.state.exports.sent_bytes.load(Ordering::Relaxed));
     line(text, "total_net_cluster_slot_import_bytes", 0);
     line(text, "total_net_cluster_slot_export_bytes", 0);
     line(text, "instantaneous_input_kbps", kib(now.input));
@@ -331,9 +339,9 @@ fn stats(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "instantaneous_input_repl_kbps", "0.00");
     line(text, "instantaneous_output_repl_kbps", "0.00");
     line(text, "rejected_connections", stats.sum(|worker| &worker.rejected_connections));
-    line(text, "sync_full", 0);
-    line(text, "sync_partial_ok", 0);
-    line(text, "sync_partial_err", 0);
+    line(text, "sync_full", cx.state.exports.full_syncs.load(Ordering::Relaxed));
+    line(text, "sync_partial_ok", cx.state.exports.resumed.load(Ordering::Relaxed));
+    line(text, "sync_partial_err", cx.state.exports.not_resumed.load(Ordering::Relaxed));
     line(text, "expired_keys", stats.sum(|worker| &worker.expired));
     // Valkey's name and Redis'.
     for name in ["expired_fields", "expired_subkeys"] {
@@ -420,14 +428,10 @@ fn replication(cx: &mut Cx, text: &mut Vec<u8>) {
         None => line(text, "role", "master"),
     }
     let progress = import.map(|(_, progress)| progress);
-    let replicas = crate::command::cluster::replication::replicas(cx);
-    let offset = crate::command::cluster::replication::offset(&replicas);
+    let (offset, replicas) = crate::command::cluster::replication::replicas_and_followers(cx);
     line(text, "connected_slaves", replicas.len());
-    for (at, replica) in replicas.iter().enumerate() {
+    for (at, (replica, lag)) in replicas.iter().enumerate() {
         let state = if replica.is_online { "online" } else { "send_bulk" };
-        // The lag is at most 1 second, because a replica that acknowledges nothing for longer is
-        // disconnected.
-        let lag = u8::from(replica.is_behind);
         let _ = write!(
             text,
             "slave{at}:ip={},port={},state={state},offset={},lag={lag}\r\n",
@@ -438,14 +442,20 @@ fn replication(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "master_failover_state", "no-failover");
     let source_id =
         progress.iter().flat_map(|progress| &progress.shards).map(|shard| &shard.replication_id).next();
-    line(text, "master_replid", source_id.filter(|id| !id.is_empty()).unwrap_or(&cx.state.run_id));
+    let feed = cx
+        .state
+        .exports
+        .feeds
+        .lock()
+        .iter()
+        .max_by_key(|feed| (feed.is_connected(), feed.status().end))
+        .cloned();
+    let own_id = feed.as_ref().map_or(&cx.state.run_id, |feed| &feed.id);
+    line(text, "master_replid", source_id.filter(|id| !id.is_empty()).unwrap_or(own_id));
     line(text, "master_replid2", "0".repeat(40));
     line(text, "master_repl_offset", progress.map_or(offset, |progress| progress.sum(|shard| shard.applied)));
     line(text, "second_repl_offset", -1);
-    line(text, "repl_backlog_active", 0);
-    line(text, "repl_backlog_size", cx.state.config.int(id::REPL_BACKLOG_SIZE));
-    line(text, "repl_backlog_first_byte_offset", 0);
-    line(text, "repl_backlog_histlen", 0);
+    super::followers::info(cx.state, text);
 }
 
 fn cpu(cx: &mut Cx, text: &mut Vec<u8>) {

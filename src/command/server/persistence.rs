@@ -1,5 +1,4 @@
-//! SAVE, BGSAVE and LASTSAVE, and SYNC with REPLCONF, by which a client fetches a snapshot. The client waits while
-//! `persistence/` does the work.
+//! SAVE, BGSAVE and LASTSAVE. The client waits while `persistence/` does the work.
 
 use super::info::line;
 use crate::engine::client::Waiting;
@@ -15,7 +14,7 @@ use crate::state::{State, unix_ms};
 use shoal_protocol::resp::Args;
 use std::sync::atomic::Ordering;
 
-const SAVING: crate::engine::table::command::Flags =
+pub(super) const SAVING: crate::engine::table::command::Flags =
     flags([flag::ADMIN, flag::NOSCRIPT, flag::NO_ASYNC_LOADING]);
 
 /// The commands of this family.
@@ -44,14 +43,6 @@ pub const COMMANDS: &[Command] = &[
         .flags(SAVING.or(flag::NO_MULTI))
         .complexity("O(N)")
         .doc("1.0.0", "", "Saves a snapshot of every node, and waits for that."),
-    command("replconf", -1, Group::Server, replconf)
-        .flags(flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::ALLOW_BUSY]))
-        .doc("3.0.0", "[option value [option value ...]]", "Says what SYNC is to send."),
-    command("sync", 1, Group::Server, sync)
-        .in_proxy(InProxy::INCOMPLETE)
-        .flags(SAVING.or(flag::NO_MULTI))
-        .complexity("O(N)")
-        .doc("1.0.0", "", "Sends one snapshot of all nodes, and closes the connection."),
 ];
 
 /// Makes the client wait for `job`.
@@ -102,42 +93,6 @@ fn bgsave(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     cx.state.snapshots.status().scheduled = Some(Purpose::Background);
     cx.out.simple("Background saving scheduled");
-    Ok(())
-}
-
-/// SYNC
-fn sync(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    leave_to_task(cx, args, BackgroundJob::Export)
-}
-
-/// REPLCONF [option value ...]
-fn replconf(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    if args.len().is_multiple_of(2) {
-        return Err(error::SYNTAX);
-    }
-    let export = &mut cx.client.export;
-    for at in (1..args.len()).step_by(2) {
-        let (option, value) = (String::from_utf8_lossy(&args[at]), &args[at + 1]);
-        match &*option.to_ascii_lowercase() {
-            "capa" => export.takes_mark |= parse::is(value, "eof"),
-            "rdb-only" if value == b"1" => {}
-            "rdb-filter-only" => {
-                let filters = value.split(|byte| *byte == b' ').filter(|filter| !filter.is_empty());
-                if let Some(other) = filters.clone().find(|filter| !parse::is(filter, "functions")) {
-                    let other = String::from_utf8_lossy(other);
-                    return Err(CmdError::with(format!("ERR Unsupported rdb-filter-only option: {other}")));
-                }
-                (export.omits_keys, export.omits_libraries) = (true, filters.count() == 0);
-            }
-            "listening-port" | "ip-address" | "rdb-only" => {
-                return Err(CmdError::new(
-                    "ERR SYNC sends only a snapshot; a node gets replicas when others join it",
-                ));
-            }
-            _ => return Err(CmdError::with(format!("ERR Unrecognized REPLCONF option: {option}"))),
-        }
-    }
-    cx.out.ok();
     Ok(())
 }
 

@@ -2,14 +2,15 @@
 
 use super::group::{existing, known_group, no_key_or_group, see_consumer};
 use super::read::ReadArgs;
-use super::{interval_end, reply_entry, reply_id, stream_id};
+use super::{exported, interval_end, reply_entry, reply_id, stream_id};
 use crate::command::stream;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{Command, Cx, Flags, Group as Family, command, flag, flags};
-use crate::engine::table::facts::Edit;
+use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::spec;
+use crate::store::extra::Extra;
 use crate::store::types::stream::{Entry, Stream, StreamId};
 use shoal_protocol::resp::{Args, Output};
 use std::ops::Bound;
@@ -22,7 +23,7 @@ const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("xautoclaim", -6, Family::Stream, xautoclaim).edits(Edit::Groups)
+    command("xautoclaim", -6, Family::Stream, xautoclaim).exports(ForFollowers::Told).edits(Edit::Groups)
         .flags(WRITE)
         .keys(spec::DELETE)
         .tips(&["nondeterministic_output"])
@@ -32,7 +33,7 @@ pub const COMMANDS: &[Command] = &[
             "key group consumer min-idle-time start [COUNT count] [JUSTID]",
             "Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to as consumer group member.",
         ),
-    command("xclaim", -6, Family::Stream, xclaim).edits(Edit::Groups)
+    command("xclaim", -6, Family::Stream, xclaim).exports(ForFollowers::Told).edits(Edit::Groups)
         .flags(WRITE)
         .keys(spec::UPDATE)
         .tips(&["nondeterministic_output"])
@@ -42,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
             "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
             "Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a consumer group member.",
         ),
-    command("xnack", -7, Family::Stream, xnack).edits(Edit::Groups).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("xnack", -7, Family::Stream, xnack).exports(ForFollowers::Holding(Extra::StreamDetails)).edits(Edit::Groups).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "8.8.0",
         "key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]",
         "Releases claimed messages back to the group's PEL without acknowledging them, making them available for re-delivery.",
@@ -120,7 +121,7 @@ fn xclaim(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let list = cx.out.deferred_array();
     let mut len = 0;
-    for id in ids {
+    for id in ids.iter().copied() {
         let known = stream.groups()[name].pending().get(&id).cloned();
         if !stream.contains(id) {
             if known.is_some() {
@@ -151,6 +152,10 @@ fn xclaim(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     cx.out.set_deferred(list, len);
     if len > 0 || has_changed {
+        exported::pending(cx.keys, key, name, &ids);
+        if claim.last_id.is_some() {
+            exported::position(cx.keys, key, name);
+        }
         cx.keys.noted(len as u64, key);
     }
     Ok(())
@@ -224,6 +229,8 @@ fn xautoclaim(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         group.consumer(consumer, now_ms).0.active_ms = now_ms;
     }
     if !claimed.is_empty() || !deleted.is_empty() {
+        deleted.extend(claimed.iter().map(|(id, _)| id));
+        exported::pending(cx.keys, key, name, &deleted);
         cx.keys.noted(claimed.len() as u64, key);
     }
     Ok(())
@@ -238,7 +245,7 @@ pub(super) fn reply_delivery(out: &mut Output, entry: &Entry, idle_ms: i64, deli
 }
 
 /// Delivers to `consumer` the pending entries of a group that were last delivered up to `until_ms`, those
-/// first that have waited longest, but at most `count`. Replies with them and returns their number.
+/// first that have waited longest, but at most `count`. Replies with them and returns their ids.
 pub(super) fn claim_idle(
     stream: &mut Stream,
     group: &[u8],
@@ -247,7 +254,7 @@ pub(super) fn claim_idle(
     count: usize,
     now_ms: i64,
     out: &mut Output,
-) -> usize {
+) -> Vec<StreamId> {
     let mut claimed = Vec::new();
     let (mut after, end) = (Bound::Unbounded, Bound::Included((until_ms, StreamId::MAX)));
     while claimed.len() < count
@@ -266,7 +273,7 @@ pub(super) fn claim_idle(
     if !claimed.is_empty() {
         group.consumer(consumer, now_ms).0.active_ms = now_ms;
     }
-    claimed.len()
+    claimed.into_iter().map(|(id, _)| id).collect()
 }
 
 /// The time after which a request that found no idle entries may find some.
@@ -315,8 +322,8 @@ fn xnack(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         at += 1;
     }
-    let mut released = 0;
-    for id in stream::stream_ids(ids)? {
+    let (ids, mut released) = (stream::stream_ids(ids)?, 0);
+    for id in ids.iter().copied() {
         let known = stream.groups()[name].pending().get(&id).map(|pending| pending.deliveries);
         if known.is_some() || force && stream.contains(id) {
             known_group(stream, name).release(id, retries.unwrap_or_else(|| count(known.unwrap_or(0))));
@@ -324,6 +331,7 @@ fn xnack(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
     }
     if released > 0 {
+        exported::pending(cx.keys, key, name, &ids);
         cx.keys.noted(released, key);
         cx.keys.awake(key);
     }

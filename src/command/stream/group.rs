@@ -1,6 +1,7 @@
 //! Consumer groups: deliver the entries of a stream and track which are not acknowledged yet.
 
 use super::claim;
+use super::exported;
 use super::read::{self, ReadArgs};
 use super::{interval_end, no_group, reply_entry, reply_id, stream_id, stream_ids};
 use crate::command::stream;
@@ -10,8 +11,8 @@ use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::run::blocking::{self, Nothing};
 use crate::engine::table::command::{Command, Cx, Flags, Group as Family, command, flag, flags};
-use crate::engine::table::facts::Edit;
 use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::store::types::stream::{Group, Stream, StreamId};
@@ -28,7 +29,7 @@ pub const COMMANDS: &[Command] =
             "key group id [id ...]",
             "Returns the number of messages that were successfully acknowledged by the consumer group member of a stream.",
         ),
-        command("xackdel", -6, Family::Stream, xackdel).edits(Edit::EntriesInGroups)
+        command("xackdel", -6, Family::Stream, xackdel).exports(ForFollowers::Told).edits(Edit::EntriesInGroups)
             .flags(WRITE)
             .keys(spec::UPDATE_DELETE)
             .complexity("O(N)")
@@ -86,7 +87,7 @@ pub const COMMANDS: &[Command] =
                 "key group [[IDLE min-idle-time] start end count [consumer]]",
                 "Returns the information and entries from a stream consumer group's pending entries list.",
             ),
-        command("xreadgroup", -7, Family::Stream, xreadgroup).edits(Edit::Reader).fact(Fact::ChangesReadKeys)
+        command("xreadgroup", -7, Family::Stream, xreadgroup).exports(ForFollowers::Told).edits(Edit::Reader).fact(Fact::ChangesReadKeys)
             .flags(flags([flag::WRITE, flag::BLOCKING, flag::MOVABLE_KEYS, flag::NEEDS_KEY]))
             .keys(&[read::behind_streams(4)])
             .inspect(&read::OF_GROUP)
@@ -290,20 +291,22 @@ fn xackdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         ids.iter().for_each(|_| cx.out.int(-1));
         return Ok(());
     };
-    let (mut done, mut gone) = (0, 0);
+    let (mut done, mut gone) = (SmallVec::<[StreamId; 2]>::new(), 0);
     for id in stream_ids(ids)? {
         if !stream.groups_mut().get_mut(name).is_some_and(|group| group.forget(id)) {
             cx.out.int(-1);
             continue;
         }
-        done += 1;
+        done.push(id);
         let removed = stream.remove_referenced(id, references);
         gone += usize::from(removed == Some(true));
         cx.out.int(if removed.is_some() { 1 } else { 2 });
     }
+    exported::pending(cx.keys, key, name, &done);
+    exported::deleted(cx.keys, key, references, &done);
     if gone > 0 {
         cx.keys.modified(notify::STREAM, "xdel", key);
-    } else if done > 0 {
+    } else if !done.is_empty() {
         cx.keys.noted(1, key);
     }
     Ok(())
@@ -372,6 +375,7 @@ pub(super) fn see_consumer(cx: &mut Cx, key: &[u8], group: &[u8], consumer: &[u8
     let now_ms = cx.keys.now_ms;
     let (_, new) = existing_group(cx.keys, key, group)?.consumer(consumer, now_ms);
     if new {
+        exported::consumer(cx.keys, key, group, consumer);
         regrouped(cx.keys, "xgroup-createconsumer", key);
     }
     Ok(())
@@ -397,13 +401,13 @@ fn tell_new(
             let until_ms = now_ms.saturating_sub(min_idle);
             claim::claim_idle(stream, group_name, consumer, until_ms, read.count, now_ms, cx.out)
         }
-        None => 0,
+        None => Vec::new(),
     };
     let last = stream.groups()[group_name].last_id;
     let start = last.next().filter(|_| stream.last_id > last);
     let new = start.into_iter().flat_map(|start| stream.range(start, StreamId::MAX));
     let mut ids = SmallVec::<[StreamId; 16]>::new();
-    for entry in new.take(read.count - claimed) {
+    for entry in new.take(read.count - claimed.len()) {
         if read.claim.is_some() {
             claim::reply_delivery(cx.out, &entry, 0, 0);
         } else {
@@ -411,11 +415,11 @@ fn tell_new(
         }
         ids.push(entry.id);
     }
-    if claimed + ids.len() == 0 {
+    if claimed.len() + ids.len() == 0 {
         cx.out.truncate(mark);
         return Ok(false);
     }
-    cx.out.set_deferred(list, claimed + ids.len());
+    cx.out.set_deferred(list, claimed.len() + ids.len());
     if let Some(newest) = ids.last() {
         let entries_read = stream.entries_read_with(&ids, last, stream.groups()[group_name].entries_read);
         let group = known_group(stream, group_name);
@@ -426,7 +430,10 @@ fn tell_new(
         let group = known_group(stream, group_name);
         group.consumer(consumer, now_ms).0.active_ms = now_ms;
         ids.iter().for_each(|id| group.deliver(*id, consumer, now_ms, 1));
+        exported::pending(cx.keys, key, group_name, &ids);
     }
+    exported::pending(cx.keys, key, group_name, &claimed);
+    exported::position(cx.keys, key, group_name);
     cx.keys.noted(1, key);
     Ok(true)
 }
@@ -466,6 +473,7 @@ fn tell_history(
     let group = known_group(stream, group_name);
     ids.iter().for_each(|id| group.redeliver(*id, now_ms));
     if !ids.is_empty() {
+        exported::pending(cx.keys, key, group_name, &ids);
         cx.keys.noted(1, key);
     }
     Ok(true)

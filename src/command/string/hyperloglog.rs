@@ -7,6 +7,7 @@ use crate::engine::error::CmdError;
 use crate::engine::keys::{Text, edit, text};
 use crate::engine::parse::is;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::facts::ForFollowers;
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::store::entry::{Entry, Extras};
@@ -22,6 +23,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     row("pfadd", -2, pfadd)
+        .exports(ForFollowers::AsItIs)
         .inspect(&Inspect::COUNTING)
         .flags(flags([flag::WRITE, flag::DENYOOM, flag::FAST]))
         .keys(spec::INSERT)

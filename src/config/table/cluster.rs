@@ -297,20 +297,24 @@ pub(super) const REPLICATION: Group = Group {
         row("min-replicas-max-lag", COUNT31, "10", "Seconds a copy may lag and still count.")
             .alias("min-slaves-max-lag")
             .inert(),
-        row("repl-timeout", ONE31, "60", "Seconds of silence after which the link of replicaof is opened again."),
-        row("repl-ping-replica-period", ONE31, "10", "Seconds between a primary's pings.")
-            .alias("repl-ping-slave-period")
-            .inert(),
+        row("repl-timeout", ONE31, "60", "Seconds of silence after which the link of replicaof, or of a follower, is closed."),
+        row("repl-ping-replica-period", ONE31, "10", "Seconds between the pings to a follower.")
+            .alias("repl-ping-slave-period"),
         row(
             "repl-backlog-size",
             Kind::Memory { min: 1, max: i64::MAX },
             "10mb",
-            "Bytes of writes kept for a copy that comes back; at least 16kb.",
+            "Bytes of writes that a follower may miss without needing a full sync; at least 16kb.",
         )
-        .clamp(16 * 1024, i64::MAX)
-        .inert(),
-        row("repl-backlog-ttl", COUNT63, "3600", "Seconds they are kept without any copy; 0 means for ever.")
-            .inert(),
+        .clamp(16 * 1024, i64::MAX),
+        row("repl-backlog-ttl", COUNT63, "3600", "Seconds for which they are kept for it; 0 means for ever."),
+        row(
+            "repl-dialect",
+            Kind::Enum(&["common", "redis", "valkey"]),
+            "common",
+            "What a follower is sent that does not tell its version. With common, hash fields lose their lifetimes; \
+             Redis 7.4 can take redis.",
+        ),
         row(
             "repl-disable-tcp-nodelay",
             BOOL,

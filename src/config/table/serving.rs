@@ -285,7 +285,8 @@ pub(super) const PROCESS: Group = Group {
             "shutdown-timeout",
             COUNT31,
             "10",
-            "Seconds without progress after which a node that stops gives up handing over its keys to other nodes.",
+            "Seconds without progress after which a node that stops gives up handing over its keys to other nodes. \
+             It waits as long for its followers.",
         ),
         row(
             "shutdown-on-sigint",

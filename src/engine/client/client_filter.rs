@@ -252,14 +252,20 @@ impl Test {
 }
 
 /// An address without its port, and without the brackets of IPv6.
-fn ip_of(addr: &str) -> &str {
+pub(crate) fn ip_of(addr: &str) -> &str {
     let ip = addr.rsplit_once(':').map_or(addr, |(ip, _)| ip);
     ip.strip_prefix('[').and_then(|ip| ip.strip_suffix(']')).unwrap_or(ip)
 }
 
 /// The type of a client.
 pub fn kind_of(client: &ClientShared) -> ClientKind {
-    if client.is_subscribed() { ClientKind::PubSub } else { ClientKind::Normal }
+    if client.has_flag(client_flag::FOLLOWER) {
+        ClientKind::Replica
+    } else if client.is_subscribed() {
+        ClientKind::PubSub
+    } else {
+        ClientKind::Normal
+    }
 }
 
 fn capabilities_of(client: &ClientShared) -> &'static str {
@@ -274,6 +280,7 @@ fn flags_of(state: &State, client: &ClientShared) -> String {
     let waits = flag(client_flag::PAUSED) || client.is_blocked();
     let letters = [
         ('O', flag(client_flag::MONITOR)),
+        ('S', flag(client_flag::FOLLOWER)),
         ('P', client.is_subscribed()),
         ('x', client.figures.queued.load(Relaxed) > 0),
         ('b', waits),

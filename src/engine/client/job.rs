@@ -23,6 +23,10 @@ pub enum BackgroundJob {
     Snapshot(crate::state::snapshots::Job),
     /// SYNC: sends the client a snapshot.
     Export,
+    /// PSYNC: makes the client a follower, which may have the stream with this id up to this offset.
+    Follow(Option<(Vec<u8>, u64)>),
+    /// INFO and ROLE: waits until the feeds of followers have all writes so far.
+    AwaitFeeds,
     /// CLUSTER EACH and the like: asks all nodes. The text is the address by which the client knows this one.
     Survey(Survey, String),
 }

@@ -3,7 +3,9 @@
 use super::Keys;
 use super::warm::Touch;
 use crate::config::notify;
+use crate::state::replication::exported::Audience;
 use crate::store::attachment::{Attachment, Lock, Tags};
+use crate::store::extra::Extra;
 
 impl Keys<'_> {
     /// Replaces the tags of `key` and announces that, unless they are the same; false if there is no such key.
@@ -50,6 +52,15 @@ impl Keys<'_> {
     pub(crate) fn renew(&mut self, key: &[u8], until_ms: i64, attachment: Attachment) {
         let (db, now_ms) = (self.db, self.now_ms);
         let (partition, h) = self.enter(key);
+        if partition.is_followed()
+            && partition.dbs[db].find(h, key).is_some_and(|old| old.attachment().tags != attachment.tags)
+        {
+            partition.export(
+                Audience::With(Extra::Tags),
+                db,
+                [b"TAG.SET", key].into_iter().chain(attachment.tags.iter()),
+            );
+        }
         partition.set_lifetime(db, key, until_ms, now_ms);
         partition.dbs[db].set_attachment(h, key, attachment, now_ms);
         self.set_lock(key, attachment.lock);

@@ -2,13 +2,14 @@
 
 use super::Keys;
 use crate::engine::replay;
+use crate::engine::table;
 use crate::engine::table::command::{Command, Databases};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::Waits;
 use crate::state::replication::completions::Attempt;
-use crate::state::replication::logged;
-use shoal_protocol::resp::{Args, Output};
+use crate::state::replication::{exported, logged};
+use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -37,7 +38,12 @@ impl<'a> Keys<'a> {
             let partition = replay::replayed_in(&sharding, self.db, command, args).filter(|_| !sees_all);
             // Replicas may lack one of the databases of MOVE and COPY.
             let is_known = command.databases == Databases::None || self.state.caches.unreplicated() == 0;
-            let replayed = partition.filter(|_| is_known).map(|number| (number, command));
+            let suits_followers = |number: &u8| {
+                !self.state.exports.taps.is_on()
+                    || self.index_of(*number).is_some_and(|at| self.export_command(at, command, args))
+            };
+            let replayed =
+                partition.filter(|_| is_known).filter(suits_followers).map(|number| (number, command));
             self.write_effects(replayed, args);
         }
     }
@@ -67,8 +73,16 @@ impl<'a> Keys<'a> {
 
     fn replicate_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
         let (db, now_ms) = (self.db, self.effect_time());
-        if let Some((at, _)) = self.held_at(key).filter(|_| !self.sees_more_than_replicas()) {
-            self.held[at].1.note_command(db, now_ms, args, || Some(vec![(db, key.into())]));
+        let Some((at, _)) = self.held_at(key).filter(|_| !self.sees_more_than_replicas()) else { return };
+        let keys = || Some(vec![(db, key.into())]);
+        if !self.held[at].1.is_followed() {
+            return self.held[at].1.note_command(db, now_ms, args, keys);
+        }
+        let args = OwnedArgs::from_iter(args);
+        if table::find(args.as_args()).is_ok_and(|row| self.export_command(at, row.command, args.as_args())) {
+            self.held[at].1.note_command(db, now_ms, args.as_args().iter(), keys);
+        } else {
+            self.held[at].1.note_states();
         }
     }
 
@@ -156,6 +170,9 @@ impl<'a> Keys<'a> {
     /// wait for.
     pub(super) fn commit(&mut self, waits: &mut Waits) {
         let at_once = self.state.cluster.acknowledges_at_once(self.db);
+        if self.held.len() > 1 && self.state.exports.taps.is_on() {
+            exported::tie_together(&mut self.held);
+        }
         if self.held.len() > 1 && self.state.log.is_on() {
             logged::commit_together(&self.state.log, &mut self.held);
         }

@@ -66,7 +66,17 @@ impl Keys<'_> {
     }
 
     #[inline(always)]
-    pub(in crate::engine) fn after_command(&mut self, client: &Client, command: &Command, args: Args) {
+    pub(in crate::engine) fn after_command(
+        &mut self,
+        client: &Client,
+        command: &Command,
+        args: Args,
+        has_succeeded: bool,
+    ) {
+        // It may have removed an expired key, and a follower must not be sent a command that fails.
+        if !has_succeeded && self.state.exports.taps.is_on() {
+            self.note_states();
+        }
         self.note_effects(command, args);
         if let Some(tracked) = &client.tracking {
             tracking::remember(self, tracked, command, args);

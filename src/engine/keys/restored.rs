@@ -11,7 +11,7 @@ impl Keys<'_> {
     pub(crate) fn restore(&mut self, key: &[u8], entry: Entry, replaces: bool) -> bool {
         let (db, now_ms) = (self.db, self.now_ms);
         // An entry that is only there for its lock has no value to put in place of another.
-        let has_value = !entry.is_expired(now_ms);
+        let has_value = !entry.is_expired(now_ms) || self.is_importing() && !entry.is_placeholder();
         if !(replaces && has_value) && self.exists(key) {
             return false;
         }
@@ -44,6 +44,8 @@ impl Keys<'_> {
         if partition.dbs[db].tombstone(h, key, now_ms).is_some_and(|own| own.until_ms > until_ms) {
             return false;
         }
+        partition.save_copy_of_remains(db, h, key);
+        partition.save_remains(db, key, None);
         partition.put_remains(db, remains, now_ms);
         self.dirty += 1;
         true

@@ -4,6 +4,7 @@ use super::Keys;
 use crate::state::keyspace::expiry::Expiry;
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
+use crate::state::replication::exported::Whole;
 use crate::store::hasher::hash;
 use std::ops::Range;
 
@@ -145,7 +146,11 @@ impl Keys<'_> {
         }
         let (state, mut removed) = (self.state, 0);
         let (mut of_quotas, mut announced) = (Vec::new(), 0);
-        self.each_partition(|_, partition| {
+        debug_assert!(dbs.len() == 1 || dbs.len() == state.keyspace.databases());
+        let whole = if dbs.len() == 1 { Whole::Clear(dbs.start) } else { Whole::ClearAll };
+        let among = whole.partitions(state);
+        self.each_partition(|number, partition| {
+            partition.export_whole(number, whole, among);
             for db in dbs.clone() {
                 if partition.dbs[db].holds_nothing() {
                     continue;

@@ -1,5 +1,6 @@
 //! A row of the command table, and the context in which its function runs.
 
+use super::facts::ForFollowers;
 use super::facts::{Edit, Fact, InProxy};
 use super::inspect::Inspect;
 use super::inspect::Redefinition;
@@ -80,6 +81,8 @@ pub struct Command {
     pub(crate) in_proxy: InProxy,
     /// Which part of a value it may change in place.
     pub(crate) edit: Edit,
+    /// What followers are sent for it.
+    pub(crate) for_followers: ForFollowers,
     /// The function that runs the command.
     pub run: Run,
     /// The subcommands of a container.
@@ -109,6 +112,7 @@ pub const fn command(name: &'static str, arity: i32, group: Group, run: Run) -> 
         facts: 0,
         in_proxy: InProxy::ByKeys,
         edit: Edit::Any,
+        for_followers: ForFollowers::ByEdit,
         run,
         subcommands: &[],
     }
@@ -204,6 +208,12 @@ impl Command {
     /// Sets which part of a value it may change in place.
     pub(crate) const fn edits(mut self, edit: Edit) -> Self {
         self.edit = edit;
+        self
+    }
+
+    /// Sets what followers are sent for it.
+    pub(crate) const fn exports(mut self, what: ForFollowers) -> Self {
+        self.for_followers = what;
         self
     }
 

@@ -1,6 +1,7 @@
 //! What sets a few commands apart, beyond what COMMAND INFO tells. The stages ask a row for these facts and never compare its
 //! name, so a new command needs only its row.
 
+use crate::store::extra::Extra;
 use crate::store::types::list::End;
 use crate::store::types::zset::ZSet;
 use shoal_protocol::resp::Args;
@@ -87,6 +88,25 @@ pub(crate) enum InProxy {
 impl InProxy {
     /// For commands that write out all keys.
     pub(crate) const INCOMPLETE: InProxy = InProxy::Refused("it would leave out the servers' keys");
+}
+
+/// What a server that follows the cluster is sent for a write that replicas run themselves (`keys/exported.rs`).
+#[derive(Clone, Copy)]
+pub(crate) enum ForFollowers {
+    /// The command if it has an [`Edit`], as its value may be large. Otherwise the new state of its keys, which is always right.
+    ByEdit,
+    /// The command, which Redis 7.0 runs with the same result at any time.
+    AsItIs,
+    /// The command, if the follower can hold this.
+    Holding(Extra),
+    /// The lifetime that its key has now.
+    Lifetime,
+    /// The field that follows its key, as it is now.
+    Field,
+    /// Likewise the fields after the word FIELDS, which are `step` arguments apart.
+    Fields { step: usize },
+    /// What its function says with `Keys::export`.
+    Told,
 }
 
 /// Which part of a large value a command may change in place, so that only this is saved for an undo (`keys/undo/part.rs`).

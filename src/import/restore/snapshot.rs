@@ -2,8 +2,8 @@
 
 use crate::config::cache::Caches;
 use crate::config::id;
-use crate::import::spool;
 use crate::persistence::settings;
+use crate::persistence::spool;
 use crate::state::keyspace::partition::{PARTITIONS, Unsharded};
 use crate::state::replication::restored::{self, Description};
 use crate::store::db::Tombstone;

@@ -273,7 +273,7 @@ impl Reconciler {
         let sharding = state.keyspace.sharding();
         let filed_by = own.restored.take().map_or(sharding.unsharded, |restored| restored.sharding);
         if !own.is_whole {
-            state.cluster.note_begun_empty();
+            state.cluster.note_begun_empty(map.version);
             own.begin_anew(number, now_ns);
         }
         // Keys may have moved when the sharding of a database changed, but only by steps of a region.

@@ -102,11 +102,12 @@ impl Reconciler {
         true
     }
 
-    /// The change that gives up the copies that do not fit, and brings up to date what the map says about memory.
+    /// The change that gives up the copies that do not fit, and brings up to date what the map says about memory and losses.
     pub(super) fn mind_memory(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Option<Change> {
         let mut drops = Vec::new();
         let is_due = now_ns.saturating_sub(self.room.reviewed_ns) >= REVIEW_INTERVAL_NS;
         let mut settings = self.tell_capacity(state, map);
+        settings.extend(state.cluster.untold_loss(map));
         let (shed, last) = (self.shed(state, map, now_ns), self.new_last_copies(map));
         if is_due || !self.room.refused.is_empty() || !shed.is_empty() || !last.is_empty() {
             let before = Shortage::all(map);

@@ -69,7 +69,7 @@ impl PendingRequest<'_> {
         loop {
             let Some(dbs) = concerned() else { return Ok(None) };
             if dbs.needs_upgrade {
-                require_upgraded(&net).await?;
+                require_upgraded(&net, "upstream-writes, keys and state-server-port").await?;
             }
             crate::upstream::warm::drain(&net, dbs.upstream.to_proxy).await?;
             let empty = must_be_empty(state, &dbs);
@@ -107,16 +107,13 @@ impl PendingRequest<'_> {
     }
 }
 
-/// Fails if a running member is of the last release.
-async fn require_upgraded(net: &Net) -> Result<(), String> {
+/// Fails if a running member is of the last release, which lacks these `features`.
+pub(crate) async fn require_upgraded(net: &Net, features: &str) -> Result<(), String> {
     let cluster = &net.worker().state.cluster;
     let map = cluster.map();
     for node in map.members.keys().copied().filter(|node| *node != cluster.me() && map.is_up(*node)) {
         if net.version(node).await.is_some_and(is_of_last_release) {
-            return Err(format!(
-                "upstream-writes, keys and state-server-port need node {} to be upgraded",
-                map.name(node)
-            ));
+            return Err(format!("{features} need node {} to be upgraded", map.name(node)));
         }
     }
     Ok(())

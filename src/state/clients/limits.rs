@@ -158,7 +158,7 @@ pub fn note_overflow(stats: &WorkerStats, client: &ClientShared, pending: usize)
 fn may_idle_out(client: &ClientShared) -> bool {
     !(client.is_subscribed()
         || client.has_flag(client_flag::MONITOR | client_flag::WATCHER | client_flag::PAUSED)
-        || client.has_flag(client_flag::EMBEDDED)
+        || client.has_flag(client_flag::EMBEDDED | client_flag::FOLLOWER)
         || client.is_blocked())
 }
 

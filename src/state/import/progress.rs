@@ -37,7 +37,8 @@ pub(crate) struct ShardProgress {
     pub(crate) applied: u64,
     /// The bytes of the snapshot that have been received, and all of them if that is known.
     pub(crate) snapshot_bytes: (u64, Option<u64>),
-    /// How long the oldest change that has been received has waited to be applied.
+    /// How long the oldest change that has been received has waited to be applied. For a standby, the age of the oldest
+    /// write that it may lack.
     pub(crate) lag_ms: u64,
     /// How long ago the primary last sent anything.
     pub(crate) silent_ms: u64,

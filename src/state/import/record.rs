@@ -1,5 +1,6 @@
 //! What an import has done to the data so far. It outlives sessions, the importing node and restarts.
 
+use crate::state::export::standby::Site;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ pub(crate) enum Data {
     Old,
     /// Perhaps only a part of the source's keys.
     Partial,
-    /// A whole full sync, as long as [`State::partition_losses`](crate::state::State::partition_losses) stays at this.
+    /// A whole full sync, as long as `Cluster::losses` stays at this.
     Whole { losses: u64 },
 }
 
@@ -30,4 +31,8 @@ pub(crate) struct Record {
     pub(crate) source: String,
     /// The primaries that have been followed, by their addresses.
     pub(crate) servers: BTreeMap<String, Identity>,
+    /// The source, if that is Shoal.
+    pub(crate) site: Option<Site>,
+    /// Why the source is taken to have lost its data. It may have filled up again when a later session looks at it.
+    pub(crate) distrust: Option<String>,
 }

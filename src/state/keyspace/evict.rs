@@ -54,6 +54,8 @@ const OWED_TIMEOUT_MS: i64 = 500;
 /// While only entries served by other nodes are left to evict, or copies are being given up, memory may exceed its limit
 /// by one part in this many.
 const OWED_DIVISOR: usize = 4;
+/// A standby may exceed `maxmemory` by this share of it.
+const STANDBY_DIVISOR: usize = 4;
 /// Other nodes are asked for all of an excess that is at most one part in this many of the limit.
 const SMALL_EXCESS_DIVISOR: usize = 32;
 /// How many copies of an evicted key exist while notifications are sent: the key itself, the message, and the
@@ -161,12 +163,17 @@ fn is_stuck(state: &State, scope: Scope) -> bool {
     scope.is_over(state)
         && (!scope.evicts(state)
             || state.eviction.of(scope).stuck_under.load(Relaxed) == settings_number(state))
-        && !awaits_shedding(state, scope, scope.excess(state))
+        && !is_tolerated(state, scope, scope.excess(state))
 }
 
-/// Whether an `excess` is tolerated, as extra copies are about to give way.
+/// Whether an `excess` is tolerated: extra copies are about to give way, or this is a standby whose source evicts for it.
+/// The keys that just fit there take a little more or less here, and a quota holds for each node, of which it may have fewer.
 #[cold]
-fn awaits_shedding(state: &State, scope: Scope, excess: usize) -> bool {
+fn is_tolerated(state: &State, scope: Scope, excess: usize) -> bool {
+    if state.import.is_standby() && state.forbids_eviction() {
+        let max = Scope::Shared.limit(state);
+        return max == 0 || node_bytes(state).saturating_sub(max) < max / STANDBY_DIVISOR;
+    }
     state.eviction.copies.can_give_way.load(Relaxed) && excess < scope.limit(state) / OWED_DIVISOR
 }
 
@@ -238,7 +245,7 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     if room == Room::None && foreign > 0 && left < scope.limit(state) / OWED_DIVISOR {
         (room, owed) = (Room::Made, left);
     }
-    if room == Room::None && awaits_shedding(state, scope, left) {
+    if room == Room::None && is_tolerated(state, scope, left) {
         eviction.stuck_under.store(0, Relaxed);
         return Room::Made;
     }

@@ -10,6 +10,7 @@ use crate::config::{id, notify};
 use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::pubsub::tracking::NOBODY;
+use crate::state::replication::exported::Audience;
 use crate::state::stats::WorkerStats;
 use crate::store::db::{Gone, is_stale};
 use crate::store::entry::{Entry, ValueRef};
@@ -37,6 +38,8 @@ impl<'a> Expiry<'a> {
     pub fn remove_key(&mut self, partition: &mut Partition, db: usize, h: u32, key: &[u8]) {
         let is_due = |entry: &Entry| entry.key() == key && !entry.is_locked(self.now_ms);
         if let Some(entry) = partition.dbs[db].remove_if(h, is_due) {
+            // A follower would run the command that has met the key on its old value.
+            partition.export(Audience::All, db, [b"UNLINK", key]);
             self.note_removed(partition, db, entry);
         }
     }
@@ -117,7 +120,13 @@ impl<'a> Expiry<'a> {
         let state = self.state;
         match gone {
             Gone::Entry(entry) => self.note_removed(partition, db, entry),
-            Gone::Fields { key, count, emptied } => {
+            Gone::Fields { key, count, emptied, names } => {
+                let name: &[u8] = if emptied.is_some() { b"UNLINK" } else { b"HDEL" };
+                partition.export(
+                    Audience::All,
+                    db,
+                    [name, &key].into_iter().chain(names.iter().map(|name| &**name)),
+                );
                 partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.note_expired(db, &key));
                 // Otherwise the whole hash, however large, would be sent to replicas because of one field.
                 partition.note_expired_fields(db, &key, self.now_ms, count, |partition| {

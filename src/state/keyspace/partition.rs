@@ -7,6 +7,7 @@ use crate::cluster::metadata::NodeId;
 use crate::state::clients::waiting::Waiter;
 use crate::state::pubsub::tracking::Reader;
 use crate::state::replication::effect;
+use crate::state::replication::exported::Exported;
 use crate::state::replication::{Head, Record, Replication, ReplicationStream, Role};
 use crate::state::transaction::Ledger;
 use crate::state::warm::notes::Notes;
@@ -219,7 +220,7 @@ impl Partition {
     }
 
     /// Writes an effect for the replicas, if there are any.
-    fn effect(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn effect(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         if let Some(replication) = self.replication.as_mut().filter(|replication| replication.is_copied()) {
             write(replication.effects());
         }
@@ -273,6 +274,9 @@ impl Partition {
         let mut effects = self.ledger_effects();
         if let Some(own) = &mut self.replication {
             own.completions.write_all(&mut effects);
+            if own.is_followed() {
+                Exported::Followed.write(&mut effects);
+            }
             own.attach_empty(number, stream, begun, &effects, version);
         }
     }
@@ -374,7 +378,7 @@ impl Partition {
     }
 
     /// Makes a distributed transaction that read the old contents start over, unless it replaces them itself.
-    fn break_reservation(&mut self) {
+    pub(crate) fn break_reservation(&mut self) {
         if self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_running) {
             return;
         }

@@ -11,9 +11,11 @@
 
 use crate::state::State;
 use crate::state::transaction::{PartitionChange, TransactionId};
-use crate::store::entry::{Entry, ValueRef};
-use crate::store::rdb;
+use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload, ValueRef};
+use crate::store::rdb::{self, Value};
 use crate::store::table::Keyed;
+use crate::store::types::Limits;
+use std::sync::Arc;
 
 /// The kinds of effects, stored in their first byte. Those from 32 on belong to `staging.rs`.
 pub mod kind {
@@ -61,6 +63,8 @@ pub mod kind {
     pub(crate) const UPSTREAM_OWED: u8 = 25;
     /// Drop such a record.
     pub(crate) const UPSTREAM_PAID: u8 = 26;
+    /// Nothing, for a replica: see `exported.rs`.
+    pub(crate) const EXPORTED: u8 = 16;
     /// Set the version, the tags and the lock of a key, if it is there.
     pub(crate) const ATTACH: u8 = 13;
 }
@@ -111,6 +115,53 @@ pub fn write_put(out: &mut Vec<u8>, db: usize, entry: &Entry) {
     }
     if entry.is_attached() {
         write_attach(out, db, entry);
+    }
+}
+
+/// What [`write_put`] has written, up to the attachment.
+#[derive(Clone, Copy)]
+pub(crate) struct Put<'a> {
+    pub(crate) kind: u8,
+    pub(crate) db: usize,
+    pub(crate) key: &'a [u8],
+    pub(crate) extras: Extras,
+    clock: u32,
+    pub(crate) marks: Marks,
+    pub(crate) value: &'a [u8],
+}
+
+impl<'a> Put<'a> {
+    /// Reads what follows the `kind`.
+    #[inline]
+    pub(crate) fn read(reader: &mut Reader<'a>, kind: u8) -> Option<Put<'a>> {
+        let (db, key) = (usize::try_from(reader.number()?).ok()?, reader.bytes()?);
+        let expires_at = reader.number()?.checked_sub(1).map(|at_ms| at_ms as i64);
+        let (client_flags, cas) = (u32::try_from(reader.number()?).ok()?, reader.number()?);
+        let (clock, marks) = (u32::try_from(reader.number()?).ok()?, Marks::from_bits(reader.byte()?));
+        let extras = Extras { expires_at, client_flags, cas };
+        Some(Put { kind, db, key, extras, clock, marks, value: reader.bytes()? })
+    }
+
+    /// The entry that it sets; `None` if its value is damaged.
+    #[inline]
+    pub(crate) fn entry(&self, limits: impl FnOnce() -> Limits) -> Option<Entry> {
+        let value = self.value;
+        let payload = match self.kind {
+            PUT_OBJECT => match rdb::take_value(&mut rdb::Reader::new(value), &limits())? {
+                Value::Object(object) => Payload::Object(object),
+                Value::String(_) => return None,
+            },
+            _ if value.len() > INLINE_MAX => Payload::Shared(Arc::new(value.to_vec().into())),
+            PUT_RAW => Payload::Inline(value),
+            _ => Payload::string(value),
+        };
+        let mut entry = Entry::new(self.key, payload, self.extras);
+        entry.set_clock(self.clock);
+        entry.set_marks(self.marks);
+        if self.kind == PUT_RAW && value.len() <= INLINE_MAX {
+            entry.set_raw();
+        }
+        Some(entry)
     }
 }
 
@@ -241,6 +292,10 @@ pub(crate) fn bytes(out: &mut Vec<u8>, value: &[u8]) {
 /// The database and the key that the first of `effects` is likely to concern, for lookahead.
 pub fn first_key(effects: &[u8]) -> Option<(usize, &[u8])> {
     let mut reader = Reader(effects);
+    while let [kind::EXPORTED, rest @ ..] = reader.0 {
+        reader.0 = rest;
+        super::exported::Exported::read(&mut reader)?;
+    }
     let (kind, db) = (reader.byte()?, reader.number()?);
     match kind {
         // The time, the number of arguments and the command's name precede the key.

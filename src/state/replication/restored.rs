@@ -100,10 +100,14 @@ impl Description {
 }
 
 impl Replication {
-    /// Gives an entry's number to the changes that a primary may have made without replicas and without a log. Copies
+    /// Gives an entry's number to the changes that a primary may have made without replicas, log or followers. Copies
     /// from before and after them would otherwise seem equal.
     pub(super) fn count_unnumbered(&mut self) {
-        if self.role == Role::Primary && self.replicas.is_empty() && self.logged.is_none() {
+        if self.role == Role::Primary
+            && self.replicas.is_empty()
+            && self.logged.is_none()
+            && self.tail.is_none()
+        {
             self.sequence += 1;
         }
     }

@@ -10,6 +10,7 @@
 use super::{Db, is_stale};
 use crate::memory::aside;
 use crate::store::entry::{Entry, ValueRef};
+use crate::store::extra::{Extra, ExtraCounts};
 use crate::store::hasher::hash;
 use crate::store::long::Long;
 use crate::store::rdb::file::{self, Access, Record, Style};
@@ -45,6 +46,9 @@ pub(crate) struct Outbox {
     tables: AtomicUsize,
     left: AtomicUsize,
     is_closed: AtomicBool,
+    omits_placeholders: AtomicBool,
+    /// How many of the entries so far have each [`Extra`].
+    extras: [AtomicUsize; Extra::ALL.len()],
 }
 
 enum Piece {
@@ -115,7 +119,19 @@ impl Outbox {
             tables,
             left,
             is_closed,
+            omits_placeholders: AtomicBool::new(false),
+            extras: Default::default(),
         })
+    }
+
+    /// How many of the entries so far have each [`Extra`].
+    pub(crate) fn extras(&self) -> ExtraCounts {
+        self.extras.each_ref().map(|count| count.load(Relaxed) as u64)
+    }
+
+    /// Leaves out the entries that only hold a lock. A replica would take them for keys, as it lets none expire.
+    pub(crate) fn omit_placeholders(&self) {
+        self.omits_placeholders.store(true, Relaxed);
     }
 
     /// About how many entries have yet to be encoded.
@@ -333,6 +349,10 @@ impl Saving {
             return;
         }
         let (db, outbox) = (self.db, &*self.outbox);
+        if entry.is_placeholder() && outbox.omits_placeholders.load(Relaxed) {
+            return;
+        }
+        Extra::of(entry).for_each(|extra| _ = outbox.extras[extra as usize].fetch_add(1, Relaxed));
         let begin = |out: &mut Vec<u8>| {
             if out.is_empty() {
                 file::select(db, out);

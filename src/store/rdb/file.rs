@@ -28,7 +28,7 @@ pub(crate) use batch::{Batch, Key};
 pub use check::check;
 pub(crate) use parcel::{Contents, Parcel};
 pub(crate) use reader::{FileReader, Item};
-pub(crate) use record::{Record, Style, select};
+pub(crate) use record::{Record, Style, common_dump, select};
 pub(crate) use unknown::{SKIP_ADVICE, Unknown, unknown_type};
 pub(crate) use writer::FileWriter;
 

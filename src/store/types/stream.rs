@@ -422,6 +422,16 @@ impl Stream {
     /// Removes the oldest entries that `references` allows to remove until `keep` is satisfied, but at most
     /// `limit` (0 means no limit); returns the number removed.
     pub fn trim_referenced(&mut self, keep: Keep, references: References, limit: u64) -> u64 {
+        self.trim_one_by_one(keep, references, limit).len() as u64
+    }
+
+    /// [`Stream::trim_referenced`], which returns the ids.
+    pub(crate) fn trim_one_by_one(
+        &mut self,
+        keep: Keep,
+        references: References,
+        limit: u64,
+    ) -> Vec<StreamId> {
         let most = if limit > 0 { limit } else { u64::MAX };
         let excess = match keep {
             Keep::Newest(newest) => self.len.saturating_sub(newest).min(most),
@@ -442,7 +452,7 @@ impl Stream {
             self.remove_referenced(*id, references);
         }
         self.max_deleted_id = max_deleted_id;
-        doomed.len() as u64
+        doomed
     }
 
     /// Removes entries from the front until `keep` is satisfied; returns the number removed.

@@ -418,7 +418,8 @@ impl<'w> Running<'_, 'w, '_> {
         let (_, partition) = self.enter(PartitionSet::from_iter([number]))?.pop()?;
         let (mut replayer, mut ready, events) =
             (Replayer::new(state), Vec::new(), std::mem::take(&mut change.events));
-        (replayer.author, replayer.records) = (self.context.client.author, partition.is_syncing());
+        (replayer.author, replayer.records) =
+            (self.context.client.author, partition.is_syncing() || partition.is_followed());
         let mut partition = replayer.change(state, stats, number, partition, &change, &mut ready)?;
         partition.uncommitted.as_mut()?.events.extend(events);
         let debts = if state.warm.is_on() {

@@ -39,7 +39,7 @@ async function eventually(attempt) {
   }
 }
 
-async function startNode(zone) {
+async function startNode(zone, joins = true) {
   const [port, clusterPort, adminPort] = await freePorts(3);
   const dir = mkdtempSync(join(tmpdir(), "dashboard-"));
   const directives = {
@@ -55,7 +55,7 @@ async function startNode(zone) {
     "cluster-lease-time": 2000,
     "admin-port": adminPort,
     "availability-zone": zone,
-    ...(nodes[0] && { join: `${nodes[0].address}@${nodes[0].clusterPort}` }),
+    ...(joins && nodes[0] && { join: `${nodes[0].address}@${nodes[0].clusterPort}` }),
   };
   const args = Object.entries(directives).flatMap(([name, value]) => [`--${name}`, `${value}`]);
   const child = spawn(process.env.SHOAL, args, { stdio: "ignore" });
@@ -145,6 +145,27 @@ it("shows a user only what it may see", async () => {
   assert.equal(await own.locator("button:visible").count(), 0);
   assert.deepEqual(await redis.acl("LOG"), []);
   await own.context().close();
+});
+
+it("shows a standby site with its lag, at both ends", async () => {
+  assert.ok(await page.locator("#replication").isHidden());
+  await startNode("c", false);
+  const standby = new Redis({ port: nodes[3].port, host: "127.0.0.1", password: PASSWORD });
+  await standby.pipeline().config("SET", "masterauth", PASSWORD).replicaof("127.0.0.1", nodes[0].port).quit().exec();
+  await row("replication", nodes[3].address).filter({ hasText: /a standby site.*online.*\d [µm]?s/ }).waitFor();
+  await screenshot("standby");
+  const own = await page.context().newPage();
+  own.setDefaultTimeout(TIMEOUT_MS);
+  await own.goto(nodes[3].url);
+  await shows("#replication", /its standby.*following.*\d [µm]?s/, own);
+  const metrics = async ({ url }) => (await own.request.get(`${url}metrics`)).text();
+  assert.match(await metrics(nodes[0]), /^shoal_follower_up\{follower="[\d.:]+"\} 1$/m);
+  assert.match(await metrics(nodes[3]), /^shoal_import_lag_seconds\S* [\d.]+$/m);
+  await own.close();
+  nodes[3].child.kill("SIGKILL");
+  await shows("#safe", "Replication is behind");
+  await redis.config("SET", "repl-backlog-ttl", 1);
+  await page.locator("#replication").waitFor({ state: "hidden" });
 });
 
 it("shows a killed node, the failover and the rebuilt copies without a reload", async () => {

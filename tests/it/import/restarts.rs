@@ -29,7 +29,7 @@ fn restart(old: &mut Server, args: &[&str]) -> Server {
 }
 
 /// Starts `size` nodes with these directives, as a cluster if they are several.
-fn hosts(size: usize, args: &[&str]) -> Option<Vec<Host>> {
+pub(super) fn hosts(size: usize, args: &[&str]) -> Option<Vec<Host>> {
     let args = [args, &["--cluster-lease-time", "2000"]].concat();
     let mut hosts: Vec<Host> = (0..size).map(|_| Host::new(&args)).collect::<Option<_>>()?;
     let seed = hosts[0].place.addr.to_string();
@@ -188,4 +188,15 @@ fn a_shard_that_restarts_empty_is_followed_only_when_told() {
         await_info(node, "master_link_status", "up");
         assert_eq!(ask(node, "DBSIZE"), ask(&first, "DBSIZE"));
     }
+}
+
+#[test]
+fn the_sample_of_an_unfinished_import_is_taken_up() {
+    let Some(mut host) = Host::new(&RULES) else { return };
+    let port = free_port().expect("a free port").to_string();
+    let sample = include_str!("../samples/dump-1.rdb.import").replace("6379", &port);
+    std::fs::write(host.dir.join("dump.rdb.import"), sample).expect("it is written");
+    host.start();
+    assert_eq!(info(host.server(), "master_port"), port);
+    assert!(ask(host.server(), "REPLICAOF NO ONE").contains("before it had all data"));
 }

@@ -35,11 +35,11 @@ pub(super) struct Frame {
 /// A key that is yet to be decoded.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Encoded<'a> {
-    version: Version,
+    pub(super) version: Version,
     pub(crate) expires_at: Option<i64>,
     pub(super) access: Access,
     /// Shoal's own field; empty if there is none.
-    field: &'a [u8],
+    pub(super) field: &'a [u8],
     /// Its type, name and value. A [`Parcel`](super::Parcel) has them after the rest.
     #[serde(skip)]
     pub(super) bytes: &'a [u8],

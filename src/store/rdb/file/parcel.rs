@@ -1,4 +1,4 @@
-//! One key or tombstone of a file as `shoal restore` sends it to a node.
+//! One key or tombstone of a file as `shoal restore` sends it to a node, and a cluster to its standby.
 //!
 //! Unlike the payload of RESTORE, a parcel has all that the file says of a key, and the sender need not decode the value.
 //!
@@ -9,8 +9,9 @@
 //! Invariant: a parcel is as untrusted as a file.
 
 use super::batch::Encoded;
-use super::{Access, Cause};
+use super::{Access, Cause, Version, record};
 use crate::store::entry::Entry;
+use crate::store::table::Keyed;
 use crate::store::types::Limits;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +38,15 @@ impl Parcel<'_> {
         if let Parcel::Key(key) = self {
             out.extend_from_slice(key.bytes);
         }
+    }
+
+    /// The parcel of `entry`.
+    pub(crate) fn of(entry: &Entry) -> Vec<u8> {
+        let (version, field, mut out) = (Version::REDIS_FIELDS, &record::own_field(entry, None), Vec::new());
+        let (expires_at, access) = (entry.expires_at(), Access::default());
+        Parcel::Key(Encoded { version, expires_at, access, field, bytes: &[] }).write(&mut out);
+        record::write_whole(Some(entry.key()), entry.value(), version, &mut out);
+        out
     }
 
     /// Decodes what [`Parcel::write`] has written.

@@ -34,7 +34,12 @@ impl Record {
         out: &mut Vec<u8>,
     ) -> Record {
         let writer = &mut Writer::new(out, style.compress);
-        write_own(entry, displaced, writer);
+        let field = own_field(entry, displaced);
+        if !field.is_empty() {
+            writer.byte(opcode::AUX);
+            writer.string(KEY_FIELD);
+            writer.string(&field);
+        }
         if let Some(at_ms) = entry.expires_at() {
             writer.byte(opcode::EXPIRY_MS);
             writer.time_ms(at_ms.max(0));
@@ -120,7 +125,9 @@ impl Record {
                 writer.string(listpack.as_bytes())
             }
             _ => {
-                if let Some(earliest_ms) = object.field_expiry().filter(|_| !self.style.version.is_valkey()) {
+                if let Some(earliest_ms) =
+                    object.field_expiry().filter(|_| self.style.version == Version::REDIS_FIELDS)
+                {
                     writer.time_ms(earliest_ms);
                 }
                 writer.length(match object {
@@ -136,7 +143,8 @@ impl Record {
 
     fn write_field(&self, hash: &Hash, field: &[u8], writer: &mut Writer<'_>) {
         let (value, expiry_ms) = hash.stored(field).expect("the hash has just named the field");
-        let (earliest_ms, is_valkey) = (hash.next_expiry(), self.style.version.is_valkey());
+        let earliest_ms = hash.next_expiry().filter(|_| self.style.version != Version::COMMON);
+        let is_valkey = self.style.version.is_valkey();
         if let Some(earliest_ms) = earliest_ms.filter(|_| !is_valkey) {
             writer.length(expiry_ms.map_or(0, |at_ms| at_ms - earliest_ms + 1) as usize);
         }
@@ -148,13 +156,29 @@ impl Record {
     }
 }
 
+/// Appends the type of `value`, its `key` if there is one, and the value itself.
+pub(super) fn write_whole(key: Option<&[u8]>, value: ValueRef<'_>, version: Version, out: &mut Vec<u8>) {
+    out.push(kind_of(value, version));
+    key.into_iter().for_each(|key| Writer::new(out, false).string(key));
+    Record { style: Style { version, compress: false }, next: 0 }.write(value, usize::MAX, out);
+}
+
+/// A payload for RESTORE that has what [`Version::COMMON`] can hold of `value`.
+pub(crate) fn common_dump(value: ValueRef<'_>) -> Vec<u8> {
+    let mut out = Vec::new();
+    write_whole(None, value, Version::COMMON, &mut out);
+    out.extend(rdb::VERSION.to_le_bytes());
+    out.extend(rdb::CRC64.checksum(&out).to_le_bytes());
+    out
+}
+
 /// Writes that the following records are of database `db`. Databases may come in any order, and again.
 pub(crate) fn select(db: usize, out: &mut Vec<u8>) {
     out.push(opcode::DATABASE);
     Writer::new(out, false).length(db);
 }
 
-/// The type in which `value` is written. All but those with fields that expire are in [`Version::COMMON`].
+/// The type in which `value` is written. In [`Version::COMMON`], hash fields lose their lifetimes.
 fn kind_of(value: ValueRef<'_>, version: Version) -> u8 {
     let ValueRef::Object(object) = value else { return kind::STRING };
     match object {
@@ -162,7 +186,7 @@ fn kind_of(value: ValueRef<'_>, version: Version) -> u8 {
         Object::Set(set) if set.as_intset().is_some() => kind::SET_INTSET,
         Object::Set(_) => kind::SET,
         Object::Hash(hash) if hash.as_listpack().is_some() => kind::HASH_PACK,
-        Object::Hash(hash) if hash.next_expiry().is_none() => kind::HASH,
+        Object::Hash(hash) if hash.next_expiry().is_none() || version == Version::COMMON => kind::HASH,
         Object::Hash(_) if version.is_valkey() => kind::HASH_EXPIRING,
         Object::Hash(_) => kind::HASH_EXPIRING_REDIS,
         Object::ZSet(zset) if zset.is_small() => kind::ZSET_PACK,
@@ -171,8 +195,8 @@ fn kind_of(value: ValueRef<'_>, version: Version) -> u8 {
     }
 }
 
-/// Writes Shoal's own field about `entry`, if there is anything to say.
-fn write_own(entry: &Entry, displaced: Option<u8>, writer: &mut Writer<'_>) {
+/// Shoal's own field about `entry`; empty if there is nothing to say.
+pub(super) fn own_field(entry: &Entry, displaced: Option<u8>) -> Vec<u8> {
     let mut field = Vec::new();
     let mut add = |tag: u8, contents: &[u8]| {
         if field.is_empty() {
@@ -207,9 +231,5 @@ fn write_own(entry: &Entry, displaced: Option<u8>, writer: &mut Writer<'_>) {
         entry.attachment().append_to(&mut encoded);
         add(section::ATTACHMENT, &encoded);
     }
-    if !field.is_empty() {
-        writer.byte(opcode::AUX);
-        writer.string(KEY_FIELD);
-        writer.string(&field);
-    }
+    field
 }

@@ -1,4 +1,4 @@
-//! A queue of bytes that wait to be applied: the first few megabytes in memory, the rest in files without a name.
+//! A queue of bytes that wait to be sent or applied: the first few megabytes in memory, the rest in files without a name.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -38,7 +38,7 @@ impl Part {
 
 /// The queue. Reading takes bytes out of it.
 #[derive(Default)]
-pub(super) struct Spool {
+pub(crate) struct Spool {
     /// Invariant: none is empty.
     parts: VecDeque<Part>,
     /// How much of the first part has been taken.
@@ -48,12 +48,12 @@ pub(super) struct Spool {
 
 impl Spool {
     /// The number of bytes in it.
-    pub(super) fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
     /// Appends `bytes`, or nothing if it fails. Files are made in `dir`, or else where temporary files go.
-    pub(super) fn push(&mut self, bytes: &[u8], dir: &Path) -> io::Result<()> {
+    pub(crate) fn push(&mut self, bytes: &[u8], dir: &Path) -> io::Result<()> {
         let more = bytes.len() as u64;
         let fits = self.len + more <= MEMORY_BYTES;
         match self.parts.back_mut() {
@@ -77,7 +77,7 @@ impl Spool {
     }
 
     /// Reads the bytes without taking them.
-    pub(super) fn peek(&self) -> impl Read {
+    pub(crate) fn peek(&self) -> impl Read {
         Peek { spool: self, part: 0, at: self.taken }
     }
 }
@@ -115,8 +115,8 @@ impl Read for Peek<'_> {
 }
 
 /// A file in `dir` that disappears when it is closed.
-pub(super) fn unnamed(dir: &Path) -> io::Result<File> {
-    let path = dir.join(format!("shoal-import-{:016x}.tmp", fastrand::u64(..)));
+pub(crate) fn unnamed(dir: &Path) -> io::Result<File> {
+    let path = dir.join(format!("shoal-spool-{:016x}.tmp", fastrand::u64(..)));
     let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
     fs::remove_file(path)?;
     Ok(file)

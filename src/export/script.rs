@@ -1,0 +1,143 @@
+//! Turns changes into the commands that a follower understands, and counts what it cannot hold.
+
+use super::changes::{Change, Meaning, Step};
+use crate::state::caches::bit;
+use crate::state::export::{Dialect, write_command};
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::replication::effect::{Put, kind};
+use crate::state::replication::exported::{Audience, Whole};
+use crate::store::attachment::{Attachment, Tags};
+use crate::store::entry::ValueRef;
+use crate::store::extra::{Extra, ExtraCounts};
+use crate::store::rdb::file::{Parcel, common_dump};
+use crate::store::types::Limits;
+use crate::store::types::hash::Hash;
+use crate::store::value::Object;
+use smallvec::SmallVec;
+use std::ops::Range;
+
+/// The commands for the changes of one partition by one request.
+#[derive(Default)]
+pub(super) struct Script {
+    pub(super) bytes: Vec<u8>,
+    pub(super) lines: SmallVec<[Line; 2]>,
+    /// Whether the request only moves keys between partitions, which is nothing to a follower.
+    pub(super) refiles: bool,
+}
+
+pub(super) enum Line {
+    /// A command in a database, and where it lies among the bytes.
+    Command(usize, Range<usize>),
+    Whole(Whole, PartitionSet),
+}
+
+impl Script {
+    pub(super) fn add(&mut self, db: usize, args: &[&[u8]]) {
+        let start = self.bytes.len();
+        write_command(&mut self.bytes, args);
+        self.lines.push(Line::Command(db, start..self.bytes.len()));
+    }
+}
+
+/// Writes the scripts for one follower.
+pub(super) struct Translator {
+    pub(super) dialect: Dialect,
+    pub(super) limits: Limits,
+    /// The databases that it does not get, one bit each.
+    pub(super) unreplicated: u64,
+    /// How many changes had each extra.
+    pub(super) extras: ExtraCounts,
+}
+
+impl Translator {
+    /// The script for the `effects` of an entry, and its step; `None` if there is none.
+    pub(super) fn entry(&mut self, effects: &[u8]) -> Option<(Script, Step<Script>)> {
+        let Meaning { changes, step, .. } = Meaning::of(effects)?;
+        let step = match step {
+            Step::None => Step::None,
+            Step::Prepare(changes, partners) => Step::Prepare(self.script(&changes)?, partners),
+            Step::Commit(number) => Step::Commit(number),
+            Step::Abort => Step::Abort,
+            Step::Decide(number, partitions) => Step::Decide(number, partitions),
+        };
+        Some((self.script(&changes)?, step))
+    }
+
+    fn script(&mut self, changes: &[Change]) -> Option<Script> {
+        let refiles = changes.iter().any(|change| matches!(change, Change::Filed));
+        let mut script = Script { refiles, ..Script::default() };
+        for change in changes.iter().filter(|_| !refiles) {
+            match *change {
+                Change::Command { db, .. }
+                | Change::Put(Put { db, .. }, _)
+                | Change::Remove { db, .. }
+                | Change::Lifetime { db, .. }
+                    if self.unreplicated & bit(db) != 0 => {}
+                Change::Command { db, audience, ref args } => {
+                    if self.is_among(audience) {
+                        script.add(db, args);
+                    }
+                }
+                Change::Put(put, tags) => self.put(&mut script, put, tags)?,
+                Change::Remove { db, key } => script.add(db, &[b"UNLINK", key]),
+                Change::Lifetime { db, key, until_ms } => {
+                    script.add(db, &[b"PEXPIREAT", key, itoa::Buffer::new().format(until_ms).as_bytes()]);
+                }
+                Change::Whole(whole, among) => script.lines.push(Line::Whole(whole, among)),
+                Change::Filed => {}
+            }
+        }
+        Some(script)
+    }
+
+    fn is_among(&mut self, audience: Audience) -> bool {
+        match audience {
+            Audience::Nobody => false,
+            Audience::All => true,
+            Audience::With(extra) => {
+                self.extras[extra as usize] += 1;
+                self.dialect.holds(extra)
+            }
+            Audience::Without(extra) => !self.dialect.holds(extra),
+        }
+    }
+
+    fn put(&mut self, script: &mut Script, put: Put, tags: Tags) -> Option<()> {
+        let (Put { db, key, extras, .. }, mut digits) = (put, itoa::Buffer::new());
+        let at_ms = extras.expires_at.map(|at_ms| digits.format(at_ms.max(1)).as_bytes());
+        if put.kind != kind::PUT_OBJECT && self.dialect != Dialect::Shoal {
+            self.extras[Extra::Tags as usize] += u64::from(!tags.is_empty());
+            self.extras[Extra::Flags as usize] += u64::from(extras.client_flags != 0);
+            match at_ms {
+                Some(at_ms) => script.add(db, &[b"SET", key, put.value, b"PXAT", at_ms]),
+                None => script.add(db, &[b"SET", key, put.value]),
+            }
+            return Some(());
+        }
+        let mut entry = put.entry(|| self.limits)?;
+        entry.set_attachment(Attachment { lock: None, tags });
+        if self.dialect == Dialect::Shoal {
+            script.add(db, &[b"ITEM.RESTORE", key, b"REPLACE", &Parcel::of(&entry)]);
+            return Some(());
+        }
+        Extra::of(&entry).for_each(|extra| self.extras[extra as usize] += 1);
+        let payload = common_dump(entry.value());
+        script.add(db, &[b"RESTORE", key, at_ms.unwrap_or(b"0"), &payload, b"REPLACE", b"ABSTTL"]);
+        if let ValueRef::Object(Object::Hash(hash)) = entry.value()
+            && hash.next_expiry().is_some()
+            && self.dialect.holds(Extra::FieldLifetimes)
+        {
+            add_field_lifetimes(script, db, key, hash);
+        }
+        Some(())
+    }
+}
+
+/// A payload with these would lose the fields that are due by the follower's clock.
+fn add_field_lifetimes(script: &mut Script, db: usize, key: &[u8], hash: &Hash) {
+    for field in hash.iter().map(|(field, _)| field.to_vec()) {
+        if let Some(at_ms) = hash.stored_expiry(&field).flatten() {
+            script.add(db, &[b"HPEXPIREAT", key, at_ms.to_string().as_bytes(), b"FIELDS", b"1", &field]);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! What two Shoal sites say to each other beyond the replication protocol of Redis. Sites of different versions meet, so
+//! fields are only added.
+
+use crate::state::State;
+use serde::{Deserialize, Serialize};
+
+/// `REPLCONF shoal-standby <plain | tls>` makes the client a standby. The reply is the [`Site`], as JSON.
+pub(crate) const HELLO: &str = "shoal-standby";
+/// The line that precedes FULLRESYNC begins with this, and goes on with the [`Offer`], as JSON.
+pub(crate) const OFFER: &str = "+OFFER ";
+/// A standby adds `shoal-time <its own time>` to some acknowledgements. The stream has `REPLCONF shoal-time <that time>`
+/// after all writes that clients had been told of by then, which gives the lag without comparing clocks.
+pub(crate) const TIME: &str = "shoal-time";
+/// It has `REPLCONF shoal-stalled <that time>` instead while some partitions have been out of reach for a few seconds.
+pub(crate) const STALLED: &str = "shoal-stalled";
+/// `REPLCONF shoal-caches <sharded> <cache>` in the stream has the new values of these directives.
+pub(crate) const CACHES: &str = "shoal-caches";
+
+/// A cluster, or a lone node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Site {
+    pub(crate) id: String,
+    /// The hosts and ports of the cluster's nodes that serve.
+    pub(crate) nodes: Vec<(String, u16)>,
+}
+
+/// What a snapshot holds, so that a standby can refuse that of a site which has lost its data.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    /// Changes whenever the site loses all copies of a partition.
+    pub(crate) losses: u64,
+    pub(crate) keys: u64,
+}
+
+impl Site {
+    /// The site of this node, for a client that connects `by_tls` or not.
+    pub(crate) fn of(state: &State, by_tls: bool) -> Site {
+        if !state.cluster.is_on() {
+            return Site { id: state.run_id.clone(), nodes: Vec::new() };
+        }
+        let map = state.cluster.map();
+        let serving = map.members.values().filter(|member| map.serves(member.id));
+        let nodes = serving.map(|member| (member.host.clone(), member.client_port(by_tls))).collect();
+        Site { id: format!("{:016x}", map.cluster), nodes }
+    }
+}

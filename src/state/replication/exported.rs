@@ -1,0 +1,165 @@
+//! The effects that only other servers need, and that are written only while some follow (`state/export.rs`).
+//!
+//! A replica runs a command with its primary's clock and code. A Redis has neither, so the primary says of each such command
+//! who else may run it, and adds commands with the same result for the others. Replicas skip all that, but keep it in their
+//! tails.
+
+use super::effect::{self, Reader, kind};
+use crate::state::State;
+use crate::state::keyspace::Held;
+use crate::state::keyspace::partition::{Partition, PartitionSet};
+use crate::store::extra::Extra;
+
+/// The followers that are to run a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    Nobody,
+    All,
+    /// Those that can hold this. For the others it counts as left out.
+    With(Extra),
+    /// Those that cannot.
+    Without(Extra),
+}
+
+impl Audience {
+    fn to_byte(self) -> u8 {
+        match self {
+            Audience::Nobody => 0,
+            Audience::All => 1,
+            Audience::With(extra) => 2 + 2 * extra as u8,
+            Audience::Without(extra) => 3 + 2 * extra as u8,
+        }
+    }
+
+    fn from_byte(byte: u8) -> Option<Audience> {
+        let extra = || Extra::ALL.get(usize::from(byte / 2 - 1)).copied();
+        match byte {
+            0 => Some(Audience::Nobody),
+            1 => Some(Audience::All),
+            _ if byte.is_multiple_of(2) => extra().map(Audience::With),
+            _ => extra().map(Audience::Without),
+        }
+    }
+}
+
+/// A change of whole databases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) enum Whole {
+    Clear(usize),
+    ClearAll,
+    Swap(usize, usize),
+}
+
+impl Whole {
+    /// The partitions that may have keys of its databases. It need not visit others.
+    pub(crate) fn partitions(self, state: &State) -> PartitionSet {
+        let sharding = state.keyspace.sharding();
+        let homes: Option<PartitionSet> = match self {
+            Whole::Clear(db) => sharding.home(db).map(|home| PartitionSet::from_iter([home])),
+            Whole::ClearAll => (0..state.keyspace.databases()).map(|db| sharding.home(db)).collect(),
+            Whole::Swap(a, b) => [a, b].into_iter().map(|db| sharding.home(db)).collect(),
+        };
+        homes.unwrap_or(PartitionSet::ALL)
+    }
+}
+
+/// One of these effects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exported<'a> {
+    /// Who runs the command that the replicas run next.
+    Next(Audience),
+    /// A command in a database. Its arguments lie one after the other, each as [`effect::bytes`].
+    Command(Audience, usize, &'a [u8]),
+    /// The entry is one of a request, with this number, that has changed these partitions.
+    Together(u64, PartitionSet),
+    /// Begins a full sync, and tells the new copy to keep a tail.
+    Followed,
+    /// Each of these partitions makes this change, even if it has no such keys.
+    Whole(Whole, PartitionSet),
+}
+
+impl<'a> Exported<'a> {
+    /// Appends it to `out`.
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
+        out.push(kind::EXPORTED);
+        match self {
+            Exported::Next(audience) => out.extend([0, audience.to_byte()]),
+            Exported::Command(audience, db, args) => {
+                out.extend([1, audience.to_byte()]);
+                effect::number(out, db as u64);
+                effect::bytes(out, args);
+            }
+            Exported::Together(number, partitions) => {
+                out.push(2);
+                effect::number(out, number);
+                effect::bytes(out, &partitions.to_bytes());
+            }
+            Exported::Followed => out.push(3),
+            Exported::Whole(change, partitions) => {
+                out.push(4);
+                effect::bytes(out, &postcard::to_stdvec(&change).unwrap_or_default());
+                effect::bytes(out, &partitions.to_bytes());
+            }
+        }
+    }
+
+    /// Reads what follows the kind.
+    pub(crate) fn read(reader: &mut Reader<'a>) -> Option<Exported<'a>> {
+        let partitions =
+            |reader: &mut Reader| Some(PartitionSet::from_bytes(reader.bytes()?.try_into().ok()?));
+        Some(match reader.byte()? {
+            0 => Exported::Next(Audience::from_byte(reader.byte()?)?),
+            1 => Exported::Command(
+                Audience::from_byte(reader.byte()?)?,
+                reader.number()? as usize,
+                reader.bytes()?,
+            ),
+            2 => Exported::Together(reader.number()?, partitions(reader)?),
+            3 => Exported::Followed,
+            4 => Exported::Whole(postcard::from_bytes(reader.bytes()?).ok()?, partitions(reader)?),
+            _ => return None,
+        })
+    }
+}
+
+impl Partition {
+    /// Tells followers of a `change` that is about to be made, if this partition's `number` is `among` those concerned.
+    pub(crate) fn export_whole(&mut self, number: u8, change: Whole, among: PartitionSet) {
+        if self.is_followed() && among.contains(number) {
+            self.break_reservation();
+            self.effect(|out| Exported::Whole(change, among).write(out));
+        }
+    }
+
+    /// Has the followers in `audience`, if there are any, run a command in database `db`.
+    pub(crate) fn export<A: AsRef<[u8]>>(
+        &mut self,
+        audience: Audience,
+        db: usize,
+        args: impl IntoIterator<Item = A>,
+    ) {
+        if let Some(own) = self.replication.as_mut().filter(|own| own.is_followed() && own.copies(db)) {
+            let mut encoded = Vec::with_capacity(64);
+            args.into_iter().for_each(|arg| effect::bytes(&mut encoded, arg.as_ref()));
+            Exported::Command(audience, db, &encoded).write(own.effects());
+        }
+    }
+}
+
+/// Marks the entries that one request is about to write in the `held` partitions, so that followers get them at once.
+///
+/// Where there are replicas, a request that must be atomic is a distributed transaction instead. The entries of the others
+/// may be lost separately, so none must wait for another.
+#[cold]
+pub(crate) fn tie_together(held: &mut Held) {
+    let mut changed: Vec<_> = held
+        .iter_mut()
+        .filter_map(|(number, partition)| Some((*number, partition.replication.as_deref_mut()?)))
+        .filter(|(_, own)| own.is_followed() && !own.effects.is_empty())
+        .collect();
+    if changed.len() > 1 && changed.iter().all(|(_, own)| own.replicas.is_empty()) {
+        let together =
+            Exported::Together(fastrand::u64(..), changed.iter().map(|(number, _)| *number).collect());
+        changed.iter_mut().for_each(|(_, own)| together.write(&mut own.effects));
+    }
+}

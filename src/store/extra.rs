@@ -1,0 +1,48 @@
+//! What a key may have that other servers cannot hold.
+
+use super::entry::{Entry, ValueRef};
+use super::value::Object;
+
+/// Something besides a key's value and lifetime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Extra {
+    Tags,
+    /// memcached's client flags.
+    Flags,
+    /// The lifetimes of hash fields.
+    FieldLifetimes,
+    /// A stream's idempotent producers, and that pending entries have no consumer.
+    StreamDetails,
+}
+
+/// A number for each of [`Extra::ALL`].
+pub(crate) type ExtraCounts = [u64; Extra::ALL.len()];
+
+impl Extra {
+    /// Effects name one by its place here.
+    pub(crate) const ALL: [Extra; 4] =
+        [Extra::Tags, Extra::Flags, Extra::FieldLifetimes, Extra::StreamDetails];
+
+    /// Its name in INFO and the metrics.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Extra::Tags => "tags",
+            Extra::Flags => "flags",
+            Extra::FieldLifetimes => "field_lifetimes",
+            Extra::StreamDetails => "stream_details",
+        }
+    }
+
+    /// Those that `entry` has.
+    pub(crate) fn of(entry: &Entry) -> impl Iterator<Item = Extra> {
+        Extra::ALL.into_iter().filter(|extra| match (extra, entry.value()) {
+            (Extra::Tags, _) => !entry.attachment().tags.is_empty(),
+            (Extra::Flags, _) => entry.client_flags() != 0,
+            (Extra::FieldLifetimes, _) => entry.field_expiry().is_some(),
+            (Extra::StreamDetails, ValueRef::Object(Object::Stream(stream))) => {
+                stream.producers.is_some() || stream.groups().values().any(|group| group.released_len() > 0)
+            }
+            (Extra::StreamDetails, _) => false,
+        })
+    }
+}
