@@ -292,6 +292,12 @@ impl State {
         if own.is_none() {
             self.import.current_ns.store(self.cluster.now_ns() as i64, Ordering::Relaxed);
         }
+        // The keys that an earlier warm mode remembers are replaced.
+        if plan.as_ref().is_some_and(|plan| plan.record.data != Data::Old) {
+            let ended = super::caches::members(self.warm.plans.tracked())
+                .filter(|db| self.upstreams.of(*db).is_none());
+            ended.for_each(|db| self.warm.plans.reset(db));
+        }
         // CONFIG REWRITE must not write a file that is refused.
         if !self.config.flag(id::CLUSTER_ENABLED) {
             let source = plan.as_ref().map(|plan| format!("{} {}", plan.host, plan.port));

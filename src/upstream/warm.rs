@@ -164,7 +164,8 @@ fn warn(state: &State, backlog: &Backlog, logged: &mut BTreeSet<String>) {
         "warm mode: writes remove their keys from the upstream servers, and flushes empty them. To keep a way back, set upstream-writes copy".into()
     });
     let abandoned = backlog.abandoned.iter().map(|server| {
-        format!("upstream server {server} has missed a flush or too many removals, and is not read any more")
+        format!("upstream server {server} has missed a flush or too many removals, and is not read any more until a flush \
+             succeeds. With upstream-writes copy and a Redis, no key is evicted meanwhile")
     });
     modes
         .chain(abandoned)

@@ -386,7 +386,7 @@ impl Notes {
 
     /// Follows the plan of another `history`.
     pub(crate) fn adopt(&mut self, history: Arc<History>) {
-        let plan = history.plan;
+        let (plan, has_removed) = (history.plan, self.plan.phase == Phase::Warm && !self.plan.copies);
         if std::mem::replace(&mut self.history, history).is_left_for(&self.history) {
             self.forget_untold();
             self.layout = 0;
@@ -400,6 +400,9 @@ impl Notes {
             (Phase::Off, _) | (Phase::Ended, Standing::Ahead) => self.standing = Standing::Apart,
             // So a change from `remove` to `copy` always copies all keys.
             (Phase::Warm, Standing::Apart) if !plan.copies => self.standing = Standing::Ahead,
+            (Phase::Warm, Standing::Mirrored) if has_removed && plan.copies => {
+                self.standing = Standing::Ahead
+            }
             _ => {}
         }
         if plan.phase == Phase::Warm {

@@ -129,6 +129,8 @@ impl History {
             layout: own,
             has_moved: self.used.len() > 1,
         };
+        // Only the node that was asked has warned of these servers, which are in use from now on.
+        self.take_warning(Some(settings));
         // Nobody remembers the writes of proxy mode.
         if !is_warm {
             self.forget();

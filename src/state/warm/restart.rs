@@ -1,7 +1,7 @@
 //! What a node makes of the notes in its files when it starts.
 
 use super::notes::Notes;
-use super::plan::History;
+use super::plan::{History, Phase};
 use super::switch::{Lag, OUTDATED, Switch};
 use crate::config::cache::MAX_CACHES;
 use crate::config::upstream::Settings;
@@ -15,7 +15,8 @@ impl State {
         if keys > 0 {
             tracing::warn!(
                 "the upstream servers had yet to confirm {keys} keys of the snapshot, and may have newer values by now. These \
-                 keys are neither fetched nor sent. To send them, change upstream-writes from remove to copy"
+                 keys are neither fetched nor sent. With upstream-writes copy, the servers are the newer side: clear `upstream`, \
+                 run FLUSHALL, and list them again"
             );
         }
     }
@@ -30,7 +31,8 @@ impl State {
                 self.check_resumed(db, notes, table, configured[db.min(MAX_CACHES)].as_ref()).map_err(|why| {
                     format!(
                         "upstream, upstream-mode or replicaof have changed since the data was stored. Start with the earlier \
-                         settings, and make the change at run time, as {why}"
+                         settings{}, and make the change at run time, as {why}",
+                        if matches!(notes.history.plan.phase, Phase::Off | Phase::Ended) { " (no upstream)" } else { "" }
                     )
                 })?;
                 self.warm.plans.recall(db, &notes.history);

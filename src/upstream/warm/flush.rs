@@ -55,18 +55,28 @@ async fn send(state: &Arc<State>, flush: &Flush) -> Vec<String> {
     // Servers that have been listed since were not meant.
     let pool = warm_pool(state, flush.db).filter(|pool| layout(pool.settings()) == flush.layout);
     let Some(pool) = pool else { return vec![ALL_SERVERS.into()] };
-    let Ok(targets) = pool.servers().await else { return vec![ALL_SERVERS.into()] };
-    let is_memcached = pool.settings().kind == Kind::Memcached;
-    let mut exchange =
-        Exchange::new(Rc::clone(&pool), if is_memcached { Dialect::Text } else { Dialect::Resp2 });
-    for target in &targets {
-        if is_memcached {
-            exchange.send(target, Expect::Line, Effect::Writes, |out| out.extend(b"flush_all\r\n"));
-        } else {
-            exchange.command(target, Effect::Writes, &[b"FLUSHDB"]);
+    let Ok(mut targets) = pool.servers().await else { return vec![ALL_SERVERS.into()] };
+    // Freeing millions of keys would outlast the timeout, but Redis before 4.0 knows no other way.
+    let mut failed = Vec::new();
+    for request in [&[&b"FLUSHDB"[..], b"ASYNC"][..], &[b"FLUSHDB"]] {
+        let is_memcached = pool.settings().kind == Kind::Memcached;
+        let mut exchange =
+            Exchange::new(Rc::clone(&pool), if is_memcached { Dialect::Text } else { Dialect::Resp2 });
+        for target in &targets {
+            if is_memcached {
+                exchange.send(target, Expect::Line, Effect::Writes, |out| out.extend(b"flush_all\r\n"));
+            } else {
+                exchange.command(target, Effect::Writes, request);
+            }
+        }
+        exchange.finish().await;
+        for (at, target) in std::mem::take(&mut targets).into_iter().enumerate() {
+            match exchange.reply(at) {
+                Ok(b"OK\r\n" | b"+OK\r\n") => {}
+                Ok(reply) if request.len() > 1 && reply.starts_with(b"-ERR") => targets.push(target),
+                _ => failed.push(name(&pool, &target)),
+            }
         }
     }
-    exchange.finish().await;
-    let failed = (0..targets.len()).filter(|at| !matches!(exchange.reply(*at), Ok(b"OK\r\n" | b"+OK\r\n")));
-    failed.map(|at| name(&pool, &targets[at])).collect()
+    failed
 }

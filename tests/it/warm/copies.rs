@@ -214,3 +214,15 @@ fn copies_that_fail_outlast_a_restart() {
         assert_same(from_ref(host.server()), &old);
     }
 }
+
+#[test]
+fn going_from_remove_to_copy_refills_a_server_that_has_lost_its_keys() {
+    let old = redis();
+    let node = node("redis", &[old.resp_addr()]);
+    run(&node, &[COPY]);
+    fill(&node);
+    await_sync(from_ref(&node));
+    run(&old, &["FLUSHALL"]);
+    run(&node, &COPY_ALL);
+    assert_same(from_ref(&node), &old);
+}
