@@ -39,7 +39,7 @@ pub(crate) mod upstream;
 pub(crate) mod value;
 
 pub use command_line::{Startup, parse_command_line};
-pub(crate) use encoding::{plain, to_bytes};
+pub(crate) use encoding::{plain, to_bytes, to_path};
 pub use value::{ClientClass, OutputLimit};
 
 use crate::error::{Error, Place};

@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -174,6 +175,7 @@ pub(crate) fn listen(
     let state = &worker.state;
     let subscriber = subscriber.get_or_insert_with(|| {
         let subscriber = state.remote_subscribers.open(sender.peer().node, &state.tracking);
+        subscriber.is_of_last_release.store(sender.peer().is_of_last_release(), Relaxed);
         tokio::task::spawn_local(speak(Arc::clone(&subscriber), sender.clone()));
         subscriber
     });

@@ -23,6 +23,11 @@ impl Address {
         Some(Address { host: is_plain.then(|| host.into())?, port: port.parse().ok()? })
     }
 
+    /// Whether the host is the path of a Unix socket. Only upstream servers are reached by one.
+    pub(crate) fn is_socket(&self) -> bool {
+        self.port == 0 && self.host.starts_with('/')
+    }
+
     /// This address as the server at `teller` means it: without a host, that is its own.
     pub(crate) fn told_by(self, teller: &Address) -> Address {
         if self.host.is_empty() { Address { host: teller.host.clone(), ..self } } else { self }
@@ -32,7 +37,13 @@ impl Address {
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Address { host, port } = self;
-        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+        if self.is_socket() {
+            f.write_str(host)
+        } else if host.contains(':') {
+            write!(f, "[{host}]:{port}")
+        } else {
+            write!(f, "{host}:{port}")
+        }
     }
 }
 

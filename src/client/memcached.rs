@@ -9,6 +9,7 @@ const MAX_LINE_BYTES: usize = 8192;
 /// The size of a header in the binary protocol.
 pub(crate) const HEADER_BYTES: usize = 24;
 const REPLY_MAGIC: u8 = 0x81;
+const NOOP: u8 = 0x0a;
 const SASL_AUTH: u8 = 0x21;
 /// Statuses of the binary protocol.
 pub(super) const AUTH_ERROR: u16 = 0x20;
@@ -144,6 +145,15 @@ pub(crate) fn status(reply: &[u8]) -> u16 {
 }
 
 impl Client {
+    /// Queues a request that does nothing, and that every memcached answers.
+    pub(super) fn queue_memcached_check(&mut self, is_binary: bool) {
+        if is_binary {
+            self.output.extend([0x80, NOOP].into_iter().chain([0; HEADER_BYTES - 2]));
+        } else {
+            self.output.extend(b"version\r\n");
+        }
+    }
+
     /// Logs in with a password, or a user and a password: by SASL in the binary protocol, else as to `memcached -Y`.
     pub(super) async fn log_in_to_memcached(
         &mut self,

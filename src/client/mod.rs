@@ -8,6 +8,7 @@
 //! Invariant: every wait ends after the timeout, and the input grows only by bytes that have arrived, up to a limit.
 
 pub(crate) mod deployment;
+pub(crate) mod dialer;
 mod endpoint;
 pub(crate) mod memcached;
 pub(crate) mod pipeline;
@@ -126,13 +127,18 @@ impl Client {
             Ok(Client::over(tls.connect(name, stream).await?, *timeout))
         };
         let mut client = within(*timeout, connecting).await.map_err(ClientError::Connect)?;
+        client.log_in(login).await?;
+        Ok(client)
+    }
+
+    async fn log_in(&mut self, login: &[Vec<u8>]) -> Result<(), ClientError> {
         if let Some(password) = login.last() {
             let request = [&b"AUTH"[..]].into_iter().chain(login.iter().map(Vec::as_slice));
-            if let Reply::Error(text) = client.call(request).await? {
+            if let Reply::Error(text) = self.call(request).await? {
                 return Err(ClientError::Refused(without_password(text, password)));
             }
         }
-        Ok(client)
+        Ok(())
     }
 
     /// Adds a request to those that are sent next.
@@ -249,7 +255,7 @@ impl Client {
 
 /// What a server says about itself.
 #[derive(Default)]
-pub(crate) struct Info(String);
+pub(crate) struct Info(pub(crate) String);
 
 impl Info {
     /// The names and values.
@@ -277,7 +283,7 @@ async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>)
     tokio::time::timeout(timeout, work).await.map_err(|_| timed_out(timeout))?
 }
 
-fn timed_out(timeout: Duration) -> io::Error {
+pub(crate) fn timed_out(timeout: Duration) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, format!("no answer for {timeout:?}"))
 }
 

@@ -6,17 +6,15 @@
 //!
 //! Invariant: a request is sent at most once, and has a reply or a [`Failure`] within the timeout.
 
-use super::{Client, ClientError, Endpoint, MAX_IDLE_BUFFER_BYTES, READ_BYTES, memcached, within};
-use crate::state::unix_ms;
-use crate::state::upstream::ServerStats;
-use shoal_protocol::resp::{FrameScanner, Reply};
-use std::cell::RefCell;
+use super::dialer::{Dialer, NO_LOGIN, is_slow};
+use super::{Client, ClientError, MAX_IDLE_BUFFER_BYTES, READ_BYTES, memcached, mentions};
+use shoal_protocol::resp::FrameScanner;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::{Pin, pin};
-use std::rc::Rc;
-use std::sync::Arc;
+use std::rc::{Rc, Weak};
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -25,16 +23,12 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, Sleep};
 
-/// After a timeout, or a connection that has given no reply, requests fail at once for a time that doubles between these bounds.
+/// After a connection that has given no reply, requests fail at once for a time that doubles between these bounds.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// With so many unsent bytes or unanswered requests, further requests fail at once.
 const MAX_UNSENT_BYTES: usize = 256 << 20;
 const MAX_WAITING: usize = 1 << 20;
-/// The failures of a server are logged at most once in this time.
-const LOG_INTERVAL_MS: i64 = 10_000;
-/// How the refusal of a server begins that wants a login.
-const NO_LOGIN: &[u8] = b"NOAUTH ";
 
 /// What a connection speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,21 +145,28 @@ pub(crate) struct Ticket {
     pub asked: Instant,
 }
 
-/// Gives the endpoint for a new connection, or the reason why there is none.
-pub(crate) type Locate = Rc<dyn Fn() -> io::Result<Endpoint>>;
+/// What a connection is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Shared,
+    /// Shared reads, which a replica in a Redis Cluster is to answer instead of redirecting them.
+    ReplicaReads,
+    /// Requests that may rely on earlier ones, so that they must not go to a new connection unnoticed.
+    Private,
+}
 
 /// A shared connection. Dropping this closes it.
 pub(crate) struct Pipeline(Rc<Shared>);
 
 struct Shared {
-    /// What messages call the server.
-    name: String,
-    locate: Locate,
+    dialer: Rc<Dialer>,
     dialect: Dialect,
     db: usize,
-    /// Whether requests may rely on earlier ones, so that they must not go to a new connection unnoticed.
-    is_private: bool,
-    stats: Arc<ServerStats>,
+    purpose: Purpose,
+    /// The server's count of renewals when the connection was opened.
+    renewals: Cell<u64>,
+    /// The private connections that were made from this one.
+    privates: RefCell<Vec<Weak<Shared>>>,
     queue: RefCell<Queue>,
 }
 
@@ -187,30 +188,33 @@ struct Queue {
 
 impl Pipeline {
     /// A connection that uses database `db`, once it is opened.
-    pub(crate) fn new(
-        name: String,
-        locate: Locate,
-        dialect: Dialect,
-        db: usize,
-        stats: Arc<ServerStats>,
-    ) -> Pipeline {
+    pub(crate) fn new(dialer: &Rc<Dialer>, dialect: Dialect, db: usize, purpose: Purpose) -> Pipeline {
+        let (renewals, privates, queue) = Default::default();
         Pipeline(Rc::new(Shared {
-            name,
-            locate,
+            dialer: Rc::clone(dialer),
             dialect,
             db,
-            is_private: false,
-            stats,
-            queue: RefCell::default(),
+            purpose,
+            renewals,
+            privates,
+            queue,
         }))
     }
 
     /// Another connection to the same server, for requests that block it or change its state.
     pub(crate) fn private(&self) -> Pipeline {
-        let Shared { ref name, ref locate, dialect, db, ref stats, .. } = *self.0;
-        let (name, locate, stats, queue) =
-            (name.clone(), Rc::clone(locate), Arc::clone(stats), RefCell::default());
-        Pipeline(Rc::new(Shared { name, locate, dialect, db, is_private: true, stats, queue }))
+        let private = Pipeline::new(&self.0.dialer, self.0.dialect, self.0.db, Purpose::Private);
+        let mut privates = self.0.privates.borrow_mut();
+        if privates.len() == privates.capacity() {
+            privates.retain(|other| other.strong_count() > 0);
+        }
+        privates.push(Rc::downgrade(&private.0));
+        private
+    }
+
+    /// Whether a new connection may reach another server. A shared one is then replaced without being told.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.0.is_outdated()
     }
 
     /// Identifies a private connection for as long as it is open.
@@ -223,15 +227,17 @@ impl Pipeline {
     pub(crate) fn send(&self, ticket: Ticket, write: impl FnOnce(&mut Vec<u8>)) {
         let queue = &mut *self.0.queue.borrow_mut();
         let end = queue.start + queue.output.len();
+        let Dialer { name, stats, .. } = &*self.0.dialer;
         let refusal = match &queue.down {
+            _ if stats.is_down() => Some(Failure::new(false, stats.why_down.lock().as_str())),
             Some((until, failure)) if ticket.asked < *until => Some(failure.clone()),
             _ if end - queue.sent > MAX_UNSENT_BYTES || queue.waiting.len() > MAX_WAITING => {
-                Some(Failure::new(false, format!("{}: too many requests are waiting", self.0.name)))
+                Some(Failure::new(false, format!("{name}: too many requests are waiting")))
             }
             _ => None,
         };
         if let Some(failure) = refusal {
-            self.0.stats.failed.fetch_add(1, Relaxed);
+            stats.failed.fetch_add(1, Relaxed);
             return ticket.replies.borrow_mut().set(ticket.number, Err(failure));
         }
         write(&mut queue.output);
@@ -243,16 +249,15 @@ impl Pipeline {
         }
     }
 
-    /// Counts a request as failed whose reply is of no use, for this reason.
-    pub(crate) fn count_failure(&self, why: &str) {
-        self.0.count_failures(1, why);
+    /// Closes the connection and its private ones. The requests that wait fail for this reason.
+    pub(crate) fn close(&self, why: &str) {
+        self.0.close(why);
+        self.close_privates(why);
     }
 
-    /// Closes the connection. The requests that wait fail for this reason.
-    pub(crate) fn close(&self, why: &str) {
-        let task = self.0.queue.borrow_mut().task.take();
-        task.into_iter().for_each(|task| task.abort());
-        self.0.fail(why, Duration::ZERO);
+    /// Closes only the private ones.
+    pub(crate) fn close_privates(&self, why: &str) {
+        self.0.privates.borrow().iter().filter_map(Weak::upgrade).for_each(|private| private.close(why));
     }
 }
 
@@ -267,17 +272,14 @@ impl Shared {
     async fn serve(self: Rc<Self>) {
         loop {
             let mut reader = Reader::default();
-            let error = match self.connect().await {
+            let ended = match self.connect().await {
                 Ok(mut client) => {
                     let mut timer = pin!(tokio::time::sleep_until(Instant::now()));
-                    poll_fn(|task| match self.step(&mut client, &mut reader, timer.as_mut(), task) {
-                        Ok(()) => Poll::Pending,
-                        Err(error) => Poll::Ready(error),
-                    })
-                    .await
+                    poll_fn(|task| self.step(&mut client, &mut reader, timer.as_mut(), task)).await
                 }
-                Err(error) => error,
+                Err(error) => Err(error),
             };
+            let Err(error) = ended else { continue };
             if matches!(&error, ClientError::Refused(text) if text.starts_with(NO_LOGIN)) {
                 // The server has run none of the requests.
                 self.queue.borrow_mut().sent = 0;
@@ -287,15 +289,17 @@ impl Shared {
             // Servers close idle connections, perhaps just as they are needed again. The rest of a request that has been
             // answered early must not go to a new one.
             let is_unsent = queue.waiting.front().is_some_and(|(position, _)| *position == queue.sent);
-            let is_late =
-                matches!(&error, ClientError::Read(error) if error.kind() == io::ErrorKind::TimedOut);
-            if reader.has_reply && is_unsent && !is_late && !self.is_private {
+            let was_well = reader.has_reply && !is_slow(&error);
+            if was_well && is_unsent && self.purpose != Purpose::Private {
                 continue;
             }
-            let backoff = match (reader.has_reply, is_late) {
-                (true, false) => Duration::ZERO,
-                (true, true) => FIRST_BACKOFF,
-                (false, _) => (queue.backoff * 2).clamp(FIRST_BACKOFF, MAX_BACKOFF),
+            let backoff = if was_well {
+                Duration::ZERO
+            } else if self.dialer.is_outage(&error) {
+                self.dialer.take_down(self.dialect, &error);
+                Duration::ZERO
+            } else {
+                (queue.backoff * 2).clamp(FIRST_BACKOFF, MAX_BACKOFF)
             };
             drop(queue);
             return self.fail(&error.to_string(), backoff);
@@ -303,81 +307,76 @@ impl Shared {
     }
 
     async fn connect(&self) -> Result<Client, ClientError> {
-        let endpoint = (self.locate)().map_err(ClientError::Connect)?;
-        let opening = async {
-            if matches!(self.dialect, Dialect::Text | Dialect::Binary) {
-                let mut client = Client::connect(&Endpoint { login: Vec::new(), ..endpoint.clone() }).await?;
-                client.log_in_to_memcached(&endpoint.login, self.dialect == Dialect::Binary).await?;
-                return Ok(client);
-            }
-            let mut client = Client::connect(&endpoint).await?;
-            if self.dialect == Dialect::Resp3 {
-                client.queue(["HELLO", "3"]);
-            }
-            if self.db != 0 {
-                client.queue(["SELECT", &self.db.to_string()]);
-            }
-            match client.replies().await?.into_iter().find(|reply| matches!(reply, Reply::Error(_))) {
-                Some(refusal) => Err(ClientError::unexpected("HELLO or SELECT", refusal)),
-                None => Ok(client),
-            }
-        };
-        let client =
-            within(endpoint.timeout, async { Ok(opening.await) }).await.map_err(ClientError::Connect)??;
-        self.stats.connects.fetch_add(1, Relaxed);
+        self.renewals.set(self.dialer.stats.renewals.load(Relaxed));
+        let mut client = self.dialer.open(self.dialect, self.db).await?;
+        if self.purpose == Purpose::ReplicaReads {
+            // If this is refused, so are the reads, which then go to the primary.
+            client.call(["READONLY"]).await?;
+        }
         Ok(client)
     }
 
+    fn is_outdated(&self) -> bool {
+        self.renewals.get() != self.dialer.stats.renewals.load(Relaxed)
+    }
+
     /// Reads and writes what the socket allows, and checks the timeout. The `task` is woken when there is more to do.
+    /// Ready without an error if the next request needs a new connection.
     fn step(
         &self,
         client: &mut Client,
         reader: &mut Reader,
         mut timer: Pin<&mut Sleep>,
         task: &mut Context<'_>,
-    ) -> Result<(), ClientError> {
-        let queue = &mut *self.queue.borrow_mut();
+    ) -> Poll<Result<(), ClientError>> {
+        let (queue, stats) = (&mut *self.queue.borrow_mut(), &self.dialer.stats);
         while client.try_fill(task)? {
             let before = queue.waiting.len();
             let delivered = reader.deliver(client, queue);
             if queue.waiting.len() < before {
-                self.stats.answered.fetch_add((before - queue.waiting.len()) as u64, Relaxed);
-                self.stats.is_failing.store(false, Relaxed);
+                stats.answered.fetch_add((before - queue.waiting.len()) as u64, Relaxed);
+                stats.is_failing.store(false, Relaxed);
+            }
+            if std::mem::take(&mut reader.is_demoted) {
+                stats.note_demoted();
             }
             delivered?;
         }
-        queue.write(client, task).map_err(ClientError::Write)?;
+        // An outdated connection takes no further request, and is replaced once it has given all its replies.
+        let is_ending = self.is_outdated() && reader.has_reply && self.purpose != Purpose::Private;
+        match is_ending.then(|| queue.waiting.binary_search_by_key(&queue.sent, |(position, _)| *position)) {
+            Some(Ok(0)) => return Poll::Ready(Ok(())),
+            Some(Ok(_)) => {}
+            _ => queue.write(client, task).map_err(ClientError::Write)?,
+        }
+        let _ = Pin::new(&mut client.socket).poll_flush(task).map_err(ClientError::Write)?;
         // The timer is moved only when it has fired or is set too late, so most requests do not pay for it.
         while let Some((_, oldest)) = queue.waiting.front()
             && (timer.as_mut().poll(task).is_ready() || timer.deadline() > oldest.asked + client.timeout)
         {
             if oldest.asked + client.timeout <= Instant::now() {
-                return Err(ClientError::Read(super::timed_out(client.timeout)));
+                return Poll::Ready(Err(ClientError::Read(super::timed_out(client.timeout))));
             }
             timer.as_mut().reset(oldest.asked + client.timeout);
         }
         queue.waker.get_or_insert_with(|| task.waker().clone());
-        Ok(())
+        Poll::Pending
     }
 
-    fn count_failures(&self, requests: usize, why: &str) {
-        let (stats, now_ms) = (&self.stats, unix_ms());
-        stats.failed.fetch_add(requests as u64, Relaxed);
-        stats.is_failing.store(true, Relaxed);
-        if now_ms - stats.logged_ms.load(Relaxed) >= LOG_INTERVAL_MS {
-            stats.logged_ms.store(now_ms, Relaxed);
-            tracing::warn!("{why}");
-        }
+    fn close(&self, why: &str) {
+        let task = self.queue.borrow_mut().task.take();
+        task.into_iter().for_each(|task| task.abort());
+        self.fail(why, Duration::ZERO);
     }
 
     /// Fails the requests that wait, and those that come during the `backoff`.
     fn fail(&self, why: &str, backoff: Duration) {
         let Queue { waiting, sent, .. } = self.queue.take();
-        let why: Rc<str> = format!("{}: {why}", self.name).into();
+        let why: Rc<str> = format!("{}: {why}", self.dialer.name).into();
         if waiting.is_empty() {
             return;
         }
-        self.count_failures(waiting.len(), &why);
+        self.dialer.count_failures(waiting.len(), &why);
         for (position, ticket) in waiting {
             let failure = Failure::new(position < sent, Rc::clone(&why));
             ticket.replies.borrow_mut().set(ticket.number, Err(failure));
@@ -404,7 +403,6 @@ impl Queue {
                 self.output = Vec::new();
             }
         }
-        let _ = Pin::new(&mut client.socket).poll_flush(task)?;
         Ok(())
     }
 }
@@ -429,6 +427,8 @@ struct Reader {
     has_reply: bool,
     /// Whether a reply has been no error, so that the server wants no login.
     is_admitted: bool,
+    /// Whether the server has just refused a write because it is a replica.
+    is_demoted: bool,
     scanner: FrameScanner,
     /// The bytes of the next reply that are whole frames or items, and the number of those frames.
     scanned: usize,
@@ -478,8 +478,11 @@ impl Reader {
                     let Some(len) = scanned.map_err(|error| ClientError::Garbled(error.to_string()))? else {
                         return Ok(None);
                     };
-                    if input[self.scanned] == b'>' {
-                        return Err(ClientError::Garbled("a message in place of a reply".into()));
+                    match input[self.scanned] {
+                        b'>' => return Err(ClientError::Garbled("a message in place of a reply".into())),
+                        // The errors of scripts and of EXEC have the code in the middle.
+                        b'-' => self.is_demoted |= mentions(&input[self.scanned..][..len], "READONLY "),
+                        _ => {}
                     }
                     (self.scanned, self.frames) = (self.scanned + len, self.frames + 1);
                 }
@@ -487,17 +490,25 @@ impl Reader {
             }
             Expect::Values => memcached::values_len(input, &mut self.scanned),
             Expect::Line => memcached::line_len(input, |word| {
-                matches!(word, b"DELETED" | b"NOT_FOUND" | b"TOUCHED" | b"OK")
+                matches!(word, b"DELETED" | b"NOT_FOUND" | b"TOUCHED" | b"OK" | b"VERSION")
                     || word.iter().all(u8::is_ascii_digit)
             }),
             Expect::Stored => memcached::line_len(input, |word| {
                 matches!(
                     word,
-                    b"STORED" | b"NOT_STORED" | b"EXISTS" | b"NOT_FOUND" | b"HD" | b"NS" | b"EX" | b"NF"
+                    b"STORED"
+                        | b"NOT_STORED"
+                        | b"EXISTS"
+                        | b"NOT_FOUND"
+                        | b"HD"
+                        | b"OK"
+                        | b"NS"
+                        | b"EX"
+                        | b"NF"
                 )
             }),
             Expect::Meta => memcached::line_len(input, |word| {
-                matches!(word, b"VA" | b"HD" | b"EN" | b"NF" | b"NS" | b"EX" | b"ME")
+                matches!(word, b"VA" | b"HD" | b"OK" | b"EN" | b"NF" | b"NS" | b"EX" | b"ME")
             }),
             Expect::Binary => memcached::binary_len(input),
         }

@@ -61,14 +61,6 @@ impl Owners {
             shard.each_slot().for_each(|slot| self.0[slot] = node as u16);
         }
     }
-
-    /// The nodes that have slots.
-    pub(crate) fn nodes(&self) -> Vec<usize> {
-        let mut nodes = self.0.clone();
-        nodes.sort_unstable();
-        nodes.dedup();
-        nodes.into_iter().map(usize::from).collect()
-    }
 }
 
 #[cfg(test)]

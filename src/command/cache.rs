@@ -8,7 +8,7 @@ use super::tag::SINCE;
 use crate::config::cache::is_setting;
 use crate::config::cache::{Cache, Caches, shown};
 use crate::config::table::Id;
-use crate::config::upstream::has_password;
+use crate::config::upstream::{first_needing_upgrade, has_password};
 use crate::config::{SetError, id};
 use crate::engine::error::CmdError;
 use crate::engine::table::command::{
@@ -279,13 +279,12 @@ pub(super) fn concerned<'a>(
     let resharded: Vec<usize> = wanted.differences(state.keyspace.sharding().unsharded, databases).collect();
     let switched: Vec<usize> =
         (0..databases).filter(|db| switched & crate::state::caches::bit(*db) != 0).collect();
-    // The directive shuts out nodes of the last release even while no servers are listed.
-    let begins_copying =
-        given(id::UPSTREAM_WRITES).is_some_and(|word| crate::engine::parse::is(word, "copy"));
+    // Such directives shut out nodes of the last release even while no servers are listed.
+    let is_new = first_needing_upgrade(&given).is_some();
     let upstream = state.switch_to(&state.config.upstreams_with(after, given).ok()?);
-    let needs_upgrade = begins_copying || after.iter().any(Cache::needs_upgrade);
+    let needs_upgrade = is_new || after.iter().any(Cache::needs_upgrade);
     let changes = before != *after || !resharded.is_empty() || upstream != Default::default();
-    (changes || begins_copying && state.cluster.is_on()).then_some(Concerned {
+    (changes || is_new && state.cluster.is_on()).then_some(Concerned {
         resharded,
         switched,
         needs_upgrade,

@@ -9,6 +9,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::facts::Edit;
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::store::types::geohash::{Point, Unit};
 use crate::store::types::zset::{AddOptions, Touch, ZSet};
@@ -43,7 +44,7 @@ pub const COMMANDS: &[Command] = &[
         "key [member [member ...]]",
         "Returns members from a geospatial index as geohash strings.",
     ),
-    row("geopos", -2, geopos).complexity("O(N)").doc(
+    row("geopos", -2, geopos).in_resp3(&ReplyShape::POSITIONS).complexity("O(N)").doc(
         "3.2.0",
         "key [member [member ...]]",
         "Returns the longitude and latitude of members from a geospatial index.",

@@ -7,8 +7,9 @@ use crate::engine::encoding::hash_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
-use crate::engine::table::facts::{Edit, ForFollowers};
+use crate::engine::table::facts::{Edit, Fact, ForFollowers};
 use crate::engine::table::inspect::Inspect;
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::engine::{reply, scan};
 use crate::store::types::hash::Hash;
@@ -46,7 +47,7 @@ pub const COMMANDS: &[Command] = &[
         "key field",
         "Returns the value of a field in a hash.",
     ),
-    command("hgetall", 2, Group::Hash, hgetall)
+    command("hgetall", 2, Group::Hash, hgetall).in_resp3(&ReplyShape::MAP)
         .flags(SLOW_READ)
         .keys(spec::READ)
         .tips(ORDERLESS)
@@ -84,13 +85,13 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .deprecated("4.0.0", "`HSET` with several fields")
         .doc("2.0.0", "key field value [field value ...]", "Sets the values of multiple fields."),
-    command("hrandfield", -2, Group::Hash, hrandfield)
+    command("hrandfield", -2, Group::Hash, hrandfield).in_resp3(&ReplyShape::WITH_VALUES)
         .flags(SLOW_READ)
         .keys(spec::READ)
         .tips(RANDOM)
         .complexity("O(N)")
         .doc("6.2.0", "key [count [WITHVALUES]]", "Returns one or more random fields from a hash."),
-    command("hscan", -3, Group::Hash, hscan)
+    command("hscan", -3, Group::Hash, hscan).fact(Fact::ScansKey)
         .flags(SLOW_READ)
         .keys(spec::READ)
         .tips(RANDOM)

@@ -6,7 +6,7 @@ use crate::engine::pubsub;
 use crate::engine::table::command::{
     Channels, Command, Cx, Flags, Group, Merge, Spread, command, flag, flags,
 };
-use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::{Fact, InProxy};
 use crate::engine::table::spec::{self, KeySpec};
 use crate::state::State;
 use crate::state::pubsub::Kind;
@@ -24,6 +24,7 @@ const SHARDS: &[KeySpec] = spec::NOT_KEYS_ALL;
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("psubscribe", -2, Group::PubSub, psubscribe)
+        .in_proxy(InProxy::Subscribes(Kind::Pattern))
         .fact(Fact::OfSentinel)
         .fact(Fact::Subscribes)
         .channels(Channels::Patterns)
@@ -35,6 +36,7 @@ pub const COMMANDS: &[Command] = &[
             "Listens for messages published to channels that match one or more patterns.",
         ),
     command("publish", 3, Group::PubSub, publish)
+        .in_proxy(InProxy::Publishes(Kind::Channel))
         .fact(Fact::OfSentinel)
         .channels(Channels::First)
         .spread(Spread::Nodes(Merge::Sum))
@@ -51,6 +53,7 @@ pub const COMMANDS: &[Command] = &[
             })
             .spread(Spread::Nodes(Merge::Union))
             .flags(INSPECT)
+            .in_proxy(InProxy::CountsSubscribers)
             .complexity("O(N)")
             .doc("2.8.0", "[pattern]", "Returns the active channels."),
             command("pubsub|help", 2, Group::PubSub, pubsub_help)
@@ -59,10 +62,12 @@ pub const COMMANDS: &[Command] = &[
             command("pubsub|numpat", 2, Group::PubSub, pubsub_numpat)
                 .spread(Spread::Nodes(Merge::Sum))
                 .flags(INSPECT)
+                .in_proxy(InProxy::CountsSubscribers)
                 .doc("2.8.0", "", "Returns a count of unique pattern subscriptions."),
             command("pubsub|numsub", -2, Group::PubSub, |cx, args| pubsub_numsub(cx, args, Kind::Channel))
                 .spread(Spread::Nodes(Merge::Counts))
                 .flags(INSPECT)
+                .in_proxy(InProxy::CountsSubscribers)
                 .complexity("O(N)")
                 .doc("2.8.0", "[channel [channel ...]]", "Returns a count of subscribers to channels."),
             command("pubsub|shardchannels", -2, Group::PubSub, |cx, args| {
@@ -70,11 +75,13 @@ pub const COMMANDS: &[Command] = &[
             })
             .spread(Spread::Nodes(Merge::Union))
             .flags(INSPECT)
+            .in_proxy(InProxy::CountsSubscribers)
             .complexity("O(N)")
             .doc("7.0.0", "[pattern]", "Returns the active shard channels."),
             command("pubsub|shardnumsub", -2, Group::PubSub, |cx, args| pubsub_numsub(cx, args, Kind::Shard))
                 .spread(Spread::Nodes(Merge::Counts))
                 .flags(INSPECT)
+                .in_proxy(InProxy::CountsSubscribers)
                 .complexity("O(N)")
                 .doc(
                     "7.0.0",
@@ -93,6 +100,7 @@ pub const COMMANDS: &[Command] = &[
             "Stops listening to messages published to channels that match one or more patterns.",
         ),
     command("spublish", 3, Group::PubSub, spublish)
+        .in_proxy(InProxy::Publishes(Kind::Shard))
         .channels(Channels::First)
         .spread(Spread::Nodes(Merge::Sum))
         .flags(PUBLISH)
@@ -100,6 +108,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("7.0.0", "shardchannel message", "Post a message to a shard channel."),
     command("ssubscribe", -2, Group::PubSub, ssubscribe)
+        .in_proxy(InProxy::Subscribes(Kind::Shard))
         .fact(Fact::Subscribes)
         .channels(Channels::All)
         .flags(SUBSCRIBE)
@@ -107,6 +116,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("7.0.0", "shardchannel [shardchannel ...]", "Listens for messages published to shard channels."),
     command("subscribe", -2, Group::PubSub, subscribe)
+        .in_proxy(InProxy::Subscribes(Kind::Channel))
         .fact(Fact::OfSentinel)
         .fact(Fact::Subscribes)
         .channels(Channels::All)
@@ -194,7 +204,7 @@ fn is_alone(cx: &Cx) -> bool {
 }
 
 /// The words in the confirmations for subscribing and unsubscribing.
-fn words(kind: Kind) -> (&'static str, &'static str) {
+pub(crate) fn words(kind: Kind) -> (&'static str, &'static str) {
     match kind {
         Kind::Channel => ("subscribe", "unsubscribe"),
         Kind::Pattern => ("psubscribe", "punsubscribe"),
@@ -203,15 +213,20 @@ fn words(kind: Kind) -> (&'static str, &'static str) {
 }
 
 fn enter(cx: &mut Cx, kind: Kind, args: Args) -> Result<(), CmdError> {
-    for name in args.from(1) {
-        if cx.client.subscriptions.insert(kind, name) {
-            cx.state.pubsub.subscribe(kind, name, &cx.client.shared);
-        }
-        confirm(cx.out, words(kind).0, Some(name), cx.client.subscriptions.counted_with(kind));
-    }
-    cx.client.note_subscriptions();
-    cx.client.note_interest(cx.state);
+    subscribe_to(cx.state, cx.client, kind, args.from(1), cx.out);
     Ok(())
+}
+
+/// Subscribes a connection at this node, and confirms that.
+pub(crate) fn subscribe_to(state: &State, client: &mut Client, kind: Kind, names: Args, out: &mut Output) {
+    for name in names {
+        if client.subscriptions.insert(kind, name) {
+            state.pubsub.subscribe(kind, name, &client.shared);
+        }
+        confirm(out, words(kind).0, Some(name), client.subscriptions.counted_with(kind));
+    }
+    client.note_subscriptions();
+    client.note_interest(state);
 }
 
 fn leave(cx: &mut Cx, kind: Kind, args: Args) -> Result<(), CmdError> {

@@ -6,8 +6,9 @@ use crate::config::{id, notify};
 use crate::engine::encoding::set_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
-use crate::engine::table::facts::Edit;
+use crate::engine::table::facts::{Edit, Fact};
 use crate::engine::table::inspect::Inspect;
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::engine::{parse, reply, scan};
 use crate::state::keyspace::lazyfree::Garbage;
@@ -48,7 +49,7 @@ pub const COMMANDS: &[Command] = &[
         "key member",
         "Determines whether a member belongs to a set.",
     ),
-    command("smembers", 2, Group::Set, smembers)
+    command("smembers", 2, Group::Set, smembers).in_resp3(&ReplyShape::Set)
         .flags(SLOW_READ)
         .keys(spec::READ)
         .tips(ORDERLESS)
@@ -64,7 +65,7 @@ pub const COMMANDS: &[Command] = &[
         "source destination member",
         "Moves a member from one set to another.",
     ),
-    command("spop", -2, Group::Set, spop).edits(Edit::Drawn)
+    command("spop", -2, Group::Set, spop).in_resp3(&ReplyShape::Set).edits(Edit::Drawn)
         .flags(REMOVE.or(flag::BY_RESULT))
         .keys(spec::ACCESS_DELETE)
         .tips(RANDOM)
@@ -92,7 +93,7 @@ pub const COMMANDS: &[Command] = &[
             "key member [member ...]",
             "Removes one or more members from a set. Deletes the set if the last member was removed.",
         ),
-    command("sscan", -3, Group::Set, sscan)
+    command("sscan", -3, Group::Set, sscan).fact(Fact::ScansKey)
         .flags(SLOW_READ)
         .keys(spec::READ)
         .tips(RANDOM)

@@ -12,8 +12,9 @@ use crate::engine::encoding::sorted_set_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
-use crate::engine::table::facts::Edit;
+use crate::engine::table::facts::{Edit, Fact};
 use crate::engine::table::inspect::Inspect;
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::engine::{reply, scan};
 use crate::store::types::listpack::Element;
@@ -33,7 +34,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    row("zadd", -4, zadd).inspect(&ADDS).edits(Edit::Members)
+    row("zadd", -4, zadd).in_resp3(&ReplyShape::Double).inspect(&ADDS).edits(Edit::Members)
         .flags(WRITE.or(flag::SIGNAL))
         .keys(spec::UPDATE)
         .complexity("O(log(N))")
@@ -52,23 +53,23 @@ pub const COMMANDS: &[Command] = &[
         "key",
         "Returns the number of members in a sorted set.",
     ),
-    row("zincrby", 4, zincrby).inspect(&Inspect::COUNTING).edits(Edit::Members).flags(WRITE).keys(spec::ACCESS_UPDATE).complexity("O(log(N))").doc(
+    row("zincrby", 4, zincrby).in_resp3(&ReplyShape::Double).inspect(&Inspect::COUNTING).edits(Edit::Members).flags(WRITE).keys(spec::ACCESS_UPDATE).complexity("O(log(N))").doc(
         "1.2.0",
         "key increment member",
         "Increments the score of a member in a sorted set.",
     ),
-    row("zmscore", -3, zmscore).flags(READ).keys(spec::READ).complexity("O(N)").doc(
+    row("zmscore", -3, zmscore).in_resp3(&ReplyShape::DOUBLES).flags(READ).keys(spec::READ).complexity("O(N)").doc(
         "6.2.0",
         "key member [member ...]",
         "Returns the score of one or more members in a sorted set.",
     ),
-    row("zrandmember", -2, zrandmember)
+    row("zrandmember", -2, zrandmember).in_resp3(&ReplyShape::WITH_SCORES)
         .flags(SLOW_READ)
         .keys(spec::READ)
         .tips(&["nondeterministic_output"])
         .complexity("O(N)")
         .doc("6.2.0", "key [count [WITHSCORES]]", "Returns one or more random members from a sorted set."),
-    row("zrank", -3, zrank)
+    row("zrank", -3, zrank).in_resp3(&ReplyShape::SCORED)
         .flags(READ)
         .keys(spec::READ)
         .complexity("O(log(N))")
@@ -88,7 +89,7 @@ pub const COMMANDS: &[Command] = &[
             "key member [member ...]",
             "Removes one or more members from a sorted set. Deletes the sorted set if all members were removed.",
         ),
-    row("zrevrank", -3, zrevrank)
+    row("zrevrank", -3, zrevrank).in_resp3(&ReplyShape::SCORED)
         .flags(READ)
         .keys(spec::READ)
         .complexity("O(log(N))")
@@ -98,7 +99,7 @@ pub const COMMANDS: &[Command] = &[
             "key member [WITHSCORE]",
             "Returns the index of a member in a sorted set ordered by descending scores.",
         ),
-    row("zscan", -3, zscan)
+    row("zscan", -3, zscan).fact(Fact::ScansKey)
         .flags(SLOW_READ)
         .keys(spec::READ)
         .tips(&["nondeterministic_output"])
@@ -109,7 +110,7 @@ pub const COMMANDS: &[Command] = &[
             "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
             "Iterates over members and scores of a sorted set.",
         ),
-    row("zscore", 3, zscore).flags(READ).keys(spec::READ).doc(
+    row("zscore", 3, zscore).in_resp3(&ReplyShape::Double).flags(READ).keys(spec::READ).doc(
         "1.2.0",
         "key member",
         "Returns the score of a member in a sorted set.",

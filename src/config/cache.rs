@@ -89,7 +89,7 @@ impl Cache {
 
     /// Whether it has settings that the last release does not know.
     pub(crate) fn needs_upgrade(&self) -> bool {
-        !self.keys.is_all() || self.state_server_port != 0 || self.upstream.has(super::id::UPSTREAM_WRITES)
+        !self.keys.is_all() || self.state_server_port != 0 || self.upstream.need_upgrade()
     }
 
     /// Applies a word of the form `setting=value`, which is one of these `words`.

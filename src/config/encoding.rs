@@ -44,7 +44,7 @@ pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
 }
 
 /// The path that the text of a value stands for.
-pub(super) fn to_path(text: &str) -> PathBuf {
+pub(crate) fn to_path(text: &str) -> PathBuf {
     OsString::from_vec(to_bytes(text)).into()
 }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The directives that describe the servers together.
-pub(crate) const DIRECTIVES: [Id; 9] = [
+pub(crate) const DIRECTIVES: [Id; 12] = [
     id::UPSTREAM,
     id::UPSTREAM_MODE,
     id::UPSTREAM_WRITES,
@@ -21,7 +21,13 @@ pub(crate) const DIRECTIVES: [Id; 9] = [
     id::UPSTREAM_TIMEOUT,
     id::UPSTREAM_AUTH,
     id::UPSTREAM_TLS,
+    id::UPSTREAM_KEY_PREFIX,
+    id::UPSTREAM_EJECT,
+    id::UPSTREAM_READ_REPLICAS,
 ];
+/// Those that the last release does not know.
+const NEW_DIRECTIVES: [Id; 4] =
+    [id::UPSTREAM_WRITES, id::UPSTREAM_KEY_PREFIX, id::UPSTREAM_EJECT, id::UPSTREAM_READ_REPLICAS];
 /// The setting of a cache that names its database in a Redis.
 pub(super) const DB_SETTING: &str = "upstream-db";
 const HIDDEN: &str = "<hidden>";
@@ -33,6 +39,8 @@ pub(crate) enum Kind {
     Memcached,
     Redis,
     RedisCluster,
+    /// Sentinels, which name the one server that has the keys.
+    RedisSentinel,
 }
 
 impl Kind {
@@ -42,7 +50,17 @@ impl Kind {
             Kind::Memcached => "memcached",
             Kind::Redis => "redis",
             Kind::RedisCluster => "redis-cluster",
+            Kind::RedisSentinel => "redis-sentinel",
         }
+    }
+
+    /// Whether the configured servers only tell which servers have the keys.
+    pub(crate) fn is_discovered(self) -> bool {
+        matches!(self, Kind::RedisCluster | Kind::RedisSentinel)
+    }
+
+    fn has_databases(self) -> bool {
+        matches!(self, Kind::Redis | Kind::RedisSentinel)
     }
 }
 
@@ -65,6 +83,7 @@ pub(crate) enum Writes {
 /// A server as it is configured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Server {
+    /// For a Unix socket, its path and port 0.
     pub host: String,
     pub port: u16,
     pub weight: u32,
@@ -73,23 +92,33 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Parses `host:port[:weight][=name]`, and tells whether it has a weight.
+    /// Parses `host:port[:weight][=name]` or `/path[:weight][=name]`, and tells whether it has a weight.
     fn parse(word: &str) -> Result<(Server, bool), &'static str> {
-        const FORM: &str = "a server is host:port, host:port:weight, or either followed by =name";
+        const FORM: &str =
+            "a server is host:port or the absolute path of a socket, then perhaps :weight and =name";
         let (word, name) = word.split_once('=').map_or((word, None), |(word, name)| (word, Some(name)));
-        let (host, rest) = match word.strip_prefix('[') {
-            Some(word) => word.split_once("]:"),
-            None => word.split_once(':'),
-        }
-        .ok_or(FORM)?;
-        let is_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(&byte);
-        if host.is_empty() || !host.bytes().all(is_host) || name.is_some_and(|name| !is_name(name)) {
+        let (host, port, weight) = if word.starts_with('/') && is_name(word) {
+            let (path, weight) = split_weight(word);
+            (path, 0, weight)
+        } else {
+            let is_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(&byte);
+            let (host, rest) = match word.strip_prefix('[') {
+                Some(word) => word.split_once("]:"),
+                None => word.split_once(':'),
+            }
+            .filter(|(host, _)| !host.is_empty() && host.bytes().all(is_host))
+            .ok_or(FORM)?;
+            let (port, weight) = split_weight(rest);
+            let port =
+                port.parse().ok().filter(|port| *port > 0).ok_or("a port is a number from 1 to 65535")?;
+            (host, port, weight)
+        };
+        if name.is_some_and(|name| !is_name(name)) {
             return Err(FORM);
         }
-        let (port, weight) = rest.split_once(':').map_or((rest, None), |(port, weight)| (port, Some(weight)));
         let server = Server {
             host: host.into(),
-            port: port.parse().ok().filter(|port| *port > 0).ok_or("a port is a number from 1 to 65535")?,
+            port,
             weight: (weight.unwrap_or("1").parse().ok().filter(|weight| (1..=1_000_000).contains(weight)))
                 .ok_or("a weight is a number from 1 to 1000000")?,
             name: name.map(Into::into),
@@ -97,33 +126,70 @@ impl Server {
         Ok((server, weight.is_some()))
     }
 
-    /// `host:port`.
+    pub(crate) fn is_socket(&self) -> bool {
+        self.port == 0
+    }
+
+    /// `host:port`, or the path of a socket.
     pub(crate) fn address(&self) -> String {
         let Server { host, port, .. } = self;
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+        if self.is_socket() {
+            host.clone()
+        } else if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        }
     }
+}
+
+fn split_weight(text: &str) -> (&str, Option<&str>) {
+    text.split_once(':').map_or((text, None), |(rest, weight)| (rest, Some(weight)))
 }
 
 fn is_name(name: &str) -> bool {
     !name.is_empty() && !name.chars().any(|char| char.is_whitespace() || char.is_control() || char == ',')
 }
 
+/// A value of `upstream`.
+struct Listed {
+    kind: Kind,
+    primary_name: Option<String>,
+    servers: Vec<Server>,
+}
+
 /// Parses the words of `upstream`; `None` if there are none.
-fn parse_servers(words: &[&str]) -> Result<Option<(Kind, Vec<Server>)>, &'static str> {
+fn parse_servers(words: &[&str]) -> Result<Option<Listed>, &'static str> {
     let mut words = words.iter().flat_map(|word| word.split_ascii_whitespace());
     let Some(first) = words.next() else { return Ok(None) };
-    let mut kinds = [Kind::Memcached, Kind::Redis, Kind::RedisCluster].into_iter();
+    let mut kinds = [Kind::Memcached, Kind::Redis, Kind::RedisCluster, Kind::RedisSentinel].into_iter();
     let kind = kinds.find(|kind| kind.name().eq_ignore_ascii_case(first));
-    let kind = kind.ok_or("the first word must be memcached, redis or redis-cluster")?;
+    let kind =
+        kind.ok_or("the first word must be memcached, redis or redis-cluster, or redis-sentinel and a name")?;
+    let primary_name = (kind == Kind::RedisSentinel).then(|| {
+        let name = words.next().filter(|name| is_name(name) && Server::parse(name).is_err());
+        name.map(String::from).ok_or("redis-sentinel needs the name of the primary before the Sentinels")
+    });
+    let primary_name = primary_name.transpose()?;
     let (mut servers, mut takes_name): (Vec<Server>, bool) = (Vec::new(), false);
     for word in words {
         match servers.last_mut() {
             // As in twemproxy's files: `host:port:weight name`.
-            Some(last) if takes_name && !word.contains(':') && is_name(word) => {
+            Some(last) if takes_name && !word.contains(':') && !word.starts_with('/') && is_name(word) => {
                 (last.name, takes_name) = (Some(word.into()), false);
             }
-            _ => {
+            last => {
                 let (server, has_weight) = Server::parse(word)?;
+                // After any other weight this is a server, as stored values leave out only a weight of 1.
+                if takes_name
+                    && last.is_some_and(|last| last.weight == 1)
+                    && !has_weight
+                    && server.name.is_none()
+                {
+                    return Err(
+                        "an address after host:port:1 may be a name or a server: write host:port=name, or give both a weight",
+                    );
+                }
                 takes_name = has_weight && server.name.is_none();
                 servers.push(server);
             }
@@ -138,13 +204,16 @@ fn parse_servers(words: &[&str]) -> Result<Option<(Kind, Vec<Server>)>, &'static
     if names.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err("two servers have the same name or address");
     }
-    Ok(Some((kind, servers)))
+    Ok(Some(Listed { kind, primary_name, servers }))
 }
 
 /// The text to store for `upstream`.
 pub(super) fn servers(words: &[&str]) -> Result<String, &'static str> {
-    let Some((kind, servers)) = parse_servers(words)? else { return Ok(String::new()) };
+    let Some(Listed { kind, primary_name, servers }) = parse_servers(words)? else {
+        return Ok(String::new());
+    };
     let mut text = kind.name().to_string();
+    text.extend(primary_name.map(|name| format!(" {name}")));
     for server in servers {
         let weight = if server.weight == 1 { String::new() } else { format!(":{}", server.weight) };
         let name = server.name.as_ref().map_or_else(String::new, |name| format!("={name}"));
@@ -162,6 +231,28 @@ pub(super) fn login(words: &[&str]) -> Result<String, &'static str> {
     }
 }
 
+/// The text to store for `upstream-key-prefix`.
+pub(super) fn key_prefixes(words: &[&str]) -> Result<String, &'static str> {
+    let prefixes: Vec<&str> = words.iter().flat_map(|word| word.split_ascii_whitespace()).collect();
+    let are_plain = prefixes.iter().all(|prefix| is_name(prefix));
+    are_plain.then(|| prefixes.join(" ")).ok_or("a prefix cannot have commas or control characters")
+}
+
+/// The first directive that is `given` a value for which all nodes must be upgraded.
+pub(crate) fn first_needing_upgrade<'a>(given: impl Fn(Id) -> Option<&'a [u8]>) -> Option<Id> {
+    DIRECTIVES.into_iter().find(|id| given(*id).is_some_and(|value| needs_upgrade(*id, value)))
+}
+
+/// Whether a node of the last release would refuse or ignore this `value` of one of the [`DIRECTIVES`].
+fn needs_upgrade(directive: Id, value: &[u8]) -> bool {
+    let value = String::from_utf8_lossy(value);
+    if directive != id::UPSTREAM {
+        return NEW_DIRECTIVES.contains(&directive) && !value.eq_ignore_ascii_case(directive.row().default);
+    }
+    let listed = parse_servers(&[&value]).ok().flatten();
+    listed.is_some_and(|it| it.kind == Kind::RedisSentinel || it.servers.iter().any(Server::is_socket))
+}
+
 /// Checks a value of `upstream-hash-tag`.
 pub(super) fn hash_tag(text: &str) -> Result<(), &'static str> {
     let is_pair = text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -176,10 +267,16 @@ pub(crate) struct Settings {
     pub writes: Writes,
     /// At least one. Those of a Redis Cluster are only the first to be asked for its nodes.
     pub servers: Vec<Server>,
+    /// What the Sentinels call the primary, if the servers are Sentinels.
+    pub primary_name: Option<String>,
     /// The words of `upstream-hash` and `upstream-distribution`.
     pub hash: String,
     pub distribution: String,
     pub hash_tag: Option<[u8; 2]>,
+    pub key_prefixes: Vec<Vec<u8>>,
+    /// Neither is set in warm mode, where a miss or an old value from the wrong server would be kept.
+    pub ejects: bool,
+    pub reads_replicas: bool,
     pub timeout: Duration,
     /// Nothing, a password, or a user and a password.
     pub login: Vec<Vec<u8>>,
@@ -191,16 +288,23 @@ pub(crate) struct Settings {
 impl Settings {
     /// The settings for which `text` gives the valid values; `None` without servers.
     fn of(text: impl Fn(Id) -> String, db: Option<usize>) -> Result<Option<Settings>, String> {
-        let Some((kind, servers)) = parse_servers(&[&text(id::UPSTREAM)])? else { return Ok(None) };
+        let Some(Listed { kind, primary_name, servers }) = parse_servers(&[&text(id::UPSTREAM)])? else {
+            return Ok(None);
+        };
         let login = text(id::UPSTREAM_AUTH);
+        let is_proxy = text(id::UPSTREAM_MODE) == "proxy";
         let settings = Settings {
             kind,
-            mode: if text(id::UPSTREAM_MODE) == "proxy" { Mode::Proxy } else { Mode::Warm },
+            mode: if is_proxy { Mode::Proxy } else { Mode::Warm },
             writes: if text(id::UPSTREAM_WRITES) == "copy" { Writes::Copy } else { Writes::Remove },
             servers,
             hash: text(id::UPSTREAM_HASH),
             distribution: text(id::UPSTREAM_DISTRIBUTION),
             hash_tag: text(id::UPSTREAM_HASH_TAG).as_bytes().try_into().ok(),
+            primary_name,
+            key_prefixes: text(id::UPSTREAM_KEY_PREFIX).split_ascii_whitespace().map(to_bytes).collect(),
+            ejects: is_proxy && !kind.is_discovered() && text(id::UPSTREAM_EJECT) == "yes",
+            reads_replicas: is_proxy && kind != Kind::Memcached && text(id::UPSTREAM_READ_REPLICAS) == "yes",
             timeout: Duration::from_millis(text(id::UPSTREAM_TIMEOUT).parse().expect("it is a number")),
             login: login.splitn(2, ' ').filter(|_| !login.is_empty()).map(to_bytes).collect(),
             is_tls: text(id::UPSTREAM_TLS) == "yes",
@@ -209,7 +313,10 @@ impl Settings {
         if settings.mode == Mode::Proxy && settings.distribution == "all" {
             return Err("upstream-distribution all names no server for a key, which proxy mode needs".into());
         }
-        if kind != Kind::Redis && db.is_some_and(|db| db != 0) {
+        if settings.is_tls && settings.servers.iter().any(Server::is_socket) {
+            return Err("upstream-tls does not work over a Unix socket".into());
+        }
+        if !kind.has_databases() && db.is_some_and(|db| db != 0) {
             return Err(format!("{DB_SETTING} must be 0 for {}", kind.name()));
         }
         Ok(Some(settings))
@@ -238,7 +345,7 @@ impl Overrides {
             Some(id::UPSTREAM) if given == "none" => String::new(),
             Some(id) => {
                 let words: Vec<&str> = match id {
-                    id::UPSTREAM => given.split(',').collect(),
+                    id::UPSTREAM | id::UPSTREAM_KEY_PREFIX => given.split(',').collect(),
                     id::UPSTREAM_AUTH => given.splitn(2, ',').collect(),
                     _ => vec![given],
                 };
@@ -258,9 +365,13 @@ impl Overrides {
         })
     }
 
-    /// Whether the cache has its own value for a directive.
-    pub(super) fn has(&self, directive: Id) -> bool {
-        self.0.contains_key(directive.name())
+    /// Whether the last release cannot parse them.
+    pub(super) fn need_upgrade(&self) -> bool {
+        NEW_DIRECTIVES.iter().any(|id| self.0.contains_key(id.name()))
+            || self
+                .0
+                .get(id::UPSTREAM.name())
+                .is_some_and(|text| needs_upgrade(id::UPSTREAM, text.as_bytes()))
     }
 
     /// [`Overrides::written`] without the password.
@@ -324,7 +435,7 @@ impl Config {
         }
         // Only a Redis has more than one database.
         for settings in &mut all[1..] {
-            settings.take_if(|settings| settings.kind != Kind::Redis && settings.db.is_none());
+            settings.take_if(|settings| !settings.kind.has_databases() && settings.db.is_none());
         }
         match all
             .iter()
@@ -339,6 +450,9 @@ impl Config {
 
     /// Whether this node has the address of `server`, as far as `bind` tells.
     fn listens_at(&self, server: &Server) -> bool {
+        if server.is_socket() {
+            return *self.text(id::UNIXSOCKET) == *server.host;
+        }
         let ports = [id::PORT, id::TLS_PORT, id::MEMCACHED_PORT, id::MEMCACHED_TLS_PORT];
         let host = if server.host == "localhost" { "127.0.0.1" } else { &server.host };
         let is_bound = |bound: &str| match bound.trim_start_matches('-') {

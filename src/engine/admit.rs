@@ -68,12 +68,23 @@ fn decide(
     if args.is_empty() {
         return Admission::Stop(Flow::Next);
     }
-    match check(context, features, found.or_else(|| table::find(args).ok()), args) {
+    let found = found.or_else(|| table::find(args).ok().or_else(|| foreign(context, features, args)));
+    match check(context, features, found, args) {
         Ok(row) => Admission::Run(row),
         Err(Stop::Hold(flow)) => Admission::Stop(flow),
         Err(Stop::Refuse(_)) if is_http(&args[0]) => Admission::Stop(refuse_http(context)),
         Err(Stop::Refuse(error)) => Admission::Stop(reject(context, args, &error)),
     }
+}
+
+/// The row for a command that this node lacks, if upstream servers may know it. ACL rules cannot describe such a command, so
+/// the user must have all rights.
+#[cold]
+fn foreign(context: &RequestContext, features: Features, args: Args) -> Option<&'static Row> {
+    let may_pass = features.any(Features::PROXY)
+        && super::place::upstream::is_before_redis(context.state, context.client)
+        && context.client.is_free();
+    (may_pass && table::by_name(&args[0]).is_none() && !is_http(&args[0])).then(|| &*table::FOREIGN)
 }
 
 /// Asks the features, in the order in which their errors take precedence.

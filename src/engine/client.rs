@@ -8,7 +8,7 @@ pub mod client_filter;
 pub mod job;
 pub(crate) mod other_clients;
 mod request;
-mod subscriptions;
+pub(crate) mod subscriptions;
 
 pub use caller::{Caller, Peer};
 pub use request::{Blocked, InFlight, Waiting, WouldWait};

@@ -7,6 +7,7 @@ pub(crate) mod footprint;
 pub(crate) mod inspect;
 pub mod needs;
 pub mod rename;
+pub(crate) mod shape;
 pub mod spec;
 
 use super::error::{CmdError, wrong_arity};
@@ -99,6 +100,16 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
         }
     }
     Table { rows, short, long, len: next }
+});
+
+/// The row for all commands that only upstream servers know. It is not in the table, and never runs here.
+pub(crate) static FOREIGN: LazyLock<Row> = LazyLock::new(|| {
+    const COMMAND: Command =
+        command::command("unknown command", -1, command::Group::Generic, |_, args| Err(unknown(args)))
+            .fact(Fact::Foreign)
+            .flags(flag::WRITE);
+    // CLIENT LIST needs a number of the table. Calls are not counted under it.
+    Row::new(&COMMAND, by_name(b"command").expect("it is in the table").id, Vec::new())
 });
 
 /// Number of rows, including subcommands.

@@ -80,7 +80,7 @@ impl Membership {
             }
             // It would take the caches for plain databases.
             _ if sender.peer().is_of_last_release() && caches::need_upgrade(&self.map()) => Err(
-                "upstream-writes is set, or a cache has keys or state-server-port, so this cluster takes no node of an earlier version"
+                "new upstream settings are in use, or a cache has keys or state-server-port, so this cluster takes no node of an earlier version"
                     .into(),
             ),
             kind if consensus::is_own_kind(kind) => match self.consensus() {

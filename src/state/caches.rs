@@ -32,11 +32,11 @@ pub(crate) fn members(set: u64) -> impl Iterator<Item = usize> {
 
 /// Whether a cluster has agreed on settings of caches that the last release does not know.
 pub(crate) fn need_upgrade(map: &Metadata) -> bool {
-    let agreed = map.settings.get(&Setting::Directive(id::CACHE.name().into())).and_then(Option::as_deref);
-    let caches = crate::config::cache::Caches::parse(&String::from_utf8_lossy(agreed.unwrap_or_default()));
-    let writes =
-        map.settings.get(&Setting::Directive(id::UPSTREAM_WRITES.name().into())).and_then(Option::as_deref);
-    writes == Some(b"copy") || caches.is_ok_and(|caches| caches.iter().any(Cache::needs_upgrade))
+    let agreed = |name: &str| map.settings.get(&Setting::Directive(name.into())).and_then(Option::as_deref);
+    let caches = String::from_utf8_lossy(agreed(id::CACHE.name()).unwrap_or_default());
+    let caches = crate::config::cache::Caches::parse(&caches);
+    crate::config::upstream::first_needing_upgrade(|id| agreed(id.name())).is_some()
+        || caches.is_ok_and(|caches| caches.iter().any(Cache::needs_upgrade))
 }
 
 /// What a cache does to its keys; see [`Cache`].

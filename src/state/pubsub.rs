@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The kind of a subscription.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
     /// A channel.
     Channel,
@@ -51,7 +51,7 @@ pub struct PubSub {
 }
 
 /// Whether a subscription may receive keyspace events.
-fn hears_events(kind: Kind, name: &[u8]) -> bool {
+pub(crate) fn hears_events(kind: Kind, name: &[u8]) -> bool {
     const EVENTS: &[u8] = b"__key";
     let literal = match kind {
         Kind::Shard => return false,
@@ -88,17 +88,19 @@ impl Message<'_> {
             let resp3 = client.resp3.load(Ordering::Relaxed);
             let (slot, proto) =
                 if resp3 { (&mut self.resp3, Proto::Resp3) } else { (&mut self.resp2, Proto::Resp2) };
-            let words = self.words;
-            let bytes = slot.get_or_insert_with(|| {
-                let mut out = Output::new(proto);
-                out.push(words.len());
-                words.iter().for_each(|word| out.bulk(word));
-                out.take_bytes().into()
-            });
+            let bytes = slot.get_or_insert_with(|| encode(self.words, proto));
             client.send(Mail::Push(Arc::clone(bytes)));
         }
         receivers
     }
+}
+
+/// A message as a subscriber gets it.
+pub(crate) fn encode(words: &[&[u8]], proto: Proto) -> Arc<[u8]> {
+    let mut out = Output::new(proto);
+    out.push(words.len());
+    words.iter().for_each(|word| out.bulk(word));
+    out.take_bytes().into()
 }
 
 fn message<'a>(words: &'a [&'a [u8]]) -> Message<'a> {

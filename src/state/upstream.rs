@@ -3,16 +3,23 @@
 //! The directives are the source of this (`config/upstream.rs`). The connections belong to the workers (`upstream/`).
 
 use super::caches::bit;
+use super::clients::Mail;
 use super::sync::event_count::EventCount;
+use super::{State, unix_ms};
 use crate::config::cache::MAX_CACHES;
 use crate::config::features::{Features, Switches};
-use crate::config::upstream::{Mode, Server, Settings};
+use crate::config::upstream::{Kind, Mode, Server, Settings};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::time::Duration;
 use tokio_rustls::TlsConnector;
+
+/// The connections to a server are replaced at most once in this time because it refuses writes.
+const RENEWAL_INTERVAL_MS: i64 = 250;
 
 /// What all workers have seen of one server.
 #[derive(Default)]
@@ -27,6 +34,58 @@ pub(crate) struct ServerStats {
     pub is_failing: AtomicBool,
     /// When a failure was last logged, as Unix time in ms.
     pub logged_ms: AtomicI64,
+    /// When `is_failing` was last set.
+    pub failing_since_ms: AtomicI64,
+    /// Whether it gets no requests until it has passed a check, and why.
+    is_down: AtomicBool,
+    pub why_down: Mutex<String>,
+    /// [`Upstream::health_changes`].
+    health_changes: Arc<AtomicU64>,
+    /// How often its connections had to be replaced, and when last.
+    pub renewals: AtomicU64,
+    renewed_ms: AtomicI64,
+    /// The addresses of its host name, when they are looked up next, and how often one has gone.
+    addresses: Mutex<Vec<IpAddr>>,
+    pub next_lookup_ms: AtomicI64,
+    pub moves: AtomicU64,
+}
+
+impl ServerStats {
+    #[inline]
+    pub(crate) fn is_down(&self) -> bool {
+        self.is_down.load(Relaxed)
+    }
+
+    /// Returns whether that is a change.
+    pub(crate) fn set_down(&self, is_down: bool) -> bool {
+        let is_change = self.is_down.swap(is_down, Relaxed) != is_down;
+        self.health_changes.fetch_add(is_change.into(), Release);
+        is_change
+    }
+
+    /// Whether all requests have failed for this `time`.
+    pub(crate) fn has_failed_for(&self, time: Duration) -> bool {
+        self.is_failing.load(Relaxed)
+            && unix_ms() - self.failing_since_ms.load(Relaxed) > time.as_millis() as i64
+    }
+
+    /// Notes that it has answered as a replica. Its name or service address may lead to the new primary by now.
+    pub(crate) fn note_demoted(&self) {
+        if (unix_ms() - self.renewed_ms.load(Relaxed)).abs() >= RENEWAL_INTERVAL_MS {
+            self.renewed_ms.store(unix_ms(), Relaxed);
+            self.renewals.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Notes the `present` addresses of its host name.
+    pub(crate) fn note_addresses(&self, present: Vec<IpAddr>) {
+        let mut known = self.addresses.lock();
+        if known.iter().any(|address| !present.contains(address)) {
+            self.renewals.fetch_add(1, Relaxed);
+            self.moves.fetch_add(1, Relaxed);
+        }
+        *known = present;
+    }
 }
 
 /// The servers of one or more databases.
@@ -34,17 +93,32 @@ pub(crate) struct Upstream {
     pub settings: Settings,
     /// By address. Those of a Redis Cluster are added as they become known.
     stats: Mutex<BTreeMap<String, Arc<ServerStats>>>,
+    health_changes: Arc<AtomicU64>,
+    /// Whether the servers take only commands on keys, as other proxies do, and until when that need not be found out.
+    is_limited: AtomicBool,
+    pub probed_until_ms: AtomicI64,
 }
 
 impl Upstream {
     fn new(settings: Settings) -> Upstream {
-        let stats = settings.servers.iter().map(Server::address).map(|address| (address, Arc::default()));
-        Upstream { stats: Mutex::new(stats.collect()), settings }
+        let (stats, health_changes, is_limited) = Default::default();
+        let probed_until_ms = AtomicI64::new(if settings.kind == Kind::Redis { 0 } else { i64::MAX });
+        let upstream = Upstream { settings, stats, health_changes, is_limited, probed_until_ms };
+        for address in upstream.settings.servers.iter().map(Server::address) {
+            upstream.stats(address);
+        }
+        upstream
+    }
+
+    /// How often a server has gone down or come back.
+    pub(crate) fn health_changes(&self) -> u64 {
+        self.health_changes.load(Acquire)
     }
 
     /// The statistics of the server at `address`.
     pub(crate) fn stats(&self, address: String) -> Arc<ServerStats> {
-        Arc::clone(self.stats.lock().entry(address).or_default())
+        let new = || ServerStats { health_changes: Arc::clone(&self.health_changes), ..Default::default() };
+        Arc::clone(self.stats.lock().entry(address).or_insert_with(|| Arc::new(new())))
     }
 
     /// The addresses and statistics of all servers.
@@ -61,6 +135,7 @@ pub(crate) struct Upstreams {
     /// Sets of databases, by mode.
     warm: AtomicU64,
     proxied: AtomicU64,
+    proxied_to_redis: AtomicU64,
     /// By database; the last stands for all further ones.
     all: RwLock<Vec<Option<Arc<Upstream>>>>,
     version: EventCount,
@@ -93,8 +168,23 @@ impl Upstreams {
         }
         self.warm.store(warm, Relaxed);
         self.proxied.store(proxied, Relaxed);
+        self.proxied_to_redis.store(before_redis(&all), Relaxed);
         self.is_on.store(warm | proxied != 0, Relaxed);
         self.version.increase();
+    }
+
+    /// Notes that the servers of an `upstream` take only commands on keys.
+    pub(crate) fn note_limited(&self, upstream: &Upstream) {
+        let all = self.all.write();
+        upstream.is_limited.store(true, Relaxed);
+        self.proxied_to_redis.store(before_redis(&all), Relaxed);
+        self.version.increase();
+    }
+
+    /// Whether it has yet to be found out if the servers of database `db` are limited in that way.
+    pub(crate) fn need_probe(&self, db: usize) -> bool {
+        self.is_proxied_to_redis(db)
+            && self.of(db).is_some_and(|it| it.probed_until_ms.load(Relaxed) < unix_ms())
     }
 
     /// Whether any database has servers.
@@ -121,6 +211,12 @@ impl Upstreams {
         self.proxied.load(Relaxed) & bit(db) != 0
     }
 
+    /// Whether database `db` is in proxy mode, and its servers speak RESP and are not limited to commands on keys.
+    #[inline]
+    pub(crate) fn is_proxied_to_redis(&self, db: usize) -> bool {
+        self.proxied_to_redis.load(Relaxed) & bit(db) != 0
+    }
+
     /// The servers of database `db`. They are the same object for as long as their settings stay.
     pub(crate) fn of(&self, db: usize) -> Option<Arc<Upstream>> {
         self.all.read().get(db.min(MAX_CACHES))?.clone()
@@ -135,5 +231,43 @@ impl Upstreams {
     /// Ready once the version is another than `since`.
     pub(crate) async fn changed(&self, since: u64) {
         self.version.wait_for(|version| version != since).await;
+    }
+}
+
+/// The set of databases for [`Upstreams::is_proxied_to_redis`].
+fn before_redis(all: &[Option<Arc<Upstream>>]) -> u64 {
+    let fits = |it: &Upstream| {
+        it.settings.mode == Mode::Proxy && it.settings.kind != Kind::Memcached && !it.is_limited.load(Relaxed)
+    };
+    (0..all.len()).filter(|db| all[*db].as_deref().is_some_and(fits)).fold(0, |set, db| set | bit(db))
+}
+
+impl State {
+    /// Has subscribers open their mail, and so notice that their messages now go through upstream servers.
+    pub(super) fn wake_subscribers(&self) {
+        self.pubsub.each(|_, _, clients| {
+            for client in clients.iter().filter(|it| self.upstreams.is_proxied_to_redis(it.db.load(Relaxed)))
+            {
+                client.send(Mail::Push(Arc::default()));
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_has_moved_once_its_name_loses_an_address() {
+        let stats = ServerStats::default();
+        for (hosts, moves) in [(&[1][..], 0), (&[1, 2], 0), (&[2, 1], 0), (&[2], 1), (&[2], 1), (&[3], 2)] {
+            stats.note_addresses(hosts.iter().map(|host| IpAddr::from([127, 0, 0, *host])).collect());
+            assert_eq!(
+                (stats.moves.load(Relaxed), stats.renewals.load(Relaxed)),
+                (moves, moves),
+                "{hosts:?}"
+            );
+        }
     }
 }

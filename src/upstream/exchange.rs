@@ -1,15 +1,17 @@
 //! Requests that one task sends to the servers of a pool, and their replies.
 //!
-//! In a Redis Cluster, a request is sent again until the timeout if it has been redirected, has been refused for the
+//! In a Redis Cluster or behind Sentinels, a request is sent again until the timeout if it has been redirected, has been refused for the
 //! moment, could not be sent, or only reads.
 //!
 //! Invariant: a write that may have run is never sent again.
 
 use super::pool::{Pool, Target};
 use super::slots::{REFRESH_INTERVAL, Slots};
+use super::{discovery, replicas};
+use crate::client::Info;
 use crate::client::pipeline::{Dialect, Expect, Failure, Pipeline, Replies, Ticket};
 use crate::client::redirection::{ASKING, Redirection};
-use shoal_protocol::resp::frame_len;
+use shoal_protocol::resp::{Reply, frame_len};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -81,6 +83,8 @@ pub(crate) struct Exchange {
     routed: Vec<Routed>,
     /// Whether the `routed` requests are unsent, for want of a map of the slots.
     is_held: bool,
+    /// The reads that have gone to replicas: their numbers, targets and parts of `requests`. `None` if none may.
+    at_replicas: Option<Vec<(usize, Target, Range<usize>)>>,
     requests: Vec<u8>,
 }
 
@@ -98,8 +102,14 @@ impl Exchange {
             arrived,
             routed: Vec::new(),
             is_held: false,
+            at_replicas: None,
             requests: Vec::new(),
         }
+    }
+
+    /// Lets replicas answer. All requests must be single reads of RESP, as they may run in any order.
+    pub(super) fn allow_replicas(&mut self) {
+        self.at_replicas = Some(Vec::new());
     }
 
     /// An empty exchange over the same connections.
@@ -114,6 +124,7 @@ impl Exchange {
         own.take_if(|own| !Rc::ptr_eq(&own.pool, &pool) || own.dialect != dialect);
         let own =
             own.get_or_insert_with(|| Rc::new(Private { pool, dialect, pipelines: RefCell::default() }));
+        own.pipelines.borrow_mut().retain(|_, pipeline| !pipeline.is_outdated());
         Exchange { private: Some((Rc::clone(own), extra_time)), ..self.another() }
     }
 
@@ -155,7 +166,33 @@ impl Exchange {
         });
         let number = self.len;
         self.len += 1;
-        match *to {
+        if let Some(reads) = &mut self.at_replicas
+            && let Some(replica) = replicas::choose(&self.pool, *to)
+        {
+            let start = self.requests.len();
+            write(&mut self.requests);
+            reads.push((number, *to, start..self.requests.len()));
+            self.pool.server(replica).replica_pipelines[self.dialect as usize]
+                .send(self.ticket(number, expect, asked), |out| {
+                    out.extend_from_slice(&self.requests[start..])
+                });
+        } else {
+            self.send_to_primary(number, *to, expect, effect, asked, write);
+        }
+        number
+    }
+
+    #[inline]
+    fn send_to_primary(
+        &mut self,
+        number: usize,
+        to: Target,
+        expect: Expect,
+        effect: Effect,
+        asked: Instant,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        match to {
             Target::Server(server) => self.queue(server, number, expect, asked, write),
             Target::Slot(slot) => {
                 let (start, node) = (self.requests.len(), self.slots().owner(slot));
@@ -180,7 +217,6 @@ impl Exchange {
                 });
             }
         }
-        number
     }
 
     /// [`Exchange::send`] for one command of RESP.
@@ -188,14 +224,30 @@ impl Exchange {
         self.send(to, Expect::Resp(1), effect, |out| write_request(out, words))
     }
 
-    /// Waits until every request has a reply or has failed, which takes at most the timeout.
+    /// Waits until every request has a reply or has failed, which takes at most the timeout, and once more after a replica.
     pub(crate) async fn finish(&mut self) {
+        if let Some(reads) = self.at_replicas.take_if(|reads| !reads.is_empty()) {
+            self.arrival().await;
+            self.repeat_at_primaries(reads);
+        }
         if let Some(began) = self.began.filter(|_| !self.routed.is_empty()) {
             Box::pin(self.follow(began + self.pool.settings().timeout)).await;
             self.routed.clear();
             self.requests.clear();
         }
         self.finish_as_sent().await;
+    }
+
+    /// Sends again those `reads` that a replica has failed or refused.
+    fn repeat_at_primaries(&mut self, reads: Vec<(usize, Target, Range<usize>)>) {
+        for (number, to, bytes) in reads {
+            if !matches!(self.arriving.borrow().get(number), Some(Ok(reply)) if reply[0] != b'-') {
+                let (request, now) = (self.requests[bytes].to_vec(), *self.began.insert(Instant::now()));
+                self.send_to_primary(number, to, Expect::Resp(1), Effect::Reads, now, |out| {
+                    out.extend(request)
+                });
+            }
+        }
     }
 
     /// [`Exchange::finish`] without sending anything again.
@@ -216,6 +268,16 @@ impl Exchange {
         self.arrived.get(number).expect("the exchange is finished")
     }
 
+    /// [`Exchange::reply`] as a value of RESP; null if it cannot be decoded.
+    pub(super) fn decoded(&self, number: usize) -> Result<Reply, &Failure> {
+        Ok(Reply::decode(self.reply(number)?).ok().flatten().map_or(Reply::Null, |(reply, _)| reply))
+    }
+
+    /// The reply to INFO; empty if there is none.
+    pub(super) fn info(&self, number: usize) -> Info {
+        Info(self.decoded(number).ok().as_ref().and_then(discovery::text).unwrap_or_default().into())
+    }
+
     /// Forgets all requests and replies.
     pub(crate) fn clear(&mut self) {
         *self = self.another();
@@ -234,14 +296,19 @@ impl Exchange {
         asked: Instant,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
-        self.arriving.borrow_mut().expect(number);
-        let ticket = Ticket { replies: Rc::clone(&self.arriving), number, expect, asked };
+        let ticket = self.ticket(number, expect, asked);
         self.last_server.set(server);
         let shared = &self.pool.server(server).pipelines[self.dialect as usize];
         let Some((private, extra_time)) = &self.private else { return shared.send(ticket, write) };
         let mut pipelines = private.pipelines.borrow_mut();
         let own = pipelines.entry(server).or_insert_with(|| shared.private());
         own.send(Ticket { asked: asked + *extra_time, ..ticket }, write);
+    }
+
+    #[inline]
+    fn ticket(&self, number: usize, expect: Expect, asked: Instant) -> Ticket {
+        self.arriving.borrow_mut().expect(number);
+        Ticket { replies: Rc::clone(&self.arriving), number, expect, asked }
     }
 
     async fn arrival(&self) {
@@ -311,7 +378,10 @@ impl Exchange {
         let mut rest = match arriving.get(request.number) {
             Some(Ok(replies)) => replies,
             Some(Err(failure)) if !failure.may_have_run || request.effect == Effect::Reads => {
-                return Next::Retry;
+                // Clients wait for a failover once, and not with each request while none comes.
+                let owner = self.pool.server(self.slots().owner(request.slot));
+                let is_lost = owner.dialer.stats.has_failed_for(self.pool.settings().timeout);
+                return if is_lost { Next::Nothing } else { Next::Retry };
             }
             _ => return Next::Nothing,
         };
@@ -322,7 +392,8 @@ impl Exchange {
                 _ => return Next::Nothing,
             }
         }
-        if PASSING_ERRORS.iter().any(|error| rest.starts_with(error)) {
+        let is_demoted = request.effect != Effect::Script && rest.starts_with(b"-READONLY ");
+        if is_demoted || PASSING_ERRORS.iter().any(|error| rest.starts_with(error)) {
             return Next::Retry;
         }
         let text = &rest[1..memchr::memchr(b'\r', rest).unwrap_or(rest.len())];

@@ -3,13 +3,16 @@
 //! A worker has one [`Pool`] for each such database, and talks to it in an [`Exchange`]. Nothing here is shared between
 //! threads but the settings and statistics (`state/upstream.rs`).
 
+mod discovery;
 mod exchange;
 mod flags;
 mod hash;
 mod placement;
 mod pool;
 pub(crate) mod proxy;
+mod replicas;
 mod slots;
+mod upkeep;
 pub(crate) mod warm;
 
 pub(crate) use crate::client::pipeline::{Dialect, Expect, Failure};

@@ -1,6 +1,6 @@
 //! Which server of a pool has a key: the one to which twemproxy or libmemcached would have sent it.
 //!
-//! A server that fails keeps its keys, as with the defaults of both.
+//! A server that fails keeps its keys, as with the defaults of both. One that is ejected is left out as twemproxy does it.
 
 use super::hash::{self, Hash};
 use crate::config::to_bytes;
@@ -15,6 +15,9 @@ const PLAIN_POINTS: usize = 100;
 pub(super) struct Placement {
     hash: Hash,
     tag: Option<[u8; 2]>,
+    prefixes: Vec<Vec<u8>>,
+    /// The places of the servers that have keys. The method chooses one of these.
+    members: Vec<usize>,
     method: Method,
 }
 
@@ -30,9 +33,11 @@ enum Method {
 }
 
 impl Placement {
-    pub(super) fn new(settings: &Settings) -> Placement {
-        let (servers, hash) = (&settings.servers, hash::by_name(&settings.hash));
-        let names: Vec<Vec<u8>> = servers.iter().map(name).collect();
+    /// The placement on the servers with these places, of which there is at least one.
+    pub(super) fn new(settings: &Settings, members: Vec<usize>) -> Placement {
+        let servers: Vec<&Server> = members.iter().map(|at| &settings.servers[*at]).collect();
+        let hash = hash::by_name(&settings.hash);
+        let names: Vec<Vec<u8>> = servers.iter().map(|server| name(server, &settings.distribution)).collect();
         let mut order: Vec<usize> = (0..servers.len()).collect();
         let method = match &*settings.distribution {
             _ if servers.len() == 1 => Method::Only,
@@ -54,7 +59,11 @@ impl Placement {
             }
             _ => Method::Anywhere(servers.len()),
         };
-        Placement { hash, tag: settings.hash_tag, method }
+        Placement { hash, tag: settings.hash_tag, prefixes: settings.key_prefixes.clone(), members, method }
+    }
+
+    pub(super) fn members(&self) -> &[usize] {
+        &self.members
     }
 
     /// Whether a key may be at any server.
@@ -65,7 +74,7 @@ impl Placement {
     /// The server of `key`; a random one if it may be at any.
     #[inline]
     pub(super) fn server(&self, key: &[u8]) -> usize {
-        match &self.method {
+        let chosen = match &self.method {
             Method::Only => 0,
             Method::Ring(points) => {
                 let hash = self.hash(key);
@@ -76,10 +85,13 @@ impl Placement {
                 ends[ends.partition_point(|(end, _)| *end <= remainder)].1
             }
             Method::Anywhere(servers) => fastrand::usize(..*servers),
-        }
+        };
+        self.members[chosen]
     }
 
     fn hash(&self, key: &[u8]) -> u32 {
+        let rests = self.prefixes.iter().filter_map(|prefix| key.strip_prefix(&prefix[..]));
+        let key = rests.min_by_key(|rest| rest.len()).unwrap_or(key);
         let tagged = self.tag.and_then(|[open, close]| {
             let rest = &key[memchr::memchr(open, key)? + 1..];
             Some(&rest[..memchr::memchr(close, rest).filter(|len| *len > 0)?])
@@ -89,9 +101,13 @@ impl Placement {
 }
 
 /// What stands for a server when keys are placed.
-fn name(server: &Server) -> Vec<u8> {
+fn name(server: &Server, distribution: &str) -> Vec<u8> {
     match &server.name {
         Some(name) => to_bytes(name),
+        // For a socket, twemproxy writes an empty port, and libmemcached 0.
+        None if server.is_socket() && !distribution.starts_with("libmemcached") => {
+            to_bytes(&format!("{}:", server.host))
+        }
         None if server.port == MEMCACHED_PORT => server.host.clone().into_bytes(),
         None => format!("{}:{}", server.host, server.port).into_bytes(),
     }

@@ -1,19 +1,24 @@
 //! A worker's connections to the servers of one database: one for each server and dialect, opened when it is needed.
 
 use super::placement::Placement;
+use super::proxy::KnownCommands;
 use super::slots::Slots;
-use crate::client::pipeline::{Dialect, Failure, Locate, Pipeline};
+use super::upkeep;
+use crate::client::dialer::Dialer;
+use crate::client::pipeline::{Dialect, Failure, Pipeline, Purpose};
 use crate::client::{Address, Endpoint};
 use crate::config::upstream::{Kind, Settings};
 use crate::state::State;
 use crate::state::keyspace::partition::slot;
 use crate::state::upstream::Upstream;
 use smallvec::{SmallVec, smallvec};
-use std::cell::{Ref, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use tokio::sync::watch;
 
 /// A pool takes in no more nodes of a Redis Cluster than this.
 const MAX_SERVERS: usize = 16_384;
@@ -29,14 +34,18 @@ pub(crate) fn pool(state: &Arc<State>, db: usize) -> Option<Rc<Pool>> {
     let version = state.upstreams.version();
     POOLS.with_borrow_mut(|pools| {
         if let Some((_, pool)) = pools.get(&db).filter(|(checked, _)| *checked == version) {
+            pool.eject();
             return Some(Rc::clone(pool));
         }
         let (before, upstream) = (pools.remove(&db), state.upstreams.of(db)?);
         let same = before.map(|(_, pool)| pool).filter(|pool| Arc::ptr_eq(&pool.upstream, &upstream));
         let pool = same.unwrap_or_else(|| {
             tokio::task::spawn_local(close_when_replaced(Arc::clone(state), db, Arc::clone(&upstream)));
-            Rc::new(Pool::new(state, upstream, db))
+            let pool = Rc::new(Pool::new(state, upstream, db));
+            tokio::task::spawn_local(upkeep::run(Rc::downgrade(&pool)));
+            pool
         });
+        pool.eject();
         pools.insert(db, (version, Rc::clone(&pool)));
         Some(pool)
     })
@@ -61,28 +70,45 @@ async fn close_when_replaced(state: Arc<State>, db: usize, upstream: Arc<Upstrea
 pub(crate) enum Target {
     /// To the server with this place in the pool. The configured ones come first, in their order.
     Server(usize),
-    /// To the node of a Redis Cluster that serves this slot.
+    /// To the node of a Redis Cluster that serves this slot. The primary that Sentinels name serves all.
     Slot(u16),
 }
 
 /// A server, and the connections to it by dialect.
 pub(super) struct Server {
     pub address: Address,
+    pub dialer: Rc<Dialer>,
     pub pipelines: [Pipeline; 4],
+    /// Those for the reads that it answers as a replica.
+    pub replica_pipelines: [Pipeline; 2],
+    /// The places of its replicas that may be read, and whether these are being looked for.
+    pub replicas: RefCell<Vec<usize>>,
+    pub is_surveyed: Cell<bool>,
+    /// How many moves of its host name this pool has acted on.
+    pub moves: Cell<u64>,
+    /// Whether it is a memcached before 1.6.10, and its count of connections when it said so.
+    pub is_early: Cell<Option<(bool, u64)>>,
 }
 
 /// The servers of a database.
 pub(crate) struct Pool {
     state: Arc<State>,
-    upstream: Arc<Upstream>,
+    pub(super) upstream: Arc<Upstream>,
     /// The database here, and the one at the servers.
     own_db: usize,
     db: usize,
-    placement: Placement,
+    placement: RefCell<Placement>,
+    /// The count of [`Upstream::health_changes`] that the placement is for.
+    health_changes: Cell<u64>,
     /// Invariant: a server keeps its place.
     servers: RefCell<Vec<Server>>,
-    /// What is known of a Redis Cluster.
+    /// What is known of a Redis Cluster, or from Sentinels.
     pub(super) slots: Option<Slots>,
+    /// Tells subscribers that a slot or a host name leads to another server.
+    pub(super) rearranged: watch::Sender<()>,
+    /// Whether a server has answered in RESP2 where RESP3 was asked for.
+    pub(super) lacks_resp3: Rc<Cell<bool>>,
+    pub(super) commands: KnownCommands,
 }
 
 impl Pool {
@@ -92,13 +118,20 @@ impl Pool {
             state: Arc::clone(state),
             own_db: db,
             db: settings.db.unwrap_or(db),
-            placement: Placement::new(settings),
+            placement: RefCell::new(Placement::new(settings, (0..settings.servers.len()).collect())),
+            health_changes: Cell::new(0),
+            rearranged: watch::Sender::new(()),
+            lacks_resp3: Rc::default(),
+            commands: KnownCommands::default(),
             servers: RefCell::default(),
-            slots: (settings.kind == Kind::RedisCluster).then(|| Slots::new(settings.servers.len())),
+            slots: settings.kind.is_discovered().then(|| Slots::new(settings.servers.len())),
             upstream,
         };
         for server in &pool.settings().servers {
-            pool.add(Address { host: server.host.clone(), port: server.port });
+            pool.add(
+                Address { host: server.host.clone(), port: server.port },
+                pool.settings().kind == Kind::RedisSentinel,
+            );
         }
         pool
     }
@@ -111,11 +144,18 @@ impl Pool {
         &self.state
     }
 
-    /// Ready once the database has other servers, or uses them otherwise. A timeout or a login makes no difference.
+    /// Ready once the database has other servers, or uses them otherwise. Settings that move no key make no difference.
     pub(super) async fn abandoned(&self) {
         let (upstreams, own) = (&self.state.upstreams, self.settings());
         let is_alike = |present: Arc<Upstream>| {
-            *own == Settings { timeout: own.timeout, login: own.login.clone(), ..present.settings.clone() }
+            let Settings { timeout, ejects, reads_replicas, .. } = *own;
+            *own == Settings {
+                timeout,
+                ejects,
+                reads_replicas,
+                login: own.login.clone(),
+                ..present.settings.clone()
+            }
         };
         loop {
             let version = upstreams.version();
@@ -129,33 +169,85 @@ impl Pool {
         }
     }
 
+    /// Takes the servers that are down out of the placement, and puts the others back, if the settings ask for that.
+    #[inline]
+    fn eject(&self) {
+        if !self.settings().ejects {
+            return;
+        }
+        let changes = self.upstream.health_changes();
+        if self.health_changes.replace(changes) != changes {
+            let (down, up): (Vec<_>, Vec<_>) =
+                (0..self.settings().servers.len()).partition(|at| self.server(*at).dialer.stats.is_down());
+            self.placement.replace(Placement::new(self.settings(), if up.is_empty() { down } else { up }));
+        }
+    }
+
+    pub(super) fn is_cluster(&self) -> bool {
+        self.settings().kind == Kind::RedisCluster
+    }
+
     /// Where requests for `key` go.
     #[inline]
     pub(crate) fn place(&self, key: &[u8]) -> Target {
-        if self.slots.is_some() {
-            Target::Slot(slot(key))
-        } else {
-            Target::Server(self.placement.server(key))
+        match self.settings().kind {
+            Kind::RedisCluster => Target::Slot(slot(key)),
+            Kind::RedisSentinel => Target::Slot(0),
+            Kind::Redis | Kind::Memcached => Target::Server(self.placement.borrow().server(key)),
+        }
+    }
+
+    /// The server that a `target` stands for at present.
+    pub(super) fn resolve(&self, target: Target) -> usize {
+        match target {
+            Target::Server(server) => server,
+            Target::Slot(slot) => {
+                self.slots.as_ref().expect("only such pools place keys in slots").owner(slot)
+            }
         }
     }
 
     /// Every place where `key` may be.
     pub(crate) fn holders(&self, key: &[u8]) -> SmallVec<[Target; 1]> {
-        if self.slots.is_none() && self.placement.is_unknown() {
+        if self.slots.is_none() && self.placement.borrow().is_unknown() {
             return (0..self.settings().servers.len()).map(Target::Server).collect();
         }
         smallvec![self.place(key)]
     }
 
-    /// All servers that have keys. A Redis Cluster is asked for them.
+    /// All servers that have keys, also those that are ejected. A Redis Cluster or the Sentinels are asked for them.
     pub(crate) async fn servers(self: &Rc<Self>) -> Result<Vec<Target>, Failure> {
         if let Some(slots) = &self.slots {
-            return slots.primaries(self).await;
+            slots.fresh_map(self).await?;
+        }
+        Ok(self.primaries().into_iter().map(Target::Server).collect())
+    }
+
+    /// [`Pool::servers`] without those that are ejected.
+    pub(super) async fn members(self: &Rc<Self>) -> Result<Vec<Target>, Failure> {
+        let mut servers = self.servers().await?;
+        if self.settings().ejects {
+            servers.retain(|server| self.placement.borrow().members().contains(&self.resolve(*server)));
+        }
+        Ok(servers)
+    }
+
+    /// The places of the servers that have keys, as far as is known.
+    pub(super) fn primaries(&self) -> Vec<usize> {
+        if let Some(slots) = &self.slots {
+            return slots.primaries();
         }
         // A server may be configured under several names.
         let servers = self.servers.borrow();
         let is_first = |at: &usize| servers[..*at].iter().all(|other| other.address != servers[*at].address);
-        Ok((0..servers.len()).filter(is_first).map(Target::Server).collect())
+        (0..self.settings().servers.len()).filter(is_first).collect()
+    }
+
+    /// A server for a question that all would answer alike: if possible, one that is not failing.
+    pub(super) fn any_server(&self) -> Target {
+        let working =
+            self.primaries().into_iter().find(|at| !self.server(*at).dialer.stats.is_failing.load(Relaxed));
+        working.map_or_else(|| self.place(b""), Target::Server)
     }
 
     /// The server with this place.
@@ -166,38 +258,53 @@ impl Pool {
 
     /// The place of the server at `address`, if it has one.
     pub(super) fn find(&self, address: &Address) -> Option<usize> {
-        self.servers.borrow().iter().position(|server| server.address == *address)
+        self.servers
+            .borrow()
+            .iter()
+            .position(|server| server.address == *address && !server.dialer.is_sentinel)
     }
 
     /// The place of the server at `address`, which is added if there is room.
     pub(super) fn admit(&self, address: &Address) -> Option<usize> {
         let has_room = self.servers.borrow().len() < MAX_SERVERS;
-        self.find(address).or_else(|| has_room.then(|| self.add(address.clone())))
+        self.find(address).or_else(|| has_room.then(|| self.add(address.clone(), false)))
     }
 
     /// Adds a server, and returns its place.
-    fn add(&self, address: Address) -> usize {
+    fn add(&self, address: Address, is_sentinel: bool) -> usize {
         let (state, upstream, own) =
             (Arc::downgrade(&self.state), Arc::clone(&self.upstream), address.clone());
-        let locate: Locate = Rc::new(move || {
+        let locate = Box::new(move || {
             let Settings { login, timeout, is_tls, .. } = &upstream.settings;
             let tls = state.upgrade().and_then(|state| state.upstreams.tls.read().clone());
             let lacking = || io::Error::other("TLS cannot be set up at this node; see its log");
             let tls = is_tls.then(|| tls.ok_or_else(lacking)).transpose()?;
             Ok(Endpoint { address: own.clone(), login: login.clone(), tls, timeout: *timeout })
         });
-        let stats = self.upstream.stats(address.to_string());
-        let pipelines = [Dialect::Resp2, Dialect::Resp3, Dialect::Text, Dialect::Binary].map(|dialect| {
-            Pipeline::new(
-                format!("upstream {address}"),
-                Rc::clone(&locate),
-                dialect,
-                self.db,
-                Arc::clone(&stats),
-            )
+        let dialer = Rc::new(Dialer {
+            name: format!("upstream {address}"),
+            locate,
+            stats: self.upstream.stats(address.to_string()),
+            is_sentinel,
+            is_ejectable: self.settings().ejects
+                && self.servers.borrow().len() < self.settings().servers.len(),
+            lacks_resp3: Rc::clone(&self.lacks_resp3),
         });
+        let db = if is_sentinel { 0 } else { self.db };
+        let as_replica = if self.is_cluster() { Purpose::ReplicaReads } else { Purpose::Shared };
         let mut servers = self.servers.borrow_mut();
-        servers.push(Server { address, pipelines });
+        servers.push(Server {
+            address,
+            pipelines: [Dialect::Resp2, Dialect::Resp3, Dialect::Text, Dialect::Binary]
+                .map(|dialect| Pipeline::new(&dialer, dialect, db, Purpose::Shared)),
+            replica_pipelines: [Dialect::Resp2, Dialect::Resp3]
+                .map(|dialect| Pipeline::new(&dialer, dialect, db, as_replica)),
+            replicas: RefCell::default(),
+            is_surveyed: Cell::new(false),
+            moves: Cell::new(dialer.stats.moves.load(Relaxed)),
+            is_early: Cell::new(None),
+            dialer,
+        });
         servers.len() - 1
     }
 }

@@ -6,19 +6,31 @@
 //! Invariant: every request gets one reply, at its place in the output.
 
 mod bridge;
+mod foreign;
 mod memcached;
+mod probe;
+mod pubsub;
 mod redis;
+mod resp3;
+mod scan;
 mod session;
 
+pub(super) use foreign::KnownCommands;
 pub(crate) use session::Session;
 
 use super::{Dialect, Effect, Exchange, Expect, Failure, Pool, Target, pool};
+use crate::command::pubsub::subscribe_to;
 use crate::config::id;
 use crate::config::upstream::{Kind, Mode};
 use crate::engine::client::{Client, Ending};
 use crate::engine::error::CmdError;
 use crate::engine::place::upstream::{Form, Proxied, Request};
 use crate::engine::record::{self, Cost, hot_keys};
+use crate::engine::table::{
+    self,
+    command::{Group, flag},
+    facts::Fact,
+};
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use shoal_protocol::memcache::binary;
@@ -79,6 +91,8 @@ enum Step<'a> {
     Then(Finish<'a>),
     /// It is the result of this, which begins once all earlier requests have their replies.
     Alone(Pin<Box<dyn Future<Output = Result<Vec<u8>, Fault>> + 'a>>),
+    /// It changes the client's connection, once all earlier requests have their replies: see [`Writer::change_client`].
+    OnClient,
 }
 
 impl<'a> Step<'a> {
@@ -104,7 +118,9 @@ async fn ask_all(
     effect: Effect,
     request: &[u8],
 ) -> Result<Vec<Vec<u8>>, Fault> {
-    let servers = pool.servers().await.map_err(Fault::new)?;
+    // An ejected server returns with what it has, so a write that leaves it out is not done. Clients load scripts again.
+    let servers = if effect == Effect::Writes { pool.servers().await } else { pool.members().await };
+    let servers = servers.map_err(Fault::new)?;
     let expect = if dialect == Dialect::Text { Expect::Line } else { Expect::Resp(1) };
     let mut exchange = Exchange::new(pool, dialect);
     for server in &servers {
@@ -143,6 +159,15 @@ pub(crate) async fn answer(
     proxied: &Proxied,
     out: &mut Output,
 ) {
+    if proxied.requests.is_empty() && worker.state.upstreams.need_probe(client.db) {
+        Box::pin(probe::run(&worker.state, client.db)).await;
+    }
+    if client.subscriptions.is_relayed() || !client.subscriptions.is_empty() {
+        Box::pin(session.relay(&worker.state, client).settle()).await;
+    }
+    if proxied.requests.is_empty() {
+        return;
+    }
     let (end, proto, requests) = (out.mark(), out.proto, &proxied.requests);
     let inserts = (requests[0].mark != end).then(Vec::new);
     let mut writer = Writer { worker, client, proxied, out, inserts, written: 0, bytes: 0 };
@@ -154,11 +179,16 @@ pub(crate) async fn answer(
         let mut began = Instant::now();
         let Some(pool) = pool(&worker.state, alike[0].db).filter(|pool| pool.settings().mode == Mode::Proxy)
         else {
-            alike.iter().for_each(|_| writer.write(0, |_| Err(Fault::new("proxy mode has just ended"))));
+            alike
+                .iter()
+                .for_each(|_| writer.write(0, None, |_, _| Err(Fault::new("proxy mode has just ended"))));
             continue;
         };
         let dialect = dialect(pool.settings().kind, &alike[0]);
         let mut exchange = Exchange::new(pool, dialect);
+        if exchange.pool().settings().reads_replicas && suit_replicas(writer.client, requests) {
+            exchange.allow_replicas();
+        }
         for request in alike {
             match plan(&mut exchange, session, request, proxied.args(request)) {
                 Ok(Step::Alone(work)) => {
@@ -166,8 +196,12 @@ pub(crate) async fn answer(
                     exchange.clear();
                     let reply = work.await;
                     let nanos = if proxied.may_block() { 0 } else { began.elapsed().as_nanos() as u64 };
-                    writer.write(nanos, |out| reply.map(|reply| out.raw(&reply)));
+                    writer.write(nanos, Some(&exchange), |_, out| reply.map(|reply| out.raw(&reply)));
                     began = Instant::now();
+                }
+                Ok(Step::OnClient) => {
+                    writer.finish(&mut exchange, &mut steps, began).await;
+                    Box::pin(writer.change_client(&exchange, session, request)).await;
                 }
                 Ok(step) => steps.push(step),
                 Err(fault) => steps.push(Step::then(|_, _| Err(fault))),
@@ -181,6 +215,19 @@ pub(crate) async fn answer(
     }
     out.proto = proto;
     client.pipeline.answer_bytes = (bytes / requests.len()).max(client.pipeline.answer_bytes / 4).max(64);
+}
+
+/// Whether replicas may answer the `requests`. Reads that come with a write, or after WATCH, must see the latest value.
+fn suit_replicas(client: &Client, requests: &[Request]) -> bool {
+    !client.watching.is_upstream
+        && requests.iter().all(|request| {
+            let Form::Command(row) = request.form else { return false };
+            // A replica may lack a script.
+            row.command.flags.has(flag::READONLY)
+                && row.command.group != Group::Scripting
+                && !row.is(Fact::ScansKey)
+                && !row.is(Fact::NeedsPrimary)
+        })
 }
 
 /// What the servers are asked in for a `request`.
@@ -207,6 +254,8 @@ fn plan<'a>(
         (Form::Watch(row, adds), false) => Ok(session.watch(exchange, row, args, *adds)),
         (Form::Transaction(_, queue, false), false) => redis::transaction(exchange, queue),
         (Form::Transaction(_, queue, true), false) => Ok(session.transaction(exchange, queue)),
+        (Form::Subscribe(..) | Form::QueuedForeign, _) => Ok(Step::OnClient),
+        (Form::Foreign, _) => foreign::command(exchange, args),
         (Form::Text, true) => memcached::text(exchange, raw),
         (Form::Binary, true) => memcached::binary(exchange, raw),
         (Form::Text, false) => bridge::text(exchange, raw),
@@ -237,21 +286,49 @@ impl Writer<'_> {
         exchange.finish().await;
         let nanos = began.elapsed().as_nanos() as u64;
         for step in steps.drain(..) {
-            self.write(nanos, |out| match step {
+            self.write(nanos, Some(exchange), |_, out| match step {
                 Step::Relay(number, effect) => reply(exchange, number, effect).map(|reply| out.raw(reply)),
                 Step::Then(finish) => finish(exchange, out),
-                Step::Alone(_) => unreachable!("it is not kept"),
+                Step::Alone(_) | Step::OnClient => unreachable!("it is not kept"),
             });
         }
     }
 
-    /// Has `write` write the next reply, which has taken so many `nanos`, and counts it.
+    /// Subscribes, or queues a foreign command, if the servers agree.
+    async fn change_client(&mut self, exchange: &Exchange, session: &Session, request: &Request) {
+        let (state, args, began) = (&self.worker.state, self.proxied.args(request), Instant::now());
+        if let Form::Subscribe(_, kind) = request.form {
+            let agreed = session.relay(state, self.client).subscribe(request.db, kind, args.from(1)).await;
+            return self.write(began.elapsed().as_nanos() as u64, None, |client, out| {
+                agreed.map(|()| subscribe_to(state, client, kind, args.from(1), out))
+            });
+        }
+        let keyed = foreign::with_keys(exchange, args).await;
+        self.write(0, None, |client, out| {
+            let multi = client.multi.as_mut().ok_or_else(|| Fault::new("the transaction has ended"))?;
+            let keyed = keyed?;
+            multi.bytes += keyed.memory();
+            multi.queue.push((&*table::FOREIGN, keyed));
+            out.simple("QUEUED");
+            Ok(())
+        });
+    }
+
+    /// Has `write` write the next reply, which has taken so many `nanos` and may be `from` servers, and counts it.
     #[inline]
-    fn write(&mut self, nanos: u64, write: impl FnOnce(&mut Output) -> Result<(), Fault>) {
+    fn write(
+        &mut self,
+        nanos: u64,
+        from: Option<&Exchange>,
+        write: impl FnOnce(&mut Client, &mut Output) -> Result<(), Fault>,
+    ) {
         let (request, start) = (&self.proxied.requests[self.written], self.out.mark());
         let (state, stats, args) = (&*self.worker.state, self.worker.stats(), self.proxied.args(request));
         self.out.proto = request.proto;
-        if let Err(Fault { code, text }) = write(self.out) {
+        if let Err(Fault { code, text }) = write(self.client, self.out) {
+            if let (Form::QueuedForeign, Some(multi)) = (&request.form, &mut self.client.multi) {
+                multi.aborted = true;
+            }
             if code == UNKNOWN && state.config.choice(id::UNKNOWN_OUTCOME) == "close" {
                 self.client.ending = Ending::Now;
             }
@@ -262,6 +339,13 @@ impl Writer<'_> {
                 }
                 _ => self.out.error(format!("{code} {text}")),
             }
+        }
+        if from
+            .is_some_and(|exchange| exchange.dialect() == Dialect::Resp3 && exchange.pool().lacks_resp3.get())
+        {
+            let reply = self.out.since(start).expect("replies of servers are copied").to_vec();
+            self.out.truncate(start);
+            resp3::write(self.out, &request.form, args, &reply);
         }
         let reply = self.out.since(start).expect("replies of servers are copied");
         if let Some(row) = request.form.row() {
@@ -274,6 +358,8 @@ impl Writer<'_> {
             let cost = Cost { nanos, reply: reply.len() };
             record::served(state, stats, &self.client.shared, row, args, cost);
             hot_keys::count(state, &self.client.shared, row.command, args, cost);
+        } else if let Some(text) = reply.strip_prefix(b"-") {
+            state.count_made_up(stats, text);
         }
         (self.written, self.bytes) = (self.written + 1, self.bytes + reply.len());
         if let Some(inserts) = self.inserts.as_mut().filter(|_| !request.is_silent) {

@@ -1,30 +1,39 @@
-//! Which node of a Redis Cluster serves each slot, as far as a worker knows.
+//! Which node of a Redis Cluster serves each slot, as far as a worker knows. The primary that Sentinels name counts as a
+//! cluster of one node, whose map they tell.
 //!
 //! A wrong entry costs a redirection. That, or a node that does not answer, has the worker ask the nodes in turn for
 //! the whole map. No request for a slot is sent before there is a map, as the servers may not be a cluster.
 
+use super::discovery::{self, View};
 use super::exchange::{Effect, Exchange};
 use super::pool::{Pool, Target};
-use crate::client::ClientError;
+use crate::client::Address;
 use crate::client::pipeline::{Dialect, Failure};
 use crate::client::redirection::Owners;
-use crate::client::topology::{self, Shard};
+use crate::client::topology::Shard;
 use shoal_protocol::resp::Reply;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// The map is asked for at most once in this time.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
+/// A lower epoch counts once no Sentinel has told the known one for this long: they may have been set up anew.
+const EPOCH_LIFETIME: Duration = Duration::from_secs(10);
 const SILENCE: &str = "no node of the upstream cluster answers";
 
 /// The map of a Redis Cluster. Nodes are given by their places in the pool.
 pub(super) struct Slots {
     owners: RefCell<Owners>,
-    /// The nodes of the last map.
+    /// The last map, with the place of each primary.
+    shards: RefCell<Vec<(usize, Shard)>>,
+    /// Its epoch, and when that was last told.
+    epoch: Cell<(u64, Instant)>,
+    /// Its nodes.
     nodes: RefCell<Vec<usize>>,
     /// How many nodes are configured.
     seeds: usize,
@@ -43,6 +52,8 @@ impl Slots {
     pub(super) fn new(seeds: usize) -> Slots {
         Slots {
             owners: RefCell::new(Owners::new()),
+            shards: RefCell::default(),
+            epoch: Cell::new((0, Instant::now())),
             nodes: RefCell::default(),
             seeds,
             asked: Cell::default(),
@@ -89,11 +100,30 @@ impl Slots {
         }
     }
 
-    /// The nodes that have slots, by the first map that arrives.
-    pub(super) async fn primaries(&self, pool: &Rc<Pool>) -> Result<Vec<Target>, Failure> {
+    /// The nodes that have slots, by address. If none has, any one, which says so.
+    pub(super) fn primaries(&self) -> Vec<usize> {
+        let shards = self.shards.borrow();
+        let owners = shards.iter().enumerate().filter(|(at, (_, shard))| *at == 0 || !shard.slots.is_empty());
+        owners.map(|(_, (node, _))| *node).collect()
+    }
+
+    /// The addresses of the replicas of a `primary` in a cluster.
+    pub(super) fn replicas(&self, primary: usize) -> Vec<Address> {
+        let shards = self.shards.borrow();
+        let replicas =
+            shards.iter().filter(|(node, _)| *node == primary).flat_map(|(_, shard)| &shard.replicas);
+        replicas.map(|(_, address)| address.clone()).collect()
+    }
+
+    /// Waits for a map that is asked for from now on. While all Sentinels fail, the last one will do.
+    pub(super) async fn fresh_map(&self, pool: &Rc<Pool>) -> Result<(), Failure> {
         let (until, before) = (Instant::now() + pool.settings().timeout, self.asked.get().0);
         let mut failure = Failure::new(false, SILENCE);
+        let is_failing = |seed| pool.server(seed).dialer.stats.is_failing.load(Relaxed);
         while self.learned.get() <= before {
+            if self.is_known() && !pool.is_cluster() && (0..self.seeds).all(is_failing) {
+                break;
+            }
             if Instant::now() >= until {
                 return Err(failure);
             }
@@ -105,72 +135,78 @@ impl Slots {
                 tokio::time::sleep_until(next).await;
             }
         }
-        let mut owners = self.owners.borrow().nodes();
-        // All workers and nodes must agree on the order, as a cursor of SCAN refers to it.
-        owners.sort_by_key(|node| pool.server(*node).address.clone());
-        Ok(owners.into_iter().map(Target::Server).collect())
+        Ok(())
     }
 
     /// Asks the node whose turn it is for the map, and takes that over.
     fn ask_next(&self, pool: &Rc<Pool>) -> impl Future<Output = Result<(), Failure>> + use<> {
         let (times, nodes, pool) = (self.asked.get().0, self.nodes.borrow(), Rc::clone(pool));
         self.asked.set((times + 1, Some(Instant::now())));
-        let turn = times % (self.seeds + nodes.len());
+        let turn = times % (self.seeds + if pool.is_cluster() { nodes.len() } else { 0 });
         let node = turn.checked_sub(self.seeds).map_or(turn, |at| nodes[at]);
         async move {
             let mut exchange = Exchange::new(Rc::clone(&pool), Dialect::Resp2);
-            exchange.command(&Target::Server(node), Effect::Reads, &[b"CLUSTER", b"NODES"]);
+            for words in discovery::requests(pool.settings()) {
+                let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+                exchange.command(&Target::Server(node), Effect::Reads, &words);
+            }
             exchange.finish_as_sent().await;
             let slots = pool.slots.as_ref().expect("only a cluster has slots");
             slots.heard.notify_waiters();
-            let shards = match exchange.reply(0) {
-                Ok(reply) => slots.shards(&pool, node, reply),
-                Err(failure) => Err(Failure::new(false, failure.to_string())),
+            let view = match (exchange.decoded(0), exchange.decoded(1)) {
+                (Ok(first), Ok(second)) => slots.view(&pool, node, [first, second]),
+                (Err(failure), _) | (_, Err(failure)) => Err(Failure::new(false, failure.to_string())),
             };
-            let shards = shards.inspect_err(|failure| *slots.failure.borrow_mut() = failure.clone())?;
-            slots.learn(&pool, &shards, times + 1);
+            let view = view.inspect_err(|failure| *slots.failure.borrow_mut() = failure.clone())?;
+            slots.learn(&pool, view, times + 1);
             Ok(())
         }
     }
 
-    /// The shards in the `reply` of a `node` to CLUSTER NODES. A node that tells none counts as failing.
-    fn shards(&self, pool: &Pool, node: usize, reply: &[u8]) -> Result<Vec<Shard>, Failure> {
+    /// The view in the `replies` of a `node`. A node that tells none counts as failing.
+    fn view(&self, pool: &Pool, node: usize, replies: [Reply; 2]) -> Result<View, Failure> {
         let server = pool.server(node);
-        let decoded = Reply::decode(reply).ok().flatten().map_or(Reply::Null, |(reply, _)| reply);
-        if let Reply::Bulk(text) = &decoded
-            && let Some(shards) = topology::parse(&String::from_utf8_lossy(text), &server.address)
-        {
-            return Ok(shards);
-        }
-        if !reply.starts_with(b"-LOADING") {
-            self.refusers.borrow_mut().insert(node);
-        }
-        let error = ClientError::unexpected("CLUSTER NODES", decoded);
-        let why = format!("upstream {}: redis-cluster needs CLUSTER NODES, but {error}", server.address);
-        server.pipelines[Dialect::Resp2 as usize].count_failure(&why);
-        Err(Failure::new(false, why))
+        let is_loading = matches!(&replies[0], Reply::Error(text) if text.starts_with(b"LOADING"));
+        discovery::view(pool.settings(), &server.address, replies).map_err(|why| {
+            if !is_loading {
+                self.refusers.borrow_mut().insert(node);
+            }
+            let why = format!("{}: {why}", server.dialer.name);
+            server.dialer.count_failures(1, &why);
+            Failure::new(false, why)
+        })
     }
 
-    /// Takes over the `shards` that were asked for this `time`, unless a later answer has come.
-    fn learn(&self, pool: &Pool, shards: &[Shard], time: usize) {
+    /// Takes over the `view` that was asked for this `time`, unless a later one has come.
+    fn learn(&self, pool: &Pool, view: View, time: usize) {
         if time < self.learned.get() {
             return;
         }
+        let shards: Vec<_> =
+            view.shards.into_iter().filter_map(|it| Some((pool.admit(&it.address)?, it))).collect();
+        let (epoch, told) = self.epoch.get();
         self.learned.set(time);
-        let (mut nodes, mut primaries) = (Vec::new(), Vec::new());
-        for shard in shards {
-            let Some(node) = pool.admit(&shard.address) else { continue };
-            primaries.push((node, shard));
-            nodes.push(node);
+        if shards.is_empty() || view.epoch < epoch && told.elapsed() < EPOCH_LIFETIME {
+            return;
+        }
+        self.epoch.set((view.epoch, Instant::now()));
+        let mut nodes = Vec::new();
+        for (node, shard) in &shards {
+            nodes.push(*node);
             nodes.extend(shard.replicas.iter().filter_map(|(_, address)| pool.admit(address)));
         }
-        self.owners.borrow_mut().learn(primaries);
+        self.owners.borrow_mut().learn(shards.iter().map(|(node, shard)| (*node, shard)));
+        if self.shards.replace(shards) != *self.shards.borrow() {
+            pool.rearranged.send_replace(());
+        }
         // Requests need not wait for a node that the cluster has given up.
         for gone in self.nodes.replace(nodes.clone()).into_iter().filter(|node| !nodes.contains(node)) {
-            pool.server(gone)
-                .pipelines
-                .iter()
-                .for_each(|pipeline| pipeline.close("it has failed or left the cluster"));
+            let why = if pool.is_cluster() {
+                "it has failed or left the cluster"
+            } else {
+                "it is no longer the primary"
+            };
+            pool.server(gone).pipelines.iter().for_each(|pipeline| pipeline.close(why));
         }
     }
 }

@@ -233,7 +233,7 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
         asked.spawn_local(async move {
             match pool.settings().kind {
                 Kind::Memcached => memcached::fetch(pool, &target, &fetch.key).await,
-                Kind::Redis | Kind::RedisCluster => redis::fetch(&state, pool, &target, &fetch.key).await,
+                _ => redis::fetch(&state, pool, &target, &fetch.key).await,
             }
         });
     }
@@ -303,9 +303,7 @@ fn identity(pool: &Pool, target: &Target) -> ServerId {
 /// The name by which a server is abandoned. The nodes of a Redis Cluster pass their keys on, so they count as one.
 fn name(pool: &Pool, target: &Target) -> String {
     match *target {
-        Target::Server(at) if pool.settings().kind != Kind::RedisCluster => {
-            pool.settings().servers[at].address()
-        }
+        Target::Server(at) if !pool.settings().kind.is_discovered() => pool.settings().servers[at].address(),
         _ => ALL_SERVERS.into(),
     }
 }

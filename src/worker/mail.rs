@@ -1,6 +1,7 @@
 //! Messages that other tasks send to a connection.
 
 use crate::engine::client::{Client, Ending};
+use crate::engine::place::upstream;
 use crate::engine::record::{self, Cost};
 use crate::engine::run::blocking;
 use crate::engine::settle::unconfirmed::Unconfirmed;
@@ -81,6 +82,9 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
         std::thread::yield_now();
     }
     held.iter().for_each(|(_, bytes)| out.raw(bytes));
+    if state.upstreams.is_on() {
+        upstream::relay_subscriptions(state, client);
+    }
 }
 
 /// Answers a request whose work was done in a separate task, if it still waits. The work kept the node busy

@@ -79,6 +79,21 @@ one_node() {
     done
 }
 
+# Two nodes that share nothing but the Redis behind them.
+two_proxies() {
+    local ports=("$(free_port)" "$(free_port)") redis port
+    redis=$(free_port)
+    serve redis redis-server --port "$redis" --bind 127.0.0.1 --save ''
+    for port in "${ports[@]}"; do
+        serve "node$port" "$SHOAL" --bind 127.0.0.1 --port "$port" --memcached-port 0 --cluster-port "$(free_port)" --workers 1 \
+            --upstream-mode proxy --upstream-timeout 60000 --upstream redis "127.0.0.1:$redis"
+    done
+    export PORTS="${ports[*]}"
+    for port in "$redis" "${ports[@]}"; do
+        eventually listens "$port" || return
+    done
+}
+
 # Whether the node on this port knows that all three have their share, and that nothing moves any more.
 has_settled() { # port
     [[ $(redis-cli -p "$1" cluster status) == *'of 2 copies each (2 possible now); 0 with fewer, 0 moving'* ]] &&

@@ -1,9 +1,12 @@
 //! Tests of proxy mode, in front of real servers. Those of this file use RESP on both sides.
 
 mod cluster;
+mod failover;
 mod faults;
 mod memcached;
 mod placement;
+mod pubsub;
+mod versions;
 
 use std::io;
 
@@ -20,6 +23,18 @@ fn servers(program: &str, count: usize, args: &[&str]) -> Option<Vec<Server>> {
         _ => Server::like_redis(program, args),
     };
     installed(program, (0..count).map(start).collect())
+}
+
+/// Starts a twemproxy with this `file`, whose last pool has this `port`.
+fn twemproxy(file: &str, port: u16) -> Option<Server> {
+    let (dir, statistics) =
+        (shoal_testkit::TempDir::new().unwrap(), shoal_testkit::server::free_port().unwrap());
+    std::fs::write(dir.join("pools.yml"), file).unwrap();
+    let mut command = std::process::Command::new("nutcracker");
+    command.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH").unwrap()));
+    command.arg("-c").arg(dir.join("pools.yml"));
+    command.args(["-a", "127.0.0.1", "-s", &statistics.to_string(), "-o", "/dev/null"]);
+    installed("nutcracker", Server::other(command, Some(([127, 0, 0, 1], port).into()), None))
 }
 
 fn installed<T>(program: &str, started: io::Result<T>) -> Option<T> {
@@ -148,7 +163,7 @@ fn what_cannot_be_done_is_refused_by_name_and_rights_come_first() {
         assert_has(&ask(&mut client, &line), name);
     }
     assert_has(&pipeline(&mut client, &format!("MULTI;DEL {a};DEL {b};EXEC"))[3].to_string(), "CROSSSLOT");
-    let replies = pipeline(&mut client, &format!("MULTI;DEL {a};PUBLISH c m;EXEC"));
+    let replies = pipeline(&mut client, &format!("MULTI;DEL {a};DBSIZE;EXEC"));
     assert_has(&format!("{} {}", replies[2], replies[3]), "commands on keys -EXECABORT");
     let replies = pipeline(
         &mut client,
@@ -241,6 +256,9 @@ fn wrong_settings_are_refused() {
         ("CONFIG SET upstream 'redis h:1 other'", "a server is host:port"),
         ("CONFIG SET upstream 'redis h:1:0'", "a weight"),
         ("CONFIG SET upstream 'redis h:1 h:1'", "the same name"),
+        ("CONFIG SET upstream 'redis h:1:1 old:1'", "write host:port=name"),
+        ("CONFIG SET upstream 'redis-sentinel h:1 h:2'", "the name of the primary"),
+        ("CONFIG SET upstream 'redis /a.sock' upstream-tls yes", "Unix socket"),
         ("CONFIG SET upstream-hash-tag {", "two characters"),
         ("CONFIG SET upstream 'redis h:1' upstream-mode proxy upstream-distribution all", "names no server"),
         ("CACHE SET c db=1 upstream=memcached,h:1 upstream-db=1", "must be 0"),

@@ -563,9 +563,42 @@ fn an_older_replica_follows_the_rules_of_a_cache_and_is_given_no_setting_that_it
         assert!(!new.line(&line).expect("a reply").is_error(), "{line}");
     }
     assert!(text(&new.line("CACHE SET c keys=sess:*").expect("a reply")).contains("to be upgraded"));
+    for line in [
+        "CONFIG SET upstream-eject yes",
+        "CONFIG SET upstream-key-prefix app:",
+        "CONFIG SET upstream 'redis-sentinel main 127.0.0.1:1'",
+        "CACHE SET c upstream=redis,/no/such.sock",
+        "CACHE SET c upstream-read-replicas=no",
+    ] {
+        assert!(text(&new.line(line).expect("a reply")).contains("to be upgraded"), "{line}");
+    }
     for client in [&mut old, &mut new] {
         assert!(client.line("CACHE INFO c").expect("a reply").to_string().contains(r#""keys" :1 "#));
     }
     signal(&cluster.nodes[1], "KILL");
     assert!((1..=600).contains(&number(&old.line(&format!("TTL {key}")).expect("a reply"))));
+}
+
+/// In proxy mode, only the new release publishes and subscribes at the servers.
+#[test]
+fn proxies_of_both_releases_get_each_message_once() {
+    let Some(previous) = previous() else { return };
+    let (seats, server) = ([(); 2].map(|()| Seat::new()), crate::harness::node(&[]));
+    let nodes =
+        seats.iter().zip([&previous, Path::new(BINARY)]).map(|(seat, binary)| seat.start(binary, &seats[0]));
+    let cluster = Cluster { nodes: nodes.collect() };
+    cluster.settle(2);
+    let line = format!(
+        "CONFIG SET upstream-mode proxy upstream-timeout 60000 upstream 'redis {}'",
+        server.resp_addr()
+    );
+    assert_eq!(text(&cluster.nodes[1].connect().line(&line).expect("a reply")), "OK");
+    let mut subscribers = [0, 1].map(|at| cluster.nodes[at].connect());
+    subscribers.iter_mut().for_each(|client| drop(client.line("SUBSCRIBE news").expect("a reply")));
+    for number in 0..4 {
+        cluster.nodes[number % 2].connect().line(&format!("PUBLISH news {number}")).expect("a reply");
+        for client in &mut subscribers {
+            assert_eq!(text(&client.recv().expect("a message").items()[2]), number.to_string());
+        }
+    }
 }

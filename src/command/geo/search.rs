@@ -10,6 +10,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::reply;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::store::types::geohash::{Point, Search, Shape, Unit};
 use crate::store::types::listpack::Element;
@@ -26,7 +27,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    row("georadius", -6, georadius)
+    row("georadius", -6, georadius).in_resp3(&ReplyShape::PLACES)
         .flags(WRITE)
         .keys(spec::GEO_STORE_BY_POINT)
         .complexity("O(N+log(M))")
@@ -40,7 +41,7 @@ pub const COMMANDS: &[Command] = &[
             "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
             "Queries a geospatial index for members within a distance from a coordinate, optionally stores the result.",
         ),
-    row("georadius_ro", -6, georadius_ro)
+    row("georadius_ro", -6, georadius_ro).in_resp3(&ReplyShape::PLACES)
         .flags(READ)
         .keys(spec::READ)
         .complexity("O(N+log(M))")
@@ -54,7 +55,7 @@ pub const COMMANDS: &[Command] = &[
             "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
             "Returns members from a geospatial index that are within a distance from a coordinate.",
         ),
-    row("georadiusbymember", -5, georadiusbymember)
+    row("georadiusbymember", -5, georadiusbymember).in_resp3(&ReplyShape::PLACES)
         .flags(WRITE)
         .keys(spec::GEO_STORE_BY_MEMBER)
         .complexity("O(N+log(M))")
@@ -68,7 +69,7 @@ pub const COMMANDS: &[Command] = &[
             "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
             "Queries a geospatial index for members within a distance from a member, optionally stores the result.",
         ),
-    row("georadiusbymember_ro", -5, georadiusbymember_ro)
+    row("georadiusbymember_ro", -5, georadiusbymember_ro).in_resp3(&ReplyShape::PLACES)
         .flags(READ)
         .keys(spec::READ)
         .complexity("O(N+log(M))")
@@ -82,7 +83,7 @@ pub const COMMANDS: &[Command] = &[
             "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
             "Returns members from a geospatial index that are within a distance from a member.",
         ),
-    row("geosearch", -7, geosearch)
+    row("geosearch", -7, geosearch).in_resp3(&ReplyShape::PLACES)
         .flags(READ)
         .keys(spec::READ)
         .complexity("O(N+log(M))")

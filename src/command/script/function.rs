@@ -11,6 +11,7 @@ use crate::engine::run::script_run::{self, Script, log};
 use crate::engine::table::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::script::library::Libraries;
 use crate::script::shebang::library_name;
@@ -70,6 +71,7 @@ pub const COMMANDS: &[Command] = &[
                 .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
                 .doc("7.0.0", "", "Terminates a function during execution."),
             command("function|list", -2, Group::Scripting, function_list)
+                .in_resp3(&ReplyShape::LIBRARIES)
                 .in_proxy(InProxy::Passed)
                 .flags(flags([flag::NOSCRIPT, flag::SCRIPT]))
                 .tips(&["nondeterministic_output_order"])

@@ -6,7 +6,7 @@ use crate::command::cache::concerned;
 use crate::config::Config;
 use crate::config::cache::{Caches, is_setting};
 use crate::config::table::Id;
-use crate::config::upstream::has_password;
+use crate::config::upstream::{first_needing_upgrade, has_password};
 use crate::config::{Caller, ConfigChange, SetError, acl_file, id, to_bytes};
 use crate::engine::client::Waiting;
 use crate::engine::error::{self, CmdError};
@@ -250,6 +250,7 @@ fn moving_directive(args: Args) -> Option<Id> {
     [id::SHARDED, id::CACHE, id::UPSTREAM_MODE, id::UPSTREAM_WRITES, id::UPSTREAM]
         .into_iter()
         .find(|id| given_value(args, *id).is_some())
+        .or_else(|| first_needing_upgrade(|id| given_value(args, id)))
 }
 
 /// The value that a CONFIG SET request gives a `directive`, if any.

@@ -12,6 +12,7 @@ use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::reply;
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::store::types::listpack::Element;
 use crate::store::types::set::{Set, SetLimits};
@@ -27,6 +28,7 @@ const ORDERLESS: &[&str] = &["nondeterministic_output_order"];
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("sdiff", -2, Group::Set, sdiff)
+        .in_resp3(&ReplyShape::Set)
         .flags(flag::READONLY)
         .keys(spec::READ_ALL)
         .tips(ORDERLESS)
@@ -38,6 +40,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("1.0.0", "destination key [key ...]", "Stores the difference of multiple sets in a key."),
     command("sinter", -2, Group::Set, sinter)
+        .in_resp3(&ReplyShape::Set)
         .flags(flag::READONLY)
         .keys(spec::READ_ALL)
         .tips(ORDERLESS)
@@ -58,6 +61,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N*M)")
         .doc("1.0.0", "destination key [key ...]", "Stores the intersect of multiple sets in a key."),
     command("sunion", -2, Group::Set, sunion)
+        .in_resp3(&ReplyShape::Set)
         .flags(flag::READONLY)
         .keys(spec::READ_ALL)
         .tips(ORDERLESS)

@@ -9,6 +9,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::store::entry::ValueRef;
 use crate::store::types::listpack::Element;
@@ -28,7 +29,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    row("zdiff", -3, zdiff).flags(READ).keys(spec::READ_COUNTED).complexity("O(L+(N-K)*log(N))").doc(
+    row("zdiff", -3, zdiff).in_resp3(&ReplyShape::WITH_SCORES).flags(READ).keys(spec::READ_COUNTED).complexity("O(L+(N-K)*log(N))").doc(
         "6.2.0",
         "numkeys key [key ...] [WITHSCORES]",
         "Returns the difference between multiple sorted sets.",
@@ -42,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
             "destination numkeys key [key ...]",
             "Stores the difference of multiple sorted sets in a key.",
         ),
-    row("zinter", -3, zinter)
+    row("zinter", -3, zinter).in_resp3(&ReplyShape::WITH_SCORES)
         .flags(READ)
         .keys(spec::READ_COUNTED)
         .complexity("O(N*K)+O(M*log(M))")
@@ -67,7 +68,7 @@ pub const COMMANDS: &[Command] = &[
             "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
             "Stores the intersect of multiple sorted sets in a key.",
         ),
-    row("zunion", -3, zunion)
+    row("zunion", -3, zunion).in_resp3(&ReplyShape::WITH_SCORES)
         .flags(READ)
         .keys(spec::READ_COUNTED)
         .complexity("O(N)+O(M*log(M))")

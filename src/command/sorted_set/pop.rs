@@ -7,6 +7,7 @@ use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::inspect::Inspect;
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::store::partial::Part;
 use crate::store::types::list::End;
@@ -27,7 +28,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    row("bzmpop", -5, bzmpop).exports(ForFollowers::Told).edits(Edit::PopNamed).inspect(&WAITS_FOR_MANY)
+    row("bzmpop", -5, bzmpop).exports(ForFollowers::Told).in_resp3(&ReplyShape::KEY_AND_MANY_POPPED).edits(Edit::PopNamed).inspect(&WAITS_FOR_MANY)
         .flags(flags([flag::WRITE, flag::BLOCKING]))
         .keys(spec::ACCESS_DELETE_COUNTED_SECOND)
         .complexity("O(K)+O(M*log(N))")
@@ -36,7 +37,7 @@ pub const COMMANDS: &[Command] = &[
             "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
             "Removes and returns a member by score from one or more sorted sets. Blocks until a member is available otherwise. Deletes the sorted set if the last element was popped.",
         ),
-    row("bzpopmax", -3, bzpopmax).exports(ForFollowers::Told).edits(Edit::Pop(End::Back)).inspect(&POPS_HIGHEST)
+    row("bzpopmax", -3, bzpopmax).exports(ForFollowers::Told).in_resp3(&ReplyShape::KEY_AND_POPPED).edits(Edit::Pop(End::Back)).inspect(&POPS_HIGHEST)
         .flags(WAIT)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(log(N))")
@@ -46,7 +47,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the member with the highest score from one or more sorted sets. Blocks until a member available otherwise. Deletes the sorted set if the last element was popped.",
         ),
-    row("bzpopmin", -3, bzpopmin).exports(ForFollowers::Told).edits(Edit::Pop(End::Front)).inspect(&POPS_LOWEST)
+    row("bzpopmin", -3, bzpopmin).exports(ForFollowers::Told).in_resp3(&ReplyShape::KEY_AND_POPPED).edits(Edit::Pop(End::Front)).inspect(&POPS_LOWEST)
         .flags(WAIT)
         .keys(spec::ACCESS_DELETE_BUT_LAST)
         .complexity("O(log(N))")
@@ -56,7 +57,7 @@ pub const COMMANDS: &[Command] = &[
             "key [key ...] timeout",
             "Removes and returns the member with the lowest score from one or more sorted sets. Blocks until a member is available otherwise. Deletes the sorted set if the last element was popped.",
         ),
-    row("zmpop", -4, zmpop).exports(ForFollowers::Told).edits(Edit::PopNamed).inspect(&POPS_MANY)
+    row("zmpop", -4, zmpop).exports(ForFollowers::Told).in_resp3(&ReplyShape::KEY_AND_MANY_POPPED).edits(Edit::PopNamed).inspect(&POPS_MANY)
         .flags(flag::WRITE)
         .keys(spec::ACCESS_DELETE_COUNTED)
         .complexity("O(K)+O(M*log(N))")
@@ -65,12 +66,12 @@ pub const COMMANDS: &[Command] = &[
             "numkeys key [key ...] <MIN | MAX> [COUNT count]",
             "Returns the highest- or lowest-scoring members from one or more sorted sets after removing them. Deletes the sorted set if the last member was popped.",
         ),
-    row("zpopmax", -2, zpopmax).edits(Edit::Pop(End::Back)).flags(POP).keys(spec::ACCESS_DELETE).complexity("O(M*log(N))").doc(
+    row("zpopmax", -2, zpopmax).in_resp3(&ReplyShape::POPPED).edits(Edit::Pop(End::Back)).flags(POP).keys(spec::ACCESS_DELETE).complexity("O(M*log(N))").doc(
         "5.0.0",
         "key [count]",
         "Returns the highest-scoring members from a sorted set after removing them. Deletes the sorted set if the last member was popped.",
     ),
-    row("zpopmin", -2, zpopmin).edits(Edit::Pop(End::Front)).flags(POP).keys(spec::ACCESS_DELETE).complexity("O(M*log(N))").doc(
+    row("zpopmin", -2, zpopmin).in_resp3(&ReplyShape::POPPED).edits(Edit::Pop(End::Front)).flags(POP).keys(spec::ACCESS_DELETE).complexity("O(M*log(N))").doc(
         "5.0.0",
         "key [count]",
         "Returns the lowest-scoring members from a sorted set after removing them. Deletes the sorted set if the last member was popped.",

@@ -8,6 +8,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::{Edit, Fact};
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::store::types::zset::{AddOptions, Iter, LexRange, ScoreRange, ZSet};
 use shoal_protocol::resp::Args;
@@ -33,7 +34,7 @@ pub const COMMANDS: &[Command] = &[
         "key min max",
         "Returns the number of members in a sorted set within a lexicographical range.",
     ),
-    row("zrange", -4, zrange)
+    row("zrange", -4, zrange).in_resp3(&ReplyShape::WITH_SCORES)
         .flags(READ)
         .keys(spec::READ)
         .complexity("O(log(N)+M)")
@@ -53,7 +54,7 @@ pub const COMMANDS: &[Command] = &[
             "key min max [LIMIT offset count]",
             "Returns members in a sorted set within a lexicographical range.",
         ),
-    row("zrangebyscore", -4, zrangebyscore)
+    row("zrangebyscore", -4, zrangebyscore).in_resp3(&ReplyShape::WITH_SCORES)
         .flags(READ)
         .keys(spec::READ)
         .complexity("O(log(N)+M)")
@@ -96,7 +97,7 @@ pub const COMMANDS: &[Command] = &[
             "key min max",
             "Removes members in a sorted set within a range of scores. Deletes the sorted set if all members were removed.",
         ),
-    row("zrevrange", -4, zrevrange)
+    row("zrevrange", -4, zrevrange).in_resp3(&ReplyShape::WITH_SCORES)
         .flags(READ)
         .keys(spec::READ)
         .complexity("O(log(N)+M)")
@@ -116,7 +117,7 @@ pub const COMMANDS: &[Command] = &[
             "key max min [LIMIT offset count]",
             "Returns members in a sorted set within a lexicographical range in reverse order.",
         ),
-    row("zrevrangebyscore", -4, zrevrangebyscore)
+    row("zrevrangebyscore", -4, zrevrangebyscore).in_resp3(&ReplyShape::WITH_SCORES)
         .flags(READ)
         .keys(spec::READ)
         .complexity("O(log(N)+M)")

@@ -14,6 +14,7 @@ use crate::engine::table::command::{Command, Cx, Flags, Group as Family, command
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::inspect::Inspect;
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::store::types::stream::{Group, Stream, StreamId};
 use shoal_protocol::resp::Args;
@@ -87,7 +88,7 @@ pub const COMMANDS: &[Command] =
                 "key group [[IDLE min-idle-time] start end count [consumer]]",
                 "Returns the information and entries from a stream consumer group's pending entries list.",
             ),
-        command("xreadgroup", -7, Family::Stream, xreadgroup).exports(ForFollowers::Told).edits(Edit::Reader).fact(Fact::ChangesReadKeys)
+        command("xreadgroup", -7, Family::Stream, xreadgroup).exports(ForFollowers::Told).in_resp3(&ReplyShape::MapOfPairs).edits(Edit::Reader).fact(Fact::ChangesReadKeys)
             .flags(flags([flag::WRITE, flag::BLOCKING, flag::MOVABLE_KEYS, flag::NEEDS_KEY]))
             .keys(&[read::behind_streams(4)])
             .inspect(&read::OF_GROUP)

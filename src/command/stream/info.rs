@@ -4,6 +4,7 @@ use super::{no_group, reply_entry, reply_id};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
 use crate::engine::table::command::{Command, Cx, Group as Family, command, flag, flags};
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::store::types::stream::{Group, Stream, StreamId};
 use shoal_protocol::resp::{Args, Output};
@@ -13,12 +14,14 @@ pub const COMMANDS: &[Command] = &[command("xinfo", -2, Family::Stream, crate::c
     .doc("5.0.0", "", "A container for stream introspection commands.")
     .subcommands(&[
         command("xinfo|consumers", 4, Family::Stream, consumers)
+            .in_resp3(&ReplyShape::MAPS)
             .flags(flag::READONLY)
             .keys(spec::SUB_READ)
             .tips(&["nondeterministic_output"])
             .history(&[("7.2.0", "Added the `inactive` field, and changed the meaning of `idle`.")])
             .doc("5.0.0", "key group", "Returns a list of the consumers in a consumer group."),
         command("xinfo|groups", 3, Family::Stream, groups)
+            .in_resp3(&ReplyShape::MAPS)
             .flags(flag::READONLY)
             .keys(spec::SUB_READ)
             .history(&[("7.0.0", "Added the `entries-read` and `lag` fields.")])
@@ -29,6 +32,7 @@ pub const COMMANDS: &[Command] = &[command("xinfo", -2, Family::Stream, crate::c
             "Returns helpful text about the different subcommands.",
         ),
         command("xinfo|stream", -3, Family::Stream, stream)
+            .in_resp3(&ReplyShape::STREAM_INFO)
             .flags(flag::READONLY)
             .keys(spec::SUB_READ)
             .history(&[

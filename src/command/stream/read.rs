@@ -7,6 +7,7 @@ use crate::engine::run::blocking::{self, Nothing};
 use crate::engine::table;
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::inspect::Inspect;
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec::{Begin, Find, KeySpec, Usage};
 use crate::store::types::stream::{Stream, StreamId};
 use shoal_protocol::resp::{Args, Deferred, Output, OwnedArgs, Proto};
@@ -23,7 +24,7 @@ pub(crate) const fn behind_streams(from: i32) -> KeySpec {
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("xread", -4, Group::Stream, xread)
+    command("xread", -4, Group::Stream, xread).in_resp3(&ReplyShape::MapOfPairs)
         .flags(flags([flag::READONLY, flag::BLOCKING, flag::MOVABLE_KEYS]))
         .keys(&[behind_streams(1)])
         .inspect(&Inspect { has_news: |stream, key, args| has_news(stream, key, args, false), timeout, ..Inspect::NONE })

@@ -5,12 +5,14 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::keys::{Keys, Text, text};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{Command, Cx, Group, command, flag};
+use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::store::types::lcs::{self, Match, Subsequence, TooLarge};
 use shoal_protocol::resp::{Args, Output};
 
 /// The command table row of LCS.
 pub const COMMANDS: &[Command] = &[command("lcs", -3, Group::String, lcs)
+    .in_resp3(&ReplyShape::MAP)
     .flags(flag::READONLY)
     .keys(spec::READ_TWO)
     .complexity("O(N*M)")

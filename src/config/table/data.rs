@@ -87,7 +87,7 @@ pub(super) const UPSTREAM: Group = Group {
             "upstream",
             Kind::Words(upstream::servers),
             "",
-            "The servers that this cache stands in front of: memcached, redis or redis-cluster, then \
+            "The servers that this cache stands in front of: memcached, redis, redis-cluster or redis-sentinel NAME, then \
              host:port[:weight][=name] for each. A named cache takes these directives as settings; see docs/proxy.md.",
         )
         .shared(),
@@ -129,6 +129,17 @@ pub(super) const UPSTREAM: Group = Group {
             "Two characters, such as {}: if a key has something between them, only that is hashed.",
         )
         .shared(),
+        row(
+            "upstream-key-prefix",
+            Kind::Words(upstream::key_prefixes),
+            "",
+            "Beginnings of keys that are not hashed, as with PHP's OPT_PREFIX_KEY.",
+        )
+        .shared(),
+        row("upstream-eject", BOOL, "no", "In proxy mode, a failing server's keys go to the others until it answers.")
+            .shared(),
+        row("upstream-read-replicas", BOOL, "no", "In proxy mode, reads may go to the replicas of Redis servers.")
+            .shared(),
         row(
             "upstream-timeout",
             Kind::Int { min: 1, max: 86_400_000 },

@@ -10,6 +10,7 @@ use crate::engine::client::{Client, ReplyMode};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::CmdError;
 use crate::engine::parse::is;
+use crate::engine::pubsub::allowed_while_subscribed;
 use crate::engine::record;
 use crate::engine::run::multi;
 use crate::engine::settle::Reply;
@@ -18,10 +19,14 @@ use crate::engine::table::facts::{Fact, InProxy};
 use crate::engine::table::inspect::Reach;
 use crate::engine::table::{self, Row, spec};
 use crate::state::State;
+use crate::state::clients::client_flag;
+use crate::state::pubsub::Kind;
 use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto, Span};
 use std::ops::Range;
 
-/// The requests of a connection that upstream servers are to answer, in the order of their replies.
+/// The requests of a connection that upstream servers are to answer, in the order of their replies. There is none if the
+/// servers only have to be probed, or to learn of its subscriptions.
+#[derive(Default)]
 pub(crate) struct Proxied {
     pub requests: Vec<Request>,
     /// The words of all of them.
@@ -46,6 +51,12 @@ pub(crate) enum Form {
     Command(&'static Row),
     /// A command that may block. It is the only request.
     Blocking(&'static Row),
+    /// A command that subscribes. It is the last request, as it changes which others are allowed.
+    Subscribe(&'static Row, Kind),
+    /// A command that this node lacks.
+    Foreign,
+    /// The same within MULTI. It is the last request, and is queued once its keys are known.
+    QueuedForeign,
     /// WATCH, and whether the connection watches keys already.
     Watch(&'static Row, bool),
     /// EXEC, its commands, and whether the connection watches keys.
@@ -56,13 +67,15 @@ pub(crate) enum Form {
 }
 
 impl Form {
-    /// The command, if it is of RESP.
+    /// The command, if it is in the table.
     pub(crate) fn row(&self) -> Option<&'static Row> {
         match *self {
-            Form::Command(row) | Form::Blocking(row) | Form::Watch(row, _) | Form::Transaction(row, ..) => {
-                Some(row)
-            }
-            Form::Text | Form::Binary => None,
+            Form::Command(row)
+            | Form::Blocking(row)
+            | Form::Subscribe(row, _)
+            | Form::Watch(row, _)
+            | Form::Transaction(row, ..) => Some(row),
+            Form::Foreign | Form::QueuedForeign | Form::Text | Form::Binary => None,
         }
     }
 }
@@ -75,16 +88,34 @@ impl Proxied {
 
     /// Whether the request may block.
     pub(crate) fn may_block(&self) -> bool {
-        matches!(self.requests[0].form, Form::Blocking(_))
+        matches!(self.requests[..], [Request { form: Form::Blocking(_), .. }])
     }
 }
 
 /// Whether a connection has to wait for the replies of upstream servers before it asks for another.
 #[inline]
 pub(crate) fn is_full(client: &Client) -> bool {
-    let is_full =
-        |proxied: &Proxied| client.pipeline.is_filled_by(proxied.requests.len()) || proxied.may_block();
+    let is_last =
+        |it: &Request| matches!(it.form, Form::Blocking(_) | Form::Subscribe(..) | Form::QueuedForeign);
+    let is_full = |proxied: &Proxied| {
+        client.pipeline.is_filled_by(proxied.requests.len()) || proxied.requests.last().is_none_or(is_last)
+    };
     client.pipeline.proxied.as_deref().is_some_and(is_full)
+}
+
+/// Whether a connection's channels and unknown commands belong to upstream servers.
+pub(crate) fn is_before_redis(state: &State, client: &Client) -> bool {
+    state.upstreams.is_proxied_to_redis(client.db)
+        && !client.is_peer()
+        && !client.shared.has_flag(client_flag::SENTINEL)
+}
+
+/// Has the servers learn of the subscriptions that a connection has made before proxy mode began.
+pub(crate) fn relay_subscriptions(state: &State, client: &mut Client) {
+    let own = &client.subscriptions;
+    if !own.is_empty() && !own.is_relayed() && is_before_redis(state, client) {
+        client.pipeline.proxied.get_or_insert_default();
+    }
 }
 
 /// Leaves a request with the connection.
@@ -128,7 +159,18 @@ pub(in crate::engine) fn intercept(
     let is_queued = client.is_queueing(command);
     let form = match is_passed(state, client, command, args, is_queued) {
         Err(error) => Err(error),
+        Ok(true)
+            if (command.group == Group::PubSub || command.is(Fact::Foreign))
+                && state.upstreams.need_probe(client.db) =>
+        {
+            context.client.pipeline.proxied.get_or_insert_default();
+            return Some(Flow::Contended);
+        }
+        Ok(_) if command.is(Fact::Foreign) => {
+            Ok(Some(if is_queued { Form::QueuedForeign } else { Form::Foreign }))
+        }
         Ok(_) if is_queued => return None,
+        Ok(true) if let InProxy::Subscribes(kind) = command.in_proxy => Ok(Some(Form::Subscribe(row, kind))),
         Ok(false) if command.flags.has(flag::EXEC) => transaction(context, row),
         Ok(false) => Ok(None),
         Ok(true) if command.group == Group::Transactions => {
@@ -149,14 +191,25 @@ pub(in crate::engine) fn intercept(
     match form {
         Ok(Some(form)) => {
             record::passed_on(context, row, args);
-            let is_silent = context.client.replies != ReplyMode::On;
+            if let InProxy::Publishes(kind) = command.in_proxy {
+                state.remote_subscribers.tell_last_release(&args[1], &args[2], kind == Kind::Shard);
+            }
+            let is_silent = context.client.replies != ReplyMode::On && !command.is(Fact::Subscribes);
             pass(context, form, args, is_silent);
             Reply::begin(context).end(context, Some(row));
             Some(Flow::Next)
         }
-        // What runs here, such as PUBLISH or INFO, comes after the requests before it.
-        Ok(None) => (context.client.pipeline.proxied.is_some() && !command.is(Fact::AheadOfProxied))
-            .then_some(Flow::Contended),
+        // What runs here, such as INFO, comes after the requests before it.
+        Ok(None) if context.client.pipeline.proxied.is_some() && !command.is(Fact::AheadOfProxied) => {
+            Some(Flow::Contended)
+        }
+        Ok(None) => {
+            // It may end subscriptions, and then its reply waits until the servers know.
+            if context.client.subscriptions.is_relayed() && allowed_while_subscribed(command) {
+                context.client.pipeline.proxied.get_or_insert_default();
+            }
+            None
+        }
         Err(error) => Some(reject(context, args, &error)),
     }
 }
@@ -182,7 +235,11 @@ fn transaction(context: &mut RequestContext, exec: &'static Row) -> Result<Optio
     }
     let is_watched = watching.is_upstream;
     let queue = context.client.multi.take().map_or_else(Vec::new, |multi| multi.queue);
-    queue.iter().for_each(|(row, args)| record::passed_on(context, row, args.as_args()));
+    // Foreign commands were shown when they were queued.
+    queue
+        .iter()
+        .filter(|(row, _)| !row.is(Fact::Foreign))
+        .for_each(|(row, args)| record::passed_on(context, row, args.as_args()));
     multi::leave(state, context.client);
     Ok(Some(Form::Transaction(exec, queue, is_watched)))
 }
@@ -219,6 +276,13 @@ fn is_passed(
             }
         }
     }
+    if command.is(Fact::Foreign) {
+        return if is_proxied && client.is_free() {
+            Ok(true)
+        } else {
+            refuse("the mode or the user's rights have changed")
+        };
+    }
     if !is_proxied {
         return Ok(false);
     }
@@ -238,7 +302,9 @@ fn is_passed(
     }
     match command.in_proxy {
         _ if command.is(Fact::Anywhere) || command.group == Group::Transactions => Ok(false),
+        InProxy::Publishes(_) if is_before_redis(state, client) => Ok(true),
         _ if is_queued => refuse("a transaction can only have commands on keys"),
+        InProxy::Subscribes(_) | InProxy::CountsSubscribers => Ok(is_before_redis(state, client)),
         InProxy::Passed => Ok(true),
         InProxy::Answered => Ok(false),
         InProxy::Refused(why) => refuse(why),

@@ -4,6 +4,7 @@ use super::facts::ForFollowers;
 use super::facts::{Edit, Fact, InProxy};
 use super::inspect::Inspect;
 use super::inspect::Redefinition;
+use super::shape::ReplyShape;
 use super::spec::{self, Begin, Find, KeySpec};
 use crate::engine::client::Client;
 use crate::engine::clock::Clock;
@@ -83,6 +84,8 @@ pub struct Command {
     pub(crate) edit: Edit,
     /// What followers are sent for it.
     pub(crate) for_followers: ForFollowers,
+    /// How its reply differs in RESP3.
+    pub(crate) shape: &'static ReplyShape,
     /// The function that runs the command.
     pub run: Run,
     /// The subcommands of a container.
@@ -113,6 +116,7 @@ pub const fn command(name: &'static str, arity: i32, group: Group, run: Run) -> 
         in_proxy: InProxy::ByKeys,
         edit: Edit::Any,
         for_followers: ForFollowers::ByEdit,
+        shape: &ReplyShape::Same,
         run,
         subcommands: &[],
     }
@@ -214,6 +218,12 @@ impl Command {
     /// Sets what followers are sent for it.
     pub(crate) const fn exports(mut self, what: ForFollowers) -> Self {
         self.for_followers = what;
+        self
+    }
+
+    /// Sets how its reply differs in RESP3.
+    pub(crate) const fn in_resp3(mut self, shape: &'static ReplyShape) -> Self {
+        self.shape = shape;
         self
     }
 

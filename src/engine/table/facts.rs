@@ -1,6 +1,7 @@
 //! What sets a few commands apart, beyond what COMMAND INFO tells. The stages ask a row for these facts and never compare its
 //! name, so a new command needs only its row.
 
+use crate::state::pubsub::Kind;
 use crate::store::extra::Extra;
 use crate::store::types::list::End;
 use crate::store::types::zset::ZSet;
@@ -64,6 +65,10 @@ pub(crate) enum Fact {
     KeepsCaching,
     /// In proxy mode, it need not wait for the replies to earlier requests.
     AheadOfProxied,
+    /// Its cursor means nothing to another copy of its key.
+    ScansKey,
+    /// It stands for the commands that only upstream servers know.
+    Foreign,
     /// It exists on `sentinel-port`.
     OfSentinel,
     /// It does not, although its container does.
@@ -79,6 +84,10 @@ pub(crate) enum InProxy {
     Answered,
     /// The servers answer it, although it has no keys.
     Passed,
+    /// It concerns channels. These are at the servers if those speak RESP, and else at this node.
+    Publishes(Kind),
+    Subscribes(Kind),
+    CountsSubscribers,
     /// It is refused, for this reason.
     Refused(&'static str),
     /// It is refused if its arguments are such.

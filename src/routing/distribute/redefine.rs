@@ -69,7 +69,7 @@ impl PendingRequest<'_> {
         loop {
             let Some(dbs) = concerned() else { return Ok(None) };
             if dbs.needs_upgrade {
-                require_upgraded(&net, "upstream-writes, keys and state-server-port").await?;
+                require_upgraded(&net, "new upstream settings, keys and state-server-port").await?;
             }
             crate::upstream::warm::drain(&net, dbs.upstream.to_proxy).await?;
             let empty = must_be_empty(state, &dbs);

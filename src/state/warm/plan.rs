@@ -43,7 +43,9 @@ pub(crate) fn layout(settings: &Settings) -> u64 {
     let Settings { kind, hash, distribution, hash_tag, db, .. } = settings;
     let servers: Vec<_> = settings.servers.iter().map(|it| (it.address(), it.weight, &it.name)).collect();
     let placement = (servers.len() > 1).then_some((hash, distribution, hash_tag));
-    let bytes = postcard::to_stdvec(&(kind.name(), &servers, placement, db)).expect("it is plain data");
+    let mut bytes = postcard::to_stdvec(&(kind.name(), &servers, placement, db)).expect("it is plain data");
+    bytes.extend(settings.primary_name.iter().flat_map(|name| name.bytes()));
+    bytes.extend(placement.iter().flat_map(|_| settings.key_prefixes.join(&b' ')));
     xxhash_rust::xxh3::xxh3_64(&bytes)
 }
 

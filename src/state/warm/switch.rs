@@ -167,6 +167,7 @@ impl State {
         }
         // The pools must have the new servers before a partition acts on the new plan.
         self.upstreams.configure(configured.clone());
+        self.wake_subscribers();
         self.warm.plans.configure(&configured, has_served);
         if is_in_use {
             self.align_partitions();

@@ -7,11 +7,12 @@
 use super::{Fault, Step, ask_all, by_target, reply};
 use crate::client::memcached::{HEADER_BYTES, is_error, is_plain_key, status, values};
 use crate::config::upstream::Kind;
-use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, write_request};
+use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target, write_request};
 use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{KeyScratch, Limits, Request, RequestParser, Store, Tokens, Verb, write};
 use shoal_protocol::resp::Output;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// memcached closes the connection at a longer line, unless that is a `get`.
 const MAX_LINE_BYTES: usize = 2000;
@@ -150,9 +151,9 @@ fn get<'a>(exchange: &mut Exchange, verb: &str, keys: Tokens<'a>, most: usize) -
 }
 
 /// Sends a meta command.
-fn meta<'a>(exchange: &mut Exchange, request: &Request, raw: &'a [u8]) -> Result<Step<'a>, Fault> {
+fn meta<'a>(exchange: &mut Exchange, request: &Request<'a>, raw: &'a [u8]) -> Result<Step<'a>, Fault> {
     // The first words of the replies that `q` suppresses.
-    let (meta, usual): (_, &[&[u8]]) = match request {
+    let (meta, usual): (_, &'static [&[u8]]) = match request {
         Request::MetaGet(meta) => (Some(meta), &[b"EN"]),
         Request::MetaSet { meta, .. } | Request::MetaDelete(meta) => (Some(meta), &[b"HD"]),
         Request::MetaArith { meta, .. } => (Some(meta), &[b"HD", b"VA"]),
@@ -171,26 +172,64 @@ fn meta<'a>(exchange: &mut Exchange, request: &Request, raw: &'a [u8]) -> Result
     }
     let target = exchange.pool().place(request.key(&mut KeyScratch::default()).unwrap_or_default());
     let (expect, effect, data) = match request {
-        Request::MetaSet { data, .. } => (Expect::Stored, Effect::Writes, Some(data)),
+        Request::MetaSet { data, .. } => (Expect::Stored, Effect::Writes, Some(*data)),
         Request::MetaGet(_) | Request::MetaDebug(_) => (Expect::Meta, Effect::Reads, None),
         _ => (Expect::Meta, Effect::Writes, None),
     };
-    let number = exchange.send(&target, expect, effect, |out| {
-        for (_, word) in words.enumerate().filter(|(at, word)| *at < 2 || word[0] != b'q') {
+    let write_request = move |out: &mut Vec<u8>, has_length_flag: bool| {
+        for (at, word) in words.enumerate().filter(|(at, word)| *at < 2 || word[0] != b'q') {
+            out.extend((at == 2 && has_length_flag).then_some(b'S'));
             out.extend_from_slice(word);
             out.push(b' ');
         }
         out.pop();
         data.into_iter().flat_map(|data| [&b"\r\n"[..], data]).for_each(|bytes| out.extend_from_slice(bytes));
         out.extend_from_slice(b"\r\n");
-    });
-    Ok(Step::then(move |exchange, out| {
-        let reply = reply(exchange, number, effect)?;
-        if !usual.iter().any(|word| reply.starts_with(word)) {
-            out.raw(reply);
-        }
-        Ok(())
+    };
+    // Before 1.6.10, `ms` takes the length as a flag.
+    if let Some(has_length_flag) = data.map_or(Some(false), |_| is_early(exchange.pool(), target)) {
+        let number = exchange.send(&target, expect, effect, |out| write_request(out, has_length_flag));
+        return Ok(Step::then(move |exchange, out| {
+            reply(exchange, number, effect).map(|reply| write_meta_reply(out, reply, usual))
+        }));
+    }
+    let (mut exchange, mut out) = (exchange.another(), Output::default());
+    Ok(Step::alone(async move {
+        let has_length_flag = ask_whether_early(exchange.another(), target).await?;
+        exchange.send(&target, expect, effect, |out| write_request(out, has_length_flag));
+        exchange.finish().await;
+        write_meta_reply(&mut out, reply(&exchange, 0, effect)?, usual);
+        Ok(out.take_bytes())
     }))
+}
+
+/// Writes the `reply` to a meta command as today's memcached would, unless its code is one of the `unwanted`.
+fn write_meta_reply(out: &mut Output, reply: &[u8], unwanted: &[&[u8]]) {
+    let (code, rest) = reply.split_at(2);
+    let code = if code == b"OK" { b"HD" } else { code };
+    if !unwanted.contains(&code) {
+        out.raw(code);
+        // Early versions put a blank too many after the code.
+        out.raw(if matches!(rest, [b' ', b' ' | b'\r', ..]) { &rest[1..] } else { rest });
+    }
+}
+
+/// Whether a server is older than 1.6.10; `None` if it may have been restarted since it was asked.
+fn is_early(pool: &Pool, target: Target) -> Option<bool> {
+    let server = pool.server(pool.resolve(target));
+    let (is_early, connects) = server.is_early.get()?;
+    let is_open = server.pipelines[Dialect::Text as usize].connection().is_some();
+    (is_open && connects == server.dialer.stats.connects.load(Relaxed)).then_some(is_early)
+}
+
+async fn ask_whether_early(mut exchange: Exchange, target: Target) -> Result<bool, Fault> {
+    exchange.send(&target, Expect::Line, Effect::Reads, |out| out.extend(b"version\r\n"));
+    exchange.finish().await;
+    let patch = reply(&exchange, 0, Effect::Reads)?.strip_prefix(b"VERSION 1.6.");
+    let is_early = matches!(patch, Some([_, next, ..]) if !next.is_ascii_digit());
+    let server = exchange.pool().server(exchange.last_server());
+    server.is_early.set(Some((is_early, server.dialer.stats.connects.load(Relaxed))));
+    Ok(is_early)
 }
 
 /// Removes all items of all servers, of either kind, after a `delay`. The reply is `done`.

@@ -1,16 +1,13 @@
 //! Commands of RESP for servers that speak it. Replies pass unchanged, unless several servers answer together.
 
-use super::{Fault, Step, ask_all, by_target, parts, reply};
-use crate::engine::error::BAD_CURSOR;
+use super::scan::scan;
+use super::{Fault, Step, ask_all, by_target, foreign, parts, pubsub, reply};
 use crate::engine::table::Row;
-use crate::engine::table::command::{Command, Group, Merge, Spread};
-use crate::engine::table::facts::Fact;
+use crate::engine::table::command::{Command, Group, Merge, Spread, flag};
+use crate::engine::table::facts::{Fact, InProxy};
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target, write_request};
-use shoal_protocol::resp::{Args, Output, OwnedArgs, frame_len, parse_i64, parse_u64};
+use shoal_protocol::resp::{Args, Output, OwnedArgs, frame_len, parse_i64};
 use std::rc::Rc;
-
-/// A cursor of SCAN is a server's cursor times this, plus the server's number.
-const CURSOR_FACTOR: u64 = 1024;
 
 /// The commands of a transaction.
 pub(super) type Queue = [(&'static Row, OwnedArgs)];
@@ -31,6 +28,10 @@ pub(super) fn command<'a>(
         // There is one key, or the server refuses the number of arguments.
         Spread::Keys(..) => pool.place(&args[1]),
         Spread::Cursor => return Ok(Step::alone(scan(exchange.another(), args))),
+        _ if matches!(command.in_proxy, InProxy::Publishes(_)) => pubsub::home(pool, &args[1]),
+        _ if matches!(command.in_proxy, InProxy::CountsSubscribers) => {
+            return Ok(Step::alone(pubsub::count(Rc::clone(pool), exchange.dialect(), command, args)));
+        }
         _ if command.keys.is_empty() => {
             return Ok(Step::alone(everywhere(Rc::clone(pool), exchange.dialect(), command, args)));
         }
@@ -43,6 +44,7 @@ pub(super) fn command<'a>(
 pub(super) fn effect(command: &Command) -> Effect {
     match command.group {
         Group::Scripting => Effect::Script,
+        Group::PubSub => Effect::Writes,
         _ if command.may_change() => Effect::Writes,
         _ => Effect::Reads,
     }
@@ -54,20 +56,22 @@ pub(super) fn common_target<'r>(
     requests: impl IntoIterator<Item = (&'r Command, Args<'r>)>,
     mut known: Option<Target>,
 ) -> Result<Target, Fault> {
-    let is_cluster = pool.slots.is_some();
+    let is_cluster = pool.is_cluster();
+    let has_several = is_cluster || pool.slots.is_none() && pool.settings().servers.len() > 1;
     for (command, args) in requests {
-        let mut is_apart = false;
-        for spec in command.keys {
-            is_apart |= (is_cluster || pool.settings().servers.len() > 1) && spec.is_open(args);
-            spec.visit(args, &mut |at| {
-                let target = pool.place(&args[at]);
-                is_apart |= *known.get_or_insert(target) != target;
-            });
-        }
+        let mut is_apart = has_several && command.keys.iter().any(|spec| spec.is_open(args));
+        let mut add = |key: &[u8]| {
+            let target = pool.place(key);
+            is_apart |= *known.get_or_insert(target) != target;
+        };
+        let (foreign_keys, words) = foreign::split(command, args);
+        foreign_keys.iter().for_each(&mut add);
+        command.keys.iter().for_each(|spec| _ = spec.visit(args, &mut |at| add(&args[at])));
         if is_apart {
             let place =
                 if is_cluster { "in one slot of the upstream cluster" } else { "on one upstream server" };
-            let text = format!("in proxy mode, '{}' needs all keys {place}: use a hash tag", command.name);
+            let name = if foreign_keys.is_empty() { command.name.into() } else { foreign::name(words) };
+            let text = format!("in proxy mode, '{name}' needs all keys {place}: use a hash tag");
             return Err(Fault { code: "CROSSSLOT", text });
         }
     }
@@ -91,7 +95,7 @@ pub(super) fn transaction<'a>(exchange: &mut Exchange, queue: &'a Queue) -> Resu
 pub(super) fn send_transaction(exchange: &mut Exchange, target: Target, queue: &Queue) -> usize {
     exchange.send(&target, Expect::Resp(queue.len() + 2), Effect::Writes, |out| {
         write_request(out, &[b"MULTI"]);
-        queue.iter().for_each(|(_, args)| args.as_args().write_request(out));
+        queue.iter().for_each(|(row, args)| foreign::split(row.command, args.as_args()).1.write_request(out));
         write_request(out, &[b"EXEC"]);
     })
 }
@@ -102,7 +106,7 @@ pub(super) fn outcome(all: &[u8]) -> &[u8] {
 }
 
 /// The replies in some complete ones.
-fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || bytes.split_off(..frame_len(bytes).ok()??))
 }
 
@@ -164,7 +168,7 @@ fn split<'a>(
     })
 }
 
-fn write_array(out: &mut Output, elements: &[&[u8]]) {
+pub(super) fn write_array(out: &mut Output, elements: &[&[u8]]) {
     out.array(elements.len());
     elements.iter().for_each(|element| out.raw(element));
 }
@@ -210,7 +214,13 @@ async fn everywhere(
         words[0] = b"FLUSHDB";
     }
     write_request(&mut request, &words);
-    let effect = if command.may_change() { Effect::Writes } else { Effect::Reads };
+    let effect = if command.flags.has(flag::WRITE) {
+        Effect::Writes
+    } else if command.may_change() {
+        Effect::Script
+    } else {
+        Effect::Reads
+    };
     let replies = ask_all(pool, dialect, effect, &request).await?;
     let merge = if let Spread::Partitions(merge) | Spread::Nodes(merge) = command.spread {
         merge
@@ -219,30 +229,5 @@ async fn everywhere(
     };
     let mut out = Output::default();
     combine(merge, &replies.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut out)?;
-    Ok(out.take_bytes())
-}
-
-/// SCAN, which walks one server after the other.
-async fn scan(mut exchange: Exchange, args: Args<'_>) -> Result<Vec<u8>, Fault> {
-    let servers = exchange.pool().servers().await.map_err(Fault::new)?;
-    let cursor = parse_u64(&args[1]).ok_or(BAD_CURSOR)?;
-    let (number, own) = (cursor % CURSOR_FACTOR, (cursor / CURSOR_FACTOR).to_string());
-    let words: Vec<&[u8]> = [&args[0], own.as_bytes()].into_iter().chain(args.from(2)).collect();
-    exchange.command(servers.get(number as usize).ok_or(BAD_CURSOR)?, Effect::Reads, &words);
-    exchange.finish().await;
-    let reply = reply(&exchange, 0, Effect::Reads)?;
-    if reply[0] == b'-' {
-        return Ok(reply.to_vec());
-    }
-    let [next, keys] = elements(reply)?.collect::<Vec<_>>()[..] else { return Err(Fault::unexpected(reply)) };
-    let next = match string(next)?.and_then(parse_u64).and_then(|next| next.checked_mul(CURSOR_FACTOR)) {
-        Some(0) => (number + 1) % servers.len() as u64,
-        Some(next) => next + number,
-        None => return Err(Fault::new("the upstream server's cursor is too large for proxy mode")),
-    };
-    let mut out = Output::default();
-    out.array(2);
-    out.bulk(next.to_string().as_bytes());
-    out.raw(keys);
     Ok(out.take_bytes())
 }

@@ -1,13 +1,17 @@
-//! WATCH and blocking commands, which need connections to the servers that only one client uses.
+//! WATCH, blocking commands and subscriptions, which need connections to the servers that only one client uses.
 
+use super::pubsub::{OwnedRelay, Relay};
 use super::redis::{Queue, common_target, effect, outcome, queue_target, send_transaction};
 use super::{Fault, Step, reply};
+use crate::engine::client::Client;
 use crate::engine::table::Row;
+use crate::state::State;
 use crate::upstream::exchange::{Private, is_deflection};
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Failure, Target};
 use shoal_protocol::resp::Args;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::task::Id;
@@ -21,6 +25,7 @@ const FOR_EVER: Duration = Duration::from_secs(365 * 86_400);
 pub(crate) struct Session {
     private: RefCell<Option<Rc<Private>>>,
     watched: Cell<Option<Watched>>,
+    relay: OnceCell<OwnedRelay>,
 }
 
 /// Where a client's keys are watched.
@@ -48,6 +53,11 @@ impl Drop for Blocked<'_> {
 }
 
 impl Session {
+    /// The client's subscriptions at the servers.
+    pub(super) fn relay(&self, state: &Arc<State>, client: &mut Client) -> &Relay {
+        &self.relay.get_or_init(|| OwnedRelay::start(state, client)).relay
+    }
+
     /// An exchange like the `shared` one, over the client's own connections.
     fn exchange(&self, shared: &Exchange, extra_time: Duration) -> Exchange {
         shared.private(&mut self.private.borrow_mut(), extra_time)

@@ -3,9 +3,14 @@
 use shoal_testkit::Server;
 use shoal_testkit::server::free_port;
 
+use super::failover::await_replica_read;
+use super::pubsub::{assert_messages_pass, await_news, next_message};
 use super::{COMMANDS, ask, assert_has, assert_same_replies, pipeline, proxy, servers, upstream};
 use crate::harness::{eventually, text};
 use crate::import::cluster::redis_cluster;
+
+const BY_NAME: [&str; 4] =
+    ["--cluster-announce-hostname", "localhost", "--cluster-preferred-endpoint-type", "hostname"];
 
 fn tell(node: &Server, line: &str) -> String {
     let reply = node.connect().line(line).expect("a reply");
@@ -16,16 +21,23 @@ fn tell(node: &Server, line: &str) -> String {
 #[test]
 fn clients_see_no_redirection_and_no_failover() {
     let (Some(mut nodes), Some(reference)) =
-        (redis_cluster("redis-server", &[]), servers("redis-server", 1, &[]))
+        (redis_cluster("redis-server", &BY_NAME), servers("redis-server", 1, &[]))
     else {
         return;
     };
+    for node in &nodes {
+        eventually("it knows all names", || tell(node, "CLUSTER NODES").matches("localhost").count() == 3);
+    }
     // The first address is of no node.
     let seeds = upstream(&format!("redis-cluster 127.0.0.1:{}", free_port().unwrap()), &nodes[..1]);
     let node = proxy(&seeds, &[]);
     assert_same_replies(&node, &reference[0], COMMANDS);
     let mut client = node.connect();
     assert_has(&ask(&mut client, "RENAME a b"), "needs all keys in one slot");
+    assert_eq!(ask(&mut client, "INFO upstream").matches("address=localhost:").count(), 3);
+    assert_messages_pass(&node, &nodes[..2]);
+    let mut subscriber = node.connect();
+    pipeline(&mut subscriber, "SUBSCRIBE news;SSUBSCRIBE {b}");
 
     // The slot of {b} moves from the first primary to the second, one key before the other.
     let (giver, taker) = (tell(&nodes[0], "CLUSTER MYID"), tell(&nodes[1], "CLUSTER MYID"));
@@ -49,13 +61,18 @@ fn clients_see_no_redirection_and_no_failover() {
         count = even;
     }
 
+    eventually("the subscription has moved, too", || ask(&mut client, "SPUBLISH {b} moved") == ":1");
+    assert_eq!(next_message(&mut subscriber), "moved");
+
     // The slot of {f} is the first primary's.
     ask(&mut client, "SET {f} 1");
     let has_copy = || text(&pipeline(&mut nodes[2].connect(), "READONLY;GET {f}")[1]) == "1";
     eventually("the replica has the key", has_copy);
+    await_replica_read(&mut proxy(&seeds, &["--upstream-read-replicas", "yes"]).connect(), "{f}", &nodes[2]);
     drop(nodes.remove(0));
     client.send(&["GET", "{f}"]).unwrap();
     tell(&nodes[1], "CLUSTER FAILOVER TAKEOVER");
     let reply = client.recv_within(std::time::Duration::from_secs(70)).unwrap();
     assert_eq!((reply.as_ref().map(text), ask(&mut client, "INCR {f}")), (Some("1".into()), ":2".into()));
+    await_news(&mut subscriber, &nodes[1]);
 }

@@ -7,7 +7,7 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir, missing};
 
-use super::{ask, installed, proxy, servers};
+use super::{ask, installed, proxy, servers, twemproxy};
 
 const HASHES: &str =
     "fnv1a_64 fnv1_64 fnv1a_32 fnv1_32 one_at_a_time md5 crc16 crc32 crc32a hsieh murmur jenkins";
@@ -43,7 +43,8 @@ fn assert_found(node: &Server, settings: &str, keys: &[String], value: &str) {
 
 #[test]
 fn keys_are_found_where_twemproxy_has_put_them() {
-    let (Some(memcacheds), Some(redises)) = (servers("memcached", 4, &[]), servers("redis-server", 3, &[]))
+    let (Some(memcacheds), Some(redises)) =
+        (servers("memcached", 4, &[]), servers("redis-server", 3, &["--unixsocket", "s"]))
     else {
         return;
     };
@@ -53,7 +54,9 @@ fn keys_are_found_where_twemproxy_has_put_them() {
     let pool = |tails| ("memcached", listed(memcacheds.iter().map(Server::memcached_addr).collect(), tails));
     let redis = |tails| ("redis", listed(redises.iter().map(Server::resp_addr).collect(), tails));
     let (equal, weighted, named) = (["1"; 4], ["1", "7", "3", "2"], ["2 gamma", "1 b", "5 alpha", "1 zz"]);
+    let sockets = redises.iter().map(|server| format!("{}/s:1", server.dir().display())).collect();
     let mut pools = vec![
+        (("redis", sockets), "md5", "ketama", ""),
         (redis(equal), "fnv1a_64", "ketama", ""),
         (redis(named), "md5", "ketama", "{}"),
         (pool(weighted), "fnv1a_64", "ketama", "{}"),
@@ -62,21 +65,15 @@ fn keys_are_found_where_twemproxy_has_put_them() {
     // A ring depends on the upper bits of a hash, and remainders on all.
     pools.extend(HASHES.split(' ').map(|hash| (pool(named), hash, "modula", "")));
     let ports: Vec<u16> = pools.iter().map(|_| free_port().unwrap()).collect();
-    let (dir, mut file) = (TempDir::new().unwrap(), String::new());
+    let mut file = String::new();
     for (((kind, servers), hash, distribution, tag), port) in pools.iter().zip(&ports) {
         file +=
             &format!("p{port}:\n  listen: 127.0.0.1:{port}\n  redis: {}\n  hash: {hash}\n", *kind == "redis");
         file += &if tag.is_empty() { String::new() } else { format!("  hash_tag: \"{tag}\"\n") };
         file += &format!("  distribution: {distribution}\n  servers:\n   - {}\n", servers.join("\n   - "));
     }
-    std::fs::write(dir.join("pools.yml"), file).unwrap();
-    let mut command = Command::new("nutcracker");
-    command.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH").unwrap()));
-    command.arg("-c").arg(dir.join("pools.yml"));
-    command.args(["-a", "127.0.0.1", "-s", &free_port().unwrap().to_string(), "-o", "/dev/null"]);
     let address = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-    let started = Server::other(command, ports.last().copied().map(address), None);
-    let Some(_twemproxy) = installed("nutcracker", started) else { return };
+    let Some(_twemproxy) = twemproxy(&file, ports[ports.len() - 1]) else { return };
 
     let (node, keys) = (proxy("", &[]), keys());
     for (((kind, servers), hash, distribution, tag), port) in pools.iter().zip(ports) {
@@ -121,6 +118,7 @@ fn keys_are_found_where_php_has_put_them() {
             [$name, $value] = explode('=', $option);
             $m->setOption(constant("Memcached::OPT_$name"), $value == '1' ? true : constant("Memcached::$value"));
         }
+        $m->setOption(Memcached::OPT_PREFIX_KEY, $argv[5]);
         foreach (explode(' ', $argv[3]) as $server) $m->addServer(...explode(':', $server));
         foreach (file($argv[1], FILE_IGNORE_NEW_LINES) as $key) $m->set($key, $argv[4]) or exit(1);
     "#;
@@ -146,22 +144,29 @@ fn keys_are_found_where_php_has_put_them() {
         ("DISTRIBUTION=DISTRIBUTION_CONSISTENT", [1, 5, 2], "one_at_a_time", "libmemcached-consistent", 1000),
         ("HASH=HASH_CRC", [1, 1, 1], "crc32", "libmemcached-modula", 1000),
     ];
+    let node_prefix = "upstream-key-prefix 'app: app:2:'";
     for (number, (options, weights, hash, distribution, count)) in modes.into_iter().enumerate() {
         let listed =
             all.iter().zip(weights).map(|(server, weight)| format!("{}:{weight}", server.memcached_addr()));
         let (listed, value, keys) =
             (listed.collect::<Vec<_>>().join(" "), format!("v{number}"), &keys[..count]);
         std::fs::write(dir.join("keys"), keys.join("\n")).unwrap();
+        let prefix = ["app:", "app:2:", ""][number % 3];
         let mut php = Command::new("php");
-        php.args(["-r", PROGRAM, "--"]).arg(dir.join("keys")).args([options, &listed, &value]);
+        php.args(["-r", PROGRAM, "--"]).arg(dir.join("keys")).args([options, &listed, &value, prefix]);
         let Some(status) = installed("php", php.status()) else { return };
         if status.code() == Some(9) {
             return missing("php-memcached");
         }
         assert!(status.success(), "{options}");
         let settings = format!(
-            "upstream 'memcached {listed}' upstream-hash {hash} upstream-distribution {distribution}"
+            "upstream 'memcached {listed}' upstream-hash {hash} upstream-distribution {distribution} {node_prefix}"
         );
-        assert_found(&node, &settings, keys, &value);
+        assert_found(
+            &node,
+            &settings,
+            &Vec::from_iter(keys.iter().map(|key| format!("{prefix}{key}"))),
+            &value,
+        );
     }
 }

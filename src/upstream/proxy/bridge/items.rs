@@ -196,19 +196,30 @@ fn for_memcached(out: &mut Vec<u8>, key: &[u8], change: &Change) -> Expect {
         let left_s = (at_ms.saturating_sub(unix_ms()).saturating_add(999) / 1000).max(1);
         if left_s <= MAX_RELATIVE_S { left_s } else { (at_ms / 1000).min(i32::MAX.into()) }
     };
-    let mut meta = |verb: &[u8], flags: String| out.extend([verb, key, flags.as_bytes(), b"\r\n"].concat());
     let (verb, cas, item) = match change {
         Change::Replace(item) => (Verb::Set, None, item),
         Change::Add(item) => (Verb::Add, None, item),
         // Storing a counter anew could add a second to its lifetime each time.
         Change::Swap(old, new) if let Some(increase) = increase(old, new) => {
-            meta(b"ma ", format!(" C{} D{increase}", old.version));
+            out.extend([b"ma ", key, format!(" C{} D{increase}\r\n", old.version).as_bytes()].concat());
             return Expect::Meta;
         }
         Change::Swap(old, new) => (Verb::Set, Some(old.version), new),
+        // An item that has expired takes its place. The `md` of early versions cannot compare.
         Change::Remove(Some(old)) => {
-            meta(b"md ", format!(" C{}", old.version));
-            return Expect::Meta;
+            write_store(
+                out,
+                &Store {
+                    verb: Verb::Set,
+                    key,
+                    flags: 0,
+                    exptime: -1,
+                    cas: Some(old.version),
+                    noreply: false,
+                },
+                b"",
+            );
+            return Expect::Stored;
         }
         Change::Remove(None) => {
             write_line(out, "delete", key, []);
@@ -263,7 +274,7 @@ fn for_redis(out: &mut Vec<u8>, key: &[u8], change: &Change) {
 /// For each of the changes with these `numbers`, whether it was made: false if its key was not as it had to be.
 pub(super) fn outcomes(exchange: &Exchange, numbers: Range<usize>) -> Result<Vec<bool>, Fault> {
     let is_made = |reply: &[u8]| match reply.trim_ascii_end() {
-        b"STORED" | b"DELETED" | b"TOUCHED" | b"HD" | b"+OK" | b":1" => Ok(true),
+        b"STORED" | b"DELETED" | b"TOUCHED" | b"HD" | b"OK" | b"+OK" | b":1" => Ok(true),
         b"NOT_STORED" | b"EXISTS" | b"NOT_FOUND" | b"EX" | b"NF" | b"$-1" | b":0" => Ok(false),
         _ => Err(Fault::unexpected(reply)),
     };

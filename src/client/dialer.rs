@@ -1,0 +1,171 @@
+//! Opens a thread's connections to one upstream server, and checks that server in the background while it is down.
+//!
+//! A server is down once it has made a request wait in vain. From then on the requests of all threads fail at once, and only
+//! the check waits.
+//!
+//! Invariant: a server is down only while one task checks it.
+
+use super::pipeline::Dialect;
+use super::{Client, ClientError, Endpoint, within};
+use crate::config::to_path;
+use crate::state::unix_ms;
+use crate::state::upstream::ServerStats;
+use shoal_protocol::resp::Reply;
+use std::cell::Cell;
+use std::io::{self, ErrorKind};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::net::UnixStream;
+use tokio::time::{Instant, sleep_until};
+
+/// The least time between the beginnings of two checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Checks end after this time without a request, as the server may have left its cluster for good.
+const UNWANTED_AFTER: Duration = Duration::from_secs(600);
+/// The failures of a server are logged at most once in this time.
+const LOG_INTERVAL_MS: i64 = 10_000;
+/// How the refusal of a server begins that wants a login.
+pub(super) const NO_LOGIN: &[u8] = b"NOAUTH ";
+
+/// The way to a server.
+pub(crate) struct Dialer {
+    /// What messages call the server.
+    pub name: String,
+    /// Gives the endpoint for a new connection, or the reason why there is none.
+    pub locate: Box<dyn Fn() -> io::Result<Endpoint>>,
+    pub stats: Arc<ServerStats>,
+    /// A Sentinel gets the password only if it asks for one: mostly only its servers have one.
+    pub is_sentinel: bool,
+    /// Whether others take its keys while it is down. Then it is also down if it fails quickly.
+    pub is_ejectable: bool,
+    /// Set once a connection for RESP3 has had to speak RESP2.
+    pub lacks_resp3: Rc<Cell<bool>>,
+}
+
+impl Dialer {
+    /// Opens a connection that uses database `db`, within the timeout.
+    pub(crate) async fn open(&self, dialect: Dialect, db: usize) -> Result<Client, ClientError> {
+        let endpoint = (self.locate)().map_err(ClientError::Connect)?;
+        let opening = async {
+            let mut client = self.logged_in(&endpoint, dialect).await?;
+            if dialect == Dialect::Resp3 {
+                match client.call(["HELLO", "3"]).await {
+                    Ok(Reply::Error(text)) if text.starts_with(NO_LOGIN) => {
+                        return Err(ClientError::Refused(text));
+                    }
+                    Ok(Reply::Error(_)) => self.lacks_resp3.set(true),
+                    Ok(_) => {}
+                    Err(error) if is_slow(&error) => return Err(error),
+                    // twemproxy closes the connection at a command that it does not know.
+                    Err(_) => {
+                        client = self.logged_in(&endpoint, dialect).await?;
+                        self.lacks_resp3.set(true);
+                    }
+                }
+            }
+            if db != 0
+                && let Reply::Error(text) = client.call(["SELECT", &db.to_string()]).await?
+            {
+                return Err(ClientError::Refused(text));
+            }
+            Ok(client)
+        };
+        let client =
+            within(endpoint.timeout, async { Ok(opening.await) }).await.map_err(ClientError::Connect)??;
+        self.stats.connects.fetch_add(1, Relaxed);
+        Ok(client)
+    }
+
+    async fn logged_in(&self, endpoint: &Endpoint, dialect: Dialect) -> Result<Client, ClientError> {
+        let mut client = if endpoint.address.is_socket() {
+            let socket = UnixStream::connect(to_path(&endpoint.address.host)).await;
+            Client::over(socket.map_err(ClientError::Connect)?, endpoint.timeout)
+        } else {
+            Client::connect(&Endpoint { login: Vec::new(), ..endpoint.clone() }).await?
+        };
+        if matches!(dialect, Dialect::Text | Dialect::Binary) {
+            client.log_in_to_memcached(&endpoint.login, dialect == Dialect::Binary).await?;
+        } else if !self.is_sentinel || matches!(client.call(["PING"]).await?, Reply::Error(_)) {
+            client.log_in(&endpoint.login).await?;
+        }
+        Ok(client)
+    }
+
+    /// Counts `requests` as failed, for this reason.
+    pub(crate) fn count_failures(&self, requests: usize, why: &str) {
+        let (stats, now_ms) = (&self.stats, unix_ms());
+        stats.failed.fetch_add(requests as u64, Relaxed);
+        if !stats.is_failing.load(Relaxed) {
+            stats.failing_since_ms.store(now_ms, Relaxed);
+            stats.is_failing.store(true, Relaxed);
+        }
+        if now_ms - stats.logged_ms.load(Relaxed) >= LOG_INTERVAL_MS {
+            stats.logged_ms.store(now_ms, Relaxed);
+            tracing::warn!("{why}");
+        }
+    }
+
+    /// Whether the server is down if a new connection ends with this `error`.
+    pub(super) fn is_outage(&self, error: &ClientError) -> bool {
+        is_slow(error)
+            || self.is_ejectable && !matches!(error, ClientError::Refused(_) | ClientError::Garbled(_))
+    }
+
+    /// Keeps requests from the server until it answers in this `dialect`.
+    pub(crate) fn take_down(self: &Rc<Self>, dialect: Dialect, error: &ClientError) {
+        *self.stats.why_down.lock() = format!("{}: {error}", self.name);
+        if self.stats.set_down(true) {
+            tokio::task::spawn_local(Outage(Arc::clone(&self.stats)).watch(Rc::downgrade(self), dialect));
+        }
+    }
+
+    /// Whether the server is ready for requests.
+    async fn check(&self, dialect: Dialect) -> Result<bool, ClientError> {
+        let mut client = self.open(dialect, 0).await?;
+        match dialect {
+            Dialect::Resp2 | Dialect::Resp3 => client.queue(["PING"]),
+            Dialect::Text | Dialect::Binary => client.queue_memcached_check(dialect == Dialect::Binary),
+        }
+        client.send().await?;
+        client.fill().await?;
+        Ok(!self.is_ejectable || !client.input().starts_with(b"-LOADING"))
+    }
+}
+
+/// Whether an error comes only after a wait.
+pub(crate) fn is_slow(error: &ClientError) -> bool {
+    let (ClientError::Connect(error) | ClientError::Read(error) | ClientError::Write(error)) = error else {
+        return false;
+    };
+    matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable)
+}
+
+/// A server is down until this is dropped.
+struct Outage(Arc<ServerStats>);
+
+impl Outage {
+    /// Checks the server until it is back, or nobody needs it.
+    async fn watch(self, dialer: Weak<Dialer>, dialect: Dialect) {
+        let (mut failed, mut wanted) = (0, Instant::now());
+        while let Some(dialer) = dialer.upgrade().filter(|_| wanted.elapsed() < UNWANTED_AFTER) {
+            let began = Instant::now();
+            match dialer.check(dialect).await {
+                Ok(true) => return self.0.is_failing.store(false, Relaxed),
+                // Requests find that out without waiting, and tell their clients the new reason.
+                Err(error) if !dialer.is_outage(&error) => return,
+                _ => sleep_until(began + CHECK_INTERVAL).await,
+            }
+            if dialer.is_ejectable || failed != self.0.failed.load(Relaxed) {
+                (failed, wanted) = (self.0.failed.load(Relaxed), began);
+            }
+        }
+    }
+}
+
+impl Drop for Outage {
+    fn drop(&mut self) {
+        self.0.set_down(false);
+    }
+}

@@ -1,0 +1,220 @@
+//! A subscriber's connection to one server. When that breaks, a new one subscribes again; the messages in between are lost.
+
+use super::Relay;
+use crate::client::dialer::{Dialer, is_slow};
+use crate::client::{Client, ClientError, timed_out};
+use crate::command::pubsub::words;
+use crate::engine::client::subscriptions::Topic;
+use crate::state::pubsub::Kind;
+use crate::upstream::Dialect;
+use crate::upstream::discovery::items;
+use shoal_protocol::resp::Reply;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::convert::Infallible;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+/// How often the server gets a PING, and the subscriptions that it has refused.
+const HEARTBEAT: Duration = Duration::from_secs(2);
+/// A Redis takes strings of up to 512 MB.
+const MAX_MESSAGE_BYTES: usize = 513 << 20;
+
+enum Request {
+    Subscribe(Topic),
+    Unsubscribe(Topic),
+    Ping,
+}
+
+impl Request {
+    /// Its words, with which a confirmation begins, too.
+    fn words(&self) -> Vec<&[u8]> {
+        match self {
+            Request::Subscribe((kind, name)) => vec![words(*kind).0.as_bytes(), name],
+            Request::Unsubscribe((kind, name)) => vec![words(*kind).1.as_bytes(), name],
+            Request::Ping => vec![b"ping"],
+        }
+    }
+}
+
+pub(super) struct Link {
+    /// That of the latest settings.
+    dialer: RefCell<Rc<Dialer>>,
+    wanted: RefCell<BTreeSet<Topic>>,
+    /// Those of them that the server has refused or ended, and why.
+    refused: RefCell<BTreeMap<Topic, String>>,
+    /// The requests without an answer, and how many of them are sent.
+    requests: RefCell<VecDeque<Request>>,
+    sent: Cell<usize>,
+    /// Why the server has last failed, unless it has answered since.
+    failure: RefCell<Option<String>>,
+    /// Wake its task, and the client that waits for answers.
+    asked: Notify,
+    answered: Notify,
+}
+
+impl Link {
+    pub(super) fn new(dialer: &Rc<Dialer>) -> Link {
+        let (wanted, refused, requests, sent, failure, asked, answered) = Default::default();
+        Link {
+            dialer: RefCell::new(Rc::clone(dialer)),
+            wanted,
+            refused,
+            requests,
+            sent,
+            failure,
+            asked,
+            answered,
+        }
+    }
+
+    pub(super) fn add(&self, topic: &Topic, dialer: &Rc<Dialer>) {
+        self.dialer.replace(Rc::clone(dialer));
+        if self.wanted.borrow_mut().insert(topic.clone()) {
+            self.ask(Request::Subscribe(topic.clone()));
+        }
+    }
+
+    pub(super) fn remove(&self, topic: &Topic) {
+        if self.wanted.borrow_mut().remove(topic) && self.refused.borrow_mut().remove(topic).is_none() {
+            self.ask(Request::Unsubscribe(topic.clone()));
+        }
+    }
+
+    pub(super) fn has(&self, topic: &Topic) -> bool {
+        self.wanted.borrow().contains(topic)
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        !self.wanted.borrow().is_empty()
+    }
+
+    pub(super) fn refusal(&self, topic: &Topic) -> Option<String> {
+        self.refused.borrow().get(topic).cloned()
+    }
+
+    pub(super) fn failure(&self) -> Option<String> {
+        let stats = &self.dialer.borrow().stats;
+        self.failure.borrow().clone().or_else(|| stats.is_down().then(|| stats.why_down.lock().clone()))
+    }
+
+    /// Waits until the server has answered all requests, or has failed.
+    pub(super) async fn await_answers(&self, began: Instant, timeout: Duration) {
+        while !self.requests.borrow().is_empty() && self.failure().is_none() {
+            if timeout_at(began + timeout, self.answered.notified()).await.is_err() {
+                self.fail(&ClientError::Read(timed_out(timeout)));
+            }
+        }
+    }
+
+    /// Keeps the subscriptions up, and passes their messages to the `relay`.
+    pub(super) async fn run(self: Rc<Self>, relay: Weak<Relay>) {
+        loop {
+            let (dialer, began) = (Rc::clone(&self.dialer.borrow()), Instant::now());
+            if !dialer.stats.is_down() {
+                let Err(error) = self.converse(&dialer, &relay).await;
+                self.fail(&error);
+            }
+            // The first answer on the next connection ends the failure, so there must be a request.
+            let wanted =
+                self.wanted.borrow().iter().cloned().map(Request::Subscribe).chain([Request::Ping]).collect();
+            self.requests.replace(wanted);
+            self.refused.take();
+            self.sent.set(0);
+            sleep(RECONNECT_DELAY.saturating_sub(began.elapsed())).await;
+        }
+    }
+
+    fn ask(&self, request: Request) {
+        self.requests.borrow_mut().push_back(request);
+        self.asked.notify_one();
+    }
+
+    fn fail(&self, error: &ClientError) {
+        let dialer = self.dialer.borrow();
+        if is_slow(error) {
+            dialer.take_down(Dialect::Resp2, error);
+        }
+        self.failure.replace(Some(format!("{}: {error}", dialer.name)));
+        self.answered.notify_waiters();
+    }
+
+    async fn converse(&self, dialer: &Dialer, relay: &Weak<Relay>) -> Result<Infallible, ClientError> {
+        let mut client = dialer.open(Dialect::Resp2, 0).await?;
+        // A new connection loses messages, so a busy server gets more time than for a request.
+        (client.timeout, client.max_reply_bytes) = (client.timeout + HEARTBEAT * 2, MAX_MESSAGE_BYTES);
+        let (mut heard, mut beaten) = (Instant::now(), Instant::now());
+        loop {
+            if beaten.elapsed() >= HEARTBEAT {
+                beaten = Instant::now();
+                self.refused.take().into_keys().for_each(|topic| self.ask(Request::Subscribe(topic)));
+                self.ask(Request::Ping);
+            }
+            self.send(&mut client).await?;
+            tokio::select! {
+                biased;
+                reply = timeout_at(beaten + HEARTBEAT, client.receive()) => match reply {
+                    Ok(reply) => {
+                        heard = Instant::now();
+                        self.take(&reply?, relay);
+                    }
+                    Err(_) if heard.elapsed() > client.timeout => {
+                        return Err(ClientError::Read(timed_out(client.timeout)));
+                    }
+                    Err(_) => {}
+                },
+                () = self.asked.notified() => {}
+            }
+            // A flood of messages must leave the client's task time to send them.
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    async fn send(&self, client: &mut Client) -> Result<(), ClientError> {
+        let first = self.sent.replace(self.requests.borrow().len());
+        self.requests.borrow().range(first..).for_each(|request| client.queue(request.words()));
+        if first < self.sent.get() { client.send().await } else { Ok(()) }
+    }
+
+    /// Acts on a message or an answer.
+    fn take(&self, reply: &Reply, relay: &Weak<Relay>) {
+        self.failure.take();
+        let words: Vec<&[u8]> = items(reply)
+            .iter()
+            .map_while(|it| if let Reply::Bulk(word) = it { Some(&word[..]) } else { None })
+            .collect();
+        let topic = match words[..] {
+            [b"message", name, _] => (Kind::Channel, name.into()),
+            [b"pmessage", name, _, _] => (Kind::Pattern, name.into()),
+            [b"smessage", name, _] => (Kind::Shard, name.into()),
+            // A node of a cluster ends the subscriptions of a slot that it gives away.
+            [b"sunsubscribe", name]
+                if self.requests.borrow().front().is_none_or(|next| next.words() != words) =>
+            {
+                return self.note_refusal((Kind::Shard, name.into()), "the channel has moved");
+            }
+            _ => return self.take_answer(reply),
+        };
+        relay.upgrade().into_iter().for_each(|relay| relay.deliver(self, &topic, &words));
+    }
+
+    fn take_answer(&self, reply: &Reply) {
+        let Some(sent) = self.sent.get().checked_sub(1) else { return };
+        self.sent.set(sent);
+        if let (Some(Request::Subscribe(topic)), Reply::Error(text)) =
+            (self.requests.borrow_mut().pop_front(), reply)
+        {
+            self.note_refusal(topic, ClientError::Refused(text.clone()));
+        }
+        self.answered.notify_waiters();
+    }
+
+    fn note_refusal(&self, topic: Topic, why: impl std::fmt::Display) {
+        if self.has(&topic) {
+            self.refused.borrow_mut().insert(topic, format!("{}: {why}", self.dialer.borrow().name));
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! What a pool finds out in the background, because no request would notice it: a failover while the old primary still
+//! answers, a host name that leads elsewhere, and replicas.
+
+use super::pool::{Pool, Server};
+use super::replicas;
+use crate::state::unix_ms;
+use std::net::IpAddr;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::task::spawn_local;
+
+/// How often a Sentinel is asked. All else is done once in a round of so many ticks.
+const TICK: Duration = Duration::from_millis(200);
+const ROUND_TICKS: usize = 5;
+/// The least time between two lookups of a host name, by any worker.
+const LOOKUP_INTERVAL_MS: i64 = 1500;
+
+/// Looks after a `pool` until it is dropped.
+pub(super) async fn run(pool: Weak<Pool>) {
+    for tick in (0..ROUND_TICKS).cycle() {
+        let Some(pool) = pool.upgrade() else { return };
+        let starts_round = tick == 0;
+        if let Some(slots) = pool.slots.as_ref().filter(|_| needs_map(&pool, starts_round)) {
+            slots.refresh(&pool);
+        }
+        if starts_round {
+            visit_primaries(&pool);
+        }
+        drop(pool);
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+/// The map of a large cluster is costly, so it is asked for only where no redirection would correct it.
+fn needs_map(pool: &Pool, starts_round: bool) -> bool {
+    !pool.is_cluster()
+        || starts_round && (pool.settings().reads_replicas || pool.rearranged.receiver_count() > 0)
+        || pool.primaries().into_iter().any(|node| pool.server(node).dialer.stats.is_failing.load(Relaxed))
+}
+
+fn visit_primaries(pool: &Rc<Pool>) {
+    for primary in pool.primaries() {
+        let server = pool.server(primary);
+        if !server.address.is_socket() && server.address.host.parse::<IpAddr>().is_err() {
+            follow_name(pool, &server);
+        }
+        if pool.settings().reads_replicas {
+            spawn_local(replicas::survey(Rc::clone(pool), primary));
+        }
+    }
+}
+
+fn follow_name(pool: &Pool, server: &Server) {
+    let stats = &server.dialer.stats;
+    // Blocked clients and subscribers would wait at the old address for ever.
+    if server.moves.replace(stats.moves.load(Relaxed)) != server.moves.get() {
+        server.pipelines.iter().for_each(|pipeline| pipeline.close_privates("its name has another address"));
+        pool.rearranged.send_replace(());
+    }
+    // A lookup takes a thread, so no other begins while it hangs.
+    let claim = |due_ms| (due_ms <= unix_ms()).then_some(i64::MAX);
+    if stats.next_lookup_ms.fetch_update(Relaxed, Relaxed, claim).is_ok() {
+        let (stats, host) = (Arc::clone(stats), server.address.host.clone());
+        spawn_local(async move {
+            if let Ok(found) = tokio::net::lookup_host((host, 0)).await {
+                stats.note_addresses(found.map(|address| address.ip()).collect());
+            }
+            stats.next_lookup_ms.store(unix_ms() + LOOKUP_INTERVAL_MS, Relaxed);
+        });
+    }
+}

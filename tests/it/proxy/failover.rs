@@ -1,0 +1,186 @@
+//! Servers that take over from others: by Sentinel, under the same address, by ejection, and as replicas for reads.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+use shoal_testkit::resp::Client;
+use shoal_testkit::server::free_port;
+use shoal_testkit::{Server, TempDir};
+
+use super::pubsub::await_news;
+use super::{COMMANDS, ask, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, upstream};
+use crate::harness::cluster::signal;
+use crate::harness::{eventually, text};
+
+/// A primary and its replica, each also on the socket `s`.
+fn pair() -> Option<Vec<Server>> {
+    let all = servers("redis-server", 2, &["--repl-diskless-sync-delay", "0", "--unixsocket", "s"])?;
+    follow(&all[1], &all[0]);
+    eventually("it follows", || ask(&mut all[1].connect(), "ROLE").contains("connected"));
+    Some(all)
+}
+
+fn follow(replica: &Server, primary: &Server) {
+    assert_eq!(
+        ask(&mut replica.connect(), &format!("REPLICAOF 127.0.0.1 {}", primary.resp_addr().port())),
+        "+OK"
+    );
+}
+
+/// A Sentinel of the `primary`, with a further `line` in its file.
+fn sentinel(dir: &TempDir, primary: &Server, line: &str) -> Server {
+    let (port, watched) = (free_port().unwrap(), primary.resp_addr().port());
+    let file = dir.join(port.to_string());
+    std::fs::write(
+        &file,
+        format!("port {port}\nbind 127.0.0.1\nsentinel monitor main 127.0.0.1 {watched} 1\n{line}\n"),
+    )
+    .unwrap();
+    let mut command = Command::new("redis-server");
+    command.arg(file).arg("--sentinel");
+    Server::other(command, Some(SocketAddr::from(([127, 0, 0, 1], port))), None).expect("it starts")
+}
+
+/// Checks that a SCAN finds all keys, although this `failover` to the `replica` comes after its first step.
+fn assert_scan_is_whole(client: &mut Client, replica: &Server, failover: impl FnOnce()) {
+    pipeline(client, &Vec::from_iter((0..300).map(|n| format!("SET {n}:scanned v"))).join(";"));
+    eventually("the replica has them", || ask(&mut replica.connect(), "EXISTS 299:scanned") == ":1");
+    let (mut cursor, mut keys, mut failover) = ("0".to_string(), BTreeSet::new(), Some(failover));
+    while keys.is_empty() || cursor != "0" {
+        let step = client.line(&format!("SCAN {cursor} MATCH *:scanned COUNT 100")).unwrap();
+        keys.extend(step.items()[1].items().iter().map(text));
+        cursor = text(&step.items()[0]);
+        failover.take().into_iter().for_each(|failover| failover());
+    }
+    assert_eq!(keys.len(), 300);
+}
+
+/// Reads a `key` until the `replica` has answered.
+pub(super) fn await_replica_read(client: &mut Client, key: &str, replica: &Server) {
+    eventually("the replica is read", || {
+        assert!(client.line(&format!("STRLEN {key}")).unwrap().int().is_some());
+        ask(&mut replica.connect(), "INFO commandstats").contains("strlen:calls=1")
+    });
+}
+
+#[test]
+fn the_primary_that_the_sentinels_name_is_followed() {
+    let (Some(all), Some(reference)) = (pair(), servers("redis-server", 1, &[])) else { return };
+    let dir = TempDir::new().unwrap();
+    let sentinels = [sentinel(&dir, &all[0], "")];
+    // The first address is of no Sentinel.
+    let node = proxy(
+        &upstream(&format!("redis-sentinel main 127.0.0.1:{}", free_port().unwrap()), &sentinels),
+        &["--workers", "1"],
+    );
+    assert_same_replies(&node, &reference[0], &format!("{COMMANDS};RENAME only b;SELECT 3;GET b"));
+    let (mut client, mut subscriber, mut blocked) = (node.connect(), node.connect(), node.connect());
+    ask(&mut subscriber, "SUBSCRIBE news");
+    blocked.send(&["BLPOP", "queue", "0"]).unwrap();
+    eventually("it waits", || ask(&mut all[0].connect(), "INFO clients").contains("blocked_clients:1"));
+    assert_scan_is_whole(&mut client, &all[1], || {
+        eventually("it fails over", || ask(&mut sentinels[0].connect(), "SENTINEL FAILOVER main") == "+OK");
+        await_news(&mut subscriber, &all[1]);
+    });
+    assert!(blocked.recv().unwrap().is_error());
+    assert_eq!([&mut client, &mut all[1].connect()].map(|client| ask(client, "INCR after")), [":1", ":2"]);
+
+    ask(&mut client, &format!("CONFIG SET upstream '{}'", upstream("redis-sentinel other", &sentinels)));
+    assert_has(&ask(&mut client, "GET k"), "knows no primary named 'other'");
+}
+
+#[test]
+fn an_outdated_sentinel_is_ignored_and_each_gets_the_password_if_it_asks() {
+    let Some(all) = servers("redis-server", 2, &["--requirepass", "pw"]) else { return };
+    let dir = TempDir::new().unwrap();
+    let sentinels = [
+        sentinel(&dir, &all[0], ""),
+        sentinel(&dir, &all[1], "sentinel config-epoch main 5\nrequirepass pw"),
+    ];
+    pipeline(&mut all[1].connect(), "AUTH pw;SET k v");
+    let node = proxy(&upstream("redis-sentinel main", &sentinels), &["--upstream-auth", "pw"]);
+    let mut client = node.connect();
+    eventually("the later primary is found", || ask(&mut client, "DBSIZE") == ":1");
+    // Each of these asks the next Sentinel.
+    (0..4).for_each(|_| assert_eq!(ask(&mut client, "DBSIZE"), ":1"));
+    assert!(!ask(&mut client, "INFO upstream").contains("failing"));
+    drop(sentinels);
+    assert_eq!(ask(&mut client, "DBSIZE"), ":1");
+}
+
+#[test]
+fn after_readonly_the_address_leads_to_the_new_primary() {
+    let Some(all) = pair() else { return };
+    let dir = TempDir::new().unwrap();
+    let address = dir.join("primary");
+    symlink(all[0].dir().join("s"), &address).unwrap();
+    let node = proxy(&format!("redis {}", address.display()), &["--workers", "1"]);
+    let (mut client, watched) = (node.connect(), "WATCH n;MULTI;INCR n;EXEC");
+    pipeline(&mut client, watched);
+    assert_scan_is_whole(&mut client, &all[1], || {
+        ask(&mut all[1].connect(), "REPLICAOF NO ONE");
+        follow(&all[0], &all[1]);
+        std::fs::remove_file(&address).unwrap();
+        symlink(all[1].dir().join("s"), &address).unwrap();
+        assert_has(&ask(&mut node.connect(), "INCR n"), "-READONLY");
+        assert_eq!(ask(&mut node.connect(), "INCR n"), ":2");
+    });
+    assert_eq!(pipeline(&mut client, watched)[3].to_string(), "[:3]");
+}
+
+#[test]
+fn a_server_that_hangs_gets_no_further_request_and_is_checked_in_the_background() {
+    let Some(all) = servers("memcached", 1, &[]) else { return };
+    let node = proxy(&upstream("memcached", &all), &["--upstream-timeout", "200", "--workers", "2"]);
+    let connects = || ask(&mut node.connect(), "INFO upstream").rsplit("connects=").next().map(String::from);
+    signal(&all[0], "STOP");
+    eventually("it hangs", || ask(&mut node.connect(), "GET k").contains("no answer"));
+    for _ in 0..3 {
+        let before = connects();
+        eventually("it is checked", || connects() != before);
+        // A write that had been sent would get UNKNOWN.
+        assert_has(&ask(&mut node.connect(), "SET k v"), "-ERR upstream");
+    }
+    signal(&all[0], "CONT");
+    eventually("it is back", || ask(&mut node.connect(), "INFO upstream").contains("state=ok"));
+}
+
+#[test]
+fn a_failing_server_is_ejected_until_it_answers_but_not_in_warm_mode() {
+    let Some(all) = servers("redis-server", 2, &["--unixsocket", "s"]) else { return };
+    let [socket, away] = ["s", "away"].map(|name| all[0].dir().join(name));
+    let listed = upstream(&format!("redis {}", socket.display()), &all[1..]);
+    let [node, warm] =
+        ["proxy", "warm"].map(|mode| proxy(&listed, &["--upstream-eject", "yes", "--upstream-mode", mode]));
+    let (key, mut client) = (key_at(&node, &all[0]), node.connect());
+    std::fs::rename(&socket, &away).unwrap();
+    ask(&mut all[0].connect(), "CLIENT KILL TYPE normal");
+    eventually("it is ejected", || ask(&mut client, &format!("SET {key} moved")) == "+OK");
+    assert_eq!(ask(&mut all[1].connect(), &format!("GET {key}")), "\"moved\"");
+    (0..3).for_each(|_| assert!(warm.connect().line(&format!("GET {key}")).unwrap().is_error()));
+    let replies = pipeline(&mut client, "DBSIZE;SCAN 0;SCRIPT LOAD return;FLUSHDB");
+    assert_eq!(Vec::from_iter(replies.iter().map(|reply| reply.is_error())), [false, false, false, true]);
+    std::fs::rename(&away, &socket).unwrap();
+    eventually("it is back", || ask(&mut client, &format!("GET {key}")) == "\"here\"");
+}
+
+#[test]
+fn replicas_answer_only_reads_that_may_be_stale() {
+    let Some(mut all) = pair() else { return };
+    let [node, warm] = ["proxy", "warm"].map(|mode| {
+        proxy(&upstream("redis", &all[..1]), &["--upstream-read-replicas", "yes", "--upstream-mode", mode])
+    });
+    let mut client = node.connect();
+    ask(&mut warm.connect(), "GET other");
+    await_replica_read(&mut client, "k", &all[1]);
+    for lines in ["SET k v;GET k", "WATCH k", "GET k", "UNWATCH", "HSCAN h 0"] {
+        pipeline(&mut client, lines);
+    }
+    let calls = ask(&mut all[1].connect(), "INFO commandstats");
+    assert!(!calls.contains("_get:") && !calls.contains("_hscan:"), "{calls}");
+    assert_has(&ask(&mut warm.connect(), "INFO upstream"), "servers=1");
+    drop(all.pop());
+    assert_eq!(ask(&mut client, "GET k"), "\"v\"");
+}
