@@ -35,6 +35,7 @@ pub mod notify;
 mod rewrite;
 mod substitute;
 pub mod table;
+mod twemproxy;
 pub(crate) mod upstream;
 pub(crate) mod value;
 

@@ -106,6 +106,10 @@ fn announce(node: &Node) {
         places.push(format!("RESP on {}", socket.display()));
         hints.push(format!("redis-cli -s {} ping", socket.display()));
     }
+    if places.is_empty() && node.state().config.get(&[b"cache"]).iter().any(|(_, caches)| !caches.is_empty())
+    {
+        return tracing::info!("Ready to accept connections on the ports of the caches");
+    }
     hints.truncate(2);
     tracing::info!("Ready to accept connections: {}; try: {}", places.join("; "), hints.join(" or: "));
 }

@@ -179,7 +179,7 @@ impl Cache {
         Ok(())
     }
 
-    fn ports(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn ports(&self) -> impl Iterator<Item = u16> {
         [self.port, self.memcached_port, self.state_server_port].into_iter().filter(|port| *port != 0)
     }
 }

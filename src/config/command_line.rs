@@ -10,7 +10,7 @@ use std::io::Read;
 use super::complaint::name_in;
 use super::encoding::{to_bytes, to_path, to_text};
 use super::table::Id;
-use super::{Config, PORTS, file, id, memcached};
+use super::{Config, PORTS, file, id, memcached, twemproxy};
 use crate::error::{Error, Place};
 
 const USAGE: &str = "\
@@ -19,7 +19,7 @@ Usage: shoal [FILE]... [-] [--DIRECTIVE VALUE... | -OPTION [VALUE]]...
        shoal restore FILE... TARGET   fill a running node or cluster from snapshots; see shoal restore --help
        shoal health [--safe]          ask a node whether it serves, or may stop; see shoal health --help
 
-  FILE                  read this configuration file: Shoal's, a redis.conf or a memcached.conf
+  FILE                  read this configuration file: Shoal's, a redis.conf, memcached.conf or nutcracker.yml
                         (conf/shoal.conf lists all directives)
   -                     read more lines from the standard input
   --DIRECTIVE VALUE...  set a directive, over what the file says; or --DIRECTIVE=VALUE
@@ -69,12 +69,14 @@ pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<St
     }
     let mut config = Config::default();
     let (mut is_memcached, mut is_other_server) = (false, false);
+    let mut files_of_pools = Vec::new();
     while let Some(arg) = skip(&mut args, |arg| is_file_or_program(arg, config.file.is_none())) {
         match program(arg) {
             Some(name) => {
                 is_memcached |= name == "memcached";
                 is_other_server |= name != "shoal";
             }
+            None if twemproxy::is_its_file(&to_path(arg)) => files_of_pools.push(to_path(arg)),
             None => file::load(&mut config, &to_path(arg))?,
         }
     }
@@ -95,6 +97,7 @@ pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<St
     }
     apply(&mut config, args, is_memcached)?;
     memcached::finish(&mut config)?;
+    twemproxy::load(&mut config, &files_of_pools)?;
     if !is_other_server {
         preset_admin_port(&config)?;
     }

@@ -392,7 +392,8 @@ fn seed_hash(config: &Config) {
 /// Checks that clients can connect at all. An embedded node needs no port: see [`Node::connect`].
 pub fn must_be_reached(config: &Config) -> Result<(), Error> {
     let ports = [id::PORT, id::TLS_PORT, id::MEMCACHED_PORT, id::MEMCACHED_TLS_PORT, id::STATE_SERVER_PORT];
-    let has_port = ports.into_iter().any(|port| config.int(port) != 0);
+    let has_port = ports.into_iter().any(|port| config.int(port) != 0)
+        || config.named_caches().iter().any(|cache| cache.ports().next().is_some());
     let has_socket =
         [id::UNIXSOCKET, id::MEMCACHED_UNIXSOCKET].into_iter().any(|path| config.path(path).is_some());
     if has_port || has_socket {

@@ -4,6 +4,7 @@ mod cluster;
 mod failover;
 mod faults;
 mod memcached;
+mod nutcracker;
 mod placement;
 mod pubsub;
 mod versions;
