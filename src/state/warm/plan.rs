@@ -59,7 +59,10 @@ struct Listing {
 
 impl Listing {
     fn of(settings: &Settings) -> Listing {
-        let servers = settings.servers.iter().map(|server| (server.address(), settings.db)).collect();
+        // The same Sentinels may watch several primaries.
+        let primary = settings.primary_name.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
+        let servers =
+            settings.servers.iter().map(|server| (server.address() + &primary, settings.db)).collect();
         Listing { layout: layout(settings), servers }
     }
 }
