@@ -19,10 +19,13 @@ use crate::state::replication::{Head, Record, Replication, ReplicationStream, Ro
 use crate::state::stats::Stats;
 use crate::state::transaction::TransactionId;
 use crate::store::entry::Mark;
+use crate::store::entry::Payload;
 use crate::store::hasher::hash;
+use crate::store::rdb;
 use crate::store::types::hash::{Hash, HashLimits};
 use crate::store::value::Stored;
 use shoal_protocol::resp::OwnedArgs;
+use std::sync::Arc;
 
 /// A node with `role` in every partition. Its changes are replicated to `stream`, if given.
 fn node(role: Role, stream: Option<&Arc<ReplicationStream>>) -> State {

@@ -218,3 +218,13 @@ fn a_node_that_may_lack_keys_refuses_followers() {
         assert!(client.line(line).expect("a reply").to_string().starts_with(reply), "{line}");
     }
 }
+
+#[test]
+fn the_sample_of_a_log_that_was_written_for_a_follower_is_loaded() {
+    let Some(mut host) = harness::disk::Host::new(&["--appendonly", "yes"]) else { return };
+    host.restore_log("log-1-followed");
+    host.start();
+    let found =
+        ["DBSIZE", "LLEN list", "HINCRBY hash f 0", "EXISTS a b"].map(|line| ask(host.server(), line));
+    assert_eq!(found, [":4", ":2", ":2", ":2"]);
+}
