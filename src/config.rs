@@ -370,6 +370,7 @@ impl Config {
         let ids = self.permitted(pairs, caller, &texts)?;
         let mut values = Vec::with_capacity(pairs.len());
         for (&id, &(name, given)) in ids.iter().zip(pairs) {
+            upstream::check_change(id, given).map_err(|reason| refused(id.row().called(name), reason))?;
             let value = parse_given(id, given, &texts[id.place()]);
             values.push(value.map_err(|reason| refused(id.row().called(name), reason))?);
         }

@@ -9,7 +9,7 @@ use super::cache::{MAX_CACHES, shown};
 use super::encoding::{plain, to_text};
 use super::table::Id;
 use super::upstream::{self, Overrides};
-use super::{Config, id};
+use super::{Config, file, id};
 use crate::error::{Error, Place};
 use std::path::{Path, PathBuf};
 use yaml::{Complaint, Entry, Settings, Value};
@@ -40,13 +40,17 @@ struct Pool {
     upstream: Overrides,
 }
 
-/// Whether a file is twemproxy's, by its name or else by its lines.
+/// Whether a file is twemproxy's, by its lines. The name alone does not tell, as a redis.conf may have any.
 pub(super) fn is_its_file(path: &Path) -> bool {
     let is_yaml =
         path.extension().is_some_and(|it| it.eq_ignore_ascii_case("yml") || it.eq_ignore_ascii_case("yaml"));
-    let has_servers = |text: String| text.lines().any(|line| line.trim_start().starts_with("servers:"));
     // A pipe can be read only once.
-    is_yaml || path.is_file() && read(path).is_ok_and(has_servers)
+    let Some(Ok(text)) = path.is_file().then(|| read(path)) else { return false };
+    let mut first_words =
+        text.lines().filter_map(|line| line.split_whitespace().next()).filter(|word| !word.starts_with('#'));
+    first_words.clone().any(|word| word.starts_with("servers:"))
+        || is_yaml
+            && first_words.next().is_some_and(|word| !file::is_directive(word.trim_matches(['"', '\''])))
 }
 
 /// Adds the pools in these files to a configuration.

@@ -156,6 +156,8 @@ struct Listed {
     kind: Kind,
     primary_name: Option<String>,
     servers: Vec<Server>,
+    /// Whether one of them may be meant as the name of the one before.
+    is_ambiguous: bool,
 }
 
 /// Parses the words of `upstream`; `None` if there are none.
@@ -172,6 +174,7 @@ fn parse_servers(words: &[&str]) -> Result<Option<Listed>, &'static str> {
     });
     let primary_name = primary_name.transpose()?;
     let (mut servers, mut takes_name): (Vec<Server>, bool) = (Vec::new(), false);
+    let mut is_ambiguous = false;
     for word in words {
         match servers.last_mut() {
             // As in twemproxy's files: `host:port:weight name`.
@@ -181,15 +184,10 @@ fn parse_servers(words: &[&str]) -> Result<Option<Listed>, &'static str> {
             last => {
                 let (server, has_weight) = Server::parse(word)?;
                 // After any other weight this is a server, as stored values leave out only a weight of 1.
-                if takes_name
+                is_ambiguous |= takes_name
                     && last.is_some_and(|last| last.weight == 1)
                     && !has_weight
-                    && server.name.is_none()
-                {
-                    return Err(
-                        "an address after host:port:1 may be a name or a server: write host:port=name, or give both a weight",
-                    );
-                }
+                    && server.name.is_none();
                 takes_name = has_weight && server.name.is_none();
                 servers.push(server);
             }
@@ -204,12 +202,24 @@ fn parse_servers(words: &[&str]) -> Result<Option<Listed>, &'static str> {
     if names.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err("two servers have the same name or address");
     }
-    Ok(Some(Listed { kind, primary_name, servers }))
+    Ok(Some(Listed { kind, primary_name, servers, is_ambiguous }))
+}
+
+/// Refuses a new value of `upstream` that twemproxy would read otherwise. At a start it passes, as existing files must work.
+pub(super) fn check_change(id: Id, given: &[u8]) -> Result<(), &'static str> {
+    if id == id::UPSTREAM
+        && parse_servers(&[&super::encoding::to_text(given)]).ok().flatten().is_some_and(|it| it.is_ambiguous)
+    {
+        return Err(
+            "an address after host:port:1 may be a name or a server: write host:port=name, or give both a weight",
+        );
+    }
+    Ok(())
 }
 
 /// The text to store for `upstream`.
 pub(super) fn servers(words: &[&str]) -> Result<String, &'static str> {
-    let Some(Listed { kind, primary_name, servers }) = parse_servers(words)? else {
+    let Some(Listed { kind, primary_name, servers, .. }) = parse_servers(words)? else {
         return Ok(String::new());
     };
     let mut text = kind.name().to_string();
@@ -288,7 +298,7 @@ pub(crate) struct Settings {
 impl Settings {
     /// The settings for which `text` gives the valid values; `None` without servers.
     fn of(text: impl Fn(Id) -> String, db: Option<usize>) -> Result<Option<Settings>, String> {
-        let Some(Listed { kind, primary_name, servers }) = parse_servers(&[&text(id::UPSTREAM)])? else {
+        let Some(Listed { kind, primary_name, servers, .. }) = parse_servers(&[&text(id::UPSTREAM)])? else {
             return Ok(None);
         };
         let login = text(id::UPSTREAM_AUTH);
