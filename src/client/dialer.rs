@@ -1,7 +1,7 @@
 //! Opens a thread's connections to one upstream server, and checks that server in the background while it is down.
 //!
 //! A server is down once it has made a request wait in vain. From then on the requests of all threads fail at once, and only
-//! the check waits.
+//! the check waits. The failure of a connection that only one client uses proves less, and only starts a check.
 //!
 //! Invariant: a server is down only while one task checks it.
 
@@ -72,8 +72,9 @@ impl Dialer {
             }
             Ok(client)
         };
-        let client =
+        let mut client =
             within(endpoint.timeout, async { Ok(opening.await) }).await.map_err(ClientError::Connect)??;
+        client.peer = client.peer.map(|peer| self.stats.addresses.lock().hold(*peer));
         self.stats.connects.fetch_add(1, Relaxed);
         Ok(client)
     }
@@ -93,14 +94,19 @@ impl Dialer {
         Ok(client)
     }
 
-    /// Counts `requests` as failed, for this reason.
+    /// Counts `requests` as failed, for this reason, and the server as failing.
     pub(crate) fn count_failures(&self, requests: usize, why: &str) {
+        if !self.stats.is_failing.load(Relaxed) {
+            self.stats.failing_since_ms.store(unix_ms(), Relaxed);
+            self.stats.is_failing.store(true, Relaxed);
+        }
+        self.report(requests, why);
+    }
+
+    /// Counts and logs failed `requests`, without a verdict on the server.
+    pub(crate) fn report(&self, requests: usize, why: &str) {
         let (stats, now_ms) = (&self.stats, unix_ms());
         stats.failed.fetch_add(requests as u64, Relaxed);
-        if !stats.is_failing.load(Relaxed) {
-            stats.failing_since_ms.store(now_ms, Relaxed);
-            stats.is_failing.store(true, Relaxed);
-        }
         if now_ms - stats.logged_ms.load(Relaxed) >= LOG_INTERVAL_MS {
             stats.logged_ms.store(now_ms, Relaxed);
             tracing::warn!("{why}");
@@ -113,8 +119,31 @@ impl Dialer {
             || self.is_ejectable && !matches!(error, ClientError::Refused(_) | ClientError::Garbled(_))
     }
 
+    /// Checks the server once, while requests go on. It is taken down only if the check fails, too.
+    pub(crate) fn suspect(self: &Rc<Self>, dialect: Dialect) {
+        if self.stats.is_down() || self.stats.is_suspected.swap(true, Relaxed) {
+            return;
+        }
+        let dialer = Rc::clone(self);
+        tokio::task::spawn_local(async move {
+            let (stats, began) = (&dialer.stats, Instant::now());
+            let answered = stats.answered.load(Relaxed);
+            // A server that takes no new connection may still serve the open ones.
+            if let Err(error) = dialer.check(dialect).await
+                && stats.answered.load(Relaxed) == answered
+            {
+                dialer.count_failures(0, &format!("{}: {error}", dialer.name));
+                if dialer.is_outage(&error) {
+                    dialer.take_down(dialect, &error);
+                }
+            }
+            sleep_until(began + CHECK_INTERVAL).await;
+            stats.is_suspected.store(false, Relaxed);
+        });
+    }
+
     /// Keeps requests from the server until it answers in this `dialect`.
-    pub(crate) fn take_down(self: &Rc<Self>, dialect: Dialect, error: &ClientError) {
+    pub(super) fn take_down(self: &Rc<Self>, dialect: Dialect, error: &ClientError) {
         *self.stats.why_down.lock() = format!("{}: {error}", self.name);
         if self.stats.set_down(true) {
             tokio::task::spawn_local(Outage(Arc::clone(&self.stats)).watch(Rc::downgrade(self), dialect));

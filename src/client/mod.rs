@@ -20,7 +20,9 @@ pub(crate) use endpoint::{Address, Endpoint, Url};
 use bytes::{Buf, BytesMut};
 use rustls::pki_types::ServerName;
 use shoal_protocol::resp::{FrameScanner, OwnedArgs, Reply};
+use std::net::IpAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 use std::{fmt, io};
@@ -88,6 +90,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket for S {}
 /// A connection to a server.
 pub(crate) struct Client {
     socket: Box<dyn Socket>,
+    /// The address that the host name has led to. Its holders show that it is in use.
+    peer: Option<Arc<IpAddr>>,
     /// How long to wait for the server at a time.
     pub(crate) timeout: Duration,
     /// A longer reply is an error.
@@ -106,6 +110,7 @@ impl Client {
     pub(crate) fn over(socket: impl AsyncRead + AsyncWrite + Unpin + 'static, timeout: Duration) -> Client {
         Client {
             socket: Box::new(socket),
+            peer: None,
             timeout,
             max_reply_bytes: MAX_REPLY_BYTES,
             output: Vec::new(),
@@ -122,9 +127,10 @@ impl Client {
         let connecting = async {
             let stream = TcpStream::connect((&**host, *port)).await?;
             stream.set_nodelay(true)?;
-            let Some(tls) = tls else { return Ok(Client::over(stream, *timeout)) };
+            let peer = stream.peer_addr().ok().map(|peer| Arc::new(peer.ip()));
+            let Some(tls) = tls else { return Ok(Client { peer, ..Client::over(stream, *timeout) }) };
             let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
-            Ok(Client::over(tls.connect(name, stream).await?, *timeout))
+            Ok(Client { peer, ..Client::over(tls.connect(name, stream).await?, *timeout) })
         };
         let mut client = within(*timeout, connecting).await.map_err(ClientError::Connect)?;
         client.log_in(login).await?;

@@ -296,7 +296,9 @@ impl Shared {
             let backoff = if was_well {
                 Duration::ZERO
             } else if self.dialer.is_outage(&error) {
-                self.dialer.take_down(self.dialect, &error);
+                if self.purpose != Purpose::Private {
+                    self.dialer.take_down(self.dialect, &error);
+                }
                 Duration::ZERO
             } else {
                 (queue.backoff * 2).clamp(FIRST_BACKOFF, MAX_BACKOFF)
@@ -376,7 +378,13 @@ impl Shared {
         if waiting.is_empty() {
             return;
         }
-        self.dialer.count_failures(waiting.len(), &why);
+        if self.purpose == Purpose::Private {
+            // The cause may be this client's own, such as a command that blocks for too long.
+            self.dialer.report(waiting.len(), &why);
+            self.dialer.suspect(self.dialect);
+        } else {
+            self.dialer.count_failures(waiting.len(), &why);
+        }
         for (position, ticket) in waiting {
             let failure = Failure::new(position < sent, Rc::clone(&why));
             ticket.replies.borrow_mut().set(ticket.number, Err(failure));

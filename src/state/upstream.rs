@@ -2,6 +2,8 @@
 //!
 //! The directives are the source of this (`config/upstream.rs`). The connections belong to the workers (`upstream/`).
 
+mod addresses;
+
 use super::caches::bit;
 use super::clients::Mail;
 use super::sync::event_count::EventCount;
@@ -9,6 +11,7 @@ use super::{State, unix_ms};
 use crate::config::cache::MAX_CACHES;
 use crate::config::features::{Features, Switches};
 use crate::config::upstream::{Kind, Mode, Server, Settings};
+use addresses::Addresses;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -39,13 +42,17 @@ pub(crate) struct ServerStats {
     /// Whether it gets no requests until it has passed a check, and why.
     is_down: AtomicBool,
     pub why_down: Mutex<String>,
+    /// Whether it is being checked because one client's connection has failed.
+    pub is_suspected: AtomicBool,
+    /// Whether it was the Sentinels' primary and is not used any longer, so that its state is unknown.
+    pub is_retired: AtomicBool,
     /// [`Upstream::health_changes`].
     health_changes: Arc<AtomicU64>,
     /// How often its connections had to be replaced, and when last.
     pub renewals: AtomicU64,
     renewed_ms: AtomicI64,
     /// The addresses of its host name, when they are looked up next, and how often one has gone.
-    addresses: Mutex<Vec<IpAddr>>,
+    pub addresses: Mutex<Addresses>,
     pub next_lookup_ms: AtomicI64,
     pub moves: AtomicU64,
 }
@@ -79,12 +86,10 @@ impl ServerStats {
 
     /// Notes the `present` addresses of its host name.
     pub(crate) fn note_addresses(&self, present: Vec<IpAddr>) {
-        let mut known = self.addresses.lock();
-        if known.iter().any(|address| !present.contains(address)) {
+        if self.addresses.lock().note_lookup(present) {
             self.renewals.fetch_add(1, Relaxed);
             self.moves.fetch_add(1, Relaxed);
         }
-        *known = present;
     }
 }
 
@@ -121,9 +126,11 @@ impl Upstream {
         Arc::clone(self.stats.lock().entry(address).or_insert_with(|| Arc::new(new())))
     }
 
-    /// The addresses and statistics of all servers.
+    /// The addresses and statistics of all servers in use.
     pub(crate) fn all_stats(&self) -> BTreeMap<String, Arc<ServerStats>> {
-        self.stats.lock().clone()
+        let mut all = self.stats.lock().clone();
+        all.retain(|_, stats| !stats.is_retired.load(Relaxed));
+        all
     }
 }
 
@@ -251,23 +258,5 @@ impl State {
                 client.send(Mail::Push(Arc::default()));
             }
         });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_server_has_moved_once_its_name_loses_an_address() {
-        let stats = ServerStats::default();
-        for (hosts, moves) in [(&[1][..], 0), (&[1, 2], 0), (&[2, 1], 0), (&[2], 1), (&[2], 1), (&[3], 2)] {
-            stats.note_addresses(hosts.iter().map(|host| IpAddr::from([127, 0, 0, *host])).collect());
-            assert_eq!(
-                (stats.moves.load(Relaxed), stats.renewals.load(Relaxed)),
-                (moves, moves),
-                "{hosts:?}"
-            );
-        }
     }
 }

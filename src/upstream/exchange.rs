@@ -85,6 +85,8 @@ pub(crate) struct Exchange {
     is_held: bool,
     /// The reads that have gone to replicas: their numbers, targets and parts of `requests`. `None` if none may.
     at_replicas: Option<Vec<(usize, Target, Range<usize>)>>,
+    /// The requests that any server of a pool may take: their numbers, replies and parts of `requests`.
+    unbound: Vec<(usize, Expect, Range<usize>)>,
     requests: Vec<u8>,
 }
 
@@ -103,6 +105,7 @@ impl Exchange {
             routed: Vec::new(),
             is_held: false,
             at_replicas: None,
+            unbound: Vec::new(),
             requests: Vec::new(),
         }
     }
@@ -219,16 +222,38 @@ impl Exchange {
         }
     }
 
+    /// [`Exchange::send`] to the first server of a pool that can be reached, or else to the owner of the first slot.
+    pub(super) fn send_to_any(
+        &mut self,
+        expect: Expect,
+        effect: Effect,
+        write: impl Fn(&mut Vec<u8>),
+    ) -> usize {
+        if self.pool.slots.is_some() {
+            return self.send(&Target::Slot(0), expect, effect, write);
+        }
+        if self.pool.has_several() {
+            let start = self.requests.len();
+            write(&mut self.requests);
+            self.unbound.push((self.len, expect, start..self.requests.len()));
+        }
+        self.send(&self.pool.any_server(), expect, effect, write)
+    }
+
     /// [`Exchange::send`] for one command of RESP.
     pub(crate) fn command(&mut self, to: &Target, effect: Effect, words: &[&[u8]]) -> usize {
         self.send(to, Expect::Resp(1), effect, |out| write_request(out, words))
     }
 
-    /// Waits until every request has a reply or has failed, which takes at most the timeout, and once more after a replica.
+    /// Waits until every request has a reply or has failed, which takes at most the timeout, and once more for each
+    /// server that stands in for another.
     pub(crate) async fn finish(&mut self) {
         if let Some(reads) = self.at_replicas.take_if(|reads| !reads.is_empty()) {
             self.arrival().await;
             self.repeat_at_primaries(reads);
+        }
+        if !self.unbound.is_empty() {
+            Box::pin(self.try_other_servers()).await;
         }
         if let Some(began) = self.began.filter(|_| !self.routed.is_empty()) {
             Box::pin(self.follow(began + self.pool.settings().timeout)).await;
@@ -236,6 +261,23 @@ impl Exchange {
             self.requests.clear();
         }
         self.finish_as_sent().await;
+    }
+
+    /// Offers the unbound requests that could not be sent to each server in turn. One that is known to fail refuses at once.
+    async fn try_other_servers(&mut self) {
+        let mut unsent = std::mem::take(&mut self.unbound);
+        for server in 0..self.pool.settings().servers.len() {
+            self.arrival().await;
+            unsent.retain(|(number, ..)| matches!(self.arriving.borrow().get(*number), Some(Err(failure)) if !failure.may_have_run));
+            if unsent.is_empty() {
+                return;
+            }
+            for (number, expect, bytes) in &unsent {
+                self.queue(server, *number, *expect, Instant::now(), |out| {
+                    out.extend_from_slice(&self.requests[bytes.clone()])
+                });
+            }
+        }
     }
 
     /// Sends again those `reads` that a replica has failed or refused.

@@ -243,10 +243,18 @@ impl Pool {
         (0..self.settings().servers.len()).filter(is_first).collect()
     }
 
-    /// A server for a question that all would answer alike: if possible, one that is not failing.
+    /// Whether requests may go to different servers, and so overtake each other.
+    pub(super) fn has_several(&self) -> bool {
+        self.is_cluster() || self.slots.is_none() && self.settings().servers.len() > 1
+    }
+
+    /// A server for a request that all would answer alike: if possible, the first that is not failing.
     pub(super) fn any_server(&self) -> Target {
-        let working =
-            self.primaries().into_iter().find(|at| !self.server(*at).dialer.stats.is_failing.load(Relaxed));
+        let works = |at: &usize| !self.server(*at).dialer.stats.is_failing.load(Relaxed);
+        let working = match &self.slots {
+            Some(slots) => slots.primaries().into_iter().find(works),
+            None => (0..self.settings().servers.len()).find(works),
+        };
         working.map_or_else(|| self.place(b""), Target::Server)
     }
 
@@ -267,7 +275,9 @@ impl Pool {
     /// The place of the server at `address`, which is added if there is room.
     pub(super) fn admit(&self, address: &Address) -> Option<usize> {
         let has_room = self.servers.borrow().len() < MAX_SERVERS;
-        self.find(address).or_else(|| has_room.then(|| self.add(address.clone(), false)))
+        let at = self.find(address).or_else(|| has_room.then(|| self.add(address.clone(), false)))?;
+        self.server(at).dialer.stats.is_retired.store(false, Relaxed);
+        Some(at)
     }
 
     /// Adds a server, and returns its place.

@@ -37,7 +37,7 @@ use shoal_protocol::memcache::binary;
 use shoal_protocol::resp::{Args, Mark, Output, Proto};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Why a request has no reply of its servers.
 struct Fault {
@@ -173,7 +173,10 @@ pub(crate) async fn answer(
     let mut writer = Writer { worker, client, proxied, out, inserts, written: 0, bytes: 0 };
     let mut steps = Vec::with_capacity(requests.len());
     let is_alike = |a: &Request, b: &Request| {
-        a.db == b.db && a.proto == b.proto && matches!(a.form, Form::Binary) == matches!(b.form, Form::Binary)
+        a.db == b.db
+            && a.proto == b.proto
+            && matches!(a.form, Form::Binary) == matches!(b.form, Form::Binary)
+            && matches!(a.form, Form::Foreign) == matches!(b.form, Form::Foreign)
     };
     for alike in requests.chunk_by(is_alike) {
         let mut began = Instant::now();
@@ -186,10 +189,19 @@ pub(crate) async fn answer(
         };
         let dialect = dialect(pool.settings().kind, &alike[0]);
         let mut exchange = Exchange::new(pool, dialect);
+        // A module need not say that its command blocks.
+        if matches!(alike[0].form, Form::Foreign) {
+            exchange = session.exchange(&exchange, Duration::ZERO);
+        }
         if exchange.pool().settings().reads_replicas && suit_replicas(writer.client, requests) {
             exchange.allow_replicas();
         }
-        for request in alike {
+        for (at, request) in alike.iter().enumerate() {
+            if at > 0 && pubsub::must_wait(exchange.pool(), &request.form, &alike[at - 1].form) {
+                writer.finish(&mut exchange, &mut steps, began).await;
+                exchange.clear();
+                began = Instant::now();
+            }
             match plan(&mut exchange, session, request, proxied.args(request)) {
                 Ok(Step::Alone(work)) => {
                     writer.finish(&mut exchange, &mut steps, began).await;
@@ -304,6 +316,7 @@ impl Writer<'_> {
             });
         }
         let keyed = foreign::with_keys(exchange, args).await;
+        foreign::show(exchange.pool(), self.client, args);
         self.write(0, None, |client, out| {
             let multi = client.multi.as_mut().ok_or_else(|| Fault::new("the transaction has ended"))?;
             let keyed = keyed?;
@@ -325,6 +338,9 @@ impl Writer<'_> {
         let (request, start) = (&self.proxied.requests[self.written], self.out.mark());
         let (state, stats, args) = (&*self.worker.state, self.worker.stats(), self.proxied.args(request));
         self.out.proto = request.proto;
+        if let (Form::Foreign, Some(exchange)) = (&request.form, from) {
+            foreign::show(exchange.pool(), self.client, args);
+        }
         if let Err(Fault { code, text }) = write(self.client, self.out) {
             if let (Form::QueuedForeign, Some(multi)) = (&request.form, &mut self.client.multi) {
                 multi.aborted = true;

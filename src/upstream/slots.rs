@@ -18,12 +18,15 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// The map is asked for at most once in this time.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 /// A lower epoch counts once no Sentinel has told the known one for this long: they may have been set up anew.
 const EPOCH_LIFETIME: Duration = Duration::from_secs(10);
+/// After the first Sentinel has answered, a new pool waits for the others: a quarter of the timeout, and at most this.
+const MAX_GRACE: Duration = Duration::from_secs(2);
 const SILENCE: &str = "no node of the upstream cluster answers";
 
 /// The map of a Redis Cluster. Nodes are given by their places in the pool.
@@ -145,22 +148,31 @@ impl Slots {
         let turn = times % (self.seeds + if pool.is_cluster() { nodes.len() } else { 0 });
         let node = turn.checked_sub(self.seeds).map_or(turn, |at| nodes[at]);
         async move {
-            let mut exchange = Exchange::new(Rc::clone(&pool), Dialect::Resp2);
-            for words in discovery::requests(pool.settings()) {
-                let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-                exchange.command(&Target::Server(node), Effect::Reads, &words);
-            }
-            exchange.finish_as_sent().await;
             let slots = pool.slots.as_ref().expect("only a cluster has slots");
-            slots.heard.notify_waiters();
-            let view = match (exchange.decoded(0), exchange.decoded(1)) {
-                (Ok(first), Ok(second)) => slots.view(&pool, node, [first, second]),
-                (Err(failure), _) | (_, Err(failure)) => Err(Failure::new(false, failure.to_string())),
-            };
-            let view = view.inspect_err(|failure| *slots.failure.borrow_mut() = failure.clone())?;
-            slots.learn(&pool, view, times + 1);
-            Ok(())
+            if !slots.is_known() && !pool.is_cluster() {
+                return slots.ask_all_sentinels(&pool, times + 1).await;
+            }
+            ask(Rc::clone(&pool), node).await.map(|view| slots.learn(&pool, view, times + 1))
         }
+    }
+
+    /// Takes over the latest of the Sentinels' views. Without an epoch to compare with, any one of them may be stale.
+    async fn ask_all_sentinels(&self, pool: &Rc<Pool>, time: usize) -> Result<(), Failure> {
+        let mut asking = JoinSet::new();
+        (0..self.seeds).for_each(|node| _ = asking.spawn_local(ask(Rc::clone(pool), node)));
+        let mut latest = next_view(&mut asking).await.ok_or_else(|| self.failure.borrow().clone())?;
+        let until = Instant::now() + MAX_GRACE.min(pool.settings().timeout / 4);
+        while let Ok(Some(view)) = tokio::time::timeout_at(until, next_view(&mut asking)).await {
+            if view.epoch > latest.epoch {
+                latest = view;
+            }
+        }
+        self.learn(pool, latest, time);
+        self.heard.notify_waiters();
+        while let Some(late) = next_view(&mut asking).await {
+            self.learn(pool, late, time);
+        }
+        Ok(())
     }
 
     /// The view in the `replies` of a `node`. A node that tells none counts as failing.
@@ -179,14 +191,18 @@ impl Slots {
 
     /// Takes over the `view` that was asked for this `time`, unless a later one has come.
     fn learn(&self, pool: &Pool, view: View, time: usize) {
-        if time < self.learned.get() {
+        let (epoch, told) = self.epoch.get();
+        // A higher epoch is news however long it has taken to arrive.
+        if time < self.learned.get() && view.epoch <= epoch {
+            return;
+        }
+        self.learned.set(time.max(self.learned.get()));
+        if view.epoch < epoch && told.elapsed() < EPOCH_LIFETIME {
             return;
         }
         let shards: Vec<_> =
             view.shards.into_iter().filter_map(|it| Some((pool.admit(&it.address)?, it))).collect();
-        let (epoch, told) = self.epoch.get();
-        self.learned.set(time);
-        if shards.is_empty() || view.epoch < epoch && told.elapsed() < EPOCH_LIFETIME {
+        if shards.is_empty() {
             return;
         }
         self.epoch.set((view.epoch, Instant::now()));
@@ -204,9 +220,36 @@ impl Slots {
             let why = if pool.is_cluster() {
                 "it has failed or left the cluster"
             } else {
+                pool.server(gone).dialer.stats.is_retired.store(true, Relaxed);
                 "it is no longer the primary"
             };
             pool.server(gone).pipelines.iter().for_each(|pipeline| pipeline.close(why));
+        }
+    }
+}
+
+/// Asks a `node` for its view.
+async fn ask(pool: Rc<Pool>, node: usize) -> Result<View, Failure> {
+    let mut exchange = Exchange::new(Rc::clone(&pool), Dialect::Resp2);
+    for words in discovery::requests(pool.settings()) {
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        exchange.command(&Target::Server(node), Effect::Reads, &words);
+    }
+    exchange.finish_as_sent().await;
+    let slots = pool.slots.as_ref().expect("only a cluster has slots");
+    slots.heard.notify_waiters();
+    let view = match (exchange.decoded(0), exchange.decoded(1)) {
+        (Ok(first), Ok(second)) => slots.view(&pool, node, [first, second]),
+        (Err(failure), _) | (_, Err(failure)) => Err(Failure::new(false, failure.to_string())),
+    };
+    view.inspect_err(|failure| *slots.failure.borrow_mut() = failure.clone())
+}
+
+/// The next view that arrives; `None` once all nodes have answered or failed.
+async fn next_view(asking: &mut JoinSet<Result<View, Failure>>) -> Option<View> {
+    loop {
+        if let Ok(Ok(view)) = asking.join_next().await? {
+            return Some(view);
         }
     }
 }

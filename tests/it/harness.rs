@@ -32,10 +32,15 @@ pub fn raw(addr: SocketAddr) -> TcpStream {
 }
 
 /// Waits until `holds` returns true, allowing for a busy machine.
-pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+pub fn eventually(what: &str, holds: impl FnMut() -> bool) {
+    eventually_within(Duration::from_secs(10), what, holds);
+}
+
+/// [`eventually`] for what may take longer.
+pub fn eventually_within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
-        assert!(start.elapsed() < Duration::from_secs(10), "{what}");
+        assert!(start.elapsed() < limit, "{what}");
         thread::sleep(Duration::from_millis(10));
     }
 }

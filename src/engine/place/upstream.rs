@@ -23,6 +23,9 @@ use crate::state::clients::client_flag;
 use crate::state::pubsub::Kind;
 use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto, Span};
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
+
+const UNTRACKED: &str = "the servers' keys cannot be tracked";
 
 /// The requests of a connection that upstream servers are to answer, in the order of their replies. There is none if the
 /// servers only have to be probed, or to learn of its subscriptions.
@@ -103,6 +106,12 @@ pub(crate) fn is_full(client: &Client) -> bool {
     client.pipeline.proxied.as_deref().is_some_and(is_full)
 }
 
+/// Whether a connection's last request is foreign. Monitors see that with its reply, and must not see the next one earlier.
+fn awaits_foreign(client: &Client) -> bool {
+    let last = client.pipeline.proxied.as_ref().and_then(|proxied| proxied.requests.last());
+    last.is_some_and(|request| matches!(request.form, Form::Foreign))
+}
+
 /// Whether a connection's channels and unknown commands belong to upstream servers.
 pub(crate) fn is_before_redis(state: &State, client: &Client) -> bool {
     state.upstreams.is_proxied_to_redis(client.db)
@@ -153,7 +162,7 @@ pub(in crate::engine) fn intercept(
     if client.is_peer() {
         return None;
     }
-    if is_full(client) {
+    if is_full(client) || state.monitors.any() && awaits_foreign(client) {
         return Some(Flow::Contended);
     }
     let is_queued = client.is_queueing(command);
@@ -190,7 +199,11 @@ pub(in crate::engine) fn intercept(
     };
     match form {
         Ok(Some(form)) => {
-            record::passed_on(context, row, args);
+            if command.is(Fact::Foreign) {
+                context.client.shared.command.store(row.id, Relaxed);
+            } else {
+                record::passed_on(context, row, args);
+            }
             if let InProxy::Publishes(kind) = command.in_proxy {
                 state.remote_subscribers.tell_last_release(&args[1], &args[2], kind == Kind::Shard);
             }
@@ -277,7 +290,9 @@ fn is_passed(
         }
     }
     if command.is(Fact::Foreign) {
-        return if is_proxied && client.is_free() {
+        return if is_proxied && client.tracking.is_some() {
+            refuse(UNTRACKED)
+        } else if is_proxied && client.is_free() {
             Ok(true)
         } else {
             refuse("the mode or the user's rights have changed")
@@ -290,7 +305,7 @@ fn is_passed(
         let is_open =
             || command.group == Group::Scripting || command.keys.iter().any(|spec| spec.is_open(args));
         return if client.tracking.is_some() {
-            refuse("the servers' keys cannot be tracked")
+            refuse(UNTRACKED)
         } else if !client.is_free() && is_open() {
             let text = "NOPERM in proxy mode, scripts and SORT's patterns need a user with all permissions";
             Err(CmdError::new(text))

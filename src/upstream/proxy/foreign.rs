@@ -7,18 +7,20 @@ use super::redis::common_target;
 use super::{Fault, Step, reply};
 use crate::client::shown;
 use crate::config::upstream::Kind;
+use crate::engine::client::Client;
 use crate::engine::table::command::Command;
 use crate::engine::table::facts::Fact;
-use crate::engine::{error, table};
+use crate::engine::{error, record, table};
 use crate::upstream::discovery::{items, text};
 use crate::upstream::{Effect, Exchange, Expect, Pool};
 use shoal_protocol::resp::{Args, OwnedArgs, Reply, parse_u64};
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::rc::Rc;
 
-/// The commands of a pool's servers whose keys have fixed positions, by their names in lower case.
+/// The commands whose keys a pool's servers have named, by their names in lower case, with the positions if those are fixed.
 #[derive(Default)]
-pub(crate) struct KnownCommands(RefCell<HashMap<String, Positions>>);
+pub(crate) struct KnownCommands(RefCell<HashMap<String, Option<Positions>>>);
 
 /// What COMMAND INFO says of a command's arguments. Negative numbers mean "at least" and "from the end".
 #[derive(Clone, Copy)]
@@ -89,30 +91,48 @@ pub(super) async fn with_keys(shared: &Exchange, args: Args<'_>) -> Result<Owned
     };
     let has = |flag| items(flags).iter().any(|other| text(other) == Some(flag));
     if has("blocking") || has("pubsub") {
-        return Err(refusal(args, "it would hold up a shared connection"));
+        return Err(refusal(args, "it would hold up its connection for an unknown time"));
     }
     if *first > 0 && *step > 0 && !has("movablekeys") {
         let positions =
             Positions { arity: *arity, first: *first as usize, last: *last, step: *step as usize };
-        pool.commands.0.borrow_mut().insert(name(args), positions);
+        pool.commands.0.borrow_mut().insert(name(args), Some(positions));
         return positions.keyed(args);
     }
     let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(args).collect();
     let named = ask(shared, &words).await?;
     let keys =
         items(&named).iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(&key[..]) } else { None });
-    keyed(keys.collect(), args)
+    keyed(keys.collect(), args).inspect(|_| _ = pool.commands.0.borrow_mut().insert(name(args), None))
+}
+
+/// Shows a request to the monitors if a server knows its command. Any other may be a mistyped AUTH.
+pub(super) fn show(pool: &Pool, client: &Client, args: Args) {
+    if pool.state().monitors.any() && pool.commands.0.borrow().contains_key(&name(args)) {
+        record::monitor(pool.state(), client, table::FOREIGN.command, args);
+    }
 }
 
 fn known(pool: &Pool, args: Args) -> Option<Positions> {
-    pool.commands.0.borrow().get(&name(args)).copied()
+    pool.commands.0.borrow().get(&name(args)).copied().flatten()
 }
 
 async fn ask(shared: &Exchange, words: &[&[u8]]) -> Result<Reply, Fault> {
-    let mut exchange = shared.another();
+    let mut exchange = Exchange::new(Rc::clone(shared.pool()), shared.dialect());
     exchange.command(&shared.pool().any_server(), Effect::Reads, words);
     exchange.finish().await;
-    exchange.decoded(0).map_err(Fault::new)
+    match exchange.decoded(0).map_err(Fault::new)? {
+        // ERR says that the server lacks COMMAND or finds no keys. Other errors say nothing about the command.
+        Reply::Error(text) if !text.starts_with(b"ERR ") => {
+            let code =
+                ["NOPERM", "BUSY", "LOADING"].into_iter().find(|code| text.starts_with(code.as_bytes()));
+            Err(Fault {
+                code: code.unwrap_or("ERR"),
+                text: format!("the upstream server refuses to look up this command: {}", shown(&text)),
+            })
+        }
+        reply => Ok(reply),
+    }
 }
 
 fn keyed(keys: Vec<&[u8]>, args: Args) -> Result<OwnedArgs, Fault> {

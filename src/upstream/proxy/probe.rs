@@ -2,7 +2,7 @@
 //! unknown command is passed on: twemproxy would close the connection that all clients share.
 
 use crate::state::{State, unix_ms};
-use crate::upstream::{Dialect, Effect, Exchange, pool};
+use crate::upstream::{Dialect, Effect, Exchange, Expect, Target, pool, write_request};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,11 +11,18 @@ use std::time::Duration;
 /// A server that does not answer counts as a whole Redis for this long.
 const RETRY_MS: i64 = 1000;
 
-/// Probes a server of database `db`, over a connection of its own.
+/// Finds a server of database `db` that answers, and probes it over a connection of its own.
 pub(super) async fn run(state: &Arc<State>, db: usize) {
     let Some(pool) = pool(state, db) else { return };
-    let mut exchange = Exchange::new(Rc::clone(&pool), Dialect::Resp2).private(&mut None, Duration::ZERO);
-    let server = pool.any_server();
+    let mut shared = Exchange::new(Rc::clone(&pool), Dialect::Resp2);
+    shared.send_to_any(Expect::Resp(1), Effect::Reads, |out| write_request(out, &[b"PING"]));
+    shared.finish().await;
+    if shared.reply(0).is_err() {
+        pool.upstream.probed_until_ms.fetch_max(unix_ms() + RETRY_MS, Relaxed);
+        return;
+    }
+    let (mut exchange, server) =
+        (shared.private(&mut None, Duration::ZERO), Target::Server(shared.last_server()));
     // The PINGs tell a server that refuses the command from one that fails just now.
     for word in ["PING", "UNSUBSCRIBE", "PING"] {
         exchange.command(&server, Effect::Reads, &[word.as_bytes()]);

@@ -2,12 +2,14 @@
 //!
 //! A script or a transaction publishes at the server of its keys. So a subscriber listens at every server of a pool, over
 //! connections of its own, which lets the servers count it. A Redis Cluster passes messages on, so one node will do.
+//! PUBLISH goes to the same server for all channels, which keeps a client's messages in order.
 //!
 //! The client is also subscribed at this node, which confirms, lists and limits it as any other subscriber. Its [`Relay`] follows
 //! those subscriptions, and delivers messages as mail.
 //!
-//! Invariant: a subscription is confirmed only once a server has it, and no message follows its end.
+//! Invariant: a subscription is confirmed only once all servers that answer have it, and no message follows its end.
 
+mod identity;
 mod link;
 
 use super::redis::{elements, int, write_array};
@@ -15,11 +17,13 @@ use super::{Fault, ask_all};
 use crate::client::Address;
 use crate::engine::client::Client;
 use crate::engine::client::subscriptions::{Changes, Topic};
+use crate::engine::place::upstream::Form;
 use crate::engine::table::command::{Command, Merge, Spread};
+use crate::engine::table::facts::InProxy;
 use crate::state::State;
 use crate::state::clients::{ClientShared, Mail};
 use crate::state::pubsub::{Kind, encode, hears_events};
-use crate::upstream::{Dialect, Effect, Pool, Target, pool};
+use crate::upstream::{Dialect, Effect, Exchange, Pool, Target, pool};
 use link::Link;
 use shoal_protocol::resp::{Args, Output, Proto};
 use std::cell::{Cell, RefCell};
@@ -30,9 +34,22 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-/// Where the messages of a `channel` are published. In a cluster that is where all subscribers listen, so that they are counted.
-pub(super) fn home(pool: &Pool, channel: &[u8]) -> Target {
-    if pool.slots.is_some() { Target::Slot(0) } else { pool.place(channel) }
+#[inline]
+pub(super) fn publishes(command: &Command) -> bool {
+    matches!(command.in_proxy, InProxy::Publishes(_))
+}
+
+/// Whether a request must wait for the replies up to that of the one `before`. A message may announce a write at another server.
+#[inline]
+pub(super) fn must_wait(pool: &Pool, form: &Form, before: &Form) -> bool {
+    let announces = match form {
+        Form::Command(row) => {
+            publishes(row.command) && !matches!(before, Form::Command(other) if other.id == row.id)
+        }
+        Form::Transaction(_, queue, _) => queue.iter().any(|(row, _)| publishes(row.command)),
+        _ => false,
+    };
+    announces && pool.has_several()
 }
 
 /// The servers at which a subscriber listens for a topic.
@@ -42,7 +59,8 @@ fn sources(pool: &Pool, (kind, name): &Topic) -> Vec<usize> {
         Some(_) if *kind == Kind::Shard => vec![pool.resolve(pool.place(name))],
         // Keyspace events stay at their node. A pattern that also matches other channels would get their messages many times.
         Some(_) if !(name.starts_with(b"__key") && hears_events(*kind, name)) => {
-            vec![pool.resolve(home(pool, name))]
+            // PUBLISH goes there too, and so counts the subscribers.
+            vec![pool.resolve(Target::Slot(0))]
         }
         _ => pool.primaries(),
     }
@@ -91,6 +109,18 @@ impl Drop for Task {
     }
 }
 
+/// A link whose connection closes when this is dropped.
+struct OwnedLink {
+    link: Rc<Link>,
+    _running: Task,
+}
+
+impl Drop for OwnedLink {
+    fn drop(&mut self) {
+        self.link.end();
+    }
+}
+
 /// A relay whose connections close when this is dropped.
 pub(super) struct OwnedRelay {
     pub relay: Rc<Relay>,
@@ -105,7 +135,7 @@ impl OwnedRelay {
             client: Arc::clone(&client.shared),
             changes: client.subscriptions.relay(),
             db: Cell::new(client.db),
-            other_db: Notify::new(),
+            other_needs: Notify::new(),
             topics: RefCell::default(),
             held: RefCell::default(),
             links: RefCell::default(),
@@ -125,18 +155,19 @@ pub(super) struct Relay {
     changes: Changes,
     /// The database in which it has last subscribed.
     db: Cell<usize>,
-    other_db: Notify,
+    /// Tells of another database, the first subscription, or the end of the last.
+    other_needs: Notify,
     topics: RefCell<BTreeSet<Topic>>,
     /// The messages that arrive while a subscription may still be refused.
     held: RefCell<Option<Vec<(Topic, Mail)>>>,
-    links: RefCell<BTreeMap<Place, (Rc<Link>, Task)>>,
+    links: RefCell<BTreeMap<Place, OwnedLink>>,
 }
 
 impl Relay {
     /// Subscribes at the servers of database `db` to all `names`, or to none. A server that fails is told when it is back.
     pub(super) async fn subscribe(&self, db: usize, kind: Kind, names: Args<'_>) -> Result<(), Fault> {
         if self.db.replace(db) != db {
-            self.other_db.notify_one();
+            self.other_needs.notify_one();
         }
         let pool = self.pool().ok_or_else(|| Fault::new("proxy mode has just ended"))?;
         // A subscription follows no redirection.
@@ -147,9 +178,10 @@ impl Relay {
         added.retain(|topic| self.set(topic, true));
         self.held.replace(Some(Vec::new()));
         self.await_answers().await;
-        let agreed = added.iter().try_for_each(|topic| self.check(topic));
+        let agreed = self.check(&pool, &added).await;
         if agreed.is_err() {
             added.iter().for_each(|topic| _ = self.set(topic, false));
+            self.close_unused();
         }
         let held =
             self.held.take().into_iter().flatten().filter(|(topic, _)| self.topics.borrow().contains(topic));
@@ -159,9 +191,23 @@ impl Relay {
 
     /// Waits until the servers know what the client has changed at this node.
     pub(super) async fn settle(&self) {
-        if self.catch_up() {
+        // A message that has just arrived may have taken over the changes.
+        if self.catch_up() || self.links.borrow().values().any(|owned| !owned.link.is_used()) {
             self.await_answers().await;
+            self.close_unused();
         }
+    }
+
+    fn close_unused(&self) {
+        self.links.borrow_mut().retain(|_, owned| owned.link.is_used());
+        if self.topics.borrow().is_empty() {
+            self.other_needs.notify_one();
+        }
+    }
+
+    /// Whether the servers are a plain pool, so that all links have the same topics.
+    fn is_pooled(&self) -> bool {
+        self.pool().is_some_and(|pool| pool.slots.is_none())
     }
 
     fn pool(&self) -> Option<Rc<Pool>> {
@@ -169,7 +215,7 @@ impl Relay {
     }
 
     fn links(&self) -> Vec<Rc<Link>> {
-        self.links.borrow().values().map(|(link, _)| Rc::clone(link)).collect()
+        self.links.borrow().values().map(|owned| Rc::clone(&owned.link)).collect()
     }
 
     /// Takes over the client's changes; false if none is new.
@@ -184,6 +230,9 @@ impl Relay {
             self.links().iter().for_each(|link| link.remove(topic));
             return self.topics.borrow_mut().remove(topic);
         }
+        if self.topics.borrow().is_empty() {
+            self.other_needs.notify_one();
+        }
         let is_new = self.topics.borrow_mut().insert(topic.clone());
         if let Some(pool) = self.pool().filter(|_| is_new) {
             self.add_to_links(&pool, topic);
@@ -194,9 +243,9 @@ impl Relay {
     fn add_to_links(&self, pool: &Pool, topic: &Topic) {
         for server in sources(pool, topic) {
             let (dialer, mut links) = (&pool.server(server).dialer, self.links.borrow_mut());
-            let (link, _) = links.entry(place(pool, server)).or_insert_with(|| {
+            let OwnedLink { link, .. } = links.entry(place(pool, server)).or_insert_with(|| {
                 let link = Rc::new(Link::new(dialer));
-                (Rc::clone(&link), Task::spawn(link.run(Weak::clone(&self.this))))
+                OwnedLink { link: Rc::clone(&link), _running: Task::spawn(link.run(Weak::clone(&self.this))) }
             });
             link.add(topic, dialer);
         }
@@ -205,14 +254,34 @@ impl Relay {
     async fn await_answers(&self) {
         let Some(timeout) = self.pool().map(|pool| pool.settings().timeout) else { return };
         let began = tokio::time::Instant::now();
-        for link in self.links() {
+        // The links may be replaced meanwhile.
+        while let Some(link) = self.links().into_iter().find(|link| link.is_waiting()) {
             link.await_answers(began, timeout).await;
         }
     }
 
+    /// Fails unless the client will get the messages of these `topics`.
+    async fn check(&self, pool: &Rc<Pool>, topics: &[Topic]) -> Result<(), Fault> {
+        topics.iter().try_for_each(|topic| self.check_answers(topic))?;
+        // Nothing is published at a dead server. But one that only this client cannot reach goes on taking messages.
+        let (mut exchange, mut failed) = (Exchange::new(Rc::clone(pool), Dialect::Resp2), Vec::new());
+        for ((address, _), OwnedLink { link, .. }) in &*self.links.borrow() {
+            if let Some(why) = link.failure()
+                && topics.iter().any(|topic| link.has(topic))
+                && let Some(server) = pool.find(address)
+            {
+                failed.push((exchange.command(&Target::Server(server), Effect::Reads, &[b"PING"]), why));
+            }
+        }
+        exchange.finish().await;
+        let alive = failed.into_iter().find(|(number, _)| exchange.reply(*number).is_ok());
+        alive.map_or(Ok(()), |(_, why)| Err(Fault::new(why)))
+    }
+
     /// Fails if a server has refused a `topic`, or none has answered.
-    fn check(&self, topic: &Topic) -> Result<(), Fault> {
-        let links: Vec<_> = self.links().into_iter().filter(|link| link.has(topic)).collect();
+    fn check_answers(&self, topic: &Topic) -> Result<(), Fault> {
+        let links: Vec<_> =
+            self.links().into_iter().filter(|link| link.has(topic) && !link.is_spare()).collect();
         let failures: Option<Vec<String>> = links.iter().map(|link| link.failure()).collect();
         let why = links.iter().find_map(|link| link.refusal(topic)).or_else(|| failures?.pop());
         why.map_or(Ok(()), |why| Err(Fault::new(why)))
@@ -236,7 +305,7 @@ impl Relay {
         loop {
             let (version, pool) = (self.state.upstreams.version(), self.pool());
             let rearranged = async {
-                let Some(pool) = &pool else {
+                let Some(pool) = pool.as_ref().filter(|_| !self.topics.borrow().is_empty()) else {
                     self.links.take();
                     return std::future::pending().await;
                 };
@@ -245,7 +314,7 @@ impl Relay {
             };
             tokio::select! {
                 _ = rearranged => {}
-                () = self.other_db.notified() => {}
+                () = self.other_needs.notified() => {}
                 () = self.state.upstreams.changed(version) => {}
             }
         }
@@ -264,9 +333,9 @@ impl Relay {
             links
                 .iter()
                 .filter(|(place, _)| !right.contains(place))
-                .for_each(|(_, (link, _))| link.remove(topic));
+                .for_each(|(_, owned)| owned.link.remove(topic));
         }
-        self.links.borrow_mut().retain(|_, (link, _)| link.is_used());
+        self.links.borrow_mut().retain(|_, owned| owned.link.is_used());
     }
 }
 

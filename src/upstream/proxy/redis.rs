@@ -21,6 +21,11 @@ pub(super) fn command<'a>(
 ) -> Result<Step<'a>, Fault> {
     let (command, pool) = (row.command, exchange.pool());
     let target = match command.spread {
+        // Only in a cluster does a shard channel have a place, as a key has.
+        _ if pubsub::publishes(command) && (command.keys.is_empty() || !pool.is_cluster()) => {
+            let number = exchange.send_to_any(Expect::Resp(1), Effect::Writes, |out| args.write_request(out));
+            return Ok(Step::Relay(number, Effect::Writes));
+        }
         _ if row.only_key > 0 && row.only_key < args.len() => pool.place(&args[row.only_key]),
         Spread::Keys(stride, merge) if args.len() > 1 + stride && (args.len() - 1).is_multiple_of(stride) => {
             return Ok(split(exchange, command, args, stride, merge));
@@ -28,7 +33,6 @@ pub(super) fn command<'a>(
         // There is one key, or the server refuses the number of arguments.
         Spread::Keys(..) => pool.place(&args[1]),
         Spread::Cursor => return Ok(Step::alone(scan(exchange.another(), args))),
-        _ if matches!(command.in_proxy, InProxy::Publishes(_)) => pubsub::home(pool, &args[1]),
         _ if matches!(command.in_proxy, InProxy::CountsSubscribers) => {
             return Ok(Step::alone(pubsub::count(Rc::clone(pool), exchange.dialect(), command, args)));
         }
@@ -57,7 +61,7 @@ pub(super) fn common_target<'r>(
     mut known: Option<Target>,
 ) -> Result<Target, Fault> {
     let is_cluster = pool.is_cluster();
-    let has_several = is_cluster || pool.slots.is_none() && pool.settings().servers.len() > 1;
+    let has_several = pool.has_several();
     for (command, args) in requests {
         let mut is_apart = has_several && command.keys.iter().any(|spec| spec.is_open(args));
         let mut add = |key: &[u8]| {
@@ -85,19 +89,25 @@ pub(super) fn queue_target(pool: &Pool, queue: &Queue, known: Option<Target>) ->
 
 /// Sends a transaction that watches no keys.
 pub(super) fn transaction<'a>(exchange: &mut Exchange, queue: &'a Queue) -> Result<Step<'a>, Fault> {
-    let target = queue_target(exchange.pool(), queue, None)?;
-    let number = send_transaction(exchange, target, queue);
+    let number = if queue.iter().all(|(row, _)| row.command.keys.is_empty() && !row.is(Fact::Foreign)) {
+        exchange
+            .send_to_any(Expect::Resp(queue.len() + 2), Effect::Writes, |out| write_transaction(out, queue))
+    } else {
+        send_transaction(exchange, queue_target(exchange.pool(), queue, None)?, queue)
+    };
     Ok(Step::then(move |exchange, out| {
         reply(exchange, number, Effect::Writes).map(|all| out.raw(outcome(all)))
     }))
 }
 
 pub(super) fn send_transaction(exchange: &mut Exchange, target: Target, queue: &Queue) -> usize {
-    exchange.send(&target, Expect::Resp(queue.len() + 2), Effect::Writes, |out| {
-        write_request(out, &[b"MULTI"]);
-        queue.iter().for_each(|(row, args)| foreign::split(row.command, args.as_args()).1.write_request(out));
-        write_request(out, &[b"EXEC"]);
-    })
+    exchange.send(&target, Expect::Resp(queue.len() + 2), Effect::Writes, |out| write_transaction(out, queue))
+}
+
+fn write_transaction(out: &mut Vec<u8>, queue: &Queue) {
+    write_request(out, &[b"MULTI"]);
+    queue.iter().for_each(|(row, args)| foreign::split(row.command, args.as_args()).1.write_request(out));
+    write_request(out, &[b"EXEC"]);
 }
 
 /// The reply to EXEC, given `all` replies of a transaction: the first error, or else the last reply.

@@ -1,4 +1,4 @@
-//! WATCH, blocking commands and subscriptions, which need connections to the servers that only one client uses.
+//! WATCH, blocking and foreign commands, and subscriptions, which need connections to the servers that only one client uses.
 
 use super::pubsub::{OwnedRelay, Relay};
 use super::redis::{Queue, common_target, effect, outcome, queue_target, send_transaction};
@@ -59,7 +59,7 @@ impl Session {
     }
 
     /// An exchange like the `shared` one, over the client's own connections.
-    fn exchange(&self, shared: &Exchange, extra_time: Duration) -> Exchange {
+    pub(super) fn exchange(&self, shared: &Exchange, extra_time: Duration) -> Exchange {
         shared.private(&mut self.private.borrow_mut(), extra_time)
     }
 

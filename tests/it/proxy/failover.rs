@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::process::Command;
+use std::time::Duration;
 
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::free_port;
@@ -12,7 +13,7 @@ use shoal_testkit::{Server, TempDir};
 use super::pubsub::await_news;
 use super::{COMMANDS, ask, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, upstream};
 use crate::harness::cluster::signal;
-use crate::harness::{eventually, text};
+use crate::harness::{eventually, eventually_within, text};
 
 /// A primary and its replica, each also on the socket `s`.
 fn pair() -> Option<Vec<Server>> {
@@ -81,11 +82,19 @@ fn the_primary_that_the_sentinels_name_is_followed() {
     blocked.send(&["BLPOP", "queue", "0"]).unwrap();
     eventually("it waits", || ask(&mut all[0].connect(), "INFO clients").contains("blocked_clients:1"));
     assert_scan_is_whole(&mut client, &all[1], || {
-        eventually("it fails over", || ask(&mut sentinels[0].connect(), "SENTINEL FAILOVER main") == "+OK");
+        // A Sentinel looks for replicas every 10 s, and does nothing for 30 s after the machine has stalled.
+        let limit = Duration::from_secs(60);
+        eventually_within(limit, "it fails over", || {
+            ask(&mut sentinels[0].connect(), "SENTINEL FAILOVER main") == "+OK"
+        });
+        eventually_within(limit, "it is followed", || {
+            ask(&mut all[1].connect(), "PUBSUB CHANNELS").contains("news")
+        });
         await_news(&mut subscriber, &all[1]);
     });
     assert!(blocked.recv().unwrap().is_error());
     assert_eq!([&mut client, &mut all[1].connect()].map(|client| ask(client, "INCR after")), [":1", ":2"]);
+    assert!(!ask(&mut client, "INFO upstream").contains(&format!("{},", all[0].resp_addr())));
 
     ask(&mut client, &format!("CONFIG SET upstream '{}'", upstream("redis-sentinel other", &sentinels)));
     assert_has(&ask(&mut client, "GET k"), "knows no primary named 'other'");
@@ -102,10 +111,16 @@ fn an_outdated_sentinel_is_ignored_and_each_gets_the_password_if_it_asks() {
     pipeline(&mut all[1].connect(), "AUTH pw;SET k v");
     let node = proxy(&upstream("redis-sentinel main", &sentinels), &["--upstream-auth", "pw"]);
     let mut client = node.connect();
-    eventually("the later primary is found", || ask(&mut client, "DBSIZE") == ":1");
+    assert_eq!(ask(&mut client, "EXISTS k"), ":1");
     // Each of these asks the next Sentinel.
     (0..4).for_each(|_| assert_eq!(ask(&mut client, "DBSIZE"), ":1"));
     assert!(!ask(&mut client, "INFO upstream").contains("failing"));
+    // A new pool does not wait for a silent Sentinel, but takes its late answer.
+    signal(&sentinels[1], "STOP");
+    ask(&mut client, "CONFIG SET upstream-timeout 50000");
+    assert_eq!(ask(&mut client, "EXISTS k"), ":0");
+    signal(&sentinels[1], "CONT");
+    eventually("it is heard", || ask(&mut client, "EXISTS k") == ":1");
     drop(sentinels);
     assert_eq!(ask(&mut client, "DBSIZE"), ":1");
 }
@@ -119,6 +134,8 @@ fn after_readonly_the_address_leads_to_the_new_primary() {
     let node = proxy(&format!("redis {}", address.display()), &["--workers", "1"]);
     let (mut client, watched) = (node.connect(), "WATCH n;MULTI;INCR n;EXEC");
     pipeline(&mut client, watched);
+    let mut subscriber = node.connect();
+    ask(&mut subscriber, "SUBSCRIBE news");
     assert_scan_is_whole(&mut client, &all[1], || {
         ask(&mut all[1].connect(), "REPLICAOF NO ONE");
         follow(&all[0], &all[1]);
@@ -128,6 +145,7 @@ fn after_readonly_the_address_leads_to_the_new_primary() {
         assert_eq!(ask(&mut node.connect(), "INCR n"), ":2");
     });
     assert_eq!(pipeline(&mut client, watched)[3].to_string(), "[:3]");
+    await_news(&mut subscriber, &all[1]);
 }
 
 #[test]

@@ -182,3 +182,31 @@ fn a_misplaced_password_is_not_in_the_slow_log() {
     let log = replies[5].to_string();
     assert!(log.contains("db=4") && !log.contains("Hunter2"), "{log}");
 }
+
+#[test]
+fn the_failure_of_a_private_connection_only_starts_a_check() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let Some(all) = servers("redis-server", 1, &[]) else { return };
+    let listed = upstream(&format!("redis {}:1000", listener.local_addr().unwrap()), &all);
+    let node = proxy(&listed, &["--upstream-eject", "yes"]);
+    thread::spawn(move || {
+        let mut open = Vec::new();
+        for mut stream in listener.incoming().flatten() {
+            let mut request = [0; 1024];
+            let len = stream.read(&mut request).unwrap();
+            // The check gets no answer, so a server that was taken down would stay so.
+            match String::from_utf8_lossy(&request[..len]).lines().nth(2) {
+                Some("BLPOP") => continue,
+                Some("GET") => stream.write_all(b"+served\r\n").unwrap(),
+                _ => {}
+            }
+            open.push(stream);
+        }
+    });
+    let mut client = node.connect();
+    assert_has(&ask(&mut client, "BLPOP k 0"), "closed the connection");
+    eventually("it is checked", || {
+        ask(&mut client, "INFO upstream").contains("state=ok,answered=0,failed=1,connects=2")
+    });
+    assert_eq!(ask(&mut client, "GET k"), "+served");
+}

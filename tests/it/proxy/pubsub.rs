@@ -4,7 +4,8 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use super::{ask, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, upstream};
-use crate::harness::{eventually, text};
+use crate::harness::cluster::Cluster;
+use crate::harness::{self, eventually, text};
 
 /// The text of a subscriber's next message.
 pub(super) fn next_message(subscriber: &mut Client) -> String {
@@ -86,4 +87,88 @@ fn a_subscription_that_no_server_has_is_not_confirmed() {
     eventually("it has neither", || ask(&mut client, "PUBLISH open m") == ":0");
     drop(all);
     assert_has(&ask(&mut node.connect(), "SUBSCRIBE open"), "cannot connect");
+}
+
+#[test]
+fn a_message_waits_for_the_writes_before_it() {
+    let Some(all) = servers("redis-server", 2, &[]) else { return };
+    let node = proxy(&upstream("redis", &all), &["--workers", "1"]);
+    let (key, mut admin) = (key_at(&node, &all[1]), all[1].connect());
+    let mut subscriber = node.connect();
+    ask(&mut subscriber, "SUBSCRIBE news");
+    for lines in ["PUBLISH news written", "MULTI\r\nPUBLISH news written\r\nEXEC"] {
+        let mut writer = node.connect();
+        ask(&mut admin, "CLIENT PAUSE 60000 WRITE");
+        writer.send_raw(format!("SET {key} new\r\n{lines}\r\n").as_bytes()).unwrap();
+        eventually("the write waits", || ask(&mut admin, "INFO clients").contains("blocked_clients:1"));
+        ask(&mut node.connect(), "PUBLISH news paused");
+        assert_eq!(next_message(&mut subscriber), "paused");
+        ask(&mut admin, "CLIENT UNPAUSE");
+        assert_eq!(next_message(&mut subscriber), "written");
+    }
+}
+
+#[test]
+fn a_subscription_that_a_living_server_lacks_is_not_confirmed() {
+    let Some(all) = servers("redis-server", 2, &["--unixsocket", "s"]) else { return };
+    let socket = all[0].dir().join("s");
+    let node = proxy(&upstream(&format!("redis {}", socket.display()), &all[1..]), &["--workers", "1"]);
+    let mut client = node.connect();
+    assert_eq!(ask(&mut client, "PUBLISH news m"), ":0");
+    std::fs::remove_file(socket).unwrap();
+    assert_has(&ask(&mut client, "SUBSCRIBE news"), "cannot connect");
+    assert_eq!(ask(&mut client, "INFO upstream").matches("failed=0").count(), 1);
+}
+
+#[test]
+fn messages_avoid_a_dead_server() {
+    let Some(mut all) = servers("redis-server", 2, &[]) else { return };
+    let node = proxy(&upstream("redis", &all), &[]);
+    let (mut subscriber, mut client) = (node.connect(), node.connect());
+    assert_eq!(ask(&mut client, "PUBLISH news m"), ":0");
+    drop(all.remove(0));
+    // RESP3 needs a new connection, so this message is the first to find the server dead.
+    assert_eq!(pipeline(&mut client, "HELLO 3;PUBLISH news m")[1].to_string(), ":0");
+    assert_has(&ask(&mut subscriber, "PSUBSCRIBE *"), ":1]");
+    pipeline(&mut client, &Vec::from_iter((0..20).map(|n| format!("PUBLISH {n}:news {n}"))).join(";"));
+    (0..20).for_each(|n| assert_eq!(next_message(&mut subscriber), n.to_string()));
+}
+
+#[test]
+fn members_that_share_their_messages_are_heard_once() {
+    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000"]);
+    let lone = [(); 2].map(|()| harness::node(&[]));
+    let node = proxy(&upstream(&upstream("redis", &cluster.nodes), &lone), &[]);
+    let mut subscriber = node.connect();
+    ask(&mut subscriber, "SUBSCRIBE news");
+    for (n, server) in cluster.nodes.iter().chain(&lone).chain([&node]).enumerate() {
+        assert_eq!(ask(&mut server.connect(), &format!("PUBLISH news {n}")), ":1");
+        assert_eq!(next_message(&mut subscriber), n.to_string());
+    }
+    // A spare link takes over.
+    let listens = |server: &&Server| {
+        ask(&mut server.connect(), "CLIENT LIST TYPE pubsub")
+            .contains(&format!("laddr={} ", server.resp_addr()))
+    };
+    let others = cluster.nodes.iter().filter(|server| !listens(server)).map(|it| it.resp_addr().to_string());
+    let line = format!("CONFIG SET upstream 'redis {}'", Vec::from_iter(others).join(" "));
+    let first = cluster.nodes.iter().find(listens).unwrap();
+    assert_eq!(ask(&mut node.connect(), &line), "+OK");
+    eventually("it leaves", || !listens(&first));
+    eventually("it listens again", || ask(&mut node.connect(), "PUBLISH news again") == ":1");
+    assert_eq!(next_message(&mut subscriber), "again");
+}
+
+#[test]
+fn connections_end_with_the_last_subscription() {
+    let Some(all) = servers("redis-server", 1, &[]) else { return };
+    let node = proxy(&upstream("redis", &all), &[]);
+    let (mut client, mut admin) = (node.connect(), all[0].connect());
+    for end in ["UNSUBSCRIBE", "RESET", "UNSUBSCRIBE news"] {
+        ask(&mut client, "SUBSCRIBE news");
+        let link = text(&admin.line("CLIENT LIST TYPE pubsub").unwrap());
+        let id = link.split(['=', ' ']).nth(1).expect("it listens");
+        ask(&mut client, end);
+        eventually(end, || !ask(&mut admin, &format!("CLIENT LIST ID {id}")).contains("addr="));
+    }
 }

@@ -9,6 +9,7 @@ use super::pubsub::next_message;
 use super::{
     COMMANDS, ask, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, twemproxy, upstream,
 };
+use crate::harness::eventually;
 
 /// Commands whose replies have other types in RESP3.
 const TYPED: &str = "ZADD z 1 a 2 b 3 c 4 d 5 e inf f;ZADD z INCR 0.5 a;ZINCRBY z 0 b;ZMSCORE z a no f;ZRANGE z 0 1;\
@@ -61,6 +62,30 @@ fn unknown_commands_pass_if_the_server_names_their_keys() {
     pipeline(&mut client, "MULTI;M.INCR n");
     ask(&mut node.connect(), "CONFIG SET upstream ''");
     assert_has(&ask(&mut client, "EXEC"), "EXECABORT");
+}
+
+#[test]
+fn unknown_commands_hold_up_nobody_and_reveal_nothing() {
+    let Some(all) = servers("redis-server", 1, &["--rename-command", "INCR", "m.incr"]) else { return };
+    let node = proxy(&upstream("redis", &all), &["--workers", "1"]);
+    let (mut client, mut monitor, mut admin) = (node.connect(), node.connect(), all[0].connect());
+    ask(&mut monitor, "MONITOR");
+    pipeline(&mut client, "AUHT secret;M.INCR n;GET n");
+    for name in ["M.INCR", "GET"] {
+        assert_has(&monitor.recv().unwrap().to_string(), name);
+    }
+    ask(&mut admin, "CLIENT PAUSE 60000 WRITE");
+    client.send(&["M.INCR", "n"]).unwrap();
+    eventually("it blocks", || ask(&mut admin, "INFO clients").contains("blocked_clients:1"));
+    assert_eq!(ask(&mut node.connect(), "GET n"), "\"1\"");
+    pipeline(&mut admin, "CLIENT UNPAUSE;ACL SETUSER default -command");
+    assert_eq!(client.recv().unwrap().to_string(), ":2");
+    assert_has(&ask(&mut client, "M.OTHER n"), "-NOPERM");
+    let lines = format!(
+        "CONFIG SET upstream '';CLIENT TRACKING ON;CONFIG SET upstream '{}';M.INCR n",
+        upstream("redis", &all)
+    );
+    assert_has(&pipeline(&mut client, &lines)[3].to_string(), "cannot be tracked");
 }
 
 #[test]

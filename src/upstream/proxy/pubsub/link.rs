@@ -1,7 +1,10 @@
 //! A subscriber's connection to one server. When that breaks, a new one subscribes again; the messages in between are lost.
+//!
+//! Invariant: of a subscriber's links to members of a pool that share their messages, one listens. The others are spare.
 
 use super::Relay;
-use crate::client::dialer::{Dialer, is_slow};
+use super::identity::Identity;
+use crate::client::dialer::Dialer;
 use crate::client::{Client, ClientError, timed_out};
 use crate::command::pubsub::words;
 use crate::engine::client::subscriptions::Topic;
@@ -11,8 +14,8 @@ use crate::upstream::discovery::items;
 use shoal_protocol::resp::Reply;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::convert::Infallible;
 use std::rc::{Rc, Weak};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -40,7 +43,19 @@ impl Request {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Connecting,
+    Listening,
+    /// It has no connection, as another link gets its server's messages.
+    Spare,
+    Ended,
+}
+
 pub(super) struct Link {
+    phase: Cell<Phase>,
+    /// That of the server that it has last reached.
+    identity: RefCell<Identity>,
     /// That of the latest settings.
     dialer: RefCell<Rc<Dialer>>,
     wanted: RefCell<BTreeSet<Topic>>,
@@ -60,6 +75,8 @@ impl Link {
     pub(super) fn new(dialer: &Rc<Dialer>) -> Link {
         let (wanted, refused, requests, sent, failure, asked, answered) = Default::default();
         Link {
+            phase: Cell::new(Phase::Connecting),
+            identity: RefCell::default(),
             dialer: RefCell::new(Rc::clone(dialer)),
             wanted,
             refused,
@@ -92,6 +109,23 @@ impl Link {
         !self.wanted.borrow().is_empty()
     }
 
+    pub(super) fn is_spare(&self) -> bool {
+        self.phase.get() == Phase::Spare
+    }
+
+    /// Whether answers of the server are to be expected.
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(self.phase.get(), Phase::Connecting | Phase::Listening)
+            && !self.requests.borrow().is_empty()
+            && self.failure().is_none()
+    }
+
+    /// Releases the client that waits for answers, as the task has ended.
+    pub(super) fn end(&self) {
+        self.phase.set(Phase::Ended);
+        self.answered.notify_waiters();
+    }
+
     pub(super) fn refusal(&self, topic: &Topic) -> Option<String> {
         self.refused.borrow().get(topic).cloned()
     }
@@ -103,7 +137,7 @@ impl Link {
 
     /// Waits until the server has answered all requests, or has failed.
     pub(super) async fn await_answers(&self, began: Instant, timeout: Duration) {
-        while !self.requests.borrow().is_empty() && self.failure().is_none() {
+        while self.is_waiting() {
             if timeout_at(began + timeout, self.answered.notified()).await.is_err() {
                 self.fail(&ClientError::Read(timed_out(timeout)));
             }
@@ -114,9 +148,12 @@ impl Link {
     pub(super) async fn run(self: Rc<Self>, relay: Weak<Relay>) {
         loop {
             let (dialer, began) = (Rc::clone(&self.dialer.borrow()), Instant::now());
-            if !dialer.stats.is_down() {
-                let Err(error) = self.converse(&dialer, &relay).await;
-                self.fail(&error);
+            let rests = dialer.stats.is_down() || self.is_spare() && self.is_covered(&relay);
+            if !rests {
+                self.phase.set(Phase::Connecting);
+                let ended = self.converse(&dialer, &relay).await;
+                self.phase.set(ended.inspect_err(|error| self.fail(error)).unwrap_or(Phase::Connecting));
+                self.answered.notify_waiters();
             }
             // The first answer on the next connection ends the failure, so there must be a request.
             let wanted =
@@ -135,20 +172,58 @@ impl Link {
 
     fn fail(&self, error: &ClientError) {
         let dialer = self.dialer.borrow();
-        if is_slow(error) {
-            dialer.take_down(Dialect::Resp2, error);
-        }
-        self.failure.replace(Some(format!("{}: {error}", dialer.name)));
+        let why = format!("{}: {error}", dialer.name);
+        dialer.report(1, &why);
+        dialer.suspect(Dialect::Resp2);
+        self.failure.replace(Some(why));
         self.answered.notify_waiters();
     }
 
-    async fn converse(&self, dialer: &Dialer, relay: &Weak<Relay>) -> Result<Infallible, ClientError> {
+    /// Whether another link gets the messages of its server.
+    fn is_covered(&self, relay: &Weak<Relay>) -> bool {
+        let covers = |other: &Rc<Link>| {
+            other.phase.get() == Phase::Listening
+                && other.identity.borrow().shares_messages(&self.identity.borrow())
+        };
+        relay.upgrade().is_some_and(|relay| relay.is_pooled() && relay.links().iter().any(covers))
+    }
+
+    /// Whether the address leads to another server after a READONLY, which it has not yet `settled`. A new connection loses
+    /// messages, so the old one stays while the server is the same.
+    async fn is_replaced(&self, settled: &mut u64) -> bool {
+        let dialer = Rc::clone(&self.dialer.borrow());
+        let renewals = dialer.stats.renewals.load(Relaxed);
+        if renewals == *settled {
+            return false;
+        }
+        let Ok(mut client) = dialer.open(Dialect::Resp2, 0).await else { return false };
+        let Ok(present) = Identity::ask(&mut client, false).await else { return false };
+        // The address may move some time after the demotion.
+        if !present.is_replica {
+            *settled = renewals;
+        }
+        !present.is_same_process(&self.identity.borrow())
+    }
+
+    /// Serves one connection, and returns the phase after it.
+    async fn converse(&self, dialer: &Dialer, relay: &Weak<Relay>) -> Result<Phase, ClientError> {
+        let mut renewals = dialer.stats.renewals.load(Relaxed);
         let mut client = dialer.open(Dialect::Resp2, 0).await?;
+        let is_pooled = relay.upgrade().is_some_and(|relay| relay.is_pooled());
+        self.identity.replace(Identity::ask(&mut client, is_pooled).await?);
+        if self.is_covered(relay) {
+            self.failure.take();
+            return Ok(Phase::Spare);
+        }
+        self.phase.set(Phase::Listening);
         // A new connection loses messages, so a busy server gets more time than for a request.
         (client.timeout, client.max_reply_bytes) = (client.timeout + HEARTBEAT * 2, MAX_MESSAGE_BYTES);
         let (mut heard, mut beaten) = (Instant::now(), Instant::now());
         loop {
             if beaten.elapsed() >= HEARTBEAT {
+                if self.is_replaced(&mut renewals).await {
+                    return Ok(Phase::Connecting);
+                }
                 beaten = Instant::now();
                 self.refused.take().into_keys().for_each(|topic| self.ask(Request::Subscribe(topic)));
                 self.ask(Request::Ping);
@@ -181,7 +256,10 @@ impl Link {
 
     /// Acts on a message or an answer.
     fn take(&self, reply: &Reply, relay: &Weak<Relay>) {
-        self.failure.take();
+        // Messages avoid a failing server, so no request may come that would show its return.
+        if self.failure.take().is_some() && !matches!(reply, Reply::Error(_)) {
+            self.dialer.borrow().stats.is_failing.store(false, Relaxed);
+        }
         let words: Vec<&[u8]> = items(reply)
             .iter()
             .map_while(|it| if let Reply::Bulk(word) = it { Some(&word[..]) } else { None })
