@@ -3,6 +3,7 @@
 
 use crate::client::{Client, ClientError, Info};
 use crate::upstream::discovery::text;
+use shoal_protocol::resp::Reply;
 use std::collections::BTreeSet;
 
 /// What a server says about itself. What it refuses to tell is empty.
@@ -24,6 +25,12 @@ impl Identity {
         }
         let replies = client.replies().await?;
         let info = Info(replies[..2].iter().filter_map(text).collect());
+        // A node that cannot name its cluster just now would count as separate for as long as the connection lasts.
+        if let Some(Reply::Error(why)) = replies.get(2)
+            && (why.starts_with(b"BUSY") || info.is_shoal() && why.starts_with(b"LOADING"))
+        {
+            return Err(ClientError::Refused(why.clone()));
+        }
         let lines = replies.get(2).and_then(text).unwrap_or_default().lines();
         Ok(Identity {
             process: info.field("run_id").map(String::from),
