@@ -4,9 +4,9 @@
 use super::session::{Break, End, Session};
 use super::shard::{SILENCE_TIMEOUT, Shard};
 use crate::client::{Address, Client, ClientError, Info};
-use crate::state::State;
 use crate::state::export::standby::{HELLO, OFFER, Offer, Site};
 use crate::state::import::Phase;
+use crate::state::{State, unix_ms};
 use shoal_protocol::resp::Reply;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -91,6 +91,10 @@ pub(super) async fn steer(session: &Session, shard: &Shard) -> Result<Infallible
         sleep(SEARCH_INTERVAL).await;
         let (record, named) = (session.recorder.record().await, session.source());
         let Some(site) = record.site.filter(|_| record.source == named.to_string()) else { continue };
+        // A failure is tried again, and is not worth the full sync of a new session.
+        if let Err(End::Restart(why)) = record_cut_off(session).await {
+            tracing::warn!("the standby goes on, but {why}");
+        }
         let present = shard.feed().address.clone();
         if shard.feed().link == Phase::Connecting || shard.feed().silence(began) > SILENCE {
             if let Some(next) =
@@ -108,6 +112,17 @@ pub(super) async fn steer(session: &Session, shard: &Shard) -> Result<Infallible
             }
         }
     }
+}
+
+/// Records since when the standby has not followed, or that it does again.
+async fn record_cut_off(session: &Session) -> Result<(), End> {
+    let Some((_, progress)) = session.state.import_progress() else { return Ok(()) };
+    let since_ms = unix_ms().saturating_sub_unsigned(session.state.import_lag_ms(&progress));
+    let is_cut_off = progress.phase() != Phase::Following;
+    session
+        .recorder
+        .change(|record| record.cut_off_ms = is_cut_off.then(|| record.cut_off_ms.unwrap_or(since_ms)))
+        .await
 }
 
 /// A node of the `site` which says that it serves and the `present` one does not.

@@ -337,6 +337,9 @@ impl State {
         if progress.phase() == Phase::Following || !self.import.is_standby() {
             return progress.max(|shard| shard.lag_ms);
         }
+        if let Some(since_ms) = self.import.plan().and_then(|plan| plan.record.cut_off_ms) {
+            return super::unix_ms().saturating_sub(since_ms).max(0) as u64;
+        }
         (self.cluster.now_ns() as i64).abs_diff(self.import.current_ns.load(Ordering::Relaxed)) / 1_000_000
     }
 

@@ -83,9 +83,10 @@ impl Tail {
 
     /// The entries after `from`, with their effects; `None` if that is not among them or right before them.
     pub(crate) fn since(&self, from: EntryId) -> Option<impl Iterator<Item = (EntryId, &[u8])>> {
-        let passed = match from == self.before {
-            true => 0,
-            false => 1 + self.entries.binary_search_by_key(&from, |(id, _)| *id).ok()?,
+        let passed = if from == self.before {
+            0
+        } else {
+            1 + self.entries.binary_search_by_key(&from, |(id, _)| *id).ok()?
         };
         let all = self
             .entries
