@@ -13,14 +13,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub(crate) async fn stop_lone_node(state: Arc<State>) {
     state.asked_to_leave().await;
     if !state.cluster.is_on() {
-        state.snapshots.set(Condition::Held, true);
-        await_followers(&state).await;
+        await_followers(&state, true).await;
         state.stop();
     }
 }
 
-/// Waits until this node's followers have all writes so far, for at most `shutdown-timeout`.
-pub(crate) async fn await_followers(state: &State) {
+/// Waits until this node's followers have all writes so far, for at most `shutdown-timeout`. A node that `is_last` takes no
+/// more requests, as no other will pass their writes on.
+pub(crate) async fn await_followers(state: &State, is_last: bool) {
+    if is_last && !state.exports.connected().is_empty() {
+        state.snapshots.set(Condition::Held, true);
+    }
     let (began, mut receipts) = (Instant::now(), Receipts::ask(state));
     while let (_, behind @ 1..) = receipts.count() {
         if began.elapsed().as_secs() >= state.config.size(id::SHUTDOWN_TIMEOUT) as u64 || state.is_stopping()

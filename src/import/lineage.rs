@@ -66,7 +66,7 @@ impl Primary {
         self.identity.replication_id = id.into();
         if let Some((site, Offer { losses, keys })) = self.site.as_ref().zip(offer) {
             // A member of a cluster gets its keys from the others.
-            self.began_empty &= site.id == self.identity.run_id;
+            self.began_empty &= !site.is_cluster;
             let (run_id, replication_id) = (site.id.clone(), format!("{} after {losses}", site.id));
             (self.identity, self.keys) = (Identity { run_id, replication_id }, Some(keys));
         }
@@ -90,6 +90,10 @@ impl Primary {
         // Whoever names another source wants its data, whatever that is.
         if record.source != source {
             return None;
+        }
+        // A cluster that keeps its data keeps its id.
+        if record.site.as_ref().is_some_and(|known| known.is_cluster) {
+            return Some(0);
         }
         let is_heir = |known: &Identity| [replication_id, &self.former_id].contains(&&known.replication_id);
         if self.began_empty

@@ -5,7 +5,7 @@ use super::session::{Break, End, Session};
 use super::shard::{SILENCE_TIMEOUT, Shard};
 use crate::client::{Address, Client, ClientError, Info};
 use crate::state::export::standby::{HELLO, OFFER, Offer, Site};
-use crate::state::import::Phase;
+use crate::state::import::{Phase, Record};
 use crate::state::{State, unix_ms};
 use shoal_protocol::resp::Reply;
 use std::convert::Infallible;
@@ -22,6 +22,8 @@ const SILENCE: Duration = Duration::from_secs(2);
 /// During a takeover: how often the link is looked at, and how often it may fail.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_FAILURES: u64 = 3;
+/// By how much the lag may be overstated after a restart.
+const RECORD_INTERVAL_MS: i64 = 60_000;
 
 /// Tells the server with this `info` that `client` is a standby, and returns its site; `None` if it is not Shoal.
 pub(super) async fn greet(state: &State, client: &mut Client, info: &Info) -> Result<Option<Site>, Break> {
@@ -92,7 +94,7 @@ pub(super) async fn steer(session: &Session, shard: &Shard) -> Result<Infallible
         let (record, named) = (session.recorder.record().await, session.source());
         let Some(site) = record.site.filter(|_| record.source == named.to_string()) else { continue };
         // A failure is tried again, and is not worth the full sync of a new session.
-        if let Err(End::Restart(why)) = record_cut_off(session).await {
+        if let Err(End::Restart(why)) = record_time(session, shard).await {
             tracing::warn!("the standby goes on, but {why}");
         }
         let present = shard.feed().address.clone();
@@ -114,15 +116,16 @@ pub(super) async fn steer(session: &Session, shard: &Shard) -> Result<Infallible
     }
 }
 
-/// Records since when the standby has not followed, or that it does again.
-async fn record_cut_off(session: &Session) -> Result<(), End> {
-    let Some((_, progress)) = session.state.import_progress() else { return Ok(()) };
-    let since_ms = unix_ms().saturating_sub_unsigned(session.state.import_lag_ms(&progress));
-    let is_cut_off = progress.phase() != Phase::Following;
-    session
-        .recorder
-        .change(|record| record.cut_off_ms = is_cut_off.then(|| record.cut_off_ms.unwrap_or(since_ms)))
-        .await
+/// Records up to when the standby has all writes, if the record is [`RECORD_INTERVAL_MS`] behind that.
+async fn record_time(session: &Session, shard: &Shard) -> Result<(), End> {
+    let progress = shard.progress(true);
+    let current_ms = unix_ms().saturating_sub_unsigned(progress.lag_ms);
+    let note = |record: &mut Record| {
+        if progress.phase == Phase::Following && record.current_ms < Some(current_ms - RECORD_INTERVAL_MS) {
+            record.current_ms = Some(current_ms);
+        }
+    };
+    session.recorder.change(note).await
 }
 
 /// A node of the `site` which says that it serves and the `present` one does not.

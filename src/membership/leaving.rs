@@ -55,7 +55,8 @@ impl Membership {
             () = self.hand_over() => {}
             () = self.state.stopped() => {}
         }
-        crate::export::leaving::await_followers(&self.state).await;
+        let is_last = !has_heirs(&self.state.cluster.map(), self.id());
+        crate::export::leaving::await_followers(&self.state, is_last).await;
         // Only this node can release what it has reserved on others.
         let cluster = &self.state.cluster;
         cluster.close_transactions();

@@ -178,8 +178,8 @@ pub(crate) struct Import {
     pub(crate) orders: Mailbox<Order>,
     /// The latest report of the importer, and when it came, in ns.
     progress: Mutex<(Progress, u64)>,
-    /// Up to when the nodes were last reported to have the source's writes, or else when this node learned of the import, in ns.
-    current_ns: AtomicI64,
+    /// Up to when the nodes were last reported to have the source's writes, as Unix time in ms; 0 if never.
+    current_ms: AtomicI64,
     /// When this node's directives for logging in were last changed, as Unix time in ms.
     pub(crate) login_set_ms: AtomicI64,
     /// The latest login that another node has told of.
@@ -290,7 +290,7 @@ impl State {
             *self.import.heard_login.lock() = Login::default();
         }
         if own.is_none() {
-            self.import.current_ns.store(self.cluster.now_ns() as i64, Ordering::Relaxed);
+            self.import.current_ms.store(0, Ordering::Relaxed);
         }
         // The keys that an earlier warm mode remembers are replaced.
         if plan.as_ref().is_some_and(|plan| plan.record.data != Data::Old) {
@@ -323,10 +323,8 @@ impl State {
     pub(crate) fn note_import_progress(&self, progress: Progress) {
         if is_importer(progress.client) && !self.import.refuses(progress.client) {
             if progress.phase() == Phase::Following {
-                let lag_ns = progress.max(|shard| shard.lag_ms).saturating_mul(1_000_000);
-                self.import
-                    .current_ns
-                    .store((self.cluster.now_ns() as i64).saturating_sub_unsigned(lag_ns), Ordering::Relaxed);
+                let current_ms = super::unix_ms().saturating_sub_unsigned(progress.max(|shard| shard.lag_ms));
+                self.import.current_ms.store(current_ms, Ordering::Relaxed);
             }
             *self.import.progress.lock() = (progress, self.cluster.now_ns());
         }
@@ -334,13 +332,13 @@ impl State {
 
     /// How far the nodes are behind, given this `progress`. A standby falls further behind while it does not follow.
     pub(crate) fn import_lag_ms(&self, progress: &Progress) -> u64 {
-        if progress.phase() == Phase::Following || !self.import.is_standby() {
-            return progress.max(|shard| shard.lag_ms);
+        let recorded_ms = self.import.plan().and_then(|plan| plan.record.current_ms).unwrap_or(0);
+        match recorded_ms.max(self.import.current_ms.load(Ordering::Relaxed)) {
+            current_ms @ 1.. if self.import.is_standby() && progress.phase() != Phase::Following => {
+                (super::unix_ms() - current_ms).max(0) as u64
+            }
+            _ => progress.max(|shard| shard.lag_ms),
         }
-        if let Some(since_ms) = self.import.plan().and_then(|plan| plan.record.cut_off_ms) {
-            return super::unix_ms().saturating_sub(since_ms).max(0) as u64;
-        }
-        (self.cluster.now_ns() as i64).abs_diff(self.import.current_ns.load(Ordering::Relaxed)) / 1_000_000
     }
 
     /// The plan, and what its importer has reported of late; `None` if no source is followed.

@@ -19,7 +19,9 @@ pub(crate) const CACHES: &str = "shoal-caches";
 /// A cluster, or a lone node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Site {
+    /// That of the cluster, or of a lone node's process.
     pub(crate) id: String,
+    pub(crate) is_cluster: bool,
     /// The hosts and ports of the cluster's nodes that serve.
     pub(crate) nodes: Vec<(String, u16)>,
 }
@@ -36,11 +38,11 @@ impl Site {
     /// The site of this node, for a client that connects `by_tls` or not.
     pub(crate) fn of(state: &State, by_tls: bool) -> Site {
         if !state.cluster.is_on() {
-            return Site { id: state.run_id.clone(), nodes: Vec::new() };
+            return Site { id: state.run_id.clone(), is_cluster: false, nodes: Vec::new() };
         }
         let map = state.cluster.map();
         let serving = map.members.values().filter(|member| map.serves(member.id));
         let nodes = serving.map(|member| (member.host.clone(), member.client_port(by_tls))).collect();
-        Site { id: format!("{:016x}", map.cluster), nodes }
+        Site { id: format!("{:016x}", map.cluster), is_cluster: true, nodes }
     }
 }

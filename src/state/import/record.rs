@@ -33,8 +33,8 @@ pub(crate) struct Record {
     pub(crate) servers: BTreeMap<String, Identity>,
     /// The source, if that is Shoal.
     pub(crate) site: Option<Site>,
-    /// For a standby without a link: the Unix time in ms up to which it has all writes, so that its lag outlasts restarts.
-    pub(crate) cut_off_ms: Option<i64>,
+    /// For a standby: a Unix time in ms up to which it has had all writes, so that its lag outlasts restarts.
+    pub(crate) current_ms: Option<i64>,
     /// Why the source is taken to have lost its data. It may have filled up again when a later session looks at it.
     pub(crate) distrust: Option<String>,
 }

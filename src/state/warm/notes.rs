@@ -154,6 +154,8 @@ pub(crate) struct Notes {
     flushed_until_ms: i64,
     /// The number of retries that have worked since the last round.
     recovered: usize,
+    /// Whether `plan` is that of a snapshot. A change since then must not send the old values once more.
+    has_saved_plan: bool,
 }
 
 impl Notes {
@@ -319,6 +321,7 @@ impl Notes {
         if self.standing == Standing::Ahead {
             self.standing = Standing::Apart;
         }
+        self.has_saved_plan = true;
         self.withheld.len()
     }
 
@@ -386,7 +389,8 @@ impl Notes {
 
     /// Follows the plan of another `history`.
     pub(crate) fn adopt(&mut self, history: Arc<History>) {
-        let (plan, has_removed) = (history.plan, self.plan.phase == Phase::Warm && !self.plan.copies);
+        let (plan, is_saved) = (history.plan, std::mem::take(&mut self.has_saved_plan));
+        let has_removed = !is_saved && self.plan.phase == Phase::Warm && !self.plan.copies;
         if std::mem::replace(&mut self.history, history).is_left_for(&self.history) {
             self.forget_untold();
             self.layout = 0;

@@ -15,8 +15,8 @@ impl State {
         if keys > 0 {
             tracing::warn!(
                 "the upstream servers had yet to confirm {keys} keys of the snapshot, and may have newer values by now. These \
-                 keys are neither fetched nor sent. With upstream-writes copy, the servers are the newer side: clear `upstream`, \
-                 run FLUSHALL, and list them again"
+                 keys are neither fetched nor sent. If Shoal has lost later writes, do not send them. If it has all, as after \
+                 an orderly stop, set upstream-writes to remove and then to copy, which overwrites the servers"
             );
         }
     }

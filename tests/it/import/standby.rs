@@ -125,12 +125,10 @@ fn a_standby_keeps_its_keys_when_the_site_comes_back_empty() {
     standby.start();
     follow(standby.server(), site.server());
     await_standby(site.server(), 0);
-    await_info(standby.server(), "master_link_status", "up");
-    site.kill();
     let record = || std::fs::read_to_string(standby.dir.join("dump.rdb.import")).expect("a file");
-    await_that(standby.server(), "a record", || {
-        lag_ms(standby.server()) > 2000 && !record().contains("cut_off_ms\":null")
-    });
+    await_that(standby.server(), "a record", || !record().contains("current_ms\":null"));
+    site.kill();
+    await_that(standby.server(), "a lag", || lag_ms(standby.server()) > 2500);
     site.start();
     await_info(standby.server(), "shoal_import_error", "restarted empty");
     // The verdict outlasts the evidence, and a restart.

@@ -151,3 +151,17 @@ fn edited_settings_bring_no_outdated_keys_back() {
         }
     }
 }
+
+#[test]
+fn a_snapshot_from_before_the_change_to_copy_overwrites_nothing() {
+    let old = redis();
+    let Some(mut host) = start(PERSISTENCE[0], old.resp_addr(), "remove") else { return };
+    run(&old, &["SET k fetched"]);
+    run(host.server(), &["GET k", "SAVE", COPY, "SET k later"]);
+    await_sync(from_ref(host.server()));
+    host.kill();
+    edit(&mut host, &format!("--upstream-writes copy --upstream redis {}", old.resp_addr()));
+    host.start();
+    await_sync(from_ref(host.server()));
+    check(&mut old.connect(), &[("GET k", r#""later""#)]);
+}

@@ -12,6 +12,8 @@ pub(super) struct Identity {
     process: Option<String>,
     /// The ids of the nodes of its cluster.
     nodes: BTreeSet<String>,
+    /// Whether it cannot name its cluster just now.
+    pub is_provisional: bool,
     pub is_replica: bool,
 }
 
@@ -25,16 +27,12 @@ impl Identity {
         }
         let replies = client.replies().await?;
         let info = Info(replies[..2].iter().filter_map(text).collect());
-        // A node that cannot name its cluster just now would count as separate for as long as the connection lasts.
-        if let Some(Reply::Error(why)) = replies.get(2)
-            && (why.starts_with(b"BUSY") || info.is_shoal() && why.starts_with(b"LOADING"))
-        {
-            return Err(ClientError::Refused(why.clone()));
-        }
+        let is_provisional = matches!(replies.get(2), Some(Reply::Error(why)) if why.starts_with(b"BUSY") || why.starts_with(b"LOADING"));
         let lines = replies.get(2).and_then(text).unwrap_or_default().lines();
         Ok(Identity {
             process: info.field("run_id").map(String::from),
             nodes: lines.filter_map(|line| Some(line.split_once(' ')?.0.into())).collect(),
+            is_provisional,
             is_replica: info.field("role") == Some("slave"),
         })
     }

@@ -182,7 +182,8 @@ impl Link {
     /// Whether another link gets the messages of its server.
     fn is_covered(&self, relay: &Weak<Relay>) -> bool {
         let covers = |other: &Rc<Link>| {
-            other.phase.get() == Phase::Listening
+            !std::ptr::eq(&**other, self)
+                && other.phase.get() == Phase::Listening
                 && other.identity.borrow().shares_messages(&self.identity.borrow())
         };
         relay.upgrade().is_some_and(|relay| relay.is_pooled() && relay.links().iter().any(covers))
@@ -205,6 +206,17 @@ impl Link {
         !present.is_same_process(&self.identity.borrow())
     }
 
+    /// Asks a server that was loading or busy again; true if another link then turns out to get its messages.
+    async fn turns_out_covered(&self, dialer: &Dialer, relay: &Weak<Relay>) -> bool {
+        if !self.identity.borrow().is_provisional {
+            return false;
+        }
+        let Ok(mut client) = dialer.open(Dialect::Resp2, 0).await else { return false };
+        let Ok(present) = Identity::ask(&mut client, true).await else { return false };
+        self.identity.replace(present);
+        self.is_covered(relay)
+    }
+
     /// Serves one connection, and returns the phase after it.
     async fn converse(&self, dialer: &Dialer, relay: &Weak<Relay>) -> Result<Phase, ClientError> {
         let mut renewals = dialer.stats.renewals.load(Relaxed);
@@ -223,6 +235,9 @@ impl Link {
             if beaten.elapsed() >= HEARTBEAT {
                 if self.is_replaced(&mut renewals).await {
                     return Ok(Phase::Connecting);
+                }
+                if self.turns_out_covered(dialer, relay).await {
+                    return Ok(Phase::Spare);
                 }
                 beaten = Instant::now();
                 self.refused.take().into_keys().for_each(|topic| self.ask(Request::Subscribe(topic)));
