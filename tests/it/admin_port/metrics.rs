@@ -85,7 +85,9 @@ fn the_metrics_that_alerts_dashboard_and_manual_name_exist() {
     cluster
         .await_that("a request was forwarded", || http.metric("shoal_forwarded_requests_total") >= Some(1.0));
 
-    // The metrics of an import and of upstream servers exist only while they are in use.
+    // The metrics of followers, of an import and of upstream servers exist only while they are in use.
+    let mut follower = cluster.nodes[0].connect();
+    follower.send(&["PSYNC", "?", "-1"]).expect("sent");
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let source = silent.local_addr().expect("an address");
     let (importer, of_import) = node(&[]);
