@@ -87,7 +87,12 @@ impl Refusal {
 /// Work for the upstream servers. It has failed if it is dropped before its end, so nobody waits for ever.
 pub(crate) enum Job {
     Fetch(Arc<Fetch>),
-    Flush { flush: Arc<Flush>, _promise: Promise },
+    Flush {
+        flush: Arc<Flush>,
+        _promise: Promise,
+    },
+    /// Forgets the writes that the earlier servers of this database have missed.
+    ForgetPast(usize),
 }
 
 impl Drop for Job {
@@ -95,6 +100,7 @@ impl Drop for Job {
         match self {
             Job::Fetch(fetch) => fetch.end(Outcome::Failed(Refusal::Silent)),
             Job::Flush { flush, .. } => _ = flush.failed_at.set(vec![ALL_SERVERS.into()]),
+            Job::ForgetPast(_) => {}
         }
     }
 }

@@ -81,6 +81,7 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Flushed { db, node, has_failed } => {
             return Answer::Lag(worker.state.note_flushed(db, node, has_failed));
         }
+        Ask::ForgetPast(db) => return Answer::Lag(worker.state.forget_past(db)),
         Ask::AwaitUpstream(id) => return Box::pin(warm::await_payments(net, id)).await,
         Ask::IsRunning(id) if !cluster.coordinated.is_running(id.number) => return Answer::Aborted,
         Ask::IsRunning(_) if worker.state.scripts.is_busy() => return Answer::Slow,
@@ -226,6 +227,7 @@ fn try_answer(worker: &Worker, ask: &Ask) -> Option<(Answer, Waits)> {
         | Ask::Space(_)
         | Ask::HoldFlushes(_)
         | Ask::Drain(_)
+        | Ask::ForgetPast(_)
         | Ask::Flushed { .. }
         | Ask::AwaitUpstream(_)
         | Ask::IsRescanned(_) => Some(Answer::Refused),

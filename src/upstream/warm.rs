@@ -7,6 +7,7 @@ mod ahead;
 mod drain;
 mod flush;
 mod memcached;
+mod notices;
 mod payments;
 mod redis;
 mod redis_writes;
@@ -17,13 +18,14 @@ pub(crate) use drain::{before_import, drain};
 use super::{Pool, Target, pool};
 use crate::config::upstream::Kind;
 use crate::state::keyspace::evict;
+use crate::state::transaction::Ask;
 use crate::state::warm::notes::{Backlog, is_abandoned};
 use crate::state::warm::plan::layout;
 use crate::state::warm::{ALL_SERVERS, Fetch, Job, Outcome, Refusal, ServerId};
 use crate::state::{State, unix_ms};
 use crate::store::entry::{Entry, Extras};
 use crate::transaction::Net;
-use flush::Notices;
+use notices::{Notices, tell_all};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -103,7 +105,7 @@ pub(crate) async fn run(net: Net) {
 }
 
 async fn serve(state: &Arc<State>, notices: Notices) {
-    spawn_local(maintain(Arc::clone(state)));
+    spawn_local(maintain(Arc::clone(state), notices.clone()));
     spawn_local(payments::run(Arc::clone(state)));
     loop {
         tokio::select! {
@@ -116,7 +118,7 @@ async fn serve(state: &Arc<State>, notices: Notices) {
 }
 
 /// Maintains the notes of all partitions, and samples the counters.
-async fn maintain(state: Arc<State>) {
+async fn maintain(state: Arc<State>, notices: Notices) {
     let (mut sampled, mut logged) = (Instant::now(), BTreeSet::new());
     loop {
         let (woken, mut backlog) = (state.warm.woken.get(), Backlog::default());
@@ -133,6 +135,13 @@ async fn maintain(state: Arc<State>) {
         warn(&state, &backlog, &mut logged);
         state.warm.transactions.prune();
         for (db, _) in backlog.remembered.into_iter().filter(|(_, keys)| *keys > MAX_REMEMBERED) {
+            // Any node may be asked to return to those servers, and must then warn of them.
+            state.warm.plans.forget(db);
+            if !tell_all(&notices, Ask::ForgetPast(db)).await {
+                tracing::warn!(
+                    "not all nodes may know that the earlier upstream servers of database {db} are outdated"
+                );
+            }
             forget_past(&state, db).await;
         }
         if state.import.is_following() {
@@ -177,7 +186,6 @@ async fn forget_past(state: &State, db: usize) {
     tracing::info!(
         "database {db} no longer remembers the writes that its earlier upstream servers have missed"
     );
-    state.warm.plans.forget(db);
     for number in 0..=u8::MAX {
         let mut partition = loop {
             if let Some(partition) = state.keyspace.try_enter(number) {
@@ -200,6 +208,7 @@ fn warm_pool(state: &Arc<State>, db: usize) -> Option<Rc<Pool>> {
 async fn carry_out(state: Arc<State>, job: Job, notices: Notices) {
     let counts = &state.stats.worker(0).warm;
     match &job {
+        Job::ForgetPast(db) => forget_past(&state, *db).await,
         Job::Fetch(fetch) => {
             let outcome = match warm_pool(&state, fetch.db) {
                 Some(pool) => find(&state, pool, fetch).await,

@@ -233,6 +233,9 @@ pub enum Ask {
     },
     /// Answer once upstream has been sent the writes of this committed transaction.
     AwaitUpstream(TransactionId),
+    /// To any member: some node cannot remember all that the earlier upstream servers of this database have missed. Answer
+    /// [`Answer::Lag`].
+    ForgetPast(usize),
 }
 
 /// How much of their values the copies of keys have.

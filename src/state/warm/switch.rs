@@ -151,6 +151,16 @@ impl State {
         if (0..=u8::MAX).all(note) { Lag::None } else { Lag::Pending }
     }
 
+    /// Gives up making up for what the earlier servers of database `db` have missed, unless that has happened already.
+    pub(crate) fn forget_past(&self, db: usize) -> Lag {
+        let plan = self.warm.plans.of(db);
+        if plan.phase == Phase::Ended || plan.has_moved {
+            self.warm.plans.forget(db);
+            self.warm.start(super::Job::ForgetPast(db));
+        }
+        Lag::None
+    }
+
     /// The set of the databases whose written keys may be missing at the source of a new import.
     pub(crate) fn endangered_by_import(&self) -> u64 {
         let tracked = (0..self.keyspace.databases()).filter(|db| self.tracks_writes(*db));

@@ -3,7 +3,7 @@
 //! In a cluster each node sends its own flush, which may remove what the others have copied since theirs. So a flush ends only
 //! when all nodes have heard of it, and copy their keys again.
 
-use super::drain::ask_until_settled;
+use super::notices::{Notices, tell_all};
 use super::{name, warm_pool};
 use crate::config::upstream::Kind;
 use crate::state::State;
@@ -11,34 +11,9 @@ use crate::state::transaction::Ask;
 use crate::state::warm::ALL_SERVERS;
 use crate::state::warm::payment::Flush;
 use crate::state::warm::plan::layout;
-use crate::state::warm::switch::Lag;
-use crate::transaction::Net;
 use crate::upstream::{Dialect, Effect, Exchange, Expect};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
-
-/// A flush counts as failed unless all nodes have heard of it within this time.
-const NOTICE_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// The news of a flush. A worker spreads it, as the thread of warm mode has no links to other nodes.
-pub(super) struct Notice {
-    db: usize,
-    has_failed: bool,
-    is_spread: oneshot::Sender<bool>,
-}
-
-/// The way to that worker.
-pub(super) type Notices = mpsc::UnboundedSender<Notice>;
-
-impl Notice {
-    pub(super) async fn spread(self, net: Net) {
-        let (db, has_failed, node) = (self.db, self.has_failed, net.worker().state.cluster.me());
-        let lag = ask_until_settled(&net, NOTICE_TIMEOUT, || Ask::Flushed { db, node, has_failed }).await;
-        let _ = self.is_spread.send(lag == Lag::None);
-    }
-}
 
 /// Carries out a `flush`; returns the servers at which it has failed.
 pub(super) async fn flush(state: &Arc<State>, flush: &Flush, notices: &Notices) -> Vec<String> {
@@ -46,9 +21,8 @@ pub(super) async fn flush(state: &Arc<State>, flush: &Flush, notices: &Notices) 
     if !state.cluster.is_on() || !state.warm.plans.of(flush.db).copies {
         return failed_at;
     }
-    let (is_spread, outcome) = oneshot::channel();
-    let _ = notices.send(Notice { db: flush.db, has_failed: !failed_at.is_empty(), is_spread });
-    if outcome.await == Ok(true) { failed_at } else { vec![ALL_SERVERS.into()] }
+    let news = Ask::Flushed { db: flush.db, node: state.cluster.me(), has_failed: !failed_at.is_empty() };
+    if tell_all(notices, news).await { failed_at } else { vec![ALL_SERVERS.into()] }
 }
 
 async fn send(state: &Arc<State>, flush: &Flush) -> Vec<String> {

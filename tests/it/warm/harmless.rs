@@ -130,19 +130,29 @@ fn a_deleted_key_does_not_return_with_an_earlier_ring() {
 
 #[test]
 fn a_server_that_has_missed_forgotten_writes_is_refused_once() {
-    let old = redis();
-    let node = node("redis", &[old.resp_addr()]);
-    set_upstream(&node, "");
-    for batch in 0..101 {
-        let words =
-            Vec::from_iter(["DEL".into()].into_iter().chain((0..1000).map(|n| format!("{batch}:{n}"))));
-        assert_eq!(node.connect().call(&words).expect("a reply").int(), Some(0));
+    for cluster in [
+        Cluster { nodes: vec![crate::harness::node(&super::PATIENT)] },
+        Cluster::start_with(2, &super::PATIENT),
+    ] {
+        // In the cluster, the node that is asked has none of these keys.
+        let (old, owner, asked) = (redis(), &cluster.nodes[0], cluster.nodes.last().expect("a node"));
+        let tag =
+            if cluster.nodes.len() > 1 { crate::harness::cluster::key_at(owner, "k") } else { "k".into() };
+        let resume = format!("CONFIG SET upstream \"redis {}\"", old.resp_addr());
+        run(owner, &[&resume]);
+        set_upstream(owner, "");
+        for batch in 0..101 {
+            let words = Vec::from_iter(
+                ["DEL".into()].into_iter().chain((0..1000).map(|n| format!("{{{tag}}}{batch}:{n}"))),
+            );
+            assert_eq!(owner.connect().call(&words).expect("a reply").int(), Some(0));
+        }
+        let log = || std::fs::read_to_string(asked.dir().join("log")).expect("a log");
+        cluster.await_that("they are forgotten", || log().contains("no longer remembers"));
+        assert_refused(asked, &resume, "deleted values could return");
+        run(asked, &[&resume]);
+        run(owner, &["CONFIG SET upstream-timeout 7000"]);
     }
-    let cluster = Cluster { nodes: vec![node] };
-    eventually("they are forgotten", || cluster.logs().contains("no longer remembers"));
-    let resume = format!("CONFIG SET upstream \"redis {}\"", old.resp_addr());
-    assert_refused(&cluster.nodes[0], &resume, "deleted values could return");
-    run(&cluster.nodes[0], &[&resume]);
 }
 
 /// While one server was dead, each retry deleted the key at all the others again.
