@@ -135,14 +135,17 @@ async fn maintain(state: Arc<State>, notices: Notices) {
         warn(&state, &backlog, &mut logged);
         state.warm.transactions.prune();
         for (db, _) in backlog.remembered.into_iter().filter(|(_, keys)| *keys > MAX_REMEMBERED) {
-            // Any node may be asked to return to those servers, and must then warn of them.
             state.warm.plans.forget(db);
-            if !tell_all(&notices, Ask::ForgetPast(db)).await {
-                tracing::warn!(
-                    "not all nodes may know that the earlier upstream servers of database {db} are outdated"
-                );
-            }
             forget_past(&state, db).await;
+            // Any node may be asked to return to those servers, and must then warn of them.
+            let notices = notices.clone();
+            spawn_local(async move {
+                if !tell_all(&notices, Ask::ForgetPast(db)).await {
+                    tracing::warn!(
+                        "not all nodes may know that the earlier upstream servers of database {db} are outdated"
+                    );
+                }
+            });
         }
         if state.import.is_following() {
             state.warm.release_writes();

@@ -410,6 +410,10 @@ impl Notes {
             _ => {}
         }
         if plan.phase == Phase::Warm {
+            if is_saved && ![0, plan.layout].contains(&self.layout) {
+                std::mem::take(&mut self.resting).keys().for_each(|key| self.withhold(key));
+                self.standing = if plan.copies { Standing::Apart } else { Standing::Ahead };
+            }
             self.move_to(plan.layout);
         }
     }

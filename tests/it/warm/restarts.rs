@@ -165,3 +165,22 @@ fn a_snapshot_from_before_the_change_to_copy_overwrites_nothing() {
     await_sync(from_ref(host.server()));
     check(&mut old.connect(), &[("GET k", r#""later""#)]);
 }
+
+#[test]
+fn a_snapshot_from_before_another_list_overwrites_nothing() {
+    let (old, new) = (redis(), redis());
+    let Some(mut host) = start(PERSISTENCE[0], old.resp_addr(), "copy") else { return };
+    run(host.server(), &["SET k saved", "SAVE"]);
+    set_upstream(host.server(), &format!("redis {}", new.resp_addr()));
+    run(host.server(), &["SET k later"]);
+    await_sync(from_ref(host.server()));
+    host.kill();
+    edit(
+        &mut host,
+        &format!("--upstream-timeout 8000 --upstream-writes copy --upstream redis {}", new.resp_addr()),
+    );
+    host.start();
+    run(host.server(), &["SET {k}next 1"]);
+    assert_refused(host.server(), "CONFIG SET upstream-mode proxy", "lack writes");
+    check(&mut new.connect(), &[("GET k", r#""later""#)]);
+}
