@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 
@@ -29,6 +29,7 @@ pub(crate) mod features;
 mod file;
 pub mod id;
 pub(crate) mod key_patterns;
+mod maxmemory;
 mod memcached;
 pub(crate) mod networks;
 pub mod notify;
@@ -73,6 +74,8 @@ pub struct Config {
     texts: RwLock<Box<[Arc<str>]>>,
     /// The values of `client-output-buffer-limit` as numbers: hard bytes, soft bytes, soft seconds per class.
     output_limits: [[AtomicU64; 3]; 3],
+    /// The percentage as which `maxmemory` was given, or 0.
+    maxmemory_percent: AtomicU8,
     /// The absolute path of the file from which this configuration was read.
     file: Option<PathBuf>,
     /// The arguments of the `user` lines.
@@ -143,6 +146,7 @@ impl Default for Config {
             numbers: [const { AtomicI64::new(0) }; COUNT],
             texts: RwLock::new(TABLE.iter().map(|_| Arc::from("")).collect()),
             output_limits: Default::default(),
+            maxmemory_percent: AtomicU8::new(0),
             file: None,
             users: Vec::new(),
             caches: Vec::new(),
@@ -351,7 +355,9 @@ impl Config {
     }
 
     fn value(&self, texts: &[Arc<str>], id: Id) -> Value {
-        if id.row().kind.is_number() {
+        if let Some(percent) = self.maxmemory_percent().filter(|_| id == id::MAXMEMORY) {
+            Value::Percent(percent)
+        } else if id.row().kind.is_number() {
             Value::Number(self.numbers[id.place()].load(Ordering::Relaxed))
         } else {
             Value::Text(texts[id.place()].clone())
@@ -472,7 +478,14 @@ impl Config {
     /// Stores a value. All changes go through this function.
     fn store(&self, texts: &mut [Arc<str>], id: Id, value: Value) {
         match value {
+            Value::Percent(percent) => {
+                self.store(texts, id, Value::Number(maxmemory::bytes_of(percent)));
+                self.maxmemory_percent.store(percent, Ordering::Relaxed);
+            }
             Value::Number(number) => {
+                if id == id::MAXMEMORY {
+                    self.maxmemory_percent.store(0, Ordering::Relaxed);
+                }
                 self.numbers[id.place()].store(number, Ordering::Relaxed);
                 if let Some((_, feature)) = SWITCHED.iter().find(|(own, _)| *own == id) {
                     self.switches.set(*feature, number != 0);
@@ -533,7 +546,7 @@ impl Config {
 
     /// Parses and stores the words of a directive.
     fn assign(&mut self, id: Id, words: &[&str]) -> Result<(), Reason> {
-        let value = value::parse(id.row(), words, &self.texts.read()[id.place()])?;
+        let value = parse(id, words, &self.texts.read()[id.place()])?;
         self.store(&mut self.texts.write(), id, value);
         self.named[id.place()] = true;
         let is_closed = self.avoids_plain_tcp(&self.texts.read());
@@ -606,7 +619,20 @@ fn parse_given(id: Id, given: &[u8], current: &str) -> Result<Value, Reason> {
         true => given.split(' ').collect(),
         false => vec![given],
     };
-    value::parse(id.row(), &words, current)
+    parse(id, &words, current)
+}
+
+/// Parses the words of a directive whose present value is `current`.
+fn parse(id: Id, words: &[&str], current: &str) -> Result<Value, Reason> {
+    match words {
+        [word]
+            if id == id::MAXMEMORY
+                && let Some(digits) = word.strip_suffix('%') =>
+        {
+            maxmemory::parse_percent(digits)
+        }
+        _ => value::parse(id.row(), words, current),
+    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ pub(crate) use aside::{Aside, aside, bytes_aside};
 pub use limit::has_room;
 pub(crate) use limit::{
     ALWAYS_ALLOWED, Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies,
+    system_limit,
 };
 
 use std::alloc::{GlobalAlloc, Layout};

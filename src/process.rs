@@ -2,10 +2,12 @@
 //!
 //! If the system reports nothing, a figure is 0, and a limit is absent.
 
+mod groups;
+
 use parking_lot::Mutex;
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -64,8 +66,8 @@ pub fn machine_memory() -> usize {
 }
 
 /// The memory that the process may use, in bytes: the machine's with its swap space, unless a control group or a
-/// resource limit allows less.
-pub(crate) fn allowed_memory() -> usize {
+/// resource limit allows less. Fails if that cannot be told just now.
+pub(crate) fn allowed_memory() -> io::Result<usize> {
     // SAFETY: all zeros is a value of this plain struct of integers.
     let mut machine: libc::sysinfo = unsafe { std::mem::zeroed() };
     // SAFETY: `machine` is a struct of the type the call fills in.
@@ -78,25 +80,8 @@ pub(crate) fn allowed_memory() -> usize {
         // These count what is mapped: also stacks, and the allocator's segments of 32 MB however little they hold.
         usize::try_from(limit.rlim_cur).map_or(0, |bytes| (bytes / 4 * 3).saturating_sub(64 << 20).max(1))
     });
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let files = group_limit_files(&groups);
-    let of_groups = files.iter().filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
-    of_groups.chain(resources).chain([machine]).filter(|bytes| *bytes > 0).min().unwrap_or(usize::MAX)
-}
-
-/// The files that may limit the memory of a process whose control groups are `listed`: those of its group and of all
-/// groups above it, in either version of control groups.
-fn group_limit_files(listed: &str) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for (controllers, group) in listed.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/")) {
-        let (root, name) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
-            "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
-            _ => continue,
-        };
-        files.extend(Path::new(group).ancestors().map(|group| Path::new(root).join(group).join(name)));
-    }
-    files
+    let limits = resources.into_iter().chain([machine, groups::memory_limit()?]);
+    Ok(limits.filter(|bytes| *bytes > 0).min().unwrap_or(usize::MAX))
 }
 
 /// The system's name, release and machine, as `uname` prints them.
@@ -238,6 +223,7 @@ mod tests {
     fn figures_are_plausible() {
         assert!(resident() > 100 * 1024);
         assert!(machine_memory() > resident());
+        assert!(allowed_memory().expect("readable") > resident());
         assert!(system().starts_with("Linux "));
         let (_, of_thread) = cpu_times(CpuOf::Thread);
         assert!(cpu_times(CpuOf::Process).1 >= of_thread);
@@ -251,19 +237,6 @@ mod tests {
             let address = socket.local_addr().expect("bound");
             assert!(listening(address.port()).contains(&address), "{address}");
         }
-    }
-
-    #[test]
-    fn the_groups_above_a_process_limit_it_too() {
-        let files = group_limit_files("5:cpu:/other\n4:memory:/\n0::/system.slice/shoal.service\n");
-        let expected = [
-            "memory/memory.limit_in_bytes",
-            "system.slice/shoal.service/memory.max",
-            "system.slice/memory.max",
-            "memory.max",
-        ];
-        assert_eq!(files, expected.map(|file| Path::new("/sys/fs/cgroup").join(file)));
-        assert!(allowed_memory() > resident());
     }
 
     #[test]

@@ -90,7 +90,7 @@ const REACH: &[(&str, &[&str])] = &[
     ("UdpSocket", &["membership/joining.rs"]),
     ("UnixListener", &["OUTER"]),
     // The configuration is a file, and the process and its machine are described by files.
-    ("std::fs", &["cluster/consensus", "config/", "process.rs", "memory.rs", "OUTER", "main.rs"]),
+    ("std::fs", &["cluster/consensus", "config/", "process.rs", "process/", "memory.rs", "OUTER", "main.rs"]),
     // The clock is read once per batch of commands.
     (
         "Instant::now",

@@ -19,7 +19,7 @@ pub(super) type Entry = (Setting, Option<Vec<u8>>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Capacity {
     pub(crate) bytes: u64,
-    /// Whether this is its `maxmemory`, and not the memory of its machine.
+    /// Whether this is its `maxmemory`, and not the memory of its container or machine.
     pub(crate) is_limit: bool,
 }
 

@@ -106,7 +106,9 @@ pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<St
         return Ok(Startup::Serve(Box::new(config)));
     }
     let vain = config.set_in_vain().map(|vain| format!("Directives that have no effect here: {vain}\n"));
-    Ok(Startup::Print(format!("The configuration is correct.\n{}", vain.unwrap_or_default())))
+    let memory = config.maxmemory_warning().map(|warning| format!("Warning: {warning}\n"));
+    let remarks: String = [vain, memory].into_iter().flatten().collect();
+    Ok(Startup::Print(format!("The configuration is correct.\n{remarks}")))
 }
 
 /// Gives `admin-port` the default that the environment names, as the container image does.

@@ -93,7 +93,8 @@ impl Config {
     }
 
     fn differing(&self, other: &Config) -> BTreeSet<Id> {
-        Id::all().filter(|&id| self.print(id) != other.print(id)).collect()
+        let (own, others) = (self.texts.read(), other.texts.read());
+        Id::all().filter(|&id| self.value(&own, id) != other.value(&others, id)).collect()
     }
 
     /// The lines that set a directive to its current value.
@@ -113,6 +114,11 @@ impl Config {
                     .iter()
                     .map(|cache| format!("{name} {cache}").into_bytes())
                     .collect();
+            }
+            _ if id == id::MAXMEMORY
+                && let Some(percent) = self.maxmemory_percent() =>
+            {
+                format!("{percent}%")
             }
             Kind::Memory { .. } | Kind::MemoryOrPercent if self.int(id) >= 0 => {
                 value::print_memory(self.size(id) as u64)

@@ -21,6 +21,8 @@ use crate::text::number::{parse_i64, parse_memory, parse_yes_no};
 pub(super) enum Value {
     /// A number, a switch, an index into a list of words, or a bit set.
     Number(i64),
+    /// A share of the memory that the system allows the process.
+    Percent(u8),
     /// Any other value in canonical form.
     Text(Arc<str>),
 }
@@ -84,6 +86,7 @@ pub(super) fn print(kind: Kind, value: &Value) -> String {
     let number = match value {
         Value::Text(text) => return text.to_string(),
         Value::Number(number) => *number,
+        Value::Percent(percent) => super::maxmemory::bytes_of(*percent),
     };
     match kind {
         Kind::Bool | Kind::OnlyNo(_) => if number != 0 { "yes" } else { "no" }.into(),

@@ -15,17 +15,38 @@ const BEYOND_DATA: usize = 1 << 30;
 /// The memory that the system allows the process, in bytes; 0 before it is first needed.
 static ALLOWED: AtomicUsize = AtomicUsize::new(0);
 
-/// Asks the system how much memory it allows the process, which may change, and returns that.
-pub(crate) fn refresh_allowed() -> usize {
-    let allowed = crate::process::allowed_memory();
+/// The part of that which needs no swap space.
+static IN_MEMORY: AtomicUsize = AtomicUsize::new(0);
+
+/// Asks the system how much memory it allows the process. Returns whether the [`system_limit`] has changed.
+pub(crate) fn refresh_allowed() -> bool {
+    let machine = Some(crate::process::machine_memory()).filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
+    let allowed = match crate::process::allowed_memory() {
+        Ok(allowed) => allowed,
+        // A node that is out of descriptors has not been given the whole machine.
+        Err(_) if IN_MEMORY.load(Relaxed) > 0 => return false,
+        Err(_) => machine,
+    };
     ALLOWED.store(allowed, Relaxed);
-    allowed
+    let limit = allowed.min(machine);
+    ![0, limit].contains(&IN_MEMORY.swap(limit, Relaxed))
+}
+
+fn known(figure: &AtomicUsize) -> usize {
+    if figure.load(Relaxed) == 0 {
+        refresh_allowed();
+    }
+    figure.load(Relaxed)
+}
+
+/// The memory of the machine, in bytes, unless a control group or a resource limit allows the process less.
+pub(crate) fn system_limit() -> usize {
+    known(&IN_MEMORY)
 }
 
 /// What the system still allows the process, if the `held` bytes that it uses were free.
 fn spare(held: usize) -> usize {
-    let allowed = Some(ALLOWED.load(Relaxed)).filter(|allowed| *allowed > 0).unwrap_or_else(refresh_allowed);
-    allowed.saturating_sub(used().saturating_sub(held))
+    known(&ALLOWED).saturating_sub(used().saturating_sub(held))
 }
 
 /// The bytes that a reply or a script may take in all, of which it has `held` so far.

@@ -135,8 +135,11 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     Ok(())
 }
 
-/// Logs that `maxmemory` is used up already, as when its unit was forgotten.
+/// Logs that `maxmemory` is used up already, as when its unit was forgotten, or that the process may not have so much.
 pub fn warn_of_little_memory(state: &State) {
+    if let Some(warning) = state.config.maxmemory_warning() {
+        tracing::warn!("{warning}");
+    }
     let (limit, used) = (state.config.size(id::MAXMEMORY), state.used_memory());
     if limit != 0 && limit < used {
         tracing::warn!(

@@ -50,7 +50,7 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
             take_figures(state);
             ticks += 1;
             if ticks.is_multiple_of(TICKS_PER_SECOND) {
-                crate::memory::refresh_allowed();
+                follow_memory_limit(state);
             }
             if ticks.is_multiple_of(CALM_TICKS) && state.cluster.is_on() {
                 let version = state.cluster.version();
@@ -121,6 +121,18 @@ async fn make_room(worker: &Worker, scope: Scope) {
             return;
         }
         tokio::task::yield_now().await;
+    }
+}
+
+/// Notices that the node's container has been resized.
+fn follow_memory_limit(state: &State) {
+    if !crate::memory::refresh_allowed() {
+        return;
+    }
+    state.config.follow_system_limit();
+    tracing::info!("the memory limit of this process is now {} bytes", crate::memory::system_limit());
+    if let Some(warning) = state.config.maxmemory_warning() {
+        tracing::warn!("{warning}");
     }
 }
 

@@ -84,6 +84,7 @@ pub(super) const OF_NODE: &[(&str, Metric)] = &[
     ("used_memory_startup", ("redis_memory_used_startup_bytes", "Memory at the start.")),
     ("used_memory_lua", ("redis_memory_used_lua_bytes", "Memory of the Lua machine.")),
     ("used_memory_scripts", ("redis_memory_used_scripts_bytes", "Memory of scripts.")),
+    ("memory_limit", ("shoal_memory_limit_bytes", "Memory of the container, or else of the machine.")),
     ("total_system_memory", ("redis_total_system_memory_bytes", "Memory of the machine.")),
     ("mem_fragmentation_ratio", ("redis_mem_fragmentation_ratio", "Resident by allocated memory.")),
     ("mem_fragmentation_bytes", ("redis_mem_fragmentation_bytes", "Resident less allocated memory.")),

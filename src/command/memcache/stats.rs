@@ -154,7 +154,7 @@ impl Writer<'_> {
 /// The memory limit in bytes; without one, the memory of the machine.
 fn limit_bytes(state: &State) -> usize {
     match state.config.size(id::MAXMEMORY) {
-        0 => process::machine_memory(),
+        0 => crate::memory::system_limit(),
         limit => limit,
     }
 }

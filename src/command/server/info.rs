@@ -286,6 +286,7 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     bytes(text, "used_memory_scripts", figure(&figures.scripts_memory) + figure(&figures.functions_memory));
     bytes(text, "maxmemory", config.size(id::MAXMEMORY));
     line(text, "maxmemory_policy", config.choice(id::MAXMEMORY_POLICY));
+    bytes(text, "memory_limit", crate::memory::system_limit());
     bytes(text, "request_memory_limit", crate::memory::request_limit(0));
     line(text, "allocator_frag_ratio", format_args!("{:.2}", active.over_used.0));
     line(text, "allocator_frag_bytes", active.over_used.1);

@@ -6,7 +6,7 @@ use crate::config::{upstream, value};
 pub(super) const MEMORY: Group = Group {
     title: "Memory and eviction",
     rows: &[
-        row("maxmemory", BYTES, "0", "Bytes of data this node may hold; 0 sets no limit."),
+        row("maxmemory", BYTES, "0", "Bytes of data this node may hold, or a share of the memory of its container or machine, such as 75%; 0 sets no limit."),
         row(
             "maxmemory-policy",
             Kind::Enum(&[

@@ -243,7 +243,7 @@ impl Reconciler {
         if !is_wanted {
             return Vec::new();
         }
-        let bytes = if limit == 0 { crate::process::machine_memory() } else { limit };
+        let bytes = if limit == 0 { crate::memory::system_limit() } else { limit };
         let capacity = Capacity { bytes: bytes as u64, is_limit: limit != 0 };
         Capacity::of_former_members(map).chain([capacity.setting(self.me)]).collect()
     }
