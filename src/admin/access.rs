@@ -64,9 +64,11 @@ fn check_host(state: &State, headers: &HeaderMap) -> Result<(), Failure> {
     let authority =
         authority.ok_or_else(|| Failure::new(StatusCode::BAD_REQUEST, "the Host header is invalid"))?;
     let name = authority.host().trim_end_matches('.');
+    let is_announced =
+        |directive| name.eq_ignore_ascii_case(&state.config.text(directive)) && !name.is_empty();
     let is_own = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
         || name.eq_ignore_ascii_case("localhost")
-        || name.eq_ignore_ascii_case(&state.config.text(id::CLUSTER_ANNOUNCE_IP)) && !name.is_empty()
+        || [id::CLUSTER_ANNOUNCE_IP, id::CLUSTER_ANNOUNCE_HOSTNAME].into_iter().any(is_announced)
         || is_listed(state, name);
     if is_own {
         return Ok(());

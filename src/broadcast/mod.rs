@@ -3,13 +3,13 @@
 //!
 //! Each module is a task on a worker, and acts on the data of the same name in `state/`.
 
+pub(crate) mod announced;
 pub(crate) mod awaited;
 pub(crate) mod clients;
 pub(crate) mod import;
 pub(crate) mod key_counts;
 pub(crate) mod load;
 pub(crate) mod monitor;
-pub(crate) mod ports;
 pub(crate) mod sentinel;
 pub(crate) mod settings;
 pub(crate) mod subscriptions;

@@ -2,8 +2,9 @@
 //! Sentinel does (`command/cluster/sentinel.rs`), and as StackExchange.Redis expects.
 
 use crate::cluster::metadata::{Member, Metadata};
-use crate::command::cluster::{ports, sentinel};
+use crate::command::cluster::sentinel;
 use crate::state::State;
+use crate::state::cluster::announced::{Addresses, Approach};
 use crate::state::pubsub::Kind;
 use crate::worker::Worker;
 use std::rc::Rc;
@@ -40,16 +41,16 @@ fn has_taken_over(map: &Metadata) -> bool {
         .all(|(_, one)| one.in_sync.iter().position(|node| map.is_up(*node)).is_none_or(|at| at == 0))
 }
 
-/// Only this node's clients hear it: those of other nodes are told to use theirs. Each is given the ports of its own kind.
+/// Only this node's clients hear it: those of other nodes are told to use theirs. Each is given the addresses of its own kind.
 fn announce(state: &State, map: &Metadata, gone: &Member, me: &Member) {
     let caches = state.caches.all();
     let with_ports = caches.iter().filter(|cache| cache.db != 0 && cache.port != 0).map(|cache| cache.db);
-    for first_db in [0].into_iter().chain(with_ports) {
-        let [from, to] =
-            [gone, me].map(|node| ports::of_cache(state, map, node.id, first_db).unwrap_or(node.port));
+    for approach in [0].into_iter().chain(with_ports).flat_map(Approach::all_to) {
+        let addresses = Addresses { state, map, approach };
+        let [(old_host, old_port), (host, port)] = [gone, me].map(|node| addresses.of(node));
         for name in sentinel::names(state) {
-            let text = format!("{name} {} {from} {} {to}", gone.host, me.host);
-            state.pubsub.announce(first_db, CHANNEL, text.as_bytes());
+            let text = format!("{name} {old_host} {old_port} {host} {port}");
+            state.pubsub.announce(approach, CHANNEL, text.as_bytes());
         }
     }
 }

@@ -363,4 +363,6 @@ fn is_replaced(map: &Metadata, node: NodeId) -> bool {
     let mut living = map.members.values().filter(|other| other.standing != Standing::Down);
     living.any(|other| other.cluster_address() == place)
         && !map.partitions.iter().any(|a| a.in_sync == [node])
+        // Pods are given each other's addresses, and keep their disks.
+        && Survey::of(map).only_at(node) == 0
 }

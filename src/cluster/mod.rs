@@ -8,6 +8,7 @@
 pub(crate) mod capacity;
 pub mod consensus;
 pub(crate) mod disks;
+pub(crate) mod forgetting;
 pub mod hint_holders;
 pub mod joining;
 pub mod lead;

@@ -13,7 +13,6 @@ pub(crate) mod import;
 mod load;
 mod meet;
 mod memory;
-pub(crate) mod ports;
 mod region;
 pub mod replication;
 pub(crate) mod safety;
@@ -35,9 +34,10 @@ use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::state::State;
 use crate::state::clients::client_flag;
+use crate::state::cluster::announced::Preferred;
 use crate::state::keyspace::partition::{SLOTS, slot};
 use replication::Follower;
-use shoal_protocol::resp::Args;
+use shoal_protocol::resp::{Args, Output};
 use view::{Place, Range, View, name_of};
 
 const STALE: Flags = flag::STALE;
@@ -367,9 +367,9 @@ fn nodes(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         let own = view.served_by(place.id);
         let myself = if place.id == view.me { "myself," } else { "" };
         let (fail, link) = place.health();
-        let Place { name, host, port, bus, .. } = place;
+        let (name, address) = (&place.name, place.listed_address());
         let epoch = own.iter().map(|(_, _, epoch)| *epoch).max().unwrap_or(0);
-        text += &format!("{name} {host}:{port}@{bus} {myself}master{fail} - 0 0 {epoch} {link}");
+        text += &format!("{name} {address} {myself}master{fail} - 0 0 {epoch} {link}");
         own.iter().for_each(|(first, last, _)| text += &format!(" {first}-{last}"));
         text.push('\n');
     }
@@ -381,7 +381,7 @@ fn nodes(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 /// both, so replicas are listed only by CLUSTER SHARDS.
 fn slots(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     check_map_is_shown(cx)?;
-    let view = View::of(cx);
+    let (view, preferred) = (View::of(cx), Preferred::of(&cx.state.config));
     let mut served: Vec<(u16, u16, &Place)> = Vec::new();
     for range in &view.ranges {
         let Some(place) = range.holders.first().and_then(|id| view.place(*id)) else { continue };
@@ -397,19 +397,34 @@ fn slots(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         cx.out.array(3);
         cx.out.int(first.into());
         cx.out.int(last.into());
-        cx.out.array(4);
-        cx.out.bulk(place.host.as_bytes());
-        cx.out.int(place.port);
-        cx.out.bulk(place.name.as_bytes());
-        cx.out.array(0);
+        write_slots_node(cx.out, place, preferred);
     }
     Ok(())
+}
+
+/// Writes a node of CLUSTER SLOTS: its endpoint, port and name, and the addresses that are not its endpoint.
+fn write_slots_node(out: &mut Output, place: &Place, preferred: Preferred) {
+    out.array(4);
+    match preferred {
+        Preferred::Unknown => out.null(),
+        _ => out.bulk(preferred.endpoint(&place.host, place.hostname.as_deref()).as_bytes()),
+    }
+    out.int(place.port);
+    out.bulk(place.name.as_bytes());
+    let ip = (preferred != Preferred::Ip).then_some(("ip", &place.host));
+    let hostname = place.hostname.as_ref().filter(|_| preferred != Preferred::Hostname);
+    let others = ip.into_iter().chain(hostname.map(|name| ("hostname", name)));
+    out.map(others.clone().count());
+    for (field, value) in others {
+        out.bulk(field.as_bytes());
+        out.bulk(value.as_bytes());
+    }
 }
 
 /// CLUSTER SHARDS
 fn shards(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     check_map_is_shown(cx)?;
-    let view = View::of(cx);
+    let (view, preferred) = (View::of(cx), Preferred::of(&cx.state.config));
     let mut shards: Vec<(&[NodeId], Vec<&Range>)> = Vec::new();
     for range in &view.ranges {
         match shards.iter_mut().find(|(holders, _)| *holders == range.holders) {
@@ -437,12 +452,17 @@ fn shards(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             let ports = [("port", place.port), ("tls-port", place.tls_port)];
             let ports = &ports[usize::from(place.port == place.tls_port)..];
             let ports = ports.iter().filter(|(_, port)| *port != 0);
-            out.map(6 + ports.clone().count());
+            let hostname = place.hostname.as_deref();
+            out.map(6 + usize::from(hostname.is_some()) + ports.clone().count());
             let role = if at == 0 { "master" } else { "replica" };
             let health = if place.is_up && !place.is_doubted { "online" } else { "failed" };
-            let texts: [(&str, &str); 3] =
-                [("id", &place.name), ("ip", &place.host), ("endpoint", &place.host)];
-            for (name, value) in texts.into_iter().chain([("role", role), ("health", health)]) {
+            let texts: [(&str, &str); 3] = [
+                ("id", &place.name),
+                ("ip", &place.host),
+                ("endpoint", preferred.endpoint(&place.host, hostname)),
+            ];
+            let texts = texts.into_iter().chain(hostname.map(|name| ("hostname", name)));
+            for (name, value) in texts.chain([("role", role), ("health", health)]) {
                 out.bulk(name.as_bytes());
                 out.bulk(value.as_bytes());
             }
@@ -495,11 +515,11 @@ fn replicas(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         view.places.iter().filter(|place| holders().any(|id| *id == place.id)).collect();
     cx.out.array(hint_holders.len());
     for place in hint_holders {
-        let Place { id, name, host, port, bus, .. } = place;
-        let myself = if *id == view.me { "myself," } else { "" };
+        let (name, address) = (&place.name, place.listed_address());
+        let myself = if place.id == view.me { "myself," } else { "" };
         let (fail, link) = place.health();
         let of = &primary.name;
-        let line = format!("{name} {host}:{port}@{bus} {myself}slave{fail} {of} 0 0 0 {link}");
+        let line = format!("{name} {address} {myself}slave{fail} {of} 0 0 0 {link}");
         cx.out.bulk(line.as_bytes());
     }
     Ok(())

@@ -4,6 +4,7 @@
 use super::session::{Break, End, Session};
 use super::shard::{SILENCE_TIMEOUT, Shard};
 use crate::client::{Address, Client, ClientError, Info};
+use crate::state::cluster::announced::Approach;
 use crate::state::export::standby::{HELLO, OFFER, Offer, Site};
 use crate::state::import::{Phase, Record};
 use crate::state::{State, unix_ms};
@@ -33,7 +34,7 @@ pub(super) async fn greet(state: &State, client: &mut Client, info: &Info) -> Re
     let by_tls = state.import_login().is_tls;
     match client.call(["REPLCONF", HELLO, if by_tls { "tls" } else { "plain" }]).await? {
         Reply::Bulk(json) if let Ok(site) = serde_json::from_slice::<Site>(&json) => {
-            if site.id == Site::of(state, by_tls).id {
+            if site.id == Site::of(state, Approach::default()).id {
                 return Err(End::Unfit(
                     "the source is this Shoal node, or one of its cluster; nodes get copies by --join".into(),
                 )

@@ -326,7 +326,7 @@ impl Membership {
                 tracing::info!(
                     "waiting for cluster {cluster:016x}, of which this node is a member by the file {FILE_NAME} in {}: no \
                      leader lets it in ({why}). If most of its nodes are gone for good, CLUSTER RECOVER FORCE goes on without \
-                     them. If that cluster is gone, or has forgotten this node, remove the file and start again",
+                     them. If that cluster is gone, remove the file and start again",
                     self.dir.display()
                 );
             }

@@ -10,6 +10,7 @@ use crate::cluster::returning::Has;
 use crate::command::cluster::view::slots_text;
 use crate::config::id;
 use crate::replication::reconciler::{Duties, LastCopies, has_heirs};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -123,7 +124,7 @@ impl Membership {
                 is_agreed = matches!(timeout(AGREEMENT_TIMEOUT, self.propose(change)).await, Ok(Ok(_)));
             }
             let is_done = duties.partitions == 0 && map.draining.contains(&me);
-            if !has_heirs(&map, me) || is_done && self.are_served(&map, &duties).await {
+            if !has_heirs(&map, me) || is_done && self.are_served(&map, &duties.copies).await {
                 return;
             }
             progress.note(&duties, self.state.used_memory() as u64);
@@ -146,9 +147,9 @@ impl Membership {
         }
     }
 
-    /// Whether the primaries of this node's copies say that they have them. The map may not know yet that one has died.
-    async fn are_served(&self, map: &Metadata, duties: &Duties) -> bool {
-        for (node, partitions) in &duties.copies {
+    /// Whether these primaries say that they have these partitions. The map may not know yet that one has died.
+    pub(super) async fn are_served(&self, map: &Metadata, by_primary: &BTreeMap<NodeId, Vec<u8>>) -> bool {
+        for (node, partitions) in by_primary {
             let primary = &map.members[node];
             let told =
                 self.inventory(primary).await.ok().filter(|told| told.incarnation == primary.incarnation);

@@ -7,6 +7,7 @@
 //!
 //! A node accepts links from other nodes from its start. It founds a cluster when the first of them joins.
 
+mod forgetting;
 mod joining;
 mod leading;
 mod leaving;
@@ -66,6 +67,8 @@ mod kind {
     pub const INTRODUCE: u8 = 0x1a;
     /// Asks a node to join the sender.
     pub const INVITE: u8 = 0x1b;
+    /// Asks a member whether the cluster has forgotten the sender.
+    pub const FORGOTTEN: u8 = 0x1e;
     /// Asks a survivor of a lost majority to take part in a recovery.
     pub const RECOVER: u8 = 0x1f;
 
@@ -234,9 +237,9 @@ impl Membership {
         if !setup.join.is_empty() {
             self.join(&setup.join).await;
         } else if setup.owner.is_some() {
-            self.announce_process(&[]).await;
+            Rc::clone(&self).announce_process(&[]).await;
         }
-        std::future::pending::<()>().await;
+        self.return_when_forgotten(&setup.join).await;
     }
 
     fn id(&self) -> NodeId {
@@ -293,6 +296,7 @@ impl Membership {
         spawn_local(Rc::clone(self).confirm_leadership());
         spawn_local(Rc::clone(self).propose_plan());
         spawn_local(Rc::clone(self).find_wiped());
+        spawn_local(Rc::clone(self).forget_absent());
         spawn_local(Rc::clone(self).maintain_replicas());
         spawn_local(Rc::clone(self).propose_settings());
         spawn_local(Rc::clone(self).propose_for_admins());

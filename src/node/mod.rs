@@ -483,7 +483,7 @@ fn run_worker(
             tokio::task::spawn_local(eviction::run(worker.clone()));
             tokio::task::spawn_local(persistence::jobs::run(worker.clone()));
             tokio::task::spawn_local(sentinel::run(worker.clone()));
-            tokio::task::spawn_local(crate::broadcast::ports::run(worker.clone()));
+            tokio::task::spawn_local(crate::broadcast::announced::run(worker.clone()));
         }
         let freed = Arc::clone(&state);
         tokio::task::spawn_local(async move { freed.lazyfree.take_back().await });

@@ -10,6 +10,7 @@ pub mod tracking;
 
 use super::clients::{ClientShared, Mail, client_flag};
 use super::keyspace::partition::PartitionSet;
+use crate::state::cluster::announced::Approach;
 use crate::store::hasher::hash;
 use crate::text::glob::glob_match;
 use crate::text::number::parse_i64;
@@ -195,10 +196,10 @@ impl PubSub {
             })
     }
 
-    /// Publishes an event of a sentinel to the clients that began in `first_db`. The subscribers on `sentinel-port` get
+    /// Publishes an event of a sentinel to the clients of one `approach`. The subscribers on `sentinel-port` get
     /// nothing else.
-    pub(crate) fn announce(&self, first_db: usize, channel: &[u8], text: &[u8]) {
-        self.send(Kind::Channel, channel, text, |client, _| client.first_db() == first_db);
+    pub(crate) fn announce(&self, approach: Approach, channel: &[u8], text: &[u8]) {
+        self.send(Kind::Channel, channel, text, |client, _| Approach::of(client) == approach);
     }
 
     /// Sends `text` to the subscribers for which it `is_meant`, who have subscribed by name or by a pattern.

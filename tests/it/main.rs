@@ -11,6 +11,7 @@ mod commands;
 mod compose;
 mod configure;
 mod connections;
+mod containers;
 mod cuts;
 mod distributed;
 mod embedded;

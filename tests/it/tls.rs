@@ -108,7 +108,7 @@ fn presented(stream: &Encrypted) -> CertificateDer<'static> {
 
 /// Starts a proxy that encrypts the traffic of plain-text clients for the duration of the test; returns its
 /// address.
-fn tunnel(to: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
+pub fn tunnel(to: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a free port");
     let at = listener.local_addr().expect("an address");

@@ -14,6 +14,7 @@ use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
+use crate::state::cluster::announced::{Addresses, Approach};
 use crate::state::export::{Feed, Phase};
 use crate::state::replication::ReplicationStream;
 use shoal_protocol::resp::Args;
@@ -150,11 +151,13 @@ pub fn replicas(cx: &mut Cx) -> Vec<Replica> {
         .unwrap_or(0);
     let map = cx.state.cluster.map();
     let known = followers.iter().filter_map(|follower| Some((follower, map.members.get(&follower.node)?)));
+    let addresses = Addresses { state: cx.state, map: &map, approach: Approach::of(&cx.client.shared) };
     let replica = |(follower, member): (&Follower, &crate::cluster::metadata::Member)| {
         let behind = follower.stream.in_all_lanes(ReplicationStream::behind);
+        let (host, port) = addresses.of(member);
         Replica {
-            host: member.host.clone(),
-            port: member.port,
+            host,
+            port,
             is_online: follower.joining == 0,
             offset: most - behind.min(most),
             is_behind: behind > 0,

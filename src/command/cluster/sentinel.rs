@@ -8,8 +8,8 @@
 mod monitoring;
 pub(crate) mod port;
 
+use super::stackexchange;
 use super::view::{Place, View};
-use super::{ports, stackexchange};
 use crate::cluster::lease::LEASE_MS;
 use crate::command::server::container;
 use crate::config::id;
@@ -18,6 +18,7 @@ use crate::engine::table;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::state::State;
+use crate::state::cluster::announced;
 use shoal_protocol::resp::{Args, Output};
 
 const NO_SUCH_MASTER: CmdError = CmdError::new("ERR No such master with that name");
@@ -150,7 +151,7 @@ fn others(cx: &Cx, view: &View) -> Vec<Place> {
     let map = cx.state.cluster.map();
     let port = |place: &Place| {
         if port::is_used_by(cx.client) {
-            ports::told(&map, id::SENTINEL_PORT, place.id).map(i64::from)
+            announced::told(&map, id::SENTINEL_PORT, place.id)?.parse().ok()
         } else {
             Some(place.port)
         }
@@ -160,7 +161,7 @@ fn others(cx: &Cx, view: &View) -> Vec<Place> {
 
 /// The lines of INFO for each name: what a sentinel knows of that master.
 pub(crate) fn summaries(cx: &Cx) -> Vec<String> {
-    let view = View::of(cx);
+    let view = View::for_sentinel(cx);
     let (status, sentinels) = (if view.is_leased { "ok" } else { "odown" }, others(cx, &view).len() + 1);
     let address = view.place(view.me).map_or_else(String::new, |me| format!("{}:{}", me.host, me.port));
     let line = |name| format!("name={name},status={status},address={address},slaves=0,sentinels={sentinels}");
@@ -177,7 +178,7 @@ pub(super) fn write_role(cx: &mut Cx) {
 }
 
 fn get_master_addr(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let view = View::of(cx);
+    let view = View::for_sentinel(cx);
     match view.place(view.me).filter(|_| view.is_leased && check_name(cx, &args[2]).is_ok()) {
         Some(me) => {
             cx.out.array(2);
@@ -231,7 +232,7 @@ fn write_master(cx: &mut Cx, view: &View, name: &str) {
 
 fn master(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     check_name(cx, &args[2])?;
-    let view = View::of(cx);
+    let view = View::for_sentinel(cx);
     write_master(cx, &view, &String::from_utf8_lossy(&args[2]));
     Ok(())
 }
@@ -240,7 +241,7 @@ fn masters(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if !port::is_used_by(cx.client) && stackexchange::is_behind(cx.client) {
         return Err(table::unknown(args));
     }
-    let (view, names) = (View::of(cx), names(cx.state));
+    let (view, names) = (View::for_sentinel(cx), names(cx.state));
     cx.out.array(names.len());
     names.iter().for_each(|name| write_master(cx, &view, name));
     Ok(())
@@ -252,7 +253,7 @@ fn masters(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// sentinels once more, and waits for the dead one again. So it is given the other nodes.
 fn replicas(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     check_name(cx, &args[2])?;
-    let (view, is_told) = (View::of(cx), stackexchange::is_behind(cx.client));
+    let (view, is_told) = (View::for_sentinel(cx), stackexchange::is_behind(cx.client));
     let (others, me): (Vec<_>, _) = (usable(&view).filter(|_| is_told).collect(), view.place(view.me));
     let further = [
         ("role-reported", "master".into()),
@@ -269,7 +270,7 @@ fn replicas(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 fn sentinels(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     check_name(cx, &args[2])?;
-    let view = View::of(cx);
+    let view = View::for_sentinel(cx);
     let others = others(cx, &view);
     cx.out.array(others.len());
     for place in others {
@@ -285,7 +286,7 @@ fn sentinels(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 fn ckquorum(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     check_name(cx, &args[2])?;
-    let view = View::of(cx);
+    let view = View::for_sentinel(cx);
     let usable = others(cx, &view).len() + 1;
     if !view.is_leased {
         let why = "Not enough available Sentinels to reach the specified quorum for this master";
@@ -296,7 +297,7 @@ fn ckquorum(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 fn myid(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    let view = View::of(cx);
+    let view = View::for_sentinel(cx);
     let name = view.place(view.me).map_or("", |me| &me.name);
     cx.out.bulk(name.as_bytes());
     Ok(())

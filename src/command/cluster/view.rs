@@ -7,6 +7,7 @@ use crate::engine::error::CmdError;
 use crate::engine::place::redirect;
 use crate::engine::table::command::Cx;
 use crate::state::clients::client_flag;
+use crate::state::cluster::announced::{Addresses, Approach, Preferred};
 use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION};
 use std::collections::BTreeSet;
 
@@ -19,6 +20,8 @@ pub struct Place {
     pub name: String,
     /// The host for clients.
     pub host: String,
+    /// The name that it announces beside that.
+    pub(crate) hostname: Option<String>,
     /// The port for RESP; the TLS port if the client connected over TLS.
     pub port: i64,
     /// The port for RESP over TLS; 0 for none.
@@ -32,6 +35,12 @@ pub struct Place {
 }
 
 impl Place {
+    /// Its address in a line of CLUSTER NODES.
+    pub(super) fn listed_address(&self) -> String {
+        let hostname = self.hostname.as_ref().map(|name| format!(",{name}")).unwrap_or_default();
+        format!("{}:{}@{}{hostname}", self.host, self.port, self.bus)
+    }
+
     /// The failure flag and the link state for CLUSTER NODES.
     pub fn health(&self) -> (&'static str, &'static str) {
         match (self.is_up, self.is_doubted) {
@@ -74,20 +83,29 @@ impl View {
         self.place(self.me).map(|me| format!("{}:{}", me.host, me.port)).unwrap_or_default()
     }
 
-    /// The cluster as known to the node that runs the command. A client that has come by the port of a cache is told only
-    /// the ports of that cache: at any other, it would be in another database.
+    /// The cluster as known to the node that runs the command, with the addresses that are announced for its client.
     pub fn of(cx: &Cx) -> View {
-        let (mut view, map, client) = (View::with_usual_ports(cx), cx.state.cluster.map(), &cx.client.shared);
+        let (mut view, map) = (View::with_usual_addresses(cx), cx.state.cluster.map());
+        let addresses = Addresses { state: cx.state, map: &map, approach: Approach::of(&cx.client.shared) };
         for place in &mut view.places {
-            if let Some(port) = super::ports::of_cache(cx.state, &map, place.id, client.first_db()) {
-                place.port = port.into();
-                place.tls_port = if client.has_flag(client_flag::TLS) { place.port } else { 0 };
-            }
+            let (port, tls_port) = addresses.ports(place.id, place.port as u16, place.tls_port as u16);
+            (place.port, place.tls_port) = (port.into(), tls_port.into());
+            (place.host, place.hostname) =
+                (addresses.ip(place.id, &place.host), addresses.hostname(place.id));
         }
         view
     }
 
-    fn with_usual_ports(cx: &Cx) -> View {
+    /// The same for a client of Sentinel, which is told one host for each node: its name, if names are preferred.
+    pub(super) fn for_sentinel(cx: &Cx) -> View {
+        let (mut view, preferred) = (View::of(cx), Preferred::of(&cx.state.config));
+        for place in &mut view.places {
+            place.host = preferred.host(std::mem::take(&mut place.host), place.hostname.take());
+        }
+        view
+    }
+
+    fn with_usual_addresses(cx: &Cx) -> View {
         let (host, port) = own_address(cx);
         let cluster = &cx.state.cluster;
         let (map, me, is_leased) = (cluster.map(), cluster.me(), cluster.has_lease());
@@ -97,6 +115,7 @@ impl View {
                 id: me,
                 name: if me == 0 { cx.state.run_id.clone() } else { name_of(me) },
                 host,
+                hostname: None,
                 port,
                 tls_port: cx.state.config.int(id::TLS_PORT),
                 bus: cluster.port().into(),
@@ -120,6 +139,7 @@ impl View {
                 id: member.id,
                 name: name_of(member.id),
                 host,
+                hostname: None,
                 port,
                 tls_port: member.tls_port.into(),
                 bus: member.cluster_port.into(),

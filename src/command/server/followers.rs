@@ -8,6 +8,7 @@ use crate::engine::parse::{self, is};
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::facts::InProxy;
 use crate::state::State;
+use crate::state::cluster::announced::Approach;
 use crate::state::export::Dialect;
 use crate::state::export::standby::{self, Site};
 use crate::store::extra::Extra;
@@ -88,7 +89,8 @@ fn replconf(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             "ack" | "getack" => return Ok(()),
             standby::HELLO => {
                 greeting.dialect = Dialect::Shoal;
-                cx.out.bulk(serde_json::json!(Site::of(cx.state, is(value, "tls"))).to_string().as_bytes());
+                let approach = Approach { by_tls: is(value, "tls"), ..Approach::of(&cx.client.shared) };
+                cx.out.bulk(serde_json::json!(Site::of(cx.state, approach)).to_string().as_bytes());
                 return Ok(());
             }
             _ => return Err(CmdError::with(format!("ERR Unrecognized REPLCONF option: {option}"))),

@@ -44,6 +44,14 @@ pub(super) const CLUSTER: Group = Group {
              has what is on its disk. Then they go on with their own copies, or empty.",
         ),
         row(
+            "cluster-forget-timeout",
+            COUNT31,
+            "3600",
+            "Seconds after which a member that is down is forgotten, once others have its copies, its vote and what \
+             is on its disk. It joins again if it returns. 0 means never.",
+        )
+        .shared(),
+        row(
             "copies",
             ONE31,
             "2",
@@ -157,28 +165,24 @@ pub(super) const CLUSTER: Group = Group {
             Kind::Text(value::ipv4),
             "",
             "IPv4 address clients should use, if another than nodes do.",
-        )
-        .inert(),
+        ),
         row(
             "cluster-announce-client-ipv6",
             Kind::Text(value::ipv6),
             "",
             "IPv6 address clients should use, if another than nodes do.",
-        )
-        .inert(),
+        ),
         row("cluster-announce-port", PORT, "0", "Port to announce; 0 means port."),
         row("cluster-announce-tls-port", PORT, "0", "TLS port to announce; 0 means tls-port."),
-        row("cluster-announce-client-port", PORT, "0", "Port clients should use, if another than nodes do.")
-            .inert(),
+        row("cluster-announce-client-port", PORT, "0", "Port clients should use, if another than nodes do."),
         row(
             "cluster-announce-client-tls-port",
             PORT,
             "0",
             "TLS port clients should use, if another than nodes do.",
-        )
-        .inert(),
+        ),
         row("cluster-announce-bus-port", PORT, "0", "Port for nodes to announce; 0 means cluster-port."),
-        row("cluster-announce-hostname", Kind::Text(value::host_name), "", "Host name to announce.").inert(),
+        row("cluster-announce-hostname", Kind::Text(value::host_name), "", "Host name that clients are told."),
         row(
             "cluster-announce-human-nodename",
             Kind::Text(value::node_name),
@@ -190,9 +194,9 @@ pub(super) const CLUSTER: Group = Group {
             "cluster-preferred-endpoint-type",
             Kind::Enum(&["ip", "hostname", "unknown-endpoint"]),
             "ip",
-            "What clients are told to connect to.",
-        )
-        .inert(),
+            "What this node's clients are told to connect to: each node's address, its cluster-announce-hostname, or the \
+             host that they use already.",
+        ),
         row("cluster-require-full-coverage", BOOL, "yes", "Stop serving when a slot has no node.").inert(),
         row("cluster-allow-reads-when-down", BOOL, "no", "Serve reads while the cluster is down.").inert(),
         row(

@@ -7,7 +7,7 @@ use crate::engine::context::RequestContext;
 use crate::engine::error::CmdError;
 use crate::engine::table::command::Command;
 use crate::state::State;
-use crate::state::clients::client_flag;
+use crate::state::cluster::announced::{Addresses, Approach};
 use crate::state::keyspace::partition::{partition_of, slot};
 use shoal_protocol::resp::Args;
 use std::collections::BTreeSet;
@@ -50,8 +50,9 @@ pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<
         return None;
     }
     let member = map.members.get(&node)?;
-    let port = member.client_port(context.client.shared.has_flag(client_flag::TLS));
-    Some(CmdError::with(format!("MOVED {} {}:{port}", slot(&args[first]), member.host)))
+    let addresses =
+        Addresses { state: context.state, map: &map, approach: Approach::of(&context.client.shared) };
+    Some(CmdError::with(format!("MOVED {} {}", slot(&args[first]), addresses.redirection(member))))
 }
 
 /// The nodes with complete copies of a partition, in the order in which clients should ask them: the primary

@@ -2,6 +2,7 @@
 //! fields are only added.
 
 use crate::state::State;
+use crate::state::cluster::announced::{Addresses, Approach};
 use serde::{Deserialize, Serialize};
 
 /// `REPLCONF shoal-standby <plain | tls>` makes the client a standby. The reply is the [`Site`], as JSON.
@@ -35,14 +36,15 @@ pub(crate) struct Offer {
 }
 
 impl Site {
-    /// The site of this node, for a client that connects `by_tls` or not.
-    pub(crate) fn of(state: &State, by_tls: bool) -> Site {
+    /// The site of this node, for a client of this `approach`.
+    pub(crate) fn of(state: &State, approach: Approach) -> Site {
         if !state.cluster.is_on() {
             return Site { id: state.run_id.clone(), is_cluster: false, nodes: Vec::new() };
         }
         let map = state.cluster.map();
         let serving = map.members.values().filter(|member| map.serves(member.id));
-        let nodes = serving.map(|member| (member.host.clone(), member.client_port(by_tls))).collect();
+        let addresses = Addresses { state, map: &map, approach };
+        let nodes = serving.map(|member| addresses.of(member)).collect();
         Site { id: format!("{:016x}", map.cluster), is_cluster: true, nodes }
     }
 }

@@ -8,6 +8,7 @@ use crate::config::id;
 use crate::engine::error::CmdError;
 use crate::engine::parse;
 use crate::engine::table::command::Cx;
+use crate::state::cluster::announced::{Addresses, Approach, Preferred};
 use crate::text::glob::glob_match;
 use shoal_protocol::resp::Args;
 
@@ -21,7 +22,10 @@ pub(super) fn config(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             "ERR Only SENTINEL CONFIG GET <option> / SET <option> <value> are supported.",
         ));
     }
-    let host = cx.state.config.text(id::CLUSTER_ANNOUNCE_IP);
+    let (state, me) = (cx.state, cx.state.cluster.me());
+    let addresses = Addresses { state, map: &state.cluster.map(), approach: Approach::of(&cx.client.shared) };
+    let ip = addresses.ip(me, &state.config.text(id::CLUSTER_ANNOUNCE_IP));
+    let host = Preferred::of(&state.config).host(ip, addresses.hostname(me));
     let by_name = if host.is_empty() || host.parse::<std::net::IpAddr>().is_ok() { "no" } else { "yes" };
     let all = [
         ("resolve-hostnames", by_name),
@@ -73,7 +77,7 @@ pub(super) fn info_cache(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// SENTINEL IS-MASTER-DOWN-BY-ADDR ip port current-epoch runid. A node gives no vote.
 pub(super) fn is_master_down(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (port, _epoch) = (parse::int(&args[3])?, parse::int(&args[4])?);
-    let view = View::of(cx);
+    let view = View::for_sentinel(cx);
     let mut named =
         view.places.iter().filter(|place| place.host.as_bytes() == &args[2] && place.port == port).peekable();
     let is_down = named.peek().is_some() && named.all(|place| !place.is_up);

@@ -1,0 +1,34 @@
+//! Tells the other nodes where they are to send the clients for this one: see `state/cluster/announced.rs`.
+
+use crate::process::until_due;
+use crate::state::cluster::announced;
+use crate::worker::Worker;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How often the directives are compared with what the other nodes know of them.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// Keeps this node's values among the shared settings, for ever.
+pub(crate) async fn run(worker: Rc<Worker>) {
+    let (config, cluster) = (&worker.state.config, &worker.state.cluster);
+    loop {
+        tokio::time::sleep(until_due(INTERVAL)).await;
+        if !cluster.has_lease() {
+            continue;
+        }
+        let (map, me) = (cluster.map(), cluster.me());
+        let news = |directive| {
+            let own = announced::own(config, directive);
+            (announced::told(&map, directive, me) != own.as_deref())
+                .then(|| (announced::setting(directive, me), own.map(String::into_bytes)))
+        };
+        // In one change, so that no client gets a new host with an old port.
+        let settings: Vec<_> = announced::TOLD.into_iter().filter_map(news).collect();
+        if !settings.is_empty() {
+            let asked = cluster.propose_settings(settings);
+            poll_fn(|task| asked.poll(task)).await;
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Where clients are to reach a member, as far as its address for other nodes does not tell: the addresses and the name that
+//! it announces for them, `sentinel-port`, and the ports of named caches.
+//!
+//! Each node keeps the directives that these follow from among the shared settings (`broadcast/announced.rs`), under names
+//! that no directive has. So nodes that do not know them ignore them.
+
+use crate::cluster::metadata::{Member, Metadata, NodeId, Setting};
+use crate::config::table::Id;
+use crate::config::{Config, id};
+use crate::state::State;
+use crate::state::clients::{ClientShared, client_flag};
+use std::net::SocketAddr;
+
+/// The directives that each node tells the others, unless they have their defaults.
+pub(crate) const TOLD: [Id; 7] = [
+    id::SENTINEL_PORT,
+    id::CACHE_PORT_OFFSET,
+    id::CLUSTER_ANNOUNCE_CLIENT_IPV4,
+    id::CLUSTER_ANNOUNCE_CLIENT_IPV6,
+    id::CLUSTER_ANNOUNCE_CLIENT_PORT,
+    id::CLUSTER_ANNOUNCE_CLIENT_TLS_PORT,
+    id::CLUSTER_ANNOUNCE_HOSTNAME,
+];
+
+/// The shared setting by which `node` tells its value of `directive`.
+pub(crate) fn setting(directive: Id, node: NodeId) -> Setting {
+    Setting::Directive(format!("{}@{node:016x}", directive.name()))
+}
+
+/// The value of `directive` that `node` has told.
+pub(crate) fn told(map: &Metadata, directive: Id, node: NodeId) -> Option<&str> {
+    std::str::from_utf8(map.settings.get(&setting(directive, node))?.as_ref()?).ok()
+}
+
+/// The value of `directive` that this node has to tell.
+pub(crate) fn own(config: &Config, directive: Id) -> Option<String> {
+    Some(config.print(directive)).filter(|value| value != directive.row().default)
+}
+
+/// How a client has connected. It is sent to other nodes in the same way.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Approach {
+    pub(crate) by_tls: bool,
+    pub(crate) by_ipv6: bool,
+    /// The database of the cache by whose port it has come, or 0. At any other port, it would be in another database.
+    pub(crate) first_db: usize,
+}
+
+impl Approach {
+    pub(crate) fn of(client: &ClientShared) -> Approach {
+        Approach {
+            by_tls: client.has_flag(client_flag::TLS),
+            by_ipv6: client.laddr.parse().is_ok_and(|local: SocketAddr| local.ip().to_canonical().is_ipv6()),
+            first_db: client.first_db(),
+        }
+    }
+
+    /// All ways to connect to `first_db`.
+    pub(crate) fn all_to(first_db: usize) -> [Approach; 4] {
+        [(false, false), (false, true), (true, false), (true, true)].map(|(by_tls, by_ipv6)| Approach {
+            by_tls,
+            by_ipv6,
+            first_db,
+        })
+    }
+}
+
+/// What clients are told to connect to: `cluster-preferred-endpoint-type` of the node that they ask.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Preferred {
+    Ip,
+    Hostname,
+    /// The host that they have connected to, with another port.
+    Unknown,
+}
+
+impl Preferred {
+    pub(crate) fn of(config: &Config) -> Preferred {
+        match config.choice(id::CLUSTER_PREFERRED_ENDPOINT_TYPE) {
+            "ip" => Preferred::Ip,
+            "hostname" => Preferred::Hostname,
+            _ => Preferred::Unknown,
+        }
+    }
+
+    /// The host in replies of Redis Cluster, which have marks for a missing name and for no host.
+    pub(crate) fn endpoint<'a>(self, ip: &'a str, hostname: Option<&'a str>) -> &'a str {
+        match self {
+            Preferred::Ip => ip,
+            Preferred::Hostname => hostname.unwrap_or("?"),
+            Preferred::Unknown => "",
+        }
+    }
+
+    /// The host in other replies, such as those of Sentinel, whose clients know no such marks.
+    pub(crate) fn host(self, ip: String, hostname: Option<String>) -> String {
+        hostname.filter(|_| self == Preferred::Hostname).unwrap_or(ip)
+    }
+}
+
+/// The addresses of the nodes for clients of one [`Approach`].
+pub(crate) struct Addresses<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) map: &'a Metadata,
+    pub(crate) approach: Approach,
+}
+
+impl Addresses<'_> {
+    /// This node's own values count before the others know them, and while it is alone.
+    fn text(&self, directive: Id, node: NodeId) -> Option<String> {
+        if node == self.state.cluster.me() {
+            return own(&self.state.config, directive);
+        }
+        told(self.map, directive, node).map(String::from)
+    }
+
+    /// The value that `node` has for a directive of [`TOLD`], unless it is 0.
+    fn number(&self, directive: Id, node: NodeId) -> Option<u16> {
+        self.text(directive, node)?.parse().ok()
+    }
+
+    pub(crate) fn hostname(&self, node: NodeId) -> Option<String> {
+        self.text(id::CLUSTER_ANNOUNCE_HOSTNAME, node)
+    }
+
+    /// The address that `node` announces, or its `usual` one.
+    pub(crate) fn ip(&self, node: NodeId, usual: &str) -> String {
+        let directive = if self.approach.by_ipv6 {
+            id::CLUSTER_ANNOUNCE_CLIENT_IPV6
+        } else {
+            id::CLUSTER_ANNOUNCE_CLIENT_IPV4
+        };
+        self.text(directive, node).unwrap_or_else(|| usual.into())
+    }
+
+    /// The port for the client and the TLS port, 0 for none, of a `node` that has these unless it announces others.
+    pub(crate) fn ports(&self, node: NodeId, port: u16, tls_port: u16) -> (u16, u16) {
+        if let Some(port) = self.cache_port(node) {
+            return (port, if self.approach.by_tls { port } else { 0 });
+        }
+        let for_tls = self.number(id::CLUSTER_ANNOUNCE_CLIENT_TLS_PORT, node).filter(|_| tls_port != 0);
+        // A node without a plain port names the other one to all clients.
+        let is_tls = tls_port != 0 && (self.approach.by_tls || port == tls_port);
+        let announced = if is_tls { for_tls } else { self.number(id::CLUSTER_ANNOUNCE_CLIENT_PORT, node) };
+        (announced.unwrap_or(port), for_tls.unwrap_or(tls_port))
+    }
+
+    /// The port at which `node` has the client's database as database 0; `None` if that is its usual one, or there is none.
+    fn cache_port(&self, node: NodeId) -> Option<u16> {
+        let db = Some(self.approach.first_db).filter(|db| *db != 0)?;
+        let port = self.state.caches.all().iter().find(|cache| cache.db == db && cache.port != 0)?.port;
+        port.checked_add(self.number(id::CACHE_PORT_OFFSET, node).unwrap_or(0))
+    }
+
+    fn port(&self, member: &Member) -> u16 {
+        self.ports(member.id, member.client_port(self.approach.by_tls), member.tls_port).0
+    }
+
+    /// The [host](Preferred::host) and the port of `member`.
+    pub(crate) fn of(&self, member: &Member) -> (String, u16) {
+        let (ip, hostname) = (self.ip(member.id, &member.host), self.hostname(member.id));
+        (Preferred::of(&self.state.config).host(ip, hostname), self.port(member))
+    }
+
+    /// The [endpoint](Preferred::endpoint) and the port of `member`, for a redirection.
+    pub(crate) fn redirection(&self, member: &Member) -> String {
+        let (ip, hostname) = (self.ip(member.id, &member.host), self.hostname(member.id));
+        format!(
+            "{}:{}",
+            Preferred::of(&self.state.config).endpoint(&ip, hostname.as_deref()),
+            self.port(member)
+        )
+    }
+}
