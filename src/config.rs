@@ -33,6 +33,7 @@ mod maxmemory;
 mod memcached;
 pub(crate) mod networks;
 pub mod notify;
+pub(crate) mod passwords;
 mod rewrite;
 mod substitute;
 pub mod table;

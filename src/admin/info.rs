@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 /// The request: the usual sections, the named caches and the upstream servers.
-pub(super) const REQUEST: [&str; 4] = ["INFO", "default", "caches", "upstream"];
+pub(super) const REQUEST: [&str; 5] = ["INFO", "default", "caches", "upstream", "tls"];
 /// How the fields begin that describe followers.
 pub(super) const FOLLOWER: &str = "shoal_follower";
 

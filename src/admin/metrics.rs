@@ -129,6 +129,10 @@ impl Scrape {
     fn add_info(&mut self, text: &str, databases: usize) {
         let fields: HashMap<&str, &str> = info::fields(text).collect();
         self.add_fields(names::OF_NODE, &[], |name| fields.get(name).copied());
+        // Without a certificate INFO has 0, which an alert would take for one that has expired.
+        let is_there =
+            |name: &str| fields.get(&*name.replace("expires_in_seconds", "serial")) != Some(&"none");
+        self.add_fields(names::OF_TLS, &[], |name| fields.get(name).copied().filter(|_| is_there(name)));
         let labels = names::INSTANCE_LABELS.map(|name| (name, fields.get(name).copied().unwrap_or_default()));
         self.add(names::INSTANCE, &labels, 1.0);
         // Followers behind one gateway may share an address, and a series must not come twice.

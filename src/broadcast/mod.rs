@@ -10,6 +10,7 @@ pub(crate) mod import;
 pub(crate) mod key_counts;
 pub(crate) mod load;
 pub(crate) mod monitor;
+pub(crate) mod passwords;
 pub(crate) mod sentinel;
 pub(crate) mod settings;
 pub(crate) mod subscriptions;

@@ -37,7 +37,7 @@ fn read<T: DeserializeOwned>(map: &Metadata, name: String) -> Option<T> {
 }
 
 /// The settings whose names begin with `prefix`, each with the rest of its name.
-pub(super) fn all<'m>(map: &'m Metadata, prefix: &'m str) -> impl Iterator<Item = (&'m str, &'m Setting)> {
+pub(crate) fn all<'m>(map: &'m Metadata, prefix: &'m str) -> impl Iterator<Item = (&'m str, &'m Setting)> {
     let from = map.settings.range(Setting::Directive(prefix.into())..).filter(|(_, value)| value.is_some());
     from.map_while(move |(setting, _)| match setting {
         Setting::Directive(name) => Some((name.strip_prefix(prefix)?, setting)),
@@ -46,7 +46,7 @@ pub(super) fn all<'m>(map: &'m Metadata, prefix: &'m str) -> impl Iterator<Item 
 }
 
 /// The entries that remove the settings whose names are `prefix` and a node that is no member any more.
-pub(super) fn of_former_members<'m>(map: &'m Metadata, prefix: &'m str) -> impl Iterator<Item = Entry> {
+pub(crate) fn of_former_members<'m>(map: &'m Metadata, prefix: &'m str) -> impl Iterator<Item = Entry> {
     let is_former = |node: &str| node.parse().is_ok_and(|node| !map.members.contains_key(&node));
     all(map, prefix).filter(move |(node, _)| is_former(node)).map(|(_, setting)| (setting.clone(), None))
 }

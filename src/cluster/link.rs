@@ -41,6 +41,7 @@ mod wire;
 
 pub use bundle::Bundle;
 pub use connection::Connection;
+pub(crate) use connection::{Admission, Terms};
 pub use error::LinkError;
 pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
 pub(crate) use handshake::is_of_last_release;
@@ -121,6 +122,8 @@ pub struct Link {
     since: Instant,
     /// See [`Connection::name`].
     name: u64,
+    /// Those of the present connection.
+    terms: watch::Sender<Terms>,
     resume: Resume,
     /// Earlier connections. The peer may read them until it has answered on the present one, and would take their end
     /// for that of the link.
@@ -159,6 +162,7 @@ impl Link {
             sender: Sender::new(connection.peer, limits),
             since: connection.since,
             name: connection.name,
+            terms: watch::Sender::new(connection.terms()),
             resume: Resume::default(),
             retired: Vec::new(),
             route: watch::Sender::new(route_of(&connection)),
@@ -205,7 +209,11 @@ impl Link {
 
     /// The means to give this link other connections.
     pub fn steering(&self) -> Steering {
-        Steering { route: self.route.subscribe(), offers: self.offers.0.clone() }
+        Steering {
+            route: self.route.subscribe(),
+            terms: self.terms.subscribe(),
+            offers: self.offers.0.clone(),
+        }
     }
 
     /// Runs the link until it ends, and returns the reason. `handle` gets the peer's requests and messages in
@@ -283,6 +291,7 @@ impl Link {
             && connection.wire.adopt().is_ok()
         {
             self.since = connection.since;
+            self.terms.send_replace(connection.terms());
             self.resume.begin(connection.is_ours.then_some(self.name));
             route = route_of(&connection);
             self.probe = ((self.is_ours || self.is_shared) && route == Route::Direct).then(Probe::new);

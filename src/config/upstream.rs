@@ -5,6 +5,7 @@
 //! servers of its own never gets their password.
 
 use super::cache::{Caches, MAX_CACHES, shown};
+use super::passwords::HIDDEN;
 use super::table::Id;
 use super::{Config, id, to_bytes, value};
 use std::collections::BTreeMap;
@@ -30,7 +31,6 @@ const NEW_DIRECTIVES: [Id; 4] =
     [id::UPSTREAM_WRITES, id::UPSTREAM_KEY_PREFIX, id::UPSTREAM_EJECT, id::UPSTREAM_READ_REPLICAS];
 /// The setting of a cache that names its database in a Redis.
 pub(super) const DB_SETTING: &str = "upstream-db";
-const HIDDEN: &str = "<hidden>";
 const MAX_SERVERS: usize = 1024;
 
 /// What the servers are.

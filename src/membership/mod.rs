@@ -8,6 +8,7 @@
 //! A node accepts links from other nodes from its start. It founds a cluster when the first of them joins.
 
 mod forgetting;
+pub(crate) mod hash_seed;
 mod joining;
 mod leading;
 mod leaving;
@@ -126,7 +127,6 @@ struct Membership {
     jobs: Arc<Jobs>,
     dir: PathBuf,
     me: RefCell<Member>,
-    secret: Vec<u8>,
     /// Where this node listens for other nodes.
     listens_at: Vec<IpAddr>,
     links: ControlLinks,
@@ -177,12 +177,10 @@ impl Membership {
             standing: Standing::Up,
         };
         let reconciler = Reconciler::new(me.id, me.incarnation, Pace::default());
-        let secret = config.text(id::CLUSTER_SECRET).as_bytes().to_vec();
         Membership {
             jobs,
             dir: setup.dir.clone(),
             me: RefCell::new(me),
-            secret,
             listens_at: setup.listeners.iter().filter_map(|own| Some(own.local_addr().ok()?.ip())).collect(),
             links,
             incoming: RefCell::new(Some(incoming)),
@@ -234,6 +232,7 @@ impl Membership {
         spawn_local(Rc::clone(&self).meet_for_admins());
         spawn_local(Rc::clone(&self).recover_for_admins());
         spawn_local(Rc::clone(&self).watch_zones());
+        spawn_local(crate::transport::renewal::run(Arc::clone(&self.state)));
         if !setup.join.is_empty() {
             self.join(&setup.join).await;
         } else if setup.owner.is_some() {
@@ -261,12 +260,12 @@ impl Membership {
 
     fn identify(&self, (cluster, key): (u64, u128)) {
         let me = self.me.borrow();
-        let secret = self.secret.clone();
+        // Secrets and TLS may change, and are filled in for each connection.
         let identity = Identity {
             cluster,
             node: me.id,
             incarnation: me.incarnation,
-            secret,
+            secret: Vec::new(),
             key,
             is_open: false,
             password: Vec::new(),
@@ -289,6 +288,7 @@ impl Membership {
     }
 
     fn begin(self: &Rc<Self>, consensus: Consensus) {
+        self.state.cluster.protection.note_map(&consensus.metadata().borrow(), self.id());
         *self.consensus.borrow_mut() = Some(consensus);
         spawn_local(Rc::clone(self).apply_maps());
         spawn_local(Rc::clone(self).renew_leases());
@@ -297,6 +297,7 @@ impl Membership {
         spawn_local(Rc::clone(self).propose_plan());
         spawn_local(Rc::clone(self).find_wiped());
         spawn_local(Rc::clone(self).forget_absent());
+        spawn_local(hash_seed::keep(Arc::clone(&self.state)));
         spawn_local(Rc::clone(self).maintain_replicas());
         spawn_local(Rc::clone(self).propose_settings());
         spawn_local(Rc::clone(self).propose_for_admins());

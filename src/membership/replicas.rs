@@ -26,6 +26,8 @@ impl Membership {
         let mut metadata = consensus.metadata();
         loop {
             let map = metadata.borrow_and_update().clone();
+            self.state.cluster.protection.note_map(&map, self.id());
+            super::hash_seed::adopt(&map);
             // Until the cluster knows this process, the map refers to this node's previous one.
             let incarnation = self.me.borrow().incarnation;
             if self.is_leaving.get() {

@@ -23,12 +23,10 @@ use crate::state::State;
 use crate::state::memcache::logins;
 use crate::state::snapshots::Stop;
 use crate::state::sync::worker::become_worker;
-use crate::store::hasher;
 use crate::transaction::participant;
 use crate::transport::LOOKUP_TIMEOUT;
 use crate::worker::codec::Protocol;
 use crate::worker::{Worker, defrag, tick};
-use sha2::{Digest, Sha256};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
@@ -110,10 +108,9 @@ impl Node {
         let claim = claim::at_start(&config).map_err(Error::Conflict)?;
         // The ports come first: if another node has them, the Unix sockets are its own, too.
         let listeners = Arc::new(Listeners::new(workers));
-        *listeners.tls.write() = tls.clients;
         listeners.move_to(listeners.open(&config, |_| true)?);
         let (sockets, unix_paths) = open_unix_sockets(&config, workers)?;
-        seed_hash(&config);
+        membership::hash_seed::set(&config);
         let state = Arc::new(State::new(config, workers, crate::command::server::acl::catalogue()));
         claim::adopt(&state, claim);
         if !crate::memory::is_dedicated() {
@@ -123,7 +120,7 @@ impl Node {
         state.memcache.logins.replace(logins::Lines::read(&state.config)?);
         reconfigure::install(&state, &listeners);
         state.clients.hang_up_with(crate::connection::socket::hang_up);
-        state.cluster.encrypt(tls.links);
+        tls.install(&state, &listeners, &mut state.certificates.source.lock());
         *state.upstreams.tls.write() = upstream_tls;
         let setup = membership::set_up(&state)?;
         // A member opens the ports of caches once it knows which caches the cluster has.
@@ -375,20 +372,6 @@ fn open_unix_sockets(config: &Config, workers: usize) -> Result<(Vec<UnixSockets
     Ok((sockets, paths))
 }
 
-/// Seeds the hash function from the cluster's secret, if there is one, so that all members hash alike.
-fn seed_hash(config: &Config) {
-    let secret = config.text(id::CLUSTER_SECRET);
-    if !secret.is_empty() {
-        let digest =
-            Sha256::new().chain_update(b"the hash of keys").chain_update(secret.as_bytes()).finalize();
-        let mut seed = [0; 4];
-        for (word, bytes) in seed.iter_mut().zip(digest.as_chunks().0) {
-            *word = u64::from_le_bytes(*bytes);
-        }
-        hasher::seed(seed);
-    }
-}
-
 /// Checks that clients can connect at all. An embedded node needs no port: see [`Node::connect`].
 pub fn must_be_reached(config: &Config) -> Result<(), Error> {
     let ports = [id::PORT, id::TLS_PORT, id::MEMCACHED_PORT, id::MEMCACHED_TLS_PORT, id::STATE_SERVER_PORT];
@@ -484,6 +467,8 @@ fn run_worker(
             tokio::task::spawn_local(persistence::jobs::run(worker.clone()));
             tokio::task::spawn_local(sentinel::run(worker.clone()));
             tokio::task::spawn_local(crate::broadcast::announced::run(worker.clone()));
+            tokio::task::spawn_local(tls::reload::run(Arc::clone(&state), Arc::clone(&listeners)));
+            tokio::task::spawn_local(crate::broadcast::passwords::run(Arc::clone(&state)));
         }
         let freed = Arc::clone(&state);
         tokio::task::spawn_local(async move { freed.lazyfree.take_back().await });

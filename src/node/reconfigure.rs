@@ -2,7 +2,7 @@
 
 use super::log;
 use crate::config::table::Id;
-use crate::config::{Config, ConfigChange, id};
+use crate::config::{Config, ConfigChange, id, passwords};
 use crate::persistence::claim;
 use crate::server::listeners::{Listeners, Unavailable};
 use crate::server::tls;
@@ -45,6 +45,8 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     let moves_log = change.touches(id::DIR)
         && crate::persistence::log::prepare_move(state)
             .map_err(|error| (id::DIR, format!("the append-only log cannot move there: {error}")))?;
+    let of_upstreams = [id::UPSTREAM_TLS, id::UPSTREAM, id::CACHE].into_iter().find(|id| change.touches(*id));
+    let mut source = of_upstreams.or(tls::touched(change)).map(|_| state.certificates.source.lock());
     let encrypted = match tls::touched(change) {
         Some(directive) => Some(tls::load(config).map_err(|error| {
             tracing::warn!("TLS stays as it was: {error}");
@@ -52,7 +54,6 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         })?),
         None => None,
     };
-    let of_upstreams = [id::UPSTREAM_TLS, id::UPSTREAM, id::CACHE].into_iter().find(|id| change.touches(*id));
     let for_upstreams = of_upstreams.or(tls::touched(change)).map(|directive| {
         tls::for_upstreams(config).or_else(|error| {
             tracing::warn!("cannot set up TLS for the upstream servers: {error}");
@@ -98,9 +99,8 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         })?;
     }
     // Nothing fails from here on. TLS is set up before the ports that need it open.
-    if let Some(tls::Tls { clients, links }) = encrypted {
-        *listeners.tls.write() = clients;
-        state.cluster.encrypt(links);
+    if let (Some(tls), Some(source)) = (encrypted, &mut source) {
+        tls.install(state, listeners, source);
         state.memcache.certificates_ms.store(unix_ms(), Ordering::Relaxed);
     }
     if moves_log {
@@ -112,6 +112,7 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     }
     if let Some(connector) = for_upstreams {
         *state.upstreams.tls.write() = connector;
+        tls::note_outgoing(state);
     }
     if change.touches(id::ADMIN_PORT) {
         // If there are no more, it shares those of the clients.
@@ -122,6 +123,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     }
     if let Some(opened) = for_caches {
         listeners.caches.move_to(config, opened, change.touches(id::BIND));
+    }
+    if change.touches(id::CACHE) || change.touches(id::UPSTREAM_AUTH) {
+        warn_of_passwords(state);
     }
     if change.touches(id::LOGLEVEL) {
         log::set_level(config);
@@ -145,6 +149,31 @@ pub fn warn_of_little_memory(state: &State) {
         tracing::warn!(
             "maxmemory is {limit} bytes, and {used} are in use: keys are evicted if maxmemory-policy allows it, and writes refused"
         );
+    }
+}
+
+/// Logs which passwords of upstream servers are missing, or will be after a restart.
+fn warn_of_passwords(state: &State) {
+    let (config, is_member) = (&state.config, state.cluster.is_on());
+    // A member is about to get them from its cluster.
+    if is_member && state.snapshots.is_loading() {
+        return;
+    }
+    if let Some(why) = passwords::why_missing(config.text(id::UPSTREAM_AUTH).as_bytes()) {
+        tracing::warn!(
+            "upstream-auth is missing, as {why}. The servers are not used until CONFIG SET gives it again"
+        );
+    }
+    for cache in config.named_caches().iter() {
+        if let Some(advice) = passwords::advice_on(cache) {
+            tracing::warn!("{advice}");
+        } else if !is_member && !config.is_named(id::CACHE) && passwords::of_cache(cache).is_some() {
+            tracing::warn!(
+                "the upstream-auth of cache '{}' is not saved with the data: for the next start, put the cache into the \
+                 configuration file, as CONFIG REWRITE does",
+                cache.name
+            );
+        }
     }
 }
 

@@ -1,11 +1,11 @@
 //! What a snapshot holds besides keys: who wrote it, the directives that say what its databases are, and function
-//! libraries.
+//! libraries. It holds no password, as backups and followers carry it off.
 
 use super::snapshot::Aux;
 use crate::command::server::shared_settings::DATA_DIRECTIVES as DIRECTIVES;
 use crate::config::table::Id;
 use crate::config::upstream::without_secrets;
-use crate::config::{Caller, Config, id};
+use crate::config::{Caller, Config, id, passwords};
 use crate::script::REDIS_VERSION;
 use crate::state::{State, unix_ms};
 
@@ -26,7 +26,8 @@ pub(super) fn fields(state: &State) -> Vec<Aux> {
         field(b"ctime", (unix_ms() / 1000).to_string()),
     ];
     let directives = DIRECTIVES.into_iter().filter_map(Id::find);
-    let line = |id: Id| format!("{VERSION} {} {}", id.name(), state.config.print(id));
+    let line =
+        |id: Id| format!("{VERSION} {} {}", id.name(), passwords::hide(id.name(), &state.config.print(id)));
     fields.extend(directives.map(|id| field(DIRECTIVE_FIELD, line(id))));
     fields
 }
@@ -67,7 +68,7 @@ pub(super) fn apply_later(state: &State, name: &str, value: &str) -> Result<(), 
 
 fn set(state: &State, id: Id, value: &str, is_decided: bool) -> Result<(), String> {
     let (name, own) = (id.name(), state.config.print(id));
-    if own == value {
+    if own == value || passwords::hide(name, &own) == value {
         return Ok(());
     }
     let (own, saved) = (without_secrets(id, &own), without_secrets(id, value));

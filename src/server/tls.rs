@@ -3,12 +3,17 @@
 //! Everything is read and checked before any of it is used, so a bad file changes nothing. Existing
 //! connections keep their setup.
 
+pub(crate) mod reload;
+mod summary;
 mod verify;
 
+use super::listeners::Listeners;
 use crate::cluster::link;
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id, plain};
 use crate::error::Error;
+use crate::state::State;
+use crate::state::certificates::InUse;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
@@ -30,13 +35,30 @@ pub struct Tls {
     pub clients: Option<Arc<ServerConfig>>,
     /// For links between nodes.
     pub links: Option<link::Tls>,
+    /// The same whenever the files allow it, whatever `tls-cluster` says.
+    optional_links: Option<link::Tls>,
+    in_use: InUse,
+    /// See [`reload::digest`].
+    source: [u8; 32],
+}
+
+impl Tls {
+    /// Has new connections use this setup. `source` is that of the node's certificates.
+    pub(crate) fn install(self, state: &State, listeners: &Listeners, source: &mut [u8; 32]) {
+        *listeners.tls.write() = self.clients;
+        *state.cluster.protection.optional_tls.write() = self.optional_links;
+        state.cluster.encrypt(self.links);
+        *state.certificates.in_use.write() = self.in_use;
+        *source = self.source;
+    }
 }
 
 /// The directives that affect TLS.
-const DIRECTIVES: [Id; 14] = [
+const DIRECTIVES: [Id; 15] = [
     id::TLS_PORT,
     id::MEMCACHED_TLS_PORT,
     id::TLS_CLUSTER,
+    id::TLS_REPLICATION,
     id::TLS_CERT_FILE,
     id::TLS_KEY_FILE,
     id::TLS_CLIENT_CERT_FILE,
@@ -57,8 +79,37 @@ pub fn touched(change: &ConfigChange) -> Option<Id> {
 
 /// Loads the files that `config` names.
 pub fn load(config: &Config) -> Result<Tls, Error> {
-    let for_clients = [id::TLS_PORT, id::MEMCACHED_TLS_PORT].into_iter().any(|port| config.int(port) != 0);
-    let for_links = config.flag(id::TLS_CLUSTER);
+    let source = reload::digest(config);
+    let tls = build(config, has_port(config), config.flag(id::TLS_CLUSTER))?;
+    // Nobody has asked for these, so it is no error if the files do not suffice.
+    let optional_links = tls.links.clone().or_else(|| build(config, false, true).ok()?.links);
+    Ok(Tls { optional_links, in_use: in_use(config), source, ..tls })
+}
+
+/// Updates what INFO tells of a node that has certificates only for connections to other servers.
+pub(crate) fn note_outgoing(state: &State) {
+    if !has_port(&state.config) && !state.config.flag(id::TLS_CLUSTER) {
+        *state.certificates.in_use.write() = in_use(&state.config);
+    }
+}
+
+fn in_use(config: &Config) -> InUse {
+    if is_used(config) { summary::of_files(config) } else { InUse::default() }
+}
+
+fn has_port(config: &Config) -> bool {
+    [id::TLS_PORT, id::MEMCACHED_TLS_PORT].into_iter().any(|port| config.int(port) != 0)
+}
+
+/// Whether any connection is to be encrypted.
+fn is_used(config: &Config) -> bool {
+    has_port(config)
+        || config.flag(id::TLS_CLUSTER)
+        || config.flag(id::TLS_REPLICATION)
+        || config.upstreams().is_ok_and(|all| all.iter().flatten().any(|settings| settings.is_tls))
+}
+
+fn build(config: &Config, for_clients: bool, for_links: bool) -> Result<Tls, Error> {
     if !for_clients && !for_links {
         return Ok(Tls::default());
     }

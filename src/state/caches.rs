@@ -36,6 +36,7 @@ pub(crate) fn need_upgrade(map: &Metadata) -> bool {
     let caches = String::from_utf8_lossy(agreed(id::CACHE.name()).unwrap_or_default());
     let caches = crate::config::cache::Caches::parse(&caches);
     crate::config::upstream::first_needing_upgrade(|id| agreed(id.name())).is_some()
+        || super::cluster::sealed::is_used(map)
         || caches.is_ok_and(|caches| caches.iter().any(Cache::needs_upgrade))
 }
 

@@ -4,6 +4,7 @@
 
 pub mod acl;
 pub(crate) mod caches;
+pub(crate) mod certificates;
 pub mod clients;
 pub mod cluster;
 pub(crate) mod defrag;
@@ -50,6 +51,8 @@ pub struct State {
     pub(crate) caches: caches::Caches,
     /// The servers that databases stand in front of.
     pub(crate) upstreams: upstream::Upstreams,
+    /// The certificates in use.
+    pub(crate) certificates: certificates::Certificates,
     /// What the task that looks after regions is asked for, and the prefixes that may become regions.
     pub(crate) regions: regions::Wishes,
     /// All entries, by partition.
@@ -170,6 +173,7 @@ impl State {
             acl,
             caches,
             upstreams,
+            certificates: Default::default(),
             keyspace,
             usage: keyspace::usage::Usage::default(),
             key_counts: cluster::key_counts::KeyCounts::default(),

@@ -8,7 +8,8 @@
 //! at another node after a failover. The function is the one that aHash 0.8 uses on 64-bit processors without AES
 //! instructions. It is written out here because that library's output may change with the target and the version.
 
-use std::sync::{LazyLock, OnceLock};
+use parking_lot::Mutex;
+use std::sync::LazyLock;
 
 /// The second 256 bits of the fraction of pi: they turn a seed with few set bits into one with many.
 const PI: [u64; 4] =
@@ -16,15 +17,20 @@ const PI: [u64; 4] =
 /// The multiplier of Knuth's linear congruential generator for 64 bits.
 const MULTIPLIER: u64 = 6_364_136_223_846_793_005;
 
-static SHARED: OnceLock<[u64; 4]> = OnceLock::new();
+static SHARED: Mutex<Option<[u64; 4]>> = Mutex::new(None);
 static SEED: LazyLock<Seed> = LazyLock::new(|| {
     let random = || [0_u8, 1, 2, 3].map(|word| ahash::RandomState::new().hash_one(word));
-    Seed::new(SHARED.get().copied().unwrap_or_else(random))
+    Seed::new(given_seed().unwrap_or_else(random))
 });
 
 /// Sets the hash seed of this process. Has no effect once anything has been hashed.
 pub fn seed(seed: [u64; 4]) {
-    let _ = SHARED.set(seed);
+    *SHARED.lock() = Some(seed);
+}
+
+/// The seed that was last [set](seed).
+pub(crate) fn given_seed() -> Option<[u64; 4]> {
+    *SHARED.lock()
 }
 
 /// The hash by which a [`Table`](super::table::Table) files `key`.

@@ -3,22 +3,26 @@
 //! A member can read and change everything. So without `cluster-secret`, a node that wants to join needs what a client
 //! with all rights needs.
 
-use crate::cluster::link::Identity;
+use super::attempts::variants;
+use crate::cluster::link::{Admission, Identity};
 use crate::config::{Config, id};
 use crate::state::State;
 use crate::transport;
 
-/// This node's identity for the links that it accepts, with what it requires of a node that has yet to join.
-pub(crate) fn identity(state: &State) -> Option<Identity> {
+/// What this node requires of members, and of a node that has yet to join.
+pub(super) fn of(state: &State) -> Option<Admission> {
     let identity = transport::identity(state)?;
     // A member may not know the users of its cluster yet.
     let knows_users = identity.cluster == 0 || !state.cluster.is_learning();
     let rules = state.acl.default_user().rules();
-    if knows_users && rules.enabled && rules.is_free() && is_password_enough(&state.config) {
-        Some(Identity { is_open: rules.no_password, ..identity })
+    let identities = if knows_users && rules.enabled && rules.is_free() && is_password_enough(&state.config) {
+        variants(state, &Identity { is_open: rules.no_password, ..identity }, &transport::passwords(state))
     } else {
-        Some(Identity { is_open: false, password: Vec::new(), ..identity })
-    }
+        variants(state, &Identity { is_open: false, password: Vec::new(), ..identity }, &[])
+    };
+    let protection = &state.cluster.protection;
+    let optional_tls = protection.optional_tls.read().clone();
+    Some(Admission { identities, optional_tls, plain_members: protection.unmarked() })
 }
 
 /// Whether a process that can open a link needs nothing but a password to be a client: no certificate, and no access to

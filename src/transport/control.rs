@@ -4,7 +4,7 @@
 
 mod paced;
 
-use super::{HANDSHAKE_TIMEOUT, Purpose, connect};
+use super::{HANDSHAKE_TIMEOUT, Purpose, connect, time_for_attempts};
 use crate::cluster::consensus;
 use crate::cluster::link::{Frame, Link, LinkError, Peer, Sender, Tls, Wire};
 use crate::cluster::metadata::{Member, NodeId};
@@ -131,10 +131,8 @@ impl ControlLinks {
         tokio::spawn(async move {
             let Some(identity) = transport::identity(&this.state) else { return };
             let connecting = connect(&this.state, &address, meant, Purpose::Control, &identity);
-            match timeout(this.state.cluster.stretched(HANDSHAKE_TIMEOUT), connecting)
-                .await
-                .unwrap_or(Err(LinkError::Timeout))
-            {
+            let limit = time_for_attempts(&this.state, &identity, meant, HANDSHAKE_TIMEOUT);
+            match timeout(limit, connecting).await.unwrap_or(Err(LinkError::Timeout)) {
                 Ok(link) => {
                     told.send_replace(Some(Ok(link.sender())));
                     this.carry(link).await;

@@ -8,7 +8,7 @@
 //! After the handshake, the connecting side names its worker in two bytes, and the other side answers with one byte when the
 //! link may be used. Subscriptions and monitors have links of their own, which name no worker.
 
-use super::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, Purpose, relay};
+use super::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, Purpose, relay, time_for_attempts};
 use crate::cluster::joining::address_of;
 use crate::cluster::link::{Connection, Link, LinkError, Sender};
 use crate::cluster::metadata::{Metadata, NodeId};
@@ -284,7 +284,8 @@ async fn try_connect(worker: &Worker, node: NodeId, is_shared: bool) -> Result<L
         }
         Ok(link)
     };
-    let connected = timeout(cluster.stretched(CONNECT_TIMEOUT), connecting).await;
+    let connected =
+        timeout(time_for_attempts(&worker.state, &identity, Some(node), CONNECT_TIMEOUT), connecting).await;
     connected
         .map_err(|_| LinkError::Timeout)?
         .inspect_err(|why| tracing::debug!("no link to {address}: {why}"))

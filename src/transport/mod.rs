@@ -1,14 +1,18 @@
 //! Opens links to other nodes and accepts theirs, of both kinds.
 
 mod admission;
+mod attempts;
 pub(crate) mod control;
 pub(crate) mod data;
 pub(crate) mod relay;
+pub(crate) mod renewal;
 
 use crate::cluster::link::{Connection, Identity, Limits, Link, LinkError};
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::state::State;
+use crate::state::cluster::protection::OpenLink;
+use attempts::{Attempts, time_for_attempts};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -103,8 +107,8 @@ pub(crate) async fn connect(
 ) -> Result<Link, LinkError> {
     let Some(node) = meant else {
         let connection =
-            open(state, dial(address).await, Begin::Link { purpose, is_relayed: false }, me).await?;
-        return Ok(Link::new(connection, purpose.limits(state)));
+            open(state, dial(address).await, None, Begin::Link { purpose, is_relayed: false }, me).await?;
+        return Ok(accept(state, connection, purpose));
     };
     Ok(lead(state, reach(state, address, node, purpose, me).await?, purpose))
 }
@@ -122,7 +126,7 @@ async fn reach(
     let direct = async {
         let stream = dial(address).await;
         is_accepted.store(true, Ordering::Relaxed);
-        open(state, stream, begin(false), me).await
+        open(state, stream, Some(node), begin(false), me).await
     };
     let relayed = || relay::connect(state, node, begin(true), me);
     let late = async {
@@ -170,8 +174,29 @@ pub(crate) async fn dial(address: &str) -> io::Result<TcpStream> {
     }
 }
 
+/// Performs the handshake on a connection that this node has tried to open to `node`, and on further ones to the same
+/// address while there are [`Attempts`] left.
+async fn open(
+    state: &State,
+    stream: io::Result<TcpStream>,
+    node: Option<NodeId>,
+    begin: Begin,
+    me: &Identity,
+) -> Result<Connection, LinkError> {
+    let stream = stream.map_err(LinkError::Io)?;
+    let address = stream.peer_addr().map_err(LinkError::Io)?;
+    let (mut stream, mut attempts) = (Ok(stream), Attempts::new(state, me, node));
+    loop {
+        match open_once(state, stream, begin, &attempts.identity).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => attempts.advance(error)?,
+        }
+        stream = dial(&address.to_string()).await;
+    }
+}
+
 /// Says what a connection that this node has tried to open is for, and performs the handshake.
-pub(crate) async fn open(
+async fn open_once(
     state: &State,
     stream: io::Result<TcpStream>,
     begin: Begin,
@@ -194,20 +219,23 @@ pub(crate) async fn admit(
     stream: TcpStream,
     is_relayed: bool,
 ) -> Result<Connection, LinkError> {
-    let identity = admission::identity(state).ok_or(LinkError::Closed)?;
+    let admission = admission::of(state).ok_or(LinkError::Closed)?;
     let limit = state.cluster.stretched(HANDSHAKE_TIMEOUT);
-    let mut connection = Connection::accept(stream, &identity, limit).await?;
+    let mut connection = Connection::admit(stream, admission, limit).await?;
     connection.is_relayed = is_relayed;
     Ok(connection)
 }
 
 /// Begins a link, which the peer may name in further connections.
 pub(crate) fn accept(state: &State, connection: Connection, purpose: Purpose) -> Link {
-    let name = (connection.peer.node, connection.name);
+    let (name, is_ours) = (connection.name, connection.is_ours);
     let link = Link::new(connection, purpose.limits(state));
-    let mut accepted = state.cluster.accepted_links.lock();
-    accepted.retain(|_, steering| !steering.has_ended());
-    accepted.insert(name, link.steering());
+    state.cluster.protection.add(OpenLink {
+        name,
+        is_ours,
+        sender: link.sender(),
+        steering: link.steering(),
+    });
     link
 }
 
@@ -218,18 +246,22 @@ pub(crate) async fn resume(state: &State, mut connection: Connection) {
     else {
         return;
     };
-    let steering = state.cluster.accepted_links.lock().get(&(connection.peer.node, name)).cloned();
-    if let Some(mut steering) = steering {
-        steering.offer(connection).await;
+    let mut links = state.cluster.protection.links().into_iter();
+    if let Some(mut link) = links.find(|link| (link.node(), link.name) == (connection.peer.node, name)) {
+        link.steering.offer(connection).await;
     }
 }
 
-/// This node's identity for the links that it opens, with the password of its default user.
+/// This node's identity for the links that it opens, with the first password of its default user.
 pub(crate) fn identity(state: &State) -> Option<Identity> {
-    let rules = state.acl.default_user().rules();
-    let password = rules.passwords.first().filter(|_| !rules.no_password);
-    let password = password.map_or_else(Vec::new, |digest| digest.as_bytes().to_vec());
+    let password = passwords(state).into_iter().next().unwrap_or_default();
     Some(Identity { password, ..state.cluster.identity()? })
+}
+
+/// The digests of the default user's passwords. It has two while one replaces the other.
+fn passwords(state: &State) -> Vec<Vec<u8>> {
+    let rules = state.acl.default_user().rules();
+    rules.passwords.iter().filter(|_| !rules.no_password).map(|digest| digest.as_bytes().to_vec()).collect()
 }
 
 /// Logs why a link was refused, but not too often.

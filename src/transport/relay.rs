@@ -8,6 +8,7 @@
 //! peer. It performs a handshake with the relay, then one with the peer; the relay copies bytes and does not know what
 //! they mean. Once the peer can be reached directly again, the link returns to a direct connection.
 
+use super::attempts::{Attempts, other_tls};
 use super::{Begin, CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, log_refused_link};
 use crate::cluster::joining::address_of;
 use crate::cluster::link::{Connection, Identity, LinkError, Route, Steering, Wire};
@@ -108,10 +109,10 @@ async fn connect_anew(state: &State, node: NodeId, me: &Identity, or_direct: boo
 }
 
 /// Opens a direct connection for a link to go on over.
-async fn connect_directly(state: &State, node: NodeId, me: &Identity) -> Option<Connection> {
+pub(super) async fn connect_directly(state: &State, node: NodeId, me: &Identity) -> Option<Connection> {
     let stream = transport::dial(&address_of(&state.cluster.map(), node)?).await;
     transport::expect(
-        transport::open(state, stream, Begin::Resume { is_relayed: false }, me).await.ok()?,
+        transport::open(state, stream, Some(node), Begin::Resume { is_relayed: false }, me).await.ok()?,
         node,
     )
     .ok()
@@ -148,10 +149,17 @@ async fn connect_through(
     me: &Identity,
 ) -> Result<Connection, LinkError> {
     let address = address_of(&state.cluster.map(), relay).ok_or(LinkError::Closed)?;
-    let relay = transport::open(state, transport::dial(&address).await, Begin::Relay, me).await?;
     let mut request = [begin.byte(); REQUEST];
     request[1..].copy_from_slice(&node.to_le_bytes());
-    transport::expect(relay.extend(&request, me, state.cluster.stretched(HANDSHAKE_TIMEOUT)).await?, node)
+    let mut attempts = Attempts::new(state, me, Some(node));
+    loop {
+        let first =
+            transport::open(state, transport::dial(&address).await, Some(relay), Begin::Relay, me).await?;
+        match first.extend(&request, &attempts.identity, state.cluster.stretched(HANDSHAKE_TIMEOUT)).await {
+            Err(error @ (LinkError::WrongSecret | LinkError::NoSecret { .. })) => attempts.advance(error)?,
+            extended => return transport::expect(extended?, node),
+        }
+    }
 }
 
 /// Relays a link for the node that has opened `stream`.
@@ -187,7 +195,11 @@ async fn reach(state: &State, asking: &mut Wire, me: &Identity) -> io::Result<Wi
     stream.set_nodelay(true)?;
     end_if_silent(&stream);
     stream.write_all(&[begin]).await?;
-    Wire::connect(stream, me.tls.as_ref()).await
+    // A relay does not see a refusal. While `tls-cluster` changes, it does what has worked for its own latest link.
+    let own = state.cluster.protection.links().into_iter().rfind(|link| link.node() == node);
+    let differs = own.is_some_and(|own| own.steering.terms().is_encrypted != me.tls.is_some());
+    let other = other_tls(state, me, Some(node)).filter(|_| differs);
+    Wire::connect(stream, other.as_ref().unwrap_or(&me.tls).as_ref()).await
 }
 
 /// Has the kernel end a connection whose other machine has gone: the relay itself sends nothing that would show it.

@@ -7,6 +7,7 @@ use super::upkeep;
 use crate::client::dialer::Dialer;
 use crate::client::pipeline::{Dialect, Failure, Pipeline, Purpose};
 use crate::client::{Address, Endpoint};
+use crate::config::passwords;
 use crate::config::upstream::{Kind, Settings};
 use crate::state::State;
 use crate::state::keyspace::partition::slot;
@@ -286,6 +287,11 @@ impl Pool {
             (Arc::downgrade(&self.state), Arc::clone(&self.upstream), address.clone());
         let locate = Box::new(move || {
             let Settings { login, timeout, is_tls, .. } = &upstream.settings;
+            if matches!(&login[..], [only] if passwords::is_missing(only)) {
+                return Err(io::Error::other(
+                    "its password is missing at this node: set upstream-auth again",
+                ));
+            }
             let tls = state.upgrade().and_then(|state| state.upstreams.tls.read().clone());
             let lacking = || io::Error::other("TLS cannot be set up at this node; see its log");
             let tls = is_tls.then(|| tls.ok_or_else(lacking)).transpose()?;

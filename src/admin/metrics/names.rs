@@ -62,6 +62,14 @@ pub(super) const INSTANCE_LABELS: [&str; 10] = [
     "tcp_port",
 ];
 
+/// The fields of INFO tls, and their metrics.
+#[rustfmt::skip]
+pub(super) const OF_TLS: &[(&str, Metric)] = &[
+    ("tls_server_cert_expires_in_seconds", ("redis_tls_server_cert_expires_in_seconds", "Time left for tls-cert-file.")),
+    ("tls_client_cert_expires_in_seconds", ("redis_tls_client_cert_expires_in_seconds", "Time left for tls-client-cert-file.")),
+    ("tls_ca_cert_expires_in_seconds", ("redis_tls_ca_cert_expires_in_seconds", "Time until the first authority expires.")),
+];
+
 /// The fields of INFO, and their metrics. Those in ms become seconds.
 #[rustfmt::skip]
 pub(super) const OF_NODE: &[(&str, Metric)] = &[

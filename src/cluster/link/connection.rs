@@ -1,7 +1,8 @@
 //! Connections between nodes: how both sides carry out the [handshake](super::handshake).
 
 use super::handshake::{self, ANSWER, CREDENTIALS, HELLO, MAGIC, PROOF, Requirement, Verdict};
-use super::{Identity, LinkError, Peer, Wire, wire};
+use super::{Identity, LinkError, Peer, Tls, Wire, wire};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -18,9 +19,28 @@ pub struct Connection {
     /// Whether another node passes everything on.
     pub is_relayed: bool,
     /// Whether this side has opened it.
-    pub(super) is_ours: bool,
+    pub(crate) is_ours: bool,
     /// When its handshake began.
     pub(super) since: Instant,
+    secret: Vec<u8>,
+}
+
+/// What protects a connection. It has no `Debug`, as it holds a secret.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Terms {
+    /// The configured secret that both sides have proved; may be empty.
+    pub(crate) secret: Vec<u8>,
+    pub(crate) is_encrypted: bool,
+}
+
+/// Whom the listening side accepts.
+pub(crate) struct Admission {
+    /// Its identity with each secret or password that it takes.
+    pub(crate) identities: Vec<Identity>,
+    /// For peers that want TLS, if the identity does not.
+    pub(crate) optional_tls: Option<Tls>,
+    /// The members that need no TLS, even if the identity wants it.
+    pub(crate) plain_members: BTreeSet<u64>,
 }
 
 impl Connection {
@@ -51,26 +71,50 @@ impl Connection {
     /// Performs the handshake as the listening side, within `limit`. Until the peer is authenticated, no memory is
     /// used except what TLS needs.
     pub async fn accept(stream: TcpStream, me: &Identity, limit: Duration) -> Result<Connection, LinkError> {
+        let admission =
+            Admission { identities: vec![me.clone()], optional_tls: None, plain_members: BTreeSet::new() };
+        Connection::admit(stream, admission, limit).await
+    }
+
+    /// [`Connection::accept`] for a node that takes more than one kind of peer.
+    pub(crate) async fn admit(
+        stream: TcpStream,
+        admission: Admission,
+        limit: Duration,
+    ) -> Result<Connection, LinkError> {
+        let Admission { mut identities, optional_tls, plain_members } = admission;
         within(limit, async {
             stream.set_nodelay(true)?;
-            if me.secret.is_empty() && !stream.peer_addr()?.ip().to_canonical().is_loopback() {
-                turn_away(stream, Requirement::Secret).await;
+            let is_near = stream.peer_addr()?.ip().to_canonical().is_loopback();
+            identities.retain(|me| is_near || !me.secret.is_empty());
+            let Some(me) = identities.first() else {
+                let mut stream = Wire::Plain(stream);
+                // A peer that sends no hello is told nothing.
+                if read_hello(&mut stream).await.is_ok() {
+                    turn_away(stream, Requirement::Secret).await;
+                }
                 return Err(LinkError::NoSecret { ours: true });
-            }
+            };
             let mut first = [0];
             stream.peek(&mut first).await?;
-            match (first == [wire::TLS_HANDSHAKE], &me.tls) {
-                (true, None) => Err(LinkError::Encryption { ours: false }),
-                (false, Some(_)) => {
-                    turn_away(stream, Requirement::Tls).await;
-                    Err(LinkError::Encryption { ours: true })
-                }
-                (_, tls) => {
-                    examine(Wire::accept(stream, tls.as_ref()).await.map_err(LinkError::Tls)?, me).await
-                }
+            let own_tls =
+                me.tls.as_ref().or(optional_tls.as_ref()).ok_or(LinkError::Encryption { ours: false });
+            let tls = (first == [wire::TLS_HANDSHAKE]).then_some(own_tls).transpose()?;
+            let mut stream = Wire::accept(stream, tls).await.map_err(LinkError::Tls)?;
+            let (since, hello) = (Instant::now(), read_hello(&mut stream).await?);
+            let is_excused =
+                handshake::member(&hello, me.cluster).is_some_and(|node| plain_members.contains(&node));
+            if tls.is_none() && me.tls.is_some() && !is_excused {
+                turn_away(stream, Requirement::Tls).await;
+                return Err(LinkError::Encryption { ours: true });
             }
+            examine(stream, since, hello, identities).await
         })
         .await
+    }
+
+    pub(crate) fn terms(&self) -> Terms {
+        Terms { secret: self.secret.clone(), is_encrypted: matches!(self.wire, Wire::Tls(_)) }
     }
 }
 
@@ -110,6 +154,7 @@ async fn introduce(mut stream: Wire, me: &Identity) -> Result<Connection, LinkEr
                 name: handshake::name(&hello),
                 is_relayed: false,
                 is_ours: true,
+                secret: me.secret.clone(),
                 since,
             })
         }
@@ -122,32 +167,42 @@ async fn introduce(mut stream: Wire, me: &Identity) -> Result<Connection, LinkEr
 }
 
 /// Tells a connecting node what it lacks.
-async fn turn_away(mut stream: TcpStream, requirement: Requirement) {
-    let mut hello = [0; HELLO];
-    // A peer that sends no hello, or does not listen, is told nothing.
-    if stream.read_exact(&mut hello).await.is_ok() && hello.starts_with(&MAGIC) {
-        let _ = stream.write_all(&handshake::turned_away(requirement)).await;
-    }
+async fn turn_away(mut stream: Wire, requirement: Requirement) {
+    let _ = stream.write_all(&handshake::turned_away(requirement)).await;
 }
 
-/// The handshake of the listening side.
-async fn examine(mut stream: Wire, me: &Identity) -> Result<Connection, LinkError> {
-    let (since, mut hello) = (Instant::now(), [0; HELLO]);
+async fn read_hello(stream: &mut Wire) -> Result<[u8; HELLO], LinkError> {
+    let mut hello = [0; HELLO];
     stream.read_exact(&mut hello[..MAGIC.len()]).await?;
     if !hello.starts_with(&MAGIC) {
         return Err(LinkError::NotShoal);
     }
     stream.read_exact(&mut hello[MAGIC.len()..]).await?;
-    if handshake::lacks_secret(me, &hello) {
-        let _ = stream.write_all(&handshake::turned_away(Requirement::Secret)).await;
+    Ok(hello)
+}
+
+/// The handshake of the listening side after `hello`, as the one of its `identities` whose secret the peer proves.
+async fn examine(
+    mut stream: Wire,
+    since: Instant,
+    hello: [u8; HELLO],
+    mut identities: Vec<Identity>,
+) -> Result<Connection, LinkError> {
+    identities.retain(|me| !handshake::lacks_secret(me, &hello));
+    // Only the answer of an identity without a secret asks for a password, and peers that have a secret ignore that.
+    let Some(me) = identities.iter().find(|me| me.secret.is_empty()).or(identities.first()) else {
+        turn_away(stream, Requirement::Secret).await;
         return Err(LinkError::NoSecret { ours: true });
-    }
+    };
     let (answer, peer) = handshake::answer(me, &handshake::nonce()?, &hello);
     stream.write_all(&answer).await?;
     let peer = peer?;
     let mut proof = [0; PROOF];
     stream.read_exact(&mut proof).await?;
-    let verdict = handshake::verdict(me, &peer, &hello, &answer, &proof);
+    let mut verdicts =
+        identities.iter().map(|me| (me, handshake::verdict(me, &peer, &hello, &answer, &proof)));
+    let proved = verdicts.find(|(_, verdict)| *verdict != Verdict::WrongSecret);
+    let (me, verdict) = proved.unwrap_or((&identities[0], Verdict::WrongSecret));
     let mut last = vec![verdict as u8];
     if verdict != Verdict::WrongSecret {
         last.extend(handshake::credentials(me, &hello, &answer));
@@ -170,6 +225,7 @@ async fn examine(mut stream: Wire, me: &Identity) -> Result<Connection, LinkErro
         name: handshake::name(&hello),
         is_relayed: false,
         is_ours: false,
+        secret: me.secret.clone(),
         since,
     })
 }

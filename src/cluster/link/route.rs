@@ -4,7 +4,7 @@
 //! a lost packet, but a link that [goes on](super::resume) over another connection loses nothing by it. Only the
 //! side that has opened the link gives it one. The other side reports a stall by a connection of its own, which is not used.
 
-use super::{Connection, Sender, Wire, frame};
+use super::{Connection, Sender, Terms, Wire, frame};
 use std::pin::Pin;
 use std::task::Context;
 use std::time::Duration;
@@ -36,6 +36,7 @@ pub enum Route {
 #[derive(Clone)]
 pub struct Steering {
     pub(super) route: watch::Receiver<Route>,
+    pub(super) terms: watch::Receiver<Terms>,
     pub(super) offers: mpsc::UnboundedSender<Connection>,
 }
 
@@ -59,6 +60,11 @@ impl Steering {
     /// The present route.
     pub(crate) fn route(&self) -> Route {
         *self.route.borrow()
+    }
+
+    /// The terms of the present connection.
+    pub(crate) fn terms(&self) -> Terms {
+        self.terms.borrow().clone()
     }
 
     /// Whether the link has ended.

@@ -5,6 +5,7 @@
 
 mod append_log;
 mod keyspace;
+mod tls;
 mod upstream;
 
 use super::memory::Usage;
@@ -63,6 +64,7 @@ enum Shown {
 
 const SECTIONS: &[Section] = &[
     section("server", "Server", Shown::Default, |cx, text| describe_server(cx, text, false)),
+    section("tls", "TLS", Shown::All, tls::tls),
     section("clients", "Clients", Shown::Default, clients),
     section("memory", "Memory", Shown::Default, memory),
     section("persistence", "Persistence", Shown::Default, persistence),

@@ -16,6 +16,7 @@ use crate::engine::clock::Clock;
 use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::Cx;
 use crate::state::State;
+use crate::state::cluster::sealed;
 use crate::state::log::item::Item;
 use std::collections::BTreeMap;
 
@@ -66,7 +67,7 @@ pub fn are_shared(pairs: &[(&[u8], &[u8])]) -> bool {
 fn directives(state: &State, ids: impl Iterator<Item = Id>) -> Settings {
     let shared = ids.filter(|id| id.row().shared);
     let values = shared.flat_map(|id| state.config.get(&[id.name().as_bytes()]));
-    values.map(|(name, value)| (Setting::Directive(name), Some(value.into_bytes()))).collect()
+    sealed::seal(state, values)
 }
 
 /// What the previous release shares in place of `value`, if directive `name` is the eviction policy. Policies are
@@ -141,6 +142,7 @@ pub fn adopt(
     before: Option<&BTreeMap<Setting, Option<Vec<u8>>>>,
     settings: &BTreeMap<Setting, Option<Vec<u8>>>,
 ) -> bool {
+    let settings = &*sealed::open(state, settings);
     state.adopt_import(settings);
     for setting in before.into_iter().flat_map(BTreeMap::keys) {
         if let Setting::User(name) = setting

@@ -26,7 +26,14 @@ pub(super) const CLUSTER: Group = Group {
              same machine with the same requirepass can join, and only if that password is all that a \
              client needs to have all rights.",
         )
-        .change(Mutability::Startup)
+        .sensitive(),
+        row(
+            "cluster-secret-previous",
+            TEXT,
+            "",
+            "While cluster-secret is being replaced: the old one, or the word none if there was none. It is accepted too, and \
+             offered to nodes that lack the new one. Remove it once all nodes have that.",
+        )
         .sensitive(),
         row(
             "cluster-lease-time",

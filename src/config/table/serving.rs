@@ -202,16 +202,16 @@ pub(super) const TLS: Group = Group {
             "tls-auto-reload-interval",
             COUNT31,
             "0",
-            "Seconds between looks for new certificates; 0 never looks.",
-        )
-        .inert(),
+            "Seconds between looks for new certificates; 0 never looks. While the files cannot be used, the old ones stay in use.",
+        ),
         row("tls-replication", BOOL, "no", "Use TLS to the server that replicaof names. Between nodes, tls-cluster decides."),
         row(
             "tls-cluster",
             BOOL,
             "no",
-            "Use TLS between nodes; it must be the same on all of them. Both sides present certificates, \
-             whatever tls-auth-clients says. Existing links stay as they are.",
+            "Use TLS between nodes. Both sides present certificates, \
+             whatever tls-auth-clients says. It can be changed at one node after the other: a member may have plain links until \
+             all of its own have been encrypted.",
         ),
         row(
             "tls-protocols",

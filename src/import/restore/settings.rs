@@ -6,7 +6,7 @@ use super::target::Target;
 use crate::client::shown;
 use crate::config::allowance::{self, Allowance};
 use crate::config::cache::{Cache, Caches};
-use crate::config::id;
+use crate::config::{id, passwords};
 use shoal_protocol::resp::Reply;
 
 const QUERY_BUFFER_LIMIT: &str = "client-query-buffer-limit";
@@ -80,7 +80,8 @@ async fn apply_cache(target: &mut Target, saved: &Cache) -> Result<(), String> {
                 own.db
             ));
         }
-        Some(own) if own == saved => {}
+        Some(own)
+            if own == saved || passwords::hide(id::CACHE.name(), &own.to_string()) == saved.to_string() => {}
         Some(own) => say(&format!(
             "cache '{}' is kept as the target defines it; the file has '{name}' with other settings",
             own.name
@@ -95,6 +96,7 @@ async fn apply_cache(target: &mut Target, saved: &Cache) -> Result<(), String> {
                 ));
             }
             say(&format!("cache '{name}' is defined as in the file"));
+            passwords::advice_on(saved).inspect(|advice| say(advice));
         }
     }
     Ok(())

@@ -1,0 +1,109 @@
+//! The seed of the hash function. Members share it, so that a scan can go on at another node.
+//!
+//! It comes from `cluster-secret`, and must outlast that. So after a rotation it is a shared setting, for nodes that join
+//! later, and each member has it in a file, as it loads its keys before it reads the map.
+
+use crate::cluster::metadata::{Metadata, Setting};
+use crate::config::{Config, id, to_path};
+use crate::persistence::file;
+use crate::process::until_due;
+use crate::state::State;
+use crate::state::cluster::protection::secrets;
+use crate::store::hasher;
+use sha2::{Digest, Sha256};
+use std::fs::{self, Permissions};
+use std::future::poll_fn;
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// It holds the 32 bytes of the seed.
+const FILE_NAME: &str = "shoal-hash.seed";
+const INTERVAL: Duration = Duration::from_secs(1);
+
+type Seed = [u8; 32];
+
+/// Seeds the hash function of a node that starts.
+pub(crate) fn set(config: &Config) {
+    // During the first rotation, the other members still have the seed of the previous secret.
+    let of_secret = || secrets(config).iter().rev().find_map(|secret| derive(secret));
+    if let Some(seed) = read(&path(config)).or_else(of_secret) {
+        hasher::seed(words(seed));
+    }
+}
+
+/// Takes the seed from `map`. That has an effect at a new node, which has hashed no key yet.
+pub(super) fn adopt(map: &Metadata) {
+    if let Some(seed) = agreed(map) {
+        hasher::seed(words(seed));
+    }
+}
+
+/// Shares and stores the seed once the secret no longer gives it, for ever.
+pub(super) async fn keep(state: Arc<State>) {
+    let (cluster, mut stored, mut has_failed) = (&state.cluster, None, false);
+    loop {
+        tokio::time::sleep(until_due(INTERVAL)).await;
+        match agreed(&cluster.map()) {
+            Some(seed) if stored != Some(seed) => {
+                let path = path(&state.config);
+                let written = tokio::task::spawn_blocking(move || write(&path, seed)).await;
+                match written.unwrap_or_else(|panic| Err(panic.into())) {
+                    Ok(()) => stored = Some(seed),
+                    Err(_) if has_failed => {}
+                    Err(error) => {
+                        has_failed = true;
+                        tracing::warn!("cannot write {FILE_NAME}, which is tried again: {error}");
+                    }
+                }
+            }
+            None if cluster.has_lease() => {
+                let present = derive(state.config.text(id::CLUSTER_SECRET).as_bytes()).map(words);
+                if let Some(own) = hasher::given_seed().filter(|own| present.is_some_and(|it| it != *own)) {
+                    let value = own.map(u64::to_le_bytes).concat();
+                    let asked = cluster.propose_settings(vec![(setting(), Some(value))]);
+                    poll_fn(|task| asked.poll(task)).await;
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+fn derive(secret: &[u8]) -> Option<Seed> {
+    let digest = Sha256::new().chain_update(b"the hash of keys").chain_update(secret);
+    (!secret.is_empty()).then(|| digest.finalize().into())
+}
+
+fn words(seed: Seed) -> [u64; 4] {
+    std::array::from_fn(|at| u64::from_le_bytes(seed.as_chunks().0[at]))
+}
+
+fn setting() -> Setting {
+    Setting::Directive("hash seed".into())
+}
+
+fn agreed(map: &Metadata) -> Option<Seed> {
+    map.settings.get(&setting())?.as_deref()?.try_into().ok()
+}
+
+fn path(config: &Config) -> PathBuf {
+    to_path(&config.text(id::DIR)).join(FILE_NAME)
+}
+
+/// A file that is damaged counts as missing, and is written again from the map.
+fn read(path: &Path) -> Option<Seed> {
+    fs::read(path).ok()?.try_into().ok()
+}
+
+fn write(path: &Path, seed: Seed) -> io::Result<()> {
+    if read(path) == Some(seed) {
+        return Ok(());
+    }
+    file::replace(path, |file| {
+        file.set_permissions(Permissions::from_mode(0o600))?;
+        file.write_all(&seed)
+    })
+}

@@ -1,0 +1,87 @@
+//! `tls-auto-reload-interval`: takes over certificates that have changed on disk.
+//!
+//! Files are compared by their contents, as neither times nor inodes show every way of replacing one. Kubernetes, for one,
+//! swaps a link to their directory.
+
+use super::{DIRECTIVES, bad, connector, for_upstreams, is_used, load};
+use crate::config::table::Id;
+use crate::config::{Config, id};
+use crate::error::Error;
+use crate::process::until_due;
+use crate::server::listeners::Listeners;
+use crate::state::{State, unix_ms};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const FILES: [Id; 5] = [
+    id::TLS_CERT_FILE,
+    id::TLS_KEY_FILE,
+    id::TLS_CLIENT_CERT_FILE,
+    id::TLS_CLIENT_KEY_FILE,
+    id::TLS_CA_CERT_FILE,
+];
+
+/// Looks for new files as often as the directive says, for ever.
+pub(crate) async fn run(state: Arc<State>, listeners: Arc<Listeners>) {
+    let (mut waited_s, mut logged) = (0, None);
+    loop {
+        tokio::time::sleep(until_due(Duration::from_secs(1))).await;
+        waited_s += 1;
+        if !(1..=waited_s).contains(&state.config.int(id::TLS_AUTO_RELOAD_INTERVAL)) {
+            continue;
+        }
+        waited_s = 0;
+        let (state, listeners) = (Arc::clone(&state), Arc::clone(&listeners));
+        let Ok(outcome) = tokio::task::spawn_blocking(move || reload(&state, &listeners)).await else {
+            continue;
+        };
+        let failure = outcome.err().map(|error| error.to_string());
+        if let Some(why) = failure.as_ref().filter(|_| failure != logged) {
+            tracing::warn!("TLS stays as it was until its files can be used: {why}");
+        }
+        logged = failure;
+    }
+}
+
+/// Takes over the files if they have changed.
+fn reload(state: &State, listeners: &Listeners) -> Result<(), Error> {
+    let (config, mut source) = (&state.config, state.certificates.source.lock());
+    if digest(config) == *source {
+        return Ok(());
+    }
+    let (tls, for_upstreams) = (load(config)?, for_upstreams(config)?);
+    if config.flag(id::TLS_REPLICATION) {
+        connector(config)?;
+    }
+    for (directive, own) in
+        [(id::TLS_CERT_FILE, &tls.in_use.server), (id::TLS_CLIENT_CERT_FILE, &tls.in_use.client)]
+    {
+        if own.as_ref().is_some_and(|own| !own.validity.contains(&(unix_ms() / 1000))) {
+            return Err(bad(directive, "the certificate has expired, or is not valid yet"));
+        }
+    }
+    // Files that have changed meanwhile may have been read half old and half new.
+    if digest(config) == tls.source {
+        tls.install(state, listeners, &mut source);
+        *state.upstreams.tls.write() = for_upstreams;
+        state.memcache.certificates_ms.store(unix_ms(), Ordering::Relaxed);
+        if is_used(config) {
+            tracing::info!("the TLS files have changed, and new connections use them");
+        }
+    }
+    Ok(())
+}
+
+/// A digest of all that a TLS setup is made from.
+pub(super) fn digest(config: &Config) -> [u8; 32] {
+    let listed = config.path(id::TLS_CA_CERT_DIR).and_then(|path| std::fs::read_dir(path).ok());
+    let listed: BTreeSet<_> = listed.into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+    let paths = FILES.into_iter().filter_map(|directive| config.path(directive)).chain(listed);
+    // Why a file cannot be read is told when it is loaded.
+    let files = paths.filter(|path| path.is_file()).map(|path| std::fs::read(path).unwrap_or_default());
+    let parts = DIRECTIVES.into_iter().map(|directive| config.print(directive).into_bytes()).chain(files);
+    parts.fold(Sha256::new(), |all, part| all.chain_update(Sha256::digest(part))).finalize().into()
+}

@@ -1,0 +1,115 @@
+//! What protects the links between nodes, also while that changes: the secrets and TLS.
+//!
+//! Nodes change one at a time, so for a while each has to get along with the others as they were. For secrets the operator
+//! says how long: `cluster-secret-previous`. For `tls-cluster` the map does: a member is marked there once all its links are
+//! encrypted, and only members without that mark may have plain links with a node that wants TLS.
+
+use crate::cluster::capacity;
+use crate::cluster::link::{Sender, Steering, Terms, Tls};
+use crate::cluster::metadata::{Metadata, NodeId, Setting, Settings};
+use crate::config::{Config, id};
+use crate::state::State;
+use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeSet;
+
+/// The value of `cluster-secret-previous` in a cluster that has had no secret.
+const NO_SECRET: &str = "none";
+/// What the names of the marks begin with.
+const MARK: &str = "tls-cluster@";
+
+/// The links of this node, and what it needs for peers that differ from it.
+#[derive(Default)]
+pub(crate) struct Protection {
+    /// The setup for peers that have `tls-cluster`, if this node has the files, whether or not it has that itself.
+    pub(crate) optional_tls: RwLock<Option<Tls>>,
+    /// The other members without a [`mark`].
+    unmarked: RwLock<BTreeSet<NodeId>>,
+    links: Mutex<Vec<OpenLink>>,
+}
+
+/// A link, as any thread sees it.
+#[derive(Clone)]
+pub(crate) struct OpenLink {
+    pub(crate) name: u64,
+    /// Whether this node has opened it.
+    pub(crate) is_ours: bool,
+    pub(crate) sender: Sender,
+    pub(crate) steering: Steering,
+}
+
+impl OpenLink {
+    pub(crate) fn node(&self) -> NodeId {
+        self.sender.peer().node
+    }
+}
+
+impl Protection {
+    pub(crate) fn add(&self, link: OpenLink) {
+        self.links.lock().push(link);
+    }
+
+    /// The links that have not ended. The others are forgotten.
+    pub(crate) fn links(&self) -> Vec<OpenLink> {
+        let mut links = self.links.lock();
+        links.retain(|link| !link.steering.has_ended());
+        links.clone()
+    }
+
+    /// Takes the marks from `map`, which may be the one on disk: a node needs them to get back into its cluster.
+    pub(crate) fn note_map(&self, map: &Metadata, me: NodeId) {
+        let others = map.members.keys().copied().filter(|node| *node != me);
+        *self.unmarked.write() = others.filter(|node| !is_marked(map, *node)).collect();
+    }
+
+    /// The members that may have plain links with this node in spite of `tls-cluster`.
+    pub(crate) fn unmarked(&self) -> BTreeSet<NodeId> {
+        self.unmarked.read().clone()
+    }
+}
+
+/// The shared setting which says that `node` needs no plain links.
+pub(crate) fn mark(node: NodeId) -> Setting {
+    Setting::Directive(format!("{MARK}{node}"))
+}
+
+pub(crate) fn is_marked(map: &Metadata, node: NodeId) -> bool {
+    map.settings.get(&mark(node)).is_some_and(Option::is_some)
+}
+
+/// The settings that remove the marks of former members.
+pub(crate) fn stale_marks(map: &Metadata) -> Settings {
+    capacity::of_former_members(map, MARK).collect()
+}
+
+/// The present secret, then the previous one if there is one. Either is empty if it stands for having none.
+pub(crate) fn secrets(config: &Config) -> Vec<Vec<u8>> {
+    let mut secrets = vec![config.text(id::CLUSTER_SECRET).as_bytes().to_vec()];
+    match &*config.text(id::CLUSTER_SECRET_PREVIOUS) {
+        "" => {}
+        NO_SECRET => secrets.push(Vec::new()),
+        previous => secrets.push(previous.into()),
+    }
+    secrets.dedup();
+    secrets
+}
+
+impl State {
+    /// The terms that this node wants for its links.
+    pub(crate) fn wanted_terms(&self) -> Terms {
+        Terms {
+            secret: secrets(&self.config).swap_remove(0),
+            is_encrypted: self.config.flag(id::TLS_CLUSTER),
+        }
+    }
+
+    /// Why `link` would be refused if it were opened now, if it would.
+    pub(crate) fn objection_to(&self, link: &OpenLink) -> Option<&'static str> {
+        let terms = link.steering.terms();
+        if !secrets(&self.config).contains(&terms.secret) {
+            return Some("it has proved neither cluster-secret nor cluster-secret-previous");
+        }
+        let needs_tls = self.config.flag(id::TLS_CLUSTER)
+            && !self.cluster.protection.unmarked.read().contains(&link.node());
+        (needs_tls && !terms.is_encrypted).then_some("they are not encrypted, and tls-cluster is yes")
+    }
+}

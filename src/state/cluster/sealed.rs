@@ -1,0 +1,164 @@
+//! Keeps the passwords of upstream servers out of the cluster's metadata, which backups of `dir` carry off.
+//!
+//! A shared directive has only the name of each password: a keyed hash. The password is a setting of its own, its *envelope*,
+//! encrypted under `cluster-secret`, which is not in `dir`. A new secret only adds envelopes, so its rotation cannot undo a
+//! client's concurrent change of the directive.
+
+use super::protection::secrets;
+use crate::cluster::capacity;
+use crate::cluster::metadata::{Metadata, Setting, Settings};
+use crate::config::id;
+use crate::config::passwords::{self, SEALED};
+use crate::config::table::Id;
+use crate::state::State;
+use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, Nonce, UnboundKey};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+/// The directives that may have passwords.
+const HOLDERS: [Id; 2] = [id::UPSTREAM_AUTH, id::CACHE];
+/// An envelope's setting is this, the password's name, a blank and the secret's name. Another layout needs another prefix.
+const ENVELOPE: &str = "envelope ";
+
+type Agreed = BTreeMap<Setting, Option<Vec<u8>>>;
+
+/// The settings that store these `directives`, which are names and values: for the cluster, or for the log of a lone node.
+pub(crate) fn seal(state: &State, directives: impl Iterator<Item = (String, String)>) -> Settings {
+    let (keys, mut settings) = (Keys::of(state), Settings::new());
+    for (name, value) in directives {
+        let value = if state.cluster.is_on() {
+            passwords::replace(&name, &value, |password| {
+                if passwords::is_missing(password.as_bytes()) || !can_all_open(state) {
+                    return password.into();
+                }
+                settings.extend(keys.envelopes(password));
+                keys.name(password)
+            })
+        } else {
+            passwords::hide(&name, &value)
+        };
+        settings.push((Setting::Directive(name), Some(value.into_bytes())));
+    }
+    settings
+}
+
+/// The `agreed` settings with their passwords, as far as this node can get them.
+pub(crate) fn open<'a>(state: &State, agreed: &'a Agreed) -> Cow<'a, Agreed> {
+    if names(agreed).is_empty() {
+        return Cow::Borrowed(agreed);
+    }
+    let mut opened = agreed.clone();
+    for (directive, value) in holders(agreed) {
+        let value =
+            passwords::replace(directive, &value, |name| find(state, agreed, name).unwrap_or(name.into()));
+        opened.insert(Setting::Directive(directive.into()), Some(value.into_bytes()));
+    }
+    Cow::Owned(opened)
+}
+
+/// The settings that add the envelopes which this node's secrets lack, and remove those of former passwords.
+pub(crate) fn upkeep(state: &State) -> Settings {
+    let (map, keys) = (state.cluster.map(), Keys::of(state));
+    let names = names(&map.settings);
+    let former =
+        capacity::all(&map, ENVELOPE).filter(|(rest, _)| !names.iter().any(|name| rest.starts_with(name)));
+    let mut settings: Settings = former.map(|(_, setting)| (setting.clone(), None)).collect();
+    for name in &names {
+        let is_there =
+            |secret: &Vec<u8>| map.settings.get(&keys.setting(name, secret)).is_some_and(Option::is_some);
+        if !keys.secrets.iter().all(is_there)
+            && let Some(password) = find(state, &map.settings, name)
+        {
+            settings.extend(keys.envelopes(&password));
+        }
+    }
+    settings
+}
+
+/// Whether `map` has sealed passwords, whose names the last release would take for the passwords.
+pub(crate) fn is_used(map: &Metadata) -> bool {
+    !names(&map.settings).is_empty()
+}
+
+/// Whether no node of the last release is, or is about to be, a member.
+fn can_all_open(state: &State) -> bool {
+    let links = state.cluster.protection.links();
+    !links.iter().any(|link| link.sender.peer().is_of_last_release())
+}
+
+fn holders(agreed: &Agreed) -> impl Iterator<Item = (&'static str, Cow<'_, str>)> {
+    let value = |id: Id| agreed.get(&Setting::Directive(id.name().into()))?.as_deref();
+    HOLDERS.into_iter().filter_map(move |id| Some((id.name(), String::from_utf8_lossy(value(id)?))))
+}
+
+/// The names of the sealed passwords in use.
+fn names(agreed: &Agreed) -> Vec<String> {
+    let all = holders(agreed).flat_map(|(directive, value)| passwords::within(directive, &value));
+    all.filter(|name| name.starts_with(SEALED)).collect()
+}
+
+/// The password with this `name`. If no envelope opens, the node may have it from its files, or from before.
+fn find(state: &State, agreed: &Agreed, name: &str) -> Option<String> {
+    let keys = Keys::of(state);
+    let mut own = HOLDERS.into_iter().flat_map(|id| passwords::within(id.name(), &state.config.print(id)));
+    keys.open(agreed, name).or_else(|| own.find(|password| keys.name(password) == name))
+}
+
+/// What a node seals and opens with.
+struct Keys {
+    /// The cluster's random key. It is stored with the metadata, so it is only a salt.
+    salt: u128,
+    secrets: Vec<Vec<u8>>,
+}
+
+impl Keys {
+    fn of(state: &State) -> Keys {
+        Keys { salt: state.cluster.identity().map_or(0, |own| own.key), secrets: secrets(&state.config) }
+    }
+
+    fn name(&self, password: &str) -> String {
+        format!(
+            "{SEALED}{}",
+            BASE64_URL_SAFE_NO_PAD.encode(&self.derive("password", password.as_bytes())[..12])
+        )
+    }
+
+    fn setting(&self, name: &str, secret: &[u8]) -> Setting {
+        let secret = BASE64_URL_SAFE_NO_PAD.encode(&self.derive("secret", secret)[..6]);
+        Setting::Directive(format!("{ENVELOPE}{name} {secret}"))
+    }
+
+    fn envelopes(&self, password: &str) -> Settings {
+        let name = self.name(password);
+        let envelope = |secret: &Vec<u8>| {
+            let ((key, nonce), mut bytes) = (self.cipher(&name, secret), password.as_bytes().to_vec());
+            key.seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes)
+                .expect("a password is not too long");
+            (self.setting(&name, secret), Some(bytes))
+        };
+        self.secrets.iter().map(envelope).collect()
+    }
+
+    fn open(&self, agreed: &Agreed, name: &str) -> Option<String> {
+        self.secrets.iter().find_map(|secret| {
+            let mut bytes = agreed.get(&self.setting(name, secret))?.clone()?;
+            let (key, nonce) = self.cipher(name, secret);
+            String::from_utf8(key.open_in_place(nonce, Aad::empty(), &mut bytes).ok()?.to_vec()).ok()
+        })
+    }
+
+    /// Each password has a key of its own, so the nonce can be fixed, and all nodes make the same envelope.
+    fn cipher(&self, name: &str, secret: &[u8]) -> (LessSafeKey, Nonce) {
+        let key = UnboundKey::new(&AES_256_GCM_SIV, &self.derive(name, secret)).expect("it has 256 bits");
+        (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
+    }
+
+    fn derive(&self, purpose: &str, input: &[u8]) -> [u8; 32] {
+        let mac =
+            Hmac::<Sha256>::new_from_slice(&self.salt.to_le_bytes()).expect("HMAC takes keys of any length");
+        mac.chain_update(purpose).chain_update([0]).chain_update(input).finalize().into_bytes().into()
+    }
+}
