@@ -62,6 +62,10 @@ const PORTS: [Id; 8] = [
     id::CLUSTER_PORT,
 ];
 
+/// The error of a member that has no [`Config::cluster_port`].
+pub(crate) const NO_CLUSTER_PORT: &str =
+    "cluster-port must be set: it is port + 10000 otherwise, and there is no such port";
+
 /// The directives that switch a feature on unless they are 0.
 const SWITCHED: [(Id, Features); 2] =
     [(id::MAXMEMORY, Features::MAXMEMORY), (id::MIN_REPLICAS_TO_WRITE, Features::MIN_REPLICAS)];
@@ -86,6 +90,8 @@ pub struct Config {
     renamed: Vec<(String, String)>,
     /// Which directives were set at start-up, by index in the table. Some defaults depend on other directives.
     named: [bool; COUNT],
+    /// Which of them were set after `file` was read, as by the command line.
+    named_later: [bool; COUNT],
     /// What was given without effect, besides directives that have none.
     ignored: Vec<String>,
     /// The options of memcached, if there are any, until everything is read.
@@ -153,6 +159,7 @@ impl Default for Config {
             caches: Vec::new(),
             renamed: Vec::new(),
             named: [false; COUNT],
+            named_later: [false; COUNT],
             ignored: Vec::new(),
             memcached: None,
             switches: Switches::default(),
@@ -463,6 +470,11 @@ impl Config {
         self.named[id.place()]
     }
 
+    /// Whether the next start would override what CONFIG REWRITE writes for a directive.
+    pub(crate) fn overrides_file(&self, id: Id) -> bool {
+        self.named_later[id.place()]
+    }
+
     /// Whether `port` is off in favour of TLS or a Unix socket. Whoever configures that does not expect another
     /// port that is open to all.
     fn avoids_plain_tcp(&self, texts: &[Arc<str>]) -> bool {
@@ -545,11 +557,32 @@ impl Config {
         self.check_caches().map_err(Error::Conflict)
     }
 
+    /// Checks that other nodes could reach this one, and that its Unix sockets differ. A lone node starts without that.
+    fn check_listeners(&self) -> Result<(), Error> {
+        let is_cluster_port = |port: &Id| {
+            *port != id::CLUSTER_PORT && self.cluster_port().map(i64::from) == Some(self.int(*port))
+        };
+        let socket = self.path(id::UNIXSOCKET);
+        Err(Error::Conflict(if let Some(port) = PORTS.into_iter().find(is_cluster_port) {
+            let (name, number) = (port.name(), self.int(port));
+            format!(
+                "{name} and cluster-port, which is port + 10000 unless it is set, are both {number}: one of them must change"
+            )
+        } else if self.cluster_port().is_none() && !self.text(id::JOIN).is_empty() {
+            NO_CLUSTER_PORT.into()
+        } else if socket.is_some() && socket == self.path(id::MEMCACHED_UNIXSOCKET) {
+            "unixsocket and memcached-unixsocket are the same file: one of them must change".into()
+        } else {
+            return Ok(());
+        }))
+    }
+
     /// Parses and stores the words of a directive.
     fn assign(&mut self, id: Id, words: &[&str]) -> Result<(), Reason> {
         let value = parse(id, words, &self.texts.read()[id.place()])?;
         self.store(&mut self.texts.write(), id, value);
         self.named[id.place()] = true;
+        self.named_later[id.place()] = true;
         let is_closed = self.avoids_plain_tcp(&self.texts.read());
         self.preset(id::MEMCACHED_PORT, if is_closed { "0" } else { id::MEMCACHED_PORT.row().default });
         Ok(())

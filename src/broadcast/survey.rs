@@ -191,7 +191,7 @@ async fn answer_here(worker: &Worker, question: &Question) -> Vec<u8> {
     };
     let args: OwnedArgs = args.iter().map(Vec::as_slice).collect();
     let mut client = Client::for_peer(state);
-    (client.db, client.is_unpaused) = (db.min(state.keyspace.databases() - 1), true);
+    (client.db, client.is_unpaused) = (db.min(state.keyspace.max_databases() - 1), true);
     if let Some(name) = user {
         let Some(user) = state.acl.user(name) else {
             return b"-NOPERM this node does not know the user\r\n".to_vec();

@@ -28,7 +28,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Opens a connection to the database `db`, whose reads are recorded for `tracker`.
-    pub(super) fn open(host: &Host, db: usize, tracker: Option<&Arc<Tracker>>) -> Connection {
+    pub(crate) fn open(host: &Host, db: usize, tracker: Option<&Arc<Tracker>>) -> Connection {
         let shared = host.state.clients.add(EMBEDDED_ADDR.into(), EMBEDDED_ADDR.into(), unix_ms());
         let mut client = Client::embedded(&host.state, shared);
         client.select(db);

@@ -42,7 +42,7 @@ impl Request {
         Request(OwnedArgs::new()).arg(command)
     }
 
-    pub(super) fn arg(mut self, arg: impl AsRef<[u8]>) -> Request {
+    pub(crate) fn arg(mut self, arg: impl AsRef<[u8]>) -> Request {
         self.0.push(arg.as_ref());
         self
     }

@@ -32,7 +32,7 @@ pub(crate) struct Shortage {
     pub(crate) nodes: BTreeMap<NodeId, u64>,
 }
 
-fn read<T: DeserializeOwned>(map: &Metadata, name: String) -> Option<T> {
+pub(super) fn read<T: DeserializeOwned>(map: &Metadata, name: String) -> Option<T> {
     postcard::from_bytes(map.settings.get(&Setting::Directive(name))?.as_deref()?).ok()
 }
 

@@ -7,6 +7,7 @@
 
 pub(crate) mod capacity;
 pub mod consensus;
+pub(crate) mod declared;
 pub(crate) mod disks;
 pub(crate) mod forgetting;
 pub mod hint_holders;

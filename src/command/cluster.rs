@@ -8,6 +8,7 @@
 mod admin;
 mod disks;
 pub(crate) mod each;
+pub(crate) mod files;
 pub(crate) mod health;
 pub(crate) mod import;
 mod load;

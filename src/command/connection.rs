@@ -262,7 +262,11 @@ pub(super) fn authenticate(
         }
         None => {
             permission::note_wrong_password(state, client, verb, user);
-            Err(if state.cluster.is_learning() { error::LEARNING } else { WRONG_PASS })
+            Err(if state.cluster.is_learning() || state.declared.is_applying() {
+                error::LEARNING
+            } else {
+                WRONG_PASS
+            })
         }
     }
 }

@@ -4,6 +4,7 @@
 pub mod acl;
 pub mod config;
 pub mod debug;
+pub(crate) mod declared;
 pub(crate) mod followers;
 pub(crate) mod hot_keys;
 pub mod info;

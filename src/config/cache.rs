@@ -87,6 +87,13 @@ impl Cache {
         ]
     }
 
+    /// The settings that are not at their defaults, with their values as they are written.
+    pub(crate) fn written(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let settings = self.settings().into_iter().zip(Cache::new("").settings());
+        let changed = settings.filter(|(own, default)| own != default).map(|(own, _)| own);
+        changed.chain(self.upstream.written())
+    }
+
     /// Whether it has settings that the last release does not know.
     pub(crate) fn needs_upgrade(&self) -> bool {
         !self.keys.is_all() || self.state_server_port != 0 || self.upstream.need_upgrade()
@@ -188,11 +195,7 @@ impl fmt::Display for Cache {
     /// Writes the name and the settings that are not at their defaults.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)?;
-        let settings = self.settings().into_iter().zip(Cache::new("").settings());
-        let changed = settings.filter(|(own, default)| own != default).map(|(own, _)| own);
-        changed
-            .chain(self.upstream.written())
-            .try_for_each(|(setting, value)| write!(f, " {setting}={value}"))
+        self.written().try_for_each(|(setting, value)| write!(f, " {setting}={value}"))
     }
 }
 

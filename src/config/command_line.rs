@@ -105,6 +105,7 @@ pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<St
     if !only_check {
         return Ok(Startup::Serve(Box::new(config)));
     }
+    config.check_listeners()?;
     let vain = config.set_in_vain().map(|vain| format!("Directives that have no effect here: {vain}\n"));
     let memory = config.maxmemory_warning().map(|warning| format!("Warning: {warning}\n"));
     let remarks: String = [vain, memory].into_iter().flatten().collect();

@@ -32,7 +32,9 @@ const NOT_ROWS: [&str; 5] = ["user", "include", "rename-command", "loadmodule", 
 pub(super) fn load(config: &mut Config, path: &Path) -> Result<(), Error> {
     config.file =
         Some(std::path::absolute(path).map_err(|source| Error::Read { path: path.into(), source })?);
-    load_one(config, path, 0)
+    load_one(config, path, 0)?;
+    config.named_later.fill(false);
+    Ok(())
 }
 
 /// Reads configuration lines from the standard input.

@@ -195,6 +195,13 @@ impl Connection {
             let left = SETTINGS_TIMEOUT.saturating_sub(state.started.elapsed());
             let _ = Box::pin(timeout(left, state.cluster.settled(1))).await;
         }
+        // The files may have a new password, too. An embedded client needs none, and one of them applies the files.
+        if state.declared.is_applying()
+            && !self.client.shared.has_flag(crate::state::clients::client_flag::EMBEDDED)
+        {
+            let left = SETTINGS_TIMEOUT.saturating_sub(state.started.elapsed());
+            let _ = Box::pin(timeout(left, state.declared.applied())).await;
+        }
     }
 
     /// Tells the watchers of memcached's connections that this one has begun or, given a `reason`, ended.

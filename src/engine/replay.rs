@@ -129,7 +129,7 @@ impl Replayer {
         } else if let Some(own) = &mut guard.replication {
             own.effects().clear();
         }
-        for (db, key) in change.keys.iter().filter(|(db, _)| *db < state.keyspace.databases()) {
+        for (db, key) in change.keys.iter().filter(|(db, _)| *db < state.keyspace.max_databases()) {
             state.key_changed(&mut guard, *db, key, self.author);
             if guard.is_awaited(*db, key) {
                 ready.push((*db, key.as_slice().into()));
@@ -386,7 +386,7 @@ fn attach(
 }
 
 fn read_put(state: &State, reader: &mut Reader<'_>, kind: u8, now_ms: i64) -> Option<(usize, Entry)> {
-    let put = Put::read(reader, kind).filter(|put| put.db < state.keyspace.databases())?;
+    let put = Put::read(reader, kind).filter(|put| put.db < state.keyspace.max_databases())?;
     let mut entry = put.entry(|| encoding::limits(state))?;
     Recorder::of(state, put.db).adopt(&mut entry, now_ms);
     Some((put.db, entry))

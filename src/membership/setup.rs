@@ -48,9 +48,7 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
         Some(Ok((_, mut sockets))) => sockets.pop().unwrap_or_default(),
         Some(Err(unavailable)) if is_wanted => return Err(unavailable.into()),
         None if is_wanted => {
-            return Err(Error::Conflict(
-                "cluster-port must be set: it is port + 10000 otherwise, and there is no such port".into(),
-            ));
+            return Err(Error::Conflict(crate::config::NO_CLUSTER_PORT.into()));
         }
         // Without the port other nodes cannot join this one, which may be intended.
         Some(Err(Unavailable { directive, address, source })) => {

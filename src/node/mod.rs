@@ -1,5 +1,6 @@
 //! A running node: its state and its worker threads.
 
+mod edits;
 pub mod health;
 pub mod log;
 mod reconfigure;
@@ -7,6 +8,7 @@ pub mod service;
 
 use super::connection::Batches;
 use crate::broadcast::{sentinel, settings, subscriptions};
+use crate::cache::host::Host;
 use crate::cache::{Cache, Handles};
 use crate::config::{Config, id};
 use crate::engine::table::rename;
@@ -117,12 +119,14 @@ impl Node {
             state.usage.embed();
         }
         crate::command::server::acl::load_users(&state)?;
+        crate::command::server::declared::note_start(&state);
         state.memcache.logins.replace(logins::Lines::read(&state.config)?);
         reconfigure::install(&state, &listeners);
         state.clients.hang_up_with(crate::connection::socket::hang_up);
         tls.install(&state, &listeners, &mut state.certificates.source.lock());
         *state.upstreams.tls.write() = upstream_tls;
         let setup = membership::set_up(&state)?;
+        state.declared.set_applying(setup.cluster().is_some());
         // A member opens the ports of caches once it knows which caches the cluster has.
         if !state.cluster.is_learning() {
             listeners.caches.move_to(&state.config, listeners.caches.open(&state.config, true)?, false);
@@ -132,12 +136,12 @@ impl Node {
         let (loading, loaded) = mpsc::channel();
         let (jobs, given) = Jobs::new(workers);
         let jobs = Arc::new(jobs);
+        let caches = Handles::new(Arc::clone(&state), Arc::clone(&jobs));
         let mut threads = Vec::with_capacity(workers + 2);
         let set_up = Arc::new(Barrier::new(workers));
         for (index, (sockets, given)) in sockets.into_iter().zip(given).enumerate() {
-            let (state, listeners, jobs) = (Arc::clone(&state), Arc::clone(&listeners), Arc::clone(&jobs));
-            let set_up = Arc::clone(&set_up);
-            let run = move || run_worker(state, index, &set_up, listeners, sockets, jobs, given);
+            let (host, listeners, set_up) = (caches.host(), Arc::clone(&listeners), Arc::clone(&set_up));
+            let run = move || run_worker(host, index, &set_up, listeners, sockets, given);
             threads.push(spawn(format!("worker-{index}"), run)?);
         }
         let member = {
@@ -166,7 +170,6 @@ impl Node {
         };
         threads.push(spawn("lazyfree".into(), lazyfree)?);
         reconfigure::warn_of_little_memory(&state);
-        let caches = Handles::new(Arc::clone(&state), Arc::clone(&jobs));
         let admin = crate::admin::prepare(caches.host(), Arc::clone(&listeners));
         threads.push(spawn("admin".into(), admin.map_err(|source| Error::Thread { source })?)?);
         Ok((Node { state, threads, log_writer, jobs, listeners, caches, unix_paths }, loaded))
@@ -408,15 +411,15 @@ impl From<Unavailable> for Error {
 /// Runs the worker with number `index`. It serves once all workers are `set_up`: clients that set `maxmemory` to
 /// little more than a new node uses would otherwise leave no room for what the others allocate.
 fn run_worker(
-    state: Arc<State>,
+    host: Arc<Host>,
     index: usize,
     set_up: &Barrier,
     listeners: Arc<Listeners>,
     sockets: UnixSockets,
-    jobs: Arc<Jobs>,
     given: UnboundedReceiver<Job>,
 ) {
     become_worker(index);
+    let (state, jobs) = (Arc::clone(&host.state), Arc::clone(&host.jobs));
     let (begins, ends) = (Arc::clone(&state), Arc::clone(&state));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -457,6 +460,7 @@ fn run_worker(
         tokio::task::spawn_local(jobs::work(batches, Arc::clone(&listeners), Arc::clone(&jobs), given));
         if index == 0 {
             tokio::task::spawn_local(settings::run(worker.clone()));
+            tokio::task::spawn_local(edits::run(worker.clone(), host));
             tokio::task::spawn_local(crate::regions::keep(network::of(&worker)));
             tokio::task::spawn_local(subscriptions::run(worker.clone()));
             tokio::task::spawn_local(crate::broadcast::key_counts::run(worker.clone()));

@@ -83,7 +83,8 @@ fn read(
     numbers: &[u8],
 ) -> Result<(Description, BTreeMap<u8, Dbs>), Box<dyn Error>> {
     let (keyspace, limits, now_ms) = (&state.keyspace, crate::engine::encoding::limits(state), unix_ms());
-    let mut copies: BTreeMap<_, _> = numbers.iter().map(|at| (*at, Dbs::new(keyspace.databases()))).collect();
+    let mut copies: BTreeMap<_, _> =
+        numbers.iter().map(|at| (*at, Dbs::new(keyspace.max_databases()))).collect();
     let mut description = Description::of_all(keyspace.sharding().unsharded);
     // The file that the cluster was founded with may have been loaded with these.
     let leniency = Leniency { any_version: true, any_checksum: !state.config.flag(id::RDBCHECKSUM) };

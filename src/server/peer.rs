@@ -646,7 +646,7 @@ fn is_about(frame: &Frame, other: &Frame) -> bool {
 /// Makes `client` act for the client that sent the request.
 fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHeader) -> Result<(), Refused> {
     client.report.begin(asked.detail());
-    client.db = (asked.db as usize).min(state.keyspace.databases() - 1);
+    client.db = (asked.db as usize).min(state.keyspace.max_databases() - 1);
     client.author = Author { node, client: asked.client };
     match asked.user {
         b"" if Arc::ptr_eq(&client.user, state.acl.peer()) => {}

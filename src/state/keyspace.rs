@@ -21,6 +21,7 @@ use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 use partition::{PARTITIONS, Partition};
 use smallvec::SmallVec;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// How many times to sleep while a command holds a partition, and for how long each time.
 const SLEEPS: usize = 50;
@@ -65,7 +66,9 @@ impl ScratchPartitions {
 /// All entries of a node.
 pub struct Keyspace {
     partitions: Box<[CachePadded<Lock<Partition>>]>,
-    databases: usize,
+    /// Invariant: at most `max_databases`.
+    databases: AtomicUsize,
+    max_databases: usize,
     present: resharding::Present,
     /// Work postponed because its partition was taken.
     put_off: Mutex<Vec<(u8, Work)>>,
@@ -83,12 +86,30 @@ impl Keyspace {
             CachePadded::new(Lock::new(partition))
         };
         let partitions = (0..PARTITIONS).map(counted).collect();
-        Keyspace { partitions, databases, present: Default::default(), put_off: Mutex::default() }
+        Keyspace {
+            partitions,
+            databases: databases.into(),
+            max_databases: databases,
+            present: Default::default(),
+            put_off: Mutex::default(),
+        }
     }
 
     /// The number of databases.
     pub fn databases(&self) -> usize {
-        self.databases
+        self.databases.load(Ordering::Relaxed)
+    }
+
+    /// The number of databases that this node can hold. Other nodes may learn before it that the cluster has so many, so
+    /// this is the limit for whatever they send.
+    pub(crate) fn max_databases(&self) -> usize {
+        self.max_databases
+    }
+
+    /// Sets the number of databases to that of the cluster.
+    pub(crate) fn limit_databases(&self, count: usize) {
+        assert!(count <= self.max_databases);
+        self.databases.store(count, Ordering::Relaxed);
     }
 
     /// Enters a partition if it is free or becomes free within about a microsecond.
@@ -224,6 +245,6 @@ impl Keyspace {
 
     /// Whether this node serves no entries.
     pub fn is_empty(&self) -> bool {
-        (0..self.databases).all(|db| self.len(db) == 0)
+        (0..self.max_databases).all(|db| self.len(db) == 0)
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod caches;
 pub(crate) mod certificates;
 pub mod clients;
 pub mod cluster;
+pub(crate) mod declared;
 pub(crate) mod defrag;
 pub(crate) mod export;
 pub(crate) mod files;
@@ -99,6 +100,8 @@ pub struct State {
     pub memcache: memcache::Memcache,
     /// Its hold on the files in `dir`.
     pub(crate) files: files::Files,
+    /// The shared settings as its configuration files have them.
+    pub(crate) declared: declared::Declared,
     /// The keys that `skip-unknown-types` has left out.
     pub(crate) skipped: parking_lot::Mutex<skipped::Skipped>,
     /// Its snapshots.
@@ -197,6 +200,7 @@ impl State {
             versions: keyspace::version::Versions::new(unix_ms()),
             memcache: memcache::Memcache::default(),
             files: files::Files::default(),
+            declared: Default::default(),
             skipped: Default::default(),
             snapshots: snapshots::Snapshots::new(switches()),
             stats: stats::Stats::new(workers, commands),

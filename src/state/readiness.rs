@@ -12,6 +12,7 @@ pub(crate) enum NotReady {
     Loading,
     Joining,
     NoLease,
+    Applying,
     Busy,
     Paused,
 }
@@ -23,6 +24,7 @@ impl fmt::Display for NotReady {
             NotReady::Loading => "loading: the node is loading its data",
             NotReady::Joining => "joining: the node has not been let into its cluster yet",
             NotReady::NoLease => "no lease: the node cannot reach a leader with a majority of the voters",
+            NotReady::Applying => "applying: the node is applying what has changed in its files",
             NotReady::Busy => "busy: a script has run for longer than busy-reply-threshold",
             NotReady::Paused => "paused: CLIENT PAUSE holds back all requests",
         })
@@ -42,6 +44,8 @@ impl State {
             NotReady::Joining
         } else if cluster.is_on() && !cluster.has_lease() {
             NotReady::NoLease
+        } else if self.declared.is_applying() {
+            NotReady::Applying
         } else if self.scripts.is_busy() {
             NotReady::Busy
         } else if self.pause.at(unix_ms()).is_some_and(|(mode, _)| mode == Paused::All) {

@@ -583,7 +583,7 @@ impl<'w> Participant<'w> {
         let (state, now_ms) = (self.state(), unix_ms());
         let mut expiry = Expiry::new(state, self.worker.stats(), now_ms);
         let mut held = self.enter(std::iter::once(number))?;
-        if !self.serves(&mut held) || db >= state.keyspace.databases() {
+        if !self.serves(&mut held) || db >= state.keyspace.max_databases() {
             return Some(Answer::Elsewhere);
         }
         let (_, mut partition) = held.pop()?;

@@ -234,7 +234,7 @@ impl Expected {
     /// Adds a request, with its database and key if these are known. Neither need exist.
     #[inline]
     pub fn add(&mut self, state: &State, key: Option<(usize, &[u8])>) {
-        let (db, key) = key.filter(|(db, _)| *db < state.keyspace.databases()).unzip();
+        let (db, key) = key.filter(|(db, _)| *db < state.keyspace.max_databases()).unzip();
         self.requests.push(Found::of_key(db.unwrap_or_default(), key));
     }
 

@@ -14,6 +14,7 @@ mod connections;
 mod containers;
 mod cuts;
 mod distributed;
+mod edits;
 mod embedded;
 mod eviction;
 mod failing_disks;

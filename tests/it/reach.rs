@@ -523,13 +523,13 @@ fn data_settings_apply_to_all_nodes() {
 
 /// Keys of databases that another node did not have were served from its last database.
 #[test]
-fn a_node_with_another_number_of_databases_is_no_member() {
+fn a_node_with_fewer_databases_is_no_member() {
     let cluster = Cluster { nodes: vec![member(None)] };
-    let mut other = member_with(Some(&cluster.nodes[0]), &["--databases", "32"]);
+    let mut other = member_with(Some(&cluster.nodes[0]), &["--databases", "8"]);
     let status = other.wait(ARRIVES).expect("it ends by itself");
     let log = std::fs::read_to_string(other.dir().join("log")).expect("its log");
     assert!(
-        !status.success() && log.contains(r#"databases is "32" at this node and "16" at the others"#),
+        !status.success() && log.contains(r#"databases is "8" at this node and "16" at the others"#),
         "{log}"
     );
 }

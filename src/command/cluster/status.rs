@@ -67,6 +67,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         }
         hint_holders(map, &cx.state.hints.sizes(), &mut text);
         super::memory::describe(map, &mut text);
+        super::files::describe(cx.state, map, &mut text);
         placed(map, &mut text);
         drained(&health, &mut text);
         gone(map, &mut text);

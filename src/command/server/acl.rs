@@ -248,9 +248,11 @@ fn forget_void_password(state: &State, user: &Arc<User>) {
         && !password.is_empty()
         && (user.rules().no_password || !user.rules().admits(&crate::config::to_bytes(&password)))
     {
-        tracing::warn!(
-            "requirepass of this node no longer applies: its cluster has another password, or none"
-        );
+        if !super::declared::is_edited(state, id::REQUIREPASS) {
+            tracing::warn!(
+                "requirepass of this node no longer applies: its cluster has another password, or none"
+            );
+        }
         let caller = Caller { local: true, loading: false };
         if let Err(error) = state.config.change(&[(b"requirepass", b"")], caller) {
             tracing::warn!("cannot forget a password that holds no more: {error}");
@@ -550,6 +552,7 @@ fn load(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let mut all: Settings = cx.state.acl.users().iter().map(|user| setting_of(user)).collect();
     all.extend(gone.iter().map(|user| setting_of(user)));
     shared_settings::agree(cx, all);
+    super::declared::note_users(cx.state, true);
     cx.out.ok();
     Ok(())
 }
@@ -628,6 +631,7 @@ fn save(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             "ERR There was an error trying to save the ACLs. Please check the server logs for more information",
         ));
     }
+    super::declared::note_users(cx.state, true);
     cx.out.ok();
     Ok(())
 }

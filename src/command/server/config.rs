@@ -138,6 +138,15 @@ fn check_caches(state: &State, change: &ConfigChange) -> Result<(), (Id, String)
     {
         state.config.check_places_of_caches().map_err(|why| (directive, why))?;
     }
+    if let Some(cache) = caches.iter().find(|cache| cache.db >= state.keyspace.databases()) {
+        let (name, db) = (&cache.name, cache.db);
+        return Err((
+            directive,
+            format!(
+                "cache '{name}': there is no database {db} until all nodes have started with more databases"
+            ),
+        ));
+    }
     let grows = caches.quota_bytes() > before.iter().fold(0, |sum, old| old.max_bytes.saturating_add(sum));
     if grows || change.touches(id::MAXMEMORY) {
         caches
@@ -192,6 +201,7 @@ fn rewrite(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     };
     match cx.state.config.rewrite(users.as_deref()) {
         Ok(()) => {
+            super::declared::note_rewrite(cx.state, users.is_some());
             cx.out.ok();
             Ok(())
         }

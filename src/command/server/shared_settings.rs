@@ -4,12 +4,12 @@
 //! The node where a setting is changed applies the change at once and has all members agree on the result
 //! ([`agree`]). The client gets its reply when every node has applied it. Each node applies the settings of
 //! the map ([`adopt`]) when they change, when it joins and when it comes back. A node's own configuration
-//! applies to everything the map does not mention.
+//! applies to everything the map does not mention, and `node/edits.rs` shares what has changed in it.
 
 use super::acl;
 use crate::cluster::metadata::{Setting, Settings};
 use crate::command::script::function;
-use crate::config::table::{Id, Mutability};
+use crate::config::table::Id;
 use crate::config::upstream::{self, without_secrets};
 use crate::config::{self, Caller};
 use crate::engine::clock::Clock;
@@ -19,6 +19,7 @@ use crate::state::State;
 use crate::state::cluster::sealed;
 use crate::state::log::item::Item;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 /// The directives that belong to the data, and are stored with it. Keys cannot be filed without them.
 pub(crate) const DATA_DIRECTIVES: [&str; 2] = ["sharded", "cache"];
@@ -64,7 +65,7 @@ pub fn are_shared(pairs: &[(&[u8], &[u8])]) -> bool {
 }
 
 /// This node's values of the shared directives among `ids`.
-fn directives(state: &State, ids: impl Iterator<Item = Id>) -> Settings {
+pub(crate) fn directives(state: &State, ids: impl Iterator<Item = Id>) -> Settings {
     let shared = ids.filter(|id| id.row().shared);
     let values = shared.flat_map(|id| state.config.get(&[id.name().as_bytes()]));
     sealed::seal(state, values)
@@ -108,11 +109,6 @@ fn adopt_directives(state: &State, values: &[(&str, &[u8])]) {
             continue;
         }
         let (own, theirs) = (without_secrets(id, &own), without_secrets(id, &String::from_utf8_lossy(value)));
-        if id.row().mutability == Mutability::Immutable {
-            return state.fail(format!(
-                "cannot be a member of the cluster: {name} is {own:?} at this node and {theirs:?} at the others. Start it with theirs"
-            ));
-        }
         pairs.push((name.as_bytes(), value));
         differences.push((id, name, own, theirs));
     }
@@ -126,6 +122,7 @@ fn adopt_directives(state: &State, values: &[(&str, &[u8])]) {
     });
     for (id, name, own, theirs) in differences {
         match &applied {
+            Ok(()) if super::declared::is_edited(state, id) => {}
             Ok(()) => tracing::info!("{name} is {theirs:?}, as in all of the cluster, and no longer {own:?}"),
             Err(why) => tracing::warn!("the cluster's {name} {theirs:?} cannot be this node's: {why}"),
         }
@@ -133,6 +130,28 @@ fn adopt_directives(state: &State, values: &[(&str, &[u8])]) {
             tracing::warn!("the cluster's caches do not fit this node: {why}");
         }
     }
+}
+
+/// Lets clients use as many databases as the cluster has. This node may be able to hold more, but not fewer.
+fn adopt_databases(state: &State, value: &[u8]) {
+    let (own, theirs) = (state.keyspace.max_databases(), String::from_utf8_lossy(value));
+    let Some(count) = theirs.parse().ok().filter(|count| (1..=own).contains(count)) else {
+        return state.fail(format!(
+            "cannot be a member of the cluster: databases is \"{own}\" at this node and {theirs:?} at the others, and cannot be \
+             lowered. Start it with theirs"
+        ));
+    };
+    if count == state.keyspace.databases() {
+        return;
+    }
+    state.keyspace.limit_databases(count);
+    if count == own {
+        return tracing::info!("databases is now {own} in all of the cluster");
+    }
+    tracing::info!("databases is {count} until all nodes have started with {own}");
+    // They have selected their database before this node knew its cluster.
+    let beyond = state.clients.all().into_iter().filter(|client| client.db.load(Ordering::Relaxed) >= count);
+    beyond.for_each(|client| state.clients.kill(&client));
 }
 
 /// Applies the cluster's `settings`, which replace those `before`; false if a script is running, so that this must
@@ -166,6 +185,9 @@ pub fn adopt(
     for (setting, value) in settings {
         match (setting, value) {
             (Setting::User(name), rules) => acl::adopt(state, name, rules.as_deref()),
+            (Setting::Directive(name), Some(value)) if name == config::id::DATABASES.name() => {
+                adopt_databases(state, value)
+            }
             (Setting::Directive(name), Some(value)) => {
                 adopt_directives(state, &[(name, exact(settings, name, value))])
             }

@@ -62,8 +62,7 @@ pub(super) const CLUSTER: Group = Group {
             "copies",
             ONE31,
             "2",
-            "How many nodes hold each key. Only the node that founds a cluster uses this; later CLUSTER \
-             COPIES changes it.",
+            "How many nodes hold each key. CLUSTER COPIES changes it while the nodes run.",
         )
         .change(Mutability::Startup),
         row("witness", BOOL, "no", "Vote in the cluster, but hold no data.").change(Mutability::Startup),

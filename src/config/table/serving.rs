@@ -253,7 +253,7 @@ pub(super) const PROCESS: Group = Group {
             "Threads that serve clients, one per core; 0 means as many as there are cores.",
         )
         .change(Mutability::Startup),
-        row("databases", ONE31, "16", "Number of databases a client can SELECT.").immutable().shared(),
+        row("databases", ONE31, "16", "Number of databases a client can SELECT. A cluster has more once all members have started with more; it never has fewer.").immutable().shared(),
         row(
             "dir",
             Kind::Directory,

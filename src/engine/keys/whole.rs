@@ -146,7 +146,9 @@ impl Keys<'_> {
         }
         let (state, mut removed) = (self.state, 0);
         let (mut of_quotas, mut announced) = (Vec::new(), 0);
-        debug_assert!(dbs.len() == 1 || dbs.len() == state.keyspace.databases());
+        debug_assert!(dbs.len() == 1 || dbs.start == 0);
+        // Other nodes may use further databases a moment before this one knows of them.
+        let dbs = if dbs.len() == 1 { dbs } else { 0..state.keyspace.max_databases() };
         let whole = if dbs.len() == 1 { Whole::Clear(dbs.start) } else { Whole::ClearAll };
         let among = whole.partitions(state);
         self.each_partition(|number, partition| {

@@ -30,7 +30,7 @@ fn take_some(this: &Rc<RefCell<Peer>>, sender: &Sender, bundle: &Bundle) -> usiz
         return bytes.len();
     };
     let worker = Rc::clone(&peer.worker);
-    let db = (shared.db as usize).min(worker.state.keyspace.databases() - 1);
+    let db = (shared.db as usize).min(worker.state.keyspace.max_databases() - 1);
     let protocol = if shared.kind == Kind::Memcached { Protocol::Memcache } else { Protocol::Resp };
     let (mut ids, mut inputs) = (ArrayVec::<u64, MAX_REQUESTS>::new(), ArrayVec::<_, MAX_REQUESTS>::new());
     for (id, at) in bundle.requests().take(MAX_REQUESTS) {

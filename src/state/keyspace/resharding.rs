@@ -122,7 +122,7 @@ impl Keyspace {
     pub(crate) fn begin_with(&self, unsharded: Unsharded) {
         let mut locked = self.lock_for_resharding();
         let next = Sharding { unsharded, ..locked.sharding.clone() };
-        locked.replace(next, self.databases);
+        locked.replace(next, self.max_databases);
     }
 
     /// Moves the keys of `dbs` to the partitions in which `unsharded` looks for them, while files are loaded.
@@ -174,7 +174,7 @@ impl State {
     /// here, or the table of regions must see to them; if the change `is_agreed`, the node that made it has checked that. The
     /// caller must not hold a partition.
     pub(crate) fn set_unsharded(&self, unsharded: Unsharded, is_agreed: bool) -> Result<(), String> {
-        let (before, databases) = (self.keyspace.sharding(), self.keyspace.databases);
+        let (before, databases) = (self.keyspace.sharding(), self.keyspace.max_databases);
         let dbs: Vec<usize> = unsharded.differences(before.unsharded, databases).collect();
         if dbs.is_empty() {
             return Ok(());
@@ -225,7 +225,7 @@ impl State {
         locked.present.moves.write().clone_from(&table.moves);
         let regions = (table.iter().len() > 0).then(|| Arc::new(table.clone()));
         let next = Sharding { version: table.version, regions, ..locked.sharding.clone() };
-        let before = locked.replace(next.clone(), self.keyspace.databases);
+        let before = locked.replace(next.clone(), self.keyspace.max_databases);
         let listed = before.regions.iter().chain(&next.regions).flat_map(|regions| regions.iter());
         let dbs = Vec::from_iter(listed.map(|region| region.db).collect::<BTreeSet<_>>());
         for (number, partition) in &mut locked.held {

@@ -355,7 +355,7 @@ impl<'a> Reader<'a> {
     /// The number of a database that `state` has.
     pub fn db(&mut self, state: &State) -> Option<usize> {
         let db = usize::try_from(self.number()?).ok()?;
-        (db < state.keyspace.databases()).then_some(db)
+        (db < state.keyspace.max_databases()).then_some(db)
     }
 }
 

@@ -174,7 +174,7 @@ impl Attempt {
         let (state, stats, began_ns) = (&*worker.state, worker.stats(), worker.state.cluster.now_ns());
         // There must be at least one partition to look into.
         let numbers = copies.iter().map(|copy| copy.partition).chain(copies.is_empty().then_some(0));
-        let scratch = ScratchPartitions::new(numbers, state.keyspace.databases());
+        let scratch = ScratchPartitions::new(numbers, state.keyspace.max_databases());
         let mut replayer = Replayer::new(state);
         for copy in copies {
             if let Some(guard) = scratch.enter_one(copy.partition) {

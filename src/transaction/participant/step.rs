@@ -348,7 +348,7 @@ impl<'w> Running<'_, 'w, '_> {
 
     fn call(&mut self, call: &Call) -> Option<Option<Output>> {
         let (state, args) = (self.context.state, call.args.as_args());
-        let row = table::find(args).ok().filter(|_| call.db < state.keyspace.databases())?;
+        let row = table::find(args).ok().filter(|_| call.db < state.keyspace.max_databases())?;
         // An importer that has been replaced may have begun this long ago.
         if self.context.client.is_importer() && state.import.refuses(self.context.client.author.client) {
             return None;

@@ -88,7 +88,8 @@ fn the_primary_that_the_sentinels_name_is_followed() {
             ask(&mut sentinels[0].connect(), "SENTINEL FAILOVER main") == "+OK"
         });
         eventually_within(limit, "it is followed", || {
-            ask(&mut all[1].connect(), "PUBSUB CHANNELS").contains("news")
+            // The Sentinel closes the connections of the server that it promotes.
+            all[1].connect().line("PUBSUB CHANNELS").is_ok_and(|reply| reply.to_string().contains("news"))
         });
         await_news(&mut subscriber, &all[1]);
     });

@@ -43,7 +43,7 @@ impl State {
     /// Whether database `db` is in warm mode, or still remembers it.
     pub(crate) fn tracks_writes(&self, db: usize) -> bool {
         self.warm.plans.tracked() & bit(db) != 0
-            && db < self.keyspace.databases()
+            && db < self.keyspace.max_databases()
             && !self.import.is_following()
     }
 }

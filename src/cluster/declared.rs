@@ -1,0 +1,99 @@
+//! What the metadata say about each member's files: which shared settings they *declare*, and a fingerprint of each value.
+//!
+//! A node that starts compares its files with its record to find what the operator has edited (`node/edits.rs`), and any node
+//! can tell whose files disagree. The record is a setting with a name that no directive has, as in `capacity.rs`.
+
+use super::capacity::{self, Entry};
+use super::metadata::{Metadata, NodeId, Setting};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// Records of another layout need another prefix.
+const RECORD: &str = "files of ";
+
+/// The smallest part of the shared settings that an edit changes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Item {
+    /// All rules of a user.
+    User(Vec<u8>),
+    /// The default user's password, if `requirepass` is all that the files say about that user.
+    Password,
+    /// Any directive but `cache`.
+    Directive(String),
+    /// One setting of a named cache.
+    Cache { name: String, setting: String },
+}
+
+impl fmt::Display for Item {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Item::User(name) => write!(f, "user {}", String::from_utf8_lossy(name).escape_debug()),
+            Item::Password => f.write_str("requirepass"),
+            Item::Directive(name) => f.write_str(name),
+            Item::Cache { name, setting } => write!(f, "{setting} of cache {name}"),
+        }
+    }
+}
+
+/// Values in the form in which CONFIG GET and ACL LIST print them, so that spelling and comments make no difference.
+pub(crate) type Values = BTreeMap<Item, Vec<u8>>;
+
+/// Stands for a value, which may be long or secret.
+pub(crate) fn fingerprint(value: &[u8]) -> u64 {
+    u64::from_le_bytes(*Sha256::digest(value).first_chunk().expect("a digest has 32 bytes"))
+}
+
+/// What the files of one member declare.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// How many databases its process can hold.
+    pub(crate) databases: usize,
+    pub(crate) fingerprints: BTreeMap<Item, u64>,
+    /// The edits that the cluster has refused so far, each with the reason.
+    pub(crate) refused: BTreeMap<Item, String>,
+}
+
+impl Record {
+    /// The record of `node`. A new member has none, nor has one of the last release.
+    pub(crate) fn of(map: &Metadata, node: NodeId) -> Option<Record> {
+        capacity::read(map, format!("{RECORD}{node}"))
+    }
+
+    /// The settings that make this the record of `node`, and remove those of former members.
+    pub(crate) fn settings(&self, map: &Metadata, node: NodeId) -> Vec<Entry> {
+        let own = (Setting::Directive(format!("{RECORD}{node}")), postcard::to_stdvec(self).ok());
+        capacity::of_former_members(map, RECORD).chain([own]).collect()
+    }
+
+    /// The items to apply if the files now have these `fingerprints`.
+    pub(crate) fn edits(&self, fingerprints: &BTreeMap<Item, u64>) -> BTreeSet<Item> {
+        let items = self.fingerprints.keys().chain(fingerprints.keys());
+        let changed = items.filter(|item| self.fingerprints.get(item) != fingerprints.get(item));
+        changed.chain(self.refused.keys()).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_record_is_read_and_only_what_has_changed_or_was_refused_is_an_edit() {
+        let record: Record =
+            postcard::from_bytes(include_bytes!("../../tests/it/samples/files-1.record")).unwrap();
+        let (user, ack) = (Item::User(b"app".to_vec()), Item::Directive("ack".into()));
+        let quota = Item::Cache { name: "s".into(), setting: "maxmemory".into() };
+        let mut now = BTreeMap::from(
+            [(&user, "on"), (&Item::Password, "nopass"), (&ack, "copy"), (&quota, "1gb")]
+                .map(|(item, value)| (item.clone(), fingerprint(value.as_bytes()))),
+        );
+        assert_eq!((record.databases, &*record.refused[&quota]), (16, "no room"));
+        assert_eq!(record.edits(&now), [quota.clone()].into());
+        let added = Item::User(b"new".to_vec());
+        now.remove(&user);
+        now.extend([(ack.clone(), fingerprint(b"primary")), (added.clone(), 0)]);
+        assert_eq!(record.edits(&now), [user, added, ack, quota].into());
+    }
+}

@@ -1,0 +1,153 @@
+//! Applies to the cluster what the operator has edited in this node's files since its last start.
+//!
+//! The node first takes the cluster's settings like any member, and then changes them as a client would (`edits/apply.rs`). Its
+//! record in the metadata (`cluster/declared.rs`) is renewed only after that, so a crash in between loses no edit.
+
+mod apply;
+
+use crate::broadcast::settings;
+use crate::cache::host::Host;
+use crate::cluster::declared::{Item, Record};
+use crate::cluster::metadata::Setting;
+use crate::command::server::declared::{edits, in_effect, is_agreed};
+use crate::config::id;
+use crate::state::State;
+use crate::worker::Worker;
+use apply::{Applier, Failure};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The delay before a refused edit is tried again doubles between these, as an attempt may make all requests wait.
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// An edit that is not in effect yet.
+struct Pending {
+    failure: Failure,
+    /// The value that it was to replace, and the one that it wants.
+    values: [Option<Vec<u8>>; 2],
+}
+
+/// Applies the edits, and then keeps this node's record up to date, for ever.
+pub(super) async fn run(worker: Rc<Worker>, host: Arc<Host>) {
+    let (state, cluster) = (&*worker.state, &worker.state.cluster);
+    cluster.settled(1).await;
+    // Most starts have no edits, and their clients need not wait for a leader.
+    if edits(state).is_empty() {
+        state.declared.set_applying(false);
+    }
+    await_present_settings(state).await;
+    let mut pending = BTreeMap::new();
+    // A new cache may need one of the new databases.
+    raise_databases(&worker).await;
+    attempt(&worker, &host, edits(state), &mut pending).await;
+    let (mut delay, mut due) = (RETRY_DELAYS.0, Instant::now() + RETRY_DELAYS.0);
+    loop {
+        let (version, revision) = (cluster.map().version, state.declared.revision.get());
+        cluster.settled(version).await;
+        drop_superseded(state, &mut pending);
+        if !pending.is_empty() && Instant::now() >= due {
+            attempt(&worker, &host, pending.keys().cloned().collect(), &mut pending).await;
+            delay = RETRY_DELAYS.1.min(2 * delay);
+            due = Instant::now() + delay;
+        }
+        let is_current = publish(&worker, &pending).await && raise_databases(&worker).await;
+        state.declared.set_applying(false);
+        tokio::select! {
+            () = cluster.newer(version) => {}
+            () = state.declared.revision.wait_for(|now| now != revision) => {}
+            () = sleep_until(due), if !pending.is_empty() => {}
+            () = sleep(RETRY_DELAYS.0), if !is_current => {}
+        }
+    }
+}
+
+/// Waits until this node has the cluster's present settings, and not just those from its disk.
+async fn await_present_settings(state: &State) {
+    let cluster = &state.cluster;
+    loop {
+        let map = cluster.map();
+        let known = map.members.get(&cluster.me()).map(|member| member.incarnation);
+        if cluster.has_lease() && known == cluster.identity().map(|own| own.incarnation) {
+            return cluster.settled(map.version).await;
+        }
+        sleep(LEASE_POLL_INTERVAL).await;
+    }
+}
+
+/// Tries to apply `edits`, logs the outcomes, and leaves those that have failed `pending`.
+async fn attempt(
+    worker: &Rc<Worker>,
+    host: &Host,
+    mut edits: BTreeSet<Item>,
+    pending: &mut BTreeMap<Item, Pending>,
+) {
+    let (state, map) = (&*worker.state, worker.state.cluster.map());
+    let (wanted, present, earlier) = (state.declared.get(), in_effect(state, &map), std::mem::take(pending));
+    // Usually the first node to restart has applied them for all.
+    edits.retain(|item| {
+        wanted.values.get(item) != present.get(item) || !is_agreed(&map, item) || earlier.contains_key(item)
+    });
+    let edits = Vec::from_iter(edits);
+    let mut failures = Applier { worker, host, wanted: &wanted }.apply(&edits).await;
+    for item in edits {
+        let Some(failure) = failures.remove(&item) else {
+            let how = if wanted.named.contains(&item) { "has changed in" } else { "is gone from" };
+            tracing::info!("{item} {how} this node's files: that now applies to the whole cluster");
+            continue;
+        };
+        if earlier.get(&item).is_none_or(|earlier| earlier.failure != failure) {
+            tracing::warn!("{item} has changed in this node's files, but is not in effect yet: {failure}");
+        }
+        let values = [&present, &wanted.values].map(|values| values.get(&item).cloned());
+        pending.insert(item, Pending { failure, values });
+    }
+}
+
+/// Drops the edits of items that a command or another node's files have changed since, as the later wish counts.
+fn drop_superseded(state: &State, pending: &mut BTreeMap<Item, Pending>) {
+    if pending.is_empty() {
+        return;
+    }
+    let (present, wanted) = (in_effect(state, &state.cluster.map()), state.declared.get().values);
+    pending.retain(|item, Pending { failure, values: [before, after] }| {
+        let now = present.get(item);
+        // Without an answer from the cluster, this node alone may have the new value.
+        let is_open = now == before.as_ref() || *failure == Failure::Unanswered && now == after.as_ref();
+        is_open && wanted.get(item) == after.as_ref()
+    });
+}
+
+/// Brings this node's record up to date; false if that must be tried again.
+async fn publish(worker: &Rc<Worker>, pending: &BTreeMap<Item, Pending>) -> bool {
+    let (state, map, me) = (&*worker.state, worker.state.cluster.map(), worker.state.cluster.me());
+    let record = Record {
+        databases: state.keyspace.max_databases(),
+        fingerprints: state.declared.get().fingerprints(),
+        refused: pending.iter().map(|(item, edit)| (item.clone(), edit.failure.to_string())).collect(),
+    };
+    !map.members.contains_key(&me)
+        || Record::of(&map, me).as_ref() == Some(&record)
+        || settings::agreed(worker, vec![state.cluster.propose_settings(record.settings(&map, me))]).await
+}
+
+/// Raises `databases` to what all members can hold; false if that must be tried again.
+async fn raise_databases(worker: &Rc<Worker>) -> bool {
+    let (cluster, keyspace) = (&worker.state.cluster, &worker.state.keyspace);
+    let (map, own) = (cluster.map(), keyspace.max_databases());
+    if own == keyspace.databases() {
+        return true;
+    }
+    let others = map.members.keys().filter(|node| **node != cluster.me());
+    let held = others.map(|node| Record::of(&map, *node).map_or(0, |theirs| theirs.databases));
+    let common = held.fold(own, usize::min);
+    cluster.settled(map.version).await;
+    if common <= keyspace.databases() {
+        return true;
+    }
+    let setting = (Setting::Directive(id::DATABASES.name().into()), Some(common.to_string().into_bytes()));
+    settings::agreed(worker, vec![cluster.propose_settings(vec![setting])]).await
+}
