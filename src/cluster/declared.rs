@@ -51,8 +51,16 @@ pub(crate) struct Record {
     /// How many databases its process can hold.
     pub(crate) databases: usize,
     pub(crate) fingerprints: BTreeMap<Item, u64>,
-    /// The edits that the cluster has refused so far, each with the reason.
-    pub(crate) refused: BTreeMap<Item, String>,
+    /// The edits that are not in effect yet.
+    pub(crate) refused: BTreeMap<Item, Refusal>,
+}
+
+/// Why an edit is not in effect.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Refusal {
+    pub(crate) why: String,
+    /// The fingerprint of the value that it was to replace. Once that has changed, the later wish counts.
+    pub(crate) replaces: Option<u64>,
 }
 
 impl Record {
@@ -67,11 +75,11 @@ impl Record {
         capacity::of_former_members(map, RECORD).chain([own]).collect()
     }
 
-    /// The items to apply if the files now have these `fingerprints`.
+    /// The items that have changed, if the files now have these `fingerprints`.
     pub(crate) fn edits(&self, fingerprints: &BTreeMap<Item, u64>) -> BTreeSet<Item> {
         let items = self.fingerprints.keys().chain(fingerprints.keys());
         let changed = items.filter(|item| self.fingerprints.get(item) != fingerprints.get(item));
-        changed.chain(self.refused.keys()).cloned().collect()
+        changed.cloned().collect()
     }
 }
 
@@ -80,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stored_record_is_read_and_only_what_has_changed_or_was_refused_is_an_edit() {
+    fn a_stored_record_is_read_and_only_what_has_changed_is_an_edit() {
         let record: Record =
             postcard::from_bytes(include_bytes!("../../tests/it/samples/files-1.record")).unwrap();
         let (user, ack) = (Item::User(b"app".to_vec()), Item::Directive("ack".into()));
@@ -89,11 +97,11 @@ mod tests {
             [(&user, "on"), (&Item::Password, "nopass"), (&ack, "copy"), (&quota, "1gb")]
                 .map(|(item, value)| (item.clone(), fingerprint(value.as_bytes()))),
         );
-        assert_eq!((record.databases, &*record.refused[&quota]), (16, "no room"));
-        assert_eq!(record.edits(&now), [quota.clone()].into());
+        assert_eq!((record.databases, &*record.refused[&quota].why), (16, "no room"));
+        assert_eq!(record.edits(&now), [].into());
         let added = Item::User(b"new".to_vec());
         now.remove(&user);
         now.extend([(ack.clone(), fingerprint(b"primary")), (added.clone(), 0)]);
-        assert_eq!(record.edits(&now), [user, added, ack, quota].into());
+        assert_eq!(record.edits(&now), [user, added, ack].into());
     }
 }

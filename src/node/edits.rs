@@ -7,13 +7,14 @@ mod apply;
 
 use crate::broadcast::settings;
 use crate::cache::host::Host;
-use crate::cluster::declared::{Item, Record};
+use crate::cluster::declared::{Item, Record, Refusal, fingerprint};
 use crate::cluster::metadata::Setting;
+use crate::command::cluster::files;
 use crate::command::server::declared::{edits, in_effect, is_agreed};
-use crate::config::id;
+use crate::config::{id, to_bytes};
 use crate::state::State;
 use crate::worker::Worker;
-use apply::{Applier, Failure};
+use apply::{Applier, UNANSWERED, is_of_upstream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,23 +25,25 @@ use tokio::time::{Instant, sleep, sleep_until};
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// An edit that is not in effect yet.
-struct Pending {
-    failure: Failure,
-    /// The value that it was to replace, and the one that it wants.
-    values: [Option<Vec<u8>>; 2],
-}
+/// The edits that are not in effect yet.
+type Pending = BTreeMap<Item, Refusal>;
 
 /// Applies the edits, and then keeps this node's record up to date, for ever.
 pub(super) async fn run(worker: Rc<Worker>, host: Arc<Host>) {
     let (state, cluster) = (&*worker.state, &worker.state.cluster);
     cluster.settled(1).await;
+    let is_returning = state.declared.is_applying();
     // Most starts have no edits, and their clients need not wait for a leader.
     if edits(state).is_empty() {
         state.declared.set_applying(false);
     }
     await_present_settings(state).await;
-    let mut pending = BTreeMap::new();
+    let record = Record::of(&cluster.map(), cluster.me());
+    if is_returning && record.is_none() {
+        warn_of_differences(state);
+    }
+    let mut pending = record.map(|record| record.refused).unwrap_or_default();
+    drop_superseded(state, &mut pending);
     // A new cache may need one of the new databases.
     raise_databases(&worker).await;
     attempt(&worker, &host, edits(state), &mut pending).await;
@@ -50,11 +53,13 @@ pub(super) async fn run(worker: Rc<Worker>, host: Arc<Host>) {
         cluster.settled(version).await;
         drop_superseded(state, &mut pending);
         if !pending.is_empty() && Instant::now() >= due {
-            attempt(&worker, &host, pending.keys().cloned().collect(), &mut pending).await;
+            attempt(&worker, &host, BTreeSet::new(), &mut pending).await;
             delay = RETRY_DELAYS.1.min(2 * delay);
             due = Instant::now() + delay;
         }
         let is_current = publish(&worker, &pending).await && raise_databases(&worker).await;
+        restore_password(state);
+        state.declared.note_disagreeing(files::disagreeing(state, &cluster.map()));
         state.declared.set_applying(false);
         tokio::select! {
             () = cluster.newer(version) => {}
@@ -78,56 +83,82 @@ async fn await_present_settings(state: &State) {
     }
 }
 
-/// Tries to apply `edits`, logs the outcomes, and leaves those that have failed `pending`.
-async fn attempt(
-    worker: &Rc<Worker>,
-    host: &Host,
-    mut edits: BTreeSet<Item>,
-    pending: &mut BTreeMap<Item, Pending>,
-) {
-    let (state, map) = (&*worker.state, worker.state.cluster.map());
-    let (wanted, present, earlier) = (state.declared.get(), in_effect(state, &map), std::mem::take(pending));
-    // Usually the first node to restart has applied them for all.
-    edits.retain(|item| {
-        wanted.values.get(item) != present.get(item) || !is_agreed(&map, item) || earlier.contains_key(item)
-    });
-    let edits = Vec::from_iter(edits);
-    let mut failures = Applier { worker, host, wanted: &wanted }.apply(&edits).await;
-    for item in edits {
-        let Some(failure) = failures.remove(&item) else {
-            let how = if wanted.named.contains(&item) { "has changed in" } else { "is gone from" };
-            tracing::info!("{item} {how} this node's files: that now applies to the whole cluster");
-            continue;
-        };
-        if earlier.get(&item).is_none_or(|earlier| earlier.failure != failure) {
-            tracing::warn!("{item} has changed in this node's files, but is not in effect yet: {failure}");
-        }
-        let values = [&present, &wanted.values].map(|values| values.get(&item).cloned());
-        pending.insert(item, Pending { failure, values });
+/// Names what a member cannot apply, as its last release kept no record by which to tell an edit from a command.
+fn warn_of_differences(state: &State) {
+    let (wanted, present) = (state.declared.get().values, in_effect(state, &state.cluster.map()));
+    let items = BTreeSet::from_iter(wanted.keys().chain(present.keys()));
+    let differing = Vec::from_iter(items.into_iter().filter(|item| wanted.get(item) != present.get(item)));
+    if !differing.is_empty() {
+        tracing::warn!(
+            "edits of this node's files count from now on. The cluster keeps its values where they differ already, unless you use \
+             CONFIG SET or ACL: {}",
+            files::listed(&differing)
+        );
     }
 }
 
-/// Drops the edits of items that a command or another node's files have changed since, as the later wish counts.
-fn drop_superseded(state: &State, pending: &mut BTreeMap<Item, Pending>) {
+/// Tries to apply new `edits` and those that are `pending`, logs the outcomes, and leaves the failed ones pending.
+async fn attempt(worker: &Rc<Worker>, host: &Host, mut edits: BTreeSet<Item>, pending: &mut Pending) {
+    let (state, map) = (&*worker.state, worker.state.cluster.map());
+    let (wanted, present, earlier) = (state.declared.get(), in_effect(state, &map), std::mem::take(pending));
+    // Usually the first node to restart has applied them for all.
+    edits.retain(|item| wanted.values.get(item) != present.get(item) || !is_agreed(&map, item));
+    edits.extend(earlier.keys().cloned());
+    let edits = Vec::from_iter(edits);
+    let mut failures = Applier { worker, host, wanted: &wanted, present: &present }.apply(&edits).await;
+    for item in edits {
+        let how = if wanted.named.contains(&item) { "has changed in" } else { "is gone from" };
+        let Some(why) = failures.remove(&item) else {
+            tracing::info!("{item} {how} this node's files: that now applies to the whole cluster");
+            continue;
+        };
+        let earlier = earlier.get(&item);
+        if earlier.is_none_or(|earlier| earlier.why != why) {
+            tracing::warn!("{item} {how} this node's files, but that is not in effect yet: {why}");
+        }
+        let replaces =
+            earlier.map_or(present.get(&item).map(|value| fingerprint(value)), |earlier| earlier.replaces);
+        pending.insert(item, Refusal { why, replaces });
+    }
+}
+
+/// Drops the edits of items that a command or another node's files have changed since, or that the files no longer have.
+fn drop_superseded(state: &State, pending: &mut Pending) {
     if pending.is_empty() {
         return;
     }
     let (present, wanted) = (in_effect(state, &state.cluster.map()), state.declared.get().values);
-    pending.retain(|item, Pending { failure, values: [before, after] }| {
-        let now = present.get(item);
-        // Without an answer from the cluster, this node alone may have the new value.
-        let is_open = now == before.as_ref() || *failure == Failure::Unanswered && now == after.as_ref();
-        is_open && wanted.get(item) == after.as_ref()
+    let mut has_other_upstream = false;
+    pending.retain(|item, refusal| {
+        if present.get(item) == wanted.get(item) {
+            // Without an answer from the cluster, this node alone may have the new value.
+            return refusal.why == UNANSWERED;
+        }
+        let is_open = present.get(item).map(|value| fingerprint(value)) == refusal.replaces;
+        has_other_upstream |= !is_open && is_of_upstream(item);
+        is_open
     });
+    pending.retain(|item, _| !(has_other_upstream && is_of_upstream(item)));
+}
+
+/// Shows the `requirepass` of the files once it holds. The node has cleared it while the cluster had another password.
+fn restore_password(state: &State) {
+    let (password, rules) = (state.declared.get().password, state.acl.default_user().rules());
+    if state.config.text(id::REQUIREPASS).is_empty()
+        && !rules.no_password
+        && rules.admits(&to_bytes(&password))
+    {
+        state.config.show(id::REQUIREPASS, &password);
+    }
 }
 
 /// Brings this node's record up to date; false if that must be tried again.
-async fn publish(worker: &Rc<Worker>, pending: &BTreeMap<Item, Pending>) -> bool {
+async fn publish(worker: &Rc<Worker>, pending: &Pending) -> bool {
     let (state, map, me) = (&*worker.state, worker.state.cluster.map(), worker.state.cluster.me());
     let record = Record {
         databases: state.keyspace.max_databases(),
         fingerprints: state.declared.get().fingerprints(),
-        refused: pending.iter().map(|(item, edit)| (item.clone(), edit.failure.to_string())).collect(),
+        refused: pending.clone(),
     };
     !map.members.contains_key(&me)
         || Record::of(&map, me).as_ref() == Some(&record)

@@ -4,6 +4,8 @@ use super::sync::event_count::EventCount;
 use crate::cluster::declared::{Item, Values, fingerprint};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// What the files say.
 #[derive(Clone, Default)]
@@ -31,6 +33,10 @@ pub(crate) struct Declared {
     pub(crate) revision: EventCount,
     /// 1 from the start of a member until it has tried each of its edits once, else 0.
     applying: EventCount,
+    /// The value of `cache` that an edit is about to set, and the one that it was made from.
+    pub(crate) caches: Mutex<Option<(Vec<u8>, Arc<str>)>>,
+    /// The number of members whose files disagree, which is too costly to count for each INFO.
+    disagreeing: AtomicUsize,
 }
 
 impl Declared {
@@ -41,6 +47,21 @@ impl Declared {
     pub(crate) fn update(&self, change: impl FnOnce(&mut Declaration)) {
         change(&mut self.declaration.lock());
         self.revision.increase();
+    }
+
+    /// Whether setting `cache` to `value` is an edit that would undo another change, as it was not made from the `present` value.
+    pub(crate) fn is_outdated(&self, value: &[u8], present: &str) -> bool {
+        let edit = self.caches.lock();
+        value != present.as_bytes()
+            && edit.as_ref().is_some_and(|(edited, base)| edited == value && **base != *present)
+    }
+
+    pub(crate) fn note_disagreeing(&self, members: usize) {
+        self.disagreeing.store(members, Relaxed);
+    }
+
+    pub(crate) fn disagreeing(&self) -> usize {
+        self.disagreeing.load(Relaxed)
     }
 
     pub(crate) fn set_applying(&self, is_applying: bool) {

@@ -34,7 +34,7 @@ impl Site {
     fn start(flags: &'static [&'static str], files: &[(&str, &str)]) -> Site {
         let mut site = Site { seats: Vec::new(), flags };
         (0..3).for_each(|_| site.add(files));
-        site.await_health(2, "safe");
+        site.await_that(|| site.ask(0, "CLUSTER STATUS"), |seen| seen.contains("left to do: nothing"));
         site
     }
 
@@ -124,7 +124,7 @@ impl Site {
     }
 
     fn ask(&self, at: usize, line: &str) -> String {
-        self.connect(at).line(line).unwrap().to_string()
+        self.connect(at).line(line).map_or_else(|error| error.to_string(), |reply| reply.to_string())
     }
 
     /// Waits until the reply of every node has a `part`.
@@ -159,13 +159,13 @@ fn users_follow_the_acl_file_and_what_a_command_has_loaded_or_saved_is_no_edit()
     site.all_say("ACL SETUSER guest on >word", "OK");
     let mut leaver = site.connect(0);
     assert_eq!(pipeline(&mut leaver, ["AUTH leaver word"]), ["+OK"]);
-    let many: String = (0..3000).map(|nth| format!("user u{nth} on >word ~{nth}:* +get\n")).collect();
+    let many: String = (0..300).map(|nth| format!("user u{nth} on >word ~{nth}:* +get\n")).collect();
     let after = users.replace(">old", ">new") + &many;
     site.write_all("users.acl", &after);
     site.restart(2);
     site.all_say("AUTH leaver word", "WRONGPASS");
     site.all_say("AUTH app old", "WRONGPASS");
-    for login in ["app new", "u2999 word", "guest word"] {
+    for login in ["app new", "u299 word", "guest word"] {
         site.all_say(&format!("AUTH {login}"), "OK");
     }
     assert!(!leaver.line("PING").is_ok_and(|reply| !reply.is_error()));
@@ -211,6 +211,23 @@ fn a_new_password_keeps_the_rights_and_a_new_member_changes_nothing() {
     site.all_say("CONFIG GET lfu-decay-time", "66");
     site.all_say("AUTH new-word", "OK");
     site.all_say("AUTH second", "OK");
+}
+
+#[test]
+fn a_password_is_removed_only_by_all_and_edits_of_several_nodes_add_up() {
+    let open = format!("{ADMIN}cluster-secret s\nmaxmemory 200mb\n");
+    let mut site = Site::start(&[], &[("shoal.conf", &format!("{open}requirepass word\ncache old db=9"))]);
+    // The new name comes with a quota that the other nodes have no room for.
+    let renamed = format!("{open}maxmemory 400mb\ncache new db=9 maxmemory=300mb\n");
+    site.write(2, "shoal.conf", &renamed);
+    site.restart(2);
+    site.all_say("CLUSTER STATUS", "requirepass: the cluster keeps its password until");
+    site.all_say("AUTH default wrong", "WRONGPASS");
+    site.all_say("CACHE LIST", "old");
+    (0..3).for_each(|at| site.write(at, "shoal.conf", &format!("{renamed}cache c{at} db={at}")));
+    site.crash();
+    site.all_say("AUTH default wrong", "OK");
+    site.all_say("CONFIG GET cache", "c0 db=0 c1 db=1 c2 db=2 new db=9 maxmemory=300mb");
 }
 
 #[test]

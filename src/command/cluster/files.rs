@@ -69,7 +69,7 @@ pub(crate) fn disagreeing(state: &State, map: &Metadata) -> usize {
     let records = Records::of(map);
     let mut nodes = BTreeSet::from_iter(records.lacking_databases(state, map).1);
     nodes.extend(records.0.iter().filter(|(_, own)| !own.refused.is_empty()).map(|(node, _)| node));
-    // Clients call INFO often, and the files are usually equal.
+    // This runs for each new map, and the files are usually equal.
     if records.0.values().zip(records.0.values().skip(1)).any(|(one, next)| one != next) {
         nodes.extend(records.differences(map, &declared::in_effect(state, map)).disputed.keys());
     }
@@ -89,7 +89,10 @@ pub(super) fn describe(state: &State, map: &Metadata, text: &mut String) {
     }
     for (node, record) in &records.0 {
         let mut by_reason: BTreeMap<&str, Vec<&Item>> = BTreeMap::new();
-        record.refused.iter().for_each(|(item, why)| by_reason.entry(why).or_default().push(item));
+        record
+            .refused
+            .iter()
+            .for_each(|(item, refusal)| by_reason.entry(&refusal.why).or_default().push(item));
         for (why, items) in by_reason {
             let (node, items) = (map.name(*node), listed(&items));
             *text +=
@@ -109,7 +112,8 @@ pub(super) fn describe(state: &State, map: &Metadata, text: &mut String) {
     }
 }
 
-fn listed(items: &[&Item]) -> String {
+/// The first few of the `items`, for a message.
+pub(crate) fn listed(items: &[&Item]) -> String {
     let named = Vec::from_iter(items.iter().take(MAX_NAMED).map(ToString::to_string)).join(", ");
     match items.len().saturating_sub(MAX_NAMED) {
         0 => named,

@@ -203,11 +203,15 @@ pub fn setting_of(user: &User) -> (Setting, Option<Vec<u8>>) {
 /// The users of this node as settings for its cluster; empty if no user was ever configured.
 pub fn settings_of_users(state: &State) -> Settings {
     let users = state.acl.users();
-    let untouched = Rules::of_default(state.acl.terms(all_channels(state)));
     match &*users {
-        [only] if *only.rules() == untouched => Settings::new(),
+        [only] if *only.rules() == untouched_default(state) => Settings::new(),
         users => users.iter().map(|user| setting_of(user)).collect(),
     }
+}
+
+/// The rules of the default user if nothing is configured.
+pub(super) fn untouched_default(state: &State) -> Rules {
+    Rules::of_default(state.acl.terms(all_channels(state)))
 }
 
 /// Applies the `rules` of a user as agreed by the cluster; without rules, deletes the user.

@@ -68,7 +68,11 @@ fn get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let mut found = cx.state.config.get(&patterns);
     found.sort_unstable();
     cx.out.map(found.len());
-    for (name, value) in found {
+    for (name, mut value) in found {
+        // The directive says how many this node can hold.
+        if name.eq_ignore_ascii_case(id::DATABASES.name()) {
+            value = cx.state.keyspace.databases().to_string();
+        }
         cx.out.bulk(name.as_bytes());
         cx.out.bulk(&to_bytes(&value));
     }
@@ -96,6 +100,11 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     if is_password_of_another_node(cx.state, &pairs) {
         return Err(PASSWORD_ELSEWHERE);
+    }
+    if given_value(args, id::CACHE)
+        .is_some_and(|value| cx.state.declared.is_outdated(value, &cx.state.config.text(id::CACHE)))
+    {
+        return Err(CmdError::new("ERR the caches have been changed meanwhile"));
     }
     change(cx, &pairs).map_err(|error| match error {
         SetError::Loading => CmdError::new("LOADING The server is loading the dataset in memory"),

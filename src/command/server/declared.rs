@@ -1,7 +1,7 @@
 //! Splits the shared settings into [`Item`]s, and notes which of them this node's files declare: at the start, and whenever a
 //! command reads or writes a file. What such a command has seen is no edit at the next start.
 
-use crate::cluster::declared::{Item, Record, Values};
+use crate::cluster::declared::{Item, Record, Values, fingerprint};
 use crate::cluster::metadata::{Metadata, Setting};
 use crate::config::table::Id;
 use crate::config::{Config, acl_file, id};
@@ -20,8 +20,10 @@ pub(crate) fn note_start(state: &State) {
 /// Notes that the files have the present users. Unless they `define_default`, they give that user only a password.
 pub(super) fn note_users(state: &State, define_default: bool) {
     let (users, password) = (own_users(state), state.config.text(id::REQUIREPASS));
+    // An ACL file that does not mention the default user leaves it as it is without any file.
+    let is_touched = *state.acl.default_user().rules() != super::acl::untouched_default(state);
     let is_named = |item: &&Item| match item {
-        Item::User(name) => define_default || name != DEFAULT,
+        Item::User(name) => define_default && is_touched || name != DEFAULT,
         _ => !define_default && !password.is_empty(),
     };
     state.declared.update(|declared| {
@@ -48,10 +50,12 @@ fn note_directives(state: &State, is_overridden: impl Fn(Id) -> bool) {
     let (config, defaults) = (&state.config, Config::default());
     let is_named = |id: Id| config.is_named(id) || config.print(id) != defaults.print(id);
     state.declared.update(|declared| {
+        let named_before = declared.named.clone();
         declared.named.retain(|item| directive_of(item).is_none_or(&is_overridden));
         declared.values.retain(|item, _| directive_of(item).is_none() || declared.named.contains(item));
         for (item, value) in own_directives(config) {
-            if directive_of(&item).is_some_and(is_named) {
+            // CONFIG REWRITE keeps a line that has its default again.
+            if named_before.contains(&item) || directive_of(&item).is_some_and(is_named) {
                 declared.named.insert(item.clone());
             }
             declared.values.entry(item).or_insert(value);
@@ -61,8 +65,20 @@ fn note_directives(state: &State, is_overridden: impl Fn(Id) -> bool) {
 
 /// What the files have changed since this node's record was made. A node without one takes the cluster's settings.
 pub(crate) fn edits(state: &State) -> BTreeSet<Item> {
-    let record = Record::of(&state.cluster.map(), state.cluster.me());
-    record.map(|record| record.edits(&state.declared.get().fingerprints())).unwrap_or_default()
+    let (map, me, now) = (state.cluster.map(), state.cluster.me(), state.declared.get().fingerprints());
+    let Some(record) = Record::of(&map, me) else { return BTreeSet::new() };
+    let (mut edits, is_witness) = (record.edits(&now), state.config.flag(id::WITNESS));
+    // To remove a line is only tidying up at a witness, which needs none, and for a password that the cluster did not have.
+    let was_void = |item: &Item| {
+        is_of_default_user(item)
+            && record.fingerprints.get(item) != Some(&fingerprint(&own_users(state)[item]))
+    };
+    edits.retain(|item| now.contains_key(item) || !(is_witness || was_void(item)));
+    edits
+}
+
+pub(crate) fn is_of_default_user(item: &Item) -> bool {
+    *item == Item::Password || matches!(item, Item::User(name) if name == DEFAULT)
 }
 
 /// Whether the node is about to apply an edit of `directive`, so that the cluster's value is not worth a line in the log.

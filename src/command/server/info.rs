@@ -552,7 +552,7 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "shoal_partitions_unserved", health.unserved());
     line(text, "shoal_partitions_begun_empty", cluster.begun_empty());
     line(text, "shoal_unknown_outcomes", cluster.unknown.text());
-    line(text, "cluster_files_disagree", crate::command::cluster::files::disagreeing(cx.state, map));
+    line(text, "cluster_files_disagree", cx.state.declared.disagreeing());
     line(text, "shoal_zones", zones::all(map).len());
     line(text, "shoal_zones_critical", zones::risks(map, &health.voters.nodes).len());
     let mut keys = 0;

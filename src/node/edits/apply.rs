@@ -5,10 +5,11 @@ use crate::broadcast::settings;
 use crate::cache::connection::Connection;
 use crate::cache::host::Host;
 use crate::cache::request::Request;
-use crate::cluster::declared::{Item, Values};
+use crate::cluster::declared::{Item, Record, Values, fingerprint};
 use crate::cluster::metadata::{Setting, Settings};
-use crate::command::server::declared::{directive_of, in_effect};
+use crate::command::server::declared::{directive_of, in_effect, is_of_default_user};
 use crate::command::server::shared_settings;
+use crate::config::cache::Caches;
 use crate::config::table::Id;
 use crate::config::{id, to_bytes, upstream};
 use crate::state::acl::DEFAULT;
@@ -16,66 +17,45 @@ use crate::state::declared::Declaration;
 use crate::worker::Worker;
 use shoal_protocol::resp::Reply;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::rc::Rc;
 
-/// Why an edit is not in effect.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) enum Failure {
-    Refused(String),
-    Unanswered,
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Failure::Refused(why) => why,
-            Failure::Unanswered => "the cluster has not answered",
-        })
-    }
-}
+/// The reason for an edit whose outcome is unknown.
+pub(super) const UNANSWERED: &str = "the cluster has not answered";
 
 /// Edits that take effect together or not at all.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Group<'a> {
     Users,
+    DefaultUser,
     Copies,
     Directive(Id),
-    /// With only some of these, keys would go to the wrong servers.
     Upstream,
-    Cache(&'a str),
+    /// The caches of this database, before and after: one that is renamed must not just be removed.
+    Cache(Option<&'a Vec<u8>>),
 }
 
-impl Group<'_> {
-    /// `None` for a directive of a later version.
-    fn of(item: &Item) -> Option<Group<'_>> {
-        Some(match item {
-            Item::User(_) | Item::Password => Group::Users,
-            Item::Cache { name, .. } => Group::Cache(name),
-            Item::Directive(name) => match Id::find(name)? {
-                id::COPIES => Group::Copies,
-                id if upstream::DIRECTIVES.contains(&id) => Group::Upstream,
-                id => id.row().shared.then_some(Group::Directive(id))?,
-            },
-        })
-    }
+/// Whether an item is one of the `upstream` directives. With only some of their edits, keys would go to the wrong servers.
+pub(super) fn is_of_upstream(item: &Item) -> bool {
+    directive_of(item).is_some_and(|id| upstream::DIRECTIVES.contains(&id))
 }
 
 pub(super) struct Applier<'a> {
     pub worker: &'a Rc<Worker>,
     pub host: &'a Host,
     pub wanted: &'a Declaration,
+    /// The values before the first edit.
+    pub present: &'a Values,
 }
 
 impl Applier<'_> {
-    /// Applies as many of the `edits` as possible, and returns the others.
-    pub(super) async fn apply(&self, edits: &[Item]) -> BTreeMap<Item, Failure> {
+    /// Applies as many of the `edits` as possible, and returns the others with the reasons.
+    pub(super) async fn apply(&self, edits: &[Item]) -> BTreeMap<Item, String> {
         let mut groups: BTreeMap<Group, Vec<&Item>> = BTreeMap::new();
-        for (group, item) in edits.iter().filter_map(|item| Some((Group::of(item)?, item))) {
+        for (group, item) in edits.iter().filter_map(|item| Some((self.group_of(item)?, item))) {
             groups.entry(group).or_default().push(item);
         }
         let mut outcomes = Vec::new();
-        if let Some(users) = groups.remove(&Group::Users) {
+        for users in [Group::Users, Group::DefaultUser].iter().filter_map(|group| groups.remove(group)) {
             outcomes.push((self.set_users(&users).await, users));
         }
         if let Some(copies) = groups.remove(&Group::Copies) {
@@ -95,8 +75,51 @@ impl Applier<'_> {
             .collect()
     }
 
-    async fn set_users(&self, edits: &[&Item]) -> Result<(), Failure> {
+    /// `None` for a directive that only a later version shares.
+    fn group_of(&self, item: &Item) -> Option<Group<'_>> {
+        Some(match item {
+            _ if is_of_default_user(item) => Group::DefaultUser,
+            _ if is_of_upstream(item) => Group::Upstream,
+            Item::User(_) | Item::Password => Group::Users,
+            Item::Cache { name, .. } => {
+                Group::Cache(self.wanted.values.get(&db_of(name)).or(self.present.get(&db_of(name))))
+            }
+            Item::Directive(name) => match Id::find(name)? {
+                id::COPIES => Group::Copies,
+                id => id.row().shared.then_some(Group::Directive(id))?,
+            },
+        })
+    }
+
+    /// Fails if the edits of the default user would take the cluster's password away by mistake. One node that is started without
+    /// its file of secrets must not open all.
+    fn check_password(&self) -> Result<(), String> {
+        let (map, me) = (self.worker.state.cluster.map(), self.worker.state.cluster.me());
+        let is_open = |values: &Values| values[&Item::Password] == b"nopass";
+        if is_open(self.present) || !is_open(&self.wanted.values) {
+            return Ok(());
+        }
+        if !self.wanted.password.is_empty() {
+            return Err("the default user would need no password despite requirepass: give it one in a `user default` line".into());
+        }
+        let own = fingerprint(&self.wanted.values[&Item::User(DEFAULT.to_vec())]);
+        let differs = |theirs: Record| {
+            theirs.fingerprints.iter().any(|(item, value)| is_of_default_user(item) && *value != own)
+        };
+        match map.members.keys().find(|node| **node != me && Record::of(&map, **node).is_none_or(differs)) {
+            Some(node) => Err(format!(
+                "the cluster keeps its password until node {} has started without one, too",
+                map.name(*node)
+            )),
+            None => Ok(()),
+        }
+    }
+
+    async fn set_users(&self, edits: &[&Item]) -> Result<(), String> {
         let (state, values) = (&*self.worker.state, &self.wanted.values);
+        if edits.iter().any(|item| is_of_default_user(item)) {
+            self.check_password()?;
+        }
         let mut users = BTreeMap::new();
         for &item in edits {
             match item {
@@ -113,64 +136,69 @@ impl Applier<'_> {
                 })),
             }
         }
-        self.propose(users.into_iter().map(|(name, rules)| (Setting::User(name), rules)).collect()).await?;
-        // The node has cleared it while the cluster had another password.
-        if state.acl.default_user().rules().admits(&to_bytes(&self.wanted.password))
-            && edits.contains(&&Item::Password)
-        {
-            state.config.show(id::REQUIREPASS, &self.wanted.password);
-        }
-        Ok(())
+        self.propose(users.into_iter().map(|(name, rules)| (Setting::User(name), rules)).collect()).await
     }
 
-    async fn set_directives(&self, edits: &[&Item]) -> Result<(), Failure> {
+    async fn set_directives(&self, edits: &[&Item]) -> Result<(), String> {
         let (state, wanted) = (&*self.worker.state, &self.wanted.values);
         let ids: BTreeSet<Id> = edits.iter().filter_map(|item| directive_of(item)).collect();
-        let request = ids.iter().fold(Request::new("CONFIG").arg("SET"), |request, &id| {
-            let value = match id {
-                id::CACHE => edited_caches(in_effect(state, &state.cluster.map()), wanted, edits),
-                _ => wanted[&Item::Directive(id.name().into())].clone(),
-            };
-            request.arg(id.name()).arg(to_bytes(&String::from_utf8_lossy(&value)))
+        let base = state.config.text(id::CACHE);
+        let caches = Caches::parse(&edited_caches(in_effect(state, &state.cluster.map()), wanted, edits))?;
+        let value = |id: Id| match id {
+            id::CACHE => to_bytes(&caches.to_string()).to_vec(),
+            _ => to_bytes(&String::from_utf8_lossy(&wanted[&Item::Directive(id.name().into())])).to_vec(),
+        };
+        let values = BTreeMap::from_iter(ids.iter().map(|id| (*id, value(*id))));
+        state.check_unattended(
+            &state.config.upstreams_with(&caches, |id| values.get(&id).map(Vec::as_slice))?,
+        )?;
+        let request = values.iter().fold(Request::new("CONFIG").arg("SET"), |request, (id, value)| {
+            request.arg(id.name()).arg(value)
         });
-        self.call(request).await?;
+        *state.declared.caches.lock() = values.get(&id::CACHE).map(|edited| (edited.clone(), base));
+        let outcome = self.call(request).await;
+        *state.declared.caches.lock() = None;
+        outcome?;
+        let map = state.cluster.map();
+        state.cluster.settled(map.version).await;
         // CONFIG SET does not share a value that this node has already: from an unanswered attempt, or from its files, if the
         // cluster is older than the directive.
-        let (map, mut own) = (state.cluster.map(), shared_settings::directives(state, ids.into_iter()));
+        let mut own = shared_settings::directives(state, ids.into_iter());
         own.retain(|(setting, value)| map.settings.get(setting) != Some(value));
         self.propose(own).await
     }
 
-    async fn propose(&self, settings: Settings) -> Result<(), Failure> {
+    async fn propose(&self, settings: Settings) -> Result<(), String> {
         // The member's thread combines them into changes of a size that the others take.
         let each = settings.into_iter().map(|one| self.worker.state.cluster.propose_settings(vec![one]));
-        settings::agreed(self.worker, each.collect()).await.then_some(()).ok_or(Failure::Unanswered)
+        settings::agreed(self.worker, each.collect()).await.then_some(()).ok_or_else(|| UNANSWERED.into())
     }
 
-    async fn call(&self, request: Request) -> Result<(), Failure> {
+    async fn call(&self, request: Request) -> Result<(), String> {
         let mut connection = Connection::open(self.host, 0, None);
         connection.send(&[request]);
         match connection.receive(self.host).await {
-            Ok(Some(Reply::Error(error))) if error.starts_with(b"UNKNOWN") => Err(Failure::Unanswered),
+            Ok(Some(Reply::Error(error))) if error.starts_with(b"UNKNOWN") => Err(UNANSWERED.into()),
             Ok(Some(Reply::Error(error))) => {
                 let error = String::from_utf8_lossy(&error);
                 // Before the reason stands the name of a command that the operator has not typed.
-                Err(Failure::Refused(error.split_once("') - ").map_or(&*error, |(_, why)| why).into()))
+                Err(error.split_once("') - ").map_or(&*error, |(_, why)| why).into())
             }
             Ok(Some(_)) => Ok(()),
-            Ok(None) | Err(_) => Err(Failure::Unanswered),
+            Ok(None) | Err(_) => Err(UNANSWERED.into()),
         }
     }
 }
 
 /// The value of `cache` with the `edits` made to the present `values`. Other settings and other caches stay.
-fn edited_caches(mut values: Values, wanted: &Values, edits: &[&Item]) -> Vec<u8> {
+fn edited_caches(mut values: Values, wanted: &Values, edits: &[&Item]) -> String {
     for &edit in edits {
         let Item::Cache { name, .. } = edit else { continue };
-        // Each cache has a database, so this setting tells whether it exists.
-        let db = Item::Cache { name: name.clone(), setting: "db".into() };
+        let db = db_of(name);
         let is_whole = !values.contains_key(&db) || !wanted.contains_key(&db);
-        let is_replaced = |item: &Item| item == edit || is_whole && Group::of(item) == Group::of(edit);
+        let is_replaced = |item: &Item| {
+            item == edit || is_whole && matches!(item, Item::Cache { name: other, .. } if other == name)
+        };
         values.retain(|item, _| !is_replaced(item));
         values.extend(
             wanted
@@ -187,5 +215,10 @@ fn edited_caches(mut values: Values, wanted: &Values, edits: &[&Item]) -> Vec<u8
         }
         words.push([setting.as_bytes(), b"=", value].concat());
     }
-    words.join(&b' ')
+    String::from_utf8_lossy(&words.join(&b' ')).into_owned()
+}
+
+/// The database of the cache with this `name`. Each cache has one, so this item also tells whether it exists.
+fn db_of(name: &str) -> Item {
+    Item::Cache { name: name.into(), setting: "db".into() }
 }

@@ -97,6 +97,17 @@ impl State {
         switch
     }
 
+    /// Fails if a change to the `configured` servers would have to be confirmed by repeating it, which a retry must not do.
+    pub(crate) fn check_unattended(&self, configured: &[Option<Settings>]) -> Result<(), String> {
+        let warns = |(db, settings): (usize, &Option<Settings>)| {
+            History::clone(&self.warm.plans.history(db)).take_warning(settings.as_ref())
+        };
+        if configured.iter().enumerate().any(warns) {
+            return Err(format!("{OUTDATED}: flush them, then make this change by a command"));
+        }
+        Ok(())
+    }
+
     /// Checks a change to the `configured` servers. In a cluster, `routing/distribute/redefine.rs` has checked the keys.
     pub(crate) fn check_upstreams(&self, configured: &[Option<Settings>]) -> Result<(), String> {
         if self.warm.plans.take_warning(configured) {
