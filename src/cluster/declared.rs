@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Records of another layout need another prefix.
-const RECORD: &str = "files of ";
+const RECORD: &str = "configuration of ";
 
 /// The smallest part of the shared settings that an edit changes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
