@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 
-/// The request: the usual sections, the named caches and the upstream servers.
-pub(super) const REQUEST: [&str; 5] = ["INFO", "default", "caches", "upstream", "tls"];
+/// The request: the usual sections, and those that have to be asked for by name.
+pub(super) const REQUEST: [&str; 6] = ["INFO", "default", "caches", "upstream", "tls", "requests"];
 /// How the fields begin that describe followers.
 pub(super) const FOLLOWER: &str = "shoal_follower";
 

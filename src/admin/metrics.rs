@@ -1,6 +1,6 @@
 //! `/metrics`: this node's figures in the text format of Prometheus.
 //!
-//! Most come from INFO, by the tables in `metrics/names.rs`. Those of the commands and the cluster are read from the
+//! Most come from INFO, by the tables in `metrics/names.rs`. Those of requests, commands and the cluster are read from the
 //! node's state, so they are there even while no worker answers.
 //!
 //! Invariant: no label holds a key or a client's name. Commands, error codes, databases, caches, members, followers and
@@ -11,10 +11,14 @@ mod names;
 use super::info;
 use super::session::{Failure, Session, bytes, text};
 use crate::cluster::metadata::{Assignment, PARTITIONS};
+use crate::cluster::node_loss;
 use crate::command::cluster::health::Health;
 use crate::engine::table;
+use crate::state::keyspace::evict::Scope;
 use crate::state::keyspace::partition::SLOTS_PER_PARTITION;
+use crate::state::stats::errors::{OUTAGES, REFUSALS};
 use crate::state::stats::histogram::Latencies;
+use crate::state::stats::requests::{BOUNDS_US, RequestTotals, Service};
 use crate::state::stats::{CommandStats, Counter};
 use crate::state::{State, unix_ms};
 use axum::Extension;
@@ -71,6 +75,7 @@ pub(super) async fn scrape(Extension(session): Extension<Session>) -> Result<imp
         scrape.add_info(info, state.keyspace.databases());
     }
     scrape.add_node(state);
+    scrape.add_requests(state);
     scrape.add_commands(state);
     if state.cluster.is_on() {
         scrape.add_cluster(state);
@@ -90,14 +95,26 @@ struct Sample {
     labels: Vec<(&'static str, String)>,
     /// The value, or the sum of a histogram.
     value: f64,
-    /// The counts of a histogram.
-    latencies: Option<Latencies>,
+    histogram: Option<Buckets>,
+}
+
+#[derive(Debug)]
+struct Buckets {
+    /// The upper bound of each in seconds, and its own count.
+    bounded: Vec<(f64, u64)>,
+    /// With those beyond the last bound.
+    total: u64,
 }
 
 impl Scrape {
     fn add(&mut self, metric: Metric, labels: &[(&'static str, &str)], value: f64) {
         let labels = labels.iter().map(|(name, value)| (*name, value.to_string())).collect();
-        self.0.entry(metric).or_default().push(Sample { labels, value, latencies: None });
+        self.0.entry(metric).or_default().push(Sample { labels, value, histogram: None });
+    }
+
+    fn add_histogram(&mut self, metric: Metric, label: (&'static str, &str), sum: f64, buckets: Buckets) {
+        let labels = vec![(label.0, label.1.to_string())];
+        self.0.entry(metric).or_default().push(Sample { labels, value: sum, histogram: Some(buckets) });
     }
 
     /// Adds the metrics of `table` for which `find` has a field.
@@ -172,8 +189,26 @@ impl Scrape {
             (unix_ms() as f64 / 1e3 - state.started.elapsed().as_secs_f64()).round(),
         );
         self.add(names::SLOWLOG_LENGTH, &[], state.slow_commands.len() as f64);
+        if Scope::Shared.limit(state) > 0 {
+            let (used, max) = Scope::outside_quotas(state);
+            self.add(names::OUTSIDE_QUOTAS_USED, &[], used as f64);
+            self.add(names::OUTSIDE_QUOTAS_MAX, &[], max as f64);
+        }
+    }
+
+    fn add_requests(&mut self, state: &State) {
+        for service in Service::ALL {
+            let RequestTotals { sum_us, counts } = state.stats.requests(service);
+            let bounded = BOUNDS_US.iter().map(|bound| *bound as f64 / 1e6).zip(counts).collect();
+            let (label, buckets) =
+                (("protocol", service.name()), Buckets { bounded, total: counts.iter().sum() });
+            self.add_histogram(names::REQUEST_DURATIONS, label, sum_us as f64 / 1e6, buckets);
+        }
+        self.add(names::REFUSED_WRITES, &[], state.stats.sum(|worker| &worker.refused_writes) as f64);
+        // Prometheus sees no increase in the first sample of a series, so those that alerts read begin at 0.
+        let mut errors: BTreeMap<String, u64> =
+            REFUSALS.iter().chain(&OUTAGES).map(|code| (code.to_string(), 0)).collect();
         // Codes that differ only in bytes which are not UTF-8 share a label.
-        let mut errors: BTreeMap<String, u64> = BTreeMap::new();
         state
             .errors
             .all()
@@ -200,9 +235,10 @@ impl Scrape {
             let mut latencies = Latencies::default();
             all().filter_map(|own| own.latency.get()).for_each(|histogram| latencies.add(histogram));
             if latencies.total() > 0 {
-                let labels = vec![("cmd", row.command.name.to_string())];
-                let sample = Sample { labels, value: seconds, latencies: Some(latencies) };
-                self.0.entry(names::COMMAND_DURATIONS).or_default().push(sample);
+                let bounds = BOUNDS_NS.iter().map(|bound| *bound as f64 / 1e9);
+                let bounded = bounds.zip(latencies.between(&BOUNDS_NS)).collect();
+                let buckets = Buckets { bounded, total: latencies.total() };
+                self.add_histogram(names::COMMAND_DURATIONS, labels[0], seconds, buckets);
             }
         }
     }
@@ -227,6 +263,7 @@ impl Scrape {
             (names::COPIES, map.copies),
             (names::PARTITIONS_SERVED, count(&|a| health.server(a) == Some(me))),
             (names::PARTITIONS_COPIED, count(&|a| a.replicas().contains(&me))),
+            (names::PARTITIONS_AFTER_LOSS, node_loss::partitions_after(map, me)),
             (names::PARTITIONS_MOVING, map.moving()),
             (names::PARTITIONS_DEGRADED, health.degraded()),
             (names::PARTITIONS_UNSERVED, unserved),
@@ -253,17 +290,15 @@ impl Collector for Scrape {
         for (&(name, help), samples) in &self.0 {
             let (name, kind) = match name.strip_suffix("_total") {
                 Some(name) => (name, MetricType::Counter),
-                None if samples[0].latencies.is_some() => (name, MetricType::Histogram),
+                None if samples[0].histogram.is_some() => (name, MetricType::Histogram),
                 None => (name, MetricType::Gauge),
             };
             let mut family = encoder.encode_descriptor(name, help, None, kind)?;
-            for Sample { labels, value, latencies } in samples {
+            for Sample { labels, value, histogram } in samples {
                 let mut sample = family.encode_family(labels)?;
-                match latencies {
-                    Some(latencies) => {
-                        let bounds = BOUNDS_NS.iter().map(|bound| *bound as f64 / 1e9);
-                        let buckets: Vec<_> = bounds.zip(latencies.between(&BOUNDS_NS)).collect();
-                        sample.encode_histogram::<NoLabelSet>(*value, latencies.total(), &buckets, None)?;
+                match histogram {
+                    Some(Buckets { bounded, total }) => {
+                        sample.encode_histogram::<NoLabelSet>(*value, *total, bounded, None)?;
                     }
                     // Whole numbers are written without a fraction.
                     None if *value == *value as u64 as f64 => encode(&mut sample, kind, &(*value as u64))?,

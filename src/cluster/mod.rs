@@ -16,6 +16,7 @@ pub mod lead;
 pub mod lease;
 pub mod link;
 pub mod metadata;
+pub(crate) mod node_loss;
 pub mod plan;
 pub(crate) mod recovery;
 pub(crate) mod regions;

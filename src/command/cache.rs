@@ -6,7 +6,7 @@
 use super::server::{config, container, shared_settings};
 use super::tag::SINCE;
 use crate::config::cache::is_setting;
-use crate::config::cache::{Cache, Caches, shown};
+use crate::config::cache::{Cache, Caches, POLICIES, shown};
 use crate::config::table::Id;
 use crate::config::upstream::{first_needing_upgrade, has_password};
 use crate::config::{SetError, id};
@@ -154,7 +154,11 @@ pub(super) fn describe_all(cx: &mut Cx, text: &mut Vec<u8>) {
         for (name, value) in figures(state, cache.db, held) {
             let _ = write!(text, ",{}={value}", name.replace('-', "_"));
         }
-        text.extend_from_slice(b"\r\n");
+        let refused = state.stats.sum(|worker| &worker.cache(cache.db).refused_writes);
+        // No policy evicts the sessions of the State Server.
+        let evicts = POLICIES[state.caches.policy(&state.config, cache.db)] != "noeviction"
+            && cache.state_server_port == 0;
+        let _ = write!(text, ",refused_writes={refused},evicts={}\r\n", u8::from(evicts));
     }
 }
 

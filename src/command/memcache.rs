@@ -28,6 +28,7 @@ use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
 pub use crate::engine::memcache::words;
 use crate::engine::place::{is_late, is_misrouted};
+use crate::engine::record::memcached_errors;
 use crate::engine::settle;
 use crate::engine::table::needs::located;
 use crate::state::keyspace::{Held, Keyspace};
@@ -402,10 +403,11 @@ fn refuse_large(context: &mut RequestContext, key: &[u8], evict: bool) -> bool {
     true
 }
 
-/// Writes a line unless the request has `noreply`.
+/// Writes a line unless the request has `noreply`. An error is written all the same: the client's node drops it once it has
+/// counted it.
 #[inline]
 fn say(out: &mut Output, noreply: bool, line: &[u8]) {
-    if !noreply {
+    if !noreply || memcached_errors::message(line).is_some() {
         out.raw(line);
     }
 }

@@ -6,12 +6,14 @@ use super::socket::Stream;
 use super::{Connection, READ_ON_BYTES, note_too_much};
 use crate::broadcast::{settings, subscriptions};
 use crate::config::id;
-use crate::engine::client::Ending;
+use crate::engine::client::{Ending, ReplyMode};
 use crate::engine::place::forwarded::Forwarded;
 use crate::engine::place::upstream::Proxied;
+use crate::engine::record;
 use crate::engine::settle::Conditions;
 use crate::engine::settle::unconfirmed::{Answered, Revised};
 use crate::engine::table::command::Merge;
+use crate::process::uptime_ns;
 use crate::routing;
 use crate::state::clients::limits;
 use crate::state::clients::{ClientShared, client_flag};
@@ -19,7 +21,7 @@ use crate::state::cluster::unknown::Cause;
 use crate::state::{State, unix_ms};
 use crate::upstream;
 use crate::upstream::warm::fetch_ahead;
-use crate::worker::codec::Turn;
+use crate::worker::codec::{Protocol, Turn};
 use crate::worker::proxy;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -38,6 +40,8 @@ impl Connection {
     /// Waits for other nodes, sends the output and continues according to how the turn ended.
     pub(super) async fn await_nodes(&mut self) -> Turn {
         self.was_parked = false;
+        self.client.stopwatch.has_waited = true;
+        let blocks = self.client.pipeline.longest_wait().map(|timeout| (uptime_ns(), timeout));
         if let Some(proxied) = self.client.pipeline.proxied.take() {
             Box::pin(self.await_upstream(&proxied)).await;
         }
@@ -45,6 +49,9 @@ impl Connection {
         // Reads that this node cannot confirm are forwarded in a further round.
         loop {
             self.confirm(&mut until).await;
+            if let Some((began_ns, timeout)) = blocks {
+                self.client.stopwatch.restart_within(began_ns, timeout);
+            }
             // Output limits also apply to other nodes' answers.
             if self.client.ending == Ending::Now || self.is_over_output_limit(unix_ms()) {
                 return self.kill();
@@ -175,6 +182,13 @@ impl Connection {
                     self.answer_error(&error, request.merge == Merge::MoreItems)
                 }
                 Revised::Unknown { is_partial } => self.answer_unknown(unknown, is_partial),
+                Revised::Silent => {
+                    // Other requests without a reply are blocked, and have not failed.
+                    if self.codec.protocol() == Protocol::Memcache || self.client.replies == ReplyMode::Off {
+                        self.count_error(unknown);
+                    }
+                    false
+                }
             };
             if is_last {
                 return;
@@ -187,6 +201,7 @@ impl Connection {
     fn answer_unknown(&mut self, error: &[u8], is_last: bool) -> bool {
         self.worker.state.cluster.unknown.note(Cause::Unconfirmed);
         if routing::closes_unknown(&self.worker) {
+            self.count_error(error);
             self.kill();
             return true;
         }
@@ -195,6 +210,7 @@ impl Connection {
 
     /// Writes an error in the connection's protocol. Closes the connection, and returns true, if no reply may follow.
     fn answer_error(&mut self, error: &[u8], is_last: bool) -> bool {
+        self.count_error(error);
         let error = self.codec.error(error);
         self.output.raw(&error);
         // Clients may tell replies by their order alone, so none may follow one that is missing.
@@ -203,6 +219,10 @@ impl Connection {
             self.client.close();
         }
         is_last
+    }
+
+    fn count_error(&self, error: &[u8]) {
+        record::if_error(&self.worker.state, self.worker.stats(), self.client.db, error);
     }
 
     /// Waits until the forwarded requests are `answered`. Returns false if the client has gone meanwhile. `until` is the

@@ -12,6 +12,7 @@
 use super::Shared;
 use super::parking::Parking;
 use crate::cluster::link::WorkerTurn;
+use crate::process::uptime_ns;
 use crate::worker::Worker;
 use crate::worker::codec::Turn;
 use crate::worker::prefetch::{Ahead, Input};
@@ -38,6 +39,8 @@ pub struct Batches {
     /// Wakes the task that serves them, if it has nothing to do.
     waker: Cell<Option<Waker>>,
     parking: Parking,
+    /// When input was first noticed since the last batch.
+    noticed_ns: Cell<Option<u64>>,
 }
 
 /// The connections that take their steps together now.
@@ -59,8 +62,8 @@ struct Batch {
 impl Batches {
     /// The batches of `worker`, and the task that serves them for ever.
     pub fn new(worker: Rc<Worker>) -> (Rc<Batches>, impl Future<Output = ()>) {
-        let (waiting, waker, parking) = Default::default();
-        let batches = Rc::new(Batches { worker, waiting, waker, parking });
+        let (waiting, waker, parking, noticed_ns) = Default::default();
+        let batches = Rc::new(Batches { worker, waiting, waker, parking, noticed_ns });
         let batch = Batch {
             members: Vec::with_capacity(MAX_MEMBERS),
             bytes: vec![0; 2 * READ_SIZE].into(),
@@ -71,6 +74,13 @@ impl Batches {
             turn: None,
         };
         (Rc::clone(&batches), batches.serve(batch))
+    }
+
+    /// The time of arrival for input that is noticed now. Connections that are ready together share a reading of the clock.
+    pub(super) fn noticed_ns(&self) -> u64 {
+        let noticed_ns = self.noticed_ns.get().unwrap_or_else(uptime_ns);
+        self.noticed_ns.set(Some(noticed_ns));
+        noticed_ns
     }
 
     /// Has `connection` read with the next batch, which forms once all tasks that are ready now have run.
@@ -93,6 +103,7 @@ impl Batches {
                 batch.turn.get_or_insert_with(WorkerTurn::begin);
             }
             let bytes = batch.read(&mut self.waiting.borrow_mut());
+            self.noticed_ns.set(None);
             batch.run(&self.parking).await;
             batch.send();
             let (took_long, is_more) = (bytes > READ_SIZE / 2, !self.waiting.borrow().is_empty());
@@ -204,8 +215,12 @@ impl Batch {
 
     /// Sends the replies that are held, and lets their connections go.
     fn send(&mut self) {
+        if self.senders.is_empty() {
+            return;
+        }
+        let now_ns = uptime_ns();
         for (connection, replies) in &self.senders {
-            connection.borrow_mut().send_held(&self.replies[replies.clone()]);
+            connection.borrow_mut().send_held(&self.replies[replies.clone()], now_ns);
         }
         for (connection, _) in self.senders.drain(..) {
             let mut connection = connection.borrow_mut();

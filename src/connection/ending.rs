@@ -6,6 +6,7 @@ use crate::command::pubsub;
 use crate::command::server::debug;
 use crate::engine::client::Ending;
 use crate::engine::run::{blocking, multi};
+use crate::process::uptime_ns;
 use crate::state::clients::limits;
 use crate::worker::mail;
 use std::future::poll_fn;
@@ -52,6 +53,11 @@ impl Connection {
 /// it.
 impl Drop for Connection {
     fn drop(&mut self) {
+        // The longest waits are those that end without a reply. A paused request is still in the input.
+        if self.is_paused {
+            self.client.stopwatch.add_request();
+        }
+        self.count_answered(uptime_ns());
         while !blocking::cancel(&self.worker.state, &mut self.client) {
             // Another task is serving the request at this moment, which takes microseconds.
             mail::open(&self.worker.state, self.worker.stats(), &mut self.client, &mut self.output);

@@ -73,7 +73,6 @@ pub(super) async fn answer(batches: Rc<Batches>, waiter: Arc<Waiter>, migration:
         Ok(Outcome::Done) => out.ok(),
         Err(error) => {
             worker.stats().commands[waiter.row].failed.add(1);
-            worker.state.count_error(worker.stats(), error.text());
             out.error(error.text());
         }
     });

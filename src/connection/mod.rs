@@ -21,7 +21,7 @@ mod turn;
 pub use batch::Batches;
 
 use crate::engine::client::job::BackgroundJob;
-use crate::engine::client::{Blocked, Client, Ending};
+use crate::engine::client::{Blocked, Caller, Client, Ending};
 use crate::engine::run::blocking;
 use crate::memory;
 use crate::persistence;
@@ -30,6 +30,7 @@ use crate::routing::network;
 use crate::state::clients::limits;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::memcache::watchers::Topic;
+use crate::state::stats::requests::Service;
 use crate::state::unix_ms;
 use crate::upstream::proxy::Session;
 use crate::worker::Worker;
@@ -122,7 +123,13 @@ enum Event {
 
 impl Connection {
     /// Creates the state of a newly accepted connection.
-    pub fn new(worker: Rc<Worker>, stream: Stream, protocol: Protocol, client: Client) -> Connection {
+    pub fn new(worker: Rc<Worker>, stream: Stream, protocol: Protocol, mut client: Client) -> Connection {
+        if matches!(client.caller, Caller::Socket) && !client.shared.has_flag(client_flag::INTERNAL) {
+            client.stopwatch.service = Some(match protocol {
+                Protocol::Resp => Service::Resp,
+                Protocol::Memcache => Service::Memcached,
+            });
+        }
         Connection {
             worker,
             stream,
@@ -226,6 +233,10 @@ impl Connection {
         if !matches!(event, Event::Readable) {
             return Poll::Ready(event);
         }
+        // Input that is set aside must not shorten the time of the request that waits.
+        if !connection.waits() {
+            connection.client.stopwatch.start(batches.noticed_ns());
+        }
         connection.is_joined = true;
         batches.join(Rc::clone(this));
         Poll::Pending
@@ -286,6 +297,10 @@ impl Connection {
         {
             let (worker, waiter) = (Rc::clone(&self.worker), Arc::clone(&blocked.waiter));
             let written = self.client.written;
+            // A stream of data has no reply whose time would mean anything.
+            if matches!(errand, BackgroundJob::Follow(_) | BackgroundJob::Export) {
+                self.client.stopwatch.service = None;
+            }
             match errand {
                 BackgroundJob::Count(request) => {
                     tokio::task::spawn_local(crate::replication::wait::answer(
@@ -509,6 +524,8 @@ impl Connection {
         }
         if turn == Turn::Done && self.full && self.output.is_empty() {
             self.full = false;
+            // The next requests have waited for their own client to read.
+            self.client.stopwatch.restart();
             return Turn::Again;
         }
         turn

@@ -108,7 +108,7 @@ impl Parking {
             version: own.client.pipeline.routed_under,
             sweeps: self.sweeps.get(),
         });
-        (own.is_joined, own.next) = (true, None);
+        (own.is_joined, own.next, own.client.stopwatch.has_waited) = (true, None, true);
         if own.poll_parked(&mut guest.flight, waker).is_ready() {
             waker.wake_by_ref();
         }

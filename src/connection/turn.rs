@@ -5,6 +5,7 @@ use super::{Connection, MAX_IDLE_BUFFER_BYTES, READ_ON_BYTES, note_too_much};
 use crate::config::id;
 use crate::engine::client::Ending;
 use crate::engine::context::RequestContext;
+use crate::process::uptime_ns;
 use crate::state::clients::client_flag;
 use crate::store::prepared::{Loan, MIN_LENT_BYTES};
 use crate::worker::Buffers;
@@ -232,12 +233,20 @@ impl Connection {
 
     /// Sends `replies` that were held, and keeps what the socket does not take.
     #[inline(always)]
-    pub(super) fn send_held(&mut self, replies: &[u8]) {
+    pub(super) fn send_held(&mut self, replies: &[u8], now_ns: u64) {
+        self.count_answered(now_ns);
         let sent = self.write(replies.len(), |stream, _| stream.try_write(replies));
         if sent < replies.len() {
             self.output.raw(&replies[sent..]);
         }
         self.confirmed = self.output.mark();
+    }
+
+    /// Counts how long the requests took whose replies are about to be sent.
+    #[inline]
+    pub(super) fn count_answered(&mut self, now_ns: u64) {
+        let is_blocked = self.client.request.blocked.is_some();
+        self.client.stopwatch.stop(&self.worker.state, self.worker.stats(), now_ns, is_blocked);
     }
 
     /// Ends a `turn` once the socket has taken what it could.
@@ -267,6 +276,9 @@ impl Connection {
             return Turn::AwaitNodes;
         }
         self.client.unconfirmed.clear();
+        if self.client.stopwatch.is_running() {
+            self.count_answered(uptime_ns());
+        }
         while !self.output.is_empty()
             && let sent @ 1.. = self.write(self.output.len(), Stream::try_write_output)
         {

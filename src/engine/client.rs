@@ -17,6 +17,7 @@ pub use subscriptions::Subscriptions;
 use super::keys::tracking::Tracked;
 use super::place::forwarded::Pipeline;
 use super::record::report::Report;
+use super::record::stopwatch::Stopwatch;
 use super::settle::unconfirmed::Unconfirmed;
 use super::table::Row;
 use super::table::command::{Command, flag};
@@ -139,6 +140,8 @@ pub struct Client {
     pub(crate) unconfirmed: Unconfirmed,
     /// What a forwarded request has done, for its client's node to count.
     pub(crate) report: Report,
+    /// How many they are, and when they arrived.
+    pub(crate) stopwatch: Stopwatch,
 
     /// Whether it is being closed.
     pub ending: Ending,
@@ -208,6 +211,7 @@ impl Client {
             conditions: Conditions::default(),
             unconfirmed: Unconfirmed::default(),
             report: Report::default(),
+            stopwatch: Stopwatch::default(),
             ending: Ending::No,
             is_lost: false,
             shared,

@@ -5,6 +5,7 @@
 use crate::config::value::print_memory;
 use crate::state::State;
 use crate::state::keyspace::evict::Scope;
+use crate::state::stats::errors::EXEC_REFUSED;
 use std::borrow::Cow;
 use std::fmt;
 
@@ -192,7 +193,7 @@ pub fn busy(at: &str, kill: &str) -> CmdError {
 /// EXEC was rejected for this reason.
 pub fn exec_refused(reason: &CmdError) -> CmdError {
     let reason = reason.text().strip_prefix(b"ERR ").unwrap_or(reason.text());
-    CmdError::quoting(&[b"EXECABORT Transaction discarded because of: ", reason])
+    CmdError::quoting(&[EXEC_REFUSED, reason])
 }
 
 /// The number of arguments of `command` is wrong.

@@ -6,7 +6,9 @@
 //! A forwarded request is recorded at its client's node: where it runs, these functions write a report (`report.rs`).
 
 pub(crate) mod hot_keys;
+pub(crate) mod memcached_errors;
 pub(crate) mod report;
+pub(crate) mod stopwatch;
 
 use super::client::Client;
 use super::context::RequestContext;
@@ -97,10 +99,16 @@ pub(crate) fn answered(
 pub(crate) fn error(state: &State, stats: &WorkerStats, client: &mut Client, text: &[u8], is_made_up: bool) {
     if client.report.is_on() {
         report::error(client, text, is_made_up);
-    } else if is_made_up {
-        state.count_made_up(stats, text);
     } else {
-        state.count_error(stats, text);
+        state.count_error_in(stats, client.present_db(), text, is_made_up);
+    }
+}
+
+/// Counts a `reply` in RESP to a request in database `db`, if it is an error that no command has counted.
+#[inline]
+pub(crate) fn if_error(state: &State, stats: &WorkerStats, db: usize, reply: &[u8]) {
+    if let [b'-', text @ ..] = reply {
+        state.count_error_in(stats, db, text, false);
     }
 }
 

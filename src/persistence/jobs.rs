@@ -58,11 +58,7 @@ pub(crate) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, job: Job) {
     };
     mail::answer(&worker, &waiter, Duration::ZERO, |out| match outcome {
         Ok(status) => out.simple(status),
-        Err(why) => {
-            let error = format!("ERR {}", why.replace(['\r', '\n'], " "));
-            state.count_error(worker.stats(), error.as_bytes());
-            out.error(&error);
-        }
+        Err(why) => out.error(format!("ERR {}", why.replace(['\r', '\n'], " "))),
     });
 }
 

@@ -73,7 +73,7 @@ impl PendingRequest<'_> {
                 Coordinator::new(&net, self.client, request.proto, request.caller.tracker.clone());
             let (id, reserved, blocked) = match coordinator.run(distributed, has_waited).await {
                 Outcome::Waits { id, reserved, request } => (id, reserved, request),
-                outcome => return reply_of(worker, outcome),
+                outcome => return self.reply_of(outcome),
             };
             let WouldWait { request: again, timeout, nothing } = blocked;
             distributed.shown = 1;
@@ -97,6 +97,22 @@ impl PendingRequest<'_> {
                 return out.take_bytes();
             }
         }
+    }
+
+    fn reply_of(&self, outcome: Outcome) -> Vec<u8> {
+        match outcome {
+            Outcome::Answered(reply) => reply,
+            Outcome::Unserved(partitions) => {
+                self.counted(unserved_error(self.worker, &partitions.iter().collect::<Vec<_>>()))
+            }
+            Outcome::Unknown | Outcome::Waits { .. } => self.counted(UNKNOWN.to_vec()),
+        }
+    }
+
+    /// Counts and returns an `error` that no command has made.
+    fn counted(&self, error: Vec<u8>) -> Vec<u8> {
+        super::count_error(self.worker, self.request, &error);
+        error
     }
 
     /// The reply to a pop from several keys if the first has an element. The others do not matter then, so a busy queue
@@ -138,14 +154,6 @@ fn for_first_key<'a>(command: &Command, args: Args<'a>) -> Option<(&'a [u8], Own
     let kept = args.iter().enumerate().filter(|(at, _)| *at <= first || *at > last);
     let alone = kept.map(|(at, arg)| if is_counted && at + 1 == first { b"1" } else { arg });
     Some((args.get(first)?, alone.collect()))
-}
-
-fn reply_of(worker: &Worker, outcome: Outcome) -> Vec<u8> {
-    match outcome {
-        Outcome::Answered(reply) => reply,
-        Outcome::Unserved(partitions) => unserved_error(worker, &partitions.iter().collect::<Vec<_>>()),
-        Outcome::Unknown | Outcome::Waits { .. } => UNKNOWN.to_vec(),
-    }
 }
 
 /// The result of `work` on this node's scripts, once no other thread uses them.

@@ -32,6 +32,7 @@ use crate::engine::client::{Client, Ending, Peer};
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, by_primary};
 use crate::engine::record::report::{self, Detail, Report};
+use crate::engine::record::{self, memcached_errors};
 use crate::engine::settle::unconfirmed::{Answered, Inserts};
 use crate::engine::table::command::{Merge, flag};
 use crate::engine::table::footprint::{self, Footprint};
@@ -253,11 +254,23 @@ fn account(
         request.parts.first().filter(|part| part.form == Form::Transaction).map(|part| &*part.requests);
     let queue = queue.or(sent).unwrap_or_default();
     report::answered(&worker.state, worker.stats(), client, request, queue, &answer);
+    // A read that is sent again was counted when it first ran, but did not fail in this way then.
+    if !request.is_counted && !request.is_silent && is_error(&answer, UNSERVED) {
+        count_error(worker, request, &answer);
+    }
     // A script that has failed may have stopped before it reached an undeclared key.
     if let Some(called) = request.untried.filter(|_| !answer.starts_with(b"-")) {
         worker.state.scripts.note_wandering(called, false);
     }
-    if request.is_silent { Bytes::new() } else { size::keep(client, request, answer, held) }
+    if request.is_silent { Bytes::new() } else { size::keep(worker, client, request, answer, held) }
+}
+
+/// Counts an `error`, in either protocol, that no report on the `request` covers.
+#[cold]
+fn count_error(worker: &Worker, request: &Forwarded, error: &[u8]) {
+    if !memcached_errors::count(&worker.state, worker.stats(), request.db, error) {
+        record::if_error(&worker.state, worker.stats(), request.db, error);
+    }
 }
 
 /// Notes that `count` answers had so many `bytes`, as the next ones are likely to be as long.

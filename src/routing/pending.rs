@@ -454,6 +454,7 @@ impl PendingRequest<'_> {
         let is_binary =
             part.requests[0].as_args()[0].first() == Some(&shoal_protocol::memcache::binary::MAGIC);
         if is_binary {
+            super::count_error(self.worker, self.request, error);
             // Clients may tell replies by their order alone, so none may follow the one that is missing.
             self.client.ending = Ending::Now;
             return Vec::new();

@@ -6,6 +6,7 @@ use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::place::forwarded::{Form, Forwarded};
 use crate::engine::table::command::Merge;
 use crate::memory;
+use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use bytes::Bytes;
 
@@ -24,7 +25,13 @@ fn is_memcached(request: &Forwarded) -> bool {
 
 /// Returns `answer` and adds it to the bytes `held` for the batch, or an error if these would be too many.
 #[inline]
-pub(super) fn keep(client: &mut Client, request: &Forwarded, answer: Bytes, held: &mut usize) -> Bytes {
+pub(super) fn keep(
+    worker: &Worker,
+    client: &mut Client,
+    request: &Forwarded,
+    answer: Bytes,
+    held: &mut usize,
+) -> Bytes {
     if answer.len() <= MAX_SHORT_BYTES || memory::may_copy(*held + answer.len()) {
         *held += answer.len();
         return answer;
@@ -33,5 +40,7 @@ pub(super) fn keep(client: &mut Client, request: &Forwarded, answer: Bytes, held
     if is_memcached(request) && request.merge != Merge::Items {
         client.ending = Ending::Now;
     }
-    too_large(request).into()
+    let error = too_large(request);
+    super::count_error(worker, request, &error);
+    error.into()
 }

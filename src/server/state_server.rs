@@ -15,6 +15,7 @@ use crate::connection::pipe::{self, Pipe, ProgramEnd};
 use crate::engine::client::Client;
 use crate::memory::aside;
 use crate::state::clients::{ClientShared, client_flag};
+use crate::state::stats::requests::Service;
 use crate::state::{State, unix_ms};
 use crate::worker::Worker;
 use shoal_protocol::resp::{self, FrameScanner, Output, Proto};
@@ -64,9 +65,20 @@ pub(super) fn admit(
     let mut client = Client::embedded(state, shared);
     client.shared.set_flag(client_flag::UNIX, false);
     client.select(db);
+    client.stopwatch.service = Some(Service::StateServer);
     let (theirs, node) = pipe::pair();
     let (state, shared) = (Arc::clone(state), Arc::clone(&client.shared));
-    let gateway = Gateway { state, stream, peer, port, node, shared, input: Vec::new(), has_given_up: false };
+    let gateway = Gateway {
+        state,
+        worker: worker.index,
+        stream,
+        peer,
+        port,
+        node,
+        shared,
+        input: Vec::new(),
+        has_given_up: false,
+    };
     // However it ends, both connections close.
     drop(tokio::task::spawn_local(gateway.run()));
     Some((theirs, client))
@@ -100,6 +112,8 @@ fn log_refusal(peer: SocketAddr, why: impl Display) {
 /// Translates between a client and its connection to the node.
 struct Gateway {
     state: Arc<State>,
+    /// The number of the worker that runs it.
+    worker: usize,
     stream: TcpStream,
     peer: SocketAddr,
     /// The port that the client has connected to.
@@ -127,7 +141,7 @@ impl Gateway {
                 Ok(request) => self.answer(&request, body_len).await?,
                 Err(why) => {
                     self.body(body_len, false).await?;
-                    self.refuse(why).await?;
+                    self.reject(why).await?;
                 }
             }
             // The site's next request goes to another node, and is not cut off when this one has stopped.
@@ -277,9 +291,15 @@ impl Gateway {
         self.send(&encode(Reply::BadRequest)).await
     }
 
+    /// Refuses a request that has not become a command, which would have counted its own error.
+    async fn reject(&mut self, why: impl Display) -> io::Result<()> {
+        self.state.count_error(self.state.stats.worker(self.worker), b"ERR bad request");
+        self.refuse(why).await
+    }
+
     /// Refuses a request and closes. With unread input the kernel would reset the connection, and the reply might be lost.
     async fn turn_away(mut self, why: impl Display) -> io::Result<()> {
-        self.refuse(why).await?;
+        self.reject(why).await?;
         self.stream.shutdown().await?;
         timeout(LAST_INPUT_TIMEOUT, self.body(usize::MAX, false)).await?
     }

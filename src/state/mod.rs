@@ -417,6 +417,28 @@ impl State {
         self.errors.count(text, true);
     }
 
+    /// Counts the error of a request in database `db`, which may be a refused write.
+    #[cold]
+    pub(crate) fn count_error_in(
+        &self,
+        stats: &stats::WorkerStats,
+        db: usize,
+        text: &[u8],
+        is_made_up: bool,
+    ) {
+        if is_made_up {
+            self.count_made_up(stats, text);
+        } else {
+            self.count_error(stats, text);
+        }
+        if stats::errors::refuses_write(text) {
+            stats.refused_writes.add(1);
+            if self.caches.named() & caches::bit(db) != 0 {
+                stats.cache(db).refused_writes.add(1);
+            }
+        }
+    }
+
     /// Asks all threads to stop.
     pub fn stop(&self) {
         self.stopping.set(1);

@@ -8,12 +8,14 @@ pub mod histogram;
 pub(crate) mod hot_keys;
 pub mod latency;
 pub mod rates;
+pub(crate) mod requests;
 
 use super::memcache::{Count, Counts};
 use crate::config::cache::MAX_CACHES;
 use crossbeam::utils::CachePadded;
 use histogram::Histogram;
 use parking_lot::Mutex;
+use requests::{RequestTimes, Service};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -86,10 +88,12 @@ pub(crate) struct CacheStats {
     pub stale_hits: Counter,
     /// Writes that a tombstone has stopped.
     pub dropped_writes: Counter,
+    /// Its part of [`WorkerStats::refused_writes`]. Unlike the others, this counts at the client's node.
+    pub refused_writes: Counter,
 }
 
 impl CacheStats {
-    /// The counters with their names.
+    /// The counters that CACHE INFO shows, with their names.
     pub(crate) fn named(&self) -> [(&'static str, &Counter); 6] {
         [
             ("hits", &self.hits),
@@ -131,6 +135,10 @@ pub struct WorkerStats {
     pub evicted: Counter,
     /// Error replies.
     pub errors: Counter,
+    /// Those that [refuse a write](errors::refuses_write).
+    pub(crate) refused_writes: Counter,
+    /// How long clients have waited, by [`Service`].
+    pub(crate) requests: [RequestTimes; Service::ALL.len()],
     /// Connections closed because all together used too much memory.
     pub evicted_clients: Counter,
     /// Scripts dropped to make room for others.
@@ -289,6 +297,7 @@ impl Stats {
                 &worker.expired_fields,
                 &worker.evicted,
                 &worker.errors,
+                &worker.refused_writes,
                 &worker.evicted_clients,
                 &worker.evicted_scripts,
                 &worker.input_limit_disconnections,
@@ -307,14 +316,17 @@ impl Stats {
             all.into_iter().for_each(Counter::reset);
             worker.memcache.reset();
             worker.warm.reset();
+            worker.requests.iter().for_each(RequestTimes::reset);
         }
         (0..MAX_CACHES).for_each(|db| self.reset_cache(db));
     }
 
     /// Resets the counters of the cache with database `db` to 0.
     pub(crate) fn reset_cache(&self, db: usize) {
-        let all = self.workers().filter_map(|worker| worker.caches.get()?.get(db));
-        all.flat_map(CacheStats::named).for_each(|(_, counter)| counter.reset());
+        for cache in self.workers().filter_map(|worker| worker.caches.get()?.get(db)) {
+            cache.named().iter().for_each(|(_, counter)| counter.reset());
+            cache.refused_writes.reset();
+        }
     }
 
     /// Resets the counters of memcached requests to 0.

@@ -25,7 +25,7 @@ use crate::config::upstream::{Kind, Mode};
 use crate::engine::client::{Client, Ending};
 use crate::engine::error::CmdError;
 use crate::engine::place::upstream::{Form, Proxied, Request};
-use crate::engine::record::{self, Cost, hot_keys};
+use crate::engine::record::{self, Cost, hot_keys, memcached_errors};
 use crate::engine::table::{
     self,
     command::{Group, flag},
@@ -341,7 +341,10 @@ impl Writer<'_> {
         if let (Form::Foreign, Some(exchange)) = (&request.form, from) {
             foreign::show(exchange.pool(), self.client, args);
         }
+        // The items of a `get` may precede its error.
+        let mut last_part = start;
         if let Err(Fault { code, text }) = write(self.client, self.out) {
+            last_part = self.out.mark();
             if let (Form::QueuedForeign, Some(multi)) = (&request.form, &mut self.client.multi) {
                 multi.aborted = true;
             }
@@ -367,15 +370,17 @@ impl Writer<'_> {
         if let Some(row) = request.form.row() {
             if let Some(text) = reply.strip_prefix(b"-") {
                 stats.commands[row.id].failed.add(1);
-                state.count_made_up(stats, text);
+                state.count_error_in(stats, request.db, text, true);
             }
             stats.note_calls(row.id, 1, nanos);
             self.client.commands += 1;
             let cost = Cost { nanos, reply: reply.len() };
             record::served(state, stats, &self.client.shared, row, args, cost);
             hot_keys::count(state, &self.client.shared, row.command, args, cost);
+        } else if matches!(request.form, Form::Text | Form::Binary) {
+            memcached_errors::count(state, stats, request.db, self.out.since(last_part).unwrap_or(reply));
         } else if let Some(text) = reply.strip_prefix(b"-") {
-            state.count_made_up(stats, text);
+            state.count_error_in(stats, request.db, text, true);
         }
         (self.written, self.bytes) = (self.written + 1, self.bytes + reply.len());
         if let Some(inserts) = self.inserts.as_mut().filter(|_| !request.is_silent) {

@@ -33,6 +33,10 @@ pub(crate) fn open(state: &State, stats: &WorkerStats, client: &mut Client, out:
                         client.request.blocked.as_ref().map_or(0, |blocked| blocked.waiter.pushes_before());
                     let earlier = held.partition_point(|(number, _)| *number <= before);
                     held.drain(..earlier).for_each(|(_, bytes)| out.raw(&bytes));
+                    // Any thread may have written the reply, also one without counters.
+                    if !client.report.is_on() {
+                        record::if_error(state, stats, client.db, &reply);
+                    }
                     let start = out.len();
                     if !is_silent {
                         out.raw(&reply);

@@ -8,9 +8,13 @@ use super::prefetch::{Ahead, Input};
 use crate::command::memcache::{self, Progress};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::words_and_data;
-use crate::engine::record;
+use crate::engine::record::{self, memcached_errors};
 use crate::state::clients::client_flag;
-use shoal_protocol::memcache::{RequestParser, binary};
+use shoal_protocol::memcache::{Request, RequestParser, binary};
+use shoal_protocol::resp::Mark;
+
+/// What a malformed request counts as if it gets no reply.
+const MALFORMED: &[u8] = b"ERR malformed request";
 
 /// The parsing state of a connection.
 #[derive(Default)]
@@ -110,6 +114,9 @@ fn run_text(
                 match flow {
                     Flow::Next => {
                         *progress = Progress::Fresh;
+                        if !before.is_skipping() {
+                            count_text(context, &request, mark);
+                        }
                         if context.client.pipeline.forwarded.len() > forwarded {
                             record::memcached_passed_on(context, || record::text_words(raw));
                         } else if is_known {
@@ -153,6 +160,9 @@ fn run_binary(
                 match memcache::call_binary(context, &frame, &bytes[consumed..consumed + len], progress) {
                     Flow::Next => {
                         *progress = Progress::Fresh;
+                        if !matches!(frame.request, binary::Request::Ignored) {
+                            count(context, mark);
+                        }
                         let (reply, words) = (context.out.len_since(mark), || words_and_data(&frame.request));
                         if context.client.pipeline.forwarded.len() > forwarded {
                             record::memcached_passed_on(context, || record::with_data(words()));
@@ -176,8 +186,33 @@ fn run_binary(
     (consumed, Turn::Done)
 }
 
+/// Counts a request whose reply begins at `reply`, unless its client's node does. True if it has counted an error.
+#[inline]
+fn count(context: &mut RequestContext, reply: Mark) -> bool {
+    if context.client.is_peer() {
+        return false;
+    }
+    context.client.stopwatch.add_request();
+    let Some(reply) = context.out.since(reply) else { return false };
+    memcached_errors::count(context.state, context.stats, context.client.db, reply)
+}
+
+/// [`count`] for the text protocol, where an error counts even if the client has asked for no reply.
+#[inline]
+fn count_text(context: &mut RequestContext, request: &Request, reply: Mark) {
+    if count(context, reply) {
+        // A client that has to log in is always told.
+        if request.noreply() && !context.client.needs_login() {
+            context.out.truncate(reply);
+        }
+    } else if matches!(request, Request::Ignored) {
+        context.state.count_error(context.stats, MALFORMED);
+    }
+}
+
 /// Closes the connection, as its input can no longer be parsed.
 fn close(context: &mut RequestContext) -> Turn {
+    context.state.count_error(context.stats, MALFORMED);
     context.client.close();
     context.client.is_lost = true;
     Turn::Close

@@ -54,6 +54,7 @@ pub(crate) fn run(
             unfinished => return (consumed, unfinished.into()),
         }
         consumed = request.end;
+        context.client.stopwatch.add_request();
         // Mail may have a blocked request sent again, which only the connection can do.
         if context.client.shared.has_mail() && context.client.request.blocked.is_none() {
             open_mail(context, reply);

@@ -3,8 +3,10 @@
 
 mod access;
 mod api;
+mod errors;
 mod health;
 mod metrics;
+mod waits;
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;

@@ -152,6 +152,12 @@ impl RequestParser {
         self.finish_line(parse_line(line), end + 1, buf, limits)
     }
 
+    /// Whether the next bytes are the data of a refused request, which are reported as [`Request::Ignored`].
+    #[inline]
+    pub fn is_skipping(&self) -> bool {
+        self.skip > 0
+    }
+
     /// After `Ok(None)`: the minimum number of bytes that are missing from the request, bounded by
     /// [`Limits`]. If it is large, the caller should reserve that much before the next read.
     pub fn missing(&self) -> usize {

@@ -9,7 +9,7 @@ pub(super) const READY: Metric = ("shoal_ready", "Whether the node serves client
 pub(super) const INSTANCE: Metric = ("redis_instance_info", "The node's version and role, in labels.");
 pub(super) const START_TIME: Metric = ("redis_start_time_seconds", "When the node started, as Unix time.");
 pub(super) const SLOWLOG_LENGTH: Metric = ("redis_slowlog_length", "Entries in the slow log.");
-pub(super) const ERRORS: Metric = ("redis_errors_total", "Error replies, by their code.");
+pub(super) const ERRORS: Metric = ("redis_errors_total", "Errors in all protocols, by their code.");
 pub(super) const COMMANDS: Metric = ("redis_commands_total", "Calls of a command.");
 pub(super) const COMMANDS_DURATION: Metric =
     ("redis_commands_duration_seconds_total", "Time spent in a command.");
@@ -19,6 +19,14 @@ pub(super) const COMMANDS_FAILED: Metric =
     ("redis_commands_failed_calls_total", "Calls that returned an error.");
 pub(super) const COMMAND_DURATIONS: Metric =
     ("shoal_command_duration_seconds", "How long the calls of a command ran.");
+pub(super) const REQUEST_DURATIONS: Metric =
+    ("shoal_request_duration_seconds", "Time from a request's arrival to its reply, with all waits.");
+pub(super) const REFUSED_WRITES: Metric =
+    ("shoal_refused_writes_total", "Writes refused for want of memory, a disk or replicas.");
+pub(super) const OUTSIDE_QUOTAS_USED: Metric =
+    ("shoal_memory_outside_quotas_used_bytes", "What counts against maxmemory, and against no quota.");
+pub(super) const OUTSIDE_QUOTAS_MAX: Metric =
+    ("shoal_memory_outside_quotas_max_bytes", "What the quotas leave of maxmemory.");
 pub(super) const CLUSTER_STATE: Metric =
     ("redis_cluster_state", "Whether all keys are served through this node.");
 pub(super) const SLOTS_OK: Metric = ("redis_cluster_slots_ok", "Slots that are served.");
@@ -34,6 +42,8 @@ pub(super) const COPIES: Metric = ("shoal_cluster_copies", "Copies that each par
 pub(super) const PARTITIONS_SERVED: Metric = ("shoal_partitions_served", "Partitions that this node serves.");
 pub(super) const PARTITIONS_COPIED: Metric =
     ("shoal_partitions_copied", "Partitions of which it is a replica.");
+pub(super) const PARTITIONS_AFTER_LOSS: Metric =
+    ("shoal_partitions_after_node_loss", "Partitions that it would serve or copy if another node were lost.");
 pub(super) const PARTITIONS_MOVING: Metric =
     ("shoal_partitions_moving", "Partitions being copied or handed over.");
 pub(super) const PARTITIONS_DEGRADED: Metric =
@@ -176,6 +186,8 @@ pub(super) const OF_CACHE: &[(&str, Metric)] = &[
     ("evictions", ("shoal_cache_evicted_keys_total", "Keys that were evicted.")),
     ("expiries", ("shoal_cache_expired_keys_total", "Keys that expired.")),
     ("dropped_writes", ("shoal_cache_dropped_writes_total", "Writes that a tombstone stopped.")),
+    ("refused_writes", ("shoal_cache_refused_writes_total", "Writes of this node's clients that were refused.")),
+    ("evicts", ("shoal_cache_evicts", "Whether it evicts keys when it is full.")),
 ];
 
 /// The figures of a database in INFO.

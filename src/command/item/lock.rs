@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     command(LOCK, -3, Group::String, item_lock).fact(Fact::UsesExtras)
         .flags(flags([CHANGE, flag::DENYOOM, flag::BLOCKING, flag::NEEDS_KEY]))
         .keys(spec::ACCESS_UPDATE)
-        .inspect(&Inspect { is_ready: |entry, now_ms| !entry.is_some_and(|entry| entry.is_locked(now_ms)), ..Inspect::NONE })
+        .inspect(&Inspect { is_ready: |entry, now_ms| !entry.is_some_and(|entry| entry.is_locked(now_ms)), timeout, ..Inspect::NONE })
         .doc(
             SINCE,
             "key milliseconds [WAIT timeout] [CREATE]",
@@ -109,6 +109,12 @@ fn is_behind_others(cx: &mut Cx, key: &[u8]) -> bool {
         let first = partition.waiters(db, key).find(|waiter| waiter.row == row && !waiter.is_over());
         first.is_some_and(|first| !Arc::ptr_eq(&first.client, &cx.client.shared))
     })
+}
+
+/// The argument of WAIT, and its unit in seconds. With 0, the request does not wait.
+fn timeout(args: Args<'_>) -> Option<(&[u8], f64)> {
+    let at = (3..args.len()).find(|at| is(&args[*at], "wait"))?;
+    args.get(at + 1).filter(|ms| *ms != b"0").map(|ms| (ms, 0.001))
 }
 
 /// ITEM.LOCK key milliseconds [WAIT timeout] [CREATE]

@@ -4,6 +4,7 @@ use super::{admin, binary, disabled, permission, say, writes};
 use crate::config::features::Features;
 use crate::engine::admit::item::{Demands, Obstacle, obstacle};
 use crate::engine::context::{Flow, RequestContext};
+use crate::engine::error;
 use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request};
 
@@ -66,7 +67,11 @@ pub(super) fn binary(context: &mut RequestContext, features: Features, frame: &F
             Obstacle::ReadOnly | Obstacle::FewCopies if is_flush && admin::keeps_items(context.state) => {
                 return None;
             }
-            Obstacle::ReadOnly => binary::decline(context, frame, Status::NotStored),
+            Obstacle::ReadOnly => {
+                // This status does not tell that it is an error.
+                context.state.count_error(context.stats, error::READ_ONLY.text());
+                binary::decline(context, frame, Status::NotStored);
+            }
             Obstacle::FewCopies => binary::decline(context, frame, Status::FewCopies),
             Obstacle::Hold(flow) => return Some(flow),
         }

@@ -44,9 +44,7 @@ fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: 
             let gone = !evict || remove(context, key.decode(&mut scratch));
             if gone {
                 note_too_large(context);
-            }
-            if gone && !noreply {
-                context.out.raw(Fault::TooLarge.line());
+                super::say(context.out, *noreply, Fault::TooLarge.line());
             }
             gone
         }

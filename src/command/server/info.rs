@@ -5,6 +5,7 @@
 
 mod append_log;
 mod keyspace;
+mod requests;
 mod tls;
 mod upstream;
 
@@ -80,6 +81,7 @@ const SECTIONS: &[Section] = &[
     section("upstream", "Upstream", Shown::WithUpstream, upstream::upstream),
     section("keyspace", "Keyspace", Shown::Default, keyspace::keyspace),
     section("caches", "Caches", Shown::Never, crate::command::cache::describe_all),
+    section("requests", "Requests", Shown::Never, requests::requests),
     section("debug", "Debug", Shown::Never, debug),
 ];
 

@@ -3,6 +3,7 @@
 use super::container;
 use crate::config::id;
 use crate::engine::error::CmdError;
+use crate::engine::record::stopwatch::WAIT_EVENT;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::{self, Row};
@@ -226,6 +227,7 @@ fn doctor(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             "command" | "fast-command" => {
                 "  SLOWLOG GET tells which commands were slow. Work on large keys in parts, and use SCAN, not KEYS.\n"
             }
+            WAIT_EVENT => "  Replies waited for other nodes, the log or upstream servers: see CLUSTER STATUS.\n",
             "expire-cycle" => "  Many keys expire together: spread their times to live.\n",
             "eviction-cycle" => "  Memory is short: raise maxmemory, or write less at a time.\n",
             _ => "",

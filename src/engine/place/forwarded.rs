@@ -5,6 +5,7 @@ use super::upstream::Proxied;
 use super::waves::Waves;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::engine::client::Client;
+use crate::engine::table;
 use crate::engine::table::command::{Command, Merge, flag};
 use crate::engine::table::facts::Fact;
 use crate::state::acl::User;
@@ -16,6 +17,7 @@ use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// How many bytes of answers a connection may wait for at once, judging by earlier ones.
 const MAX_ASKED_BYTES: usize = 16 << 20;
@@ -109,6 +111,20 @@ impl Pipeline {
             request.sharding = self.sharding.clone();
         }
         request
+    }
+
+    /// For how long the client has asked to be blocked elsewhere, if it has. No request follows such a one.
+    pub(crate) fn longest_wait(&self) -> Option<Duration> {
+        let (row, args) = if let Some(proxied) = self.proxied.as_ref().filter(|proxied| proxied.may_block()) {
+            (proxied.requests[0].form.row()?, proxied.args(&proxied.requests[0]))
+        } else if let Some(distributed) = &self.forwarded.last()?.distributed {
+            let (row, args) = distributed.requests.first().filter(|_| distributed.may_wait())?;
+            (*row, args.as_args())
+        } else {
+            let part = self.forwarded.last()?.parts.iter().find(|part| part.form.token().is_some())?;
+            (table::find(part.requests[0].as_args()).ok()?, part.requests[0].as_args())
+        };
+        row.command.inspect.longest_wait(args)
     }
 
     /// Whether the answers to so many `requests` are likely to take all the memory that they may.

@@ -6,7 +6,7 @@
 //!
 //! Most requests have nothing to report but their time, hits and misses. These are written as a *brief* report of fixed size.
 
-use super::{Cost, hot_keys};
+use super::{Cost, hot_keys, memcached_errors};
 use crate::config::id;
 use crate::engine::client::{Client, Waiting};
 use crate::engine::context::RequestContext;
@@ -279,6 +279,7 @@ pub(crate) fn answered(
             state,
             stats,
             client,
+            db: request.db,
             queue: queue.iter(),
             nanos: report.nanos,
             has_failed: false,
@@ -306,6 +307,8 @@ struct Tally<'t> {
     state: &'t State,
     stats: &'t WorkerStats,
     client: &'t mut Client,
+    /// The request's database. The client may have selected another since.
+    db: usize,
     /// The commands of a transaction that have not been counted yet.
     queue: std::slice::Iter<'t, OwnedArgs>,
     nanos: u64,
@@ -354,7 +357,7 @@ impl Tally<'_> {
                 table::by_name(name.as_bytes()).inspect(|row| stats.commands[row.id].rejected.add(1));
             }
             Event::Failed => self.has_failed = true,
-            Event::Error { start, is_made_up } => record::error(state, stats, self.client, start, is_made_up),
+            Event::Error { start, is_made_up } => state.count_error_in(stats, self.db, start, is_made_up),
             Event::Counted(index, grown) => counter(stats, index).into_iter().for_each(|own| own.add(grown)),
         }
     }
@@ -387,6 +390,7 @@ impl Tally<'_> {
         let joined;
         let args = match first.form {
             Form::Memcached => {
+                memcached_errors::count(state, stats, self.db, answer);
                 let extent = request.parts.iter().map(|part| part.requests[0].as_args()[0].len()).sum();
                 return record::memcached_answered(state, &self.client.shared, extent, cost, || {
                     memcached_words(state, request)
@@ -418,7 +422,7 @@ impl Tally<'_> {
         let Ok(row) = table::find(args) else { return };
         let error = answer.strip_prefix(b"-");
         if let Some(text) = error.filter(|_| !self.is_error_counted) {
-            record::error(state, stats, self.client, text, row.command.flags.has(flag::SCRIPT));
+            state.count_error_in(stats, self.db, text, row.command.flags.has(flag::SCRIPT));
         }
         if error.is_some() && self.is_refused {
             stats.commands[row.id].rejected.add(1);

@@ -47,6 +47,13 @@ pub enum Nothing {
 }
 
 impl Nothing {
+    /// Counts this reply if it is an error.
+    fn count(self, state: &State, stats: &WorkerStats) {
+        if self == Nothing::Locked {
+            state.count_error(stats, error::LOCKED.text());
+        }
+    }
+
     /// Writes this reply.
     pub fn reply(self, out: &mut Output) {
         match self {
@@ -357,7 +364,6 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>) -> Vec<DbKey> {
         out.clear();
         out.error(error.text());
         if is_counted {
-            state.count_error(stats, error.text());
             let count = if is_admitted { &counts.failed } else { &counts.rejected };
             count.add(1);
         }
@@ -391,7 +397,11 @@ pub fn leave_queues(state: &State, waiter: &Arc<Waiter>) {
 
 /// Marks a connection as no longer blocked, once its waiter was served or has left its queues.
 pub fn end(state: &State, client: &mut Client) {
-    if client.request.blocked.take().is_some() {
+    if let Some(blocked) = client.request.blocked.take() {
+        // SAVE, MIGRATE and the like also block their connections, but nobody has asked them to take long.
+        if table::by_number(blocked.waiter.row).command.flags.has(flag::BLOCKING) {
+            client.stopwatch.restart();
+        }
         *client.shared.waiter.lock() = None;
         count(state, client, -1);
     }
@@ -402,6 +412,7 @@ pub fn ask_again(state: &State, client: &mut Client) {
     if let Some(blocked) = &client.request.blocked {
         leave_queues(state, &blocked.waiter);
         client.request.again = Some(again(blocked));
+        client.stopwatch.take_back();
         if blocked.is_silent && client.replies == ReplyMode::On {
             client.replies = ReplyMode::Skip;
         }
@@ -422,6 +433,7 @@ pub fn end_due(state: &State, stats: &WorkerStats, client: &mut Client, out: &mu
     }
     if !client.report.is_on() {
         stats.note_calls(blocked.waiter.row, 1, 0);
+        blocked.nothing.count(state, stats);
     }
     if !blocked.is_silent {
         blocked.nothing.reply(out);
@@ -439,7 +451,10 @@ pub fn answer_unblocked(
     out: &mut Output,
 ) {
     match how {
-        Unblock::TimeUp => nothing.reply(out),
+        Unblock::TimeUp => {
+            nothing.reply(out);
+            nothing.count(state, stats);
+        }
         Unblock::Error => {
             out.error(error::UNBLOCKED.text());
             state.count_error(stats, error::UNBLOCKED.text());

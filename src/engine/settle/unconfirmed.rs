@@ -232,7 +232,9 @@ impl Before {
 
     #[inline]
     fn list(self, context: &mut RequestContext, is_partial: bool, did: Did) {
-        let reply = self.output_len..context.out.len();
+        // The error of a `noreply` is in the output only until it is counted.
+        let is_silent = matches!(did, Did::Change { is_silent: true, .. });
+        let reply = self.output_len..if is_silent { self.output_len } else { context.out.len() };
         context.client.unconfirmed.entries.push(Entry { reply, forwarded: self.forwarded, is_partial, did });
         self.end(context);
     }
@@ -301,6 +303,8 @@ pub(crate) enum Revised {
     Again(Box<Forwarded>),
     /// An error. If the reply was to be continued, no further one may follow.
     Unknown { is_partial: bool },
+    /// Nothing: the outcome is unknown, but the request has written no reply.
+    Silent,
 }
 
 impl Unconfirmed {
@@ -408,7 +412,7 @@ impl Later<'_> {
         match entry.did {
             Did::Change { footprints: own, is_silent } => {
                 self.note_change(&footprints[own]);
-                if is_silent { Revised::Reply(Bytes::new()) } else { unknown }
+                if is_silent { Revised::Silent } else { unknown }
             }
             // Its keys may have changed under the next primary.
             Did::Watched(proto) => {

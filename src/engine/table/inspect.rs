@@ -9,6 +9,7 @@ use crate::store::entry::Entry;
 use crate::store::partial::Part;
 use crate::store::types::stream::Stream;
 use shoal_protocol::resp::Args;
+use std::time::Duration;
 
 /// The argument that is a timeout, and its unit in seconds.
 type Timeout<'a> = (&'a [u8], f64);
@@ -76,6 +77,14 @@ pub(crate) struct Concerned {
 }
 
 impl Inspect {
+    /// For a command that may block: for how long the request asks to; [`Duration::MAX`] without a limit.
+    pub(crate) fn longest_wait(&self, args: Args) -> Option<Duration> {
+        let (time, unit) = (self.timeout)(args)?;
+        let seconds = str::from_utf8(time).ok().and_then(|time| time.parse::<f64>().ok());
+        let limit = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds * unit).ok());
+        Some(limit.filter(|limit| !limit.is_zero()).unwrap_or(Duration::MAX))
+    }
+
     /// The answers for a command that knows no better.
     pub(crate) const NONE: Inspect = Inspect {
         has_news: |_, _, _| true,

@@ -47,12 +47,12 @@ impl PendingRequest<'_> {
         });
         let asked = std::mem::take(&mut self.client.conditions.asked);
         if !settings::agreed(worker, asked).await {
-            return UNKNOWN.to_vec();
+            return self.counted(UNKNOWN.to_vec());
         }
         let is_done = frozen.map(drop).is_ok();
         for db in gathered {
             if let (Err(why), true) = (regions::remove(&network::of(worker), db, b"").await, is_done) {
-                return format!("-ERR the sharding is changed, but {why}\r\n").into_bytes();
+                return self.counted(format!("-ERR the sharding is changed, but {why}\r\n").into_bytes());
             }
         }
         out.take_bytes()

@@ -37,7 +37,9 @@ impl PendingRequest<'_> {
                         Answer::Seen(seen) if seen.len() == keys.len() => break seen,
                         // A transaction holds the partition, for as long as it needs.
                         Answer::Busy => self.until += asked.elapsed(),
-                        _ if is_overdue(worker, self.until) => return unserved_error(worker, &[partition]),
+                        _ if is_overdue(worker, self.until) => {
+                            return self.counted(unserved_error(worker, &[partition]));
+                        }
                         _ => tokio::time::sleep(RETRY_DELAY).await,
                     }
                 };

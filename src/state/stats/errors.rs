@@ -9,6 +9,22 @@ const MAX_CODES: usize = 128;
 /// The code under which further codes from scripts are counted.
 const OVERFLOW: &[u8] = b"ERRORSTATS_OVERFLOW";
 
+/// The codes with which a write is refused for want of memory, a disk or replicas.
+pub(crate) const REFUSALS: [&str; 3] = ["OOM", "MISCONF", "NOREPLICAS"];
+/// The codes of requests that no node has answered.
+pub(crate) const OUTAGES: [&str; 2] = ["CLUSTERDOWN", "UNKNOWN"];
+/// What precedes the reason for which a whole transaction is refused.
+pub(crate) const EXEC_REFUSED: &[u8] = b"EXECABORT Transaction discarded because of: ";
+
+/// Whether an error has one of the [`REFUSALS`] as its code or as its reason.
+pub(crate) fn refuses_write(text: &[u8]) -> bool {
+    /// A reply that is too large is an OOM, too.
+    const OF_REPLIES: [&[u8]; 2] = [b"the command has run", b"writing get response"];
+    let text = text.strip_prefix(EXEC_REFUSED).unwrap_or(text);
+    REFUSALS.iter().any(|code| matches!(text.strip_prefix(code.as_bytes()), Some([b' ', ..])))
+        && OF_REPLIES.iter().all(|part| memchr::memmem::find(text, part).is_none())
+}
+
 /// Counts by code.
 #[derive(Default)]
 pub struct Errors {
@@ -46,6 +62,14 @@ impl Errors {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_some_errors_refuse_a_write() {
+        use crate::engine::error::{FEW_COPIES, OOM, REPLY_TOO_LARGE, SYNTAX, exec_refused};
+        assert!([OOM, FEW_COPIES, exec_refused(&OOM)].iter().all(|error| refuses_write(error.text())));
+        assert!(![REPLY_TOO_LARGE, exec_refused(&SYNTAX)].iter().any(|error| refuses_write(error.text())));
+        assert!(!refuses_write(b"OOMPH made up"));
+    }
 
     #[test]
     fn codes_are_counted_up_to_a_number() {

@@ -77,11 +77,7 @@ impl Session {
     ) -> Result<Step<'a>, Fault> {
         let target = common_target(shared.pool(), [(row.command, args)], None)?;
         let effect = effect(row.command);
-        let seconds = (row.command.inspect.timeout)(args)
-            .and_then(|(time, unit)| Some(std::str::from_utf8(time).ok()?.parse::<f64>().ok()? * unit));
-        let time = seconds
-            .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
-            .filter(|time| !time.is_zero());
+        let time = row.command.inspect.longest_wait(args);
         let mut exchange = self.exchange(shared, time.unwrap_or(FOR_EVER).min(FOR_EVER));
         Ok(Step::alone(async move {
             exchange.send(&target, Expect::Resp(1), effect, |out| args.write_request(out));

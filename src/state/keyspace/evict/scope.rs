@@ -122,6 +122,13 @@ impl Scope {
         self.used(state).saturating_sub(self.limit(state))
     }
 
+    /// How many bytes a node with a `maxmemory` uses outside the quotas, and how many these leave it.
+    pub(crate) fn outside_quotas(state: &State) -> (usize, usize) {
+        let in_quotas: usize = members(state.caches.limited()).map(|db| state.usage.of(db)).sum();
+        let left = Scope::Shared.limit(state).saturating_sub(beside_quotas(state, 0));
+        (node_bytes(state).saturating_sub(in_quotas), left)
+    }
+
     /// How many bytes count against its limit and are not about to be freed.
     pub(crate) fn used(self, state: &State) -> usize {
         match self {
