@@ -2,6 +2,7 @@
 //! `tests/clients/node/dashboard.mjs`.
 
 mod access;
+mod alerts;
 mod api;
 mod errors;
 mod health;

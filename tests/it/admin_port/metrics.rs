@@ -11,8 +11,9 @@ use shoal_testkit::{Server, TempDir};
 use super::{Http, cluster, node, run};
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::eventually;
+use crate::tls::Authority;
 
-fn path(file: &str) -> String {
+pub(super) fn path(file: &str) -> String {
     format!("{}/{file}", env!("CARGO_MANIFEST_DIR"))
 }
 
@@ -25,7 +26,7 @@ fn names(text: &str) -> BTreeSet<String> {
 }
 
 /// Runs promtool, which must find no fault.
-fn promtool(args: &[&str], input: &str) {
+pub(super) fn promtool(args: &[&str], input: &str) {
     let mut command = Command::new("promtool");
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = match command.spawn() {
@@ -85,12 +86,16 @@ fn the_metrics_that_alerts_dashboard_and_manual_name_exist() {
     cluster
         .await_that("a request was forwarded", || http.metric("shoal_forwarded_requests_total") >= Some(1.0));
 
-    // The metrics of followers, of an import and of upstream servers exist only while they are in use.
+    // The metrics of certificates, of followers, of an import and of upstream servers exist only while they are in use.
     let mut follower = cluster.nodes[0].connect();
     follower.send(&["PSYNC", "?", "-1"]).expect("sent");
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let source = silent.local_addr().expect("an address");
-    let (importer, of_import) = node(&[]);
+    let (authority, of_import) = (Authority::new("ca"), Http::at_free_port());
+    let (certificate, key) = (authority.path("node.crt"), authority.path("node.key"));
+    let own = ["--tls-client-cert-file", &certificate, "--tls-client-key-file", &key];
+    let (importer, _) =
+        authority.node(&[&own[..], &["--admin-port", &of_import.port(), "--maxmemory", "1gb"]].concat());
     run(&importer, &[&format!("REPLICAOF 127.0.0.1 {}", source.port())]);
     let (_warming, of_warming) =
         node(&["--upstream", "memcached", &source.to_string(), "--upstream-mode", "warm"]);
@@ -105,9 +110,7 @@ fn the_metrics_that_alerts_dashboard_and_manual_name_exist() {
 }
 
 #[test]
-fn the_alerts_fire_when_they_should_and_the_queries_of_the_dashboard_are_valid() {
-    promtool(&["check", "rules", &path("conf/prometheus-alerts.yml")], "");
-    promtool(&["test", "rules", &path("tests/it/admin_port/alerts.yml")], "");
+fn the_queries_of_the_dashboard_are_valid() {
     let dashboard = fs::read_to_string(path("conf/grafana-dashboard.json")).expect("readable");
     let dashboard: serde_json::Value = serde_json::from_str(&dashboard).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels");

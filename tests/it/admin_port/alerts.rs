@@ -1,0 +1,136 @@
+//! The alert rules: against made-up series, against the manual, and against real nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+use serde_json::json;
+use shoal_testkit::TempDir;
+use yaml_rust2::{Yaml, YamlLoader};
+
+use super::metrics::{path, promtool};
+use super::{Http, cluster, node, run};
+use crate::harness::cluster::{Cluster, signal};
+
+const RULES: &str = "conf/prometheus-alerts.yml";
+const CASES: &str = "tests/it/admin_port/alerts.yml";
+
+fn read(file: &str) -> String {
+    fs::read_to_string(path(file)).expect(file)
+}
+
+/// The items of the lists named `inner` in the list named `outer`.
+fn items(file: &str, outer: &str, inner: &str) -> Vec<Yaml> {
+    let all = YamlLoader::load_from_str(&read(file)).expect("YAML")[0][outer].clone();
+    all.into_iter().flat_map(|one| one[inner].clone()).collect()
+}
+
+fn word(value: &Yaml) -> String {
+    value.as_str().expect("a string").into()
+}
+
+/// The severity of each alert.
+fn severities() -> BTreeMap<String, String> {
+    let rules = items(RULES, "groups", "rules");
+    let all: BTreeMap<_, _> =
+        rules.iter().map(|rule| (word(&rule["alert"]), word(&rule["labels"]["severity"]))).collect();
+    assert!(all.len() > 20 && all.len() == rules.len(), "each has a name of its own");
+    all
+}
+
+/// The alerts that `text` names.
+fn named(text: &str) -> impl Iterator<Item = String> {
+    let is_alert = |word: &&str| word.starts_with("Shoal") && word.chars().all(char::is_alphabetic);
+    text.split('`').filter(is_alert).map(String::from)
+}
+
+/// Checks at how many of the `nodes` each alert would fire if their metrics stayed as they are.
+fn assert_firing(nodes: &[Http], expected: &[(&str, usize)]) {
+    let mut series = Vec::new();
+    for (instance, http) in nodes.iter().enumerate() {
+        let mut scrapes = (0..20).map(|_| http.get("/metrics").body);
+        let metrics = scrapes.find(|metrics| metrics.contains("\nredis_up 1")).expect("INFO answers");
+        for line in metrics.lines().filter(|line| !line.starts_with('#')) {
+            let (name, value) = line.rsplit_once(' ').expect("a sample");
+            let (name, labels) = name.split_once('{').unwrap_or((name, "}"));
+            let name = format!(r#"{name}{{job="shoal",instance="{instance}",{labels}"#);
+            series.push(json!({ "series": name, "values": format!("{value}x20") }));
+        }
+    }
+    let check = |(alert, count): &(&str, usize)| {
+        let query = format!(r#"count(ALERTS{{alertname="{alert}",alertstate="firing"}}) or vector(0)"#);
+        json!({ "expr": query, "eval_time": "20m", "exp_samples": [{ "labels": "{}", "value": count }] })
+    };
+    let checks: Vec<_> = expected.iter().map(check).collect();
+    let case = json!({ "interval": "1m", "input_series": series, "promql_expr_test": checks });
+    let dir = TempDir::new().expect("a directory");
+    let file = dir.join("case.yml").display().to_string();
+    fs::write(&file, json!({ "rule_files": [path(RULES)], "tests": [case] }).to_string()).expect("written");
+    promtool(&["test", "rules", &file], "");
+}
+
+#[test]
+fn every_rule_fires_in_one_case_and_is_silent_in_another() {
+    let outcome =
+        |case: &Yaml| (word(&case["alertname"]), case["exp_alerts"].as_vec().expect("a list").is_empty());
+    let tested: BTreeSet<_> = items(CASES, "tests", "alert_rule_test").iter().map(outcome).collect();
+    let wanted = severities().into_keys().flat_map(|alert| [(alert.clone(), false), (alert, true)]);
+    assert_eq!(tested, wanted.collect());
+    promtool(&["check", "rules", &path(RULES)], "");
+    promtool(&["test", "rules", &path(CASES)], "");
+}
+
+#[test]
+fn the_manual_has_every_alert_with_its_severity() {
+    let mut documented = Vec::new();
+    for row in read("docs/operate.md").lines() {
+        if let Some((severity, rest)) = row.strip_prefix("| ").and_then(|row| row.split_once(" |")) {
+            documented.extend(named(rest).map(|alert| (alert, severity.to_string())));
+        }
+    }
+    documented.sort();
+    assert_eq!(documented, Vec::from_iter(severities()));
+    assert_eq!(named(&read("docs/monitor.md")).collect::<BTreeSet<_>>(), severities().into_keys().collect());
+}
+
+#[test]
+fn the_quota_that_is_said_to_be_at_risk_is_the_one_without_room_for_a_lost_nodes_copies() {
+    let (mut cluster, all) = cluster(&["--cluster-lease-time", "3000"]);
+    // At a node, they take about 70, 50 and 70 % of their quotas.
+    let caches = [("tight", "", 1080), ("roomy", "", 740), ("whole", "sharded=no", 700)];
+    let mut client = cluster.nodes[0].connect();
+    // A node that stalls may fail a request.
+    let mut insist = |cluster: &Cluster, line: String| {
+        cluster.await_that("it succeeds", || !client.line(&line).expect("a reply").is_error())
+    };
+    for (db, (name, more, keys)) in (1..).zip(caches) {
+        insist(&cluster, format!("CACHE SET {name} db={db} maxmemory=4mb policy=noeviction {more}"));
+        insist(&cluster, format!("SELECT {db}"));
+        for first in (0..keys).step_by(20) {
+            let pairs: String =
+                (first..first + 20).map(|key| format!(" key{key} {}", "x".repeat(3900))).collect();
+            insist(&cluster, format!("MSET{pairs}"));
+        }
+    }
+    cluster.settle(3);
+    assert_firing(&all, &[("ShoalQuotaAtRisk", 3), ("ShoalQuotaNearlyFull", 0)]);
+
+    signal(&cluster.nodes.remove(2), "KILL");
+    cluster.await_that("copies do not fit", || cluster.status().contains("no room"));
+    insist(&cluster, "CACHE SET tight maxmemory=8mb".into());
+    cluster.settle(2);
+}
+
+/// An unused quota made a node refuse writes at half of `maxmemory`, without a warning.
+#[test]
+fn a_node_is_nearly_full_when_what_the_quotas_leave_is() {
+    let (node, http) = node(&["--maxmemory", "100mb", "--cache", "pages", "db=1", "maxmemory=60mb"]);
+    let http = [http];
+    assert_firing(&http, &[("ShoalMemoryNearlyFull", 0), ("ShoalQuotaNearlyFull", 0)]);
+    let mut client = node.connect();
+    assert!(
+        (0..100).any(|key| client.line(&format!("SETRANGE {key} 500000 x")).expect("a reply").is_error())
+    );
+    assert_firing(&http, &[("ShoalMemoryNearlyFull", 1)]);
+    run(&node, &["CACHE SET pages maxmemory=1mb", "SELECT 1", "SETRANGE page 1000000 x"]);
+    assert_firing(&http, &[("ShoalMemoryNearlyFull", 0), ("ShoalQuotaNearlyFull", 1)]);
+}
