@@ -18,7 +18,6 @@ import platform
 import re
 import shutil
 import socket
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -29,7 +28,7 @@ FILE = Path(__file__).with_name("instructions.txt")
 TOLERANCE = 0.03
 # Each round sends one request for each key.
 KEYS = 96
-ROUNDS = 3
+ROUNDS = 5
 PATIENCE_S = 180
 # Below the ports that the system gives to other sockets, which could take one before the node has started.
 UNUSED_PORTS = iter(range(12_000, 22_000))
@@ -215,7 +214,9 @@ class Node:
         for _ in range(ROUNDS):
             client.play(exchanges, depth, checks=True)
             rounds.append(instructions(self.mark(), self.shoal))
-        return round(statistics.median(rounds) / len(keys))
+        # Delays only add work: a connection that has waited for 0.1 s goes to its own task, and an idle worker
+        # frees its spare buffers. So the cheapest round is the undisturbed one.
+        return round(min(rounds) / len(keys))
 
 
 def instructions(file, program):
