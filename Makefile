@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator test-history lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files miri
+.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
@@ -66,6 +66,10 @@ test-history:
 	for seed in $$(seq $(FIRST) $$(($(FIRST) + $(SEEDS) - 1))); do \
 		SHOAL_HISTORY_SEED=$$seed SHOAL_HISTORY_SECONDS=120 cargo test $(ALL) --test it histories::serializable -- --nocapture || exit; \
 	done
+
+# The pods of the Helm chart also turn TLS on, and get another authority; needs helm, and root for network namespaces.
+test-pods:
+	cargo test $(ALL) --test it packages::kubernetes -- --include-ignored
 
 # The check with optimisation finds what only stops a release build, such as the cycle between an async closure and the
 # table of directives.

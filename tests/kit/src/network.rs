@@ -4,13 +4,14 @@ use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The number of namespaces.
+/// The usual number of namespaces.
 pub const NODES: usize = 3;
 
 /// The namespaces of the nodes and the bridge between them.
 pub struct Network {
     name: String,
     subnet: [u8; 3],
+    size: usize,
 }
 
 fn ip(args: &[&str]) -> bool {
@@ -21,18 +22,23 @@ fn ip(args: &[&str]) -> bool {
 impl Network {
     /// Creates a network of `NODES` nodes; `None` without permission.
     pub fn new() -> Option<Network> {
+        Network::of(NODES)
+    }
+
+    /// The same with `size` nodes.
+    pub fn of(size: usize) -> Option<Network> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = std::process::id() * 8 + NEXT.fetch_add(1, Ordering::Relaxed);
         let name = format!("sh{:x}", number % 0xfffff);
         let subnet = [10, 64 + (number >> 8 & 0x3f) as u8, number as u8];
-        let network = Network { name, subnet };
+        let network = Network { name, subnet, size };
         let bridge = &network.name;
         if !ip(&["link", "add", bridge, "type", "bridge"]) {
             return None;
         }
         let mut made = ip(&["address", "add", &format!("{}/24", network.at(1)), "dev", bridge])
             && ip(&["link", "set", bridge, "up"]);
-        for node in 0..NODES {
+        for node in 0..size {
             let (space, port) = (network.space(node), format!("{bridge}p{node}"));
             made = made
                 && ip(&["netns", "add", &space])
@@ -91,7 +97,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        for node in 0..NODES {
+        for node in 0..self.size {
             ip(&["netns", "del", &self.space(node)]);
         }
         ip(&["link", "del", &self.name]);

@@ -1,0 +1,6 @@
+apiVersion: v2
+name: shoal
+description: A distributed in-memory cache that speaks the protocols of Redis and memcached
+type: application
+version: 0.1.0
+appVersion: 0.1.0
