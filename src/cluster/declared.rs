@@ -72,7 +72,12 @@ impl Record {
     /// The settings that make this the record of `node`, and remove those of former members.
     pub(crate) fn settings(&self, map: &Metadata, node: NodeId) -> Vec<Entry> {
         let own = (Setting::Directive(format!("{RECORD}{node}")), postcard::to_stdvec(self).ok());
-        capacity::of_former_members(map, RECORD).chain([own]).collect()
+        Record::of_former_members(map).chain([own]).collect()
+    }
+
+    /// The settings that remove the records of former members.
+    pub(crate) fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
+        capacity::of_former_members(map, RECORD)
     }
 
     /// The items that have changed, if the files now have these `fingerprints`.

@@ -5,6 +5,7 @@
 
 use super::capacity::{Capacity, Entry};
 use super::consensus::Voters;
+use super::declared::Record;
 use super::metadata::{Assignment, Metadata, NodeId};
 use super::saved::{Saved, Survey};
 use super::{disks, returning};
@@ -44,10 +45,14 @@ fn may_have_last_files(map: &Metadata, node: NodeId) -> bool {
     }
 }
 
-/// The entries that remove what `node`, which is no member any more, has told of its memory and its disk.
+/// The entries that remove what `node`, which is no member any more, has told of its memory, its disk and its files. With
+/// its [`Record`], it would apply old edits when it returns, and undo what has been set since.
 pub(crate) fn leftovers(map: &Metadata, node: NodeId) -> impl Iterator<Item = Entry> {
     let of_disk = [returning::disk_setting(node, None), disks::setting(node, false)];
-    Capacity::of_former_members(map).chain(Saved::of_former_members(map)).chain(of_disk)
+    Capacity::of_former_members(map)
+        .chain(Saved::of_former_members(map))
+        .chain(Record::of_former_members(map))
+        .chain(of_disk)
 }
 
 #[cfg(test)]

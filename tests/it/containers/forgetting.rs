@@ -92,11 +92,14 @@ fn two_of_five_are_forgotten_and_their_snapshots_bring_no_keys_back() {
     hosts.stop(3..5);
     hosts.settle(3);
     hosts.delete_half();
+    hosts.0[4].args.extend(["--lfu-log-factor".into(), "7".into()]);
     // The old files come back just when the cluster looks for the best ones.
     hosts.stop(0..3);
     hosts.0.iter_mut().rev().for_each(Host::spawn);
     hosts.settle(5);
     hosts.await_half(4);
+    // Like any new member, it takes the cluster's settings.
+    hosts.await_reply(4, "CONFIG GET lfu-log-factor", "10");
 }
 
 #[test]
