@@ -67,7 +67,7 @@ test-history:
 		SHOAL_HISTORY_SEED=$$seed SHOAL_HISTORY_SECONDS=120 cargo test $(ALL) --test it histories::serializable -- --nocapture || exit; \
 	done
 
-# The pods of the Helm chart also turn TLS on, and get another authority; needs helm, and root for network namespaces.
+# The pods of the Helm chart also turn TLS on, get another authority, and return with old volumes; needs helm, and root for network namespaces.
 test-pods:
 	cargo test $(ALL) --test it packages::kubernetes -- --include-ignored
 

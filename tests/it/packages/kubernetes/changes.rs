@@ -54,7 +54,7 @@ impl Load {
                     let reply = ask(&mut client, &format!("INCR {ordinal}:{counter}"));
                     assert_eq!(reply.int(), Some(round), "at pod {ordinal}: {reply}");
                 }
-                if stopped.recv_timeout(Duration::from_millis(20)) != Err(RecvTimeoutError::Timeout) {
+                if stopped.recv_timeout(Duration::from_millis(100)) != Err(RecvTimeoutError::Timeout) {
                     return round;
                 }
             }
@@ -82,7 +82,7 @@ impl Release {
             "caches": {"sessions": {"db": 1, "maxmemory": "32mb", "policy": "noeviction"}},
             "persistence": {"appendonly": true},
             // Other tests may keep the nodes waiting.
-            "config": {"cluster-forget-timeout": 2, "cluster-lease-time": 3000, "log-format": null},
+            "config": {"cluster-forget-timeout": 2, "cluster-lease-time": 5000, "log-format": null},
         });
         let (helm, pods, authority) = (Helm::new()?, Pods::new()?, Authority::new("first"));
         Some(Release {
@@ -157,6 +157,12 @@ impl Release {
         (0..3).for_each(|ordinal| self.pods.get(ordinal).await_probe("readinessProbe"));
         self.await_members(3);
         self.load(0..3);
+    }
+
+    fn restart_all(&mut self) {
+        self.unload(0..3);
+        self.pods.stop(0..3);
+        self.start();
     }
 
     /// Does what a StatefulSet does about the present values. Returns how many pods it has replaced.
@@ -236,24 +242,26 @@ fn a_cluster_gets_a_new_password_secret_certificate_and_quota_and_grows_and_shri
         assert!(ask(&mut client, "CONFIG GET cache").to_string().contains("maxmemory=64mb"));
         assert!(ask(&mut client, "AUTH old").is_error());
     }
-    let ids = release.ids();
     release.resize(3);
 
-    // All pods move at once, so the two that return with their old volumes know no address any more.
-    release.unload(0..3);
-    release.pods.stop(0..3);
-    release.start();
-    release.resize(5);
+    let ids = release.ids();
+    release.restart_all();
     assert_eq!(release.ids(), ids, "a volume keeps its node's identity");
-    release.unload(0..5);
+    release.unload(0..3);
 }
 
 #[test]
 #[ignore = "it replaces each pod four times: make test-pods"]
-fn a_cluster_turns_tls_on_and_gets_another_authority() {
+fn old_volumes_return_after_tls_has_been_turned_on_with_another_authority() {
     let Some(mut release) = Release::new() else { return };
     release.values["persistence"] = json!({"save": "3600 1"});
     release.start();
+    release.resize(5);
+    let ids = release.ids();
+    release.resize(3);
+
+    release.values["previousClusterSecret"] = release.values["clusterSecret"].take();
+    release.values["clusterSecret"] = json!("second secret");
     release.certify();
     release.values["tls"]["keepPlainPorts"] = json!(true);
     assert_eq!(release.upgrade(), 3);
@@ -268,10 +276,12 @@ fn a_cluster_turns_tls_on_and_gets_another_authority() {
     assert_eq!(release.upgrade(), 3);
     release.values["tls"]["authority"] = second;
     release.values["tls"]["keepPlainPorts"] = json!(false);
+    release.values["previousClusterSecret"] = json!("");
     assert_eq!(release.upgrade(), 3);
 
+    // These two have missed all of that, and know no member's address any more.
     release.resize(5);
+    assert_eq!(release.ids(), ids);
     (0..5).for_each(|ordinal| release.assert_certificate(ordinal));
-    release.resize(3);
-    release.unload(0..3);
+    release.unload(0..5);
 }
