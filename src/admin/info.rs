@@ -31,11 +31,13 @@ pub(super) fn is_database(field: &str) -> bool {
     field.strip_prefix("db").is_some_and(|number| number.parse::<usize>().is_ok())
 }
 
-/// The fields as a JSON object; those of databases, caches and followers are objects themselves.
+/// The fields as a JSON object; those of databases, caches, protocols and followers are objects themselves.
 pub(super) fn to_json(text: &str) -> Map<String, Value> {
     let scalar = |value: &str| value.parse().map_or_else(|_| value.into(), Value::Number);
     let convert = |(name, value): (&str, &str)| {
-        let value = if is_database(name) || name.starts_with("cache_") || name.starts_with(FOLLOWER) {
+        let value = if is_database(name)
+            || ["cache_", "requests_", FOLLOWER].iter().any(|start| name.starts_with(start))
+        {
             figures(value).map(|(name, value)| (name, scalar(value))).collect()
         } else {
             scalar(value)

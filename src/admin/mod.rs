@@ -8,7 +8,9 @@
 
 mod access;
 mod api;
+mod history;
 mod info;
+mod members;
 mod metrics;
 mod page;
 mod serve;
@@ -19,12 +21,13 @@ pub(crate) use serve::MAX_CONNECTIONS;
 use crate::cache::host::Host;
 use crate::command::cluster::safety;
 use crate::server::listeners::Listeners;
-use axum::Router;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::middleware::{from_fn_with_state, map_response};
 use axum::response::Response;
 use axum::routing::get;
+use axum::{Extension, Router};
+use history::History;
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -52,18 +55,19 @@ pub(crate) fn prepare(host: Arc<Host>, listeners: Arc<Listeners>) -> io::Result<
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     Ok(move || {
         runtime.block_on(async {
+            let history = Arc::default();
             tokio::select! {
                 () = host.state.stopped() => {}
-                () = serve::run(&listeners, || router(&host)) => {}
+                () = serve::run(&listeners, || router(&host, &history), history::record(&host.state, &history)) => {}
             }
         });
     })
 }
 
-fn router(host: &Arc<Host>) -> Router {
+fn router(host: &Arc<Host>, history: &Arc<History>) -> Router {
     let guarded = Router::new()
         .route("/metrics", get(metrics::scrape))
-        .merge(api::routes())
+        .merge(api::routes().layer(Extension(Arc::clone(history))))
         .merge(page::routes())
         .fallback(|| async { session::Failure::new(StatusCode::NOT_FOUND, "there is no such page") })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))

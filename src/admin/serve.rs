@@ -11,9 +11,11 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use rustls::ServerConfig;
 use std::cell::LazyCell;
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
@@ -54,9 +56,14 @@ struct Open {
     is_known: Arc<AtomicBool>,
 }
 
-/// Accepts connections for ever, also after the port has moved. `router` is called for the first one.
-pub(super) async fn run(listeners: &Listeners, router: impl FnOnce() -> Router) {
-    let router = LazyCell::new(router);
+/// Accepts connections for ever, also after the port has moved. `router` is called for the first one. `while_open` rests
+/// while the port is closed, so the thread of a node without it never wakes.
+pub(super) async fn run(
+    listeners: &Listeners,
+    router: impl FnOnce() -> Router,
+    while_open: impl Future<Output = Infallible>,
+) {
+    let (router, mut while_open) = (LazyCell::new(router), pin!(while_open));
     let (mut sockets, mut open) = (Vec::new(), Vec::new());
     loop {
         let accepted = tokio::select! {
@@ -68,6 +75,7 @@ pub(super) async fn run(listeners: &Listeners, router: impl FnOnce() -> Router) 
                 sockets = moved.into_iter().filter_map(register).collect();
                 continue;
             }
+            never = &mut while_open, if !sockets.is_empty() => match never {},
             accepted = accept(&mut sockets) => accepted,
         };
         match accepted {

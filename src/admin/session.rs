@@ -7,11 +7,12 @@ use super::serve::Peer;
 use crate::cache::connection::Connection;
 use crate::cache::host::Host;
 use crate::cache::request::Request;
-use crate::engine::admit::permission;
+use crate::engine::admit::permission::{self, KeyFilter};
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
 use crate::engine::table::{self, Row, rename};
 use crate::state::acl::User;
+use crate::state::acl::selector::Access;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::{State, unix_ms};
 use axum::Json;
@@ -20,6 +21,9 @@ use axum::response::{IntoResponse, Response};
 use shoal_protocol::resp::{OwnedArgs, Reply};
 use std::net::SocketAddr;
 use std::sync::Arc;
+
+/// The name of a session's connections in CLIENT LIST.
+pub(super) const CLIENT_NAME: &str = "admin-port";
 
 /// A request's user, and where it comes from.
 #[derive(Clone)]
@@ -61,7 +65,7 @@ impl Session {
     }
 
     /// Whether the user may run `command` in the database `db`.
-    pub(super) fn may(&self, db: usize, command: &[&str]) -> bool {
+    pub(super) fn may(&self, db: usize, command: &[impl AsRef<[u8]>]) -> bool {
         let (state, args) = (self.state(), args_of(command));
         (db == 0 || self.may(0, &["SELECT", &db.to_string()]))
             && self
@@ -69,10 +73,45 @@ impl Session {
                 .is_ok_and(|row| permission::check(state, &self.user, db, row, args.as_args()).is_ok())
     }
 
+    /// Whether the user may run `command` on all nodes.
+    pub(super) fn may_on_each(&self, command: &[&str]) -> bool {
+        self.may(0, command) && self.may(0, &[&["CLUSTER", "EACH"], command].concat())
+    }
+
+    /// Whether the user may run `command`, which finds its keys itself, and read `key` with it.
+    pub(super) fn may_find(&self, db: usize, command: &[&str], key: &[u8]) -> bool {
+        let args = args_of(command);
+        let filter =
+            |row| KeyFilter::of_user(self.state(), &self.user, db, row, args.as_args(), Access::READ);
+        self.row(&args).is_ok_and(|row| filter(row).allows(key)) && self.may(db, command)
+    }
+
     /// Checks that the user may run `command`, and records a refusal in ACL LOG.
     pub(super) fn require(&self, command: &[&str]) -> Result<(), Failure> {
-        let args = args_of(command);
-        Ok(permission::admit_waiting(self.state(), &self.detached(), self.row(&args)?, args.as_args())?)
+        self.require_in(0, command)
+    }
+
+    /// [`Session::require`] in the database `db`.
+    pub(super) fn require_in(&self, db: usize, command: &[impl AsRef<[u8]>]) -> Result<(), Failure> {
+        let (args, mut client) = (args_of(command), self.detached());
+        client.select(db);
+        Ok(permission::admit_waiting(self.state(), &client, self.row(&args)?, args.as_args())?)
+    }
+
+    /// Checks that the database `db` exists, and that the user may select it.
+    pub(super) fn require_database(&self, db: usize) -> Result<(), Failure> {
+        if db >= self.state().keyspace.databases() {
+            return Err(Failure::new(StatusCode::BAD_REQUEST, format!("there is no database {db}")));
+        }
+        if db == 0 { Ok(()) } else { self.require(&["SELECT", &db.to_string()]) }
+    }
+
+    /// Fails while the cluster may have a password that this node has not learned yet.
+    pub(super) fn require_known_users(&self) -> Result<(), Failure> {
+        if self.state().cluster.is_learning() {
+            return Err(Failure::unavailable("this node has not joined its cluster yet"));
+        }
+        Ok(())
     }
 
     /// Has a worker run `look`, which may enter partitions.
@@ -91,20 +130,42 @@ impl Session {
 
     /// Opens a connection to the database `db`.
     pub(super) fn connect(&self, db: usize) -> Result<Commands<'_>, Failure> {
-        let state = self.state();
-        if db >= state.keyspace.databases() {
-            return Err(Failure::new(StatusCode::BAD_REQUEST, format!("there is no database {db}")));
+        self.require_database(db)?;
+        Ok(self.open(db, self.client(self.register())))
+    }
+
+    /// The reply to ITEM.PEEK for each of `keys`, which may be an error. This alone runs with the node's own rights, so the
+    /// caller must check the user's for all that it shows.
+    pub(super) async fn peek(
+        &self,
+        db: usize,
+        keys: &[Vec<u8>],
+        options: &[&str],
+    ) -> Result<Vec<Reply>, Failure> {
+        self.require_known_users()?;
+        self.row(&args_of(&["ITEM.PEEK", ""]))?;
+        let mut commands = self.open(db, Client::embedded(self.state(), self.register()));
+        let requests: Vec<Request> =
+            keys.iter().map(|key| Request::new("ITEM.PEEK").arg(key).args(options)).collect();
+        commands.connection.send(&requests);
+        let mut replies = Vec::new();
+        for _ in keys {
+            replies.push(commands.receive().await?);
         }
-        if db != 0 {
-            self.require(&["SELECT", &db.to_string()])?;
-        }
-        let shared = state.clients.add(self.address.to_string(), self.local.to_string(), unix_ms());
+        Ok(replies)
+    }
+
+    fn register(&self) -> Arc<ClientShared> {
+        let shared = self.state().clients.add(self.address.to_string(), self.local.to_string(), unix_ms());
         // It follows no redirections.
         shared.set_flag(client_flag::EMBEDDED, true);
-        shared.labels.lock().name = b"admin-port".to_vec();
-        let mut client = self.client(shared);
+        shared.labels.lock().name = CLIENT_NAME.into();
+        shared
+    }
+
+    fn open(&self, db: usize, mut client: Client) -> Commands<'_> {
         client.select(db);
-        Ok(Commands { session: self, connection: Connection::of(&self.host, client) })
+        Commands { session: self, connection: Connection::of(&self.host, client) }
     }
 
     /// The row of a command, unless `rename-command` hides it from those who do not know its new name.
@@ -132,8 +193,8 @@ impl Session {
     }
 }
 
-fn args_of(command: &[&str]) -> OwnedArgs {
-    command.iter().map(|word| word.as_bytes()).collect()
+fn args_of(command: &[impl AsRef<[u8]>]) -> OwnedArgs {
+    command.iter().map(AsRef::as_ref).collect()
 }
 
 /// A session's connection to the node.
@@ -147,8 +208,14 @@ impl Commands<'_> {
     pub(super) async fn run(&mut self, command: &[&str]) -> Result<Reply, Failure> {
         self.session.row(&args_of(command))?;
         self.connection.send(&[Request::new(command[0]).args(&command[1..])]);
+        match self.receive().await? {
+            Reply::Error(error) => Err(Failure::of_reply(&error)),
+            reply => Ok(reply),
+        }
+    }
+
+    async fn receive(&mut self) -> Result<Reply, Failure> {
         match self.connection.receive(&self.session.host).await {
-            Ok(Some(Reply::Error(error))) => Err(Failure::of_reply(&error)),
             Ok(Some(reply)) => Ok(reply),
             Ok(None) | Err(_) => Err(Failure::unavailable("the node has closed the connection")),
         }
@@ -221,7 +288,7 @@ impl Failure {
         Failure::new(StatusCode::SERVICE_UNAVAILABLE, why)
     }
 
-    fn of_reply(error: &[u8]) -> Failure {
+    pub(super) fn of_reply(error: &[u8]) -> Failure {
         let why = text(error);
         let status = match why.split(' ').next() {
             Some("NOAUTH") => StatusCode::UNAUTHORIZED,

@@ -1,9 +1,12 @@
-//! Tells the other nodes how full and how busy this one is, and about its disk, so that CLUSTER STATUS has to ask nobody.
+//! Tells the other nodes how full and how busy this one is, and about its disk, so that CLUSTER STATUS and the dashboard's
+//! history have to ask nobody.
 
 use super::Announcer;
 use crate::cluster::metadata::NodeId;
+use crate::config::id;
 use crate::process::until_due;
 use crate::state::State;
+use crate::state::cluster::activity::Activity;
 use crate::state::cluster::load::{Load, Storage, free_disk_bytes};
 use crate::transport::data::kind;
 use crate::worker::Worker;
@@ -26,7 +29,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         seen = state.cluster.loads.waiting_changes();
         if state.cluster.is_on() {
             let storage = Storage::of(state, state.cluster.disk.free_bytes());
-            announcer.tell(&worker, kind::LOAD, &(Load::of(state), storage));
+            announcer.tell(&worker, kind::LOAD, &(Load::of(state), storage, Activity::of(state)));
         }
     }
 }
@@ -34,7 +37,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 /// Keeps the free space up to date, on another thread, as a file system may hang.
 async fn measure_disk(state: Arc<State>) {
     loop {
-        if state.cluster.is_on() {
+        if state.cluster.is_on() || state.config.int(id::ADMIN_PORT) != 0 {
             let state = Arc::clone(&state);
             let measure = move || state.cluster.disk.note_free_bytes(free_disk_bytes(&state.config));
             let _ = tokio::task::spawn_blocking(measure).await;
@@ -43,9 +46,11 @@ async fn measure_disk(state: Arc<State>) {
     }
 }
 
-/// Takes in what `node` has sent. Earlier versions send only the [`Load`], and ignore what follows it.
+/// Takes in what `node` has sent. Earlier versions send only the first parts, and ignore what follows them.
 pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
     if let Ok((load, rest)) = postcard::take_from_bytes(payload) {
-        state.cluster.loads.learn(node, load, postcard::from_bytes(rest).ok(), state.cluster.now_ns());
+        let (storage, rest) = postcard::take_from_bytes(rest).ok().unzip();
+        let activity = rest.and_then(|rest| postcard::from_bytes(rest).ok());
+        state.cluster.loads.learn(node, load, storage, activity, state.cluster.now_ns());
     }
 }

@@ -4,6 +4,7 @@
 //! instead of these commands.
 
 pub(crate) mod lock;
+pub(crate) mod peek;
 pub(crate) mod restore;
 
 use super::string::{Ttl, reply_text};

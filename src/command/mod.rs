@@ -52,6 +52,7 @@ pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
     server::introspect::COMMANDS,
     item::COMMANDS,
     item::lock::COMMANDS,
+    item::peek::COMMANDS,
     item::restore::COMMANDS,
     keyspace::COMMANDS,
     server::latency::COMMANDS,

@@ -4,6 +4,7 @@
 //! nothing further. In a cluster, every command checks, under the locks of its partitions, whether this node
 //! serves them. That check decides, not the map; the map only tells which node to ask instead.
 
+pub(crate) mod activity;
 pub(crate) mod announced;
 pub mod awaited;
 pub mod contact;

@@ -4,8 +4,10 @@
 mod access;
 mod alerts;
 mod api;
+mod browser;
 mod errors;
 mod health;
+mod history;
 mod metrics;
 mod waits;
 
@@ -103,6 +105,10 @@ impl Http {
         let value = |line: &str| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok();
         self.get("/metrics").body.lines().find_map(value)
     }
+}
+
+fn list<'a>(json: &'a Json, name: &str) -> &'a [Json] {
+    json[name].as_array().unwrap_or_else(|| panic!("no {name} in {json}"))
 }
 
 /// Starts a node with its `admin-port` open.

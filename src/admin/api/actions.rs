@@ -27,6 +27,12 @@ pub(super) struct Drain {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+pub(super) struct Forget {
+    node: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct Rebalance {
     #[serde(default)]
     dry_run: bool,
@@ -52,6 +58,12 @@ pub(super) async fn drain(Extension(session): Extension<Session>, body: Body<Dra
     command.extend(cancel.then_some("CANCEL"));
     command.extend(dry_run.then_some("DRYRUN"));
     act(&session, &command).await
+}
+
+/// POST /api/forget. It has no FORCE: giving up data is left to the command.
+pub(super) async fn forget(Extension(session): Extension<Session>, body: Body<Forget>) -> Answer {
+    let Json(Forget { node }) = body?;
+    act(&session, &["CLUSTER", "FORGET", &node]).await
 }
 
 /// POST /api/rebalance
@@ -80,10 +92,7 @@ pub(super) async fn sample_hot_keys(Extension(session): Extension<Session>, body
 }
 
 async fn act(session: &Session, command: &[&str]) -> Answer {
-    // The cluster may have a password that this node has not learned yet.
-    if session.state().cluster.is_learning() {
-        return Err(Failure::unavailable("this node has not joined its cluster yet"));
-    }
+    session.require_known_users()?;
     let reply = session.run(command).await?;
     Ok(Json(json!({ "reply": text(bytes(&reply)) })))
 }

@@ -1,7 +1,8 @@
-//! The members and the partitions, as this node knows them. It asks no other node, so it answers at once while they fail.
+//! The members, the partitions and the regions.
 
-use super::Answer;
-use crate::admin::session::Session;
+use super::{Answer, shown};
+use crate::admin::members::{self, Condition};
+use crate::admin::session::{Session, bytes, items, pairs, text};
 use crate::cluster::metadata::{Assignment, Member, NodeId, PARTITIONS};
 use crate::command::cluster::health::Health;
 use crate::config::id;
@@ -9,7 +10,10 @@ use crate::state::State;
 use axum::{Extension, Json};
 use serde::Serialize;
 use serde_json::{Value, json};
+use shoal_protocol::resp::Reply;
 use std::collections::BTreeSet;
+
+pub(super) const LIST_REGIONS: [&str; 3] = ["CLUSTER", "REGION", "LIST"];
 
 /// A partition; nodes are named by their places in `nodes`.
 #[derive(Serialize)]
@@ -24,7 +28,7 @@ struct Partition {
     moving_to: Option<usize>,
 }
 
-/// GET /api/cluster
+/// GET /api/cluster. It asks no other node, so it answers at once while they fail.
 pub(super) async fn show(Extension(session): Extension<Session>) -> Answer {
     session.require(&["CLUSTER", "STATUS"])?;
     let state = session.state();
@@ -54,6 +58,7 @@ fn of_lone_node(state: &State) -> Value {
             "votes": false,
             "serves": PARTITIONS,
             "copies": 0,
+            "disk": disk(state, state.cluster.me()),
         }],
         "partitions": vec![partition; PARTITIONS],
     })
@@ -79,36 +84,49 @@ fn of_cluster(state: &State) -> Value {
         "moving": map.moving(),
         "pinned": map.pins.len(),
         "failovers": cluster.failovers(),
-        "nodes": members.iter().map(|member| node(&health, &doubted, cluster.me(), member)).collect::<Vec<_>>(),
+        "nodes": members.iter().map(|member| node(state, &health, &doubted, member)).collect::<Vec<_>>(),
         "partitions": map.partitions.iter().map(partition).collect::<Vec<_>>(),
     })
 }
 
-fn node(health: &Health, doubted: &BTreeSet<NodeId>, me: NodeId, member: &Member) -> Value {
+fn node(state: &State, health: &Health, doubted: &BTreeSet<NodeId>, member: &Member) -> Value {
     let (map, id) = (&*health.map, member.id);
     let count = |counts: &dyn Fn(&Assignment) -> bool| map.partitions.iter().filter(|a| counts(a)).count();
-    let state = if !map.is_up(id) {
-        "down"
-    } else if doubted.contains(&id) {
-        "unreached"
-    } else if map.is_draining(id) && (count(&|a| a.involves(id)) > 0 || health.needs_vote_of(id)) {
-        "draining"
-    } else if map.is_draining(id) {
-        "drained"
-    } else if member.witness {
-        "witness"
-    } else {
-        "up"
-    };
     json!({
         "id": format!("{id:016x}"),
-        "address": format!("{}:{}", member.host, member.port),
+        "address": members::address(member),
         "zone": member.zone,
-        "state": state,
-        "is_self": id == me,
+        "state": Condition::of(health, doubted, member).name(),
+        "is_self": id == state.cluster.me(),
         "leads": health.leader == Some(id),
         "votes": health.voters.nodes.contains(&id),
         "serves": count(&|a| health.server(a) == Some(id)),
         "copies": count(&|a| a.replicas().contains(&id)),
+        "disk": disk(state, id),
     })
+}
+
+fn disk(state: &State, node: NodeId) -> Option<Value> {
+    let storage = members::storage(state, node)?;
+    Some(json!({
+        "free_bytes": storage.free_bytes,
+        "appendfsync": storage.appendfsync,
+        "save": storage.save,
+        "saved": storage.saved_s,
+        "has_save_failed": storage.has_save_failed,
+        "failure": storage.failure,
+    }))
+}
+
+/// GET /api/regions
+pub(super) async fn regions(Extension(session): Extension<Session>) -> Answer {
+    let value = |reply: &Reply| match reply {
+        Reply::Int(number) => json!(number),
+        Reply::Null => Value::Null,
+        other => shown(bytes(other)).into(),
+    };
+    let reply = session.run(&LIST_REGIONS).await?;
+    let describe =
+        |region| pairs(region).map(|(name, own)| (text(bytes(name)), value(own))).collect::<Value>();
+    Ok(Json(json!({ "regions": items(&reply).iter().map(describe).collect::<Value>() })))
 }

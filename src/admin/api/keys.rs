@@ -1,10 +1,9 @@
 //! Keys that deserve a look: the biggest, the hottest, and those that are locked.
 
-use super::{Answer, shown};
+use super::{Answer, Parameters, shown};
 use crate::admin::session::{Session, bytes, field, items, number, pairs, text};
 use crate::state::{State, unix_ms};
 use axum::extract::Query;
-use axum::extract::rejection::QueryRejection;
 use axum::{Extension, Json};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -17,8 +16,8 @@ use std::time::{Duration, Instant};
 const BIG_KEYS: usize = 10;
 /// How many locks are shown.
 const LOCKS: usize = 20;
-/// How long one request goes on looking for big keys.
-const SCAN_TIME: Duration = Duration::from_millis(250);
+/// How long one request goes on looking for keys.
+pub(super) const SCAN_TIME: Duration = Duration::from_millis(250);
 /// The pause after each step of that, which takes a tenth of it.
 const SCAN_DELAY: Duration = Duration::from_millis(1);
 
@@ -33,10 +32,7 @@ pub(super) struct Place {
 }
 
 /// GET /api/bigkeys?db=0&cursor=0: the biggest keys from the cursor on, and the next cursor, which is 0 at the end.
-pub(super) async fn biggest(
-    Extension(session): Extension<Session>,
-    place: Result<Query<Place>, QueryRejection>,
-) -> Answer {
+pub(super) async fn biggest(Extension(session): Extension<Session>, place: Parameters<Place>) -> Answer {
     let Query(Place { db, mut cursor }) = place?;
     let (mut commands, began) = (session.connect(db)?, Instant::now());
     let mut biggest: Vec<Value> = Vec::new();
@@ -94,15 +90,22 @@ pub(super) async fn locks(Extension(session): Extension<Session>) -> Answer {
 }
 
 fn describe_lock(db: usize, lock: &[Reply]) -> Option<Value> {
-    let [key, node, client, since_ms, until_ms, waiters] = lock else { return None };
+    let [key, holder @ .., waiters] = lock else { return None };
+    let mut all = describe_holder(holder)?;
+    all["db"] = db.into();
+    all["key"] = shown(bytes(key)).into();
+    all["waiters"] = number(waiters).into();
+    Some(all)
+}
+
+/// Who holds a lock, and for how long.
+pub(super) fn describe_holder(holder: &[Reply]) -> Option<Value> {
+    let [node, client, since_ms, until_ms] = holder else { return None };
     Some(json!({
-        "db": db,
-        "key": shown(bytes(key)),
         "node": text(bytes(node)),
         "client": number(client),
         "held_ms": unix_ms().saturating_sub(number(since_ms)).max(0),
         "left_ms": number(until_ms).saturating_sub(unix_ms()).max(0),
-        "waiters": number(waiters),
     }))
 }
 

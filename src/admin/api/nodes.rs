@@ -12,12 +12,15 @@ use std::collections::BTreeMap;
 /// How many slow commands are shown.
 const SLOW_COMMANDS: usize = 20;
 /// The commands of the dashboard and the metrics, whose times say nothing about those of clients.
-const OWN_COMMANDS: [&[u8]; 7] = [
+const OWN_COMMANDS: [&[u8]; 10] = [
     b"info",
     b"cluster|each",
     b"latency|histogram",
     b"slowlog|get",
     b"item.locks",
+    b"item.peek",
+    b"client|list",
+    b"cluster|region",
     b"bigkeys",
     b"hotkeys|get",
 ];

@@ -5,6 +5,9 @@ import { $ } from "./dom.js";
 const TIMEOUT_MS = 20_000;
 const TOAST_MS = 6000;
 
+export const DENIED = "Your user may not see this.";
+
+export const withQuery = (route, query) => (query ? `${route}?${new URLSearchParams(query)}` : route);
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** GETs a route, or POSTs `body` to it. Throws the reason of a refusal. */

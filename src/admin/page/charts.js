@@ -1,45 +1,50 @@
-// Live charts of the last few minutes.
+// A chart of lines over time.
 /* global uPlot */
 import { $, clock } from "./dom.js";
 
 const HEIGHT = 140;
-/** The time that a chart covers grows from the first to the second of these. */
-const SPAN_S = [30, 300];
-/** A longer time between two samples, as while the page was hidden, is drawn as a gap. */
-const GAP_S = 10;
+/** The shortest time that a chart covers. */
+const MIN_SPAN_S = 30;
+/** A longer time between two points, as while the node was stopped, is drawn as a gap. */
+const GAP_MS = 10_000;
 
 const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
 
+/** A scale that goes at least up to `top`, and at most to `limit`. */
+export const linear = (top, limit = Infinity) => ({ range: (_, __, most) => [0, Math.min(limit, Math.max(top, 1.1 * (most ?? 0)))] });
+/** A scale for times in µs, on which one failover does not flatten the rest of the hour. */
+export const LOGARITHMIC = { distr: 3, range: (_, __, most) => [10, Math.max(1000, 2 * (most ?? 0))] };
+const powersOfTen = (_, __, ___, most) => Array.from({ length: Math.log10(most) }, (_, at) => 10 ** (at + 1));
+
+/** The places of the values without a neighbour, which no line would show: one slow request on an idle node, say. */
+function lonePoints(plot, series) {
+  return plot.data[series].flatMap((value, at, all) => (value !== null && all[at - 1] == null && all[at + 1] == null ? [at] : []));
+}
+
 export class Chart {
-  /** For each time, the values by the names of their series. */
-  #samples = [];
   #plot;
   #signature;
 
-  /** `format` turns a value into text; the axis goes at least up to `top`, and at most to `limit`. */
-  constructor(section, format, top, limit = Infinity) {
-    Object.assign(this, { element: $(`#${section} .chart`), format, top, limit });
+  /** `format` turns a value into text. `scale` is one of those above, and `steps` are the possible distances of the axis' labels. */
+  constructor(section, format, scale, steps) {
+    Object.assign(this, { element: $(`#${section} .chart`), format, scale, steps });
     new ResizeObserver(() => this.#plot?.setSize(this.#size())).observe(this.element);
     matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => this.#plot?.redraw());
   }
 
-  /** Adds a sample. Each of `series` has a name, the number of its colour, and a value, which may be missing. */
-  add(series) {
-    const time = Date.now() / 1000;
-    const last = this.#samples.at(-1)?.time ?? time;
-    this.#samples = this.#samples.filter((sample) => sample.time > time - SPAN_S[1] && sample.time < time);
-    if (time - last > GAP_S) this.#samples.push({ time: time - 1, values: new Map() });
-    const known = series.filter(({ value }) => Number.isFinite(value));
-    this.#samples.push({ time, values: new Map(known.map(({ name, value }) => [name, value])) });
-
+  /** Each of `series` has a name, the number of its colour, and a function from a point to its value, which may be missing. */
+  draw(points, series) {
     const signature = JSON.stringify(series.map(({ name, number }) => [name, number]));
     if (signature !== this.#signature) {
       this.#signature = signature;
       this.#plot?.destroy();
       this.#plot = new uPlot(this.#options(series), [], this.element);
     }
-    const values = series.map(({ name }) => this.#samples.map((sample) => sample.values.get(name) ?? null));
-    this.#plot.setData([this.#samples.map((sample) => sample.time), ...values]);
+    const gap = (point, at) => (point.time_ms - points[at - 1]?.time_ms > GAP_MS ? [{ time_ms: point.time_ms - 1, isGap: true }] : []);
+    const all = points.flatMap((point, at) => [...gap(point, at), point]);
+    const known = (value) => (Number.isFinite(value) ? value : null);
+    const values = series.map(({ value }) => all.map((point) => (point.isGap ? null : known(value(point)))));
+    this.#plot.setData([all.map((point) => point.time_ms / 1000), ...values]);
   }
 
   #size() {
@@ -50,8 +55,8 @@ export class Chart {
     const axis = { stroke: () => colour("--muted"), font: "11px Inter, system-ui, sans-serif", ticks: { show: false } };
     const line = ({ name, number }) => ({
       label: name,
-      width: 2,
-      points: { show: false },
+      width: 1.5,
+      points: { show: false, filter: lonePoints },
       stroke: () => colour(`--c${number % 8}`),
       fill: () => `${colour(`--c${number % 8}`)}14`,
       // Without the pointer on the chart, the legend has the latest value.
@@ -59,19 +64,21 @@ export class Chart {
     });
     return {
       ...this.#size(),
-      padding: [8, 24, 0, 0],
-      cursor: { y: false, drag: { x: false } },
+      padding: [8, 28, 0, 0],
+      cursor: { y: false, drag: { x: false }, sync: { key: "time" } },
       legend: { markers: { width: 0, fill: (plot, at) => plot.series[at].stroke() } },
       scales: {
-        x: { range: (_, first, last) => [Math.min(first, last - SPAN_S[0]), last] },
-        y: { range: (_, __, most) => [0, Math.min(this.limit, Math.max(this.top, 1.1 * (most ?? 0)))] },
+        x: { range: (_, first, last) => [Math.min(first, last - MIN_SPAN_S), last] },
+        y: this.scale,
       },
       axes: [
         { ...axis, size: 24, space: 70, grid: { show: false }, values: (_, all) => all.map((s) => clock(s * 1000)) },
         {
           ...axis,
-          size: 52,
-          space: 28,
+          size: 58,
+          space: 24,
+          ...(this.steps && { incrs: this.steps }),
+          ...(this.scale === LOGARITHMIC && { splits: powersOfTen, filter: (_, all) => all }),
           grid: { stroke: () => colour("--line"), width: 1 },
           values: (_, all) => all.map(this.format),
         },

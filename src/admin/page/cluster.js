@@ -1,9 +1,8 @@
-// The nodes, the map of partitions, and the events that follow from their changes.
-import { button, bytes, clock, coloured, count, el, gauge, note, plural, show, table } from "./dom.js";
-import { NEARLY_FULL } from "./stats.js";
+// The nodes, the map of partitions, and the regions.
+import { button, bytes, coloured, count, el, gauge, note, plural, show, span, table } from "./dom.js";
+import { toneOf } from "./stats.js";
 
 const SLOTS_PER_PARTITION = 64;
-const MAX_EVENTS = 100;
 const TONES = { up: "good", witness: "good", draining: "warn", drained: "warn", unreached: "bad", down: "bad" };
 
 /** The addresses of all nodes that have been seen, so that each keeps its colour. */
@@ -17,7 +16,7 @@ export function numberOf(address) {
 export const isGone = (node) => TONES[node.state] === "bad";
 
 /** `cluster` or `stats` may be missing, if the user may not see them. */
-export function showNodes(cluster, stats, mayDrain) {
+export function showNodes(cluster, stats, may) {
   const members = cluster?.nodes ?? stats.nodes.map(({ address }) => ({ address, state: "up" }));
   const rows = members.map((member) => {
     // A lone node is not listed by its address.
@@ -27,11 +26,14 @@ export function showNodes(cluster, stats, mayDrain) {
   const columns = [
     ["Node", describe],
     ["State", ({ state }) => el(`span.pill.${TONES[state]}`, state)],
+    ["Version", ({ figures }) => (figures ? version(figures) : "–")],
     ["Memory", ({ figures }) => (figures ? memory(figures) : "–")],
+    ["Disk", (node) => (node.disk ? disk(node.disk) : "–"), "broad"],
+    ["Clients", ({ figures }) => count(figures?.info.connected_clients), "number"],
     ["Keys", ({ figures }) => count(figures?.keys), "number"],
     ["Traffic", ({ figures }) => (figures?.requests >= 0 ? traffic(figures) : "–"), "number"],
     ["Partitions", (node) => (cluster ? el("span", node.serves, el("small", plural(node.copies, "copy", "copies"))) : "–"), "number"],
-    ["", (node) => mayDrain && rows.length > 1 && drainButton(node), "number"],
+    ["", (node) => rows.length > 1 && actionFor(node, may), "number"],
   ];
   show("nodes", table(columns, rows));
 }
@@ -42,14 +44,21 @@ function describe(node) {
   return el("span", el("span.name", dot, node.address ?? "this node"), el("small", facts.filter(Boolean).join(" · ")));
 }
 
-function memory({ info, limit }) {
-  const share = info.used_memory / limit;
-  return gauge(`${bytes(info.used_memory)} of ${bytes(limit)}`, share, share > NEARLY_FULL ? "warn" : "");
+const version = ({ info }) => el("span", info.shoal_version, el("small", `up for ${span(1000 * info.uptime_in_seconds)}`));
+const memory = (figures) => gauge(`${bytes(figures.info.used_memory)} of ${bytes(figures.limit)}`, figures.share, toneOf(figures));
+
+function disk({ free_bytes: free, appendfsync, save, saved, has_save_failed: hasFailed, failure }) {
+  const snapshots = saved ? `saved ${span(Math.max(0, Date.now() - 1000 * saved))} ago` : save && "not saved yet";
+  const kept = [appendfsync && "log", snapshots].filter(Boolean).join(" · ") || "keeps nothing";
+  return el("span", `${bytes(free)} free`, Boolean(failure || hasFailed) && el("span.pill.bad", failure ? "failing" : "save failed"), el("small", failure ?? kept));
 }
 
 const traffic = (figures) => el("span", `${count(figures.requests)} req/s`, el("small", `${bytes(figures.traffic)}/s`));
 
-function drainButton({ state, address }) {
+function actionFor({ state, address, id }, may) {
+  // By its id, as a new member may have its address.
+  if (state === "down") return may.forget && button("Forget", "forget", id);
+  if (!may.drain) return false;
   if (state === "up") return button("Drain", "drain", address);
   return state.startsWith("drain") && button("Undrain", "undrain", address);
 }
@@ -77,32 +86,16 @@ export function showPartitions({ nodes, partitions, copies: wanted }) {
   show("partitions", el("div.map", ...partitions.map(cell)));
 }
 
-const events = [];
-
-/** Shows the events, after adding those that lie between two answers of /api/cluster. */
-export function showEvents(before, now) {
-  for (const [tone, text] of before ? changes(before, now) : []) events.unshift({ tone, text, ms: Date.now() });
-  events.splice(MAX_EVENTS);
-  const line = ({ tone, text, ms }) => el(`li.${tone}`, el("time", clock(ms)), el("span", text));
-  show("events", events.length > 0 ? el("ol", ...events.map(line)) : note("Nothing has happened since this page was opened."));
-}
-
-function* changes(before, now) {
-  for (const node of now.nodes.filter(({ id }) => id)) {
-    const old = before.nodes.find(({ id }) => id === node.id);
-    if (!old && !node.is_self) yield ["good", `${node.address} has joined`];
-    else if (old && old.state !== node.state) yield [TONES[node.state], `${node.address} is ${node.state}`];
-    if (old && node.leads && !old.leads) yield ["", `${node.address} leads the cluster`];
-  }
-  for (const node of before.nodes.filter((old) => old.id && !now.nodes.some(({ id }) => id === old.id))) {
-    yield ["", `${node.address} has been forgotten`];
-  }
-  const hasFailedOver = now.failovers > before.failovers;
-  if (hasFailedOver) yield ["warn", "Failover: replicas have taken over the partitions of a node"];
-  if (now.unserved > 0 && before.unserved === 0) yield ["bad", `Nobody serves ${plural(now.unserved, "partition")}`];
-  if (now.unserved === 0 && before.unserved > 0) yield ["good", "All partitions are served again"];
-  if (now.degraded > 0 && before.degraded === 0) yield ["warn", "Some partitions lack a copy"];
-  if (now.degraded === 0 && (before.degraded > 0 || hasFailedOver)) {
-    yield ["good", `Copies rebuilt: every partition has ${plural(now.copies, "copy", "copies")}`];
-  }
+export function showRegions({ regions }) {
+  const prefix = ({ prefix, db, made, state }) => {
+    return el("span", prefix ? el("code", prefix) : "all keys", state !== "ready" && el("span.pill.warn", state), el("small", `database ${db} · made ${made}`));
+  };
+  const columns = [
+    ["Prefix", prefix],
+    ["Node", ({ node }) => node ?? "–", "broad"],
+    ["Keys", ({ keys }) => count(keys), "number"],
+    ["Memory", ({ memory }) => bytes(memory), "number"],
+    ["Requests", ({ requests }) => count(requests), "number"],
+  ];
+  show("regions", regions.length > 0 ? table(columns, regions.toSorted((a, b) => b.memory - a.memory)) : note("None."));
 }

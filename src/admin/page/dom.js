@@ -47,11 +47,9 @@ export function table(columns, rows) {
   );
 }
 
-/** Shows `children` in a section. What is unchanged stays in place, and so do the focus and a selection. */
-export function show(section, ...children) {
-  const body = $(`#${section} .body`);
-  patchChildren(body, el("div", ...children));
-}
+/** Gives an element these `children`. What is unchanged stays in place, and so do the focus and a selection. */
+export const fill = (selector, ...children) => patchChildren($(selector), el("div", ...children));
+export const show = (section, ...children) => fill(`#${section} .body`, ...children);
 
 function patchChildren(old, wanted) {
   const fresh = [...wanted.childNodes];
@@ -77,6 +75,7 @@ function scaled(value, step, units) {
 }
 
 export const count = (value) => scaled(value == null ? NaN : Math.round(value), 1000, ["", " k", " M", " G"]);
+export const perSecond = (value) => scaled(value, 1000, ["", " k", " M"]);
 export const bytes = (value) => scaled(value, 1024, [" B", " KB", " MB", " GB", " TB"]);
 export const micros = (value) => scaled(value, 1000, [" µs", " ms", " s"]);
 export const percent = (share) => (Number.isFinite(share) ? `${Number((100 * share).toFixed(1))} %` : "–");

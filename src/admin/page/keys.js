@@ -63,10 +63,13 @@ export function showSlowCommands({ commands }) {
   show("slowlog", commands.length > 0 ? table(columns, commands.slice(0, ROWS)) : note("None."));
 }
 
+/** The address of the node whose client holds a lock. */
+export const holderOf = ({ node }) => node.match(/\((.*)\)/)?.[1] ?? node;
+
 export function showLocks({ count, locks }) {
   const columns = [
     ["Key", key],
-    ["Client", (lock) => el("span", lock.client, el("small", lock.node.match(/\((.*)\)/)?.[1] ?? lock.node))],
+    ["Client", (lock) => el("span", lock.client, el("small", holderOf(lock))), "broad"],
     ["Held for", (lock) => span(lock.held_ms), "number"],
     ["Ends in", (lock) => span(lock.left_ms), "number"],
     ["Waiting", (lock) => lock.waiters, "number"],

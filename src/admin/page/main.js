@@ -1,10 +1,13 @@
 // The dashboard: polls the node, passes the answers to the parts of the page, and handles its buttons.
-import { act, ask, repeat, sleep, toast } from "./api.js";
-import { numberOf, showEvents, showNodes, showPartitions } from "./cluster.js";
-import { $, clock, note, plural, show } from "./dom.js";
+import { act, ask, DENIED, repeat, sleep, toast, withQuery } from "./api.js";
+import { offerDatabases } from "./browser.js";
+import { showClients, wantedClients } from "./clients.js";
+import { showNodes, showPartitions, showRegions } from "./cluster.js";
+import { $, clock, note, plural, show, sum } from "./dom.js";
+import { addPoints, newerPoints, showEvents } from "./history.js";
 import { searchBigKeys, showHotKeys, showLocks, showSlowCommands } from "./keys.js";
 import { showReplication } from "./replication.js";
-import { chart, digest, showCaches } from "./stats.js";
+import { digest, showCaches, worstFirst } from "./stats.js";
 import { isFast, isFull, isSafe, showVerdict } from "./verdicts.js";
 
 const FAST_MS = 1000;
@@ -13,30 +16,34 @@ const SLOW_MS = 5000;
 const OFFLINE_MS = 5000;
 /** With at most this many keys, big ones are searched without being asked for. */
 const FEW_KEYS = 100_000;
-const DENIED = "Your user may not see this.";
 
 /** The latest answers. */
 let may, cluster, stats;
+let recent = { refusals: [] };
 
-/** Polls `route` while the user may use it. Its failure is shown in `sections`. */
-function follow(route, sections, use, pauseMs) {
-  repeat(async () => {
+/** Polls `route` while the user may use it. Its failure is shown in `sections`. Returns a function that asks at once. */
+function follow(route, sections, use, pauseMs, query = () => null) {
+  let asked = 0;
+  const step = async () => {
+    const own = ++asked;
     let answer;
     try {
       if (!may[route]) throw new Error(DENIED);
-      answer = await ask(route);
-      use(answer);
+      answer = await ask(withQuery(route, query()));
+      if (own === asked) use(answer);
     } catch (error) {
       // While the node does not answer at all, the last figures stay.
       if (error.name === "Error") sections.forEach((section) => showFailure(section, error.message));
     }
     return pauseMs(answer);
-  });
+  };
+  repeat(step);
+  return step;
 }
 
 function showFailure(section, why) {
   if ($(`#${section} .body`)) show(section, note(why));
-  else showVerdict(section, ["", "Unknown", why]);
+  else showVerdict(section, [["", "Unknown", why]]);
 }
 
 async function refreshSession() {
@@ -48,6 +55,9 @@ async function refreshSession() {
     $("#save").hidden = !may.save;
     $("#hotkeys button").hidden = !may.sample;
     $("#bigkeys button").hidden = !may.bigkeys;
+    $("#clients form").hidden = !may.clients;
+    $("#charts").hidden = $("#range").hidden = !may.history;
+    offerDatabases(session);
     $("#offline").hidden = true;
   } catch (error) {
     const why = error.name === "Error" ? error.message : "This node does not answer";
@@ -58,24 +68,22 @@ async function refreshSession() {
 }
 
 function useCluster(answer) {
-  showEvents(cluster, answer);
   cluster = answer;
   $("#about").textContent = cluster.id ? `cluster ${cluster.id} · ${plural(cluster.nodes.length, "node")}` : "a single node";
   $("#rebalance").hidden = !may.rebalance || !cluster.id;
-  showVerdict("safe", isSafe(cluster, stats));
-  showNodes(cluster, stats, may.drain);
+  showVerdict("safe", isSafe(cluster, stats, recent));
+  showNodes(cluster, stats, may);
   showPartitions(cluster);
 }
 
 function useNodes(answer) {
   const isFirst = !stats;
   stats = digest(answer);
-  showVerdict("fast", isFast(stats, cluster));
-  showVerdict("full", isFull(stats));
-  showNodes(cluster, stats, may.drain);
+  showVerdict("fast", isFast(cluster, stats, recent));
+  showVerdict("full", isFull(stats, recent));
+  showNodes(cluster, stats, may);
   showReplication(stats.nodes);
-  showCaches(stats.caches, may.flush);
-  chart(stats, numberOf);
+  showCaches(worstFirst(stats.caches, recent.refusals), may.flush);
   if (isFirst && may.bigkeys && stats.keys <= FEW_KEYS) searchBigKeys(databases());
 }
 
@@ -97,6 +105,13 @@ const ACTIONS = {
     verb: "Undrain",
     route: "drain",
     body: { node, cancel: true },
+  }),
+  forget: (node) => ({
+    question: `Forget ${cluster.nodes.find(({ id }) => id === node).address}?`,
+    effect: "It is removed from the cluster for good. This is refused if it has the only copy of any keys.",
+    verb: "Forget",
+    route: "forget",
+    body: { node },
   }),
   rebalance: () => ({
     question: "Rebalance the cluster?",
@@ -138,9 +153,18 @@ for (await refreshSession(); !may; await refreshSession()) await sleep(FAST_MS);
 repeat(refreshSession);
 show("bigkeys", note(may.bigkeys ? "No search has been made." : DENIED));
 if (!may.cluster && !may.nodes) show("nodes", note(DENIED));
-follow("cluster", ["safe", "partitions", "events"], useCluster, () => FAST_MS);
+follow("cluster", ["safe", "partitions"], useCluster, () => FAST_MS);
 follow("nodes", ["fast", "full", "caches"], useNodes, () => FAST_MS);
+follow("history", [], (answer) => (recent = addPoints(answer)), () => FAST_MS, newerPoints);
+follow("events", ["events"], showEvents, () => 2 * FAST_MS);
 follow("hotkeys", ["hotkeys"], showHotKeys, () => SLOW_MS);
 follow("slowlog", ["slowlog"], showSlowCommands, () => SLOW_MS);
 // Listing very many locks takes long, so each adds a millisecond to the pause.
 follow("locks", ["locks"], showLocks, (answer) => SLOW_MS + Math.min(answer?.count ?? 0, 12 * SLOW_MS));
+// The nodes visit every key of a region to count them, and write a long line for each client.
+follow("regions", ["regions"], showRegions, (answer) => SLOW_MS + sum(answer?.regions ?? [], ({ keys }) => keys) / 10);
+const listClients = follow("clients", ["clients"], showClients, (answer) => SLOW_MS + 5 * (answer?.count ?? 0), wantedClients);
+$("#clients form").onsubmit = $("#clients select").onchange = (event) => {
+  event.preventDefault();
+  listClients();
+};

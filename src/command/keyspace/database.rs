@@ -10,6 +10,7 @@ use crate::engine::client::Waiting;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::matches;
 use crate::engine::parse::{self, is, operand};
+use crate::engine::place::redirect::is_redirected;
 use crate::engine::scan;
 use crate::engine::table::command::{
     Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
@@ -95,7 +96,7 @@ pub const COMMANDS: &[Command] = &[
         .history(&[("6.0.0", "Added the `TYPE` subcommand.")])
         .doc(
             "2.8.0",
-            "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+            "cursor [MATCH pattern] [COUNT count] [TYPE type] [KEEPSTALE]",
             "Iterates over the key names in the database.",
         ),
     command("swapdb", 3, Group::Server, swapdb)
@@ -285,24 +286,27 @@ fn type_name(name: &[u8]) -> Result<&[u8], CmdError> {
     Err(CmdError::with(format!("ERR unknown type name '{}'", String::from_utf8_lossy(name))))
 }
 
-/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [KEEPSTALE]
 fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let cursor = scan::cursor(&args[1])?;
-    let mut wanted_type = None;
+    let (mut wanted_type, mut ends_stale) = (None, true);
     let options = scan::Options::parse(args, 2, |args, at| {
-        let known = is(&args[*at], "type");
-        if known {
+        if is(&args[*at], "type") {
             wanted_type = Some(type_name(operand(args, at)?)?);
+        } else if is(&args[*at], "keepstale") {
+            ends_stale = false;
+        } else {
+            return Ok(false);
         }
-        Ok(known)
+        Ok(true)
     })?;
     let range = partitions(&cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
     // A client that receives redirections scans every node separately.
-    let is_alone = crate::engine::place::redirect::redirects(cx.state) && !cx.client.is_peer();
+    let is_alone = is_redirected(cx.state, cx.client);
     let is_listed = |entry: &Entry| {
         wanted_type.is_none_or(|name| is(name, entry.type_name())) && options.accepts(entry.key())
     };
-    let walk = Walk { range, count: options.count, is_alone, lists_stale: Some(&is_listed) };
+    let walk = Walk { range, count: options.count, is_alone, lists_stale: ends_stale.then_some(&is_listed) };
     scan_partitions(cx, cursor, walk, |db, cursor, left, found| {
         db.scan(cursor, *left, |entry| {
             *left = left.saturating_sub(1);

@@ -119,8 +119,20 @@ impl<'a> KeyFilter<'a> {
     ) -> Result<Self, CmdError> {
         let (row, db, user) = (table::by_number(table::number_of(command)), client.db, &client.user);
         check(state, user, db, row, args).map_err(|denied| no_permission(client, row, args, denied))?;
+        Ok(KeyFilter::of_user(state, user, db, row, args, access))
+    }
+
+    /// The filter for a request that `user` may run in the database `db`.
+    pub(crate) fn of_user(
+        state: &'a State,
+        user: &User,
+        db: usize,
+        row: &Row,
+        args: Args<'a>,
+        access: Access,
+    ) -> Self {
         let rules = (!user.is_free()).then(|| user.rules());
-        Ok(KeyFilter { state, rules, row: row.id, first_arg: args.get(1), db, access })
+        KeyFilter { state, rules, row: row.id, first_arg: args.get(1), db, access }
     }
 
     /// Whether the request would be allowed if it named `key`.

@@ -15,7 +15,7 @@ pub(crate) fn visit_keys(
     args: Args,
     mut visit: impl FnMut(usize, &[u8], Access),
 ) {
-    if command.is(Fact::Transfers) {
+    if command.is(Fact::Transfers) || command.is(Fact::Peeks) {
         return;
     }
     let writes = command.flags.has(flag::WRITE) && !command.flags.has(flag::SCRIPT);

@@ -18,7 +18,7 @@ pub fn redirects(state: &State) -> bool {
 }
 
 /// Whether `client` gets redirections.
-pub(in crate::engine) fn is_redirected(state: &State, client: &Client) -> bool {
+pub(crate) fn is_redirected(state: &State, client: &Client) -> bool {
     matches!(client.caller, Caller::Socket) && redirects(state)
 }
 

@@ -25,6 +25,8 @@ pub(crate) enum Fact {
     Watches,
     /// Sends its keys to another server. It reads and removes them by other commands, wherever they are.
     Transfers,
+    /// Shows what this cluster has of its key, so warm mode fetches nothing for it.
+    Peeks,
     /// Runs in slices, outside transactions and scripts.
     Sliced,
     /// Calls a script by its digest.

@@ -1,5 +1,6 @@
 //! How full and how busy the other nodes are, and what they keep on disk, as they last told.
 
+use super::activity::Activity;
 use crate::cluster::metadata::NodeId;
 use crate::config::{Config, id};
 use crate::state::State;
@@ -16,7 +17,7 @@ const LIFE_NS: u64 = 3_000_000_000;
 /// The failure of a log that makes no progress.
 pub(crate) const HANGS: &str = "the disk does not respond";
 
-/// The figures of a node. Nodes exchange these, followed by their [`Storage`].
+/// The figures of a node. Nodes exchange these, followed by their [`Storage`] and [`Activity`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub used_bytes: usize,
@@ -95,6 +96,7 @@ pub(crate) fn free_disk_bytes(config: &Config) -> Option<u64> {
 struct Told {
     load: Load,
     storage: Option<Storage>,
+    activity: Option<Activity>,
     at_ns: u64,
 }
 
@@ -109,10 +111,17 @@ pub(crate) struct Loads {
 
 impl Loads {
     /// Records what `node` has told.
-    pub(crate) fn learn(&self, node: NodeId, load: Load, storage: Option<Storage>, now_ns: u64) {
+    pub(crate) fn learn(
+        &self,
+        node: NodeId,
+        load: Load,
+        storage: Option<Storage>,
+        activity: Option<Activity>,
+        now_ns: u64,
+    ) {
         let mut all = self.told.lock();
         all.retain(|_, told| now_ns.saturating_sub(told.at_ns) < LIFE_NS);
-        all.insert(node, Told { load, storage, at_ns: now_ns });
+        all.insert(node, Told { load, storage, activity, at_ns: now_ns });
     }
 
     /// The figures of `node`, if it has told them lately.
@@ -123,6 +132,11 @@ impl Loads {
     /// The same for its storage.
     pub(crate) fn storage_of(&self, node: NodeId, now_ns: u64) -> Option<Storage> {
         self.read(node, now_ns, |told| told.storage.clone())
+    }
+
+    /// The same for its figures together with its activity.
+    pub(crate) fn activity_of(&self, node: NodeId, now_ns: u64) -> Option<(Load, Option<Activity>)> {
+        self.read(node, now_ns, |told| Some((told.load, told.activity.clone())))
     }
 
     fn read<T>(&self, node: NodeId, now_ns: u64, read: impl FnOnce(&Told) -> Option<T>) -> Option<T> {

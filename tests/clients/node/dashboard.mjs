@@ -1,5 +1,5 @@
 // The dashboard in headless Chromium, on three nodes of its own, while one is killed. SCREENSHOTS names a directory for pictures.
-/* global document, window */
+/* global document, NodeFilter, window */
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -83,12 +83,38 @@ async function screenshot(name) {
   if (process.env.SCREENSHOTS) await page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}.png`), fullPage: true });
 }
 
+async function findKeys(where, database, pattern, tag = "") {
+  await where.getByLabel("Cache or database").selectOption({ label: database });
+  await where.getByLabel("Pattern").fill(pattern);
+  if (await where.getByLabel("Tag", { exact: true }).isVisible()) await where.getByLabel("Tag", { exact: true }).fill(tag);
+  await where.getByRole("button", { name: "Find" }).click();
+}
+
+/** Runs in the page. Returns the texts that leave their cell or the window, and the cells that overlap or leave their section. */
+function misplaced() {
+  const wrong = document.documentElement.scrollWidth > window.innerWidth ? ["the page is too wide"] : [];
+  const box = (thing) => thing.getBoundingClientRect();
+  const leaves = (inner, outer) => inner.width > 0 && (inner.left < outer.left - 1 || inner.right > outer.right + 1);
+  const overlap = (a, b) => Math.min(a.right, b.right) - Math.max(a.left, b.left) > 1 && Math.min(a.bottom, b.bottom) - Math.max(a.top, b.top) > 1;
+  for (const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT), range = document.createRange(); texts.nextNode(); ) {
+    range.selectNode(texts.currentNode);
+    if (leaves(box(range), box(texts.currentNode.parentElement.closest("td, th, dd, section, body")))) wrong.push(texts.currentNode.data);
+  }
+  for (const cell of document.querySelectorAll("td, .controls > *, .panes > *")) {
+    const covers = [...cell.parentElement.children].some((other) => other !== cell && overlap(box(cell), box(other)));
+    if (covers || leaves(box(cell), box(cell.closest("section")))) wrong.push(cell.textContent);
+  }
+  return wrong;
+}
+
 before(async () => {
   for (const zone of ["a", "b", MARKUP]) await startNode(zone);
   redis = new Redis({ port: nodes[0].port, host: "127.0.0.1", password: PASSWORD, connectionName: MARKUP });
   await eventually(async () => (await redis.call("CLUSTER", "STATUS")).includes("left to do: nothing"));
-  await redis.call("CACHE", "SET", "pages", "db=1", "maxmemory=8mb");
+  await redis.call("CACHE", "SET", "pages", "db=1", "maxmemory=1mb", "policy=allkeys-lru");
   await redis.pipeline().select(1).set("page", "text").select(0).set(MARKUP, "x".repeat(50_000)).exec();
+  await redis.call("CLUSTER", "REGION", "ADD", 3, MARKUP);
+  await redis.pipeline().expire(MARKUP, 36_000).call("TAG.SET", MARKUP, MARKUP).exec();
   await redis.call("ITEM.LOCK", MARKUP, 600_000);
   const requests = () => Array.from({ length: 20 }, (_, n) => [n % 4 ? "strlen" : "incr", n % 2 ? MARKUP : `key:${n}`]);
   load = setInterval(() => redis.pipeline(requests()).exec(), 100);
@@ -113,13 +139,54 @@ it("shows a healthy cluster under load, and names as text", async () => {
   await shows("#fast", /\d{3} requests per second/);
   await shows("#full", "of 64 MB");
   await shows("#hits", /hits\s*[\d.]+ %/);
-  await shows("#caches", "of 8 MB");
+  await shows("#latency", /99 %\s*[\d.]+ [µm]?s/);
+  await shows("#memory", /\d MB/);
+  await row("nodes", nodes[2].address).filter({ hasText: /\d+\.\d+\.\d+up for.*\d [MGT]B free/ }).waitFor();
+  await shows("#caches", "of 1 MB");
   assert.equal(await page.locator(".map .cell").count(), 256);
   await page.getByRole("button", { name: "Sample" }).click();
   await redis.pipeline().config("SET", "slowlog-log-slower-than", 0).echo(MARKUP).config("SET", "slowlog-log-slower-than", -1).exec();
-  for (const section of ["nodes", "bigkeys", "hotkeys", "slowlog", "locks"]) await shows(`#${section}`, MARKUP);
+  for (const section of ["nodes", "bigkeys", "hotkeys", "slowlog", "locks", "regions", "clients"]) await shows(`#${section}`, MARKUP);
   assert.equal(await page.locator("main img").count(), 0);
   await screenshot("healthy");
+});
+
+it("finds keys page by page, and shows one", async () => {
+  await redis.mset(Array.from({ length: 60 }, (_, n) => [`user:${n}`, n]).flat());
+  await findKeys(page, "database 0", "user:*");
+  const names = [];
+  for (const range of ["1–25", "26–50", "51–60 of 60"]) {
+    if (names.length > 0) await page.getByRole("button", { name: "Next" }).click();
+    await shows("#browser .note", new RegExp(`^Keys ${range}`));
+    names.push(...(await page.locator("#browser .link").allTextContents()));
+  }
+  assert.equal(new Set(names).size, 60);
+
+  await redis.hset(Buffer.from("odd\xff", "latin1"), MARKUP, Buffer.from([0xfe]));
+  for (const [search, name, texts] of [
+    [["pages", ""], "page", ["text", "unlimited"]],
+    [["database 0", "odd*"], "odd\\xff", ["1 field", `${MARKUP}\\xfe`]],
+    [["database 0", "", MARKUP], MARKUP, ["10 h", `Tags${MARKUP}`, /held for.*Node127.0.0.1:/, "Cut off: it has 48.8 KB"]],
+  ]) {
+    await findKeys(page, ...search);
+    await page.getByRole("button", { name, exact: true }).click();
+    for (const text of texts) await shows("#key", text);
+  }
+  assert.equal(await page.locator("main img").count(), 0);
+});
+
+it("fits a phone and a tablet without overlaps, and follows dark mode", async () => {
+  const background = () => page.evaluate(() => window.getComputedStyle(document.body).backgroundColor);
+  const light = await background();
+  await page.emulateMedia({ colorScheme: "dark" });
+  await eventually(async () => (await background()) !== light);
+  for (const width of [320, 390, 768, 1060, 1280]) {
+    await page.setViewportSize({ width, height: 800 });
+    await eventually(() => page.evaluate(() => [...document.querySelectorAll(".u-wrap")].every((plot) => plot.clientWidth === plot.closest(".chart").clientWidth)));
+    await screenshot(`width-${width}`);
+    assert.deepEqual(await page.evaluate(misplaced), [], `${width} pixels`);
+  }
+  await page.emulateMedia({ colorScheme: "light" });
 });
 
 it("acts only after a confirmation", async () => {
@@ -137,12 +204,44 @@ it("acts only after a confirmation", async () => {
   await eventually(async () => (await keys()) === 0);
 });
 
+it("names the cache that refuses writes before one that evicts", async (test) => {
+  await redis.call("CACHE", "SET", "sessions", "db=2", "maxmemory=1mb", "policy=noeviction");
+  const writer = redis.duplicate();
+  test.after(() => writer.disconnect());
+  const writes = () => Array.from({ length: 20 }, () => ["set", `${Math.random()}`, "x".repeat(10_000)]);
+  await eventually(async () => {
+    await writer.pipeline([["select", 1], ...writes(), ["select", 2], ...writes()]).exec();
+    const [full, caches, errors] = await Promise.all(["#full", "#caches", "#errors"].map((section) => page.textContent(section)));
+    return /Writes are refusedsessions .*pages uses/.test(full) && /sessionsrefuses writes.*pages/.test(caches) && /refused writes[1-9]/.test(errors);
+  });
+  await eventually(async () => (await page.locator("#full").boundingBox()).x < (await page.locator("#safe").boundingBox()).x);
+  await screenshot("refusing");
+  for (const cache of ["pages", "sessions"]) await redis.call("CACHE", "FLUSH", cache);
+});
+
+it("warns of a certificate and of files, beside a node that tells of neither", async () => {
+  await page.route("**/api/nodes", async (route) => {
+    const json = await (await route.fetch()).json();
+    const [old = {}, own = {}] = json.nodes.map(({ info }) => info);
+    Object.keys(old).filter((name) => /^(tls_|cluster_files|memory_limit)/.test(name)).forEach((name) => delete old[name]);
+    Object.assign(own, { tls_server_cert_serial: "1F", tls_server_cert_expires_in_seconds: 36_000, cluster_files_disagree: 1 });
+    await route.fulfill({ json });
+  });
+  await shows("#safe.bad", /A certificate ends soon.*expires in 10 h.*files differ/);
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+});
+
 it("shows a user only what it may see", async () => {
   await redis.acl("SETUSER", "viewer", "on", ">view", "+cluster|status");
   const own = await open("viewer", "view");
   await shows("#nodes", nodes[2].address, own);
   await shows("#slowlog", "may not see", own);
   assert.equal(await own.locator("button:visible").count(), 0);
+  await redis.acl("SETUSER", "viewer", "+scan", "+get", "~user:7");
+  await findKeys(own, "database 0", "*");
+  await shows("#browser", "Keys 1–1 of 1", own);
+  await own.getByRole("button", { name: "user:7" }).click();
+  await shows("#key", /TagsYour user may not see.*7$/, own);
   assert.deepEqual(await redis.acl("LOG"), []);
   await own.context().close();
 });
@@ -173,20 +272,21 @@ it("shows a killed node, the failover and the rebuilt copies without a reload", 
   await row("nodes", nodes[2].address).filter({ hasText: "down" }).waitFor();
   await shows("#events", "Failover");
   await screenshot("failover");
-  await shows("#events", "Copies rebuilt");
+  await shows("#events", /Copies rebuilt.*Failover/);
   await shows("#safe", "no node to spare");
   await page.locator(`.map .cell[title*="${nodes[2].address}"], .map .lacking, .map .unserved`).first().waitFor({ state: "detached" });
   assert.ok(await page.evaluate(() => window.wasNotReloaded));
 });
 
-it("fits a phone, and follows dark mode", async () => {
-  const background = () => page.evaluate(() => window.getComputedStyle(document.body).backgroundColor);
-  const light = await background();
-  await page.setViewportSize({ width: 360, height: 740 });
-  await page.emulateMedia({ colorScheme: "dark" });
-  await eventually(async () => (await background()) !== light);
-  await eventually(() => page.evaluate(() => document.documentElement.scrollWidth <= 360));
-  await screenshot("phone");
+it("forgets the dead node, whose history a new browser still finds", async () => {
+  await row("nodes", nodes[2].address).getByRole("button", { name: "Forget" }).click();
+  await shows("dialog", `Forget ${nodes[2].address}?`);
+  await page.locator("#confirm").click();
+  await row("nodes", nodes[2].address).waitFor({ state: "detached" });
+  await page.context().close();
+  page = await open("default", PASSWORD);
+  await shows("#events", /has been forgotten.*Failover.*refused in the cache sessions/);
+  await shows("#memory", `${nodes[2].port}`);
 });
 
 it("says when its own node is gone, and has had no fault", async () => {

@@ -13,9 +13,24 @@ use super::{Http, node, run};
 use crate::harness::{self, raw};
 use crate::tls::Authority;
 
-const VIEWS: [&str; 7] =
-    ["/metrics", "/api/cluster", "/api/nodes", "/api/slowlog", "/api/locks", "/api/bigkeys", "/api/hotkeys"];
-const ACTIONS: [(&str, &str); 5] = [
+const VIEWS: [&str; 14] = [
+    "/metrics",
+    "/api/cluster",
+    "/api/nodes",
+    "/api/slowlog",
+    "/api/locks",
+    "/api/bigkeys",
+    "/api/hotkeys",
+    "/api/history",
+    "/api/events",
+    "/api/regions",
+    "/api/clients",
+    "/api/keys",
+    "/api/keys?tag=a",
+    "/api/key?key=a",
+];
+const ACTIONS: [(&str, &str); 6] = [
+    ("/api/forget", r#"{"node":"a:1"}"#),
     ("/api/drain", r#"{"node":"a:1"}"#),
     ("/api/rebalance", "{}"),
     ("/api/save", "{}"),
@@ -48,11 +63,11 @@ fn a_password_is_needed_whenever_clients_need_one() {
     assert_refused(&http.login("mallory:se:cret"), 401, "wrong user or password");
     let log = client.line("ACL LOG").expect("a reply").to_string();
     assert!(
-        ["\"count\" :12", "\"auth\"", "mallory", "addr=127.0.0.1:"].iter().all(|part| log.contains(part)),
+        ["\"count\" :20", "\"auth\"", "mallory", "addr=127.0.0.1:"].iter().all(|part| log.contains(part)),
         "{log}"
     );
     for credentials in ["default:se:cret", ":se:cret"] {
-        http.login(credentials).get("/metrics").assert_is(200, "redis_acl_access_denied_auth_total 12");
+        http.login(credentials).get("/metrics").assert_is(200, "redis_acl_access_denied_auth_total 20");
     }
     assert_eq!(http.login(":se:cret").get("/login").status, 303);
     client.line("ACL SETUSER default off nopass").expect("a reply");
@@ -63,7 +78,7 @@ fn a_password_is_needed_whenever_clients_need_one() {
 #[test]
 fn the_rights_of_the_user_decide() {
     let (node, http) = node(&["--cache", "pages", "db=1", "--rename-command", "BGSAVE", ""]);
-    run(&node, &["ACL SETUSER ada on >a +get ~*", "MSET mine 1 theirs 2", "SELECT 1", "SET page 1"]);
+    run(&node, &["ACL SETUSER ada on >a +set ~*", "MSET mine 1 theirs 2", "SELECT 1", "SET page 1"]);
     let ada = http.login("ada:a");
     ada.post("/api/save", "{}").assert_is(403, "rename-command");
     http.post("/api/save", "{}").assert_is(403, "rename-command");

@@ -2,15 +2,12 @@
 
 use serde_json::{Value as Json, json};
 
-use super::{cluster, run};
+use super::{cluster, list, run};
 use crate::harness::cluster::key_at;
+use crate::harness::eventually;
 
 /// A key that must stay text, and how it is shown.
 const ODD: (&[u8], &str) = (b"<b>\"\xff\n\\", "<b>\"\\xff\\n\\\\");
-
-fn list<'a>(json: &'a Json, name: &str) -> &'a [Json] {
-    json[name].as_array().unwrap_or_else(|| panic!("no {name} in {json}"))
-}
 
 #[test]
 fn one_node_shows_and_steers_all() {
@@ -98,9 +95,31 @@ fn one_node_shows_and_steers_all() {
 fn a_lone_node_is_named_by_its_port_for_clients() {
     let (node, http) = super::node(&[]);
     http.get("/api/nodes").assert_is(200, &node.resp_addr().to_string());
+    eventually("its disk is shown", || {
+        http.get("/api/cluster").json()["nodes"][0]["disk"]["free_bytes"].is_u64()
+    });
     http.post("/api/drain", r#"{"node":"n","cancel":true,"dry_run":true}"#)
         .assert_is(400, "exclude each other");
     assert!(
         node.connect().call(&["CONFIG", "SET", "availability-zone", "a\r\nb:1"]).expect("a reply").is_error()
     );
+}
+
+#[test]
+fn many_clients_are_counted_and_few_are_listed() {
+    let (node, http) = super::node(&[]);
+    let mut clients: Vec<_> = (0..100).map(|_| node.connect()).collect();
+    for (at, client) in clients.iter_mut().enumerate() {
+        client.line(&format!("CLIENT SETNAME worker-{at}")).expect("a reply");
+    }
+    clients[42].line("PING").expect("a reply");
+    eventually("the busiest is first", || {
+        let shown = http.get("/api/clients").json();
+        assert_eq!(list(&shown, "clients").len(), 20);
+        shown["count"] == 100
+            && shown["groups"][0]["count"] == 100
+            && shown["clients"][0]["name"] == "worker-42"
+    });
+    assert_eq!(http.get("/api/clients?filter=worker-7&sort=idle").json()["matching"], 11);
+    http.get("/api/clients?sort=colour").assert_is(400, "requests");
 }
