@@ -215,7 +215,7 @@ class Node:
             client.play(exchanges, depth, checks=True)
             rounds.append(instructions(self.mark(), self.shoal))
         # Delays only add work: a connection that has waited for 0.1 s goes to its own task, and an idle worker
-        # frees its spare buffers. So the cheapest round is the undisturbed one.
+        # frees its spare buffers. So the cheapest round is the least disturbed.
         return round(min(rounds) / len(keys))
 
 
