@@ -53,6 +53,7 @@ mod restore;
 mod room;
 mod sandbox;
 mod scripts;
+mod security;
 mod sentinel;
 mod snapshots;
 mod state_server;
