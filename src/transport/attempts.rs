@@ -16,6 +16,8 @@ pub(super) struct Attempts {
     proofs: Vec<Identity>,
     /// The other choice of TLS, if it is allowed and has not been tried.
     other_tls: Option<Option<Tls>>,
+    /// Why the first choice has failed.
+    tls_error: Option<LinkError>,
 }
 
 impl Attempts {
@@ -26,7 +28,7 @@ impl Attempts {
         let mut proofs = variants(state, me, &passwords);
         proofs.reverse();
         let identity = proofs.pop().expect("there is a present secret");
-        Attempts { identity, proofs, other_tls: other_tls(state, me, node) }
+        Attempts { identity, proofs, other_tls: other_tls(state, me, node), tls_error: None }
     }
 
     /// Goes on to an identity that may avoid `error`, or returns that.
@@ -44,7 +46,12 @@ impl Attempts {
             LinkError::Io(error) => is_encrypted && error.kind() == ErrorKind::InvalidData,
             _ => false,
         };
-        self.identity.tls = self.other_tls.take().filter(|_| concerns_tls).ok_or(error)?;
+        if !concerns_tls {
+            return Err(error);
+        }
+        // If neither choice works, the operator needs to know what is wrong with the configured one.
+        let Some(other) = self.other_tls.take() else { return Err(self.tls_error.take().unwrap_or(error)) };
+        (self.identity.tls, self.tls_error) = (other, Some(error));
         Ok(())
     }
 }

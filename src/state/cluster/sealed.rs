@@ -6,7 +6,8 @@
 
 use super::protection::secrets;
 use crate::cluster::capacity;
-use crate::cluster::metadata::{Metadata, Setting, Settings};
+use crate::cluster::declared::Record;
+use crate::cluster::metadata::{Metadata, NodeId, Setting, Settings};
 use crate::config::id;
 use crate::config::passwords::{self, SEALED};
 use crate::config::table::Id;
@@ -85,8 +86,16 @@ pub(crate) fn is_used(map: &Metadata) -> bool {
 
 /// Whether no node of the last release is, or is about to be, a member.
 fn can_all_open(state: &State) -> bool {
-    let links = state.cluster.protection.links();
-    !links.iter().any(|link| link.sender.peer().is_of_last_release())
+    let (map, links) = (state.cluster.map(), state.cluster.protection.links());
+    // Only this release makes records, which tell of members that are down.
+    let is_known = |node: &NodeId| {
+        *node == state.cluster.me()
+            || links.iter().any(|link| link.node() == *node)
+            || Record::of(&map, *node).is_some()
+    };
+    is_used(&map)
+        || map.members.keys().all(is_known)
+            && !links.iter().any(|link| link.sender.peer().is_of_last_release())
 }
 
 fn holders(agreed: &Agreed) -> impl Iterator<Item = (&'static str, Cow<'_, str>)> {
