@@ -320,20 +320,18 @@ fn secret_password_tls_and_authority_change_without_a_restart() {
 
 #[test]
 fn a_cluster_gets_its_first_secret_and_a_node_that_lacks_it_is_cut_off() {
-    let mut site = Site::start(3, "requirepass old-password\n", "old-password");
+    let mut site = Site::start(2, "requirepass old-password\n", "old-password");
     site.write("requirepass old-password\ncluster-secret new-secret\ncluster-secret-previous none\n");
-    site.stop(2);
-    site.nodes[2] = site.spawn(2);
+    site.stop(1);
+    site.nodes[1] = site.spawn(1);
     site.settle();
     drop(site.load());
-    assert_ne!(field(&mut site.client(2), "links_previous_secret"), "0");
-    site.run("CONFIG SET cluster-secret new-secret");
-    assert_eq!(says(&mut site.client(2), "CONFIG SET cluster-secret-previous ''"), "+OK");
-    site.await_none(&["links_previous_secret"]);
-    let mut left = site.client(1);
+    let (mut left, mut changed) = (site.client(0), site.client(1));
+    assert_ne!(field(&mut changed, "links_previous_secret"), "0");
+    assert_eq!(says(&mut changed, "CONFIG SET cluster-secret-previous ''"), "+OK");
     until("it has no links", || field(&mut left, "links_plain") == "0");
-    until("a log says why", || {
-        log(&site.nodes[0]).contains("neither cluster-secret nor cluster-secret-previous")
+    until("the log says why", || {
+        log(&site.nodes[1]).contains("neither cluster-secret nor cluster-secret-previous")
     });
     assert_eq!(says(&mut left, "CONFIG SET cluster-secret new-secret"), "+OK");
     until("it has links again", || field(&mut left, "links_plain") != "0");

@@ -50,6 +50,24 @@ pub(super) async fn apply(target: &mut Target, shares: &[Share], keeps_existing:
             apply_library(target, source, keeps_existing).await?;
         }
     }
+    check_passwords(target, shares).await
+}
+
+/// Fails if keys are to go into a cache that lacks the password of its servers, which each write would need.
+async fn check_passwords(target: &mut Target, shares: &[Share]) -> Result<(), String> {
+    let mut saved = shares.iter().flat_map(|share| share.file.caches.iter());
+    if saved.all(|cache| passwords::advice_on(cache).is_none()) {
+        return Ok(());
+    }
+    for cache in caches(target).await?.iter() {
+        let Some(advice) = passwords::advice_on(cache) else { continue };
+        if shares.iter().flat_map(Share::memory).any(|(db, bytes)| db == cache.db && bytes > 0) {
+            return Err(format!(
+                "{advice}. To do without them, give it upstream=none upstream-auth=default. Then restore again"
+            ));
+        }
+        say(&advice);
+    }
     Ok(())
 }
 
@@ -96,7 +114,6 @@ async fn apply_cache(target: &mut Target, saved: &Cache) -> Result<(), String> {
                 ));
             }
             say(&format!("cache '{name}' is defined as in the file"));
-            passwords::advice_on(saved).inspect(|advice| say(advice));
         }
     }
     Ok(())

@@ -61,7 +61,10 @@ fn in_cache(mut client: Client, line: &str) -> String {
 
 #[test]
 fn a_lone_node_asks_for_the_password_after_a_restart_or_restore_and_loses_nothing() {
-    for lines in ["", "appendonly yes\nappendfsync always\n"] {
+    for (lines, remedy) in [
+        ("", "upstream-auth=old-password"),
+        ("appendonly yes\nappendfsync always\n", "upstream=none upstream-auth=default"),
+    ] {
         let (server, mut direct) = server();
         says(&mut direct, "MSET theirs 1 changed 1");
         let mut site = Site::start(1, lines, "");
@@ -87,10 +90,10 @@ fn a_lone_node_asks_for_the_password_after_a_restart_or_restore_and_loses_nothin
         let (target, mut restore) = (harness::node(&[]), harness::command());
         restore.arg("restore").arg(site.places[0].dir.join("dump.rdb")).arg(target.resp_addr().to_string());
         let output = restore.output().expect("it runs");
-        assert!(
-            output.status.success() && has(&[&*output.stdout, &*output.stderr].concat(), ADVICE),
-            "{output:?}"
-        );
+        assert!(has(&output.stderr, ADVICE) && has(&output.stderr, "No key has been written"), "{output:?}");
+        assert_eq!(says(&mut target.connect(), &format!("CACHE SET pages {remedy}")), "+OK");
+        let output = restore.output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
         assert_eq!(in_cache(target.connect(), "STRLEN ours"), ":1");
     }
 }
