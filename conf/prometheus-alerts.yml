@@ -71,8 +71,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} evicts nothing, and will soon refuse writes."
+      # A cache without a quota has what the quotas leave.
       - alert: ShoalQuotaNearlyFull
-        expr: shoal_cache_memory_used_bytes / (shoal_cache_memory_max_bytes > 0) > 0.9 and shoal_cache_evicts == 0
+        expr: >-
+          (shoal_cache_memory_used_bytes / (shoal_cache_memory_max_bytes > 0)
+          or shoal_cache_memory_used_bytes / on (job, instance) group_left () shoal_memory_outside_quotas_max_bytes) > 0.9
+          and shoal_cache_evicts == 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -114,18 +118,19 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} uses nearly all the memory that its container or process may."
-      # A transaction that is refused as a whole has the code EXECABORT.
+      # A transaction that is refused as a whole has the code EXECABORT, and a reply that is too large has OOM.
       - alert: ShoalWritesRefused
         expr: >-
           rate(redis_errors_total{job=~"shoal.*", err=~"OOM|MISCONF|NOREPLICAS"}[5m]) > 0
+          unless on (job, instance) rate(shoal_refused_writes_total[5m]) == 0
           or on (job, instance) label_replace(rate(shoal_refused_writes_total[5m]) > 0, "err", "EXECABORT", "", "")
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} refuses writes with {{ $labels.err }}."
-      # One failover is over before this fires.
+      # One failover is over before this fires, and a stray error now and then is too little.
       - alert: ShoalRequestsFailing
-        expr: rate(redis_errors_total{job=~"shoal.*", err=~"CLUSTERDOWN|UNKNOWN"}[3m]) > 0
+        expr: rate(redis_errors_total{job=~"shoal.*", err=~"CLUSTERDOWN|UNKNOWN"}[3m]) > 0.05
         for: 5m
         labels: { severity: critical }
         annotations:

@@ -24,7 +24,8 @@ passwords: []
 users: {}
 
 # A Secret of your own, beside or instead of the four values above. Its key secrets.conf holds directives, such as
-# cluster-secret, requirepass and user. Pods read it when they start.
+# cluster-secret, requirepass and user. Pods read it when they start. Without `passwords` or users.default, it must have
+# requirepass or `user default`: the chart cannot check that, and anybody could use the cache.
 existingSecret: ""
 
 # Named caches, with the settings of docs/caches.md. The service gets their ports.
@@ -64,6 +65,7 @@ tls:
   # Whether clients need a certificate.
   authClients: false
   # A Secret with tls.crt, tls.key and ca.crt, as cert-manager makes it. Pods take renewed files without a restart.
+  # Nodes are each other's clients, so the certificate needs the usages "server auth" and "client auth". ACME issuers give no ca.crt.
   existingSecret: ""
   # Or the same three as PEM: helm --set-file tls.certificate=node.crt
   certificate: ""

@@ -24,6 +24,7 @@ use crate::upstream::warm::fetch_ahead;
 use crate::worker::codec::{Protocol, Turn};
 use crate::worker::proxy;
 use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -131,7 +132,11 @@ impl Connection {
             subscriptions::told(&self.worker, version).await;
         }
         // A replica that does not keep up is cut off long before, unless a majority of voters is gone.
-        let arriving = poll_fn(|task| waits.poll(task));
+        let arriving = noting_input(
+            &self.stream,
+            &mut self.client.stopwatch.queued_ns,
+            poll_fn(|task| waits.poll(task)),
+        );
         let is_alone = !self.worker.state.cluster.is_on();
         let arrived =
             if is_alone { Some(arriving.await) } else { timeout_at((*until).into(), arriving).await.ok() };
@@ -236,7 +241,9 @@ impl Connection {
         let shared = Arc::clone(&self.client.shared);
         let answered = routing::answer(&self.worker, &mut self.client, self.flight.take(), answered, until);
         if tokens.is_empty() && !may_wait {
-            answered.await;
+            let mut queued_ns = None;
+            noting_input(&self.stream, &mut queued_ns, pin!(answered)).await;
+            self.client.stopwatch.queued_ns = self.client.stopwatch.queued_ns.or(queued_ns);
             return true;
         }
         let (worker, others) = (&self.worker, shared.figures.memory.load(Ordering::Relaxed));
@@ -294,6 +301,21 @@ impl Drop for WaitElsewhere<'_> {
         let _ = self.client.take_unblock();
         self.state.clients.blocked.fetch_sub(1, Ordering::Relaxed);
     }
+}
+
+/// Awaits `work`, and notes when input arrives meanwhile. Clients that share one connection go on sending during a failover.
+fn noting_input<T>(
+    stream: &Stream,
+    queued_ns: &mut Option<u64>,
+    mut work: impl Future<Output = T> + Unpin,
+) -> impl Future<Output = T> {
+    poll_fn(move |task| {
+        let outcome = Pin::new(&mut work).poll(task);
+        if outcome.is_pending() && queued_ns.is_none() && stream.poll_read_ready(task).is_ready() {
+            *queued_ns = Some(uptime_ns());
+        }
+        outcome
+    })
 }
 
 /// Reads more input until the client disconnects, or has sent more than `may_go_on` accepts.

@@ -212,12 +212,36 @@ impl Session {
 
     /// Connects to a node of the source.
     pub(super) async fn connect(&self, address: Address) -> Result<Client, Break> {
-        Ok(Client::connect(&endpoint(&self.state, address).map_err(Break::Link)?).await?)
+        self.log_in(address, async |endpoint| Client::connect(&endpoint).await).await
     }
 
     /// Connects to the source, or to its cluster by the node at `address`.
     pub(super) async fn open(&self, address: Address) -> Result<Deployment, Break> {
-        Ok(Deployment::open(endpoint(&self.state, address).map_err(Break::Link)?).await?)
+        self.log_in(address, Deployment::open).await
+    }
+
+    /// Has `connect` try the latest login, and then this node's own. A password in a file has no time, so it shows only by working
+    /// that it is newer than one that a command has set.
+    async fn log_in<T>(
+        &self,
+        address: Address,
+        connect: impl AsyncFn(Endpoint) -> Result<T, ClientError>,
+    ) -> Result<T, Break> {
+        let (latest, own) =
+            (endpoint(&self.state, address).map_err(Break::Link)?, self.state.own_import_login().words);
+        match connect(latest.clone()).await {
+            Err(ClientError::Refused(why))
+                if why.starts_with(b"WRONGPASS") && !own.is_empty() && own != latest.login =>
+            {
+                let connected = connect(Endpoint { login: own, ..latest }).await?;
+                self.state
+                    .import
+                    .login_set_ms
+                    .store(crate::state::unix_ms(), std::sync::atomic::Ordering::Relaxed);
+                Ok(connected)
+            }
+            outcome => Ok(outcome?),
+        }
     }
 
     /// Adds a shard, which has a `number` if the source is a cluster.

@@ -3,6 +3,7 @@
 
 use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus::Consensus;
+use crate::cluster::declared::Record;
 use crate::cluster::forgetting;
 use crate::cluster::metadata::{Change, Member, NodeId, Outcome};
 use crate::config::id;
@@ -49,6 +50,15 @@ impl Membership {
                 }
                 absences.insert(process, absence);
             }
+            // However a member has gone, it must return as a new one: see `forgetting::leftovers`.
+            let records = Vec::from_iter(Record::of_former_members(&self.map()));
+            let leads = self.leader.borrow().has_proved();
+            if leads
+                && !records.is_empty()
+                && let Err(error) = self.propose_here(Change::Set(records)).await
+            {
+                tracing::debug!("a change was not made: {error}");
+            }
         }
     }
 
@@ -70,11 +80,11 @@ impl Membership {
         if let Outcome::Refused(_) = self.propose_here(Change::Leave(member.id)).await? {
             return Err("it has just returned".into());
         }
+        self.remove_settings_of(member.id).await;
         tracing::info!(
             "node {} is forgotten: it has been down for cluster-forget-timeout, and holds nothing",
             member.name()
         );
-        self.remove_settings_of(member.id).await;
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 //! It comes from `cluster-secret`, and must outlast that. So after a rotation it is a shared setting, for nodes that join
 //! later, and each member has it in a file, as it loads its keys before it reads the map.
 
+use crate::cluster::consensus;
 use crate::cluster::metadata::{Metadata, Setting};
 use crate::config::{Config, id, to_path};
 use crate::persistence::file;
@@ -29,7 +30,9 @@ type Seed = [u8; 32];
 pub(crate) fn set(config: &Config) {
     // During the first rotation, the other members still have the seed of the previous secret.
     let of_secret = || secrets(config).iter().rev().find_map(|secret| derive(secret));
-    if let Some(seed) = read(&path(config)).or_else(of_secret) {
+    // The file may be left from a cluster that the node has left.
+    let is_member = consensus::file_in(&to_path(&config.text(id::DIR))).exists();
+    if let Some(seed) = read(&path(config)).filter(|_| is_member).or_else(of_secret) {
         hasher::seed(words(seed));
     }
 }
@@ -44,6 +47,8 @@ pub(super) fn adopt(map: &Metadata) {
 /// Shares and stores the seed once the secret no longer gives it, for ever.
 pub(super) async fn keep(state: Arc<State>) {
     let (cluster, mut stored, mut has_failed) = (&state.cluster, None, false);
+    // A seed that comes from a mistyped secret must not become the cluster's.
+    let mut is_common = false;
     loop {
         tokio::time::sleep(until_due(INTERVAL)).await;
         match agreed(&cluster.map()) {
@@ -61,7 +66,14 @@ pub(super) async fn keep(state: Arc<State>) {
             }
             None if cluster.has_lease() => {
                 let present = derive(state.config.text(id::CLUSTER_SECRET).as_bytes()).map(words);
-                if let Some(own) = hasher::given_seed().filter(|own| present.is_some_and(|it| it != *own)) {
+                let proved = cluster.protection.links().into_iter().map(|link| link.steering.terms().secret);
+                is_common = is_common
+                    || proved
+                        .chain(secrets(&state.config))
+                        .any(|secret| derive(&secret).map(words) == hasher::given_seed());
+                if let Some(own) =
+                    hasher::given_seed().filter(|own| is_common && present.is_some_and(|it| it != *own))
+                {
                     let value = own.map(u64::to_le_bytes).concat();
                     let asked = cluster.propose_settings(vec![(setting(), Some(value))]);
                     poll_fn(|task| asked.poll(task)).await;

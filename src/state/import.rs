@@ -308,6 +308,12 @@ impl State {
 
     /// The latest login for the source that any node was given.
     pub(crate) fn import_login(&self) -> Login {
+        let (own, heard) = (self.own_import_login(), self.import.heard_login.lock());
+        if heard.set_ms > own.set_ms { heard.clone() } else { own }
+    }
+
+    /// The login for the source in this node's configuration.
+    pub(crate) fn own_import_login(&self) -> Login {
         let [user, password] =
             [id::PRIMARYUSER, id::PRIMARYAUTH].map(|id| to_bytes(&self.config.text(id)).to_vec());
         let mut words = if password.is_empty() { Vec::new() } else { vec![user, password] };
@@ -315,8 +321,7 @@ impl State {
         let is_tls = self.config.flag(id::TLS_REPLICATION);
         let set_ms =
             self.import.login_set_ms.load(Ordering::Relaxed).max((is_tls || !words.is_empty()).into());
-        let heard = self.import.heard_login.lock();
-        if heard.set_ms > set_ms { heard.clone() } else { Login { set_ms, words, is_tls } }
+        Login { set_ms, words, is_tls }
     }
 
     /// Records what an importer reports, unless it has been replaced.

@@ -100,7 +100,12 @@ fn note_direct(state: &State, node: NodeId) {
 }
 
 /// Opens a connection for a link that has stalled: the first to succeed of a relayed one and, `or_direct`, a direct one.
-async fn connect_anew(state: &State, node: NodeId, me: &Identity, or_direct: bool) -> Option<Connection> {
+pub(super) async fn connect_anew(
+    state: &State,
+    node: NodeId,
+    me: &Identity,
+    or_direct: bool,
+) -> Option<Connection> {
     tokio::select! {
         Some(direct) = connect_directly(state, node, me), if or_direct => Some(direct),
         Some(relayed) = connect(state, node, Begin::Resume { is_relayed: true }, me) => Some(relayed),

@@ -34,9 +34,9 @@ async fn renew_outdated(state: &State) {
         let mut in_vain = BTreeSet::new();
         for link in links.into_iter().filter(|link| link.is_ours && !link.steering.has_ended()) {
             let present = (link.node(), link.steering.terms());
-            // On any other route, `relay::steer` is looking for a new connection.
+            // For a stalled link, `relay::steer` is looking for a new connection.
             if present.1 != wanted
-                && link.steering.route() == Route::Direct
+                && link.steering.route() != Route::Stalled
                 && !in_vain.contains(&present)
                 && renew(state, link).await.is_none()
             {
@@ -50,8 +50,12 @@ async fn renew_outdated(state: &State) {
 async fn renew(state: &State, mut link: OpenLink) -> Option<Route> {
     let (me, node) = (super::identity(state)?, link.node());
     let renewing = async {
-        let connection = relay::connect_directly(state, node, &me).await?;
-        let is_better = connection.terms() != link.steering.terms() && link.steering.route() == Route::Direct;
+        let route = link.steering.route();
+        let connection = match route {
+            Route::Direct => relay::connect_directly(state, node, &me).await?,
+            _ => relay::connect_anew(state, node, &me, false).await?,
+        };
+        let is_better = connection.terms() != link.steering.terms() && link.steering.route() == route;
         link.steering.offer(is_better.then_some(connection)?).await
     };
     timeout(time_for_attempts(state, &me, Some(node), CONNECT_TIMEOUT), renewing).await.ok()?
@@ -88,7 +92,9 @@ async fn keep_mark(state: &State) {
             continue;
         }
         let (map, me, wants_tls) = (cluster.map(), cluster.me(), state.config.flag(id::TLS_CLUSTER));
-        let has_plain = cluster.protection.links().iter().any(|link| !link.steering.terms().is_encrypted);
+        let (encrypted, plain): (Vec<_>, Vec<_>) =
+            cluster.protection.links().into_iter().partition(|link| link.steering.terms().is_encrypted);
+        let has_plain = !plain.is_empty();
         match (std::mem::replace(&mut was_exposed, wants_tls && has_plain), has_plain) {
             (false, true) if wants_tls => tracing::warn!(
                 "tls-cluster is yes, but some links stay plain until all members have it and trust each other's certificates"
@@ -97,11 +103,19 @@ async fn keep_mark(state: &State) {
             _ => {}
         }
         let mut settings = stale_marks(&map);
+        // The last release makes no marks, but encrypts all its links or none.
+        let older =
+            encrypted.iter().filter(|link| link.sender.peer().is_of_last_release()).map(OpenLink::node);
+        let older = BTreeSet::from_iter(
+            older.filter(|node| map.members.contains_key(node) && !is_marked(&map, *node)),
+        );
+        settings.extend(older.into_iter().map(|node| (mark(node), Some(b"yes".to_vec()))));
         // The mark waits for the proof that TLS works, so wrong certificates cut no node off. It stays for as long as
-        // this node can use TLS, so that its `tls-cluster no` does not weaken the others.
+        // this node uses TLS with any other, so that its `tls-cluster no` does not weaken them.
+        let is_over = has_plain && encrypted.is_empty() || cluster.protection.optional_tls.read().is_none();
         if !is_marked(&map, me) && wants_tls && !has_plain {
             settings.push((mark(me), Some(b"yes".to_vec())));
-        } else if is_marked(&map, me) && !wants_tls && cluster.protection.optional_tls.read().is_none() {
+        } else if is_marked(&map, me) && !wants_tls && is_over {
             settings.push((mark(me), None));
         }
         if !settings.is_empty() {

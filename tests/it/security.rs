@@ -206,7 +206,7 @@ impl Site {
             // On a stalled machine a node may answer too late.
             until(line, || {
                 reply = says(&mut self.client(0), line);
-                !reply.contains("UNREACHABLE")
+                !reply.contains("UNREACHABLE") && !reply.contains("UNKNOWN")
             });
             let asked = if line.starts_with("CLUSTER EACH") { self.nodes.len() } else { 1 };
             assert_eq!(reply.matches("+OK").count(), asked, "{line}: {reply}");

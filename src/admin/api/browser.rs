@@ -116,7 +116,9 @@ async fn scan(session: &Session, search: &Search) -> Result<(Vec<Vec<u8>>, Strin
         }
         names.extend(found.into_iter().map(<[u8]>::to_vec));
         cursor = text(bytes(next));
-        if cursor == "0" || names.len() >= PAGE_KEYS || began.elapsed() >= SCAN_TIME {
+        let is_full = names.len() >= PAGE_KEYS
+            || names.iter().map(Vec::len).sum::<usize>() >= PAGE_KEYS * MAX_NAMED_BYTES;
+        if cursor == "0" || is_full || began.elapsed() >= SCAN_TIME {
             return Ok((names, cursor));
         }
     }

@@ -23,10 +23,10 @@ let recent = { refusals: [] };
 
 /** Polls `route` while the user may use it. Its failure is shown in `sections`. Returns a function that asks at once. */
 function follow(route, sections, use, pauseMs, query = () => null) {
-  let asked = 0;
+  // After a failure, the last answer still tells how costly it is to ask.
+  let [asked, answer] = [0];
   const step = async () => {
     const own = ++asked;
-    let answer;
     try {
       if (!may[route]) throw new Error(DENIED);
       answer = await ask(withQuery(route, query()));

@@ -7,6 +7,8 @@ export const NEARLY_FULL = 0.9;
 /** The latest answer of each node, by its address. */
 let before = new Map();
 
+const isCache = (field, value) => field.startsWith("cache_") && value.db !== undefined;
+
 /** The figures of the nodes in an answer of /api/nodes, and of all together. */
 export function digest(answer) {
   const answered = answer.nodes.filter((node) => node.info);
@@ -27,6 +29,9 @@ function digestNode({ address, info }, last) {
   const rate = (figure) => (seconds > 0 ? Math.max(0, figure(info) - figure(last.info)) / seconds : NaN);
   const limit = info.maxmemory || info.memory_limit || info.total_system_memory;
   const databases = Object.keys(info).filter((field) => /^db\d+$/.test(field));
+  // Quotas are set aside, used or not.
+  const quotas = Object.keys(info).filter((field) => isCache(field, info[field]) && info[field].maxmemory > 0).map((field) => info[field]);
+  const left = quotas.length > 0 ? info.maxmemory - sum(quotas, (cache) => cache.maxmemory) : 0;
   return {
     address,
     info,
@@ -38,12 +43,12 @@ function digestNode({ address, info }, last) {
     keys: info.shoal_keys_served ?? sum(databases, (field) => info[field].keys),
     limit,
     share: info.used_memory / limit,
+    shareOutsideQuotas: left > 0 ? (info.used_memory - sum(quotas, (cache) => cache.memory)) / left : 0,
     evicts: info.maxmemory > 0 && info.maxmemory_policy !== "noeviction",
   };
 }
 
 function digestCaches(nodes) {
-  const isCache = (field, value) => field.startsWith("cache_") && value.db !== undefined;
   const fields = nodes.flatMap(({ info }) => Object.keys(info).filter((field) => isCache(field, info[field])));
   return [...new Set(fields)].sort().map((field) => {
     const own = nodes.map((node) => node.info[field]).filter(Boolean);

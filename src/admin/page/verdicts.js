@@ -13,6 +13,8 @@ const BUSY = 0.9;
 const CERTIFICATE_S = { warn: 14 * 86_400, bad: 2 * 86_400 };
 const CERTIFICATES = { server: "certificate", client: "client certificate", ca: "certificate authority" };
 const TONES = ["bad", "warn", "good", ""];
+/** The answers which say that requests fail now. They come before other bad ones. */
+const FAILING = ["Not serving", "Keys are unavailable", "Writes are refused"];
 /** How many further findings are listed below the worst. */
 const MAX_FURTHER = 3;
 
@@ -20,11 +22,12 @@ export function showVerdict(section, findings) {
   const [[tone, answer, reason], ...rest] = [...findings].sort(([a], [b]) => TONES.indexOf(a) - TONES.indexOf(b));
   const further = rest.filter(([tone]) => tone === "bad" || tone === "warn");
   $(`#${section}`).className = `verdict third ${tone}`;
+  $(`#${section}`).toggleAttribute("data-failing", FAILING.includes(answer));
   fill(`#${section} strong`, answer);
   fill(`#${section} p`, reason);
   const unlisted = further.length > MAX_FURTHER && el("li", `And ${further.length - MAX_FURTHER} more.`);
   fill(`#${section} ul`, ...further.slice(0, MAX_FURTHER).map(([tone, , reason]) => el(`li.${tone}`, reason)), unlisted);
-  document.title = [$(".verdict.bad strong")?.textContent, "Shoal"].filter(Boolean).join(" · ");
+  document.title = [($(".verdict[data-failing] strong") ?? $(".verdict.bad strong"))?.textContent, "Shoal"].filter(Boolean).join(" · ");
 }
 
 export function* isSafe(cluster, stats, { refusals }) {
@@ -116,6 +119,8 @@ export function* isFull(stats, { refusals }) {
   for (const cache of tight.filter(({ evicts, share }) => !evicts && share >= 1)) yield ["bad", "Writes are refused", `${ofCache(cache)}, and refuses writes.`];
   if (rigid) yield ["bad", rigid.share < 0.99 ? "Nearly full" : "Full", `${ofNode(rigid)} It evicts nothing to make room.`];
   for (const cache of tight.filter(({ evicts, share }) => !evicts && share < 1)) yield ["bad", "Nearly full", `${ofCache(cache)}, and will refuse writes when it is full.`];
+  const squeezed = !rigid && nodes.find((node) => node.shareOutsideQuotas > NEARLY_FULL && !node.evicts);
+  if (squeezed) yield ["bad", "Nearly full", `${squeezed.address} uses ${percent(squeezed.shareOutsideQuotas)} of what the quotas leave, and evicts nothing.`];
   if (evicting) yield ["warn", stats.evictions > 0 ? "Yes, and evicting" : "Nearly full", `${ofNode(evicting)} ${count(stats.evictions)} keys are evicted per second.`];
   for (const cache of tight.filter(({ evicts }) => evicts)) yield ["warn", "A cache is evicting", `${ofCache(cache)}, and evicts keys to make room.`];
   yield ["good", "No", `${ofNode(nodes[0], nodes.length > 1 ? "The fullest node" : "The node")} There are ${count(stats.keys)} keys.`];

@@ -25,25 +25,27 @@ pub(crate) struct Stopwatch {
     requests: u64,
     /// When they arrived, by [`uptime_ns`].
     since_ns: u64,
+    /// When further input arrived, which lies unread while these wait for other nodes.
+    pub queued_ns: Option<u64>,
 }
 
 impl Stopwatch {
     /// Starts the time of the next requests.
     #[inline(always)]
     pub(crate) fn start(&mut self, now_ns: u64) {
-        self.since_ns = now_ns;
+        self.since_ns = self.queued_ns.take().unwrap_or(now_ns);
     }
 
     /// Starts the time again after a wait that the client has caused.
     pub(crate) fn restart(&mut self) {
-        self.start(uptime_ns());
+        (self.since_ns, self.queued_ns) = (uptime_ns(), None);
     }
 
     /// [`Stopwatch::restart`] for a request that another server may have blocked since `began_ns`. Only what exceeds its
     /// `timeout` is known not to have been asked for.
     pub(crate) fn restart_within(&mut self, began_ns: u64, timeout: Duration) {
         let due_ns = began_ns.saturating_add(timeout.as_nanos().try_into().unwrap_or(u64::MAX));
-        self.start(due_ns.min(uptime_ns()));
+        (self.since_ns, self.queued_ns) = (due_ns.min(uptime_ns()), None);
     }
 
     /// Adds a request that has been taken from the input.

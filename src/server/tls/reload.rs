@@ -3,7 +3,7 @@
 //! Files are compared by their contents, as neither times nor inodes show every way of replacing one. Kubernetes, for one,
 //! swaps a link to their directory.
 
-use super::{DIRECTIVES, bad, connector, for_upstreams, is_used, load};
+use super::{DIRECTIVES, bad, build, connector, for_upstreams, is_used, load};
 use crate::config::table::Id;
 use crate::config::{Config, id};
 use crate::error::Error;
@@ -48,11 +48,19 @@ pub(crate) async fn run(state: Arc<State>, listeners: Arc<Listeners>) {
 
 /// Takes over the files if they have changed.
 fn reload(state: &State, listeners: &Listeners) -> Result<(), Error> {
-    let (config, mut source) = (&state.config, state.certificates.source.lock());
-    if digest(config) == *source {
+    // Workers take the lock, too, and must not wait for files that have not changed.
+    let (config, loaded) = (&state.config, *state.certificates.source.lock());
+    if digest(config) == loaded {
         return Ok(());
     }
     let (tls, for_upstreams) = (load(config)?, for_upstreams(config)?);
+    if tls.optional_links.is_none()
+        && state.cluster.is_on()
+        && state.cluster.protection.optional_tls.read().is_some()
+    {
+        // Members that still have `tls-cluster` need it. This fails, and says why.
+        build(config, false, true)?;
+    }
     if config.flag(id::TLS_REPLICATION) {
         connector(config)?;
     }
@@ -63,6 +71,7 @@ fn reload(state: &State, listeners: &Listeners) -> Result<(), Error> {
             return Err(bad(directive, "the certificate has expired, or is not valid yet"));
         }
     }
+    let mut source = state.certificates.source.lock();
     // Files that have changed meanwhile may have been read half old and half new.
     if digest(config) == tls.source {
         tls.install(state, listeners, &mut source);

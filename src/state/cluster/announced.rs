@@ -83,16 +83,17 @@ impl Preferred {
         }
     }
 
-    /// The host in replies of Redis Cluster, which have marks for a missing name and for no host.
+    /// The host in replies of Redis Cluster, which have a mark for no host. Valkey gives `?` for a missing name, which would
+    /// fail all clients while the nodes get their names one by one.
     pub(crate) fn endpoint<'a>(self, ip: &'a str, hostname: Option<&'a str>) -> &'a str {
         match self {
             Preferred::Ip => ip,
-            Preferred::Hostname => hostname.unwrap_or("?"),
+            Preferred::Hostname => hostname.unwrap_or(ip),
             Preferred::Unknown => "",
         }
     }
 
-    /// The host in other replies, such as those of Sentinel, whose clients know no such marks.
+    /// The host in other replies, such as those of Sentinel, whose clients know no such mark.
     pub(crate) fn host(self, ip: String, hostname: Option<String>) -> String {
         hostname.filter(|_| self == Preferred::Hostname).unwrap_or(ip)
     }

@@ -1,7 +1,7 @@
 //! Keeps the passwords of upstream servers out of the cluster's metadata, which backups of `dir` carry off.
 //!
 //! A shared directive has only the name of each password: a keyed hash. The password is a setting of its own, its *envelope*,
-//! encrypted under `cluster-secret`, which is not in `dir`. A new secret only adds envelopes, so its rotation cannot undo a
+//! encrypted under `cluster-secret`, which is not in `dir`. A new secret changes only envelopes, so its rotation cannot undo a
 //! client's concurrent change of the directive.
 
 use super::protection::secrets;
@@ -60,20 +60,26 @@ pub(crate) fn open<'a>(state: &State, agreed: &'a Agreed) -> Cow<'a, Agreed> {
     Cow::Owned(opened)
 }
 
-/// The settings that add the envelopes which this node's secrets lack, and remove those of former passwords.
-pub(crate) fn upkeep(state: &State) -> Settings {
+/// The settings that add the envelopes which this node's present secret lacks, and remove those of former passwords. If it
+/// `sweeps`, they also remove those of other secrets.
+pub(crate) fn upkeep(state: &State, sweeps: bool) -> Settings {
     let (map, keys) = (state.cluster.map(), Keys::of(state));
     let names = names(&map.settings);
     let former =
         capacity::all(&map, ENVELOPE).filter(|(rest, _)| !names.iter().any(|name| rest.starts_with(name)));
     let mut settings: Settings = former.map(|(_, setting)| (setting.clone(), None)).collect();
+    let present = &keys.secrets[0];
+    let is_there = |setting: &Setting| map.settings.get(setting).is_some_and(Option::is_some);
     for name in &names {
-        let is_there =
-            |secret: &Vec<u8>| map.settings.get(&keys.setting(name, secret)).is_some_and(Option::is_some);
-        if !keys.secrets.iter().all(is_there)
-            && let Some(password) = find(state, &map.settings, name)
-        {
-            settings.extend(keys.envelopes(&password));
+        let own = keys.setting(name, present);
+        if !is_there(&own) {
+            settings.extend(
+                find(state, &map.settings, name).iter().flat_map(|password| keys.envelopes(password)),
+            );
+        } else if sweeps {
+            let others = capacity::all(&map, ENVELOPE)
+                .filter(|(rest, other)| rest.starts_with(name) && **other != own);
+            settings.extend(others.map(|(_, setting)| (setting.clone(), None)));
         }
     }
     settings

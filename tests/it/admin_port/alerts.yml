@@ -150,7 +150,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: shoal, instance: a }
             exp_annotations: { summary: "a evicts nothing, and will soon refuse writes." }
-  - name: a cache fills up, beside one that evicts and one without a quota
+  - name: caches with and without a quota fill up, beside one that evicts
     interval: 1m
     input_series:
       - { series: 'shoal_cache_memory_used_bytes{job="shoal", instance="a", cache="sessions"}', values: 85x40 95x39 }
@@ -162,6 +162,7 @@ tests:
       - { series: 'shoal_cache_memory_used_bytes{job="shoal", instance="a", cache="queues"}', values: 100x80 }
       - { series: 'shoal_cache_memory_max_bytes{job="shoal", instance="a", cache="queues"}', values: 0x80 }
       - { series: 'shoal_cache_evicts{job="shoal", instance="a", cache="queues"}', values: 0x80 }
+      - { series: 'shoal_memory_outside_quotas_max_bytes{job="shoal", instance="a"}', values: 200x40 105x39 }
     alert_rule_test:
       - { alertname: ShoalQuotaNearlyFull, eval_time: 40m, exp_alerts: [] }
       - alertname: ShoalQuotaNearlyFull
@@ -169,6 +170,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: shoal, instance: a, cache: sessions }
             exp_annotations: { summary: "Cache sessions evicts nothing, and is nearly full at a." }
+          - exp_labels: { severity: warning, job: shoal, instance: a, cache: queues }
+            exp_annotations: { summary: "Cache queues evicts nothing, and is nearly full at a." }
   - name: a cache passes 7/12 of its quota on three nodes, beside one that evicts and an unsharded one
     interval: 1m
     input_series:
@@ -256,6 +259,8 @@ tests:
       - { series: 'redis_errors_total{job="shoal", instance="a", err="WRONGTYPE"}', values: 0+9x80 }
       - { series: 'shoal_refused_writes_total{job="shoal", instance="a"}', values: 0x40 1x39 }
       - { series: 'shoal_refused_writes_total{job="shoal", instance="b"}', values: 0x40 1x39 }
+      - { series: 'redis_errors_total{job="shoal", instance="reader", err="OOM"}', values: 0+1x80 }
+      - { series: 'shoal_refused_writes_total{job="shoal", instance="reader"}', values: 0x80 }
     alert_rule_test:
       - { alertname: ShoalWritesRefused, eval_time: 40m, exp_alerts: [] }
       - alertname: ShoalWritesRefused
@@ -269,6 +274,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'redis_errors_total{job="shoal", instance="a", err="UNKNOWN"}', values: 0x37 50x42 }
+      - { series: 'redis_errors_total{job="shoal", instance="b", err="UNKNOWN"}', values: 0+1x80 }
       - { series: 'redis_errors_total{job="shoal", instance="a", err="CLUSTERDOWN"}', values: 0x40 60+60x39 }
     alert_rule_test:
       - { alertname: ShoalRequestsFailing, eval_time: 40m, exp_alerts: [] }

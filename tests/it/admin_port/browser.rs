@@ -170,10 +170,9 @@ fn looking_is_no_use_of_a_key() {
     assert_eq!(http.get("/api/key?db=2&key=page").json()["type"], "none");
 
     assert_ne!(ask(1, "OBJECT IDLETIME session"), ":0");
-    assert_eq!(
-        ["hits", "misses"].map(|kind| http.metric(&format!("redis_keyspace_{kind}_total"))),
-        [Some(0.0); 2]
-    );
+    eventually("nothing has counted as a read", || {
+        ["hits", "misses"].map(|kind| http.metric(&format!("redis_keyspace_{kind}_total"))) == [Some(0.0); 2]
+    });
     assert_eq!(ask(1, "PEXPIRETIME session"), end);
     assert_ne!(ask(2, "GET page"), "\"old\"", "the first reader is to refill it");
     eventually("the others get the stale value", || ask(2, "GET page") == "\"old\"");

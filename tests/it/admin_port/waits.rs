@@ -103,6 +103,8 @@ fn a_failover_shows_at_the_clients_node_and_blocking_does_not() {
     cluster.await_that("its lease has ended", || http.get("/health/ready").status != 200);
     let mut monitor = here.connect();
     monitor.line("MONITOR").expect("a reply");
+    let mut shared = here.connect();
+    shared.send(&["GET", &far]).expect("sent");
     std::thread::scope(|scope| {
         // A request for a lock may block, but this one does not ask to.
         for line in [format!("SET {far} 1"), format!("ITEM.LOCK {near} 600000 CREATE")] {
@@ -110,11 +112,14 @@ fn a_failover_shows_at_the_clients_node_and_blocking_does_not() {
         }
         scope.spawn(|| here.connect_memcached().line(&format!("get {far}")));
         let lines = std::iter::repeat_with(|| text(&monitor.recv().expect("a line")));
-        lines.filter(|line| line.contains("key")).take(3).for_each(drop);
+        lines.filter(|line| line.contains("key")).take(4).for_each(drop);
+        // These lie unread behind the request that waits.
+        (0..20).for_each(|_| shared.send(&["PING"]).expect("sent"));
         std::thread::sleep(HOLD);
         signal(&cluster.nodes[1], "CONT");
     });
     // On a starved machine, the clients give up before the node answers.
-    cluster.await_that("all count as slow", || slow(&http, "resp") >= 2.0 && slow(&http, "memcached") >= 1.0);
+    cluster
+        .await_that("all count as slow", || slow(&http, "resp") >= 23.0 && slow(&http, "memcached") >= 1.0);
     assert!(!here.connect().line("LATENCY HISTORY reply-wait").expect("a reply").items().is_empty());
 }

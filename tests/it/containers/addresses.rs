@@ -55,7 +55,7 @@ fn each_type_of_endpoint_has_its_form() {
         assert_eq!(says(client, MASTER), format!(r#"["{master}" "30001"]"#));
     }
     set(client, "cluster-announce-hostname \"\"");
-    assert_has(client, "CLUSTER SLOTS", r#"["?" :30001"#);
+    assert_has(client, "CLUSTER SLOTS", r#"["192.0.2.1" :30001"#);
     assert_has(client, MASTER, "192.0.2.1");
 }
 

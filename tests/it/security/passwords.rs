@@ -128,7 +128,11 @@ fn a_cluster_changes_the_password_under_load_and_keeps_it_only_for_those_with_it
     assert_eq!(in_cache(site.client(1), "INCR n"), ":2");
     assert!(!log(&site.nodes[1]).contains("is missing"));
 
-    site.restart_all("cluster-secret another\n");
+    until("the old secret opens nothing", || {
+        site.nodes.iter().any(|node| log(node).contains("only this node's cluster-secret opens"))
+    });
+    site.run("CONFIG SET upstream-timeout 20000");
+    site.restart_all("cluster-secret old-secret\n");
     assert!(log(&site.nodes[1]).contains(ADVICE));
     assert!(says(&mut site.client(1), "INCR n").contains("its password is missing"));
     site.run(&block(OTHERS, 0));
@@ -154,6 +158,25 @@ fn a_follower_changes_its_password_without_a_new_copy() {
     assert_eq!(field(&mut direct, "sync_full"), copies);
     assert_ne!(says(&mut direct, "CLIENT KILL USER default"), ":0");
     arrives(&mut direct, "after-a-new-login");
+}
+
+/// The nodes passed the old password on to each that restarted with the new one.
+#[test]
+fn a_standby_takes_the_password_for_its_source_from_changed_files() {
+    let (server, mut direct) = server();
+    let mut site = Site::start(2, "masterauth old-password\n", "");
+    site.run(&format!("REPLICAOF 127.0.0.1 {}", server.resp_addr().port()));
+    says(&mut direct, "ACL SETUSER default >new-password");
+    site.write("masterauth new-password\n");
+    for at in [1, 0] {
+        site.stop(at);
+        site.nodes[at] = site.spawn(at);
+        site.settle();
+    }
+    for line in ["ACL SETUSER default <old-password", "CLIENT KILL USER default", "SET later 1"] {
+        says(&mut direct, line);
+    }
+    until("it follows again", || says(&mut site.client(0), "EXISTS later") == ":1");
 }
 
 #[test]
