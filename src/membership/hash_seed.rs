@@ -119,3 +119,14 @@ fn write(path: &Path, seed: Seed) -> io::Result<()> {
         file.write_all(&seed)
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_seed_is_that_of_the_first_secret() {
+        let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/samples/hash-1.seed");
+        assert_eq!(read(&sample).unwrap(), derive(b"secret").unwrap());
+    }
+}

@@ -28,7 +28,7 @@ use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
 use super::transaction::coordinated::Coordinated;
 use super::transaction::queue::Queue;
-use crate::cluster::link::{Identity, Tls};
+use crate::cluster::link::{Identity, Steering, Tls};
 use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome, Settings};
 use crate::cluster::plan::Outlook;
 use atomic_waker::AtomicWaker;
@@ -68,6 +68,8 @@ pub struct Cluster {
     pub(crate) protection: protection::Protection,
     /// The number of workers: replication streams have a lane for each.
     pub workers: usize,
+    /// The links to which other nodes may open further connections, by node and name.
+    pub accepted_links: Mutex<BTreeMap<(NodeId, u64), Steering>>,
     /// Settings that clients change, to be proposed in order.
     pub settings_proposals: Mailbox<Arc<SettingsProposal>>,
     /// The version of the map whose settings this node has applied.

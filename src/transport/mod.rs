@@ -228,7 +228,7 @@ pub(crate) async fn admit(
 
 /// Begins a link, which the peer may name in further connections.
 pub(crate) fn accept(state: &State, connection: Connection, purpose: Purpose) -> Link {
-    let (name, is_ours) = (connection.name, connection.is_ours);
+    let (node, name, is_ours) = (connection.peer.node, connection.name, connection.is_ours);
     let link = Link::new(connection, purpose.limits(state));
     state.cluster.protection.add(OpenLink {
         name,
@@ -236,6 +236,9 @@ pub(crate) fn accept(state: &State, connection: Connection, purpose: Purpose) ->
         sender: link.sender(),
         steering: link.steering(),
     });
+    let mut accepted = state.cluster.accepted_links.lock();
+    accepted.retain(|_, steering| !steering.has_ended());
+    accepted.insert((node, name), link.steering());
     link
 }
 
@@ -246,9 +249,9 @@ pub(crate) async fn resume(state: &State, mut connection: Connection) {
     else {
         return;
     };
-    let mut links = state.cluster.protection.links().into_iter();
-    if let Some(mut link) = links.find(|link| (link.node(), link.name) == (connection.peer.node, name)) {
-        link.steering.offer(connection).await;
+    let steering = state.cluster.accepted_links.lock().get(&(connection.peer.node, name)).cloned();
+    if let Some(mut steering) = steering {
+        steering.offer(connection).await;
     }
 }
 

@@ -149,9 +149,13 @@ fn a_password_keeps_other_programs_of_the_machine_out() {
     assert!(!admits_anybody(&alone, 0) && !admits_anybody(&alone, 5));
     // A node that knows the password may join.
     let joined = member_with(Some(&alone), &["--requirepass", "secret"]);
-    let mut client = joined.connect();
-    assert_eq!(client.line("AUTH secret").expect("a reply").to_string(), "+OK");
-    assert_eq!(client.line("SET k v").expect("a reply").to_string(), "+OK");
+    // It ends connections that have logged in before it knew the users of its cluster.
+    harness::eventually("it has joined", || {
+        let mut client = joined.connect();
+        ["AUTH secret", "SET k v"]
+            .iter()
+            .all(|line| client.line(line).is_ok_and(|reply| reply.to_string() == "+OK"))
+    });
 
     // The nodes of a running cluster go on, and come back.
     let (mut cluster, mut stopped) = (Cluster::start(2), Vec::new());

@@ -177,3 +177,22 @@ impl Keys {
         mac.chain_update(purpose).chain_update([0]).chain_update(input).finalize().into_bytes().into()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_envelope_opens_only_with_its_secret() {
+        let (setting, bytes) =
+            include_str!("../../../tests/it/samples/envelope-1.txt").split_once('\n').unwrap();
+        let agreed = Agreed::from([(
+            Setting::Directive(setting.into()),
+            BASE64_URL_SAFE_NO_PAD.decode(bytes.trim()).ok(),
+        )]);
+        for (secret, password) in [("secret", Some("user word")), ("other", None)] {
+            let keys = Keys { salt: 7, secrets: vec![secret.into()] };
+            assert_eq!(keys.open(&agreed, &keys.name("user word")).as_deref(), password);
+        }
+    }
+}

@@ -8,7 +8,9 @@ use crate::harness::cluster::{Cluster, cluster_port, member_with, signal};
 use crate::harness::{self, text};
 
 fn lone(directives: &[&str]) -> Server {
-    member_with(None, &[&PATIENT, directives].concat())
+    let node = member_with(None, &[&PATIENT, directives].concat());
+    crate::harness::eventually("it has loaded its files", || !say(&node, "PING").starts_with("LOADING"));
+    node
 }
 
 fn meet(node: &Server, other: &Server) -> String {
