@@ -122,8 +122,11 @@ impl Membership {
         let consensus = self.consensus().ok_or("not a member")?;
         let mut status = consensus.status();
         let leader = status.borrow().leader.ok_or("no leader is known")?;
+        let (mut metadata, address) = (consensus.metadata(), address_of(&self.map(), leader));
         tokio::select! {
             answer = self.ask(leader, kind, payload) => answer,
+            // A leader that restarts quickly leads on, and the old address of a pod does not even refuse connections.
+            _ = metadata.wait_for(|map| address_of(map, leader) != address) => Err("the leader has moved".into()),
             // The leader fell silent and has been replaced.
             _ = status.wait_for(|status| status.leader.is_some_and(|now| now != leader)) => {
                 Err("another leads by now".into())
