@@ -234,7 +234,9 @@ impl Connection {
             return Poll::Ready(event);
         }
         // Input that is set aside must not shorten the time of the request that waits.
-        if !connection.waits() {
+        if connection.waits() {
+            connection.client.stopwatch.queued_ns = None;
+        } else {
             connection.client.stopwatch.start(batches.noticed_ns());
         }
         connection.is_joined = true;

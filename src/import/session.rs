@@ -233,12 +233,7 @@ impl Session {
             Err(ClientError::Refused(why))
                 if why.starts_with(b"WRONGPASS") && !own.is_empty() && own != latest.login =>
             {
-                let connected = connect(Endpoint { login: own, ..latest }).await?;
-                self.state
-                    .import
-                    .login_set_ms
-                    .store(crate::state::unix_ms(), std::sync::atomic::Ordering::Relaxed);
-                Ok(connected)
+                Ok(connect(Endpoint { login: own, ..latest }).await?)
             }
             outcome => Ok(outcome?),
         }

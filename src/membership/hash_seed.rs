@@ -31,8 +31,10 @@ pub(crate) fn set(config: &Config) {
     // During the first rotation, the other members still have the seed of the previous secret.
     let of_secret = || secrets(config).iter().rev().find_map(|secret| derive(secret));
     // The file may be left from a cluster that the node has left.
-    let is_member = consensus::file_in(&to_path(&config.text(id::DIR))).exists();
-    if let Some(seed) = read(&path(config)).filter(|_| is_member).or_else(of_secret) {
+    if path(config).exists() && !consensus::file_in(&to_path(&config.text(id::DIR))).exists() {
+        file::discard(&path(config));
+    }
+    if let Some(seed) = read(&path(config)).or_else(of_secret) {
         hasher::seed(words(seed));
     }
 }

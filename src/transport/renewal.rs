@@ -103,9 +103,11 @@ async fn keep_mark(state: &State) {
             _ => {}
         }
         let mut settings = stale_marks(&map);
-        // The last release makes no marks, but encrypts all its links or none.
-        let older =
-            encrypted.iter().filter(|link| link.sender.peer().is_of_last_release()).map(OpenLink::node);
+        // The last release makes no marks, but encrypts all its links or none. Of a relayed link, only one half is known.
+        let older = encrypted
+            .iter()
+            .filter(|link| link.sender.peer().is_of_last_release() && link.steering.route() == Route::Direct)
+            .map(OpenLink::node);
         let older = BTreeSet::from_iter(
             older.filter(|node| map.members.contains_key(node) && !is_marked(&map, *node)),
         );

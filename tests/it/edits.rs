@@ -216,17 +216,22 @@ fn a_new_password_keeps_the_rights_and_a_new_member_changes_nothing() {
 #[test]
 fn a_password_is_removed_only_by_all_and_edits_of_several_nodes_add_up() {
     let open = format!("{ADMIN}cluster-secret s\nmaxmemory 200mb\n");
-    let mut site = Site::start(&[], &[("shoal.conf", &format!("{open}requirepass word\ncache old db=9"))]);
+    let mut site = Site::start(
+        &[],
+        &[("shoal.conf", &format!("{open}requirepass word\nuser app on >word\ncache old db=9"))],
+    );
     // The new name comes with a quota that the other nodes have no room for.
     let renamed = format!("{open}maxmemory 400mb\ncache new db=9 maxmemory=300mb\n");
     site.write(2, "shoal.conf", &renamed);
     site.restart(2);
-    site.all_say("CLUSTER STATUS", "requirepass: the cluster keeps its password until");
+    site.all_say("CLUSTER STATUS", "requirepass: the cluster keeps its users and passwords until");
     site.all_say("AUTH default wrong", "WRONGPASS");
+    site.all_say("AUTH app word", "OK");
     site.all_say("CACHE LIST", "old");
     (0..3).for_each(|at| site.write(at, "shoal.conf", &format!("{renamed}cache c{at} db={at}")));
     site.crash();
     site.all_say("AUTH default wrong", "OK");
+    site.all_say("AUTH app word", "WRONGPASS");
     site.all_say("CONFIG GET cache", "c0 db=0 c1 db=1 c2 db=2 new db=9 maxmemory=300mb");
 }
 

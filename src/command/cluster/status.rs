@@ -6,6 +6,7 @@
 
 use super::health::Health;
 use super::view::slots_text;
+use crate::cluster::forgetting;
 use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Assignment, Member, Metadata, NodeId, Standing};
 use crate::cluster::plan::Movement;
@@ -70,7 +71,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         super::files::describe(cx.state, map, &mut text);
         placed(map, &mut text);
         drained(&health, &mut text);
-        gone(map, &mut text);
+        gone(&health, cx.state.config.int(id::CLUSTER_FORGET_TIMEOUT), &mut text);
         text += &super::import::status(cx.state);
         super::load::describe(cx.state, &health, &mut text);
         super::disks::describe(cx.state, &health, now_s, &mut text);
@@ -296,7 +297,8 @@ fn placed(map: &Metadata, text: &mut String) {
 
 /// Lists nodes that are down and hold no data any more, because other nodes have taken over. They may return
 /// but are not needed.
-fn gone(map: &Metadata, text: &mut String) {
+fn gone(health: &Health, forget_s: i64, text: &mut String) {
+    let map = &*health.map;
     let is_gone =
         |member: &&Member| member.standing == Standing::Down && count(map, |a| a.involves(member.id)) == 0;
     for member in map.members.values().filter(is_gone) {
@@ -311,6 +313,11 @@ fn gone(map: &Metadata, text: &mut String) {
             member.name(),
             member.id
         );
+        match forgetting::obstacle(map, &health.voters, member.id) {
+            _ if forget_s == 0 => {}
+            Some(why) => *text += &format!("it is not forgotten by itself yet, as {why}\n"),
+            None => *text += &format!("it is forgotten by itself once it has been down for {forget_s} s\n"),
+        }
     }
 }
 

@@ -26,7 +26,6 @@ pub(super) const UNANSWERED: &str = "the cluster has not answered";
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Group<'a> {
     Users,
-    DefaultUser,
     Copies,
     Directive(Id),
     Upstream,
@@ -55,7 +54,12 @@ impl Applier<'_> {
             groups.entry(group).or_default().push(item);
         }
         let mut outcomes = Vec::new();
-        for users in [Group::Users, Group::DefaultUser].iter().filter_map(|group| groups.remove(group)) {
+        if let Some(mut users) = groups.remove(&Group::Users) {
+            if let Err(why) = self.check_default_user(&users) {
+                // The users that are gone were probably in the same missing file.
+                let waits = |item: &mut &Item| is_of_default_user(item) || !self.wanted.named.contains(item);
+                outcomes.push((Err(why), users.extract_if(.., waits).collect()));
+            }
             outcomes.push((self.set_users(&users).await, users));
         }
         if let Some(copies) = groups.remove(&Group::Copies) {
@@ -78,7 +82,6 @@ impl Applier<'_> {
     /// `None` for a directive that only a later version shares.
     fn group_of(&self, item: &Item) -> Option<Group<'_>> {
         Some(match item {
-            _ if is_of_default_user(item) => Group::DefaultUser,
             _ if is_of_upstream(item) => Group::Upstream,
             Item::User(_) | Item::Password => Group::Users,
             Item::Cache { name, .. } => {
@@ -91,12 +94,15 @@ impl Applier<'_> {
         })
     }
 
-    /// Fails if the edits of the default user would take the cluster's password away by mistake. One node that is started without
+    /// Fails if the `edits` would take the default user's password or restrictions away by mistake. One node that is started without
     /// its file of secrets must not open all.
-    fn check_password(&self) -> Result<(), String> {
+    fn check_default_user(&self, edits: &[&Item]) -> Result<(), String> {
         let (map, me) = (self.worker.state.cluster.map(), self.worker.state.cluster.me());
         let is_open = |values: &Values| values[&Item::Password] == b"nopass";
-        if is_open(self.present) || !is_open(&self.wanted.values) {
+        let loosens = |item: &&Item| {
+            is_of_default_user(item) && !(is_open(self.present) && self.wanted.named.contains(item))
+        };
+        if !is_open(&self.wanted.values) || !edits.iter().any(loosens) {
             return Ok(());
         }
         if !self.wanted.password.is_empty() {
@@ -108,7 +114,7 @@ impl Applier<'_> {
         };
         match map.members.keys().find(|node| **node != me && Record::of(&map, **node).is_none_or(differs)) {
             Some(node) => Err(format!(
-                "the cluster keeps its password until node {} has started without one, too",
+                "the cluster keeps its users and passwords until node {} has started with an open default user, too",
                 map.name(*node)
             )),
             None => Ok(()),
@@ -117,9 +123,6 @@ impl Applier<'_> {
 
     async fn set_users(&self, edits: &[&Item]) -> Result<(), String> {
         let (state, values) = (&*self.worker.state, &self.wanted.values);
-        if edits.iter().any(|item| is_of_default_user(item)) {
-            self.check_password()?;
-        }
         let mut users = BTreeMap::new();
         for &item in edits {
             match item {
