@@ -41,6 +41,7 @@ mod twemproxy;
 pub(crate) mod upstream;
 pub(crate) mod value;
 
+pub(crate) use command_line::parse_and_check;
 pub use command_line::{Startup, parse_command_line};
 pub(crate) use encoding::{plain, to_bytes, to_path};
 pub use value::{ClientClass, OutputLimit};
@@ -304,6 +305,12 @@ impl Config {
         &self.users
     }
 
+    /// Whether the default user has its rules from a `user` line or the ACL file, and so not from `requirepass`.
+    pub(crate) fn defines_default_user(&self) -> bool {
+        acl_file::path(self).is_some()
+            || self.users.iter().any(|line| line.first().is_some_and(|name| name == b"default"))
+    }
+
     /// The `cache` lines at start-up: for each named cache the name, then settings.
     pub fn caches(&self) -> &[Vec<String>] {
         &self.caches
@@ -321,6 +328,9 @@ impl Config {
         let is_vain = |id: &Id| id.row().inert && self.print(*id) != defaults.print(*id);
         let mut vain: Vec<&str> = Id::all().filter(is_vain).map(Id::name).collect();
         vain.extend(self.ignored.iter().map(String::as_str));
+        if self.defines_default_user() && !self.text(id::REQUIREPASS).is_empty() {
+            vain.push("requirepass (beside `user default` or an aclfile)");
+        }
         (!vain.is_empty()).then(|| vain.join(", "))
     }
 

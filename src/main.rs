@@ -1,6 +1,6 @@
 //! The `shoal` binary: turns arguments into a running node, and its end into an exit code.
 
-use shoal::config::{self, Config, Startup, id};
+use shoal::config::{Config, Startup, id};
 use shoal::error::Error;
 use shoal::node::must_be_reached;
 use shoal::node::service::{self, PidFile};
@@ -35,7 +35,7 @@ fn run() -> Result<(), Error> {
     memory::dedicate();
     // SAFETY: that is the global allocator, and no thread has been started.
     unsafe { memory::Mimalloc::install() };
-    let config = match config::parse_command_line(std::env::args_os().skip(1))? {
+    let config = match shoal::node::check::parse_command_line(std::env::args_os().skip(1))? {
         Startup::Print(text) => {
             print!("{text}");
             return Ok(());
@@ -73,7 +73,7 @@ fn introduce(config: &Config) {
     let (version, pid) = (env!("CARGO_PKG_VERSION"), std::process::id());
     tracing::info!("Shoal {version}, PID: {pid}, configuration file: {file}");
     if let limit @ 1.. = config.size(id::MAXMEMORY) {
-        tracing::info!("memory limit: {limit} bytes, policy: {}", config.choice(id::MAXMEMORY_POLICY));
+        tracing::info!("maxmemory: {limit} bytes, policy: {}", config.choice(id::MAXMEMORY_POLICY));
     }
     if let Some(vain) = config.set_in_vain() {
         tracing::warn!("directives that have no effect here: {vain}");

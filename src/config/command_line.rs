@@ -59,6 +59,14 @@ enum Item {
 
 /// Parses the arguments after the program's name, and reads the files or standard input they refer to.
 pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<Startup, Error> {
+    parse_and_check(args, |_| Ok(String::new()))
+}
+
+/// [`parse_command_line`] with a further `check` for `--check-config`, which returns its remarks.
+pub(crate) fn parse_and_check(
+    args: impl IntoIterator<Item = OsString>,
+    check: fn(Config) -> Result<String, Error>,
+) -> Result<Startup, Error> {
     let args: Vec<String> = args.into_iter().map(|arg| to_text(arg.as_encoded_bytes())).collect();
     let mut args = args.as_slice();
     let mut only_check = skip(&mut args, |arg| arg == "--check-config").is_some();
@@ -108,7 +116,7 @@ pub fn parse_command_line(args: impl IntoIterator<Item = OsString>) -> Result<St
     config.check_listeners()?;
     let vain = config.set_in_vain().map(|vain| format!("Directives that have no effect here: {vain}\n"));
     let memory = config.maxmemory_warning().map(|warning| format!("Warning: {warning}\n"));
-    let remarks: String = [vain, memory].into_iter().flatten().collect();
+    let remarks: String = [vain, memory, Some(check(config)?)].into_iter().flatten().collect();
     Ok(Startup::Print(format!("The configuration is correct.\n{remarks}")))
 }
 

@@ -480,7 +480,10 @@ fn the_command_line_overrides_the_file() {
         (&["--admin-port", "16379", "--check-config"], "admin-port and cluster-port, which is port + 10000"),
         (&["--port", "1211", "--check-config"], "memcached-port and cluster-port"),
         (&["--port", "60000", "--join", "a:1", "--check-config"], "cluster-port must be set"),
-        (&["--unixsocket", "s", "--memcached-unixsocket", "./s", "--check-config"], "are the same file"),
+        (
+            &["--unixsocket", "s", "--memcached-unixsocket", "./s", "--check-config"],
+            "unixsocket and memcached-unixsocket are the same file",
+        ),
     ] {
         let error = start(args).expect_err("wrong arguments").to_string();
         assert!(error.starts_with(complaint), "{error}");

@@ -1,5 +1,7 @@
 //! A running node: its state and its worker threads.
 
+#[doc(hidden)]
+pub mod check;
 mod edits;
 pub mod health;
 pub mod log;

@@ -191,8 +191,10 @@ fn a_new_password_keeps_the_rights_and_a_new_member_changes_nothing() {
     let file = |password| format!("{ADMIN}cluster-secret s\nrequirepass {password}\n");
     let mut site = Site::start(&["--lfu-log-factor", "3"], &[("shoal.conf", &file("old"))]);
     site.all_say("ACL SETUSER default -flushall", "OK");
-    site.write(1, "shoal.conf", &file("new-word"));
+    site.all_say("CACHE SET pages db=2", "OK");
+    site.write(1, "shoal.conf", &(file("new-word") + "cache pages db=3"));
     site.restart(1);
+    site.all_say("CLUSTER STATUS", "has database 2, and cannot move");
     site.all_say("AUTH old", "WRONGPASS");
     site.all_say("ACL GETUSER default", "-flushall");
     assert!(site.ask(1, "CONFIG GET requirepass").contains("new-word") && !site.logs().contains("new-word"));
@@ -244,14 +246,16 @@ fn caches_and_databases_change_under_load_and_a_refused_edit_waits() {
     site.all_say("CACHE SET a tombstone=5s", "OK");
     site.write_all(
         "shoal.conf",
-        "databases 32\nmaxmemory 400mb\nmaxmemory-policy allkeys-lfu\ncopies 3\ncache a db=1 maxmemory=300mb\n\
+        "databases 32\nmaxmemory 400mb\nmaxmemory-policy allkeys-lfu\ncopies 3\nlfu-log-factor 77\ncache a db=1 maxmemory=300mb policy=noeviction\n\
          cache b db=2 replicated=no\ncache q db=4 sharded=no\ncache high db=20",
     );
     let writer = Writer::start("w".into(), site.seats[0].place.addr, 20);
     site.restart(2);
-    site.all_say("CONFIG GET maxmemory-policy", "allkeys-lfu");
+    site.all_say("CONFIG GET lfu-log-factor", "77");
+    // It would evict from the cache whose own policy waits with its quota.
+    site.all_say("CONFIG GET maxmemory-policy", "noeviction");
     site.all_say("CONFIG GET cache", "maxmemory=10mb tombstone=5s b db=2 q db=4 sharded=no\"");
-    site.all_say("CLUSTER STATUS", "maxmemory of cache a: the quotas of the caches add up to 300mb");
+    site.all_say("CLUSTER STATUS", "policy of cache a: the quotas of the caches add up to 300mb");
     site.all_say("CLUSTER STATUS", "of 3 copies each");
     site.all_say("SELECT 20", "out of range");
     site.await_named("databases becomes 32", &[0, 1]);
@@ -259,8 +263,12 @@ fn caches_and_databases_change_under_load_and_a_refused_edit_waits() {
     let written = writer.stop();
     assert_eq!(written.errors, [""; 0], "{}", site.logs());
     site.restart(0);
-    site.all_say("CONFIG GET cache", "maxmemory=300mb tombstone=5s b db=2 q db=4 sharded=no high db=20");
+    site.all_say(
+        "CONFIG GET cache",
+        "maxmemory=300mb policy=noeviction tombstone=5s b db=2 q db=4 sharded=no high db=20",
+    );
     site.all_say("CLUSTER STATUS", "is not in effect: replicated of cache b");
+    site.all_say("CONFIG GET maxmemory-policy", "allkeys-lfu");
     site.all_say("SELECT 31", "OK");
     assert_eq!(pipeline(&mut site.connect(1), fill(31)), ["+OK"; 51]);
 
@@ -273,4 +281,20 @@ fn caches_and_databases_change_under_load_and_a_refused_edit_waits() {
         assert_eq!(pipeline(&mut site.connect(2), [&format!("SELECT {db}"), &exists])[1], ":50", "{db}");
     }
     assert_nothing_lost(&mut site.connect(1), "w", &written);
+}
+
+/// These were called correct, so the operator learned of them only once the first node was down.
+#[test]
+fn the_check_of_a_configuration_finds_what_would_stop_a_start() {
+    for (args, passes, part) in [
+        ("--user app on +@reed", false, "+@reed"),
+        ("--rename-command gett other", false, "there is no command gett"),
+        ("--tls-cluster yes", false, "tls-cert-file"),
+        ("--aclfile /there/is/none", true, "aclfile was not checked"),
+        ("--user default on >old --requirepass new", true, "no effect here: requirepass"),
+    ] {
+        let ended = harness::command().arg("--check-config").args(args.split(' ')).output().unwrap();
+        let said = String::from_utf8_lossy(if passes { &ended.stdout } else { &ended.stderr });
+        assert!(ended.status.success() == passes && said.contains(part), "{ended:?}");
+    }
 }

@@ -11,9 +11,7 @@ use std::collections::BTreeSet;
 
 /// Notes what the files declare. A snapshot or the cluster must not have changed any setting yet.
 pub(crate) fn note_start(state: &State) {
-    let config = &state.config;
-    let has_default_line = config.users().iter().any(|line| line.first().is_some_and(|name| name == DEFAULT));
-    note_users(state, has_default_line || acl_file::path(config).is_some());
+    note_users(state, state.config.defines_default_user());
     note_directives(state, |_| false);
 }
 

@@ -31,6 +31,9 @@ enum Group<'a> {
     Upstream,
     /// The caches of this database, before and after: one that is renamed must not just be removed.
     Cache(Option<&'a Vec<u8>>),
+    /// Directives together with the caches that override them. Sessions that get `policy=noeviction` as the others get an evicting
+    /// policy must not have that one in between.
+    Overrides,
 }
 
 /// Whether an item is one of the `upstream` directives. With only some of their edits, keys would go to the wrong servers.
@@ -52,6 +55,15 @@ impl Applier<'_> {
         let mut groups: BTreeMap<Group, Vec<&Item>> = BTreeMap::new();
         for (group, item) in edits.iter().filter_map(|item| Some((self.group_of(item)?, item))) {
             groups.entry(group).or_default().push(item);
+        }
+        for item in edits {
+            let Some(directive) = overridden_by(item).filter(|directive| edits.contains(directive)) else {
+                continue;
+            };
+            for group in [item, &directive].into_iter().filter_map(|item| self.group_of(item)) {
+                let items = groups.remove(&group).unwrap_or_default();
+                groups.entry(Group::Overrides).or_default().extend(items);
+            }
         }
         let mut outcomes = Vec::new();
         if let Some(mut users) = groups.remove(&Group::Users) {
@@ -147,6 +159,15 @@ impl Applier<'_> {
         let ids: BTreeSet<Id> = edits.iter().filter_map(|item| directive_of(item)).collect();
         let base = state.config.text(id::CACHE);
         let caches = Caches::parse(&edited_caches(in_effect(state, &state.cluster.map()), wanted, edits))?;
+        // CONFIG SET would take it, and leave the keys behind.
+        if let Some(old) = state
+            .caches
+            .all()
+            .iter()
+            .find(|old| caches.iter().any(|new| new.name == old.name && new.db != old.db))
+        {
+            return Err(format!("cache '{}' has database {}, and cannot move to another", old.name, old.db));
+        }
         let value = |id: Id| match id {
             id::CACHE => to_bytes(&caches.to_string()).to_vec(),
             _ => to_bytes(&String::from_utf8_lossy(&wanted[&Item::Directive(id.name().into())])).to_vec(),
@@ -224,4 +245,10 @@ fn edited_caches(mut values: Values, wanted: &Values, edits: &[&Item]) -> String
 /// The database of the cache with this `name`. Each cache has one, so this item also tells whether it exists.
 fn db_of(name: &str) -> Item {
     Item::Cache { name: name.into(), setting: "db".into() }
+}
+
+/// The directive that holds for a cache without the setting `item`, if that is one.
+fn overridden_by(item: &Item) -> Option<Item> {
+    let Item::Cache { setting, .. } = item else { return None };
+    Some(Item::Directive(if setting == "policy" { id::MAXMEMORY_POLICY.name() } else { setting }.into()))
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-const FILES: [Id; 5] = [
+pub(crate) const FILES: [Id; 5] = [
     id::TLS_CERT_FILE,
     id::TLS_KEY_FILE,
     id::TLS_CLIENT_CERT_FILE,
