@@ -329,7 +329,7 @@ impl Config {
         let mut vain: Vec<&str> = Id::all().filter(is_vain).map(Id::name).collect();
         vain.extend(self.ignored.iter().map(String::as_str));
         if self.defines_default_user() && !self.text(id::REQUIREPASS).is_empty() {
-            vain.push("requirepass (beside `user default` or an aclfile)");
+            vain.push("requirepass (for clients, beside `user default` or an aclfile)");
         }
         (!vain.is_empty()).then(|| vain.join(", "))
     }
