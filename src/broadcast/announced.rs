@@ -3,7 +3,6 @@
 use crate::process::until_due;
 use crate::state::cluster::announced;
 use crate::worker::Worker;
-use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -27,8 +26,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         // In one change, so that no client gets a new host with an old port.
         let settings: Vec<_> = announced::TOLD.into_iter().filter_map(news).collect();
         if !settings.is_empty() {
-            let asked = cluster.propose_settings(settings);
-            poll_fn(|task| asked.poll(task)).await;
+            cluster.agree_on(settings).await;
         }
     }
 }

@@ -4,7 +4,6 @@ use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::protection::secrets;
 use crate::state::cluster::sealed;
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,8 +26,7 @@ pub(crate) async fn run(state: Arc<State>) {
         let settings = sealed::upkeep(&state, sweeps);
         let mut is_done = settings.iter().all(|(_, envelope)| envelope.is_none());
         if !settings.is_empty() {
-            let asked = state.cluster.propose_settings(settings);
-            is_done &= poll_fn(|task| asked.poll(task)).await.is_some();
+            is_done &= state.cluster.agree_on(settings).await.is_some();
             if sweeps && is_done {
                 tracing::info!("only this node's cluster-secret opens the stored upstream-auth now");
             }

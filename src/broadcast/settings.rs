@@ -64,10 +64,9 @@ async fn share(state: &State) {
             sleep(RETRY_DELAY).await;
             continue;
         };
-        let asked = state.cluster.propose_settings(own.clone());
         // If a disk is slow, the proposal may fail, or be accepted late. Then others may have changed the
         // settings since, and this node's must not be proposed again.
-        let is_answered = poll_fn(|task| asked.poll(task)).await.is_some();
+        let is_answered = state.cluster.agree_on(own.clone()).await.is_some();
         let map = state.cluster.map();
         if is_answered || own.iter().all(|(setting, _)| map.settings.contains_key(setting)) {
             return;

@@ -13,7 +13,6 @@ use crate::state::cluster::protection::secrets;
 use crate::store::hasher;
 use sha2::{Digest, Sha256};
 use std::fs::{self, Permissions};
-use std::future::poll_fn;
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -77,8 +76,7 @@ pub(super) async fn keep(state: Arc<State>) {
                     hasher::given_seed().filter(|own| is_common && present.is_some_and(|it| it != *own))
                 {
                     let value = own.map(u64::to_le_bytes).concat();
-                    let asked = cluster.propose_settings(vec![(setting(), Some(value))]);
-                    poll_fn(|task| asked.poll(task)).await;
+                    cluster.agree_on(vec![(setting(), Some(value))]).await;
                 }
             }
             _ => {}

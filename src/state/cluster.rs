@@ -378,6 +378,12 @@ impl Cluster {
         proposal
     }
 
+    /// [Proposes](Cluster::propose_settings) settings, and waits for the outcome, but not until other nodes have applied them.
+    pub(crate) async fn agree_on(&self, settings: Settings) -> Option<Outcome> {
+        let asked = self.propose_settings(settings);
+        std::future::poll_fn(|task| asked.poll(task)).await
+    }
+
     /// Records that this node has yet to receive the cluster's settings, including its users.
     pub fn learn_settings(&self) {
         self.learning.store(true, Ordering::Release);

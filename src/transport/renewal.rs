@@ -11,7 +11,6 @@ use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::protection::{OpenLink, is_marked, mark, stale_marks};
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -121,8 +120,7 @@ async fn keep_mark(state: &State) {
             settings.push((mark(me), None));
         }
         if !settings.is_empty() {
-            let asked = cluster.propose_settings(settings);
-            poll_fn(|task| asked.poll(task)).await;
+            cluster.agree_on(settings).await;
         }
     }
 }
