@@ -110,6 +110,9 @@ pub const CATEGORY_NAMES: &[&str] = &[
     "connection",
     "transaction",
     "scripting",
+    "bloom",
+    "search",
+    "json",
 ];
 
 /// Those of `rows` whose commands the client can use on its port.

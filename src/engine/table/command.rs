@@ -77,7 +77,7 @@ pub struct Command {
     /// What the engine can find out about a request without running it.
     pub(crate) inspect: &'static Inspect,
     /// Its [`Fact`]s, one bit each.
-    facts: u32,
+    facts: u64,
     /// What proxy mode does with it.
     pub(crate) in_proxy: InProxy,
     /// Which part of a value it may change in place.
@@ -532,6 +532,9 @@ pub enum Group {
     Server,
     Cluster,
     Sentinel,
+    Json,
+    Bloom,
+    Search,
 }
 
 /// Replies to HELP of a container with the `lines` on its subcommands, in the format of Redis.
@@ -572,6 +575,9 @@ impl Command {
             "connection" => grouped(Group::Connection) || explicit(category::CONNECTION),
             "transaction" => grouped(Group::Transactions),
             "scripting" => grouped(Group::Scripting),
+            "bloom" => grouped(Group::Bloom),
+            "search" => grouped(Group::Search),
+            "json" => grouped(Group::Json),
             _ => false,
         }
     }
@@ -630,6 +636,7 @@ impl Group {
             Group::Server => "server",
             Group::Cluster => "cluster",
             Group::Sentinel => "sentinel",
+            Group::Json | Group::Bloom | Group::Search => "module",
         }
     }
 }
