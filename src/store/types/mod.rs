@@ -6,6 +6,7 @@ pub mod geohash;
 pub mod hash;
 pub mod hyperloglog;
 pub mod intset;
+pub(crate) mod json;
 pub mod lcs;
 pub mod list;
 pub mod listpack;

@@ -1,0 +1,237 @@
+//! Parses JSON text straight into blocks. Errors have the words and positions that Redis gives.
+
+use super::build::{Builder, Made};
+use super::print::plain_len;
+use super::{Json, JsonError, Kind, MAX_DEPTH, Number, packed};
+
+const EOF_IN_VALUE: &str = "EOF while parsing a value";
+const EOF_IN_STRING: &str = "EOF while parsing a string";
+const EOF_IN_OBJECT: &str = "EOF while parsing an object";
+const INVALID_NUMBER: &str = "invalid number";
+const INVALID_ESCAPE: &str = "invalid escape";
+const LONE_SURROGATE: &str = "lone leading surrogate in hex escape";
+
+impl Json {
+    /// Parses a text.
+    pub(crate) fn parse(text: &[u8]) -> Result<Json, JsonError> {
+        let utf8 =
+            str::from_utf8(text).map_err(|error| locate(text, error.valid_up_to() + 1, "invalid UTF-8"))?;
+        let mut parser =
+            Parser { text: utf8, at: 0, builder: Builder::new(text.len()), unescaped: Vec::new() };
+        match parser.document(MAX_DEPTH) {
+            Ok(made) => Ok(parser.builder.finish(made)),
+            Err(cause) => Err(locate(text, parser.at, cause)),
+        }
+    }
+}
+
+/// The error that shows after `read` bytes.
+fn locate(text: &[u8], read: usize, cause: &str) -> JsonError {
+    let line = 1 + memchr::memchr_iter(b'\n', &text[..read]).count();
+    let column = read - memchr::memrchr(b'\n', &text[..read]).map_or(0, |newline| newline + 1);
+    JsonError(format!("{cause} at line {line} column {column}"))
+}
+
+/// After an error, the parser stands behind the byte that has caused it.
+type Parsed<T> = Result<T, &'static str>;
+
+struct Parser<'a> {
+    text: &'a str,
+    at: usize,
+    builder: Builder,
+    unescaped: Vec<u8>,
+}
+
+impl Parser<'_> {
+    #[inline]
+    fn peek(&self) -> Option<u8> {
+        self.text.as_bytes().get(self.at).copied()
+    }
+
+    #[inline]
+    fn byte(&mut self) -> Option<u8> {
+        self.peek().inspect(|_| self.at += 1)
+    }
+
+    /// The next byte that is not white space.
+    #[inline]
+    fn token(&mut self) -> Option<u8> {
+        loop {
+            match self.byte() {
+                Some(b' ' | b'\n' | b'\t' | b'\r') => {}
+                other => return other,
+            }
+        }
+    }
+
+    fn document(&mut self, levels: usize) -> Parsed<Made> {
+        let first = self.token().ok_or(EOF_IN_VALUE)?;
+        let made = self.value(first, levels)?;
+        self.token().map_or(Ok(made), |_| Err("trailing characters"))
+    }
+
+    /// The value that has begun with the byte `first`, and may have so many `levels` of nesting.
+    #[inline]
+    fn value(&mut self, first: u8, levels: usize) -> Parsed<Made> {
+        match first {
+            b'"' => self.string(),
+            b'-' | b'0'..=b'9' => self.number(first).map(|number| self.builder.number(number)),
+            b'n' => self.constant(b"ull", packed::NULL),
+            b't' => self.constant(b"rue", packed::TRUE),
+            b'f' => self.constant(b"alse", packed::FALSE),
+            b'[' | b'{' if levels == 0 => Err("recursion limit exceeded"),
+            b'[' => self.container(Kind::Array, levels - 1),
+            b'{' => self.container(Kind::Object, levels - 1),
+            _ => Err("expected value"),
+        }
+    }
+
+    fn constant(&mut self, rest: &[u8], tag: u8) -> Parsed<Made> {
+        for &expected in rest {
+            if self.byte().ok_or(EOF_IN_VALUE)? != expected {
+                return Err("expected ident");
+            }
+        }
+        Ok(self.builder.constant(tag))
+    }
+
+    fn container(&mut self, kind: Kind, levels: usize) -> Parsed<Made> {
+        let mut open = self.builder.open(kind);
+        let mut is_first = true;
+        while let Some(mut first) = self.next_item(kind, std::mem::take(&mut is_first))? {
+            let mut name = None;
+            if kind == Kind::Object {
+                name = Some(self.name(first)?);
+                first = self.token().ok_or(EOF_IN_VALUE)?;
+            }
+            let value = self.value(first, levels)?;
+            self.builder.add(&mut open, name, value);
+        }
+        Ok(self.builder.close_checked(open))
+    }
+
+    /// The first byte of the next item of an array or object; `None` at its end.
+    #[inline]
+    fn next_item(&mut self, kind: Kind, is_first: bool) -> Parsed<Option<u8>> {
+        let (close, eof, no_comma) = match kind {
+            Kind::Object => (b'}', EOF_IN_OBJECT, "expected `,` or `}`"),
+            _ => (b']', "EOF while parsing a list", "expected `,` or `]`"),
+        };
+        match self.token().ok_or(eof)? {
+            byte if byte == close => Ok(None),
+            byte if is_first => Ok(Some(byte)),
+            b',' => match self.token().ok_or(EOF_IN_VALUE)? {
+                byte if byte == close => Err("trailing comma"),
+                byte => Ok(Some(byte)),
+            },
+            _ => Err(no_comma),
+        }
+    }
+
+    /// A name and its colon.
+    #[inline]
+    fn name(&mut self, first: u8) -> Parsed<Made> {
+        if first != b'"' {
+            return Err("key must be a string");
+        }
+        let name = self.string()?;
+        if self.token().ok_or(EOF_IN_OBJECT)? == b':' { Ok(name) } else { Err("expected `:`") }
+    }
+
+    fn string(&mut self) -> Parsed<Made> {
+        self.unescaped.clear();
+        loop {
+            let rest = &self.text.as_bytes()[self.at..];
+            let plain = &rest[..plain_len(rest)];
+            self.at += plain.len();
+            let special = self.byte().ok_or(EOF_IN_STRING)?;
+            if special == b'"' && self.unescaped.is_empty() {
+                return Ok(self.builder.measured_string(plain, plain.len()));
+            }
+            self.unescaped.extend_from_slice(plain);
+            match special {
+                b'"' => return Ok(self.builder.string(&self.unescaped)),
+                b'\\' => {
+                    let character = self.escape()?;
+                    self.unescaped.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+                }
+                _ => return Err("control character (\\u0000-\\u001F) found while parsing a string"),
+            }
+        }
+    }
+
+    fn escape(&mut self) -> Parsed<char> {
+        Ok(match self.byte().ok_or(EOF_IN_STRING)? {
+            byte @ (b'"' | b'\\' | b'/') => byte.into(),
+            b'b' => '\x08',
+            b'f' => '\x0c',
+            b'n' => '\n',
+            b'r' => '\r',
+            b't' => '\t',
+            b'u' => {
+                let mut units = [self.code_unit()?, 0];
+                if (0xd800..0xdc00).contains(&units[0]) {
+                    for expected in *b"\\u" {
+                        if self.byte().ok_or(EOF_IN_STRING)? != expected {
+                            return Err("unexpected end of hex escape");
+                        }
+                    }
+                    units[1] = self.code_unit()?;
+                }
+                char::decode_utf16(units).next().and_then(Result::ok).ok_or(LONE_SURROGATE)?
+            }
+            _ => return Err(INVALID_ESCAPE),
+        })
+    }
+
+    fn code_unit(&mut self) -> Parsed<u16> {
+        let mut unit = Some(0);
+        for _ in 0..4 {
+            let digit = char::from(self.byte().ok_or(EOF_IN_STRING)?).to_digit(16);
+            unit = unit.zip(digit).map(|(unit, digit)| unit * 16 + digit as u16);
+        }
+        unit.ok_or(INVALID_ESCAPE)
+    }
+
+    fn number(&mut self, first: u8) -> Parsed<Number> {
+        let start = self.at - 1;
+        self.at -= usize::from(first != b'-');
+        if let [b'0', b'0'..=b'9', ..] = self.text.as_bytes()[self.at..] {
+            self.at += 2;
+            return Err(INVALID_NUMBER);
+        }
+        self.digits()?;
+        let integer_end = self.at;
+        if self.peek() == Some(b'.') {
+            self.at += 1;
+            self.digits()?;
+        }
+        if let Some(b'e' | b'E') = self.peek() {
+            self.at += 1;
+            self.at += usize::from(matches!(self.peek(), Some(b'+' | b'-')));
+            self.digits()?;
+        }
+        let text = &self.text[start..self.at];
+        if self.at == integer_end
+            && text != "-0"
+            && let Ok(integer) = text.parse().map(Number::Int).or_else(|_| text.parse().map(Number::Big))
+        {
+            return Ok(integer);
+        }
+        text.parse()
+            .ok()
+            .filter(|float: &f64| float.is_finite())
+            .map(Number::Float)
+            .ok_or("number out of range")
+    }
+
+    /// Passes one digit or more.
+    #[inline]
+    fn digits(&mut self) -> Parsed<()> {
+        if !self.byte().ok_or(EOF_IN_VALUE)?.is_ascii_digit() {
+            return Err(INVALID_NUMBER);
+        }
+        self.at += self.text.as_bytes()[self.at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+        Ok(())
+    }
+}

@@ -1,0 +1,150 @@
+//! The conditions of `[?(...)]`. An operand may have many values; a comparison holds if it does for any pair of them.
+
+use super::select::{Budget, Search};
+use super::{PathError, Step};
+use crate::store::types::json::{Json, Kind, Node};
+use regex_lite::{Regex, RegexBuilder};
+use std::cmp::Ordering;
+
+/// The sizes of compiled regular expressions that are told apart, in bytes. The last is the limit.
+const PATTERN_SIZES: [usize; 5] = [1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10];
+/// The maximum length of a regular expression.
+const MAX_PATTERN_LEN: usize = 16 << 10;
+
+#[derive(Clone, Debug)]
+pub(super) enum Filter {
+    /// Groups joined by `||`, of conditions joined by `&&`.
+    AnyOfAll(Vec<Vec<Filter>>),
+    Exists(Term),
+    Compare(Term, Operator, Term),
+    /// `=~` with a literal, which is compiled once.
+    Matches(Term, Pattern),
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Term {
+    Literal(Json),
+    Current(Vec<Step>),
+    Root(Vec<Step>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Operator {
+    Equal,
+    /// Holds if no pair is equal, so also if a value is missing.
+    Unequal,
+    Less,
+    AtMost,
+    Greater,
+    AtLeast,
+    Matches,
+}
+
+fn any<T>(items: &[T], mut holds: impl FnMut(&T) -> Result<bool, PathError>) -> Result<bool, PathError> {
+    for item in items {
+        if holds(item)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+impl Filter {
+    pub fn holds<'a>(&self, current: Node<'a>, search: &mut Search<'a, '_>) -> Result<bool, PathError> {
+        search.budget.spend(1)?;
+        match self {
+            Filter::AnyOfAll(groups) => {
+                any(groups, |all| Ok(!any(all, |one| Ok(!one.holds(current, search)?))?))
+            }
+            Filter::Exists(term) => Ok(!term.values(current, search)?.is_empty()),
+            Filter::Matches(term, pattern) => {
+                any(&term.values(current, search)?, |value| pattern.matches(*value, search.budget))
+            }
+            Filter::Compare(left, operator, right) => {
+                let (left, right) = (left.values(current, search)?, right.values(current, search)?);
+                let found = any(&right, |b| any(&left, |a| operator.relates(*a, *b, search)))?;
+                Ok(found != (*operator == Operator::Unequal))
+            }
+        }
+    }
+}
+
+impl Term {
+    fn values<'t, 'a: 't>(
+        &'t self,
+        current: Node<'a>,
+        search: &mut Search<'a, '_>,
+    ) -> Result<Vec<Node<'t>>, PathError> {
+        match self {
+            Term::Literal(value) => Ok(vec![value.root()]),
+            Term::Current(steps) => search.operands(steps, current),
+            Term::Root(steps) => search.operands(steps, search.root),
+        }
+    }
+}
+
+impl Operator {
+    fn relates(self, a: Node, b: Node, search: &mut Search) -> Result<bool, PathError> {
+        search.budget.spend(match (a.kind(), b.kind()) {
+            (Kind::String, Kind::String) => 1 + (a.len() + b.len()) / 256,
+            _ if a.is_container() && b.is_container() => 1 + a.text_len().min(b.text_len()) / 4,
+            _ => 1,
+        })?;
+        Ok(match self {
+            Operator::Equal | Operator::Unequal => order(a, b).map_or_else(|| a.equals(b), Ordering::is_eq),
+            Operator::Less => order(a, b).is_some_and(Ordering::is_lt),
+            Operator::AtMost => order(a, b).is_some_and(Ordering::is_le),
+            Operator::Greater => order(a, b).is_some_and(Ordering::is_gt),
+            Operator::AtLeast => order(a, b).is_some_and(Ordering::is_ge),
+            Operator::Matches if (a.kind(), b.kind()) != (Kind::String, Kind::String) => false,
+            Operator::Matches => {
+                let known = match search.pattern.take().filter(|(text, _)| text.root().equals(b)) {
+                    Some(known) => known,
+                    None => {
+                        let pattern = Pattern::compile(b)?;
+                        search.budget.spend(b.len() + pattern.bytes / 16)?;
+                        (b.to_json(), pattern)
+                    }
+                };
+                search.pattern.insert(known).1.matches(a, search.budget)?
+            }
+        })
+    }
+}
+
+fn order(a: Node, b: Node) -> Option<Ordering> {
+    match (a.kind(), b.kind()) {
+        (Kind::Null, Kind::Null) | (Kind::Boolean, Kind::Boolean) => Some(a.as_bool().cmp(&b.as_bool())),
+        (Kind::String, Kind::String) => Some(a.as_bytes().cmp(&b.as_bytes())),
+        _ => a.as_number()?.compare(b.as_number()?),
+    }
+}
+
+/// A regular expression. One that is invalid matches nothing, as in Redis.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Pattern {
+    regex: Option<Regex>,
+    /// An upper bound of its size, and so of the work for each byte that is searched.
+    pub bytes: usize,
+}
+
+impl Pattern {
+    pub fn compile(text: Node) -> Result<Pattern, PathError> {
+        let Some(text) = text.as_str() else { return Ok(Pattern::default()) };
+        // The library does not tell the size, except by refusing it.
+        for bytes in PATTERN_SIZES.into_iter().filter(|_| text.len() <= MAX_PATTERN_LEN) {
+            match RegexBuilder::new(&text).size_limit(bytes).build() {
+                Err(error)
+                    if ["size limit", "too much nesting"].iter().any(|s| error.to_string().contains(s)) => {}
+                built => return Ok(Pattern { regex: built.ok(), bytes }),
+            }
+        }
+        Err(PathError::RegexTooLarge)
+    }
+
+    fn matches(&self, value: Node, budget: &mut Budget) -> Result<bool, PathError> {
+        let (Some(regex), Some(string)) = (&self.regex, value.as_str()) else { return Ok(false) };
+        budget.spend((1 + string.len()) * (self.bytes >> 10))?;
+        Ok(regex.is_match(&string))
+    }
+}

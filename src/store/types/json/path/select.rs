@@ -1,0 +1,147 @@
+//! Finds the matches of a path, depth first. Only filters recurse, as scripts have small stacks.
+
+use super::filter::Pattern;
+use super::{PathError, Step};
+use crate::store::types::json::node::Items;
+use crate::store::types::json::{Json, Kind, Node};
+use smallvec::SmallVec;
+use std::ops::Range;
+
+/// What paths may cost on one document. `$..*..*..*` is short, but its matches multiply with each step.
+///
+/// It depends on the document's text alone, so a replica refuses nothing that its primary has done.
+pub(crate) struct Budget {
+    visits: usize,
+    matches: usize,
+}
+
+impl Budget {
+    pub fn of(document: &Json) -> Budget {
+        let bytes = document.text_len();
+        Budget { visits: 16_000_000 + 16 * bytes, matches: 1_000_000 + bytes / 2 }
+    }
+
+    /// Counts work, in visits of a value.
+    pub(super) fn spend(&mut self, visits: usize) -> Result<(), PathError> {
+        self.visits = self.visits.checked_sub(visits).ok_or(PathError::TooCostly)?;
+        Ok(())
+    }
+}
+
+pub(super) struct Search<'a, 'b> {
+    pub root: Node<'a>,
+    pub budget: &'b mut Budget,
+    /// The last regular expression that was taken from the document, which usually serves many values.
+    pub pattern: Option<(Json, Pattern)>,
+}
+
+/// A step that is being applied to a value.
+struct Frame<'a, 'p> {
+    /// This step and those after it.
+    steps: &'p [Step],
+    value: Node<'a>,
+    depth: usize,
+    /// The names or indexes of the step that are left, or else the positions of the `items`.
+    left: Range<usize>,
+    items: Items<'a>,
+}
+
+/// The position for an index that may count from the end. Redis takes one before the first element for the first.
+fn position(index: i64, len: usize) -> usize {
+    if index < 0 { len.saturating_sub(index.unsigned_abs() as usize) } else { len.min(index as usize) }
+}
+
+impl<'a, 'p> Frame<'a, 'p> {
+    fn new(steps: &'p [Step], value: Node<'a>, depth: usize) -> Frame<'a, 'p> {
+        let left = match (&steps[0], value.kind()) {
+            (Step::Names(names), Kind::Object) => 0..names.len(),
+            (Step::Indexes(indexes), Kind::Array) => 0..indexes.len(),
+            (&Step::Slice { start, end, .. }, Kind::Array) => {
+                position(start, value.len())..position(end, value.len())
+            }
+            (Step::All | Step::Descendants | Step::Filter(_), _) => 0..value.len(),
+            _ => 0..0,
+        };
+        Frame { steps, value, depth, items: value.items_from(left.start), left }
+    }
+}
+
+impl<'a, 'b> Search<'a, 'b> {
+    pub fn new(root: Node<'a>, budget: &'b mut Budget) -> Search<'a, 'b> {
+        Search { root, budget, pattern: None }
+    }
+
+    /// Visits what `steps` lead to from `value`.
+    pub fn run(
+        &mut self,
+        mut steps: &[Step],
+        mut value: Node<'a>,
+        visit: &mut dyn FnMut(Node<'a>, &[usize]),
+    ) -> Result<(), PathError> {
+        let mut frames = SmallVec::<[Frame; 3]>::new();
+        let mut place = SmallVec::<[usize; 8]>::new();
+        loop {
+            if steps.is_empty() {
+                self.budget.matches = self.budget.matches.checked_sub(1).ok_or(PathError::TooCostly)?;
+                self.budget.spend(place.len() / 2)?;
+                visit(value, &place);
+            } else if value.is_container() {
+                frames.push(Frame::new(steps, value, place.len()));
+                if let [Step::Descendants, rest @ ..] = steps {
+                    frames.push(Frame::new(rest, value, place.len()));
+                }
+            }
+            (steps, value) = loop {
+                let Some(frame) = frames.last_mut() else { return Ok(()) };
+                if let Some((position, item)) = self.next(frame)? {
+                    place.truncate(frame.depth);
+                    place.push(position);
+                    let is_done = !matches!(frame.steps[0], Step::Descendants);
+                    break (&frame.steps[usize::from(is_done)..], item);
+                }
+                frames.pop();
+            };
+        }
+    }
+
+    /// The values of an operand of a filter. They are soon dropped, so they do not use up the budget of matches.
+    pub fn operands(&mut self, steps: &[Step], from: Node<'a>) -> Result<Vec<Node<'a>>, PathError> {
+        let (mut values, matches) = (Vec::new(), self.budget.matches);
+        self.run(steps, from, &mut |value, _| values.push(value))?;
+        self.budget.matches = matches;
+        Ok(values)
+    }
+
+    /// The position and the value of the next item that the frame's step selects.
+    fn next(&mut self, frame: &mut Frame<'a, '_>) -> Result<Option<(usize, Node<'a>)>, PathError> {
+        let len = frame.value.len();
+        while let Some(nth) = frame.left.next() {
+            let mut in_turn = || frame.items.next().map(|item| (nth, item.value));
+            // A lookup may scan a block.
+            let lookup = 1 + len.min(128) / 8;
+            let (cost, found) = match &frame.steps[0] {
+                Step::Names(names) => {
+                    (lookup + names[nth].len() / 256, frame.value.member(names[nth].as_bytes()))
+                }
+                Step::Indexes(indexes) => {
+                    let position = position(indexes[nth], len);
+                    (lookup, frame.value.item(position).map(|item| (position, item.value)))
+                }
+                Step::All | Step::Descendants | Step::Slice { stride: 1, .. } => (1, in_turn()),
+                Step::Slice { stride, .. } => {
+                    frame.left.start = nth.saturating_add(*stride);
+                    (lookup, frame.value.item(nth).map(|item| (nth, item.value)))
+                }
+                Step::Filter(filter) => match in_turn() {
+                    Some(found) if filter.holds(found.1, self)? => (1, Some(found)),
+                    _ => (1, None),
+                },
+            };
+            self.budget.spend(cost)?;
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+}
