@@ -31,6 +31,7 @@ pub mod id;
 pub(crate) mod key_patterns;
 mod maxmemory;
 mod memcached;
+mod modules;
 pub(crate) mod networks;
 pub mod notify;
 pub(crate) mod passwords;
@@ -95,6 +96,8 @@ pub struct Config {
     named_later: [bool; COUNT],
     /// What was given without effect, besides directives that have none.
     ignored: Vec<String>,
+    /// See [`Config::module_notes`].
+    modules: Vec<String>,
     /// The options of memcached, if there are any, until everything is read.
     memcached: Option<memcached::Pending>,
     /// The features that are on at the node that runs with it. It switches those that are single directives.
@@ -162,6 +165,7 @@ impl Default for Config {
             named: [false; COUNT],
             named_later: [false; COUNT],
             ignored: Vec::new(),
+            modules: Vec::new(),
             memcached: None,
             switches: Switches::default(),
         };

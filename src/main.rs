@@ -75,6 +75,7 @@ fn introduce(config: &Config) {
     if let limit @ 1.. = config.size(id::MAXMEMORY) {
         tracing::info!("maxmemory: {limit} bytes, policy: {}", config.choice(id::MAXMEMORY_POLICY));
     }
+    config.module_notes().iter().for_each(|note| tracing::warn!("{note}"));
     if let Some(vain) = config.set_in_vain() {
         tracing::warn!("directives that have no effect here: {vain}");
     }

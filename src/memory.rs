@@ -7,6 +7,7 @@
 mod aside;
 mod limit;
 mod mimalloc;
+mod pledge;
 
 pub use self::mimalloc::Mimalloc;
 pub(crate) use self::mimalloc::{Heap, Occupancy};
@@ -16,6 +17,7 @@ pub(crate) use limit::{
     ALWAYS_ALLOWED, Growth, is_crowded, may_copy, refresh_allowed, request_limit, reserve_replies,
     system_limit,
 };
+pub(crate) use pledge::Pledge;
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;

@@ -240,10 +240,10 @@ fn describe(cx: &mut Cx) {
         out.bulk(if cx.state.import.is_following() { &b"replica"[..] } else { b"master" });
     }
     out.bulk(b"modules");
-    out.array(0);
+    super::server::modules::write_list(cx);
     if !zone.is_empty() {
-        out.bulk(b"availability_zone");
-        out.bulk(zone.as_bytes());
+        cx.out.bulk(b"availability_zone");
+        cx.out.bulk(zone.as_bytes());
     }
 }
 

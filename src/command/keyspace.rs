@@ -53,12 +53,12 @@ pub const COMMANDS: &[Command] = &[
         "key db",
         "Moves a key to another database.",
     ),
-    row("rename", 3, rename).exports(ForFollowers::AsItIs).spread(Spread::Together).flags(flag::WRITE).keys(spec::RENAME).doc(
+    row("rename", 3, rename).exports(ForFollowers::Rename).spread(Spread::Together).flags(flag::WRITE).keys(spec::RENAME).doc(
         "1.0.0",
         "key newkey",
         "Renames a key and overwrites the destination.",
     ),
-    row("renamenx", 3, renamenx).exports(ForFollowers::AsItIs)
+    row("renamenx", 3, renamenx).exports(ForFollowers::Rename)
         .spread(Spread::Together)
         .flags(WRITE)
         .keys(spec::RENAME_IF_ABSENT)

@@ -6,6 +6,7 @@
 //! buffer, and the reply writer. Functions are synchronous and never block; they do not know sockets or the
 //! async runtime.
 
+pub(crate) mod bloom;
 pub(crate) mod cache;
 pub mod cluster;
 pub mod connection;
@@ -32,6 +33,7 @@ pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
     keyspace::bigkeys::COMMANDS,
     string::bitfield::COMMANDS,
     string::bitmap::COMMANDS,
+    bloom::COMMANDS,
     cache::COMMANDS,
     connection::client::COMMANDS,
     cluster::COMMANDS,
@@ -62,6 +64,7 @@ pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
     keyspace::object::COMMANDS,
     pubsub::COMMANDS,
     server::memory::COMMANDS,
+    server::modules::COMMANDS,
     server::persistence::COMMANDS,
     server::followers::COMMANDS,
     cluster::replication::COMMANDS,

@@ -1,4 +1,4 @@
-//! Commands for the node itself: MONITOR, SHUTDOWN, TIME, LOLWUT, MODULE; and functions shared by all
+//! Commands for the node itself: MONITOR, SHUTDOWN, TIME, LOLWUT; and functions shared by all
 //! container commands.
 
 pub mod acl;
@@ -11,6 +11,7 @@ pub mod info;
 pub mod introspect;
 pub mod latency;
 pub mod memory;
+pub(crate) mod modules;
 pub mod persistence;
 pub mod shared_settings;
 pub mod slowlog;
@@ -21,7 +22,7 @@ use crate::engine::client::job::{BackgroundJob, Survey};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
-use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::inspect::Inspect;
 use crate::state::snapshots::{self, Job, Stop};
@@ -37,31 +38,6 @@ pub const COMMANDS: &[Command] = &[
         "[VERSION version [columns [rows-or-squares [squares-per-column]]]]",
         "Displays computer art and the server's version.",
     ),
-    command("module", -2, Group::Server, container)
-        .doc("4.0.0", "", "A container for module commands.")
-        .subcommands(&[
-            command("module|help", 2, Group::Server, module_help)
-                .flags(flags([flag::LOADING, flag::STALE]))
-                .doc("5.0.0", "", "Returns helpful text about the different subcommands."),
-            command("module|list", 2, Group::Server, module_list)
-                .flags(ADMIN)
-                .tips(&["nondeterministic_output_order"])
-                .complexity("O(N)")
-                .doc("4.0.0", "", "Returns all loaded modules."),
-            command("module|load", -3, Group::Server, module_load)
-                .flags(ADMIN.or(flag::NO_ASYNC_LOADING))
-                .doc("4.0.0", "path [arg [arg ...]]", "Refuses: there are no modules."),
-            command("module|loadex", -3, Group::Server, module_load)
-                .flags(ADMIN.or(flag::NO_ASYNC_LOADING))
-                .doc(
-                    "7.0.0",
-                    "path [CONFIG name value [CONFIG name value ...]] [ARGS arg [arg ...]]",
-                    "Refuses: there are no modules.",
-                ),
-            command("module|unload", 3, Group::Server, module_load)
-                .flags(ADMIN.or(flag::NO_ASYNC_LOADING))
-                .doc("4.0.0", "name", "Refuses: there are no modules."),
-        ]),
     command("monitor", -1, Group::Server, monitor)
         .inspect(&Inspect {
             refusal_on_each: |_| Some("ERR use MONITOR EACH to watch all nodes"),
@@ -145,24 +121,6 @@ fn shoal(columns: usize, rows: usize) -> String {
         text.push('\n');
     }
     text
-}
-
-/// MODULE LIST
-fn module_list(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    cx.out.array(0);
-    Ok(())
-}
-
-/// MODULE LOAD path [arg ...], MODULE LOADEX path ..., MODULE UNLOAD name. Always fail, because modules are
-/// not supported.
-fn module_load(_: &mut Cx, _: Args) -> Result<(), CmdError> {
-    Err(CmdError::new("ERR MODULE command not allowed: this server takes no modules."))
-}
-
-/// MODULE HELP
-fn module_help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    reply_help(cx.out, "MODULE", &["LIST", "    Return a list of loaded modules."]);
-    Ok(())
 }
 
 /// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]. In a cluster,

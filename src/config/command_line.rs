@@ -116,7 +116,8 @@ pub(crate) fn parse_and_check(
     config.check_listeners()?;
     let vain = config.set_in_vain().map(|vain| format!("Directives that have no effect here: {vain}\n"));
     let memory = config.maxmemory_warning().map(|warning| format!("Warning: {warning}\n"));
-    let remarks: String = [vain, memory, Some(check(config)?)].into_iter().flatten().collect();
+    let modules = config.module_notes().iter().map(|note| format!("{note}\n")).collect();
+    let remarks: String = [Some(modules), vain, memory, Some(check(config)?)].into_iter().flatten().collect();
     Ok(Startup::Print(format!("The configuration is correct.\n{remarks}")))
 }
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use super::complaint::{self, bad};
 use super::encoding::{self, to_bytes, to_path, to_text};
 use super::table::Id;
-use super::{Config, id, memcached, substitute};
+use super::{Config, id, memcached, modules, substitute};
 use crate::error::{Error, Place};
 use crate::text::glob::glob_match;
 use crate::text::words;
@@ -105,8 +105,12 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
                 load_one(config, &path, depth + 1)?;
             }
         }
-        "user" | "include" | "rename-command" => return refuse("wrong number of arguments", ""),
-        "loadmodule" => return refuse("modules are not supported: remove this line", ""),
+        "loadmodule" if let [path, arguments @ ..] = given => {
+            return modules::load(config, path, arguments).or_else(|reason| refuse(&reason, ""));
+        }
+        "user" | "include" | "rename-command" | "loadmodule" => {
+            return refuse("wrong number of arguments", "");
+        }
         "sentinel" => {
             return refuse(
                 "every node acts as a sentinel: remove this line, and set sentinel-master-names if the name is not mymaster",
@@ -114,6 +118,9 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
             );
         }
         ignored if IGNORED.contains(&ignored) && given.len() == 1 => {}
+        name if modules::is_directive(name) && !given.is_empty() => {
+            config.ignored.push(name.escape_debug().to_string())
+        }
         _ => return Err(complaint::unknown(place, words)),
     }
     Ok(())
@@ -121,7 +128,9 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
 
 /// Whether a line may begin with this name.
 pub(super) fn is_directive(name: &str) -> bool {
-    Id::find(name).is_some() || NOT_ROWS.iter().chain(&IGNORED).any(|known| known.eq_ignore_ascii_case(name))
+    Id::find(name).is_some()
+        || modules::is_directive(name)
+        || NOT_ROWS.iter().chain(&IGNORED).any(|known| known.eq_ignore_ascii_case(name))
 }
 
 /// Splits a line into words, as text.

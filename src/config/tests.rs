@@ -371,7 +371,10 @@ fn a_wrong_line_says_where_what_and_why() {
         ("port \"1", "unbalanced quotes"),
         ("syslog-ident 'a'b", "unbalanced quotes"),
         ("rename-command FLUSHALL", "wrong number of arguments"),
-        ("loadmodule /x.so", "modules are not supported: remove this line"),
+        (
+            "loadmodule /x.so",
+            "only the modules that come with Redis and Valkey are accepted: remove this line",
+        ),
         ("sentinel monitor a b c", "acts as a sentinel"),
         ("maxmemory-policy", "wrong number of arguments; expected one of volatile-lru, volatile-lfu"),
         ("maxmemory-policy lru", "allkeys-adaptive, noeviction\n>>> maxmemory-policy lru"),

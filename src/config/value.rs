@@ -14,7 +14,7 @@ use super::cache::Caches;
 use super::encoding::{to_bytes, to_path, to_text};
 use super::notify;
 use super::table::{Kind, Row};
-use crate::text::number::{parse_i64, parse_memory, parse_yes_no};
+use crate::text::number::{parse_f64, parse_i64, parse_memory, parse_yes_no};
 
 /// A stored value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -285,6 +285,16 @@ pub(super) fn title_template(template: &str) -> Result<(), &'static str> {
 }
 
 // Validation of lists of words.
+
+/// The error rate of Bloom filters. As in Redis, one above 0.25 is lowered to that.
+pub(super) fn error_rate(words: &[&str]) -> Result<String, &'static str> {
+    let text = words.join(" ");
+    match parse_f64(text.as_bytes()).ok_or("Invalid value for `bf-error-rate`")? {
+        ..=0.0 | 1.0.. => Err("Value for `bf-error-rate` must be in the range (0.000000, 1.000000)"),
+        0.25.. => Ok("0.25".into()),
+        _ => Ok(text),
+    }
+}
 
 /// Addresses to bind to, at most 16; a single empty word means none.
 pub(super) fn addresses(words: &[&str]) -> Result<String, &'static str> {

@@ -42,12 +42,7 @@ impl Connection {
         self.client.shared.set_flag(client_flag::FOLLOWER, true);
         let greeting = self.client.greeting.take().unwrap_or_default();
         let host = greeting.host.as_deref().unwrap_or(ip_of(&self.client.shared.addr)).to_string();
-        let new = Feed::new(
-            host,
-            greeting.port.unwrap_or(0),
-            greeting.dialect.or_configured(&state.config),
-            client,
-        );
+        let new = Feed::new(host, greeting.port.unwrap_or(0), greeting.dialect, client, &state.config);
         let resumed = has.and_then(|(id, offset)| {
             let feed = export::resume(&state, &new, client, (&id, offset));
             if feed.is_some() { &state.exports.resumed } else { &state.exports.not_resumed }

@@ -9,6 +9,7 @@ pub(crate) mod memory;
 pub mod min_replicas;
 mod pause;
 pub mod permission;
+pub(crate) mod release;
 pub(super) mod script;
 
 use super::client::{Client, Ending};
@@ -84,7 +85,9 @@ fn foreign(context: &RequestContext, features: Features, args: Args) -> Option<&
     let may_pass = features.any(Features::PROXY)
         && super::place::upstream::is_before_redis(context.state, context.client)
         && context.client.is_free();
-    (may_pass && table::by_name(&args[0]).is_none() && !is_http(&args[0])).then(|| &*table::FOREIGN)
+    // Another server's module may take other arguments.
+    let is_unknown = || table::by_name(&args[0]).is_none_or(|row| row.command.group.module().is_some());
+    (may_pass && is_unknown() && !is_http(&args[0])).then(|| &*table::FOREIGN)
 }
 
 /// Asks the features, in the order in which their errors take precedence.
@@ -128,6 +131,11 @@ fn check(
         && commands(context.client, command, args).any(|(command, _)| command.flags.has(flag::WRITE))
     {
         return Err(error::READ_ONLY.into());
+    }
+    if features.any(Features::OUTDATED_NODE) {
+        let db = context.client.present_db();
+        commands(context.client, command, args)
+            .try_for_each(|(command, _)| release::admit(context.state, db, command))?;
     }
     if is_full || features.any(Features::QUOTAS) {
         memory::admit(context, command, args, is_full)?;

@@ -73,7 +73,8 @@ pub(crate) fn resume(
     (id, offset): (&[u8], u64),
 ) -> Option<Arc<Feed>> {
     let feeds = state.exports.feeds.lock();
-    let feed = feeds.iter().find(|feed| feed.id.as_bytes() == id && feed.dialect == new.dialect)?;
+    let is_alike = |feed: &Feed| (feed.dialect, feed.has_modules) == (new.dialect, new.has_modules);
+    let feed = feeds.iter().find(|feed| feed.id.as_bytes() == id && is_alike(feed))?;
     feed.change(|status| {
         // The follower's own replicas know the id, too.
         let is_free = matches!(status.phase, Phase::Away { .. }) || feed.address() == new.address();

@@ -155,6 +155,7 @@ impl Pump {
     fn add_entries(&mut self, state: &State, entries: &[u8], wanted: PartitionSet) -> Result<(), String> {
         let mut translator = Translator {
             dialect: self.feed.dialect,
+            has_modules: self.feed.has_modules,
             limits: encoding::limits(state),
             unreplicated: self.settings.unreplicated,
             extras: Default::default(),

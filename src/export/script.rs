@@ -1,6 +1,7 @@
 //! Turns changes into the commands that a follower understands, and counts what it cannot hold.
 
 use super::changes::{Change, Meaning, Step};
+use crate::engine::table;
 use crate::state::caches::bit;
 use crate::state::export::{Dialect, write_command};
 use crate::state::keyspace::partition::PartitionSet;
@@ -42,6 +43,7 @@ impl Script {
 /// Writes the scripts for one follower.
 pub(super) struct Translator {
     pub(super) dialect: Dialect,
+    pub(super) has_modules: bool,
     pub(super) limits: Limits,
     /// The databases that it does not get, one bit each.
     pub(super) unreplicated: u64,
@@ -74,7 +76,7 @@ impl Translator {
                 | Change::Lifetime { db, .. }
                     if self.unreplicated & bit(db) != 0 => {}
                 Change::Command { db, audience, ref args } => {
-                    if self.is_among(audience) {
+                    if self.is_among(audience) && self.knows(args.first()?) {
                         script.add(db, args);
                     }
                 }
@@ -96,10 +98,18 @@ impl Translator {
             Audience::All => true,
             Audience::With(extra) => {
                 self.extras[extra as usize] += 1;
-                self.dialect.holds(extra)
+                self.dialect.holds(extra, self.has_modules)
             }
-            Audience::Without(extra) => !self.dialect.holds(extra),
+            Audience::Without(extra) => !self.dialect.holds(extra, self.has_modules),
         }
+    }
+
+    /// Whether the follower has the command of this `name`.
+    fn knows(&mut self, name: &[u8]) -> bool {
+        let lacks =
+            !self.has_modules && table::by_name(name).is_some_and(|row| row.command.group.module().is_some());
+        self.extras[Extra::ModuleValues as usize] += u64::from(lacks);
+        !lacks
     }
 
     fn put(&mut self, script: &mut Script, put: Put, tags: Tags) -> Option<()> {
@@ -121,11 +131,16 @@ impl Translator {
             return Some(());
         }
         Extra::of(&entry).for_each(|extra| self.extras[extra as usize] += 1);
+        if !self.has_modules && Extra::ModuleValues.is_in(&entry) {
+            // The key may have had a value of another type.
+            script.add(db, &[b"UNLINK", key]);
+            return Some(());
+        }
         let payload = common_dump(entry.value());
         script.add(db, &[b"RESTORE", key, at_ms.unwrap_or(b"0"), &payload, b"REPLACE", b"ABSTTL"]);
         if let ValueRef::Object(Object::Hash(hash)) = entry.value()
             && hash.next_expiry().is_some()
-            && self.dialect.holds(Extra::FieldLifetimes)
+            && self.dialect.holds(Extra::FieldLifetimes, self.has_modules)
         {
             add_field_lifetimes(script, db, key, hash);
         }

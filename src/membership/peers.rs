@@ -83,6 +83,9 @@ impl Membership {
                 "new upstream settings are in use, or a cache has keys or state-server-port, so this cluster takes no node of an earlier version"
                     .into(),
             ),
+            _ if sender.peer().is_of_last_release() && self.state.excludes_last_release() => {
+                Err("this cluster has used JSON, Bloom filters or search, and takes no node of an earlier version".into())
+            }
             kind if consensus::is_own_kind(kind) => match self.consensus() {
                 Some(consensus) => consensus.handle(kind, &payload).await.map_err(Into::into),
                 None => Err("not a member".into()),

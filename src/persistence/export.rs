@@ -4,7 +4,7 @@
 //! before the client is ready for it waits in a spool.
 
 use super::coordinator::{GARBLED, Sessions};
-use super::session::Start;
+use super::session::{Start, WITHIN_RECORD};
 use super::settings;
 use super::snapshot::{Head, LONG_DELAY, is_for_valkey};
 use super::spool::Spool;
@@ -66,7 +66,8 @@ impl Reply {
         feed: &Arc<Feed>,
         options: Export,
     ) -> Result<(Reply, Positions), String> {
-        let purpose = Purpose::Follow { feed: feed.number, dialect: feed.dialect };
+        let purpose =
+            Purpose::Follow { feed: feed.number, dialect: feed.dialect, has_modules: feed.has_modules };
         let mut sessions = Sessions::begin(worker, purpose, true).await?;
         let Start { positions, offer } = std::mem::take(&mut sessions.start);
         let mut reply = Reply::new(worker, Some(sessions), feed.dialect == Dialect::Valkey, options).await?;
@@ -173,8 +174,6 @@ impl Live {
         else {
             return self.writer.take().map(FileWriter::finish).transpose().map_err(|error| error.to_string());
         };
-        // The nodes take turns, so that none keeps what its writes have saved for long.
-        sessions.nodes.rotate_left(1);
         let answer = sessions.ask(sessions.nodes[0], Ask::Read).await?;
         let (has_more, mut keys) = answer.split_last().ok_or(GARBLED)?;
         let mut extras = Default::default();
@@ -184,6 +183,9 @@ impl Live {
         if *has_more == 0 {
             sessions.nodes.remove(0);
             self.feed.iter().for_each(|feed| feed.leave_out(extras));
+        } else if *has_more != WITHIN_RECORD {
+            // The nodes take turns, so that none keeps what its writes have saved for long.
+            sessions.nodes.rotate_left(1);
         }
         aside(|| writer.keys(keys)).map_err(|error| error.to_string())?;
         Ok(Some(std::mem::take(writer.stream())))

@@ -27,6 +27,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+/// The last byte of a chunk of keys if the next chunk has to follow it directly.
+pub(super) const WITHIN_RECORD: u8 = 2;
 /// The answers to [`Ask::Open`] of a node that takes another snapshot, and of one that has no part in this one.
 pub(super) const BUSY: &str = "another snapshot is being taken";
 pub(super) const NO_PART: &str = "it has no rules for saving";
@@ -88,7 +90,9 @@ fn open(state: &Arc<State>, number: u64, purpose: Purpose, reply: Reply) -> Resu
         reply(Ok(Bytes::new()));
         match purpose {
             Purpose::Export { for_valkey } => session.send(turn, Scope::Served { for_valkey }, None),
-            Purpose::Follow { feed, dialect } => session.send(turn, Scope::Followed(dialect), Some(feed)),
+            Purpose::Follow { feed, dialect, has_modules } => {
+                session.send(turn, Scope::Followed { dialect, has_modules }, Some(feed))
+            }
             _ => session.save(turn, purpose),
         };
     };
@@ -195,7 +199,7 @@ impl<'a> Session<'a> {
             if feed.is_some() {
                 chunk.splice(..0, postcard::to_stdvec(&snapshot.outbox.extras()).ok()?);
             }
-            chunk.push(has_more.into());
+            chunk.push(if snapshot.outbox.is_within_record() { WITHIN_RECORD } else { has_more.into() });
             reply(Ok(chunk.into()));
             if !has_more {
                 return Some(());

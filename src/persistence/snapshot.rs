@@ -50,7 +50,7 @@ pub(crate) enum Scope {
     /// Those that it serves, for a file in Valkey's dialect or in Redis's that another node may be writing.
     Served { for_valkey: bool },
     /// The same for a follower, without the caches whose changes it would not get.
-    Followed(Dialect),
+    Followed { dialect: Dialect, has_modules: bool },
 }
 
 /// All that precedes the keys in a file.
@@ -137,15 +137,20 @@ impl<'a> Snapshot<'a> {
         let (with_fields, is_saved): (_, fn(&Partition) -> bool) = match scope {
             Scope::Copies => (Version::with_fields(is_for_valkey(state)), is_whole),
             Scope::Served { for_valkey } => (Version::with_fields(for_valkey), Partition::is_led),
-            Scope::Followed(Dialect::Common) => (Version::COMMON, Partition::is_led),
-            Scope::Followed(dialect) => (Version::with_fields(dialect == Dialect::Valkey), Partition::is_led),
+            Scope::Followed { dialect: Dialect::Common, .. } => (Version::COMMON, Partition::is_led),
+            Scope::Followed { dialect, .. } => {
+                (Version::with_fields(dialect == Dialect::Valkey), Partition::is_led)
+            }
         };
         let style = Style { version: with_fields, compress: state.config.flag(id::RDBCOMPRESSION) };
         let unsharded = state.keyspace.sharding().unsharded;
         let place = move |db, key: &[u8]| unsharded.partition_of(db, key);
         let outbox = Outbox::new(style, access_of(state), place, Arc::clone(&state.snapshots.backlog));
         let mut left_out = 0;
-        if let Scope::Followed(_) = scope {
+        if let Scope::Followed { has_modules, .. } = scope {
+            if !has_modules {
+                outbox.omit_modules();
+            }
             outbox.omit_placeholders();
             left_out = state.caches.unreplicated();
         }
@@ -165,7 +170,7 @@ impl<'a> Snapshot<'a> {
         }
         let most = match scope {
             Scope::Copies => BACKLOG_BYTES.max(crate::memory::used() / BACKLOG_SHARE),
-            Scope::Served { .. } | Scope::Followed(_) => usize::MAX,
+            Scope::Served { .. } | Scope::Followed { .. } => usize::MAX,
         };
         state.snapshots.max_backlog.store(most, Ordering::Relaxed);
         state.snapshots.set(Condition::Walking, true);

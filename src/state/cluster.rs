@@ -15,6 +15,7 @@ pub(crate) mod load;
 mod losses;
 mod map;
 pub(crate) mod protection;
+pub(crate) mod releases;
 pub(crate) mod sealed;
 pub(crate) mod unknown;
 
@@ -66,6 +67,7 @@ pub struct Cluster {
     tls: RwLock<Option<Tls>>,
     /// Its links, and what protects them.
     pub(crate) protection: protection::Protection,
+    outdated: releases::Outdated,
     /// The number of workers: replication streams have a lane for each.
     pub workers: usize,
     /// The links to which other nodes may open further connections, by node and name.

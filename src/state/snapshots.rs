@@ -92,7 +92,7 @@ pub(crate) enum Purpose {
     /// To be sent to a client, in Valkey's dialect or in Redis's.
     Export { for_valkey: bool },
     /// To be sent to the follower of the feed with this number, which gets the changes after the cut.
-    Follow { feed: u64, dialect: Dialect },
+    Follow { feed: u64, dialect: Dialect, has_modules: bool },
 }
 
 /// What the node that coordinates a snapshot asks each node: see `persistence/session.rs`.

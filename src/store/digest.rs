@@ -1,4 +1,5 @@
-//! A digest of data that does not depend on its encoding: that of DEBUG DIGEST, byte for byte as in Redis.
+//! A digest of data that does not depend on its encoding: that of DEBUG DIGEST, byte for byte as in Redis
+//! for its own types.
 //!
 //! Ordered data is hashed in sequence; unordered data is combined by exclusive or.
 
@@ -52,6 +53,7 @@ impl Digest {
             ValueRef::Object(Object::Set(_)) => 2,
             ValueRef::Object(Object::ZSet(_)) => 3,
             ValueRef::Object(Object::Hash(_)) => 4,
+            ValueRef::Object(Object::Bloom(_)) => 5,
             ValueRef::Object(Object::Stream(_)) => 6,
         };
         self.mix(&kind.to_be_bytes());
@@ -83,6 +85,11 @@ impl Digest {
                     pair.mix_element(value);
                     self.join(pair);
                 }
+            }
+            // Redis leaves out the contents of modules' values, so that copies which differ would look alike.
+            ValueRef::Object(Object::Bloom(filter)) => {
+                self.mix(&filter.header().encode());
+                filter.links().iter().flat_map(|link| link.bits.chunks()).for_each(|chunk| self.mix(chunk));
             }
             ValueRef::Object(Object::Stream(stream)) => {
                 for entry in stream.range(StreamId::MIN, StreamId::MAX) {

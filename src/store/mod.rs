@@ -9,6 +9,7 @@ pub(crate) mod extra;
 pub mod hasher;
 pub(crate) mod journal;
 pub mod long;
+pub(crate) mod murmur;
 pub mod partial;
 pub mod prefetch;
 pub(crate) mod prepared;

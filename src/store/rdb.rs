@@ -11,7 +11,7 @@
 //! it: 10, which Redis 7.0, Valkey 7.2 and all later versions read; 11 for streams with consumers; 14, which
 //! is Redis 8.8's, for streams with idempotent producers or entries that were given back; Valkey 9's version
 //! 80 for hashes with expiring fields. All formats written by Redis since 2.2 and by Valkey can be read,
-//! except values of modules.
+//! except arrays, and values of other modules than those in `modules.rs`.
 //!
 //! Keys and expiries are not part of this format, but of whole files (`file.rs`). Invariant: untrusted bytes are rejected or become a value
 //! that satisfies all invariants of its type; they never cause a panic or excessive memory use.
@@ -19,6 +19,7 @@
 pub mod file;
 mod legacy;
 mod lzf;
+mod modules;
 mod read;
 mod streams;
 mod write;
@@ -27,6 +28,7 @@ use std::borrow::Cow;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
+pub(crate) use self::modules::is_of_module;
 pub use self::read::Reader;
 pub use self::write::Writer;
 use super::entry::ValueRef;
@@ -220,6 +222,9 @@ pub fn append_value(value: ValueRef<'_>, compress: bool, out: &mut Vec<u8>) {
         ValueRef::Object(Object::Set(set)) => write_set(set, writer),
         ValueRef::Object(Object::ZSet(zset)) => write_zset(zset, writer),
         ValueRef::Object(Object::Stream(stream)) => streams::write(stream, writer),
+        ValueRef::Object(Object::Bloom(filter)) => {
+            modules::write_whole(writer, |progress, writer| progress.write_filter(filter, writer))
+        }
     }
 }
 
@@ -324,6 +329,7 @@ fn read_value_of(kind: u8, reader: &mut Reader<'_>, version: u16, limits: &Limit
         kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
             Object::Stream(Box::new(streams::read(kind, reader)?))
         }
+        kind::MODULE => modules::read(reader)?,
         kind::HASH_EXPIRING if from_valkey => Object::Hash(read_expiring_hash(reader, limits)?),
         kind::HASH_EXPIRING => Object::Hash(read_expiring_hash_redis(1, reader, limits)?),
         kind::HASH_EXPIRING_REDIS if !from_valkey => {

@@ -6,6 +6,7 @@
 
 use super::entry::Entry;
 use super::types::Limits;
+use super::types::bloom;
 use super::types::hash::Hash;
 use super::types::list::{End, List, ListLimits};
 use super::types::set::Set;
@@ -33,6 +34,8 @@ pub(crate) enum Part {
     Scores(Vec<(Vec<u8>, Option<f64>)>),
     /// Some nodes and groups of a stream.
     Stream(Box<Checkpoint>),
+    /// The counts and some bytes of a Bloom filter.
+    Filter(Box<bloom::Checkpoint>),
 }
 
 impl Part {
@@ -115,6 +118,7 @@ impl Part {
                 }
             }
             (Part::Stream(checkpoint), Some(Object::Stream(stream))) => stream.restore(*checkpoint),
+            (Part::Filter(checkpoint), Some(Object::Bloom(filter))) => filter.restore(*checkpoint),
             (part, _) => debug_assert!(matches!(part, Part::Nothing), "a value changed its type in place"),
         }
     }

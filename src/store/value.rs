@@ -3,6 +3,7 @@
 use super::defrag::{Mover, Position};
 use super::prefetch::prefetch_lines;
 use super::table::Step;
+use super::types::bloom::{self, Bloom};
 use super::types::hash::Hash;
 use super::types::intset::IntSet;
 use super::types::list::List;
@@ -10,6 +11,7 @@ use super::types::listpack::Listpack;
 use super::types::set::Set;
 use super::types::stream::Stream;
 use super::types::zset::ZSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// A value of a type other than string.
 #[derive(Clone)]
@@ -24,10 +26,30 @@ pub enum Object {
     Stream(Box<Stream>),
     /// A sorted set.
     ZSet(ZSet),
+    /// A Bloom filter.
+    Bloom(Box<Bloom>),
 }
 
 // An object lies in its entry. Large parts are boxed, so that the entry stays small.
 const _: () = assert!(size_of::<Object>() <= 24);
+
+/// The names of all types.
+pub(crate) const TYPE_NAMES: &[&str] = &["string", "list", "set", "zset", "hash", "stream", bloom::TYPE_NAME];
+
+static HAS_USED_MODULES: AtomicBool = AtomicBool::new(false);
+
+/// Notes that the process has made something that takes a module in Redis. The last release cannot hold that.
+#[inline]
+pub(crate) fn note_use_of_modules() {
+    // A store would take the cache line from all other workers.
+    if !has_used_modules() {
+        HAS_USED_MODULES.store(true, Relaxed);
+    }
+}
+
+pub(crate) fn has_used_modules() -> bool {
+    HAS_USED_MODULES.load(Relaxed)
+}
 
 impl Object {
     /// The type name, as in Redis.
@@ -38,6 +60,20 @@ impl Object {
             Object::Set(_) => "set",
             Object::Stream(_) => "stream",
             Object::ZSet(_) => "zset",
+            Object::Bloom(_) => bloom::TYPE_NAME,
+        }
+    }
+
+    /// Whether Redis needs a module for it.
+    pub(crate) fn is_of_module(&self) -> bool {
+        matches!(self, Object::Bloom(_))
+    }
+
+    /// A copy that shares its memory until either changes, if the type has such.
+    pub(crate) fn freeze(&self) -> Option<Object> {
+        match self {
+            Object::Bloom(filter) => Some(filter.freeze().into_object()),
+            _ => None,
         }
     }
 
@@ -54,7 +90,7 @@ impl Object {
                 None => set.as_listpack().map(whole),
             },
             Object::ZSet(zset) => return zset.prefetch_small(lines),
-            Object::Stream(_) => None,
+            Object::Stream(_) | Object::Bloom(_) => None,
         };
         if let Some((start, lines)) = block {
             prefetch_lines(start, lines);
@@ -72,7 +108,7 @@ impl Object {
                 stream.approach(step);
                 true
             }
-            Object::List(_) => false,
+            Object::List(_) | Object::Bloom(_) => false,
         }
     }
 
@@ -84,10 +120,11 @@ impl Object {
             Object::Set(set) => set.encoding(),
             Object::Stream(_) => "stream",
             Object::ZSet(zset) => zset.encoding(),
+            Object::Bloom(_) => "raw",
         }
     }
 
-    /// Number of elements, members or fields, which determines the cost of dropping the object.
+    /// Number of elements, members, fields or chunks, which determines the cost of dropping the object.
     pub fn len(&self) -> usize {
         match self {
             Object::List(list) => list.len(),
@@ -95,6 +132,7 @@ impl Object {
             Object::Set(set) => set.len(),
             Object::Stream(stream) => stream.len() as usize,
             Object::ZSet(zset) => zset.len(),
+            Object::Bloom(filter) => filter.chunk_count(),
         }
     }
 
@@ -120,6 +158,7 @@ impl Object {
             Object::Set(set) => set.weight(),
             Object::Stream(stream) => stream.weight(),
             Object::ZSet(zset) => zset.weight(),
+            Object::Bloom(filter) => return filter.weight(),
         };
         // The allocator rounds sizes up by a tenth on average.
         (bytes + bytes / 10).next_multiple_of(16)
@@ -134,6 +173,7 @@ impl Object {
                 Object::Set(set) => set.allocated_bytes(),
                 Object::Stream(stream) => size_of::<Stream>() + stream.allocated_bytes(),
                 Object::ZSet(zset) => zset.allocated_bytes(),
+                Object::Bloom(filter) => filter.weight(),
             }
     }
 
@@ -149,6 +189,10 @@ impl Object {
                 stream.defragment(at, mover)
             }
             Object::ZSet(zset) => zset.defragment(at, may_merge, mover),
+            Object::Bloom(filter) => {
+                mover.boxed(filter);
+                filter.defragment(at, mover)
+            }
         }
     }
 }
@@ -181,30 +225,14 @@ macro_rules! stored {
             }
 
             fn into_object(self) -> Object {
-                Object::$variant(self)
+                let object = Object::$variant(self.into());
+                if object.is_of_module() {
+                    note_use_of_modules();
+                }
+                object
             }
         }
     )*};
 }
 
-stored!(List Hash Set ZSet);
-
-impl Stored for Stream {
-    fn of(object: &Object) -> Option<&Self> {
-        match object {
-            Object::Stream(stream) => Some(stream),
-            _ => None,
-        }
-    }
-
-    fn of_mut(object: &mut Object) -> Option<&mut Self> {
-        match object {
-            Object::Stream(stream) => Some(stream),
-            _ => None,
-        }
-    }
-
-    fn into_object(self) -> Object {
-        Object::Stream(Box::new(self))
-    }
-}
+stored!(List Hash Set ZSet Stream Bloom);

@@ -10,6 +10,7 @@ use crate::config::id;
 use crate::process::until_due;
 use crate::state::State;
 use crate::state::cluster::protection::{OpenLink, is_marked, mark, stale_marks};
+use crate::state::cluster::releases;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,17 @@ const GRACE_INTERVALS: u32 = 10;
 
 /// Looks after the links of this node, for ever.
 pub(crate) async fn run(state: Arc<State>) {
-    tokio::join!(renew_outdated(&state), end_refused(&state), keep_mark(&state));
+    tokio::join!(renew_outdated(&state), end_refused(&state), keep_mark(&state), watch_releases(&state));
+}
+
+/// Tells the cluster when it can no longer take nodes of the last release.
+async fn watch_releases(state: &State) {
+    loop {
+        sleep(until_due(INTERVAL)).await;
+        if state.review_releases() && state.cluster.is_on() && state.cluster.has_lease() {
+            state.cluster.agree_on(vec![(releases::mark(), Some(b"yes".to_vec()))]).await;
+        }
+    }
 }
 
 async fn renew_outdated(state: &State) {

@@ -3,6 +3,7 @@
 //! Several differ from the functions whose names they bear: they keep fewer bits, or extend the sign of bytes above
 //! 127, as C does on x86.
 
+use crate::store::murmur::murmur32;
 use crc::{CRC_16_XMODEM, CRC_32_ISO_HDLC, Crc};
 use md5::{Digest, Md5};
 
@@ -93,17 +94,7 @@ fn hsieh(key: &[u8]) -> u32 {
 
 /// MurmurHash2, with a seed that depends on the length.
 fn murmur(key: &[u8]) -> u32 {
-    const FACTOR: u32 = 0x5bd1_e995;
-    let len = key.len() as u32;
-    let hash = key.chunks(4).fold(len.wrapping_mul(0xdead_beef) ^ len, |hash, chunk| {
-        if chunk.len() < 4 {
-            return (hash ^ word(chunk)).wrapping_mul(FACTOR);
-        }
-        let mixed = word(chunk).wrapping_mul(FACTOR);
-        hash.wrapping_mul(FACTOR) ^ (mixed ^ mixed >> 24).wrapping_mul(FACTOR)
-    });
-    let hash = (hash ^ hash >> 13).wrapping_mul(FACTOR);
-    hash ^ hash >> 15
+    murmur32(key, (key.len() as u32).wrapping_mul(0xdead_beef))
 }
 
 /// Bob Jenkins' lookup3, with the seed 13.

@@ -30,13 +30,15 @@ const MAX_NAMED_BYTES: usize = 16 * 1024;
 type OnKey = (&'static str, &'static [&'static str]);
 
 /// The commands that show a value of each type.
-const READERS: [(&str, &[OnKey]); 6] = [
+const READERS: [(&str, &[OnKey]); 8] = [
     ("string", &[("GET", &[]), ("GETRANGE", &["0", "-1"])]),
     ("hash", &[("HGETALL", &[]), ("HSCAN", &["0"])]),
     ("list", &[("LRANGE", &["0", "-1"])]),
     ("set", &[("SMEMBERS", &[]), ("SSCAN", &["0"])]),
     ("zset", &[("ZRANGE", &["0", "-1"]), ("ZSCAN", &["0"])]),
     ("stream", &[("XRANGE", &["-", "+"]), ("XREVRANGE", &["+", "-"])]),
+    ("ReJSON-RL", &[("JSON.GET", &[])]),
+    ("MBbloom--", &[("BF.INFO", &[])]),
 ];
 
 pub(super) const BY_PATTERN: [&str; 2] = ["SCAN", "0"];

@@ -217,4 +217,5 @@ pub(super) const OF_FOLLOWER: &[(&str, Metric)] = &[
     ("left_out_flags", ("shoal_follower_left_out_flags_total", "Those sent without memcached's flags.")),
     ("left_out_field_lifetimes", ("shoal_follower_left_out_field_lifetimes_total", "Those sent without the lifetimes of hash fields.")),
     ("left_out_stream_details", ("shoal_follower_left_out_stream_details_total", "Those sent without idempotent producers or released entries.")),
+    ("left_out_module_values", ("shoal_follower_left_out_module_values_total", "JSON documents, Bloom filters and their writes that it does not get.")),
 ];

@@ -4,13 +4,14 @@ import { $, bytes, count, el, fill, note, plural, show, span, table } from "./do
 import { holderOf } from "./keys.js";
 
 const PAGE_KEYS = 25;
-/** For each type but strings: what its length counts, and the headings of its rows. */
+/** For each type but strings and JSON: what its length counts, and the headings of its rows. */
 const TYPES = {
   hash: [["field"], ["Field", "Value"]],
   list: [["element"], ["Element"]],
   set: [["member"], ["Member"]],
   zset: [["member"], ["Member", "Score"]],
   stream: [["entry", "entries"], ["Entry, latest first", "Field", "Value"]],
+  "MBbloom--": [["item"], ["Figure", "Value"]],
 };
 
 const form = $("#browser form");

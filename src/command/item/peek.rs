@@ -3,6 +3,7 @@
 //! Its reply has a bounded size, however large the value is. Invariant: it counts no hit or miss, renews no lifetime or idle
 //! time, takes no turn to refill a stale value, and fetches nothing from upstream.
 
+use crate::command::bloom;
 use crate::command::tag::SINCE;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::text;
@@ -89,6 +90,7 @@ fn length(entry: &Entry) -> usize {
         ValueRef::Object(Object::Set(set)) => set.len(),
         ValueRef::Object(Object::ZSet(zset)) => zset.len(),
         ValueRef::Object(Object::Stream(stream)) => stream.len() as usize,
+        ValueRef::Object(Object::Bloom(filter)) => filter.items() as usize,
         _ => text(entry).map_or(0, |mut text| text.len()),
     }
 }
@@ -128,6 +130,12 @@ fn rows_of(object: &Object, now_ms: i64) -> (Vec<Row>, bool) {
                 expiry.is_none_or(|at_ms| at_ms > now_ms as u64)
             });
             (alive.map(|(field, value)| vec![cell(field), cell(value)]).collect(), hash.len() > MAX_ROWS)
+        }
+        Object::Bloom(filter) => {
+            let figures = bloom::figures(filter).into_iter();
+            first_rows(
+                figures.filter_map(|(_, name, figure)| Some(vec![name.into(), figure?.to_string().into()])),
+            )
         }
         Object::Stream(stream) => {
             first_rows(stream.range_back(StreamId::MIN, StreamId::MAX).flat_map(|entry| {

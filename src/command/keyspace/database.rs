@@ -26,6 +26,7 @@ use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::table::Keyed;
 use crate::store::types::listpack::Element;
+use crate::store::value::TYPE_NAMES;
 use shoal_protocol::resp::Args;
 use std::ops::{Range, RangeInclusive};
 
@@ -280,7 +281,7 @@ fn keys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// Checks the name of a type, in any case.
 fn type_name(name: &[u8]) -> Result<&[u8], CmdError> {
-    if ["string", "list", "set", "zset", "hash", "stream"].iter().any(|known| is(name, known)) {
+    if TYPE_NAMES.iter().any(|known| is(name, known)) {
         return Ok(name);
     }
     Err(CmdError::with(format!("ERR unknown type name '{}'", String::from_utf8_lossy(name))))

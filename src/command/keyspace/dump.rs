@@ -1,6 +1,7 @@
 //! DUMP, RESTORE and MIGRATE: serialised values for transfer to another key or server.
 
 use crate::config::{id, notify};
+use crate::engine::admit::release::require_upgraded;
 use crate::engine::client::Waiting;
 use crate::engine::client::job::{self, BackgroundJob};
 use crate::engine::encoding;
@@ -193,6 +194,9 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         at_ms if options.absolute => Some(at_ms),
         ttl_ms => Some(ttl_ms.saturating_add(now_ms)),
     };
+    if rdb::is_of_module(&args[3]) {
+        require_upgraded(cx.state)?;
+    }
     let leniency = Leniency {
         any_version: cx.state.config.choice(id::RDB_VERSION_CHECK) == "relaxed",
         any_checksum: cx.state.skip_checksums.load(Ordering::Relaxed),
@@ -200,6 +204,9 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let value =
         rdb::restore(&args[3], &encoding::limits(cx.state), leniency).map_err(|error| match error {
             RestoreError::Footer => CmdError::new("ERR DUMP payload version or checksum are wrong"),
+            RestoreError::Format if let Some(name) = rdb::file::unknown_type(&args[3]) => CmdError::with(
+                format!("ERR Bad data format: Shoal cannot hold this value of the type {name}"),
+            ),
             RestoreError::Format => CmdError::new("ERR Bad data format"),
         })?;
     cx.out.ok();

@@ -10,6 +10,7 @@ use super::shared_settings;
 use crate::cluster::metadata::{Setting, Settings};
 use crate::config::{Caller, UserLine, acl_file, id};
 use crate::engine::admit::permission;
+use crate::engine::admit::release::require_upgraded;
 use crate::engine::error::{self, CmdError, bad_subcommand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
 use crate::engine::table::facts::Fact;
@@ -274,6 +275,7 @@ fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if has_blanks(&args[2]) {
         return Err(CmdError::new("ERR Usernames can't contain spaces or null characters"));
     }
+    args.from(3).iter().try_for_each(|rules| check_release(cx.state, rules))?;
     let set = cx.state.acl.set_user(&args[2], args.from(3).iter(), all_channels(cx.state));
     let user = set.map_err(|error| match error {
         SetError::OpenSelector(start) => {
@@ -289,6 +291,21 @@ fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     shared_settings::agree(cx, vec![setting_of(&user)]);
     cx.out.ok();
     Ok(())
+}
+
+/// Fails if `rules` name a command or category that another node lacks. It would keep the user as it was, with its passwords.
+fn check_release(state: &State, rules: &[u8]) -> Result<(), CmdError> {
+    let is_new = |word: &[u8]| match word {
+        [b'+' | b'-', b'@', name @ ..] => {
+            ["json", "bloom", "search"].iter().any(|new| crate::engine::parse::is(name, new))
+        }
+        [b'+' | b'-', name @ ..] => {
+            table::by_name(name).is_some_and(|row| row.command.group.module().is_some())
+        }
+        _ => false,
+    };
+    let mut words = rules.split(|byte| byte.is_ascii_whitespace() || b"()|".contains(byte));
+    if words.any(is_new) { require_upgraded(state) } else { Ok(()) }
 }
 
 /// ACL DELUSER username [username ...]
@@ -549,6 +566,7 @@ fn load(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         CmdError::with(format!("ERR Error loading ACLs, opening file '{}': {error}", path.display()))
     })?;
     let users = parse_file(cx.state, &text).map_err(|errors| CmdError::with(format!("ERR {errors}")))?;
+    check_release(cx.state, &text)?;
     let Changed { gone, changed } = cx.state.acl.replace(users, all_channels(cx.state));
     gone.iter().for_each(|user| end_connections(cx, user));
     changed.iter().for_each(|user| end_lost_subscriptions(cx, user));

@@ -59,7 +59,6 @@ enum Shown {
     /// By default, at a node that has upstream servers.
     WithUpstream,
     All,
-    Everything,
     Never,
 }
 
@@ -73,7 +72,7 @@ const SECTIONS: &[Section] = &[
     section("replication", "Replication", Shown::Default, replication),
     section("cpu", "CPU", Shown::Default, cpu),
     section("hotkeys", "Hotkeys", Shown::Default, super::hot_keys::describe),
-    section("modules", "Modules", Shown::Everything, |_, _| {}),
+    section("modules", "Modules", Shown::Default, super::modules::describe),
     section("commandstats", "Commandstats", Shown::All, commandstats),
     section("errorstats", "Errorstats", Shown::Default, errorstats),
     section("latencystats", "Latencystats", Shown::All, latencystats),
@@ -138,7 +137,6 @@ fn write_sections(cx: &mut Cx, sections: &[Section], names: Args) -> Vec<u8> {
             Shown::WithUpstream if !cx.state.upstreams.is_on() => false,
             Shown::Default | Shown::WithUpstream => default || named("all") || named("everything"),
             Shown::All => named("all") || named("everything"),
-            Shown::Everything => named("everything"),
             Shown::Never => false,
         };
         if shown || named(section.name) {

@@ -3,6 +3,7 @@
 use super::syntax::{self, Argument, Shape};
 use crate::command::cluster::sentinel::port::offers;
 use crate::engine::error::{self, CmdError};
+use crate::engine::parse::is;
 use crate::engine::table::command::{Command, Cx, Flags, Group, category, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::spec::{self, Begin, Find, KeySpec, Usage};
@@ -69,6 +70,7 @@ const FLAG_NAMES: &[(Flags, &str)] = &[
     (flag::WRITE, "write"),
     (flag::READONLY, "readonly"),
     (flag::DENYOOM, "denyoom"),
+    (flag::MODULE, "module"),
     (flag::ADMIN, "admin"),
     (flag::PUBSUB, "pubsub"),
     (flag::NOSCRIPT, "noscript"),
@@ -158,7 +160,10 @@ fn list(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let all = offered(cx, table::all()).into_iter();
     let names: Vec<&str> = match args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
         None => all.map(|row| row.command.name).collect(),
-        Some(b"module") => Vec::new(),
+        Some(b"module") => {
+            let rows = all.filter(|row| row.command.group.module().is_some_and(|name| is(&args[4], name)));
+            rows.map(|row| row.command.name).collect()
+        }
         Some(b"aclcat") => {
             let wanted = String::from_utf8_lossy(&args[4]).to_ascii_lowercase();
             let rows = all.filter(|row| row.command.is_in_category(&wanted));
@@ -405,6 +410,11 @@ fn document(out: &mut Output, row: &Row) {
         len += 1;
         out.bulk(b"complexity");
         out.bulk(command.complexity.as_bytes());
+    }
+    if let Some(module) = command.group.module() {
+        len += 1;
+        out.bulk(b"module");
+        out.bulk(module.as_bytes());
     }
     if let Some((since, instead)) = command.deprecated {
         len += 3;

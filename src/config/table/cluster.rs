@@ -326,6 +326,13 @@ pub(super) const REPLICATION: Group = Group {
              Redis 7.4 can take redis.",
         ),
         row(
+            "repl-modules",
+            Kind::Enum(&["auto", "yes", "no"]),
+            "auto",
+            "Whether a follower is sent JSON documents and Bloom filters, for which it needs Redis's modules. With auto, \
+             only Redis 8 is.",
+        ),
+        row(
             "repl-disable-tcp-nodelay",
             BOOL,
             "no",

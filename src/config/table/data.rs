@@ -278,6 +278,21 @@ pub(super) const ENCODINGS: Group = Group {
         row("hll-sparse-max-bytes", BYTES, "3000", "Bytes a HyperLogLog may have in its sparse form.")
             .shared(),
         row(
+            "bf-error-rate",
+            Kind::Words(value::error_rate),
+            "0.01",
+            "The share of false positives of a Bloom filter that is made without one, at most 0.25.",
+        )
+        .shared(),
+        row("bf-initial-size", Kind::Int { min: 1, max: 1 << 30 }, "100", "Its capacity.").shared(),
+        row(
+            "bf-expansion-factor",
+            Kind::Int { min: 0, max: 32768 },
+            "2",
+            "How much larger each further sub-filter is; with 0, it does not grow.",
+        )
+        .shared(),
+        row(
             "array-slice-size",
             Kind::Int { min: 256, max: 65536 },
             "4096",
@@ -422,7 +437,7 @@ pub(super) const SNAPSHOTS: Group = Group {
             "skip-unknown-types",
             BOOL,
             "no",
-            "Leave out the values of modules and arrays when a file is loaded or restored and during an import, instead \
+            "Leave out values of types that Shoal lacks when a file is loaded or restored and during an import, instead \
              of stopping. The log names the keys.",
         )
         .shared(),

@@ -38,6 +38,7 @@ pub(crate) fn visit_keys(
 pub(crate) fn is_repeatable(command: &Command, args: Args) -> bool {
     let is_in_place = match command.group {
         Group::List | Group::Hash | Group::Set | Group::SortedSet | Group::Geo | Group::Stream => true,
+        Group::Json | Group::Bloom => true,
         _ => matches!(command.edit, Edit::Append | Edit::Bytes | Edit::Bit | Edit::BitFields),
     };
     let mut keys = 0;

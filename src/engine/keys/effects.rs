@@ -97,6 +97,11 @@ impl<'a> Keys<'a> {
         self.sight == super::Sight::All
     }
 
+    /// Whether the command has already run at a primary, or before a restart.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.is_confined
+    }
+
     /// The time at which replicas run a command; its complement, which is negative, if they must see expired keys.
     pub(crate) fn effect_time(&self) -> i64 {
         if self.is_importing() && self.state.import.is_following() { !self.now_ms } else { self.now_ms }

@@ -44,6 +44,14 @@ impl Keys<'_> {
             (ForFollowers::ByEdit, Edit::Any) => return false,
             (ForFollowers::ByEdit | ForFollowers::AsItIs, _) => Audience::All,
             (ForFollowers::Holding(extra), _) => Audience::With(extra),
+            // A follower without modules lacks the source, and would keep the target's old value.
+            (ForFollowers::Rename, _) => match self.peek(&args[2]) {
+                Some(entry) if Extra::ModuleValues.is_in(entry) => {
+                    self.export(&args[2], Audience::Without(Extra::ModuleValues), [b"UNLINK", &args[2]]);
+                    Audience::With(Extra::ModuleValues)
+                }
+                _ => Audience::All,
+            },
             (ForFollowers::Told, _) => Audience::Nobody,
             (ForFollowers::Lifetime, _) => self.export_lifetime(&args[1]),
             (ForFollowers::Field, _) => self.export_fields(&args[1], [&args[2]].into_iter()),

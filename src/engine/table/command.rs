@@ -444,6 +444,8 @@ pub mod flag {
     pub const ASKING: Flags = Flags(1 << 18);
     /// Keys are optional.
     pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 19);
+    /// Belongs to a module in Redis. It follows from the group.
+    pub(crate) const MODULE: Flags = Flags(1 << 20);
     /// Internal: concerns the bit of a string whose offset follows the key.
     pub const ONE_BIT: Flags = Flags(1 << 22);
     /// Internal: once blocked on a key, answers with an error if the key goes or changes its type.
@@ -509,6 +511,8 @@ pub mod category {
     pub const LIST: Categories = Categories(1 << 5);
     /// For administrators, but harmless.
     pub const ADMIN: Categories = Categories(1 << 6);
+    /// Is fast. For the commands of modules, that does not follow from the flag.
+    pub(crate) const FAST: Categories = Categories(1 << 7);
 }
 
 /// The groups of COMMAND DOCS.
@@ -568,6 +572,7 @@ impl Command {
             "stream" => grouped(Group::Stream),
             "pubsub" => flags.has(flag::PUBSUB),
             "admin" => flags.has(flag::ADMIN) || explicit(category::ADMIN),
+            "fast" | "slow" if self.group.module().is_some() => name == "fast" && explicit(category::FAST),
             "fast" => flags.has(flag::FAST),
             "slow" => !flags.has(flag::FAST),
             "blocking" => flags.has(flag::BLOCKING),
@@ -582,11 +587,12 @@ impl Command {
         }
     }
 
-    /// The flags, including those that follow from the key specifications.
+    /// The flags, including those that follow from the group and the key specifications.
     pub fn all_flags(&self) -> Flags {
         let movable =
             |spec: &KeySpec| !matches!((spec.begin, spec.find), (Begin::Index(_), Find::Range { .. }));
-        if self.keys.iter().any(movable) { self.flags | flag::MOVABLE_KEYS } else { self.flags }
+        let flags = if self.group.module().is_some() { self.flags | flag::MODULE } else { self.flags };
+        if self.keys.iter().any(movable) { flags | flag::MOVABLE_KEYS } else { flags }
     }
 
     /// First key, last key (from the end if negative) and step, for clients that do not support key
@@ -616,6 +622,16 @@ impl Command {
 }
 
 impl Group {
+    /// The name of the module that has its commands in Redis.
+    pub(crate) fn module(self) -> Option<&'static str> {
+        match self {
+            Group::Json => Some("ReJSON"),
+            Group::Bloom => Some("bf"),
+            Group::Search => Some("search"),
+            _ => None,
+        }
+    }
+
     /// The name of the group in COMMAND DOCS.
     pub fn name(self) -> &'static str {
         match self {

@@ -110,6 +110,8 @@ pub(crate) enum ForFollowers {
     AsItIs,
     /// The command, if the follower can hold this.
     Holding(Extra),
+    /// The command, if the follower can hold the value that its second key has now.
+    Rename,
     /// The lifetime that its key has now.
     Lifetime,
     /// The field that follows its key, as it is now.

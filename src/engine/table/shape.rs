@@ -8,6 +8,7 @@ pub(crate) enum ReplyShape {
     /// Only nulls differ.
     Same,
     Double,
+    Bool,
     Set,
     /// An array of such elements.
     Each(&'static ReplyShape),
@@ -28,6 +29,7 @@ use ReplyShape::{Double, Each, If, Map, Pairs, Same, Set, Tuple};
 impl ReplyShape {
     pub(crate) const MAP: ReplyShape = Map(&[]);
     pub(crate) const MAPS: ReplyShape = Each(&ReplyShape::MAP);
+    pub(crate) const BOOLS: ReplyShape = Each(&ReplyShape::Bool);
     pub(crate) const DOUBLES: ReplyShape = Each(&Double);
     /// A member or its rank, and its score.
     pub(crate) const SCORED: ReplyShape = Tuple(&[Same, Double]);

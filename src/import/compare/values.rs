@@ -68,6 +68,7 @@ fn type_name(value: &Value) -> &'static str {
         Value::Object(Object::ZSet(_)) => "sorted set",
         Value::Object(Object::Hash(_)) => "hash",
         Value::Object(Object::Stream(_)) => "stream",
+        Value::Object(Object::Bloom(_)) => "Bloom filter",
     }
 }
 
@@ -84,6 +85,7 @@ fn are_equal(a: &Value, b: &Value, tolerance_ms: u64) -> bool {
                 includes(a, b, tolerance_ms) && includes(b, a, tolerance_ms)
             }
             (Object::Stream(a), Object::Stream(b)) => is_same_stream(a, b),
+            (Object::Bloom(a), Object::Bloom(b)) => a == b,
             _ => false,
         },
         _ => false,

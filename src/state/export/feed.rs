@@ -61,15 +61,25 @@ impl Dialect {
     }
 
     /// That of `repl-dialect`, unless the follower has shown what it is.
-    pub(crate) fn or_configured(self, config: &Config) -> Dialect {
+    fn or_configured(self, config: &Config) -> Dialect {
         let is_chosen =
             |other: &Dialect| self == Dialect::Common && other.name() == config.choice(id::REPL_DIALECT);
         [Dialect::Redis, Dialect::Valkey].into_iter().find(is_chosen).unwrap_or(self)
     }
 
-    /// Whether such a server can be sent this.
-    pub(crate) fn holds(self, extra: Extra) -> bool {
-        self == Dialect::Shoal || self != Dialect::Common && extra == Extra::FieldLifetimes
+    /// Whether such a server is taken to have JSON and Bloom filters. Its handshake does not tell.
+    fn has_modules(self, config: &Config) -> bool {
+        let choice = config.choice(id::REPL_MODULES);
+        self == Dialect::Shoal || choice == "yes" || choice == "auto" && self == Dialect::Redis
+    }
+
+    /// Whether such a server can be sent this, if it `has_modules` or has not.
+    pub(crate) fn holds(self, extra: Extra, has_modules: bool) -> bool {
+        match extra {
+            Extra::ModuleValues => has_modules,
+            Extra::FieldLifetimes => self != Dialect::Common,
+            Extra::Tags | Extra::Flags | Extra::StreamDetails => self == Dialect::Shoal,
+        }
     }
 }
 
@@ -107,6 +117,8 @@ pub(crate) struct Feed {
     pub(crate) host: String,
     pub(crate) port: u16,
     pub(crate) dialect: Dialect,
+    /// Whether it is sent JSON documents and Bloom filters.
+    pub(crate) has_modules: bool,
     status: Mutex<Status>,
     /// Counts the changes of the status.
     changes: EventCount,
@@ -234,14 +246,15 @@ impl Status {
 }
 
 impl Feed {
-    /// A feed for the follower at `host` and `port`, which is connected as this `client`.
-    pub(crate) fn new(host: String, port: u16, dialect: Dialect, client: u64) -> Feed {
+    /// A feed for the follower at `host` and `port`, which is connected as this `client` and has `shown` a dialect.
+    pub(crate) fn new(host: String, port: u16, shown: Dialect, client: u64, config: &Config) -> Feed {
         Feed {
             number: fastrand::u64(..),
             id: std::iter::repeat_with(|| fastrand::digit(16)).take(40).collect(),
             host,
             port,
-            dialect,
+            dialect: shown.or_configured(config),
+            has_modules: shown.has_modules(config),
             status: Mutex::new(Status { client, ..Status::default() }),
             changes: EventCount::default(),
             wanted_ns: EventCount::default(),
@@ -285,13 +298,18 @@ impl Feed {
     /// Counts what the follower cannot hold, and warns at the first of each kind.
     pub(crate) fn leave_out(&self, counts: ExtraCounts) {
         for (extra, count) in Extra::ALL.into_iter().zip(counts) {
-            if count > 0 && !self.dialect.holds(extra) {
+            if count > 0 && !self.dialect.holds(extra, self.has_modules) {
                 let total = &mut self.status().left_out[extra as usize];
                 if std::mem::replace(total, *total + count) == 0 {
                     let (follower, name) = (self.address(), extra.name());
-                    let words = name.replace('_', " ");
+                    let what = match extra {
+                        Extra::ModuleValues => {
+                            "no JSON documents and Bloom filters without `repl-modules yes`".into()
+                        }
+                        _ => format!("keys without their {}", name.replace('_', " ")),
+                    };
                     tracing::warn!(
-                        "follower {follower} gets keys without their {words}: see left_out_{name} in INFO replication"
+                        "follower {follower} gets {what}: see left_out_{name} in INFO replication"
                     );
                 }
             }

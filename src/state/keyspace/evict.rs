@@ -158,6 +158,23 @@ pub(crate) fn has_no_room(state: &State, db: usize) -> bool {
     is_stuck(state, if state.caches.quota(db) == 0 { Scope::Shared } else { Scope::Cache(db) })
 }
 
+/// Whether a value in database `db` that has this `weight` may take `more` bytes at once. A short request can ask for so much
+/// that all other keys would be evicted in vain.
+pub(crate) fn may_grow(state: &State, db: usize, weight: usize, more: usize) -> bool {
+    /// Any write may exceed a limit by so many bytes.
+    const SLACK: usize = 64 << 10;
+    let scope = Scope::of(state, db);
+    let fits = || {
+        let staying = match scope {
+            _ if Policy::of(state, db).is_none() => scope.used(state),
+            Scope::Shared => weight + scope::beside_quotas(state, 0),
+            Scope::Cache(_) => weight,
+        };
+        staying + more <= scope.limit(state)
+    };
+    more <= SLACK || crate::memory::has_room(more) && (scope.limit(state) == 0 || fits())
+}
+
 #[inline]
 fn is_stuck(state: &State, scope: Scope) -> bool {
     scope.is_over(state)

@@ -48,11 +48,13 @@ pub(crate) enum Shape {
     Stream,
     /// The pending entries of a stream's consumer group.
     Pending,
+    Filter,
 }
 
 impl Shape {
     fn from_byte(byte: u8) -> Option<Shape> {
-        let all = [Shape::Set, Shape::Hash, Shape::ZSet, Shape::List, Shape::Stream, Shape::Pending];
+        let all =
+            [Shape::Set, Shape::Hash, Shape::ZSet, Shape::List, Shape::Stream, Shape::Pending, Shape::Filter];
         all.into_iter().find(|shape| *shape as u8 == byte)
     }
 }
@@ -87,7 +89,7 @@ pub(super) fn write_text_head(out: &mut Vec<u8>, staged: u64, len: usize) {
     [len as u64, 0, len as u64].into_iter().for_each(|value| number(out, value));
 }
 
-/// Writes the effects that set `entry`, whose value is staged. `layout` tells how a list or stream is put together.
+/// Writes the effects that set `entry`, whose value is staged. `layout` tells how its parts are put together.
 pub(super) fn write_adopt(out: &mut Vec<u8>, staged: u64, db: usize, entry: &Entry, layout: &[u8]) {
     effect::write_put(out, db, &entry.with_value(Payload::Int(0)));
     write_head(out, kind::ADOPT, staged);

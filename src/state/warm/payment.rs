@@ -123,6 +123,7 @@ fn length(entry: &Entry) -> (&'static str, usize) {
         ValueRef::Object(Object::Set(set)) => ("SCARD", set.len()),
         ValueRef::Object(Object::ZSet(zset)) => ("ZCARD", zset.len()),
         ValueRef::Object(Object::Stream(stream)) => ("XLEN", stream.len() as usize),
+        ValueRef::Object(Object::Bloom(filter)) => ("BF.CARD", filter.items() as usize),
     }
 }
 

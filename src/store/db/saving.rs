@@ -2,7 +2,8 @@
 //!
 //! A walk encodes the entries, segment by segment. Whatever is about to change an entry that the walk has not passed
 //! encodes it first, and notes its hash so that the walk skips it ([`Db::preserve`]). A large collection is encoded in
-//! steps; a change of it has to wait for the rest. A table that is dropped leaves its entries to the walk. The table
+//! steps; a change of it has to wait for the rest. Of a large document or filter, a frozen copy is encoded instead.
+//! A table that is dropped leaves its entries to the walk. The table
 //! of the remains is saved in the same way, but only its tombstones are written.
 //!
 //! Invariant: every entry that was there at the cut is encoded once, as it was then, and no other is.
@@ -15,6 +16,7 @@ use crate::store::hasher::hash;
 use crate::store::long::Long;
 use crate::store::rdb::file::{self, Access, Record, Style};
 use crate::store::table::{Keyed, Segments, Table};
+use crate::store::value::Object;
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -47,6 +49,7 @@ pub(crate) struct Outbox {
     left: AtomicUsize,
     is_closed: AtomicBool,
     omits_placeholders: AtomicBool,
+    omits_modules: AtomicBool,
     /// How many of the entries so far have each [`Extra`].
     extras: [AtomicUsize; Extra::ALL.len()],
 }
@@ -56,6 +59,8 @@ enum Piece {
     Records(Vec<u8>),
     /// The same, but for the string that ends the last record. It `is_held` if the entry is about to let go of it.
     Text { head: Vec<u8>, record: Record, text: Arc<Long>, is_held: bool },
+    /// The same for a frozen object, which is taken in steps. `head` is empty after the first.
+    Frozen { head: Vec<u8>, record: Record, object: Object },
     /// A table that was dropped.
     Orphan(Box<Db>),
 }
@@ -96,7 +101,7 @@ impl Piece {
         match self {
             Piece::Records(records) => records.len(),
             Piece::Text { head, text, is_held, .. } => head.len() + if *is_held { text.len() } else { 0 },
-            Piece::Orphan(_) => 0,
+            Piece::Frozen { .. } | Piece::Orphan(_) => 0,
         }
     }
 }
@@ -120,6 +125,7 @@ impl Outbox {
             left,
             is_closed,
             omits_placeholders: AtomicBool::new(false),
+            omits_modules: AtomicBool::new(false),
             extras: Default::default(),
         })
     }
@@ -132,6 +138,16 @@ impl Outbox {
     /// Leaves out the entries that only hold a lock. A replica would take them for keys, as it lets none expire.
     pub(crate) fn omit_placeholders(&self) {
         self.omits_placeholders.store(true, Relaxed);
+    }
+
+    /// Leaves out the keys for which Redis needs a module.
+    pub(crate) fn omit_modules(&self) {
+        self.omits_modules.store(true, Relaxed);
+    }
+
+    /// Whether what has been taken ends within a record. Nothing but the next piece may follow it then.
+    pub(crate) fn is_within_record(&self) -> bool {
+        matches!(self.pieces.lock().front(), Some(Piece::Frozen { head, .. }) if head.is_empty())
     }
 
     /// About how many entries have yet to be encoded.
@@ -154,6 +170,12 @@ impl Outbox {
             Piece::Text { head, mut record, text, .. } => {
                 out.extend(head);
                 aside(|| record.write(ValueRef::Shared(&text), usize::MAX, out));
+            }
+            Piece::Frozen { mut head, mut record, object } => {
+                out.append(&mut head);
+                if !aside(|| record.write(ValueRef::Object(&object), out.len() + STEP_BYTES, out)) {
+                    self.pieces.lock().push_front(Piece::Frozen { head, record, object });
+                }
             }
             Piece::Orphan(mut db) => {
                 db.save_some(out);
@@ -353,6 +375,9 @@ impl Saving {
             return;
         }
         Extra::of(entry).for_each(|extra| _ = outbox.extras[extra as usize].fetch_add(1, Relaxed));
+        if outbox.omits_modules.load(Relaxed) && Extra::ModuleValues.is_in(entry) {
+            return;
+        }
         let begin = |out: &mut Vec<u8>| {
             if out.is_empty() {
                 file::select(db, out);
@@ -367,7 +392,12 @@ impl Saving {
             }
             ValueRef::Object(object) if object.len() > LARGE_LEN || object.memory_bytes() > LARGE_BYTES => {
                 let record = begin(&mut out);
-                self.large.push(Large { h: hash(entry.key()), key: entry.key().into(), record, out });
+                match object.freeze() {
+                    Some(object) => outbox.add(Piece::Frozen { head: out, record, object }),
+                    None => {
+                        self.large.push(Large { h: hash(entry.key()), key: entry.key().into(), record, out })
+                    }
+                }
             }
             value => _ = begin(&mut self.out).write(value, usize::MAX, &mut self.out),
         }
@@ -414,7 +444,6 @@ mod tests {
     use crate::store::rdb::file::{FileReader, FileWriter, Item, Version};
     use crate::store::types::Limits;
     use crate::store::types::set::Set;
-    use crate::store::value::Object;
 
     fn change(db: &mut Db, keys: usize, random: &mut fastrand::Rng) {
         let (key, limits) = (format!("key {}", random.usize(..keys)).into_bytes(), Limits::default());

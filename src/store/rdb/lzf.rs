@@ -58,6 +58,27 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
     (out.len() <= limit).then_some(out)
 }
 
+/// Compresses the input that lies in `pieces`, each by itself; `None` if the result would exceed `limit` bytes.
+pub(super) fn compress_pieces<'p>(pieces: impl Iterator<Item = &'p [u8]>, limit: usize) -> Option<Vec<u8>> {
+    let (mut out, mut previous) = (Vec::new(), (&[][..], 0..0));
+    for piece in pieces {
+        let start = out.len();
+        // All unwritten chunks of a filter are the same piece.
+        if std::ptr::eq(piece, previous.0) {
+            out.extend_from_within(previous.1);
+        } else if let Some(packed) = compress(piece) {
+            out.extend(packed);
+        } else {
+            push_literals(&mut out, piece);
+        }
+        if out.len() > limit {
+            return None;
+        }
+        previous = (piece, start..out.len());
+    }
+    Some(out)
+}
+
 /// Decompresses `input`; `None` unless the result is exactly `len` bytes long.
 pub fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
     if len > input.len().saturating_mul(MAX_GROWTH) {

@@ -56,13 +56,29 @@ impl<'o> Writer<'o> {
             && text.len() > MAX_UNCOMPRESSED_LEN
             && let Some(packed) = lzf::compress(text)
         {
-            self.byte(LZF);
-            self.length(packed.len());
-            self.length(text.len());
-            return self.out.extend_from_slice(&packed);
+            return self.compressed(&packed, text.len());
         }
         self.length(text.len());
         self.out.extend_from_slice(text);
+    }
+
+    /// Writes a part of a string whose length has been written.
+    pub(super) fn bytes(&mut self, bytes: &[u8]) {
+        self.out.extend_from_slice(bytes);
+    }
+
+    /// Writes a string of `len` bytes that lies in `pieces`, if it is compressed; returns whether it is.
+    pub(super) fn packed<'p>(&mut self, pieces: impl Iterator<Item = &'p [u8]>, len: usize) -> bool {
+        let is_wanted = self.compress && len > MAX_UNCOMPRESSED_LEN;
+        let packed = is_wanted.then(|| lzf::compress_pieces(pieces, len / 2)).flatten();
+        packed.map(|packed| self.compressed(&packed, len)).is_some()
+    }
+
+    fn compressed(&mut self, packed: &[u8], len: usize) {
+        self.byte(LZF);
+        self.length(packed.len());
+        self.length(len);
+        self.bytes(packed);
     }
 
     /// Writes a binary double.

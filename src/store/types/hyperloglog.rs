@@ -244,31 +244,10 @@ impl Union {
 
 /// The register that an element selects and the value it requires, 1 to 51.
 fn place(element: &[u8]) -> (usize, u8) {
-    let hash = murmur64a(element);
+    let hash = crate::store::murmur::murmur64(element, 0xadc8_3b19);
     // The extra bit limits the run to fifty zeros.
     let run = (hash >> INDEX_BITS | 1 << RUN_BITS).trailing_zeros();
     (hash as usize & (REGISTERS - 1), run as u8 + 1)
-}
-
-/// MurmurHash64A with the seed that Redis uses.
-fn murmur64a(text: &[u8]) -> u64 {
-    const M: u64 = 0xc6a4_a793_5bd1_e995;
-    const R: u32 = 47;
-    const SEED: u64 = 0xadc8_3b19;
-
-    let mut hash = SEED ^ (text.len() as u64).wrapping_mul(M);
-    let (words, tail) = text.as_chunks::<8>();
-    for &word in words {
-        let mut k = u64::from_le_bytes(word).wrapping_mul(M);
-        k ^= k >> R;
-        hash = (hash ^ k.wrapping_mul(M)).wrapping_mul(M);
-    }
-    if !tail.is_empty() {
-        let last = tail.iter().rev().fold(0, |n, &b| n << 8 | u64::from(b));
-        hash = (hash ^ last).wrapping_mul(M);
-    }
-    hash = (hash ^ hash >> R).wrapping_mul(M);
-    hash ^ hash >> R
 }
 
 /// Raises a register to `value`; returns whether it was lower.

@@ -2,6 +2,7 @@
 
 pub mod bits;
 mod block;
+pub(crate) mod bloom;
 pub mod geohash;
 pub mod hash;
 pub mod hyperloglog;

@@ -33,6 +33,7 @@ fn convert(out: &mut Output, shape: &ReplyShape, args: Args, value: &[u8]) {
             convert(out, if applies(args) { then } else { other }, args, value)
         }
         (ReplyShape::Double, _) if let Ok(Some(digits)) = string(value) => out.double_text(digits),
+        (ReplyShape::Bool, _) if let [b':', digit, b'\r', b'\n'] = value => out.bool(*digit != b'0'),
         (ReplyShape::Set, Some(items)) => {
             out.set(items.len());
             items.iter().for_each(|item| out.raw(item));

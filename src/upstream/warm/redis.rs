@@ -37,6 +37,7 @@ pub(super) async fn fetch(state: &State, pool: Rc<Pool>, target: &Target, key: &
     };
     let value = match dump {
         Reply::Null => return Ok(None),
+        Reply::Bulk(payload) if rdb::is_of_module(&payload) && state.outdated_node().is_some() => None,
         Reply::Bulk(payload) => rdb::restore(&payload, &encoding::limits(state), Leniency::default()).ok(),
         Reply::Error(_) => None,
         _ => return Err(Refusal::Silent),
@@ -86,6 +87,9 @@ async fn by_type(
         b"hash" => (&[b"HGETALL", key], b"HSET"),
         b"zset" => (&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"], b"ZADD"),
         b"stream" => (&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"], b"XADD"),
+        _ if state.outdated_node().is_some() => return Err(Refusal::UnknownType),
+        b"ReJSON-RL" => (&[b"JSON.GET", key], b"JSON.SET"),
+        b"MBbloom--" => return filter(state, exchange, target, key).await.map(Some),
         _ => return Err(Refusal::UnknownType),
     };
     let [reply] = ask(exchange, target, [read]).await?;
@@ -94,6 +98,7 @@ async fn by_type(
         Reply::Null => return Ok(None),
         Reply::Array(items) if items.is_empty() => return Ok(None),
         Reply::Bulk(text) if kind == b"string" => return Ok(Some(string(key, text))),
+        Reply::Bulk(text) if kind == b"ReJSON-RL" => writes.add(&[write, key, b"$", text]),
         Reply::Error(_) => return Err(Refusal::Denied),
         Reply::Array(_) if kind == b"stream" => writes.add_stream(key, &reply).ok_or(Failed)?,
         _ => {
@@ -106,6 +111,27 @@ async fn by_type(
         }
     }
     writes.run(state, key).map(Some).ok_or(Refusal::Silent)
+}
+
+/// Reads a Bloom filter without DUMP.
+async fn filter(
+    state: &State,
+    exchange: &mut Exchange,
+    target: &Target,
+    key: &[u8],
+) -> Result<Entry, Refusal> {
+    let (mut writes, mut cursor) = (Writes { effects: Vec::new(), now_ms: crate::state::unix_ms() }, 0);
+    loop {
+        let [reply] = ask(exchange, target, [&[b"BF.SCANDUMP", key, cursor.to_string().as_bytes()]]).await?;
+        match items(&reply).ok_or(Refusal::Denied)? {
+            [Reply::Int(0), _] => return writes.run(state, key).ok_or(Refusal::UnknownType),
+            [Reply::Int(next), Reply::Bulk(bytes)] if *next > cursor => {
+                writes.add(&[b"BF.LOADCHUNK", key, next.to_string().as_bytes(), bytes]);
+                cursor = *next;
+            }
+            _ => return Err(Refusal::Silent),
+        }
+    }
 }
 
 /// The commands that build a value.

@@ -8,6 +8,7 @@ use crate::engine::keys::text;
 use crate::state::warm::payment::Order;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::rdb;
+use crate::store::types::bloom::SCAN_BYTES;
 use crate::store::types::stream::{Stream, StreamId};
 use crate::store::value::Object;
 use crate::upstream::flags::with_flags;
@@ -161,6 +162,13 @@ impl Batch<'_> {
                 }
             }
             Object::Stream(stream) => self.add_stream(stream),
+            Object::Bloom(filter) => {
+                let mut cursor = 0;
+                while let Some((next, bytes)) = filter.scan(cursor, SCAN_BYTES) {
+                    self.add(&[b"BF.LOADCHUNK", self.key, next.to_string().as_bytes(), &bytes]);
+                    cursor = next;
+                }
+            }
         }
     }
 

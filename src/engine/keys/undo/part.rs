@@ -8,6 +8,7 @@ use crate::engine::table::command::{Command, Group};
 use crate::engine::table::facts::Edit;
 use crate::state::State;
 use crate::store::entry::{Entry, ValueRef};
+use crate::store::types::bloom::Bloom;
 use crate::store::types::index_range;
 use crate::store::types::list::{End, List, ListLimits};
 use crate::store::types::stream::{Groups, Keep, Stream, StreamId};
@@ -66,6 +67,9 @@ pub(super) fn before(
             of_zset(command, args, zset)
         }
         (ValueRef::Object(Object::Stream(stream)), Group::Stream) => of_stream(command, args, stream),
+        (ValueRef::Object(Object::Bloom(filter)), Group::Bloom) => {
+            Some(of_filter(command.edit, args, filter))
+        }
         (ValueRef::Object(Object::List(_)), Group::List)
         | (ValueRef::Object(Object::Hash(_)), Group::Hash)
         | (ValueRef::Object(Object::Set(_)), Group::Set)
@@ -217,4 +221,14 @@ fn of_stream(command: &Command, args: Args, stream: &Stream) -> Option<Part> {
         _ => return None,
     };
     Some(Part::Stream(Box::new(checkpoint)))
+}
+
+fn of_filter(edit: Edit, args: Args, filter: &Bloom) -> Part {
+    Part::Filter(Box::new(match edit {
+        Edit::Bytes => {
+            let cursor = number(args.get(2)).unwrap_or(0) as u64;
+            filter.before_writing(Bloom::offset_of(cursor, &args[3]), args[3].len())
+        }
+        _ => filter.before_adding(args.from(2).iter()),
+    }))
 }

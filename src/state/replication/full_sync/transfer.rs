@@ -127,6 +127,7 @@ impl Transfer {
                 bytes(&mut layout, &rest);
                 groups.values().for_each(|members| number(&mut layout, members.staged));
             }
+            (Transfer::Table(_), Some(Object::Bloom(filter))) => layout = filter.header().encode(),
             _ => {}
         }
         write_adopt(out, self.staged(), db, entry, &layout);
@@ -309,12 +310,13 @@ impl Members {
     }
 }
 
-/// The shape and the journal of a set, hash or sorted set that is a table.
+/// The shape and the journal of a filter, or of a set, hash or sorted set that is a table.
 fn journal_of(object: &mut Object) -> Option<(Shape, &mut Journal)> {
     match object {
         Object::Set(set) => Some((Shape::Set, set.journal()?)),
         Object::Hash(hash) => Some((Shape::Hash, hash.journal()?)),
         Object::ZSet(zset) => Some((Shape::ZSet, zset.journal()?)),
+        Object::Bloom(filter) => Some((Shape::Filter, filter.journal())),
         Object::List(_) | Object::Stream(_) => None,
     }
 }
@@ -327,6 +329,7 @@ impl Named for Object {
             Object::Set(set) => set.names_in(segment)?,
             Object::Hash(hash) => hash.names_in(segment)?,
             Object::ZSet(zset) => zset.names_in(segment)?,
+            Object::Bloom(filter) => filter.names_in(segment)?,
             Object::List(_) | Object::Stream(_) => return None,
         });
         Some(cursor + 1)
@@ -344,6 +347,10 @@ impl Named for Object {
                 out.push(1);
                 // The last bytes of most scores are 0, and take no room this way.
                 number(out, score.to_bits().swap_bytes());
+            }
+            Object::Bloom(filter) if let Some(named) = filter.named(name) => {
+                out.push(1);
+                bytes(out, &named);
             }
             _ => out.push(0),
         }

@@ -10,13 +10,14 @@ use crate::store::hasher::hash;
 use crate::store::long::Long;
 use crate::store::rdb;
 use crate::store::types::Limits;
+use crate::store::types::bloom::{Header, LooseBits};
 use crate::store::types::hash::Hash;
 use crate::store::types::list::List;
 use crate::store::types::listpack::Listpack;
 use crate::store::types::set::Set;
 use crate::store::types::stream::{LooseNode, LoosePending, StreamId};
 use crate::store::types::zset::{AddOptions, ZSet};
-use crate::store::value::Object;
+use crate::store::value::{Object, Stored};
 use shoal_protocol::resp::{Args, Span};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -40,6 +41,7 @@ enum Value {
     List(HashMap<u64, Listpack>),
     Stream(HashMap<u64, LooseNode>),
     Pending(LoosePending),
+    Filter(LooseBits),
 }
 
 /// The arguments of a command. They lie in the memory of the first staged one, which is thereby not copied.
@@ -152,6 +154,7 @@ impl Staged {
         }
         Some(Payload::Object(match self.values.remove(&number)? {
             Value::Table(object) => object,
+            Value::Filter(bits) => bits.finish(&Header::decode(layout.0)?)?.into_object(),
             Value::List(nodes) => {
                 Object::List(List::from_listpacks(in_order(nodes, &mut layout)?, limits.list)?)
             }
@@ -227,6 +230,7 @@ impl Value {
             Shape::List => Value::List(HashMap::new()),
             Shape::Stream => Value::Stream(HashMap::new()),
             Shape::Pending => Value::Pending(LoosePending::default()),
+            Shape::Filter => Value::Filter(LooseBits::default()),
         }
     }
 
@@ -251,6 +255,7 @@ impl Value {
                     zset.add(name, score, AddOptions::default(), limits.zset);
                 }
             }
+            Value::Filter(bits) if exists => bits.set(name, reader.bytes()?)?,
             Value::Pending(pending) => {
                 let id = StreamId::from_name(name)?;
                 pending.remove(id);

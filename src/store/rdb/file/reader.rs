@@ -3,7 +3,8 @@
 use super::batch::{Batch, Frame};
 use super::input::Input;
 use super::{Cause, FileError, KEY_FIELD, Unknown, Version, opcode, quoted, unknown};
-use crate::store::rdb::{Leniency, Reader, kind};
+use crate::store::rdb::{Leniency, Reader, kind, modules};
+use crate::store::value::TYPE_NAMES;
 use std::io::BufRead;
 
 /// A batch ends with the key that makes it this many bytes long.
@@ -126,7 +127,8 @@ impl<R: BufRead> FileReader<R> {
             opcode::MODULE_DATA => {
                 let name = input.module_name()?;
                 input.module_data()?;
-                return Ok(Some(Item::ModuleData(name)));
+                // The values of the types that Shoal has are complete without it.
+                return Ok((!TYPE_NAMES.contains(&&*name)).then_some(Item::ModuleData(name)));
             }
             opcode::VENDOR if self.version.is_valkey() => {
                 input.string()?;
@@ -145,19 +147,27 @@ impl<R: BufRead> FileReader<R> {
         let (at, frame) =
             (input.taken.len() - 1, std::mem::replace(&mut self.next, Frame { db, ..Frame::default() }));
         input.string()?;
-        if input.value(kind, self.version)? {
+        let module = matches!(kind, kind::MODULE | kind::MODULE_EARLY).then(|| input.length()).transpose()?;
+        let is_held = match module {
+            Some(id) if kind == kind::MODULE && modules::is_known(id) => {
+                input.module_data().map(|()| true)?
+            }
+            Some(_) => false,
+            None => input.value(kind, self.version)?,
+        };
+        if is_held {
             self.frames.push(Frame { at, end: input.taken.len(), ..frame });
             return Ok(None);
         }
         let key = Reader::new(&input.taken[at + 1..]).string().unwrap_or_default().into_owned();
         let offset = input.start + at as u64;
         let failed = |cause| Err(FileError { offset, cause });
-        let name = match kind {
-            kind::MODULE => input.module_name()?,
-            kind::ARRAY if self.version == Version::REDIS_NEWEST => unknown::ARRAY.into(),
+        let name = match (kind, module.map(unknown::module_name)) {
+            (kind::MODULE, Some(name)) => name,
+            (kind::ARRAY, _) if self.version == Version::REDIS_NEWEST => unknown::ARRAY.into(),
             // Only the module knows where such a value ends.
-            kind::MODULE_EARLY => {
-                let early = Unknown { db, key, kind: input.module_name()? };
+            (_, Some(name)) => {
+                let early = Unknown { db, key, kind: name };
                 return failed(Cause::Unsupported(early.to_string()));
             }
             _ => return failed(Cause::Corrupt(format!("key {} has the unknown type {kind}", quoted(&key)))),

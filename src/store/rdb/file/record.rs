@@ -2,7 +2,7 @@
 
 use super::{Access, KEY_FIELD, KEY_FIELD_VERSION, Version, opcode, section};
 use crate::store::entry::{EMBSTR_MAX, Entry, Marks, ValueRef};
-use crate::store::rdb::{self, NODE_PACK, Writer, kind, streams};
+use crate::store::rdb::{self, NODE_PACK, Writer, kind, modules, streams};
 use crate::store::table::Keyed;
 use crate::store::types::hash::Hash;
 use crate::store::value::Object;
@@ -22,6 +22,7 @@ pub(crate) struct Record {
     style: Style,
     /// The next node, segment or run of ranks.
     next: usize,
+    of_module: modules::Progress,
 }
 
 impl Record {
@@ -54,7 +55,7 @@ impl Record {
         }
         writer.byte(kind_of(entry.value(), style.version));
         writer.string(entry.key());
-        Record { style, next: 0 }
+        Record { style, next: 0, of_module: Default::default() }
     }
 
     /// Goes on with `value` until `out` has about `size` bytes; returns whether it is complete.
@@ -79,9 +80,11 @@ impl Record {
     }
 
     /// Writes the next part of `object`; `None` if there is no further one.
-    fn write_part(&self, object: &Object, writer: &mut Writer<'_>) -> Option<()> {
-        let Some(nth) = self.next.checked_sub(1) else { return self.write_first(object, writer) };
+    fn write_part(&mut self, object: &Object, writer: &mut Writer<'_>) -> Option<()> {
+        let nth = self.next.saturating_sub(1);
         match object {
+            Object::Bloom(filter) => self.of_module.write_filter(filter, writer)?,
+            _ if self.next == 0 => self.write_first(object, writer)?,
             Object::List(list) => {
                 let listpack = list.listpack(nth)?;
                 writer.length(NODE_PACK as usize);
@@ -160,7 +163,11 @@ impl Record {
 pub(super) fn write_whole(key: Option<&[u8]>, value: ValueRef<'_>, version: Version, out: &mut Vec<u8>) {
     out.push(kind_of(value, version));
     key.into_iter().for_each(|key| Writer::new(out, false).string(key));
-    Record { style: Style { version, compress: false }, next: 0 }.write(value, usize::MAX, out);
+    Record { style: Style { version, compress: false }, next: 0, of_module: Default::default() }.write(
+        value,
+        usize::MAX,
+        out,
+    );
 }
 
 /// A payload for RESTORE that has what [`Version::COMMON`] can hold of `value`.
@@ -192,6 +199,7 @@ fn kind_of(value: ValueRef<'_>, version: Version) -> u8 {
         Object::ZSet(zset) if zset.is_small() => kind::ZSET_PACK,
         Object::ZSet(_) => kind::ZSET_BINARY,
         Object::Stream(_) => kind::STREAM_2,
+        Object::Bloom(_) => kind::MODULE,
     }
 }
 

@@ -1,7 +1,8 @@
-//! Values that Redis holds and Shoal cannot: those of modules, and arrays.
+//! Values that Redis holds and Shoal cannot: those of most modules, and arrays.
 
 use super::quoted;
-use crate::store::rdb::{Reader, VALKEY_VERSION, kind};
+use crate::store::rdb::{Reader, VALKEY_VERSION, is_of_module, kind};
+use crate::store::value::TYPE_NAMES;
 use std::fmt;
 
 /// What an error about such a value ends with.
@@ -23,7 +24,10 @@ impl fmt::Display for Unknown {
         let key = quoted(&self.key);
         match &*self.kind {
             ARRAY => write!(f, "unsupported data: key {key} is an array, a type that Shoal lacks"),
-            name => write!(f, "key {key} has a value of the module type {name}, and Shoal has no modules"),
+            name if TYPE_NAMES.contains(&name) => {
+                write!(f, "key {key} has a value of the module type {name}, in an encoding that Shoal lacks")
+            }
+            name => write!(f, "key {key} has a value of the module type {name}, which Shoal lacks"),
         }
     }
 }
@@ -33,7 +37,7 @@ pub(crate) fn unknown_type(payload: &[u8]) -> Option<String> {
     let (body, [low, high, ..]) = payload.split_last_chunk::<10>()?;
     let mut reader = Reader::new(body);
     match reader.byte()? {
-        kind::MODULE_EARLY | kind::MODULE => reader.length().map(module_name),
+        kind::MODULE_EARLY | kind::MODULE if !is_of_module(body) => reader.length().map(module_name),
         kind::ARRAY if u16::from_le_bytes([*low, *high]) < VALKEY_VERSION => Some(ARRAY.into()),
         _ => None,
     }
