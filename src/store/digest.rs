@@ -53,7 +53,7 @@ impl Digest {
             ValueRef::Object(Object::Set(_)) => 2,
             ValueRef::Object(Object::ZSet(_)) => 3,
             ValueRef::Object(Object::Hash(_)) => 4,
-            ValueRef::Object(Object::Bloom(_)) => 5,
+            ValueRef::Object(Object::Bloom(_) | Object::Json(_)) => 5,
             ValueRef::Object(Object::Stream(_)) => 6,
         };
         self.mix(&kind.to_be_bytes());
@@ -87,6 +87,7 @@ impl Digest {
                 }
             }
             // Redis leaves out the contents of modules' values, so that copies which differ would look alike.
+            ValueRef::Object(Object::Json(document)) => self.mix(&document.root().text()),
             ValueRef::Object(Object::Bloom(filter)) => {
                 self.mix(&filter.header().encode());
                 filter.links().iter().flat_map(|link| link.bits.chunks()).for_each(|chunk| self.mix(chunk));

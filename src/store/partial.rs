@@ -86,6 +86,6 @@ pub fn excerpt(object: &Object, part: &Part, limits: &Limits) -> Option<Object> 
             }
             Some(Object::ZSet(excerpt))
         }
-        Object::Hash(_) | Object::Stream(_) | Object::Bloom(_) => None,
+        Object::Hash(_) | Object::Stream(_) | Object::Bloom(_) | Object::Json(_) => None,
     }
 }

@@ -222,6 +222,9 @@ pub fn append_value(value: ValueRef<'_>, compress: bool, out: &mut Vec<u8>) {
         ValueRef::Object(Object::Set(set)) => write_set(set, writer),
         ValueRef::Object(Object::ZSet(zset)) => write_zset(zset, writer),
         ValueRef::Object(Object::Stream(stream)) => streams::write(stream, writer),
+        ValueRef::Object(Object::Json(document)) => {
+            modules::write_whole(writer, |progress, writer| progress.write_document(document, writer))
+        }
         ValueRef::Object(Object::Bloom(filter)) => {
             modules::write_whole(writer, |progress, writer| progress.write_filter(filter, writer))
         }

@@ -3,9 +3,10 @@
 use super::defrag::{Mover, Position};
 use super::prefetch::prefetch_lines;
 use super::table::Step;
-use super::types::bloom::{self, Bloom};
+use super::types::bloom::Bloom;
 use super::types::hash::Hash;
 use super::types::intset::IntSet;
+use super::types::json::Json;
 use super::types::list::List;
 use super::types::listpack::Listpack;
 use super::types::set::Set;
@@ -28,13 +29,16 @@ pub enum Object {
     ZSet(ZSet),
     /// A Bloom filter.
     Bloom(Box<Bloom>),
+    /// A JSON document.
+    Json(Json),
 }
 
 // An object lies in its entry. Large parts are boxed, so that the entry stays small.
 const _: () = assert!(size_of::<Object>() <= 24);
 
 /// The names of all types.
-pub(crate) const TYPE_NAMES: &[&str] = &["string", "list", "set", "zset", "hash", "stream", bloom::TYPE_NAME];
+pub(crate) const TYPE_NAMES: &[&str] =
+    &["string", "list", "set", "zset", "hash", "stream", "MBbloom--", "ReJSON-RL"];
 
 static HAS_USED_MODULES: AtomicBool = AtomicBool::new(false);
 
@@ -60,19 +64,21 @@ impl Object {
             Object::Set(_) => "set",
             Object::Stream(_) => "stream",
             Object::ZSet(_) => "zset",
-            Object::Bloom(_) => bloom::TYPE_NAME,
+            Object::Bloom(_) => "MBbloom--",
+            Object::Json(_) => "ReJSON-RL",
         }
     }
 
     /// Whether Redis needs a module for it.
     pub(crate) fn is_of_module(&self) -> bool {
-        matches!(self, Object::Bloom(_))
+        matches!(self, Object::Bloom(_) | Object::Json(_))
     }
 
     /// A copy that shares its memory until either changes, if the type has such.
     pub(crate) fn freeze(&self) -> Option<Object> {
         match self {
             Object::Bloom(filter) => Some(filter.freeze().into_object()),
+            Object::Json(_) => Some(self.clone()),
             _ => None,
         }
     }
@@ -90,7 +96,7 @@ impl Object {
                 None => set.as_listpack().map(whole),
             },
             Object::ZSet(zset) => return zset.prefetch_small(lines),
-            Object::Stream(_) | Object::Bloom(_) => None,
+            Object::Stream(_) | Object::Bloom(_) | Object::Json(_) => None,
         };
         if let Some((start, lines)) = block {
             prefetch_lines(start, lines);
@@ -108,7 +114,7 @@ impl Object {
                 stream.approach(step);
                 true
             }
-            Object::List(_) | Object::Bloom(_) => false,
+            Object::List(_) | Object::Bloom(_) | Object::Json(_) => false,
         }
     }
 
@@ -120,7 +126,7 @@ impl Object {
             Object::Set(set) => set.encoding(),
             Object::Stream(_) => "stream",
             Object::ZSet(zset) => zset.encoding(),
-            Object::Bloom(_) => "raw",
+            Object::Bloom(_) | Object::Json(_) => "raw",
         }
     }
 
@@ -133,6 +139,7 @@ impl Object {
             Object::Stream(stream) => stream.len() as usize,
             Object::ZSet(zset) => zset.len(),
             Object::Bloom(filter) => filter.chunk_count(),
+            Object::Json(document) => document.len(),
         }
     }
 
@@ -159,6 +166,7 @@ impl Object {
             Object::Stream(stream) => stream.weight(),
             Object::ZSet(zset) => zset.weight(),
             Object::Bloom(filter) => return filter.weight(),
+            Object::Json(document) => document.weight(),
         };
         // The allocator rounds sizes up by a tenth on average.
         (bytes + bytes / 10).next_multiple_of(16)
@@ -174,6 +182,7 @@ impl Object {
                 Object::Stream(stream) => size_of::<Stream>() + stream.allocated_bytes(),
                 Object::ZSet(zset) => zset.allocated_bytes(),
                 Object::Bloom(filter) => filter.weight(),
+                Object::Json(document) => document.weight(),
             }
     }
 
@@ -189,6 +198,7 @@ impl Object {
                 stream.defragment(at, mover)
             }
             Object::ZSet(zset) => zset.defragment(at, may_merge, mover),
+            Object::Json(document) => document.defragment(at, mover),
             Object::Bloom(filter) => {
                 mover.boxed(filter);
                 filter.defragment(at, mover)
@@ -235,4 +245,4 @@ macro_rules! stored {
     )*};
 }
 
-stored!(List Hash Set ZSet Stream Bloom);
+stored!(List Hash Set ZSet Stream Bloom Json);

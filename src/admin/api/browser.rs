@@ -209,7 +209,11 @@ impl Key<'_> {
         all["db"] = self.db.into();
         if self.is_readable(peek) {
             // One byte less than the command gives, so that an element which it has cut is marked.
-            let limit = if all["type"] == "string" { usize::MAX } else { MAX_ELEMENT_BYTES - 1 };
+            let limit = if matches!(all["type"].as_str(), Some("string" | "ReJSON-RL")) {
+                usize::MAX
+            } else {
+                MAX_ELEMENT_BYTES - 1
+            };
             let cells =
                 |row| items(row).iter().map(|cell| shown_up_to(limit, bytes(cell))).collect::<Value>();
             all["value"] = items(field(peek, "value")).iter().map(cells).collect();

@@ -12,6 +12,7 @@ use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::facts::{Fact, InProxy};
 use crate::engine::table::spec;
 use crate::store::entry::{Entry, ValueRef};
+use crate::store::types::json::TextWriter;
 use crate::store::types::listpack::Element;
 use crate::store::types::stream::StreamId;
 use crate::store::value::Object;
@@ -82,7 +83,7 @@ fn item_peek(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// The bytes of a string, or the elements of another type.
+/// The bytes of a string or document, or the elements of another type.
 fn length(entry: &Entry) -> usize {
     match entry.value() {
         ValueRef::Object(Object::List(list)) => list.len(),
@@ -91,6 +92,7 @@ fn length(entry: &Entry) -> usize {
         ValueRef::Object(Object::ZSet(zset)) => zset.len(),
         ValueRef::Object(Object::Stream(stream)) => stream.len() as usize,
         ValueRef::Object(Object::Bloom(filter)) => filter.items() as usize,
+        ValueRef::Object(Object::Json(document)) => document.text_len(),
         _ => text(entry).map_or(0, |mut text| text.len()),
     }
 }
@@ -136,6 +138,11 @@ fn rows_of(object: &Object, now_ms: i64) -> (Vec<Row>, bool) {
             first_rows(
                 figures.filter_map(|(_, name, figure)| Some(vec![name.into(), figure?.to_string().into()])),
             )
+        }
+        Object::Json(document) => {
+            let mut text = Vec::new();
+            TextWriter::new(document.clone()).write(&mut text, MAX_STRING_BYTES);
+            (vec![vec![cut(&text, MAX_STRING_BYTES)]], document.text_len() > MAX_STRING_BYTES)
         }
         Object::Stream(stream) => {
             first_rows(stream.range_back(StreamId::MIN, StreamId::MAX).flat_map(|entry| {

@@ -68,6 +68,7 @@ fn type_name(value: &Value) -> &'static str {
         Value::Object(Object::ZSet(_)) => "sorted set",
         Value::Object(Object::Hash(_)) => "hash",
         Value::Object(Object::Stream(_)) => "stream",
+        Value::Object(Object::Json(_)) => "JSON document",
         Value::Object(Object::Bloom(_)) => "Bloom filter",
     }
 }
@@ -85,6 +86,8 @@ fn are_equal(a: &Value, b: &Value, tolerance_ms: u64) -> bool {
                 includes(a, b, tolerance_ms) && includes(b, a, tolerance_ms)
             }
             (Object::Stream(a), Object::Stream(b)) => is_same_stream(a, b),
+            // Servers differ in the order of members after one is removed.
+            (Object::Json(a), Object::Json(b)) => a.root().equals(b.root()),
             (Object::Bloom(a), Object::Bloom(b)) => a == b,
             _ => false,
         },

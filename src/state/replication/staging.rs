@@ -30,7 +30,7 @@ pub(crate) mod kind {
     pub(crate) const BEGIN: u8 = 35;
     /// Set or remove some members of a staged table.
     pub(crate) const MEMBERS: u8 = 36;
-    /// Add a node to those of a staged list or stream.
+    /// Add a node to those of a staged list, stream or document.
     pub(crate) const NODE: u8 = 37;
     /// Make a staged value that of a key.
     pub(crate) const ADOPT: u8 = 38;
@@ -49,12 +49,21 @@ pub(crate) enum Shape {
     /// The pending entries of a stream's consumer group.
     Pending,
     Filter,
+    Document,
 }
 
 impl Shape {
     fn from_byte(byte: u8) -> Option<Shape> {
-        let all =
-            [Shape::Set, Shape::Hash, Shape::ZSet, Shape::List, Shape::Stream, Shape::Pending, Shape::Filter];
+        let all = [
+            Shape::Set,
+            Shape::Hash,
+            Shape::ZSet,
+            Shape::List,
+            Shape::Stream,
+            Shape::Pending,
+            Shape::Filter,
+            Shape::Document,
+        ];
         all.into_iter().find(|shape| *shape as u8 == byte)
     }
 }

@@ -5,6 +5,7 @@ use super::{Promise, ServerId};
 use crate::store::db::Db;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::hasher::hash;
+use crate::store::types::json::Kind;
 use crate::store::value::Object;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -124,6 +125,12 @@ fn length(entry: &Entry) -> (&'static str, usize) {
         ValueRef::Object(Object::ZSet(zset)) => ("ZCARD", zset.len()),
         ValueRef::Object(Object::Stream(stream)) => ("XLEN", stream.len() as usize),
         ValueRef::Object(Object::Bloom(filter)) => ("BF.CARD", filter.items() as usize),
+        ValueRef::Object(Object::Json(document)) => match document.root().kind() {
+            Kind::Object => ("JSON.OBJLEN", document.root().len()),
+            Kind::Array => ("JSON.ARRLEN", document.root().len()),
+            Kind::String => ("JSON.STRLEN", document.root().len()),
+            _ => ("EXISTS", 1),
+        },
     }
 }
 

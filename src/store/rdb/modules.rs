@@ -9,6 +9,7 @@
 
 use super::{Reader, Writer, kind};
 use crate::store::types::bloom::{Bloom, Header, Link, MAX_BYTES, MAX_LINKS, Shape};
+use crate::store::types::json::{Json, TextWriter};
 use crate::store::value::{Object, Stored};
 use std::borrow::Cow;
 
@@ -19,6 +20,8 @@ const VERSION_MASK: u64 = 0x3ff;
 
 /// A link is compressed while it has at most one in so many of its items. Later its bits look random.
 const SPARSE: u64 = 32;
+/// A longer text is written in parts of this size, and is not compressed.
+const TEXT_BYTES: usize = 256 << 10;
 
 /// The codes of fields.
 mod code {
@@ -41,10 +44,19 @@ pub(crate) fn is_of_module(dump: &[u8]) -> bool {
 pub(super) fn read(reader: &mut Reader<'_>) -> Option<Object> {
     let id = reader.length().filter(|id| is_known(*id))?;
     let object = match id & !VERSION_MASK {
-        JSON => return None,
+        JSON => read_document(id & VERSION_MASK, reader)?.into_object(),
         _ => read_filter(id & VERSION_MASK, reader)?.into_object(),
     };
     field(code::END, reader).map(|_| object)
+}
+
+fn read_document(version: u64, reader: &mut Reader<'_>) -> Option<Json> {
+    let encoded = string(reader)?;
+    // Version 2 may have two more strings, which are no part of the document.
+    if version == 2 && unsigned::<u64>(reader)? != 0 {
+        string(reader).and_then(|_| string(reader))?;
+    }
+    if version == 4 { Json::from_cbor(&encoded).ok() } else { Json::parse(&encoded).ok() }
 }
 
 fn read_filter(version: u64, reader: &mut Reader<'_>) -> Option<Bloom> {
@@ -95,9 +107,38 @@ pub(super) struct Progress {
     /// Of a filter: the next link, and its next chunk.
     link: usize,
     chunk: usize,
+    /// Of a document: the rest of its text.
+    text: Option<TextWriter>,
 }
 
 impl Progress {
+    /// Writes the next part of `document`; `None` if that was the last.
+    pub(super) fn write_document(&mut self, document: &Json, writer: &mut Writer<'_>) -> Option<()> {
+        let is_first = self.text.is_none();
+        let (text, mut part) = (
+            self.text.get_or_insert_with(|| TextWriter::new(document.clone())),
+            Vec::with_capacity(document.text_len().min(TEXT_BYTES)),
+        );
+        let is_last = text.write(&mut part, TEXT_BYTES);
+        if is_first {
+            // The version that all releases of Redis 8, and Valkey, can read.
+            writer.length((JSON | 3) as usize);
+            writer.byte(code::STRING);
+        }
+        match (is_first, is_last) {
+            (true, true) => writer.string(&part),
+            (true, false) => {
+                writer.length(document.text_len());
+                writer.bytes(&part);
+            }
+            (false, _) => writer.bytes(&part),
+        }
+        if is_last {
+            writer.byte(code::END);
+        }
+        (!is_last).then_some(())
+    }
+
     /// Writes the next part of `filter`; `None` if that was the last.
     pub(super) fn write_filter(&mut self, filter: &Bloom, writer: &mut Writer<'_>) -> Option<()> {
         if (self.link, self.chunk) == (0, 0) {

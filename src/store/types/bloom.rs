@@ -20,8 +20,6 @@ use crate::store::journal::Journal;
 use bits::Bits;
 use link::Hashes;
 
-/// The name of the type in Redis.
-pub(crate) const TYPE_NAME: &str = "MBbloom--";
 /// The most bytes of bits that a filter may have.
 pub(crate) const MAX_BYTES: u64 = 4 << 30;
 /// No double can be halved more often, so no filter grows beyond this.

@@ -15,6 +15,7 @@ mod number;
 mod packed;
 mod parse;
 mod path;
+mod pieces;
 mod print;
 mod tree;
 
@@ -22,6 +23,7 @@ pub(crate) use edit::Draft;
 pub(crate) use node::{Kind, Node};
 pub(crate) use number::{Number, Precision};
 pub(crate) use path::{Budget, Path, PathError};
+pub(crate) use pieces::{PieceWriter, Pieces};
 pub(crate) use print::{Style, TextWriter};
 
 use crate::store::defrag::{Mover, Position};

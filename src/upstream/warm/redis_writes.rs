@@ -162,6 +162,7 @@ impl Batch<'_> {
                 }
             }
             Object::Stream(stream) => self.add_stream(stream),
+            Object::Json(document) => _ = self.add(&[b"JSON.SET", self.key, b"$", &document.root().text()]),
             Object::Bloom(filter) => {
                 let mut cursor = 0;
                 while let Some((next, bytes)) = filter.scan(cursor, SCAN_BYTES) {

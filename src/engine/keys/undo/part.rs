@@ -49,6 +49,8 @@ pub(super) fn before(
     let part = match (entry.value(), command.group) {
         (ValueRef::Shared(bytes), _) => of_string(command.edit, args, bytes),
         (ValueRef::Inline(_) | ValueRef::Int(_), _) => None,
+        // A copy of a document shares its parts.
+        (ValueRef::Object(Object::Json(_)), Group::Json) => None,
         (ValueRef::Object(_), _) if is_replaced => return Before::Parts(SmallVec::new()),
         (ValueRef::Object(Object::List(list)), Group::List) if list.as_listpack().is_none() => {
             return of_list(command, args, at, list, encoding::limits(state).list).unwrap_or(Before::Whole);

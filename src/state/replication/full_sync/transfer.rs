@@ -2,7 +2,7 @@
 //!
 //! This works like the live migration of a virtual machine, in passes. The first sends everything, and each further
 //! one what has changed since: the members that a table's journal names, the nodes of a list or stream that have new
-//! stamps, or the blocks in which a string differs from a snapshot.
+//! stamps, the new nodes of a document, or the blocks in which a string differs from a snapshot.
 //!
 //! Invariant: after a pass during which the value did not change, and that [began](Transfer::begin_pass) after its last
 //! change, the staged value is equal to it.
@@ -13,6 +13,7 @@ use crate::store::entry::{Entry, ValueRef};
 use crate::store::journal::{Changes, Journal, Name, unique_number};
 use crate::store::long::Long;
 use crate::store::rdb;
+use crate::store::types::json::PieceWriter;
 use crate::store::types::stream::{Group, Stream, StreamId};
 use crate::store::value::Object;
 use std::collections::{BTreeMap, HashSet};
@@ -33,6 +34,8 @@ pub(super) enum Transfer {
     List(Nodes),
     /// The nodes, and the pending entries of each group.
     Stream(Nodes, BTreeMap<Name, Members>),
+    /// The number of the staged value, and its pieces.
+    Document(u64, PieceWriter),
 }
 
 impl Transfer {
@@ -45,6 +48,11 @@ impl Transfer {
         Some(match entry.object_mut()? {
             Object::List(list) => list.stamp(0).map(|_| Transfer::List(Nodes::begin(Shape::List, out)))?,
             Object::Stream(_) => Transfer::Stream(Nodes::begin(Shape::Stream, out), BTreeMap::new()),
+            Object::Json(document) => {
+                let mut pieces = PieceWriter::default();
+                pieces.aim_at(document);
+                Transfer::Document(write_begin(Shape::Document, out), pieces)
+            }
             table => {
                 let (shape, journal) = journal_of(table)?;
                 Transfer::Table(Members::begin(shape, journal, out))
@@ -61,7 +69,8 @@ impl Transfer {
                 journal_of(table).is_some_and(|(_, journal)| journal.feeds(&members.changes))
             }
             (Transfer::List(_), Some(Object::List(list))) => list.stamp(0).is_some(),
-            (Transfer::Stream(..), Some(Object::Stream(_))) => true,
+            (Transfer::Stream(..), Some(Object::Stream(_)))
+            | (Transfer::Document(..), Some(Object::Json(_))) => true,
             _ => false,
         }
     }
@@ -75,6 +84,11 @@ impl Transfer {
                 }
             }
             Transfer::Table(members) => members.begin_pass(),
+            Transfer::Document(_, pieces) => {
+                if let ValueRef::Object(Object::Json(document)) = entry.value() {
+                    pieces.aim_at(document);
+                }
+            }
             Transfer::List(nodes) => nodes.at = 0,
             Transfer::Stream(nodes, groups) => {
                 nodes.at = 0;
@@ -107,6 +121,15 @@ impl Transfer {
                 stream.stamp(nodes.at).is_none() && send_groups(stream, groups, size, out)
             }
             (Transfer::Table(members), Some(table)) => members.send(table, size, out),
+            (Transfer::Document(staged, pieces), _) => {
+                while out.len() < size {
+                    let Some((own, piece)) = pieces.next() else { return true };
+                    write_head(out, kind::NODE, *staged);
+                    number(out, own);
+                    bytes(out, &piece);
+                }
+                false
+            }
             _ => unreachable!("the value fits the transfer"),
         }
     }
@@ -128,6 +151,7 @@ impl Transfer {
                 groups.values().for_each(|members| number(&mut layout, members.staged));
             }
             (Transfer::Table(_), Some(Object::Bloom(filter))) => layout = filter.header().encode(),
+            (Transfer::Document(_, pieces), _) => number(&mut layout, pieces.root()),
             _ => {}
         }
         write_adopt(out, self.staged(), db, entry, &layout);
@@ -146,6 +170,7 @@ impl Transfer {
         match self {
             Transfer::Text(text) => text.staged,
             Transfer::Table(members) => members.staged,
+            Transfer::Document(staged, _) => *staged,
             Transfer::List(nodes) | Transfer::Stream(nodes, _) => nodes.staged,
         }
     }
@@ -317,7 +342,7 @@ fn journal_of(object: &mut Object) -> Option<(Shape, &mut Journal)> {
         Object::Hash(hash) => Some((Shape::Hash, hash.journal()?)),
         Object::ZSet(zset) => Some((Shape::ZSet, zset.journal()?)),
         Object::Bloom(filter) => Some((Shape::Filter, filter.journal())),
-        Object::List(_) | Object::Stream(_) => None,
+        Object::List(_) | Object::Stream(_) | Object::Json(_) => None,
     }
 }
 
@@ -330,7 +355,7 @@ impl Named for Object {
             Object::Hash(hash) => hash.names_in(segment)?,
             Object::ZSet(zset) => zset.names_in(segment)?,
             Object::Bloom(filter) => filter.names_in(segment)?,
-            Object::List(_) | Object::Stream(_) => return None,
+            Object::List(_) | Object::Stream(_) | Object::Json(_) => return None,
         });
         Some(cursor + 1)
     }

@@ -12,6 +12,7 @@ use crate::store::rdb;
 use crate::store::types::Limits;
 use crate::store::types::bloom::{Header, LooseBits};
 use crate::store::types::hash::Hash;
+use crate::store::types::json::Pieces;
 use crate::store::types::list::List;
 use crate::store::types::listpack::Listpack;
 use crate::store::types::set::Set;
@@ -42,6 +43,7 @@ enum Value {
     Stream(HashMap<u64, LooseNode>),
     Pending(LoosePending),
     Filter(LooseBits),
+    Document(Pieces),
 }
 
 /// The arguments of a command. They lie in the memory of the first staged one, which is thereby not copied.
@@ -154,6 +156,7 @@ impl Staged {
         }
         Some(Payload::Object(match self.values.remove(&number)? {
             Value::Table(object) => object,
+            Value::Document(pieces) => pieces.finish(layout.number()?)?.into_object(),
             Value::Filter(bits) => bits.finish(&Header::decode(layout.0)?)?.into_object(),
             Value::List(nodes) => {
                 Object::List(List::from_listpacks(in_order(nodes, &mut layout)?, limits.list)?)
@@ -231,6 +234,7 @@ impl Value {
             Shape::Stream => Value::Stream(HashMap::new()),
             Shape::Pending => Value::Pending(LoosePending::default()),
             Shape::Filter => Value::Filter(LooseBits::default()),
+            Shape::Document => Value::Document(Pieces::default()),
         }
     }
 
@@ -271,6 +275,9 @@ impl Value {
     }
 
     fn add_node(&mut self, reader: &mut Reader<'_>) -> Option<()> {
+        if let Value::Document(pieces) = self {
+            return pieces.add(reader.number()?, reader.bytes()?);
+        }
         let (stamp, listpack) = (reader.number()?, Listpack::from_bytes(reader.bytes()?)?);
         match self {
             Value::List(nodes) => drop(nodes.insert(stamp, listpack)),

@@ -84,6 +84,7 @@ impl Record {
         let nth = self.next.saturating_sub(1);
         match object {
             Object::Bloom(filter) => self.of_module.write_filter(filter, writer)?,
+            Object::Json(document) => self.of_module.write_document(document, writer)?,
             _ if self.next == 0 => self.write_first(object, writer)?,
             Object::List(list) => {
                 let listpack = list.listpack(nth)?;
@@ -199,7 +200,7 @@ fn kind_of(value: ValueRef<'_>, version: Version) -> u8 {
         Object::ZSet(zset) if zset.is_small() => kind::ZSET_PACK,
         Object::ZSet(_) => kind::ZSET_BINARY,
         Object::Stream(_) => kind::STREAM_2,
-        Object::Bloom(_) => kind::MODULE,
+        Object::Bloom(_) | Object::Json(_) => kind::MODULE,
     }
 }
 
