@@ -18,6 +18,7 @@ pub mod list;
 pub mod memcache;
 pub mod pubsub;
 pub mod script;
+pub(crate) mod search;
 pub mod server;
 pub mod set;
 pub mod sorted_set;
@@ -70,6 +71,7 @@ pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
     cluster::replication::COMMANDS,
     script::function::COMMANDS,
     script::COMMANDS,
+    search::COMMANDS,
     cluster::sentinel::COMMANDS,
     server::COMMANDS,
     set::COMMANDS,

@@ -6,26 +6,31 @@
 use super::keyspace::database::{Walk, scan_partitions};
 use crate::engine::admit::permission::KeyFilter;
 use crate::engine::error::{self, CmdError};
+use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is};
+use crate::engine::run::walk;
 use crate::engine::scan;
 use crate::engine::table::command::{
     Command, Cx, Flags, Group, Merge, Run, Spread, category, command, flag, flags,
 };
 use crate::engine::table::facts::{Fact, ForFollowers};
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::engine::tagged::{Selection, exceeded};
 use crate::state::acl::selector::Access;
 use crate::store::attachment::OwnedTags;
+use crate::store::budget::Budget;
 use crate::store::entry::Entry;
 use crate::store::extra::Extra;
 use crate::store::table::Keyed;
-use shoal_protocol::resp::Args;
+use shoal_protocol::resp::{Args, Output};
 
 const SEARCH: Flags = flags([flag::READONLY, flag::WHOLE]);
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
-    row("tag.del", -3, tag_del)
+    row("tag.del", -3, walk::at_once)
+        .inspect(&Inspect { walk: Some(tag_del), ..Inspect::NONE })
         .fact(Fact::Sliced)
         .spread(Spread::Partitions(Merge::Sum))
         .flags(flags([flag::WRITE, flag::WHOLE, flag::BY_RESULT]))
@@ -149,12 +154,53 @@ fn tag_scan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// TAG.DEL <ANY | ALL> tag [tag ...], in a transaction or script. Otherwise it runs in slices
-/// (`engine/run/sliced.rs`).
-fn tag_del(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let selection = Selection::to_remove(cx.state, cx.client, cx.command, args)?;
-    let (partitions, mut budget) = (cx.state.keyspace.sharding().partitions(cx.keys.db), usize::MAX);
-    let removed = partitions.map(|partition| selection.remove(cx.keys, partition, &mut 0, &mut budget)).sum();
-    cx.out.int(removed);
-    Ok(())
+/// TAG.DEL <ANY | ALL> tag [tag ...]
+fn tag_del(request: &walk::Request) -> Result<Box<dyn walk::Walk>, CmdError> {
+    Removal::selection(request)?;
+    Ok(Box::<Removal>::default())
+}
+
+/// How far a TAG.DEL has come.
+#[derive(Default)]
+struct Removal {
+    cursor: u64,
+    removed: i64,
+}
+
+impl Removal {
+    /// The time that it takes to remove a key, and to prepare for a tag.
+    const KEY_NS: usize = 650;
+    const TAG_NS: usize = 50;
+
+    fn selection<'a>(request: &walk::Request<'a>) -> Result<Selection<'a>, CmdError> {
+        Selection::new(&request.args[1], request.args.from(2), request.filter.clone())
+    }
+}
+
+impl walk::Walk for Removal {
+    fn step(
+        &mut self,
+        keys: &mut Keys,
+        request: &walk::Request,
+        partition: u8,
+        budget: &mut Budget,
+    ) -> Result<bool, CmdError> {
+        let allowed = budget.left_ns().div_ceil(Removal::KEY_NS);
+        let mut left = allowed;
+        self.removed += Removal::selection(request)?.remove(keys, partition, &mut self.cursor, &mut left);
+        budget.spend((allowed - left) * Removal::KEY_NS + request.args.len() * Removal::TAG_NS);
+        Ok(self.cursor == 0)
+    }
+
+    fn restart(&mut self) {
+        self.cursor = 0;
+    }
+
+    fn answer(&mut self, out: &mut Output) {
+        out.int(self.removed);
+    }
+
+    fn has_counted(&self) -> bool {
+        self.removed > 0
+    }
 }

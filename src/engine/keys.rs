@@ -446,7 +446,7 @@ impl<'a> Keys<'a> {
     #[inline(always)]
     fn place_to_change(&mut self, key: &[u8]) -> Option<(usize, Place)> {
         let (at, h, seen) = self.locate(key);
-        self.held[at].1.dbs[self.db].preserve(h);
+        self.held[at].1.dbs[self.db].before_change(h, key);
         self.place_in(at, h, seen, key)
     }
 

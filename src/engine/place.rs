@@ -13,6 +13,7 @@ pub mod distributed;
 pub mod forwarded;
 pub(crate) mod merge;
 pub mod redirect;
+pub(crate) mod rounds;
 mod transaction;
 pub(crate) mod upstream;
 mod waves;

@@ -9,6 +9,7 @@ pub mod multi;
 pub mod script_run;
 pub(super) mod scripted;
 pub(crate) mod sliced;
+pub(crate) mod walk;
 
 use super::context::{Flow, RequestContext};
 use super::error::CmdError;

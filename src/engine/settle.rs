@@ -10,7 +10,10 @@ use super::place;
 use super::run::blocking;
 use super::table::facts::Fact;
 use super::table::{self, Row};
+use crate::cluster::metadata::Settings;
+use crate::state::State;
 use crate::state::cluster::{LeaseCheck, SettingsProposal};
+use crate::state::log::item::Item;
 use crate::state::replication::Waits;
 use shoal_protocol::resp::Mark;
 use std::sync::Arc;
@@ -33,6 +36,23 @@ impl Conditions {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.waits.is_empty() && self.asked.is_empty() && self.interest.is_none() && !self.lease.is_due
+    }
+
+    /// Proposes `settings` to the cluster, or logs them on a single node, and has the replies wait for that.
+    pub(crate) fn share(&mut self, state: &State, settings: Settings) -> Option<Arc<SettingsProposal>> {
+        if settings.is_empty() {
+            return None;
+        }
+        if state.cluster.is_on() {
+            self.asked.push(state.cluster.propose_settings(settings));
+            return self.asked.last().cloned();
+        }
+        if state.log.is_on() {
+            let position =
+                state.log.append(Item::Settings(&postcard::to_stdvec(&settings).unwrap_or_default()));
+            self.waits.add_logged(&state.log, state.log.usual_goal(position));
+        }
+        None
     }
 
     /// Adds those of further replies.

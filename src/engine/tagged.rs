@@ -1,14 +1,10 @@
 //! The keys that a request selects by their tags.
 
 use super::admit::permission::KeyFilter;
-use super::client::Client;
 use super::error::CmdError;
 use super::keys::Keys;
 use super::parse::is;
-use super::table::command::Command;
 use crate::config::notify;
-use crate::state::State;
-use crate::state::acl::selector::Access;
 use crate::store::attachment::{MAX_TAG_BYTES, MAX_TAGS, TagLimit};
 use crate::store::db::{Db, Query};
 use crate::store::entry::Entry;
@@ -30,16 +26,6 @@ impl<'a> Selection<'a> {
             return Err(CmdError::new("ERR at least one tag is needed"));
         }
         Ok(Selection { query: Query::new(is(mode, "all"), tags.iter()).map_err(exceeded)?, filter })
-    }
-
-    /// The keys that a TAG.DEL request of `client` removes.
-    pub(crate) fn to_remove(
-        state: &'a State,
-        client: &Client,
-        command: &Command,
-        args: Args<'a>,
-    ) -> Result<Self, CmdError> {
-        Selection::new(&args[1], args.from(2), KeyFilter::new(state, client, command, args, Access::WRITE)?)
     }
 
     /// Visits its entries in `db`, expired ones too: see [`Db::scan_tagged`].

@@ -10,6 +10,7 @@ use crate::state::caches::bit;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::evict::Scope;
 use crate::state::replication::restored;
+use crate::state::search;
 use crate::state::snapshots::Load;
 use crate::state::{State, unix_ms};
 use crate::store::db::Tombstone;
@@ -199,6 +200,7 @@ impl Loader<'_> {
                 self.have_fitted.store(0, Ordering::Relaxed);
                 settings::apply(state, id::CACHE_ALLOWANCE, &String::from_utf8_lossy(value))?;
             }
+            search::FIELD => state.search.load(&vec![search::Definition::decode(value)?.made()]),
             settings::NODES_FIELD => self.is_of_cluster.store(true, Ordering::Relaxed),
             tombstones::FIELD => tombstones::read(value)?.into_iter().for_each(|saved| self.bury(saved)),
             restored::FIELD => {

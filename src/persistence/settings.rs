@@ -1,4 +1,4 @@
-//! What a snapshot holds besides keys: who wrote it, the directives that say what its databases are, and function
+//! What a snapshot holds besides keys: who wrote it, the directives that say what its databases are, their indexes, and function
 //! libraries. It holds no password, as backups and followers carry it off.
 
 use super::snapshot::Aux;
@@ -7,7 +7,7 @@ use crate::config::table::Id;
 use crate::config::upstream::without_secrets;
 use crate::config::{Caller, Config, id, passwords};
 use crate::script::REDIS_VERSION;
-use crate::state::{State, unix_ms};
+use crate::state::{State, search, unix_ms};
 
 /// The name of the fields that hold a directive: the version, its name and its value, separated by spaces.
 pub(crate) const DIRECTIVE_FIELD: &[u8] = b"shoal-directive";
@@ -29,6 +29,7 @@ pub(super) fn fields(state: &State) -> Vec<Aux> {
     let line =
         |id: Id| format!("{VERSION} {} {}", id.name(), passwords::hide(id.name(), &state.config.print(id)));
     fields.extend(directives.map(|id| field(DIRECTIVE_FIELD, line(id))));
+    fields.extend(state.search.now().iter().map(|definition| (search::FIELD.to_vec(), definition.encode())));
     fields
 }
 

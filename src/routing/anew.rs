@@ -11,6 +11,7 @@ use crate::engine::table::command::Merge;
 use crate::engine::table::footprint::{part_changes, reach_of};
 use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::PartitionSet;
+use shoal_protocol::resp::OwnedArgs;
 use smallvec::smallvec;
 
 impl PendingRequest<'_> {
@@ -52,7 +53,7 @@ impl PendingRequest<'_> {
 
     /// Asks all nodes again, after these `answers` to a request on all keys: a key may have moved from a node that had not
     /// answered to one that had.
-    pub(super) async fn ask_all_anew(&mut self, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
+    pub(super) async fn ask_all_anew(&mut self, args: &OwnedArgs, mut answers: Vec<Vec<u8>>) -> Vec<u8> {
         let (first, mut removed) = (&self.request.parts[0], 0);
         loop {
             // A step waits for flushes, but not for those of a node that counts as down (`regions/flushes.rs`).
@@ -65,7 +66,7 @@ impl PendingRequest<'_> {
             let shares = by_primary(PartitionSet::ALL, &self.worker.state.cluster.map()).into_values();
             let part = |share| Part {
                 target: Target::Partitions(share),
-                requests: smallvec![first.requests[0].clone()],
+                requests: smallvec![args.clone()],
                 places: Vec::new(),
                 ..*first
             };

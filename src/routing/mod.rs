@@ -18,6 +18,7 @@ mod merge;
 mod multiget;
 pub(crate) mod network;
 mod pending;
+mod rounds;
 mod run;
 mod size;
 

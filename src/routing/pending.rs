@@ -95,8 +95,11 @@ impl PendingRequest<'_> {
         let mut answer = if self.given_up.is_empty() {
             merge(request, request.proto, answers)
         } else {
-            Box::pin(self.ask_all_anew(answers)).await
+            Box::pin(self.ask_all_anew(&request.parts[0].requests[0], answers)).await
         };
+        if let Some(conclude) = super::rounds::conclusion(request) {
+            answer = Box::pin(self.conclude(conclude, answer)).await;
+        }
         if answer == b"+OK\r\n" && request.proto == Proto::Resp3 && is_flush(request) && self.tracks_itself()
         {
             // Each node's invalidation follows. A client that has the reply must already have emptied its own cache.

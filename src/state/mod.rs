@@ -21,6 +21,7 @@ pub(crate) mod regions;
 pub mod replication;
 pub(crate) mod saved;
 pub mod scripts;
+pub(crate) mod search;
 pub(crate) mod skipped;
 pub mod snapshots;
 pub mod stats;
@@ -56,6 +57,8 @@ pub struct State {
     pub(crate) certificates: certificates::Certificates,
     /// What the task that looks after regions is asked for, and the prefixes that may become regions.
     pub(crate) regions: regions::Wishes,
+    /// The definitions of the search indexes.
+    pub(crate) search: search::Catalog,
     /// All entries, by partition.
     pub keyspace: keyspace::Keyspace,
     /// The memory of the databases.
@@ -189,6 +192,7 @@ impl State {
             tracking: pubsub::tracking::Tracking::default(),
             pubsub: pubsub::PubSub::default(),
             regions: regions::Wishes::default(),
+            search: search::Catalog::default(),
             clients: clients::Clients::default(),
             cluster,
             remote_subscribers: pubsub::remote_subscribers::RemoteSubscribers::default(),

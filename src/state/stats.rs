@@ -161,6 +161,8 @@ pub struct WorkerStats {
     pub ran: Counter,
     /// Forwarded requests, or parts of them, that ran here and are counted at their clients' nodes.
     pub(crate) reported: Counter,
+    /// Steps of requests that run in slices.
+    pub(crate) steps: Counter,
     /// How the worker's thread spends its time.
     pub rounds: Rounds,
     /// Changes to keys since the start: unlike the others, this counter is never reset.

@@ -15,6 +15,7 @@ mod ghosts;
 mod index;
 mod sample;
 mod saving;
+mod search;
 
 pub(crate) use defrag::Visit;
 pub(crate) use index::Query;
@@ -33,6 +34,7 @@ use super::wheel::Wheel;
 use index::Index;
 
 pub(crate) use saving::Outbox;
+pub(crate) use search::Behind;
 
 /// The previous value of a key, returned by [`Db::put`].
 pub enum Previous {
@@ -93,6 +95,8 @@ pub struct Db {
     removals: Option<Box<Removals>>,
     /// Present while a snapshot needs some of the entries.
     saving: Option<Box<saving::Saving>>,
+    /// Present while it has search indexes.
+    search: Option<Box<search::Indexes>>,
     /// Present once anybody wants to know: see [`Db::bytes`].
     meter: Option<Box<meter::Meter>>,
     /// What is left of keys that are gone: see `db/remains.rs`.
@@ -235,7 +239,7 @@ impl Db {
         self.table.at(place)
     }
 
-    /// The entry at `place`, mutable. A change of its value must follow [`Db::preserve`].
+    /// The entry at `place`, mutable. A change of its value must follow [`Db::before_change`].
     #[inline]
     pub fn at_mut(&mut self, place: Place) -> Option<&mut Entry> {
         self.lend(place);
@@ -245,7 +249,7 @@ impl Db {
     /// The entry of `key`, mutable, to change its value. Its expiry cannot be changed this way.
     #[inline]
     pub fn find_mut(&mut self, h: u32, key: &[u8]) -> Option<&mut Entry> {
-        self.preserve(h);
+        self.before_change(h, key);
         self.lend_key(h, key);
         self.table.find_hashed_mut(h, key)
     }
@@ -281,7 +285,7 @@ impl Db {
             Payload::Object(object) => object.field_expiry(),
             _ => None,
         };
-        self.preserve(h);
+        self.before_change(h, key);
         self.versioned |= extras.cas != 0;
         self.lend_key(h, key);
         let (before, previous) =
@@ -326,7 +330,7 @@ impl Db {
     pub fn insert(&mut self, entry: Entry, now_ms: i64) -> Option<Entry> {
         self.versioned |= entry.cas() != 0;
         let (h, expires_at, fields) = (hash(entry.key()), entry.expires_at(), entry.field_expiry());
-        self.preserve(h);
+        self.before_change(h, entry.key());
         if entry.is_attached() {
             Index::update(&mut self.index, h, Attachment::NONE, entry.attachment());
         }
@@ -370,6 +374,7 @@ impl Db {
         let Some(entry) = self.table.find_hashed_mut(h, key) else { return false };
         let before = entry.expires_at();
         entry.set_extras(extras);
+        self.search.iter_mut().for_each(|indexes| indexes.note_expiry(h, entry));
         self.versioned |= extras.cas != 0;
         self.index_expiry(h, before, extras.expires_at, now_ms);
         true
@@ -453,7 +458,7 @@ impl Db {
     /// Removes up to `limit` due fields of the hash at `key`, or the entire hash if all fields are due.
     /// Returns `None` if no field is due.
     pub fn expire_fields(&mut self, h: u32, key: &[u8], now_ms: i64, limit: usize) -> Option<Gone> {
-        self.preserve(h);
+        self.before_change(h, key);
         self.lend_key(h, key);
         let entry = self.table.find_hashed_mut(h, key)?;
         let Some(Object::Hash(fields)) = entry.object_mut() else { return None };
@@ -504,7 +509,11 @@ impl Db {
 
     /// Bytes allocated for the table and the indexes, without the entries.
     pub fn table_bytes(&self) -> usize {
-        self.table.allocated_bytes() + self.expiry_records() * 4 + self.index_bytes() + self.ghost_bytes()
+        self.table.allocated_bytes()
+            + self.expiry_records() * 4
+            + self.index_bytes()
+            + self.search_bytes()
+            + self.ghost_bytes()
     }
 
     /// Number of entries the table has capacity for.
@@ -558,6 +567,7 @@ impl Db {
     fn forget(&mut self, entry: &Entry) {
         self.weigh_out(entry);
         self.unindex(entry);
+        self.search.iter_mut().for_each(|indexes| indexes.note_removal(entry.key()));
         self.trim_ghosts();
         if let Some(removals) = &mut self.removals {
             removals.count(hash(entry.key()));

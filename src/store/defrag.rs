@@ -90,6 +90,16 @@ impl TreeKey for u64 {
     }
 }
 
+impl TreeKey for u128 {
+    fn to_cursor(self) -> u128 {
+        self
+    }
+
+    fn from_cursor(cursor: u128) -> Self {
+        cursor
+    }
+}
+
 impl TreeKey for (u64, u32) {
     fn to_cursor(self) -> u128 {
         u128::from(self.0) << 32 | u128::from(self.1)

@@ -1,12 +1,14 @@
 //! The data of one partition: plain data structures without locks, clock or I/O.
 
 pub(crate) mod attachment;
+pub(crate) mod budget;
 pub mod db;
 pub(crate) mod defrag;
 pub mod digest;
 pub mod entry;
 pub(crate) mod extra;
 pub mod hasher;
+pub(crate) mod index;
 pub(crate) mod journal;
 pub mod long;
 pub(crate) mod murmur;

@@ -21,6 +21,7 @@ use super::{Net, ask};
 use crate::cluster::link::is_of_last_release;
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::WouldWait;
+use crate::engine::place::rounds::Changes;
 use crate::script::stateful::Loans;
 use crate::state::acl::User;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
@@ -31,6 +32,7 @@ use crate::state::transaction::{Answer, Ask, Caller, End, Output, Step, Transact
 use crate::state::{State, unix_ms};
 use fetched::FetchedCopies;
 use smallvec::SmallVec;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -72,6 +74,8 @@ pub(super) struct Origin {
     pub user: Arc<User>,
     /// The tracker that records the keys read, if the client caches them.
     pub tracker: Option<Arc<Tracker>>,
+    /// What the attempts have changed in the definitions of indexes.
+    pub changes: RefCell<Changes>,
 }
 
 /// An attempt.

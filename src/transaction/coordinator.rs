@@ -98,7 +98,7 @@ impl<'a> Coordinator<'a> {
         let caller = Caller { client: client.shared.id, no_touch, imports, tracks: tracker.is_some() };
         let (net, age, user) = (Rc::clone(net), net.unix_ns().max(1), Arc::clone(&client.user));
         Coordinator {
-            origin: Rc::new(Origin { net, age, caller, user, tracker }),
+            origin: Rc::new(Origin { net, age, caller, user, tracker, changes: Default::default() }),
             client,
             proto,
             learned: PartitionSet::default(),
@@ -123,6 +123,11 @@ impl<'a> Coordinator<'a> {
             } else {
                 self.attempt(&mut attempt, request, has_waited).await
             };
+            let mut changes = self.origin.changes.take();
+            if ended.is_err() {
+                changes.revert(&net.worker().state);
+            }
+            self.client.conditions.append(changes.conditions);
             let abort = match ended {
                 Ok(outcome) => return outcome,
                 Err(abort) => abort,

@@ -2,6 +2,7 @@
 
 pub(crate) mod codec;
 pub(crate) mod defrag;
+mod indexing;
 pub(crate) mod mail;
 pub(crate) mod on_stack;
 pub(crate) mod prefetch;
@@ -116,7 +117,8 @@ impl Worker {
     /// to lock the partition.
     pub async fn give_way(&self) {
         let (times, before) = self.in_vain.get();
-        let processed = self.stats().processed() + self.stats().reported.get() + self.stats().changes.get();
+        let stats = self.stats();
+        let processed = stats.processed() + stats.reported.get() + stats.changes.get() + stats.steps.get();
         let times = if processed == before { times + 1 } else { 1 };
         self.in_vain.set((times, processed));
         if times > IN_VAIN {

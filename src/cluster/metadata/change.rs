@@ -589,9 +589,10 @@ impl Metadata {
         }
         let mut changed = false;
         for (setting, value) in settings {
-            // A node has no libraries of its own that a `None` would have to override.
+            // A node has no libraries or indexes of its own that a `None` would have to override.
             changed |= match (&setting, &value) {
                 (Setting::Library(_), None) => self.settings.remove(&setting).is_some(),
+                (_, None) if setting.is_of_search() => self.settings.remove(&setting).is_some(),
                 _ if self.settings.get(&setting) == Some(&value) => false,
                 _ => {
                     self.settings.insert(setting, value);

@@ -1,4 +1,4 @@
-//! Settings that all nodes of a cluster share: users, function libraries, and the directives marked as
+//! Settings that all nodes of a cluster share: users, function libraries, search indexes, and the directives marked as
 //! shared.
 //!
 //! The node where a setting is changed applies the change at once and has all members agree on the result
@@ -17,7 +17,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::Cx;
 use crate::state::State;
 use crate::state::cluster::sealed;
-use crate::state::log::item::Item;
+use crate::state::search::Definition;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -29,21 +29,14 @@ const EXACT_POLICY: &str = "exact maxmemory-policy";
 
 /// Shares `settings` with all nodes of the cluster. A node that is alone logs those that belong to the data.
 pub fn agree(cx: &mut Cx, mut settings: Settings) {
-    let log = &cx.state.log;
-    if log.is_on() && !cx.state.cluster.is_on() {
+    if !cx.state.cluster.is_on() {
         settings.retain(|(setting, _)| match setting {
             Setting::User(_) => false,
             Setting::Library(_) => true,
             Setting::Directive(name) => DATA_DIRECTIVES.contains(&&**name),
         });
-        if !settings.is_empty() {
-            let position = log.append(Item::Settings(&postcard::to_stdvec(&settings).unwrap_or_default()));
-            cx.client.conditions.waits.add_logged(log, log.usual_goal(position));
-        }
     }
-    if cx.state.cluster.is_on() && !settings.is_empty() {
-        cx.client.conditions.asked.push(cx.state.cluster.propose_settings(settings));
-    }
+    cx.client.conditions.share(cx.state, settings);
 }
 
 /// Must be called before a shared setting is changed: a node that has just started does not know the present
@@ -93,6 +86,7 @@ fn exact<'a>(settings: &'a BTreeMap<Setting, Option<Vec<u8>>>, name: &str, value
 /// All settings that this node would share; `None` while a script runs.
 pub fn own(state: &State) -> Option<Settings> {
     let mut settings = function::libraries(state)?;
+    settings.extend(state.search.now().iter().map(Definition::made));
     settings.extend(acl::settings_of_users(state));
     settings.extend(directives(state, Id::all()));
     settings.extend(state.import.settings(state.cluster.me()));
@@ -163,6 +157,7 @@ pub fn adopt(
 ) -> bool {
     let settings = &*sealed::open(state, settings);
     state.adopt_import(settings);
+    state.search.adopt(settings);
     for setting in before.into_iter().flat_map(BTreeMap::keys) {
         if let Setting::User(name) = setting
             && !settings.contains_key(setting)

@@ -97,6 +97,7 @@ pub fn may_read_all(state: &State, user: &User, db: usize, row: &Row, args: Args
 }
 
 /// Tells which keys a user may use with a request that finds its keys itself.
+#[derive(Clone)]
 pub(crate) struct KeyFilter<'a> {
     state: &'a State,
     /// The user's rules, unless the user may do everything.

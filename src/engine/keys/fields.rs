@@ -76,7 +76,7 @@ impl Keys<'_> {
     ) -> Result<R, CmdError> {
         let touch = !self.no_touch;
         let (_, h) = self.enter_at(key);
-        self.held[at].1.dbs[self.db].preserve(h);
+        self.held[at].1.dbs[self.db].before_change(h, key);
         let entry = self.entry_at(at, place, touch).expect("nothing moved since");
         let before = entry.field_expiry();
         let result = change(object_mut(entry)?);

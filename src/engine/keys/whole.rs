@@ -22,6 +22,11 @@ impl Keys<'_> {
         self.rare().cover = Some(cover);
     }
 
+    /// Whether the command runs for some partitions only, and the client's node puts the answers together.
+    pub(crate) fn is_part(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| rare.cover.is_some())
+    }
+
     /// Whether the command may visit `partition`.
     pub(crate) fn covers(&self, partition: u8) -> bool {
         self.rare.as_ref().and_then(|rare| rare.cover).is_none_or(|cover| cover.contains(partition))

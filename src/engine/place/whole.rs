@@ -70,7 +70,7 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
         (!is_alone).then(|| (nodes.into_iter().map(|node| part(Target::Node(node))).collect(), merge))
     };
     // WAIT asks all nodes after a change on all nodes.
-    if shared(command) == Some(Merge::Same) || command.is(Fact::Sliced) {
+    if shared(command) == Some(Merge::Same) || command.is(Fact::Sliced) && command.may_change() {
         context.client.written = PartitionSet::ALL;
     }
     match command.spread {

@@ -1,27 +1,30 @@
-//! Runs TAG.DEL in slices, between which the worker serves its other connections.
+//! Runs a [`Walk`] in slices, between which the worker serves its other connections.
 //!
-//! A slice removes a few hundred keys. It locks one partition at a time, as a request for these keys would. Then the
-//! request is called again, like one that has found a partition locked. Its [`Progress`] waits in the client meanwhile.
-//! The next slice begins once the replicas have the last one, so other writes never queue behind more than that.
+//! A slice locks one partition at a time, as a request for its keys would. Then the request is called again, like one that has
+//! found a partition locked. Its [`Progress`] waits in the client meanwhile. The next slice of a write begins once the replicas
+//! have the last one, so other writes never queue behind more than that.
 //!
-//! In a cluster each node does this for the partitions that it serves. The request may be sent again at any time: it
+//! In a cluster each node does this for the partitions that it serves. The request may be sent again at any time: a write
 //! then finds fewer keys.
 
 use super::blocking;
+use super::walk::{Request, Walk};
 use crate::engine::context::{Flow, RequestContext};
+use crate::engine::error::CmdError;
 use crate::engine::keys::Routed;
 use crate::engine::place;
+use crate::engine::place::rounds::Round;
 use crate::engine::record::{self, Cost};
 use crate::engine::settle::end_caching;
 use crate::engine::table::Row;
-use crate::engine::tagged::Selection;
 use crate::state::cluster::Route;
 use crate::state::keyspace::Held;
 use crate::state::replication::Waits;
-use shoal_protocol::resp::Args;
+use crate::store::budget::Budget;
+use shoal_protocol::resp::{Args, OwnedArgs};
 
-/// The work of a slice: about this many keys, which take a quarter of a millisecond.
-const SLICE: usize = 384;
+/// The time that it takes to enter a partition and leave it.
+const PARTITION_NS: usize = 300;
 
 /// How the answer of a node begins that has lost a partition midway. The number of removed keys follows, and the
 /// request must be sent again.
@@ -30,19 +33,27 @@ const UNFINISHED: &[u8] = b"*1\r\n";
 /// How far a request has come.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// The version of the table of regions that the position is for.
-    regions: u64,
-    /// The partition at which it goes on, and the cursor there.
-    partition: u8,
-    cursor: u64,
-    removed: i64,
+    /// The request of a later round.
+    later: Option<OwnedArgs>,
+    walk: Option<Box<dyn Walk>>,
+    position: Position,
     nanos: u64,
+}
+
+#[derive(Default)]
+struct Position {
+    /// The version of the table of regions that it is for.
+    regions: u64,
+    /// The partition at which the walk goes on.
+    partition: u8,
+    /// What the reply waits for, and whether the next slice does too.
     waits: Waits,
+    has_written: bool,
 }
 
 /// How a slice ends.
 enum End {
-    /// No key is left.
+    /// No partition is left.
     Done,
     /// There is more to do.
     Paused(Flow),
@@ -62,33 +73,30 @@ pub(super) fn call(context: &mut RequestContext, row: &'static Row, args: Args) 
     if let Some(flow) = place::forward(context, row, args, &Held::new()) {
         return flow;
     }
-    let Ok(selection) = Selection::to_remove(context.state, context.client, row.command, args) else {
-        // The command's function writes the error.
-        let mut keys = context.keys(Held::new(), Routed::new());
-        super::command(context, row, args, &mut keys);
-        return Flow::Next;
-    };
     context.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
     let (mut progress, began_ns, mark) =
         (progress.unwrap_or_default(), context.clock.now_ns(), context.out.mark());
-    let end = slice(context, &selection, &mut progress);
+    let end = go_on(context, row, args, &mut progress);
     context.state.settle_tracking();
     context.clock.lap();
     progress.nanos += context.clock.now_ns() - began_ns;
     match end {
-        End::Paused(flow) => {
+        Ok(End::Done) => {}
+        Ok(End::Paused(flow)) => {
             context.client.request.progress = Some(progress);
             return flow;
         }
-        End::Unserved if progress.removed == 0 => {
+        Ok(End::Unserved) => {
             context.client.refuse();
             return Flow::Next;
         }
-        End::Unserved => context.out.raw(UNFINISHED),
-        End::Done => {}
+        Err(error) => {
+            context.out.error(error.text());
+            record::failed(context, row, &error);
+        }
     }
-    context.out.int(progress.removed);
-    context.client.conditions.waits.append(progress.waits);
+    context.client.conditions.waits.append(progress.position.waits);
+    context.client.conditions.lease.is_due |= context.state.cluster.is_on() && !row.command.may_change();
     let cost = Cost { nanos: progress.nanos, reply: context.out.len_since(mark) };
     record::count(context, row, cost);
     record::ran(context, row, args, cost);
@@ -96,43 +104,79 @@ pub(super) fn call(context: &mut RequestContext, row: &'static Row, args: Args) 
     Flow::Next
 }
 
-fn slice(context: &mut RequestContext, selection: &Selection, progress: &mut Progress) -> End {
+/// Runs a slice. The answer is written if it ends with [`End::Done`].
+fn go_on(
+    context: &mut RequestContext,
+    row: &Row,
+    args: Args,
+    progress: &mut Progress,
+) -> Result<End, CmdError> {
+    let args = progress.later.as_ref().map_or(args, OwnedArgs::as_args);
+    let request = Request::new(context.state, context.client, row.command, args)?;
+    let walk = match &mut progress.walk {
+        Some(walk) => &mut **walk,
+        none => &mut **none.insert(request.begin()?),
+    };
+    match slice(context, &request, walk, &mut progress.position)? {
+        End::Done => {}
+        End::Unserved if walk.has_counted() => context.out.raw(UNFINISHED),
+        unfinished => return Ok(unfinished),
+    }
+    progress.later = match request.end(walk, context.client.is_peer(), context.client, context.out)? {
+        Round::Last => return Ok(End::Done),
+        Round::Next(args) => Some(args),
+        Round::Again => None,
+    };
+    (progress.walk, progress.position.partition) = (None, 0);
+    Ok(End::Paused(Flow::Contended))
+}
+
+fn slice(
+    context: &mut RequestContext,
+    request: &Request,
+    walk: &mut dyn Walk,
+    at: &mut Position,
+) -> Result<End, CmdError> {
     let (state, cover) = (context.state, context.client.cover());
     // Without a lease, the replicas may never answer.
-    if progress.waits.is_pending() && state.cluster.has_lease() {
-        return End::Paused(Flow::Contended);
+    if at.has_written && at.waits.is_pending() && state.cluster.has_lease() {
+        return Ok(End::Paused(Flow::Contended));
     }
     let sharding = state.keyspace.sharding();
-    if std::mem::replace(&mut progress.regions, sharding.version) != sharding.version {
-        (progress.partition, progress.cursor) = (0, 0);
+    if std::mem::replace(&mut at.regions, sharding.version) != sharding.version {
+        at.partition = 0;
+        walk.restart();
     }
-    let (first, mut budget, partitions) = (progress.partition, SLICE, sharding.partitions(context.client.db));
+    let (first, mut budget, partitions) =
+        (at.partition, Budget::slice(), sharding.partitions(context.client.db));
     for number in partitions.filter(|number| *number >= first && cover.contains(*number)) {
-        if std::mem::replace(&mut progress.partition, number) != number {
-            progress.cursor = 0;
-        }
-        let entered = state.keyspace.try_enter(number).filter(|partition| budget > 0 && !partition.is_paused);
-        let Some(partition) = entered else { return End::Paused(Flow::Contended) };
+        at.partition = number;
+        let entered =
+            state.keyspace.try_enter(number).filter(|partition| !budget.is_spent() && !partition.is_paused);
+        let Some(partition) = entered else { return Ok(End::Paused(Flow::Contended)) };
         let is_late =
             partition.is_newer_than(context.client.known()) || place::is_misrouted(state, context.client);
         let held = Held::from_buf([(number, partition)]);
         match if state.cluster.is_on() { state.cluster.route(&held) } else { Route::Here } {
             Route::Here if !is_late => {}
-            Route::Reserved => return End::Paused(Flow::Reserved),
-            _ if context.client.is_peer() => return End::Unserved,
+            Route::Reserved => return Ok(End::Paused(Flow::Reserved)),
+            _ if context.client.is_peer() => return Ok(End::Unserved),
             // This node has just joined a cluster: the request is routed when it is called again.
-            _ => return End::Paused(Flow::Contended),
+            _ => return Ok(End::Paused(Flow::Contended)),
         }
         let mut keys = context.keys(held, Routed::new());
-        progress.removed += selection.remove(&mut keys, number, &mut progress.cursor, &mut budget);
+        let is_done = walk.step(&mut keys, request, number, &mut budget);
+        budget.spend(PARTITION_NS);
+        context.stats.steps.add(1);
+        at.has_written |= keys.dirty > 0;
         keys.note_states();
-        let ready = keys.leave(&mut progress.waits);
+        let ready = keys.leave(&mut at.waits);
         if !ready.is_empty() {
             blocking::serve(context, ready);
         }
-        if progress.cursor != 0 {
-            return End::Paused(Flow::Contended);
+        if !is_done? {
+            return Ok(End::Paused(Flow::Contended));
         }
     }
-    if place::is_misrouted(state, context.client) { End::Unserved } else { End::Done }
+    Ok(if place::is_misrouted(state, context.client) { End::Unserved } else { End::Done })
 }

@@ -110,7 +110,10 @@ pub(crate) fn part_only_reads(part: &Part) -> bool {
 
 /// Whether a part may change data. TAG.DEL does, although it may be sent again like a read.
 pub(crate) fn part_changes(part: &Part) -> bool {
-    let is_sliced = || table::find(part.requests[0].as_args()).is_ok_and(|row| row.is(Fact::Sliced));
+    let is_sliced = || {
+        table::find(part.requests[0].as_args())
+            .is_ok_and(|row| row.is(Fact::Sliced) && row.command.may_change())
+    };
     !part_only_reads(part)
         || matches!(part.target, Target::Partitions(_)) && part.form == Form::Single && is_sliced()
 }

@@ -4,6 +4,8 @@
 use super::spec::Usage;
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
+use crate::engine::place::rounds;
+use crate::engine::run::walk;
 use crate::state::State;
 use crate::store::entry::Entry;
 use crate::store::partial::Part;
@@ -50,6 +52,10 @@ pub(crate) struct Inspect {
     /// Why CLUSTER EACH does not run a request, if there is more to say than that it runs only others.
     pub(crate) refusal_on_each: fn(Args) -> Option<&'static str>,
     pub(crate) redefinition: Option<Redefinition>,
+    /// For a command that runs in slices: what each node does.
+    pub(crate) walk: Option<walk::Begin>,
+    /// For a command on all partitions: what the client's node does once all nodes have answered.
+    pub(crate) conclude: Option<rounds::Conclude>,
 }
 
 /// The functions of a command that may set the sharding or the caches. No key may be written until all nodes know of that.
@@ -103,6 +109,8 @@ impl Inspect {
         timeout: |args| Some((args.get(args.len() - 1)?, 1.0)),
         refusal_on_each: |_| None,
         redefinition: None,
+        walk: None,
+        conclude: None,
     };
 
     /// The answers for a command that writes only what is missing.

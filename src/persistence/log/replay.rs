@@ -156,6 +156,7 @@ impl<'s> Replay<'s> {
         }
         let mut all: BTreeMap<_, _> = function::libraries(state).into_iter().flatten().collect();
         all.extend(self.settings.clone());
+        state.search.load(&all.extract_if(.., |setting, _| setting.is_of_search()).collect());
         let mut libraries = BTreeMap::new();
         for (setting, value) in &all {
             match (setting, value) {

@@ -7,6 +7,7 @@
 use crate::state::sync::event_count::EventCount;
 use crate::store::db::Db;
 use crate::store::entry::Entry;
+use crate::store::index::Index;
 use crate::store::value::Object;
 use crossbeam::channel::{Receiver, Sender, unbounded};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -164,6 +165,13 @@ impl Lazyfree {
             let seen = self.portions.get();
             self.portions.wait_for(|portions| portions != seen).await;
             crate::memory::take_back();
+        }
+    }
+
+    /// [Adds](Lazyfree::add) search indexes that are no longer needed.
+    pub(crate) fn add_indexes(&self, indexes: Vec<Index>) {
+        if indexes.iter().any(|index| index.len() > 0) {
+            self.add(Garbage::Tables(vec![Db::owning(indexes)]));
         }
     }
 

@@ -38,6 +38,7 @@ impl Db {
         let Some(entry) = self.table.find_hashed_mut(h, key) else { return false };
         let before = entry.next_expiry();
         reattach(&mut self.index, h, entry, new);
+        self.search.iter_mut().for_each(|indexes| indexes.note_expiry(h, entry));
         // The wheel may have put the entry off until the end of its lock.
         let after = entry.next_expiry();
         self.file(h, before, after, now_ms);

@@ -14,6 +14,8 @@ pub(crate) struct Visit {
     at: Position,
     /// The collection that was too large for the last step.
     open: Option<Open>,
+    /// The number of a search index, and the position in it.
+    search: (usize, Position),
     remains: Option<Box<Visit>>,
 }
 
@@ -29,7 +31,7 @@ impl Db {
     /// Takes a step of the `visit`; returns whether that is done.
     pub(crate) fn defragment(&mut self, visit: &mut Visit, mover: &mut Mover) -> bool {
         self.take_back();
-        let Visit { at, open, remains } = visit;
+        let Visit { at, open, search, remains } = visit;
         self.finish_open(open, mover);
         // The last entry of the table may be left open.
         open.is_none()
@@ -37,6 +39,7 @@ impl Db {
             && open.is_none()
             && at.part(1, |cursor| self.wheel.defragment(cursor, mover))
             && at.part(2, |cursor| self.index.as_mut().is_none_or(|index| index.defragment(cursor, mover)))
+            && self.search.as_mut().is_none_or(|indexes| indexes.defragment(search, mover))
             && self.remains.as_mut().is_none_or(|db| db.defragment(remains.get_or_insert_default(), mover))
     }
 

@@ -35,7 +35,7 @@ impl Db {
     pub(crate) fn bytes_to_free(&self) -> usize {
         let own = match &self.meter {
             Some(meter) => meter.bytes + self.bytes_beside_entries(),
-            None => self.about_memory_bytes(),
+            None => self.about_memory_bytes() + self.search_bytes(),
         };
         own + self.remains().map_or(0, Db::bytes_to_free)
     }
@@ -44,6 +44,7 @@ impl Db {
         self.len() * BYTES_PER_ITEM
             + self.volatile * BYTES_PER_EXPIRY
             + self.index_bytes()
+            + self.search_bytes()
             + self.ghost_bytes()
     }
 

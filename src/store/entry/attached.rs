@@ -127,7 +127,7 @@ impl Entry {
 
     /// The Unix time in ms from which the entry may be removed: its expiry, or the end of its lock if that is later.
     #[inline]
-    pub(super) fn removable_at(&self) -> Option<i64> {
+    pub(crate) fn removable_at(&self) -> Option<i64> {
         let at_ms = self.expires_at()?;
         Some(self.attachment().lock.map_or(at_ms, |lock| at_ms.max(lock.until_ms)))
     }

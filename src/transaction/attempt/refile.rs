@@ -49,8 +49,14 @@ pub(crate) async fn refile(net: &Net, step: Option<&Step>) -> Result<Refiled, Fa
     let state = &net.worker().state;
     // It is older than all others, as they wait for it.
     let (user, caller) = (Arc::clone(state.acl.peer()), Caller::default());
-    let mut attempt =
-        Attempt::new(Rc::new(Origin { net: Rc::clone(net), age: 1, caller, user, tracker: None }));
+    let mut attempt = Attempt::new(Rc::new(Origin {
+        net: Rc::clone(net),
+        age: 1,
+        caller,
+        user,
+        tracker: None,
+        changes: Default::default(),
+    }));
     attempt.refiles = true;
     if step.is_some_and(|step| step.after.version != attempt.sharding.version) {
         return Err(Failure::Outdated);

@@ -8,13 +8,17 @@ use crate::cluster::metadata::NodeId;
 use crate::config::{id, notify};
 use crate::engine::client::Waiting;
 use crate::engine::place::merge::{self, Scanned};
+use crate::engine::place::rounds::{AGAIN_DELAY, Conclude, Round, Site};
 use crate::engine::scan;
 use crate::engine::table::Row;
 use crate::engine::table::command::{Merge, Spread, flag};
 use crate::engine::table::needs::{self, reach};
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::transaction::{Call, Expect, Output, Work};
-use shoal_protocol::resp::{Args, OwnedArgs, Proto};
+use shoal_protocol::resp::{self, Args, OwnedArgs, Proto};
+
+/// How often a request in rounds may begin again before its attempt lets go of the partitions.
+const MAX_REPEATS: usize = 500;
 
 /// A command of a transaction.
 #[derive(Clone, Copy)]
@@ -97,6 +101,9 @@ impl Attempt {
             return Box::pin(self.run_on_copies(request)).await;
         }
         match (command.spread, &*shares) {
+            (Spread::Partitions(merge), _) if let Some(conclude) = command.inspect.conclude => {
+                Box::pin(self.run_in_rounds(request, (merge, conclude), &shares)).await
+            }
             (_, [(node, share)]) if request.waiting == Waiting::Denied => {
                 let slot = self.call(*node, *share, &request, args.into());
                 Ok(if request.expect == Expect::Reply { Pending::Sent(slot) } else { Pending::Unwanted })
@@ -104,12 +111,7 @@ impl Attempt {
             (Spread::Keys(stride, merge), _) if (args.len() - 1).is_multiple_of(stride) => {
                 Ok(self.split(request, stride, merge, &shares))
             }
-            (Spread::Partitions(merge), _) => {
-                // No node begins unless all can.
-                self.flush(|_| false).await?;
-                let parts = shares.iter().map(|(node, share)| (*node, *share, args.into(), Vec::new()));
-                Ok(self.call_each(request, merge, parts.collect()))
-            }
+            (Spread::Partitions(merge), _) => self.call_all(request, merge, &shares).await,
             (Spread::Cursor, _) => Box::pin(self.scan(request, &shares)).await,
             _ => Box::pin(self.run_on_copies(request)).await,
         }
@@ -144,6 +146,53 @@ impl Attempt {
             places.push(place);
         }
         self.call_each(request, merge, parts)
+    }
+
+    /// Has each node run a command for its share of the partitions.
+    async fn call_all(
+        &mut self,
+        request: Request<'_>,
+        merge: Merge,
+        shares: &Shares,
+    ) -> Result<Pending, Abort> {
+        // No node begins unless all can.
+        self.flush(|_| false).await?;
+        let parts = shares.iter().map(|(node, share)| (*node, *share, request.args.into(), Vec::new()));
+        Ok(self.call_each(request, merge, parts.collect()))
+    }
+
+    /// [`Attempt::call_all`] for a command that this node concludes.
+    async fn run_in_rounds(
+        &mut self,
+        request: Request<'_>,
+        (merge, conclude): (Merge, Conclude),
+        shares: &Shares,
+    ) -> Result<Pending, Abort> {
+        let (mut later, mut nanos, mut repeats) = (None, 0, 0);
+        loop {
+            let args = later.as_ref().map_or(request.args, OwnedArgs::as_args);
+            let pending =
+                self.call_all(Request { args, expect: Expect::Reply, ..request }, merge, shares).await?;
+            let (answer, mut out) = (self.wait_for(pending).await?, resp::Output::new(request.proto));
+            nanos += answer.nanos;
+            let round = Site {
+                state: self.state(),
+                db: request.db,
+                out: &mut out,
+                changes: &mut self.origin.changes.borrow_mut(),
+            }
+            .conclude(conclude, args, &answer.bytes);
+            later = match round {
+                Round::Last => return Ok(Pending::Ready(Reply { bytes: out.take_bytes(), nanos })),
+                Round::Next(args) => Some(args),
+                Round::Again if repeats == MAX_REPEATS => return Err(Abort::Unserved),
+                Round::Again => {
+                    repeats += 1;
+                    self.net().sleep(AGAIN_DELAY).await;
+                    None
+                }
+            };
+        }
     }
 
     fn call_each(

@@ -1,0 +1,93 @@
+//! The commands of search: FT.CREATE, FT.SEARCH and the rest.
+//!
+//! Each partition has its own share of an index (`store/index.rs`), so these commands have two halves. Every node *walks*
+//! its partitions (`search/share.rs`), and the client's node *concludes*: it makes the reply, or changes the definitions.
+
+mod define;
+mod find;
+mod hit;
+mod info;
+mod request;
+mod results;
+mod share;
+
+pub(crate) use define::drop_all;
+
+use crate::engine::error::CmdError;
+use crate::engine::place::rounds::Conclude;
+use crate::engine::run::walk;
+use crate::engine::table::command::{
+    Command, Cx, Flags, Group, Merge, Spread, category, command, flag, flags,
+};
+use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
+use crate::store::index::words::unsupported;
+use shoal_protocol::resp::Args;
+
+const READ: Flags = flags([flag::READONLY, flag::WHOLE]);
+const CHANGE: Flags = flags([flag::WRITE, flag::WHOLE, flag::BY_RESULT]);
+const ADD: Flags = flags([CHANGE, flag::DENYOOM]);
+
+/// The commands of this family.
+pub(crate) const COMMANDS: &[Command] = &[
+    command("ft._list", 1, Group::Search, ft_list)
+        .flags(flag::READONLY)
+        .categories(category::ADMIN)
+        .complexity("O(N)")
+        .doc("2.0.0", "", "Returns the names of all indexes."),
+    command("ft.aggregate", -3, Group::Search, |_, _| Err(CmdError::with(unsupported("FT.AGGREGATE", "aggregation"))))
+        .flags(flag::READONLY)
+        .doc("1.1.0", "index query", "Refuses: there is no aggregation."),
+    row("ft.aliasadd", 3, ADD, &halves(define::check_target, define::ft_aliasadd))
+        .doc("1.0.0", "alias index", "Gives an index another name."),
+    row("ft.aliasdel", 2, CHANGE, &halves(define::check, define::ft_aliasdel)).doc("1.0.0", "alias", "Removes an alias."),
+    row("ft.aliasupdate", 3, ADD, &halves(define::check_target, define::ft_aliasupdate))
+        .doc("1.0.0", "alias index", "Gives an index another name, which another index loses."),
+    row("ft.alter", -6, ADD, &halves(define::check, define::ft_alter))
+        .doc("1.0.0", "index SCHEMA ADD field [field ...]", "Adds fields to an index."),
+    row("ft.create", -4, ADD, &halves(define::check, define::ft_create))
+        .doc("1.0.0", "index [ON type] [PREFIX count prefix [prefix ...]] SCHEMA field [field ...]", "Creates an index."),
+    row("ft.drop", -2, CHANGE, &halves(define::remove_documents, define::ft_drop))
+        .categories(category::DANGEROUS)
+        .deprecated("2.0.0", "`FT.DROPINDEX`")
+        .complexity("O(N) where N is the number of deleted keys")
+        .doc("1.0.0", "index [KEEPDOCS]", "Removes an index and its keys."),
+    row("ft.dropindex", -2, CHANGE, &halves(define::remove_documents, define::ft_dropindex))
+        .categories(category::DANGEROUS)
+        .complexity("O(N) where N is the number of deleted keys")
+        .doc("2.0.0", "index [DD]", "Removes an index, and with DD its keys."),
+    command("ft.hybrid", -2, Group::Search, |_, _| Err(CmdError::with(unsupported("FT.HYBRID", "scoring"))))
+        .flags(flag::READONLY)
+        .doc("8.4.0", "index", "Refuses: there is no scoring."),
+    row("ft.info", 2, READ, &halves(info::count, info::ft_info)).doc("1.0.0", "index", "Returns the definition and the size of an index."),
+    row("ft.search", -3, READ, &halves(find::find, results::ft_search))
+        .complexity("O(N) where N is the number of matches")
+        .doc(
+            "1.0.0",
+            "index query [NOCONTENT] [RETURN count field [field ...]] [SORTBY sortby [ASC | DESC]] [LIMIT offset num] \
+             [PARAMS nargs name value [name value ...]] [DIALECT dialect]",
+            "Returns the keys of an index that match a query.",
+        ),
+];
+
+const fn halves(walk: walk::Begin, conclude: Conclude) -> Inspect {
+    Inspect { walk: Some(walk), conclude: Some(conclude), ..Inspect::NONE }
+}
+
+const fn row(name: &'static str, arity: i32, flags: Flags, halves: &'static Inspect) -> Command {
+    command(name, arity, Group::Search, walk::at_once)
+        .flags(flags)
+        .inspect(halves)
+        .fact(Fact::Sliced)
+        .spread(Spread::Partitions(Merge::Concat))
+}
+
+/// FT._LIST
+fn ft_list(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    super::server::shared_settings::must_be_known(cx.state)?;
+    let definitions = cx.state.search.now();
+    let all = definitions.of(cx.keys.db).map_or(&[][..], |all| all);
+    cx.out.set(all.len());
+    all.iter().for_each(|schema| info::name(cx.out, &schema.name));
+    Ok(())
+}

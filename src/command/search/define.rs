@@ -1,0 +1,262 @@
+//! The commands that create, change and remove indexes and aliases.
+
+use super::share::{self, Place, Work};
+use crate::cluster::metadata::Settings;
+use crate::command::server::shared_settings::must_be_known;
+use crate::config::notify;
+use crate::engine::error::CmdError;
+use crate::engine::parse::is;
+use crate::engine::place::rounds::{Round, Site};
+use crate::engine::run::walk::{Request, Walk};
+use crate::state::search::{Definition, Definitions};
+use crate::store::budget::Budget;
+use crate::store::index::Cursor;
+use crate::store::index::filter::Filter;
+use crate::store::index::schema::Schema;
+use crate::store::index::words::unsupported;
+use shoal_protocol::resp::Args;
+use std::ops::Range;
+
+/// Every node keeps all definitions in the cluster's metadata, and a write looks at each index of its database.
+const MAX_DEFINITIONS: usize = 10_000;
+const MAX_DEFINITION_BYTES: usize = 256 << 10;
+
+/// In the second round of a drop, this word comes after the name, and then the fingerprint of the index whose keys go.
+const CONFIRMED: &str = "_confirmed";
+/// The time that it takes to remove a document.
+const REMOVAL_NS: usize = 5_000;
+
+const NO_ALIAS: CmdError = CmdError::new("SEARCH_INDEX_NOT_FOUND Alias does not belong to provided spec");
+
+/// The work of a node that only has to know the index, and the user's right to it.
+struct Check;
+
+impl Work for Check {
+    type Found = ();
+
+    fn step(&mut self, _: &mut Place, _: &mut Budget) -> Result<bool, CmdError> {
+        Ok(true)
+    }
+
+    fn take(&mut self) {}
+}
+
+pub(super) fn check(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
+    share::begin(request, &request.args[1], |_| Some(Check))
+}
+
+/// [`check`] of the index that gets an alias, and of the one that loses it.
+pub(super) fn check_target(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
+    check(request)?;
+    share::begin(request, &request.args[2], |_| Some(Check))
+}
+
+/// FT.CREATE index [option ...] SCHEMA field [field ...]
+pub(super) fn ft_create(site: &mut Site, args: Args, _: &[u8]) -> Result<Round, CmdError> {
+    must_be_known(site.state)?;
+    let db = site.db;
+    site.redefine(|definitions| {
+        if definitions.index(db, &args[1]).is_some() {
+            return Err(CmdError::new("SEARCH_INDEX_EXISTS Index already exists"));
+        }
+        check_limits(definitions, args.iter())?;
+        index(db, &args[1], args.from(2).iter())
+    })?;
+    site.out.ok();
+    Ok(Round::Last)
+}
+
+/// FT.ALTER index SCHEMA ADD field [field ...]
+pub(super) fn ft_alter(site: &mut Site, args: Args, answer: &[u8]) -> Result<Round, CmdError> {
+    change(site, &args[1], answer, |definitions, db, schema| {
+        match (is(&args[2], "schema"), is(&args[3], "add")) {
+            (true, true) => {
+                let words = || schema.words.iter().map(Vec::as_slice).chain(args.from(4));
+                check_limits(definitions, words())?;
+                index(db, &schema.name, words())
+            }
+            (true, false) => Err(CmdError::new("Unknown action passed to ALTER SCHEMA")),
+            _ if is(&args[2], "skipinitialscan") => {
+                Err(CmdError::with(unsupported("SKIPINITIALSCAN", "indexes that leave out older keys")))
+            }
+            _ => Err(CmdError::new("ALTER must be followed by SCHEMA")),
+        }
+    })
+}
+
+fn index<'a>(db: usize, name: &[u8], words: impl Iterator<Item = &'a [u8]>) -> Result<Settings, CmdError> {
+    let Schema { name, words, .. } =
+        Schema::parse(name, words.map(<[u8]>::to_vec).collect()).map_err(CmdError::with)?;
+    Ok(vec![Definition::Index { db, name, words }.made()])
+}
+
+/// Whether another definition with these `words` may be added.
+fn check_limits<'a>(
+    definitions: &Definitions,
+    words: impl Iterator<Item = &'a [u8]>,
+) -> Result<(), CmdError> {
+    if definitions.iter().len() >= MAX_DEFINITIONS {
+        return Err(CmdError::with(format!(
+            "SEARCH_LIMIT_OVER Too many indexes and aliases: the limit is {MAX_DEFINITIONS}"
+        )));
+    }
+    if words.map(|word| word.len() + 1).sum::<usize>() > MAX_DEFINITION_BYTES {
+        return Err(CmdError::with(format!(
+            "SEARCH_LIMIT_OVER The definition is too long: the limit is {MAX_DEFINITION_BYTES} bytes"
+        )));
+    }
+    Ok(())
+}
+
+/// FT.ALIASADD alias index
+pub(super) fn ft_aliasadd(site: &mut Site, args: Args, answer: &[u8]) -> Result<Round, CmdError> {
+    must_be_known(site.state)?;
+    target(&site.state.search.now(), site.db, args)?;
+    change(site, &args[2], answer, |definitions, db, _| match definitions.find(db, &args[1]) {
+        None => alias(definitions, db, args),
+        Some(schema) if schema.name == args[1] => {
+            Err(CmdError::new("SEARCH_ALIAS_CONFLICT Alias conflicts with an existing index name"))
+        }
+        Some(_) => Err(CmdError::new("SEARCH_INDEX_EXISTS Alias already exists")),
+    })
+}
+
+/// FT.ALIASUPDATE alias index
+pub(super) fn ft_aliasupdate(site: &mut Site, args: Args, answer: &[u8]) -> Result<Round, CmdError> {
+    change(site, &args[2], answer, |definitions, db, _| match definitions.index(db, &args[1]) {
+        None => alias(definitions, db, args),
+        Some(_) => Err(NO_ALIAS),
+    })
+}
+
+fn alias(definitions: &Definitions, db: usize, args: Args) -> Result<Settings, CmdError> {
+    check_limits(definitions, args.iter())?;
+    Ok(vec![Definition::Alias { db, name: args[1].to_vec(), index: target(definitions, db, args)? }.made()])
+}
+
+/// The name of the index to which a request gives an alias.
+fn target(definitions: &Definitions, db: usize, args: Args) -> Result<Vec<u8>, CmdError> {
+    let unknown = CmdError::new("SEARCH_INDEX_NOT_FOUND Unknown index name (or name is an alias itself)");
+    definitions.index(db, &args[2]).map(|schema| schema.name.clone()).ok_or(unknown)
+}
+
+/// FT.ALIASDEL alias
+pub(super) fn ft_aliasdel(site: &mut Site, args: Args, answer: &[u8]) -> Result<Round, CmdError> {
+    must_be_known(site.state)?;
+    share::schema(site, &args[1]).map_err(|_| CmdError::new("Alias does not exist"))?;
+    change(site, &args[1], answer, |definitions, db, _| {
+        let index = definitions.alias(db, &args[1]).ok_or(NO_ALIAS)?.name.clone();
+        Ok(vec![Definition::Alias { db, name: args[1].to_vec(), index }.removed()])
+    })
+}
+
+/// Makes the change that `decide` returns for the index or alias `name`, if all nodes know that by their `answer`.
+fn change(
+    site: &mut Site,
+    name: &[u8],
+    answer: &[u8],
+    decide: impl FnOnce(&Definitions, usize, &Schema) -> Result<Settings, CmdError>,
+) -> Result<Round, CmdError> {
+    must_be_known(site.state)?;
+    let (db, mut is_known) = (site.db, false);
+    site.redefine(|definitions| {
+        let schema = definitions.find(db, name).ok_or_else(|| share::not_found(name))?;
+        is_known = share::found::<()>(schema, answer)?.is_some();
+        if is_known { decide(definitions, db, schema) } else { Ok(Settings::new()) }
+    })?;
+    if !is_known {
+        return Ok(Round::Again);
+    }
+    site.out.ok();
+    Ok(Round::Last)
+}
+
+/// FT.DROPINDEX index [DD]
+pub(super) fn ft_dropindex(site: &mut Site, args: Args, answer: &[u8]) -> Result<Round, CmdError> {
+    drop_index(site, args, answer, has_option(args, "dd")?)
+}
+
+/// FT.DROP index [KEEPDOCS]
+pub(super) fn ft_drop(site: &mut Site, args: Args, answer: &[u8]) -> Result<Round, CmdError> {
+    drop_index(site, args, answer, !has_option(args, "keepdocs")?)
+}
+
+fn has_option(args: Args, option: &str) -> Result<bool, CmdError> {
+    match args.len() {
+        2 => Ok(false),
+        // Older clients send an empty word in its place.
+        3 if args[2].is_empty() || is(&args[2], option) => Ok(!args[2].is_empty()),
+        _ if confirmed(args).is_some() => Ok(false),
+        _ => Err(CmdError::new("SEARCH_ARG_UNRECOGNIZED Unknown argument")),
+    }
+}
+
+/// The fingerprint in the second round of a drop.
+fn confirmed(args: Args) -> Option<u64> {
+    let fingerprint = args.get(3).filter(|_| args.len() == 4 && is(&args[2], CONFIRMED))?;
+    fingerprint.try_into().ok().map(u64::from_le_bytes)
+}
+
+/// The keys go in a round of their own, as a node with older definitions would delete the wrong ones. The index goes last, so
+/// a request that fails midway can be repeated.
+fn drop_index(site: &mut Site, args: Args, answer: &[u8], with_keys: bool) -> Result<Round, CmdError> {
+    if with_keys && confirmed(args).is_none() {
+        let fingerprint = share::schema(site, &args[1])?.fingerprint.to_le_bytes();
+        return Ok(Round::Next(
+            [&args[0], &args[1], CONFIRMED.as_bytes(), &fingerprint].into_iter().collect(),
+        ));
+    }
+    change(site, &args[1], answer, |definitions, db, schema| {
+        let own = definitions
+            .iter()
+            .filter(|definition| definition.db() == db && definition.index() == schema.name);
+        Ok(own.map(Definition::removed).collect())
+    })
+}
+
+/// Drops all indexes and aliases of `dbs`.
+pub(crate) fn drop_all(site: &mut Site, dbs: Range<usize>) -> Result<(), CmdError> {
+    site.redefine(|all| {
+        Ok(all.iter().filter(|definition| dbs.contains(&definition.db())).map(Definition::removed).collect())
+    })
+}
+
+/// A node's part in a drop.
+pub(super) fn remove_documents(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
+    let Some(fingerprint) = confirmed(request.args) else { return check(request) };
+    share::begin(request, &request.args[1], |schema| {
+        (schema.fingerprint == fingerprint).then_some(Removal(None))
+    })
+}
+
+struct Removal(Option<Cursor>);
+
+impl Work for Removal {
+    type Found = ();
+
+    fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError> {
+        let (due_ms, mut found) = (place.keys.due_ms, Vec::new());
+        let is_done = place.read(budget, |_, index, budget| {
+            self.0.take_if(|cursor| !cursor.fits(index));
+            let cursor = self.0.get_or_insert_with(|| Cursor::new(index, &Filter::ALL, budget));
+            while !cursor.is_done() && !budget.is_spent() {
+                if let Some((_, document)) = cursor.try_next(index, &Filter::ALL, due_ms, budget) {
+                    found.push(document.key.clone());
+                    budget.spend(REMOVAL_NS);
+                }
+            }
+            Ok(cursor.is_done())
+        })?;
+        for key in found.iter().filter(|key| place.filter.allows(key)) {
+            if place.keys.discard(key, true) {
+                place.keys.modified(notify::GENERIC, "del", key);
+                place.keys.note_delete(key, true);
+            }
+        }
+        Ok(is_done)
+    }
+
+    fn take(&mut self) {
+        self.0 = None;
+    }
+}

@@ -1,0 +1,125 @@
+//! A node's half of FT.SEARCH: it counts the matches in its partitions, and keeps the best.
+//!
+//! A match is read while its partition is locked, so every result fulfils the query as it is returned.
+
+use super::hit::{Hit, Match};
+use super::request::Search;
+use super::share::{self, Place, Work};
+use crate::engine::error::{CmdError, REPLY_TOO_LARGE};
+use crate::engine::run::walk::{Request, Walk};
+use crate::memory;
+use crate::store::budget::Budget;
+use crate::store::index::{Cursor, Value};
+use serde::{Deserialize, Serialize};
+use std::collections::BinaryHeap;
+
+/// How many documents ahead vectors are prefetched.
+const AHEAD: usize = 4;
+/// The time that it takes to keep a match, besides that for its bytes.
+const HIT_NS: usize = 1_000;
+
+/// What a node has found.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Found {
+    pub(super) total: usize,
+    pub(super) hits: Vec<Hit>,
+}
+
+pub(super) fn find(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
+    share::begin(request, &request.args[1], |schema| {
+        let search = Search::parse(schema, request.args).ok()?;
+        Some(Finding { best: Best::of(&search), search, total: 0, open: None })
+    })
+}
+
+struct Finding {
+    search: Search,
+    best: Best,
+    /// The matches in the partitions that are done.
+    total: usize,
+    /// The position in the present partition, and the matches there.
+    open: Option<(Cursor, usize)>,
+}
+
+impl Work for Finding {
+    type Found = Found;
+
+    fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError> {
+        let (search, due_ms, allowed) = (&self.search, place.keys.due_ms, place.filter);
+        let (filter, prefetched) = (&search.query.filter, search.query.distances.first());
+        let is_done = place.read(budget, |db, index, budget| {
+            // In an index that has been built anew, the partition is counted again. The client's node drops the double hits.
+            self.open.take_if(|(cursor, _)| !cursor.fits(index));
+            let (cursor, matches) = self.open.get_or_insert_with(|| (Cursor::new(index, filter, budget), 0));
+            while !cursor.is_done() && !budget.is_spent() {
+                if let Some((distance, ahead)) = prefetched.zip(cursor.ahead(AHEAD)) {
+                    distance.target.prefetch(index, ahead);
+                }
+                if let Some((number, document)) = cursor.try_next(index, filter, due_ms, budget)
+                    && allowed.allows(&document.key)
+                    && search.query.nearest.as_ref().is_none_or(|(_, target)| {
+                        matches!(index.value(target.field, number), Value::Vectors(_))
+                    })
+                {
+                    *matches += 1;
+                    self.best.offer(&Match { search, db, index, number, document, due_ms }, budget)?;
+                }
+            }
+            Ok(cursor.is_done())
+        })?;
+        self.total += self.open.take_if(|_| is_done).map_or(0, |(_, matches)| matches);
+        Ok(is_done)
+    }
+
+    fn take(&mut self) -> Found {
+        self.open = None;
+        let best = std::mem::replace(&mut self.best, Best::of(&self.search));
+        Found { total: std::mem::take(&mut self.total), hits: best.hits.into_vec() }
+    }
+}
+
+/// The matches with the lowest ranks so far.
+struct Best {
+    needed: usize,
+    /// The worst is on top.
+    hits: BinaryHeap<Hit>,
+    bytes: usize,
+    /// Keeps the hits from counting against `maxmemory`: a search must not evict what it finds.
+    aside: memory::Aside,
+    /// Room for the rank of the next match.
+    rank: Vec<u8>,
+}
+
+impl Best {
+    fn of(search: &Search) -> Best {
+        Best {
+            needed: search.needed(),
+            hits: BinaryHeap::new(),
+            bytes: 0,
+            aside: Default::default(),
+            rank: Vec::new(),
+        }
+    }
+
+    #[inline]
+    fn offer(&mut self, found: &Match, budget: &mut Budget) -> Result<(), CmdError> {
+        let worst = self.hits.peek().filter(|_| self.hits.len() == self.needed).map(|worst| &*worst.rank);
+        let is_better = self.needed > 0
+            && found.write_rank(&mut self.rank, worst, budget)?
+            && worst.is_none_or(|worst| *self.rank < *worst)
+            && found.search.after.as_ref().is_none_or(|after| self.rank > *after);
+        if is_better { self.add(found, budget) } else { Ok(()) }
+    }
+
+    fn add(&mut self, found: &Match, budget: &mut Budget) -> Result<(), CmdError> {
+        let hit = found.hit(self.rank.clone(), budget)?;
+        budget.spend(HIT_NS + 2 * hit.bytes());
+        self.bytes += hit.bytes();
+        self.hits.push(hit);
+        if self.hits.len() > self.needed {
+            self.bytes -= self.hits.pop().map_or(0, |worst| worst.bytes());
+        }
+        self.aside.set(self.bytes);
+        if memory::may_copy(2 * self.bytes) { Ok(()) } else { Err(REPLY_TOO_LARGE) }
+    }
+}

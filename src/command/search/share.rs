@@ -1,0 +1,162 @@
+//! One node's share of a request on an index: how it reaches the index in each partition, and how its answer travels.
+//!
+//! An answer is an array of one string: the fingerprint of the schema that the node has used, and what it has found. Definitions
+//! reach the nodes one after the other, so the client's node checks that all have used its own, and otherwise asks again. It also
+//! finds the errors of a request by itself.
+
+use crate::engine::admit::permission::KeyFilter;
+use crate::engine::error::CmdError;
+use crate::engine::keys::Keys;
+use crate::engine::place::rounds::Site;
+use crate::engine::run::walk::{Request, Walk};
+use crate::state::search::Definitions;
+use crate::store::budget::Budget;
+use crate::store::db::{Behind, Db};
+use crate::store::index::Index;
+use crate::store::index::schema::Schema;
+use crate::store::index::words::shown;
+use redis_protocol::resp2::decode::decode_range;
+use redis_protocol::resp2::types::RangeFrame;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use shoal_protocol::resp::Output;
+use std::sync::Arc;
+
+const NO_PERMISSION: CmdError =
+    CmdError::new("NOPERM User does not have the required permissions to query the index");
+const NO_MEMORY: CmdError =
+    CmdError::new("OOM the index is incomplete, as a node has no memory left to build it");
+const UNREADABLE: CmdError = CmdError::new("ERR the reply of another node cannot be understood");
+
+/// What a command does with the index in each partition.
+pub(super) trait Work: Send + 'static {
+    type Found: Serialize;
+
+    /// Goes on in a partition; returns whether it is done there.
+    fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError>;
+
+    /// Takes what it has found, and is then as at its beginning.
+    fn take(&mut self) -> Self::Found;
+}
+
+/// The index in one partition.
+pub(super) struct Place<'p, 's> {
+    pub(super) keys: &'p mut Keys<'s>,
+    pub(super) filter: &'p KeyFilter<'p>,
+    partition: u8,
+    schema: &'p Arc<Schema>,
+    definitions: &'p Definitions,
+}
+
+impl Place<'_, '_> {
+    /// Goes on making the index exact, and has `look` see it and what it still lacks; `None` if the partition has no keys.
+    pub(super) fn look<R>(
+        &mut self,
+        budget: &mut Budget,
+        look: impl FnOnce(&Db, &Index, Result<(), Behind>, &mut Budget) -> R,
+    ) -> Option<R> {
+        let (state, number, due_ms, mut seen) = (self.keys.state(), self.keys.db, self.keys.due_ms, None);
+        self.keys.visit(self.partition, |partition| {
+            if !partition.dbs[number].is_empty() {
+                let db = &mut partition.dbs[number];
+                state.lazyfree.add_indexes(db.follow_schemas(self.definitions.of(number)));
+                let updated = db.update_index(self.schema, due_ms, budget);
+                seen = db.search_index(self.schema).map(|index| look(db, index, updated, budget));
+            }
+        });
+        seen
+    }
+
+    /// Has `read` go on in the index once that is exact. Both return whether the partition is done.
+    pub(super) fn read(
+        &mut self,
+        budget: &mut Budget,
+        read: impl FnOnce(&Db, &Index, &mut Budget) -> Result<bool, CmdError>,
+    ) -> Result<bool, CmdError> {
+        let is_done = self.look(budget, |db, index, updated, budget| match updated {
+            Ok(()) => read(db, index, budget),
+            Err(Behind::Budget) => Ok(false),
+            Err(Behind::Memory) => Err(NO_MEMORY),
+        });
+        is_done.unwrap_or(Ok(true))
+    }
+}
+
+struct Share<W> {
+    definitions: Arc<Definitions>,
+    /// `None` if the request makes no sense under this node's definitions.
+    work: Option<(Arc<Schema>, W)>,
+}
+
+/// Begins the work that `plan` makes for the index or alias `name`.
+pub(super) fn begin<W: Work>(
+    request: &Request,
+    name: &[u8],
+    plan: impl FnOnce(&Arc<Schema>) -> Option<W>,
+) -> Result<Box<dyn Walk>, CmdError> {
+    let definitions = request.state.search.now();
+    let schema = definitions.find(request.db, name);
+    schema.map_or(Ok(()), |schema| check_permission(request, schema))?;
+    let work = schema.and_then(|schema| Some((Arc::clone(schema), plan(schema)?)));
+    Ok(Box::new(Share { definitions, work }))
+}
+
+/// As in Redis, a user needs a right to all keys that an index may cover. A key that no sensible pattern names stands for them.
+fn check_permission(request: &Request, schema: &Schema) -> Result<(), CmdError> {
+    let allows_all = |prefix: &Vec<u8>| request.filter.allows(&[prefix, &b"\x01\xfe"[..]].concat());
+    if schema.prefixes.iter().all(allows_all) { Ok(()) } else { Err(NO_PERMISSION) }
+}
+
+impl<W: Work> Walk for Share<W> {
+    fn step(
+        &mut self,
+        keys: &mut Keys,
+        request: &Request,
+        partition: u8,
+        budget: &mut Budget,
+    ) -> Result<bool, CmdError> {
+        if request.state.search.version() != self.definitions.version {
+            self.definitions = request.state.search.now();
+            let is_present = |schema: &Arc<Schema>| {
+                self.definitions.index(request.db, &schema.name).is_some_and(|now| Arc::ptr_eq(now, schema))
+            };
+            self.work.take_if(|(schema, _)| !is_present(schema));
+        }
+        let Some((schema, work)) = &mut self.work else { return Ok(true) };
+        work.step(
+            &mut Place { keys, filter: &request.filter, partition, schema, definitions: &self.definitions },
+            budget,
+        )
+    }
+
+    fn restart(&mut self) {
+        self.work.iter_mut().for_each(|(_, work)| drop(work.take()));
+    }
+
+    fn answer(&mut self, out: &mut Output) {
+        let found = self.work.as_mut().map(|(schema, work)| (schema.fingerprint, work.take()));
+        out.array(1);
+        out.bulk(&crate::memory::aside(|| postcard::to_stdvec(&found)).expect("plain data"));
+    }
+}
+
+/// The index or alias `name` at the client's node.
+pub(super) fn schema(site: &Site, name: &[u8]) -> Result<Arc<Schema>, CmdError> {
+    crate::command::server::shared_settings::must_be_known(site.state)?;
+    site.state.search.now().find(site.db, name).cloned().ok_or_else(|| not_found(name))
+}
+
+pub(super) fn not_found(name: &[u8]) -> CmdError {
+    CmdError::with(format!("SEARCH_INDEX_NOT_FOUND Index not found: {}", shown(name)))
+}
+
+/// What each node has found, by their merged `answer`; `None` unless all have used this `schema`.
+pub(super) fn found<T: DeserializeOwned>(schema: &Schema, answer: &[u8]) -> Result<Option<Vec<T>>, CmdError> {
+    let Ok(Some((RangeFrame::Array(shares), _))) = decode_range(answer) else { return Err(UNREADABLE) };
+    let read = |share: &RangeFrame| {
+        let RangeFrame::BulkString((start, end)) = *share else { return Err(UNREADABLE) };
+        let found: Option<(u64, T)> = postcard::from_bytes(&answer[start..end]).map_err(|_| UNREADABLE)?;
+        Ok(found.filter(|(fingerprint, _)| *fingerprint == schema.fingerprint).map(|(_, found)| found))
+    };
+    shares.iter().map(read).collect()
+}

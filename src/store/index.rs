@@ -1,0 +1,282 @@
+//! One partition's share of a search index: its documents, and a column for each field of the schema.
+//!
+//! A document is a key that the index covers. It keeps its number for as long as it exists, so a search can pause anywhere.
+//! `db/search.rs` decides when documents are put in.
+
+mod column;
+pub(crate) mod document;
+pub(crate) mod filter;
+pub(crate) mod query;
+pub(crate) mod schema;
+pub(crate) mod terms;
+pub(crate) mod vector;
+pub(crate) mod words;
+
+pub(crate) use column::{Value, ordered, unordered};
+
+use super::budget::Budget;
+use super::defrag::{Mover, Position};
+use super::entry::Entry;
+use super::table::Keyed;
+use column::Column;
+use document::Content;
+use filter::Filter;
+use hashbrown::HashTable;
+use schema::Schema;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The schemas of a database, sorted by name.
+pub(crate) type Schemas = Arc<[Arc<Schema>]>;
+
+/// The time that indexing takes for a document, besides that for its values.
+const DOCUMENT_NS: usize = 500;
+/// An index with fewer unused numbers is never worth building anew.
+const FEW_UNUSED: usize = 64;
+const NEVER: i64 = i64::MAX;
+
+pub(crate) struct Index {
+    schema: Arc<Schema>,
+    /// Tells it from other indexes that have been in its place, whose documents had other numbers.
+    serial: u64,
+    /// Where the scan that builds it goes on; `None` once that is done.
+    pub(crate) unscanned: Option<u64>,
+    /// By number.
+    documents: Vec<Option<Document>>,
+    numbers: HashTable<u32>,
+    unused: Vec<u32>,
+    /// Empty until the first document comes.
+    columns: Vec<Column>,
+    /// The documents that have a field with an expiry, by that.
+    expiring: BTreeSet<(i64, u32)>,
+    key_bytes: usize,
+    /// How often a key was left out as it does not fit the schema; the last such key, and the reason.
+    pub(crate) failures: u64,
+    pub(crate) last_failure: Option<Box<(Vec<u8>, String)>>,
+}
+
+pub(crate) struct Document {
+    pub(crate) key: Box<[u8]>,
+    /// The hash of the key.
+    pub(crate) h: u32,
+    /// When the key expires or, if that is later, its lock ends; and when the next field expires. Unix times in ms.
+    expires_ms: i64,
+    field_expires_ms: i64,
+}
+
+impl Index {
+    pub(crate) fn new(schema: &Arc<Schema>) -> Index {
+        Index {
+            schema: Arc::clone(schema),
+            serial: fastrand::u64(..),
+            unscanned: Some(0),
+            documents: Vec::new(),
+            numbers: HashTable::new(),
+            unused: Vec::new(),
+            columns: Vec::new(),
+            expiring: BTreeSet::new(),
+            key_bytes: 0,
+            failures: 0,
+            last_failure: None,
+        }
+    }
+
+    pub(crate) fn schema(&self) -> &Arc<Schema> {
+        &self.schema
+    }
+
+    /// The number of documents, including those that have expired and are not yet removed.
+    pub(crate) fn len(&self) -> usize {
+        self.numbers.len()
+    }
+
+    /// The number of pairs of a document and one of its terms or numbers.
+    pub(crate) fn postings(&self) -> usize {
+        self.columns.iter().map(Column::postings).sum()
+    }
+
+    /// An estimate of its memory in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let numbers = self.documents.capacity() * size_of::<Document>() + self.numbers.allocation_size();
+        numbers + self.key_bytes + self.columns.iter().map(Column::bytes).sum::<usize>()
+    }
+
+    /// The part of that which one field takes.
+    pub(crate) fn bytes_of(&self, field: usize) -> usize {
+        self.columns.get(field).map_or(0, Column::bytes)
+    }
+
+    /// Whether most of its numbers are unused. They cost memory and time until it is built anew.
+    pub(crate) fn is_sparse(&self) -> bool {
+        self.unused.len() >= FEW_UNUSED + 4 * self.len()
+    }
+
+    /// What the document with this `number` has in a field.
+    #[inline]
+    pub(crate) fn value(&self, field: usize, number: u32) -> &Value {
+        self.columns[field].get(number)
+    }
+
+    /// Makes the document of `entry`, whose key has the hash `h`, what the entry is at the Unix time `due_ms`. Returns the cost
+    /// in ns.
+    pub(crate) fn put(&mut self, h: u32, entry: &Entry, due_ms: i64) -> usize {
+        let read =
+            Content::of(&self.schema, entry, due_ms).and_then(|content| match content.values(&self.schema) {
+                Ok(values) => Some((values, content.field_expiry(&self.schema))),
+                Err(why) => {
+                    self.failures += 1;
+                    self.last_failure = Some(Box::new((entry.key().to_vec(), why)));
+                    None
+                }
+            });
+        let Some((values, field_expiry)) = read else {
+            self.remove(h, entry.key());
+            return DOCUMENT_NS;
+        };
+        let number = self.number_of(h, entry.key()).unwrap_or_else(|| self.add(h, entry.key()));
+        let document = self.documents[number as usize].as_mut().expect("it has a number");
+        self.expiring.remove(&(document.field_expires_ms, number));
+        self.expiring.extend(field_expiry.map(|at_ms| (at_ms, number)));
+        (document.expires_ms, document.field_expires_ms) =
+            (entry.removable_at().unwrap_or(NEVER), field_expiry.unwrap_or(NEVER));
+        self.columns.resize_with(values.len(), Column::default);
+        DOCUMENT_NS
+            + self
+                .columns
+                .iter_mut()
+                .zip(values)
+                .map(|(column, value)| column.set(number, value))
+                .sum::<usize>()
+    }
+
+    pub(crate) fn remove(&mut self, h: u32, key: &[u8]) {
+        let Ok(found) = self.numbers.find_entry(spread(h), |number| has_key(&self.documents, *number, key))
+        else {
+            return;
+        };
+        let (number, _) = found.remove();
+        let document = self.documents[number as usize].take().expect("it has a number");
+        self.expiring.remove(&(document.field_expires_ms, number));
+        self.columns.iter_mut().for_each(|column| _ = column.set(number, Value::Missing));
+        self.key_bytes -= key.len();
+        self.unused.push(number);
+    }
+
+    pub(crate) fn set_expiry(&mut self, h: u32, key: &[u8], at_ms: Option<i64>) {
+        if let Some(document) =
+            self.number_of(h, key).and_then(|number| self.documents[number as usize].as_mut())
+        {
+            document.expires_ms = at_ms.unwrap_or(NEVER);
+        }
+    }
+
+    /// A document that has to be [put](Index::put) again, as one of its fields has expired by `due_ms`.
+    pub(crate) fn with_expired_field(&self, due_ms: i64) -> Option<&Document> {
+        let (_, number) = self.expiring.first().filter(|(at_ms, _)| *at_ms <= due_ms)?;
+        self.documents[*number as usize].as_ref()
+    }
+
+    fn number_of(&self, h: u32, key: &[u8]) -> Option<u32> {
+        self.numbers.find(spread(h), |number| has_key(&self.documents, *number, key)).copied()
+    }
+
+    fn add(&mut self, h: u32, key: &[u8]) -> u32 {
+        let number = self.unused.pop().unwrap_or_else(|| {
+            self.documents.push(None);
+            self.documents.len() as u32 - 1
+        });
+        self.documents[number as usize] =
+            Some(Document { key: key.into(), h, expires_ms: NEVER, field_expires_ms: NEVER });
+        let rehash =
+            |number: &u32| self.documents[*number as usize].as_ref().map_or(0, |document| spread(document.h));
+        self.numbers.insert_unique(spread(h), number, rehash);
+        self.key_bytes += key.len();
+        number
+    }
+
+    /// Offers its allocations from `at` on; returns whether it is done.
+    pub(crate) fn defragment(&mut self, at: &mut Position, mover: &mut Mover) -> bool {
+        let documents = |next: &mut u128| {
+            while let Some(document) = self.documents.get_mut(*next as usize).filter(|_| !mover.is_spent()) {
+                mover.spend(1);
+                document.iter_mut().for_each(|document| mover.slice(&mut document.key));
+                self.columns.iter_mut().for_each(|column| column.defragment_value(*next as u32, mover));
+                *next += 1;
+            }
+            *next as usize >= self.documents.len()
+        };
+        at.part(0, documents)
+            && self
+                .columns
+                .iter_mut()
+                .zip(1..)
+                .all(|(column, nth)| at.part(nth, |cursor| column.defragment_postings(cursor, mover)))
+    }
+}
+
+/// hashbrown uses both ends of a hash.
+fn spread(h: u32) -> u64 {
+    u64::from(h) << 32 | u64::from(h)
+}
+
+fn has_key(documents: &[Option<Document>], number: u32, key: &[u8]) -> bool {
+    documents[number as usize].as_ref().is_some_and(|document| *document.key == *key)
+}
+
+/// How far a search has come in one index. A document that matches all the time is found exactly once.
+pub(crate) struct Cursor {
+    serial: u64,
+    /// The only documents that may match; `None` if all are tried.
+    candidates: Option<Vec<u32>>,
+    left: std::ops::Range<usize>,
+}
+
+impl Cursor {
+    pub(crate) fn new(index: &Index, filter: &Filter, budget: &mut Budget) -> Cursor {
+        let candidates = filter.candidates(index, budget);
+        Cursor {
+            serial: index.serial,
+            left: 0..candidates.as_ref().map_or(index.documents.len(), Vec::len),
+            candidates,
+        }
+    }
+
+    /// Whether it was made for this `index`.
+    pub(crate) fn fits(&self, index: &Index) -> bool {
+        self.serial == index.serial
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.left.is_empty()
+    }
+
+    /// The number of a document that is tried soon, for prefetching.
+    #[inline]
+    pub(crate) fn ahead(&self, by: usize) -> Option<u32> {
+        self.left.clone().nth(by).map(|at| self.number_at(at))
+    }
+
+    /// Tries the next document, and returns it if it matches and has not expired by `due_ms`.
+    #[inline]
+    pub(crate) fn try_next<'i>(
+        &mut self,
+        index: &'i Index,
+        filter: &Filter,
+        due_ms: i64,
+        budget: &mut Budget,
+    ) -> Option<(u32, &'i Document)> {
+        let number = self.left.next().map(|at| self.number_at(at))?;
+        budget.spend(if self.candidates.is_some() { 100 } else { 10 });
+        let document =
+            index.documents[number as usize].as_ref().filter(|document| document.expires_ms > due_ms)?;
+        filter.matches(index, number, budget).then_some((number, document))
+    }
+
+    #[inline]
+    fn number_at(&self, at: usize) -> u32 {
+        self.candidates.as_ref().map_or(at as u32, |candidates| candidates[at])
+    }
+}
+
+#[cfg(test)]
+mod tests;

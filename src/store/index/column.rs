@@ -1,0 +1,139 @@
+//! The values that the documents of an index have in one field, and the postings that lead from a value to its documents.
+//!
+//! A posting is one integer: a *token* of 96 bits, then the document's number. The token of a number sorts as the number does.
+//! That of a term has its first eight bytes and its hash, so the terms with a prefix lie together. Postings may thus name too many
+//! documents; the values decide.
+
+use super::terms::Terms;
+use super::vector::Vectors;
+use crate::store::defrag::Mover;
+use crate::store::hasher::hash;
+use smallvec::SmallVec;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+/// What a posting takes in a B-tree whose nodes are two thirds full, and the time to add or remove one.
+const POSTING_BYTES: usize = 28;
+const POSTING_NS: usize = 300;
+
+/// What one document has in a field. A JSON path may select several values.
+#[derive(PartialEq)]
+pub(crate) enum Value {
+    Missing,
+    Numbers(SmallVec<[f64; 1]>),
+    Terms(Terms),
+    Vectors(Vectors),
+}
+
+impl Value {
+    fn heap_bytes(&self) -> usize {
+        match self {
+            Value::Numbers(numbers) if numbers.spilled() => size_of_val(&**numbers),
+            Value::Missing | Value::Numbers(_) => 0,
+            Value::Terms(terms) => terms.as_bytes().len().next_multiple_of(16),
+            Value::Vectors(vectors) => vectors.bytes(),
+        }
+    }
+
+    fn each_token(&self, mut visit: impl FnMut(u128)) {
+        match self {
+            Value::Numbers(numbers) => {
+                numbers.iter().for_each(|number| visit(u128::from(ordered(*number)) << 64))
+            }
+            Value::Terms(terms) => terms.iter().for_each(|term| visit(*of_term(term).start())),
+            Value::Missing | Value::Vectors(_) => {}
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Column {
+    /// By the number of the document.
+    values: Vec<Value>,
+    postings: BTreeSet<u128>,
+    heap_bytes: usize,
+}
+
+impl Column {
+    #[inline]
+    pub(super) fn get(&self, number: u32) -> &Value {
+        &self.values[number as usize]
+    }
+
+    /// Replaces the value of a document; returns the cost in ns, including that of reading it.
+    pub(super) fn set(&mut self, number: u32, value: Value) -> usize {
+        if self.values.len() <= number as usize {
+            self.values.resize_with(number as usize + 1, || Value::Missing);
+        }
+        let (old, mut changed) = (&mut self.values[number as usize], 1);
+        if *old != value {
+            old.each_token(|token| {
+                changed += usize::from(self.postings.remove(&(token | u128::from(number))))
+            });
+            value
+                .each_token(|token| changed += usize::from(self.postings.insert(token | u128::from(number))));
+            self.heap_bytes = self.heap_bytes + value.heap_bytes() - old.heap_bytes();
+            *old = value;
+        }
+        changed * POSTING_NS + 4 * old.heap_bytes()
+    }
+
+    /// The documents of these `postings`. One may come several times.
+    pub(super) fn documents(&self, postings: &RangeInclusive<u128>) -> impl Iterator<Item = u32> {
+        self.postings
+            .range(postings.start()..)
+            .take_while(|posting| *posting <= postings.end())
+            .map(|posting| *posting as u32)
+    }
+
+    pub(super) fn postings(&self) -> usize {
+        self.postings.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.values.capacity() * size_of::<Value>() + self.heap_bytes + self.postings.len() * POSTING_BYTES
+    }
+
+    pub(super) fn defragment_value(&mut self, number: u32, mover: &mut Mover) {
+        match &mut self.values[number as usize] {
+            Value::Terms(terms) => terms.defragment(mover),
+            Value::Vectors(vectors) => vectors.defragment(mover),
+            Value::Missing | Value::Numbers(_) => {}
+        }
+    }
+
+    pub(super) fn defragment_postings(&mut self, cursor: &mut u128, mover: &mut Mover) -> bool {
+        mover.set(&mut self.postings, cursor)
+    }
+}
+
+/// An integer that sorts as `number` does.
+pub(crate) fn ordered(number: f64) -> u64 {
+    // The addition makes -0 a 0.
+    let bits = (number + 0.0).to_bits();
+    if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
+}
+
+/// The inverse of [`ordered`].
+pub(crate) fn unordered(integer: u64) -> f64 {
+    f64::from_bits(if integer >> 63 == 1 { integer & !(1 << 63) } else { !integer })
+}
+
+/// The postings of the numbers whose [`ordered`] forms are in `range`.
+pub(super) fn of_numbers(range: &RangeInclusive<u64>) -> RangeInclusive<u128> {
+    u128::from(*range.start()) << 64..=u128::from(*range.end()) << 64 | u128::from(u64::MAX)
+}
+
+/// The postings of a term.
+pub(super) fn of_term(term: &[u8]) -> RangeInclusive<u128> {
+    let token = of_prefix(term).start() | u128::from(hash(term)) << 32;
+    token..=token | u128::from(u32::MAX)
+}
+
+/// The postings of the terms that begin with `prefix`.
+pub(super) fn of_prefix(prefix: &[u8]) -> RangeInclusive<u128> {
+    let (mut bytes, len) = ([0; 16], prefix.len().min(8));
+    bytes[..len].copy_from_slice(&prefix[..len]);
+    let first = u128::from_be_bytes(bytes);
+    first..=first | u128::MAX >> (8 * len)
+}

@@ -1,0 +1,162 @@
+//! Which documents a query wants: a tree of conditions that is tried on one document at a time.
+//!
+//! The postings of its most selective part say which documents are worth trying, so the time grows with their number.
+
+use super::Index;
+use super::column::{self, Value, ordered};
+use super::terms::{Pattern, Terms};
+use super::vector::Target;
+use crate::store::budget::Budget;
+use crate::store::hasher::hash;
+use crate::text::number::parse_f64;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+/// The time of a lookup among postings, of reading the next one, and of trying a condition.
+const LOOKUP_NS: usize = 200;
+const POSTING_NS: usize = 15;
+const TRY_NS: usize = 30;
+/// Finding candidates cannot pause. If it takes longer than this, all documents are tried instead.
+const MAX_GATHERING_NS: usize = 1_000_000;
+
+/// A condition. Its first part is mostly the number of a field.
+pub(crate) enum Filter {
+    /// Without any conditions, all documents match.
+    And(Vec<Filter>),
+    /// Without any, none does.
+    Or(Vec<Filter>),
+    Not(Box<Filter>),
+    Keys(BTreeSet<Vec<u8>>),
+    Missing(usize),
+    /// A number's [`ordered`] form is in the range.
+    Range(usize, RangeInclusive<u64>),
+    /// A tag is among these.
+    Tags(usize, BTreeSet<Vec<u8>>),
+    /// The terms of any of these fields have the pattern.
+    Terms(Arc<[usize]>, Pattern),
+    /// A vector is at most so far from the target.
+    Within(Arc<Target>, f64),
+}
+
+/// One end of a range of numbers.
+#[derive(Clone, Copy)]
+pub(crate) struct Limit {
+    pub(super) number: f64,
+    pub(super) is_exclusive: bool,
+}
+
+impl Limit {
+    /// A number, after a `(` if it does not belong to the range.
+    pub(crate) fn parse(text: &[u8]) -> Option<Limit> {
+        let exclusive = text.strip_prefix(b"(");
+        parse_f64(exclusive.unwrap_or(text)).map(|number| Limit { number, is_exclusive: exclusive.is_some() })
+    }
+}
+
+impl Filter {
+    pub(crate) const ALL: Filter = Filter::And(Vec::new());
+    pub(crate) const NONE: Filter = Filter::Or(Vec::new());
+
+    pub(crate) fn between(field: usize, min: Limit, max: Limit) -> Filter {
+        Filter::Range(
+            field,
+            ordered(min.number) + u64::from(min.is_exclusive)
+                ..=ordered(max.number) - u64::from(max.is_exclusive),
+        )
+    }
+
+    /// Whether the document with this `number` fulfils it.
+    pub(super) fn matches(&self, index: &Index, number: u32, budget: &mut Budget) -> bool {
+        budget.spend(TRY_NS);
+        let mut has_terms =
+            |field: usize, test: &dyn Fn(&Terms) -> bool, byte_ns: usize| match index.value(field, number) {
+                Value::Terms(terms) => {
+                    budget.spend(TRY_NS + terms.as_bytes().len() * byte_ns);
+                    test(terms)
+                }
+                _ => false,
+            };
+        match self {
+            Filter::Tags(field, tags) => {
+                has_terms(*field, &|terms| terms.iter().any(|tag| tags.contains(tag)), 2)
+            }
+            Filter::Terms(fields, pattern) => {
+                fields.iter().any(|field| has_terms(*field, &|terms| pattern.is_in(terms), pattern.byte_ns()))
+            }
+            Filter::And(all) => all.iter().all(|filter| filter.matches(index, number, budget)),
+            Filter::Or(all) => all.iter().any(|filter| filter.matches(index, number, budget)),
+            Filter::Not(filter) => !filter.matches(index, number, budget),
+            Filter::Keys(keys) => index.documents[number as usize]
+                .as_ref()
+                .is_some_and(|document| keys.contains(&*document.key)),
+            Filter::Missing(field) => matches!(index.value(*field, number), Value::Missing),
+            Filter::Range(field, range) => {
+                matches!(index.value(*field, number), Value::Numbers(all) if all.iter().any(|one| range.contains(&ordered(*one))))
+            }
+            Filter::Within(target, radius) => target.distance_up_to(index, number, *radius, budget).is_some(),
+        }
+    }
+
+    /// The numbers of the only documents that may match, in order; `None` if trying all is as good.
+    pub(super) fn candidates(&self, index: &Index, budget: &mut Budget) -> Option<Vec<u32>> {
+        // Which part of an AND has the fewest is not known, so each is tried with a limit that grows.
+        let mut gathering = Gathering { index, found: Vec::new(), limit: 2, spent_ns: 0 };
+        let mut is_complete = false;
+        while !is_complete && gathering.limit < index.len() && gathering.spent_ns < MAX_GATHERING_NS {
+            gathering.found.clear();
+            is_complete = gathering.add(self);
+            gathering.limit *= 4;
+        }
+        budget.spend(gathering.spent_ns);
+        let mut found = is_complete.then_some(gathering.found)?;
+        found.sort_unstable();
+        found.dedup();
+        Some(found)
+    }
+}
+
+struct Gathering<'a> {
+    index: &'a Index,
+    found: Vec<u32>,
+    limit: usize,
+    spent_ns: usize,
+}
+
+impl Gathering<'_> {
+    /// Adds at least the documents that match `filter`; false if they are too many, or postings do not tell.
+    fn add(&mut self, filter: &Filter) -> bool {
+        match filter {
+            Filter::And(all) => {
+                let before = self.found.len();
+                all.iter().any(|filter| {
+                    self.found.truncate(before);
+                    self.add(filter)
+                })
+            }
+            Filter::Or(all) => all.iter().all(|filter| self.add(filter)),
+            Filter::Keys(keys) => {
+                keys.iter().all(|key| self.add_all(self.index.number_of(hash(key), key).into_iter()))
+            }
+            Filter::Range(field, range) => self.add_postings(*field, &column::of_numbers(range)),
+            Filter::Tags(field, tags) => {
+                tags.iter().all(|tag| self.add_postings(*field, &column::of_term(tag)))
+            }
+            Filter::Terms(fields, pattern) => pattern
+                .postings()
+                .is_some_and(|postings| fields.iter().all(|field| self.add_postings(*field, &postings))),
+            Filter::Not(_) | Filter::Missing(_) | Filter::Within(..) => false,
+        }
+    }
+
+    fn add_postings(&mut self, field: usize, postings: &RangeInclusive<u128>) -> bool {
+        self.spent_ns < MAX_GATHERING_NS && self.add_all(self.index.columns[field].documents(postings))
+    }
+
+    fn add_all(&mut self, numbers: impl Iterator<Item = u32>) -> bool {
+        let before = self.found.len();
+        self.found.extend(numbers.take(self.limit + 1 - before));
+        self.spent_ns += LOOKUP_NS + (self.found.len() - before) * POSTING_NS;
+        self.found.len() <= self.limit && self.spent_ns < MAX_GATHERING_NS
+    }
+}

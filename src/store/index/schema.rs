@@ -1,0 +1,297 @@
+//! What FT.CREATE says: which keys an index covers, and which of their fields.
+
+use super::terms::{STOP_WORDS, normalized};
+use super::vector::{Element, Metric, Space};
+use super::words::{Words, bad_operand, keyword, shown, unsupported};
+use crate::store::types::json::Path;
+use std::collections::BTreeSet;
+
+const MAX_FIELDS: usize = 1024;
+const MAX_DIMENSIONS: usize = 65_536;
+
+pub(crate) struct Schema {
+    pub(crate) name: Vec<u8>,
+    /// The arguments of FT.CREATE after the name.
+    pub(crate) words: Vec<Vec<u8>>,
+    /// A hash of name and words, by which nodes check that they mean the same index.
+    pub(crate) fingerprint: u64,
+    pub(crate) storage: Storage,
+    /// At least one, which may be empty.
+    pub(crate) prefixes: Vec<Vec<u8>>,
+    pub(crate) stop_words: BTreeSet<Vec<u8>>,
+    pub(crate) names_stop_words: bool,
+    /// Options that only save memory in Redis.
+    pub(crate) hints: Vec<String>,
+    pub(crate) fields: Vec<Field>,
+}
+
+/// The type of the keys that an index covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Storage {
+    Hash,
+    Json,
+}
+
+pub(crate) struct Field {
+    /// What queries call it.
+    pub(crate) name: Vec<u8>,
+    pub(crate) source: Source,
+    pub(crate) kind: Kind,
+    pub(crate) options: Options,
+}
+
+/// A field of a hash, or a path in a JSON document.
+#[derive(Clone)]
+pub(crate) struct Source {
+    pub(crate) text: Vec<u8>,
+    pub(crate) path: Option<Path>,
+}
+
+pub(crate) enum Kind {
+    Text,
+    /// With the byte that separates the tags in a string.
+    Tag(Option<u8>),
+    Numeric,
+    /// With the settings of HNSW, if that was asked for. They are only shown, as every search is exact.
+    Vector(Space, Option<Graph>),
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Graph {
+    pub(crate) m: u32,
+    pub(crate) ef_construction: u32,
+}
+
+#[derive(Default)]
+pub(crate) struct Options {
+    /// CASESENSITIVE
+    pub(crate) keeps_case: bool,
+    /// SORTABLE. Any field can be sorted by, but this one in lower case, unless it is UNF.
+    pub(crate) is_sortable: bool,
+    pub(crate) is_unnormalized: bool,
+    /// NOINDEX
+    pub(crate) is_unindexed: bool,
+    /// INDEXEMPTY
+    pub(crate) keeps_empty: bool,
+    /// INDEXMISSING
+    pub(crate) tells_missing: bool,
+    /// NOSTEM and WITHSUFFIXTRIE, which change nothing.
+    pub(crate) says_no_stem: bool,
+    pub(crate) says_suffix_trie: bool,
+}
+
+impl Kind {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Kind::Text => "TEXT",
+            Kind::Tag(_) => "TAG",
+            Kind::Numeric => "NUMERIC",
+            Kind::Vector(..) => "VECTOR",
+        }
+    }
+}
+
+impl Schema {
+    /// The schema of FT.CREATE `name` `words`..., or the error to answer with.
+    pub(crate) fn parse(name: &[u8], words: Vec<Vec<u8>>) -> Result<Schema, String> {
+        let encoded = postcard::to_stdvec(&(name, &words)).expect("plain data");
+        let mut schema = Schema {
+            name: name.to_vec(),
+            words: Vec::new(),
+            fingerprint: xxhash_rust::xxh3::xxh3_64(&encoded),
+            storage: Storage::Hash,
+            prefixes: Vec::new(),
+            stop_words: STOP_WORDS.split(' ').map(Vec::from).collect(),
+            names_stop_words: false,
+            hints: Vec::new(),
+            fields: Vec::new(),
+        };
+        let all = Vec::from_iter(words.iter().map(Vec::as_slice));
+        let mut left = Words(&all);
+        while !left.take("SCHEMA") {
+            schema.read_option(&mut left)?;
+        }
+        while let Some(source) = left.next() {
+            schema.read_field(source, &mut left)?;
+        }
+        if schema.fields.is_empty() {
+            return Err("SEARCH_PARSE_ARGS Fields arguments are missing".into());
+        }
+        if schema.prefixes.is_empty() {
+            schema.prefixes.push(Vec::new());
+        }
+        Ok(Schema { words, ..schema })
+    }
+
+    /// Whether `key` is a document if it has the right type.
+    #[inline]
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// The field with this `name`, and its number.
+    pub(crate) fn field(&self, name: &[u8]) -> Option<(usize, &Field)> {
+        self.fields.iter().enumerate().find(|(_, field)| field.name == name)
+    }
+
+    fn read_option(&mut self, words: &mut Words) -> Result<(), String> {
+        let word = words.next().ok_or("SEARCH_PARSE_ARGS No schema found")?;
+        let option = keyword(word);
+        let lacks = |feature| Err(unsupported(&option, feature));
+        match &*option {
+            "ON" if words.take("HASH") => self.storage = Storage::Hash,
+            "ON" if words.take("JSON") => self.storage = Storage::Json,
+            "ON" => {
+                return Err(format!("SEARCH_ADD_ARGS Invalid rule type: {}", shown(words.operand("ON")?)));
+            }
+            "PREFIX" => {
+                self.prefixes = words.counted("PREFIX")?.iter().map(|prefix| prefix.to_vec()).collect()
+            }
+            "STOPWORDS" => {
+                self.stop_words =
+                    words.counted("STOPWORDS")?.iter().map(|word| normalized(word, false)).collect();
+                self.names_stop_words = true;
+            }
+            "SCORE" if words.number::<f64>("SCORE")? == 1.0 => {}
+            "SCORE" => return Err(unsupported("a SCORE other than 1", "scoring")),
+            "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" | "MAXTEXTFIELDS" => self.hints.push(option),
+            "INDEXALL" if words.take("ENABLE") || words.take("DISABLE") => {}
+            "SCORE_FIELD" => return lacks("scoring"),
+            "LANGUAGE" | "LANGUAGE_FIELD" => return lacks("stemming"),
+            "PAYLOAD_FIELD" => return lacks("payloads"),
+            "FILTER" => return lacks("aggregation expressions"),
+            "TEMPORARY" => return lacks("indexes that expire"),
+            "SKIPINITIALSCAN" => return lacks("indexes that leave out older keys"),
+            _ => return Err(format!("SEARCH_ARG_UNRECOGNIZED Unknown argument `{}`", shown(word))),
+        }
+        Ok(())
+    }
+
+    fn read_field(&mut self, source: &[u8], words: &mut Words) -> Result<(), String> {
+        let name = if words.take("AS") { words.operand("AS")? } else { source };
+        let told = shown(name);
+        if self.field(name).is_some() {
+            return Err(format!("SEARCH_QUERY_BAD Duplicate field in schema - {told}"));
+        }
+        if self.fields.len() == MAX_FIELDS {
+            return Err(format!("SEARCH_LIMIT_OVER Schema is limited to {MAX_FIELDS} fields"));
+        }
+        let kind = match words.next().map(keyword).as_deref() {
+            Some("TEXT") => Kind::Text,
+            Some("TAG") => Kind::Tag((self.storage == Storage::Hash).then_some(b',')),
+            Some("NUMERIC") => Kind::Numeric,
+            Some("VECTOR") => read_vector(words)?,
+            Some(geo @ ("GEO" | "GEOSHAPE")) => return Err(unsupported(geo, "geo fields")),
+            Some(_) => return Err(format!("SEARCH_PARSE_ARGS Invalid field type for field `{told}`")),
+            None => return Err(format!("SEARCH_PARSE_ARGS Field `{told}` does not have a type")),
+        };
+        let path = (self.storage == Storage::Json).then(|| Path::parse(source)).transpose();
+        let path = path.map_err(|_| {
+            format!("SEARCH_PARSE_ARGS Invalid JSONPath '{}' in attribute '{told}'", shown(source))
+        })?;
+        let mut field = Field {
+            name: name.to_vec(),
+            source: Source { text: source.to_vec(), path },
+            kind,
+            options: Options::default(),
+        };
+        while field.read_option(words)? {}
+        let is_kept_as_it_is =
+            self.storage == Storage::Json || field.options.keeps_case || matches!(field.kind, Kind::Numeric);
+        field.options.is_unnormalized |= field.options.is_sortable && is_kept_as_it_is;
+        self.fields.push(field);
+        Ok(())
+    }
+}
+
+impl Field {
+    /// Takes an option; false if the next word is none, and so begins another field.
+    fn read_option(&mut self, words: &mut Words) -> Result<bool, String> {
+        let options = &mut self.options;
+        match &mut self.kind {
+            _ if words.take("INDEXMISSING") => options.tells_missing = true,
+            Kind::Vector(..) => return Ok(false),
+            _ if words.take("SORTABLE") => {
+                (options.is_sortable, options.is_unnormalized) = (true, words.take("UNF"))
+            }
+            _ if words.take("NOINDEX") => options.is_unindexed = true,
+            // As in Redis, these two end a field's options. So the next field may be called "weight".
+            _ if options.is_sortable || options.is_unindexed => return Ok(false),
+            Kind::Text | Kind::Tag(_) if words.take("INDEXEMPTY") => options.keeps_empty = true,
+            Kind::Text | Kind::Tag(_) if words.take("WITHSUFFIXTRIE") => options.says_suffix_trie = true,
+            Kind::Text if words.take("NOSTEM") => options.says_no_stem = true,
+            Kind::Text if words.take("PHONETIC") => return Err(unsupported("PHONETIC", "phonetic matching")),
+            Kind::Text if words.take("WEIGHT") => {
+                if words.number::<f64>("weight")? != 1.0 {
+                    return Err(unsupported("a WEIGHT other than 1", "scoring"));
+                }
+            }
+            Kind::Tag(_) if words.take("CASESENSITIVE") => options.keeps_case = true,
+            Kind::Tag(separator) if words.take("SEPARATOR") => match words.operand("SEPARATOR")? {
+                [byte] => *separator = Some(*byte),
+                other => {
+                    return Err(format!(
+                        "SEARCH_PARSE_ARGS Tag separator must be a single character. Got `{}`",
+                        shown(other)
+                    ));
+                }
+            },
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+}
+
+/// <FLAT | HNSW> count TYPE type DIM dimensions DISTANCE_METRIC metric [name value ...]
+fn read_vector(words: &mut Words) -> Result<Kind, String> {
+    let algorithm = keyword(words.operand("vector similarity algorithm")?);
+    let mut graph = match &*algorithm {
+        "FLAT" => None,
+        "HNSW" => Some(Graph { m: 16, ef_construction: 200 }),
+        "SVS-VAMANA" => return Err(unsupported(&algorithm, "compressed vectors")),
+        _ => return Err(bad_operand("vector similarity algorithm", "Unknown argument")),
+    };
+    let mut settings = Words(words.counted("vector similarity number of parameters")?);
+    let (mut element, mut dimensions, mut metric) = (None, None, None);
+    while let Some(name) = settings.next().map(keyword) {
+        let option = format!("vector similarity {algorithm} index `{name}`");
+        match (&*name, &mut graph) {
+            ("TYPE", _) => element = Some(one_of(&Element::NAMES, &mut settings, &option)?),
+            ("DISTANCE_METRIC", _) => metric = Some(one_of(&Metric::NAMES, &mut settings, &option)?),
+            ("DIM", _) => match settings.number(&option)? {
+                number @ 1..=MAX_DIMENSIONS => dimensions = Some(number),
+                _ => {
+                    return Err(bad_operand(
+                        &option,
+                        &format!("Value is outside acceptable bounds (1 to {MAX_DIMENSIONS})"),
+                    ));
+                }
+            },
+            ("M", Some(graph)) => graph.m = settings.number(&option)?,
+            ("EF_CONSTRUCTION", Some(graph)) => graph.ef_construction = settings.number(&option)?,
+            ("INITIAL_CAP", _) | ("BLOCK_SIZE", None) | ("EF_RUNTIME" | "EPSILON", Some(_)) => {
+                _ = settings.number::<f64>(&option)?
+            }
+            _ => return Err(bad_operand(&format!("algorithm {algorithm}"), &name)),
+        }
+    }
+    let lacks = |name| {
+        format!(
+            "SEARCH_PARSE_ARGS Missing mandatory parameter: cannot create {algorithm} index without specifying {name} argument"
+        )
+    };
+    let space = Space {
+        element: element.ok_or_else(|| lacks("TYPE"))?,
+        dimensions: dimensions.ok_or_else(|| lacks("DIM"))?,
+        metric: metric.ok_or_else(|| lacks("DISTANCE_METRIC"))?,
+    };
+    Ok(Kind::Vector(space, graph))
+}
+
+fn one_of<T: Copy>(names: &[(&str, T)], words: &mut Words, option: &str) -> Result<T, String> {
+    names
+        .iter()
+        .find(|(name, _)| words.take(name))
+        .map(|(_, value)| *value)
+        .ok_or_else(|| bad_operand(option, "Unknown argument"))
+}
