@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files miri
+.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files fuzz-json miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
@@ -146,6 +146,13 @@ fuzz-files:
 	for name in rdb log redis_aof; do \
 		mkdir -p target/fuzz/$$name && \
 		cargo +nightly fuzz run --fuzz-dir tests/fuzz $$name target/fuzz/$$name tests/it/samples -- -max_total_time=$(FUZZ_SECONDS) || exit; \
+	done
+
+# Likewise for the parsers of JSON text, paths and CBOR.
+fuzz-json:
+	for name in json_text json_path json_cbor; do \
+		mkdir -p target/fuzz/$$name && \
+		cargo +nightly fuzz run --fuzz-dir tests/fuzz $$name target/fuzz/$$name -- -max_total_time=$(FUZZ_SECONDS) || exit; \
 	done
 
 # The unsafe code of the store under Miri, which knows what the compiler may assume of it; needs a nightly compiler with miri.

@@ -13,6 +13,7 @@ pub mod connection;
 pub mod geo;
 pub mod hash;
 pub(crate) mod item;
+pub(crate) mod json;
 pub mod keyspace;
 pub mod list;
 pub mod memcache;
@@ -57,6 +58,11 @@ pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
     item::lock::COMMANDS,
     item::peek::COMMANDS,
     item::restore::COMMANDS,
+    json::array::COMMANDS,
+    json::get::COMMANDS,
+    json::inspect::COMMANDS,
+    json::scalar::COMMANDS,
+    json::set::COMMANDS,
     keyspace::COMMANDS,
     server::latency::COMMANDS,
     string::lcs::COMMANDS,

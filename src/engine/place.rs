@@ -398,6 +398,7 @@ fn is_spread(command: &Command, args: Args) -> bool {
 /// Splits a request by the nodes that serve its keys.
 fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
     let Spread::Keys(stride, merge) = command.spread else { return };
+    let (args, common) = super::table::spec::own_and_common(command.keys, args);
     let map = context.state.cluster.local_map();
     let (mut nodes, mut parts) = (SmallVec::<[NodeId; 8]>::new(), Parts::new());
     let count = (args.len() - 1) / stride;
@@ -420,6 +421,9 @@ fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
         let part = &mut parts[index];
         (at..at + stride).for_each(|at| part.requests[0].push(&args[at]));
         part.places.push(key);
+    }
+    for arg in common {
+        parts.iter_mut().for_each(|part| part.requests[0].push(arg));
     }
     push(context, parts, merge);
 }

@@ -543,12 +543,12 @@ fn split_by_key(sharding: &Sharding, db: usize, part: &Part) -> Vec<Part> {
     if part.form == Form::Memcached {
         return multiget::split_by_key(part, partition_of);
     }
-    let args = part.requests[0].as_args();
+    let (args, common) = part.own_and_common();
     let stride = (args.len() - 1) / part.places.len();
     let of_key = |(at, place): (usize, &usize)| {
         let first = 1 + at * stride;
         let mut own = OwnedArgs::from(args.first(1));
-        args.from(first).first(stride).iter().for_each(|arg| own.push(arg));
+        args.from(first).first(stride).iter().chain(common).for_each(|arg| own.push(arg));
         let target = Target::Partition(partition_of(&args[first]));
         Part { target, requests: smallvec![own], places: vec![*place], ..*part }
     };
@@ -558,14 +558,18 @@ fn split_by_key(sharding: &Sharding, db: usize, part: &Part) -> Vec<Part> {
 /// Joins parts of one key each into one part per partition.
 fn group_by_partition(by_key: Vec<Part>) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
-    for one in by_key {
+    for one in &by_key {
+        let (own, _) = one.own_and_common();
         match parts.iter_mut().find(|other| other.target == one.target) {
             Some(other) => {
-                one.requests[0].as_args().from(1).iter().for_each(|arg| other.requests[0].push(arg));
-                other.places.extend(one.places);
+                own.from(1).iter().for_each(|arg| other.requests[0].push(arg));
+                other.places.extend(&one.places);
             }
-            None => parts.push(one),
+            None => parts.push(Part { requests: smallvec![own.into()], places: one.places.clone(), ..*one }),
         }
+    }
+    for arg in by_key.iter().take(1).flat_map(|one| one.own_and_common().1) {
+        parts.iter_mut().for_each(|part| part.requests[0].push(arg));
     }
     parts
 }

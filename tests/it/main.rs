@@ -26,6 +26,7 @@ mod histories;
 mod import;
 mod item_locks;
 mod joining;
+mod json;
 mod keyspace;
 mod large_values;
 mod lifecycle;

@@ -40,6 +40,7 @@ transcripts! {
     hash_expire
     hyperloglog
     items
+    json
     keyspace
     list
     memcache_classic

@@ -5,9 +5,9 @@ use super::upstream::Proxied;
 use super::waves::Waves;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::engine::client::Client;
-use crate::engine::table;
 use crate::engine::table::command::{Command, Merge, flag};
 use crate::engine::table::facts::Fact;
+use crate::engine::table::{self, spec};
 use crate::state::acl::User;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::pubsub::tracking::Tracker;
@@ -293,6 +293,12 @@ pub fn by_primary(all: PartitionSet, map: &Metadata) -> BTreeMap<Option<NodeId>,
 }
 
 impl Part {
+    /// See [`spec::own_and_common`].
+    pub(crate) fn own_and_common(&self) -> (Args<'_>, Args<'_>) {
+        let args = self.requests[0].as_args();
+        spec::own_and_common(table::find(args).map_or(&[], |row| row.command.keys), args)
+    }
+
     /// A part with a single request.
     pub fn new(target: Target, command: &Command, args: Args) -> Part {
         Part::of_command(target, command, copy(args, None))

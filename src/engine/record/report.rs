@@ -437,15 +437,15 @@ impl Tally<'_> {
 fn join(parts: &[Part]) -> OwnedArgs {
     let mut keys: Vec<(usize, Args)> = Vec::new();
     for part in parts {
-        let args = part.requests[0].as_args().from(1);
+        let args = part.own_and_common().0.from(1);
         let stride = args.len() / part.places.len().max(1);
         keys.extend(
             part.places.iter().enumerate().map(|(at, place)| (*place, args.from(at * stride).first(stride))),
         );
     }
     keys.sort_unstable_by_key(|(place, _)| *place);
-    let name = parts[0].requests[0].as_args().first(1);
-    name.iter().chain(keys.iter().flat_map(|(_, args)| args.iter())).collect()
+    let (own, common) = parts[0].own_and_common();
+    own.first(1).iter().chain(keys.iter().flat_map(|(_, args)| args.iter())).chain(common).collect()
 }
 
 /// The words of a forwarded memcached request.

@@ -92,6 +92,16 @@ pub fn only_key(specs: &[KeySpec]) -> usize {
     }
 }
 
+/// Divides a request that is split by its keys: into its name and the arguments of single keys, and the arguments after
+/// those, which every part needs.
+pub(crate) fn own_and_common<'a>(specs: &[KeySpec], args: Args<'a>) -> (Args<'a>, Args<'a>) {
+    let own = match specs {
+        [KeySpec { find: Find::Range { last: -2, .. }, .. }] => args.len() - 1,
+        _ => args.len(),
+    };
+    (args.first(own), args.from(own))
+}
+
 const fn counted(begin: usize, usage: &'static [Usage]) -> KeySpec {
     KeySpec { begin: Begin::Index(begin), find: Find::Count { count: 0, first: 1, step: 1 }, usage }
 }
@@ -198,6 +208,13 @@ pub const SUB_INSERT: &[KeySpec] = &[at(2, 0, 1, &[RW, Insert])];
 pub const SUB_DELETE: &[KeySpec] = &[at(2, 0, 1, &[RW, Delete])];
 /// The key of a subcommand, which is changed.
 pub const SUB_UPDATE: &[KeySpec] = &[at(2, 0, 1, &[RW, Update])];
+
+/// One key, which is changed in a way that COMMAND INFO does not tell.
+pub(crate) const CHANGE: &[KeySpec] = &[at(1, 0, 1, &[RW])];
+/// Such keys, each with two more arguments.
+pub(crate) const CHANGE_TRIPLES: &[KeySpec] = &[at(1, -1, 3, &[RW])];
+/// Keys that are read, then one other argument.
+pub(crate) const READ_BUT_LAST: &[KeySpec] = &[at(1, -2, 1, &[RO, Access])];
 
 /// A key that is removed and one that replaces it.
 pub const RENAME: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Delete]), at(2, 0, 1, &[OW, Update])];

@@ -2,12 +2,13 @@
 //!
 //! A small value is one block of bytes, with all that it contains (`packed.rs`). A large one is a tree of such blocks
 //! (`tree.rs`), which never change: an edit makes new blocks on its way, and shares the others with the old value. So a
-//! clone is cheap at any size, and a change to one field costs a few blocks. A [`Node`] reads both forms.
+//! clone is cheap at any size, and a change to one field costs a few blocks. A `Node` reads both forms.
 //!
 //! Invariant: the form of a value never shows. A document that is printed and parsed again behaves as before.
 
 mod build;
 mod cbor;
+pub mod check;
 mod edit;
 mod names;
 mod node;
@@ -17,6 +18,8 @@ mod parse;
 mod path;
 mod pieces;
 mod print;
+#[cfg(test)]
+mod tests;
 mod tree;
 
 pub(crate) use edit::Draft;
@@ -31,8 +34,10 @@ use std::fmt;
 use std::sync::Arc;
 use tree::Tree;
 
-/// How deeply arrays and objects may be nested.
-pub(crate) const MAX_DEPTH: usize = 128;
+/// How deeply commands may nest arrays and objects, as in Redis.
+pub(crate) const MAX_DEPTH: usize = 127;
+/// How deeply they may be nested in a document that is loaded. Valkey allows one level more.
+const MAX_LOADED_DEPTH: usize = MAX_DEPTH + 1;
 
 /// A JSON document, or a value on its way into one.
 #[derive(Clone)]
@@ -61,11 +66,6 @@ impl Json {
             Form::Packed(bytes) => Node::of_block(bytes),
             Form::Tree(tree) => Node::of_tree(tree),
         }
-    }
-
-    /// Appends the compact text.
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        self.root().write(out);
     }
 
     /// The length of the compact text, which is known without printing it.

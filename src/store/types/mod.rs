@@ -7,7 +7,8 @@ pub mod geohash;
 pub mod hash;
 pub mod hyperloglog;
 pub mod intset;
-pub(crate) mod json;
+#[doc(hidden)]
+pub mod json;
 pub mod lcs;
 pub mod list;
 pub mod listpack;

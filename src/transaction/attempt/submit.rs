@@ -13,6 +13,7 @@ use crate::engine::scan;
 use crate::engine::table::Row;
 use crate::engine::table::command::{Merge, Spread, flag};
 use crate::engine::table::needs::{self, reach};
+use crate::engine::table::spec;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::transaction::{Call, Expect, Output, Work};
 use shoal_protocol::resp::{self, Args, OwnedArgs, Proto};
@@ -138,12 +139,16 @@ impl Attempt {
             (*node, *share, request.args.first(1).into(), Vec::new())
         };
         let mut parts: Vec<(NodeId, PartitionSet, OwnedArgs, Vec<usize>)> = shares.iter().map(part).collect();
-        for (place, at) in (1..request.args.len()).step_by(stride).enumerate() {
+        let (own, common) = spec::own_and_common(request.row.command.keys, request.args);
+        for (place, at) in (1..own.len()).step_by(stride).enumerate() {
             let partition = self.sharding.partition_of(request.db, &request.args[at]);
             let found = parts.iter_mut().find(|(_, share, ..)| share.contains(partition));
             let (_, _, args, places) = found.expect("all keys were enlisted");
             request.args.from(at).first(stride).iter().for_each(|arg| args.push(arg));
             places.push(place);
+        }
+        for arg in common {
+            parts.iter_mut().for_each(|(_, _, args, _)| args.push(arg));
         }
         self.call_each(request, merge, parts)
     }

@@ -149,12 +149,14 @@ fn split<'a>(
     stride: usize,
     merge: Merge,
 ) -> Step<'a> {
+    let (args, common) = crate::engine::table::spec::own_and_common(command.keys, args);
     let placed = by_target(exchange.pool(), args.from(1).iter().step_by(stride));
     let (first, effect, mut words) = (exchange.len(), effect(command), Vec::new());
     for group in placed.chunk_by(|a, b| a.0 == b.0) {
         words.clear();
         words.push(&args[0]);
         words.extend(group.iter().flat_map(|(_, at)| args.from(1 + at * stride).first(stride)));
+        words.extend(common);
         exchange.command(&group[0].0, effect, &words);
     }
     let numbers = first..exchange.len();

@@ -415,6 +415,11 @@ impl<'a> Cursor<'a> {
             self.at -= 1;
             return Ok(Pattern::Exact(Value::Error(self.quoted()?)));
         }
+        // For a simple string with a bracket, as in the replies of JSON.RESP.
+        if self.take("+\"") {
+            self.at -= 1;
+            return Ok(Pattern::Exact(Value::Simple(self.quoted()?)));
+        }
         for prefix in ["txt", "mkd"] {
             if self.take(&format!("{prefix}\"")) {
                 self.at -= 1;

@@ -94,6 +94,8 @@ impl Builder {
     #[inline]
     pub fn copy(&mut self, node: Node) -> Made {
         match node.0 {
+            // It may come from a uniform array whose other elements needed that width.
+            View::Packed(packed) if let Some(number) = packed.number() => self.number(number),
             View::Packed(packed) => {
                 self.bytes.push(packed.tag);
                 self.bytes.extend_from_slice(packed.body);

@@ -1,7 +1,7 @@
 //! Reads the CBOR (RFC 8949) in which Redis 8.8 saves a document. An array of like numbers is a typed array (RFC 8746).
 
 use super::build::{Builder, Made};
-use super::{Json, JsonError, Kind, MAX_DEPTH, Number, Precision, packed};
+use super::{Json, JsonError, Kind, MAX_LOADED_DEPTH, Number, Precision, packed};
 
 const UNSIGNED: u8 = 0;
 const NEGATIVE: u8 = 1;
@@ -16,7 +16,7 @@ impl Json {
     /// Reads a document in version 4 of Redis's encoding.
     pub(crate) fn from_cbor(bytes: &[u8]) -> Result<Json, JsonError> {
         let mut reader = Reader { rest: bytes, builder: Builder::new(bytes.len()) };
-        let cause = match reader.value(MAX_DEPTH) {
+        let cause = match reader.value(MAX_LOADED_DEPTH) {
             Ok(made) if reader.rest.is_empty() => return Ok(reader.builder.finish(made)),
             Ok(_) => "trailing bytes",
             Err(cause) => cause,

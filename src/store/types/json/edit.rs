@@ -5,8 +5,8 @@
 use super::build::{Builder, Open};
 use super::node::{Item, View};
 use super::tree::{Body, Tree};
-use super::{Json, Kind, Node};
-use std::collections::BTreeMap;
+use super::{Form, Json, Kind, Node};
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -15,27 +15,35 @@ pub(crate) struct Draft {
     value: Json,
     /// Drafts of the items of `value`, by position.
     changed: BTreeMap<usize, Draft>,
+    /// The position of the item that was entered last.
+    entered: usize,
 }
 
 impl Draft {
     pub fn new(value: Json) -> Draft {
-        Draft { value, changed: BTreeMap::new() }
+        Draft { value, changed: BTreeMap::new(), entered: 0 }
     }
 
-    /// The value at `place` with all changes so far, if there still is one.
-    pub fn at(&mut self, place: &[usize]) -> Option<&mut Json> {
-        use std::collections::btree_map::Entry;
+    /// The value at `place` with all changes so far. None of these may have moved or removed it.
+    pub fn at(&mut self, place: &[usize]) -> &mut Json {
         let mut draft = self;
         for &position in place {
+            // A draft within a block is a copy, so those of many blocks would take several times the document's memory.
+            let left = std::mem::replace(&mut draft.entered, position);
+            if left != position
+                && let Some(small @ Draft { value: Json(Form::Packed(_)), .. }) = draft.changed.get_mut(&left)
+            {
+                small.settle();
+            }
             draft = match draft.changed.entry(position) {
                 Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => {
-                    entry.insert(Draft::new(draft.value.root().item(position)?.value.to_json()))
-                }
+                Entry::Vacant(entry) => entry.insert(Draft::new(
+                    draft.value.root().item(position).expect("the place exists").value.to_json(),
+                )),
             };
         }
         draft.settle();
-        Some(&mut draft.value)
+        &mut draft.value
     }
 
     pub fn finish(mut self) -> Json {

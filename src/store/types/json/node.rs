@@ -152,6 +152,16 @@ impl<'a> Node<'a> {
         }
     }
 
+    /// Whether this is an array of one float or more, which all fit 32 bits.
+    pub(super) fn holds_only_f32(self) -> bool {
+        match self.0 {
+            View::Packed(packed) => packed.holds_only_f32(),
+            View::Tree(tree) => {
+                matches!(&tree.body, Body::Branch(parts) if parts.iter().all(|part| Node::of_tree(part).holds_only_f32()))
+            }
+        }
+    }
+
     /// The elements of an array; none for other values.
     pub fn elements(self) -> impl ExactSizeIterator<Item = Node<'a>> + Clone {
         self.items_from(if self.kind() == Kind::Array { 0 } else { usize::MAX }).map(|item| item.value)

@@ -1,5 +1,7 @@
 //! The numbers of a document, their text, and the precisions to which floats can be rounded.
 
+use super::Node;
+use half::{bf16, f16};
 use std::cmp::Ordering;
 
 /// A number. `1` and `1.0` differ.
@@ -57,11 +59,17 @@ impl Number {
         match self {
             Number::Int(int) => emit(itoa::Buffer::new().format(int)),
             Number::Big(big) => emit(itoa::Buffer::new().format(big)),
-            Number::Float(float) if float.abs() < 1e15 => emit(zmij::Buffer::new().format_finite(float)),
-            // Redis writes no plus sign in an exponent.
-            Number::Float(float) => zmij::Buffer::new().format_finite(float).split('+').for_each(emit),
+            Number::Float(float) => spell_float(float, emit),
         }
     }
+}
+
+#[inline]
+fn spell_float(float: impl zmij::Float + Into<f64>, mut emit: impl FnMut(&str)) {
+    let mut buffer = zmij::Buffer::new();
+    let text = buffer.format_finite(float);
+    // Redis writes no plus sign in an exponent.
+    if float.into().abs() < 1e12 { emit(text) } else { text.split('+').for_each(emit) }
 }
 
 /// A format of floats in Redis's arrays of numbers.
@@ -74,25 +82,50 @@ pub(crate) enum Precision {
 }
 
 impl Precision {
+    /// The nearest float of this format, which is infinite if `float` is out of range.
+    pub(super) fn round(self, float: f64) -> f64 {
+        match self {
+            Precision::Bf16 => bf16::from_f32(float as f32).into(),
+            Precision::F16 => f16::from_f32(float as f32).into(),
+            Precision::F32 => (float as f32).into(),
+            Precision::F64 => float,
+        }
+    }
+
+    /// The narrow format in which a reply shows an array, if all its elements are floats of one.
+    ///
+    /// Redis shows the embedding `[0.10000000149011612]` as `[0.1]`. It also shows `[511.75]` as `[511.8]`, which nobody
+    /// wants, so an array of sixteenths stays exact.
+    pub(super) fn shown(array: Node) -> Option<Precision> {
+        let floats = array.holds_only_f32().then(|| array.elements().filter_map(Node::as_f64))?;
+        let fits = |precision: &Precision| floats.clone().all(|float| precision.round(float) == float);
+        let is_long = floats.clone().any(|float| (float * 16.0).fract() != 0.0);
+        is_long.then(|| [Precision::F16, Precision::Bf16].into_iter().find(fits).unwrap_or(Precision::F32))
+    }
+
+    /// Appends a float of this format, with as few decimals as tell it from the others.
+    pub(super) fn write(self, float: f64, out: &mut Vec<u8>) {
+        if self == Precision::F32 {
+            return out.extend(
+                zmij::Buffer::new().format_finite(float as f32).bytes().filter(|byte| *byte != b'+'),
+            );
+        }
+        let rounded = |decimals: u32| {
+            let scale = 10_u128.pow(decimals) as f64;
+            (float * scale).round() / scale
+        };
+        // Higher powers of ten are not exact.
+        let short = (0..=22).map(rounded).find(|short| self.round(*short) == float);
+        Number::Float(short.unwrap_or(float)).write(out);
+    }
+
     /// The float with these `bits`.
     pub(super) fn decode(self, bits: u64) -> f64 {
         match self {
-            Precision::Bf16 => f32::from_bits((bits as u32) << 16).into(),
-            Precision::F16 => {
-                let fraction = (bits & 0x3ff) as f64;
-                let magnitude = match bits >> 10 & 0x1f {
-                    0 => fraction * power_of_two(-24),
-                    31 => f64::INFINITY,
-                    exponent => (1024.0 + fraction) * power_of_two(exponent as i64 - 25),
-                };
-                if bits & 0x8000 == 0 { magnitude } else { -magnitude }
-            }
+            Precision::Bf16 => bf16::from_bits(bits as u16).into(),
+            Precision::F16 => f16::from_bits(bits as u16).into(),
             Precision::F32 => f32::from_bits(bits as u32).into(),
             Precision::F64 => f64::from_bits(bits),
         }
     }
-}
-
-fn power_of_two(exponent: i64) -> f64 {
-    f64::from_bits(((exponent + 1023) as u64) << 52)
 }

@@ -122,6 +122,12 @@ impl<'a> Packed<'a> {
         }
     }
 
+    /// A float that fits 32 bits is always pushed as such, so an array of them is uniform.
+    #[inline]
+    pub fn holds_only_f32(self) -> bool {
+        self.tag == UNIFORM + F32
+    }
+
     /// The elements of an array, or the names and values of an object in turn.
     #[inline]
     pub fn contents(self) -> Contents<'a> {
@@ -246,11 +252,36 @@ fn common_tag(mut elements: Contents) -> Option<u8> {
     Some(integer_tag(min, max))
 }
 
+/// The quick way to a uniform array: if the elements at `out[first..]` are numbers with one tag, removes and returns that.
+fn drop_equal_tags(out: &mut Vec<u8>, first: usize) -> Option<u8> {
+    fn close_up<const WIDTH: usize>(out: &mut Vec<u8>, first: usize) {
+        let count = (out.len() - first) / (1 + WIDTH);
+        for nth in 0..count {
+            let from = first + nth * (1 + WIDTH) + 1;
+            out.copy_within(from..from + WIDTH, first + nth * WIDTH);
+        }
+        out.truncate(first + count * WIDTH);
+    }
+    let tag = *out.get(first).filter(|tag| (I8..=F64).contains(tag))?;
+    match usize::from(WIDTHS[usize::from(tag)]) {
+        width if out[first..].iter().step_by(1 + width).any(|other| *other != tag) => return None,
+        1 => close_up::<1>(out, first),
+        2 => close_up::<2>(out, first),
+        4 => close_up::<4>(out, first),
+        _ => close_up::<8>(out, first),
+    }
+    Some(tag)
+}
+
 /// Completes the array or object at `out[start..]`, which consists of room for the header and `count` items.
 pub(super) fn seal(out: &mut Vec<u8>, start: usize, kind: Kind, count: usize, text_len: usize) {
     let (first, end) = (start + HEADER, out.len());
     out[start] = if kind == Kind::Object { OBJECT } else { ARRAY };
     if kind == Kind::Array
+        && let Some(tag) = drop_equal_tags(out, first)
+    {
+        out[start] = UNIFORM + tag;
+    } else if kind == Kind::Array
         && let Some(tag) = common_tag(Contents::tagged(&out[first..]))
         && count * usize::from(WIDTHS[usize::from(tag)]) <= end - first
     {

@@ -1,8 +1,8 @@
 //! Parses JSON text straight into blocks. Errors have the words and positions that Redis gives.
 
 use super::build::{Builder, Made};
-use super::print::plain_len;
-use super::{Json, JsonError, Kind, MAX_DEPTH, Number, packed};
+use super::print::{ONES, plain_len};
+use super::{Json, JsonError, Kind, MAX_DEPTH, MAX_LOADED_DEPTH, Number, Precision, packed};
 
 const EOF_IN_VALUE: &str = "EOF while parsing a value";
 const EOF_IN_STRING: &str = "EOF while parsing a string";
@@ -12,16 +12,25 @@ const INVALID_ESCAPE: &str = "invalid escape";
 const LONE_SURROGATE: &str = "lone leading surrogate in hex escape";
 
 impl Json {
-    /// Parses a text.
+    /// Parses a text that Shoal or another server has saved.
     pub(crate) fn parse(text: &[u8]) -> Result<Json, JsonError> {
         let utf8 =
             str::from_utf8(text).map_err(|error| locate(text, error.valid_up_to() + 1, "invalid UTF-8"))?;
-        let mut parser =
-            Parser { text: utf8, at: 0, builder: Builder::new(text.len()), unescaped: Vec::new() };
-        match parser.document(MAX_DEPTH) {
-            Ok(made) => Ok(parser.builder.finish(made)),
-            Err(cause) => Err(locate(text, parser.at, cause)),
-        }
+        parse(utf8, MAX_LOADED_DEPTH, None)
+    }
+
+    /// Parses the argument of a command. With a `precision`, the numbers with which an array begins become such floats.
+    pub(crate) fn parse_argument(text: &str, precision: Option<Precision>) -> Result<Json, JsonError> {
+        parse(text, MAX_DEPTH, precision)
+    }
+}
+
+fn parse(text: &str, levels: usize, precision: Option<Precision>) -> Result<Json, JsonError> {
+    let mut parser =
+        Parser { text, at: 0, precision, builder: Builder::new(text.len()), unescaped: Vec::new() };
+    match parser.document(levels) {
+        Ok(made) => Ok(parser.builder.finish(made)),
+        Err(cause) => Err(locate(text.as_bytes(), parser.at, cause)),
     }
 }
 
@@ -38,6 +47,7 @@ type Parsed<T> = Result<T, &'static str>;
 struct Parser<'a> {
     text: &'a str,
     at: usize,
+    precision: Option<Precision>,
     builder: Builder,
     unescaped: Vec<u8>,
 }
@@ -98,13 +108,18 @@ impl Parser<'_> {
     fn container(&mut self, kind: Kind, levels: usize) -> Parsed<Made> {
         let mut open = self.builder.open(kind);
         let mut is_first = true;
+        let mut precision = self.precision.filter(|_| kind == Kind::Array);
         while let Some(mut first) = self.next_item(kind, std::mem::take(&mut is_first))? {
             let mut name = None;
             if kind == Kind::Object {
                 name = Some(self.name(first)?);
                 first = self.token().ok_or(EOF_IN_VALUE)?;
             }
-            let value = self.value(first, levels)?;
+            precision = precision.filter(|_| matches!(first, b'-' | b'0'..=b'9'));
+            let value = match precision {
+                Some(precision) => self.rounded(first, precision)?,
+                None => self.value(first, levels)?,
+            };
             self.builder.add(&mut open, name, value);
         }
         Ok(self.builder.close_checked(open))
@@ -225,11 +240,34 @@ impl Parser<'_> {
             .ok_or("number out of range")
     }
 
+    fn rounded(&mut self, first: u8, precision: Precision) -> Parsed<Made> {
+        let float = precision.round(self.number(first)?.to_f64());
+        if float.is_finite() {
+            return Ok(self.builder.number(Number::Float(float)));
+        }
+        // Redis gives the position before the next element.
+        if self.token() == Some(b',') && self.token().is_some() {
+            self.at -= 1;
+        }
+        Err(match precision {
+            Precision::Bf16 => "value out of range for BF16",
+            Precision::F16 => "value out of range for F16",
+            Precision::F32 | Precision::F64 => "value out of range for F32",
+        })
+    }
+
     /// Passes one digit or more.
     #[inline]
     fn digits(&mut self) -> Parsed<()> {
         if !self.byte().ok_or(EOF_IN_VALUE)?.is_ascii_digit() {
             return Err(INVALID_NUMBER);
+        }
+        // The floats of embeddings have 16 digits and more. A word has only digits if no byte overflows in either direction.
+        while let Some(word) =
+            self.text.as_bytes()[self.at..].first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
+            && (word.wrapping_add(ONES * 0x46) | word.wrapping_sub(ONES * 0x30)) & (ONES << 7) == 0
+        {
+            self.at += 8;
         }
         self.at += self.text.as_bytes()[self.at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
         Ok(())

@@ -111,16 +111,19 @@ impl Path {
     /// The matches, in order.
     pub fn select<'a>(&self, document: &'a Json) -> Result<Vec<Node<'a>>, PathError> {
         let mut matches = Vec::new();
-        self.visit(document, &mut Budget::of(document), |node, _| matches.push(node))?;
+        self.visit(document, &mut Budget::of(document), |node, _| {
+            matches.push(node);
+            true
+        })?;
         Ok(matches)
     }
 
-    /// Visits the matches in order, each with its place (see [`Draft`](super::Draft)).
+    /// Visits the matches in order, each with its place (see [`Draft`](super::Draft)), while `visit` returns true.
     pub fn visit<'a>(
         &self,
         document: &'a Json,
         budget: &mut Budget,
-        mut visit: impl FnMut(Node<'a>, &[usize]),
+        mut visit: impl FnMut(Node<'a>, &[usize]) -> bool,
     ) -> Result<(), PathError> {
         let root = document.root();
         select::Search::new(root, budget).run(&self.steps, root, &mut visit)

@@ -4,7 +4,7 @@
 //! Pieces reach the log and other releases, and therefore hold text, not the bytes of blocks.
 
 use super::tree::{Body, Tree};
-use super::{Form, Json, Kind, MAX_DEPTH, Node};
+use super::{Form, Json, Kind, MAX_LOADED_DEPTH, Node};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
@@ -138,7 +138,7 @@ impl Pieces {
         (depth, height): (usize, usize),
         leaves: &mut Vec<Arc<Tree>>,
     ) -> Option<()> {
-        match self.0.get(&number).filter(|_| depth <= MAX_DEPTH && height <= MAX_HEIGHT)? {
+        match self.0.get(&number).filter(|_| depth <= MAX_LOADED_DEPTH && height <= MAX_HEIGHT)? {
             Piece::Value(_) => return None,
             Piece::Leaves(own) => leaves.extend_from_slice(own),
             Piece::Item { value, name } => {

@@ -1,15 +1,26 @@
 //! Prints values: compactly, in pieces, or with the white space that a client asks for.
+//!
+//! A text that is stored or sent to another server is exact. In a reply, an array may be [shown](Precision::shown) with
+//! fewer digits.
 
 use super::node::{Item, View};
 use super::packed::{self, Packed};
 use super::tree::{Body, Tree};
-use super::{Form, Json, Kind, Node};
+use super::{Form, Json, Kind, Node, Precision};
 use std::sync::Arc;
+
+/// A word in which every byte is 1.
+pub(super) const ONES: u64 = u64::MAX / 255;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Floats {
+    Exact,
+    Shown,
+}
 
 /// How many of the first `bytes` stand for themselves in a string.
 #[inline]
 pub(super) fn plain_len(bytes: &[u8]) -> usize {
-    const ONES: u64 = u64::MAX / 255;
     let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word & (ONES << 7);
     let (words, rest) = bytes.as_chunks();
     for (nth, word) in words.iter().enumerate() {
@@ -66,16 +77,19 @@ fn delimiters(kind: Kind) -> [u8; 2] {
 }
 
 #[inline]
-fn write_packed(value: Packed, out: &mut Vec<u8>) {
+fn write_packed(value: Packed, floats: Floats, out: &mut Vec<u8>) {
     match value.tag {
         packed::NULL => out.extend_from_slice(b"null"),
         packed::FALSE => out.extend_from_slice(b"false"),
         packed::TRUE => out.extend_from_slice(b"true"),
         _ if let Some(number) = value.number() => number.write(out),
+        _ if floats == Floats::Shown
+            && value.holds_only_f32()
+            && Style::default().write_narrow(Node::of(value), 0, out) => {}
         _ => {
             let [open, close] = delimiters(value.kind());
             out.push(open);
-            write_inside(value, out);
+            write_inside(value, floats, out);
             out.push(close);
         }
     }
@@ -83,48 +97,60 @@ fn write_packed(value: Packed, out: &mut Vec<u8>) {
 
 /// Writes what is between the [`delimiters`].
 #[inline]
-fn write_inside(value: Packed, out: &mut Vec<u8>) {
+fn write_inside(value: Packed, floats: Floats, out: &mut Vec<u8>) {
     match value.string() {
         Some(string) if value.tag == packed::ESCAPED => escape(string, |text| out.extend_from_slice(text)),
         Some(string) => out.extend_from_slice(string),
-        None => write_items(value, out),
+        None => write_items(value, floats, out),
     }
 }
 
-fn write_items(container: Packed, out: &mut Vec<u8>) {
+fn write_items(container: Packed, floats: Floats, out: &mut Vec<u8>) {
     let separators = if container.kind() == Kind::Object { b",:" } else { b",," };
     for (nth, value) in container.contents().enumerate() {
         if nth > 0 {
             out.push(separators[nth % 2]);
         }
-        write_packed(value, out);
+        write_packed(value, floats, out);
+    }
+}
+
+impl Json {
+    /// Appends the exact compact text.
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        self.root().write_compact(Floats::Exact, out);
     }
 }
 
 impl Node<'_> {
-    /// Appends the compact text.
+    /// The exact compact text.
+    pub fn text(self) -> Vec<u8> {
+        let mut text = Vec::with_capacity(self.text_len());
+        self.write_compact(Floats::Exact, &mut text);
+        text
+    }
+
+    /// Appends the compact text for a reply.
     pub fn write(self, out: &mut Vec<u8>) {
+        self.write_compact(Floats::Shown, out);
+    }
+
+    fn write_compact(self, floats: Floats, out: &mut Vec<u8>) {
         match self.0 {
-            View::Packed(packed) => write_packed(packed, out),
+            View::Packed(packed) => write_packed(packed, floats, out),
             View::Tree(tree) => {
                 out.reserve(tree.text_len);
-                TextWriter::new(self.to_json()).write(out, usize::MAX);
+                TextWriter { floats, ..TextWriter::new(self.to_json()) }.write(out, usize::MAX);
             }
         }
     }
-
-    /// The compact text.
-    pub fn text(self) -> Vec<u8> {
-        let mut text = Vec::with_capacity(self.text_len());
-        self.write(&mut text);
-        text
-    }
 }
 
-/// Gives the compact text of a document in pieces, and lets go of the parts that it has written.
+/// Gives the exact compact text of a document in pieces, and lets go of the parts that it has written.
 pub(crate) struct TextWriter {
     /// What is left to write, the last first.
     tasks: Vec<Task>,
+    floats: Floats,
 }
 
 enum Task {
@@ -135,7 +161,7 @@ enum Task {
 
 impl TextWriter {
     pub fn new(document: Json) -> TextWriter {
-        TextWriter { tasks: vec![Task::Value(document)] }
+        TextWriter { tasks: vec![Task::Value(document)], floats: Floats::Exact }
     }
 
     /// Appends the next `bytes` of the text, and less than 64 KB more. Returns whether the text is complete.
@@ -144,7 +170,10 @@ impl TextWriter {
         while let Some(task) = self.tasks.pop_if(|_| out.len() < end) {
             match task {
                 Task::Byte(byte) => out.push(byte),
-                Task::Value(Json(Form::Packed(block))) => write_packed(Packed::of(&block), out),
+                Task::Value(Json(Form::Packed(block))) => write_packed(Packed::of(&block), self.floats, out),
+                Task::Value(value)
+                    if self.floats == Floats::Shown
+                        && Style::default().write_narrow(value.root(), 0, out) => {}
                 Task::Value(Json(Form::Tree(tree))) => {
                     let [open, close] = delimiters(tree.kind);
                     out.push(open);
@@ -158,7 +187,7 @@ impl TextWriter {
 
     fn enter(&mut self, tree: &Tree, out: &mut Vec<u8>) {
         match &tree.body {
-            Body::Block(block) => write_inside(Packed::of(block), out),
+            Body::Block(block) => write_inside(Packed::of(block), self.floats, out),
             Body::Single(single) => {
                 self.tasks.push(Task::Value(single.value.clone()));
                 if let Some(name) = &single.name {
@@ -189,7 +218,7 @@ pub(crate) struct Style<'a> {
 }
 
 impl Style<'_> {
-    /// The length of the text of `value`, which is within `depth` others.
+    /// The length of the exact text of `value`, which is within `depth` others.
     pub fn text_len(&self, value: Node, depth: usize) -> usize {
         let white = if *self == Style::default() { 0 } else { self.white_len(value, depth) };
         white.saturating_add(value.text_len())
@@ -214,9 +243,19 @@ impl Style<'_> {
     pub fn write(&self, value: Node, depth: usize, out: &mut Vec<u8>) {
         if *self == Style::default() || !value.is_container() {
             return value.write(out);
+        } else if self.write_narrow(value, depth, out) {
+            return;
         }
         let items = value.items().map(|Item { name, value }| (name, value));
         self.write_items(value.kind(), items, depth, out, |value, out| self.write(value, depth + 1, out));
+    }
+
+    /// Appends `value` if it is an array that is shown in a narrow format; returns whether it is.
+    fn write_narrow(&self, value: Node, depth: usize, out: &mut Vec<u8>) -> bool {
+        let Some(precision) = Precision::shown(value) else { return false };
+        let floats = value.elements().filter_map(Node::as_f64).map(|float| (None, float));
+        self.write_items(Kind::Array, floats, depth, out, |float, out| precision.write(float, out));
+        true
     }
 
     /// Appends an array or object of `items`: names, if any, and what `write` turns into values.

@@ -10,6 +10,8 @@ use std::cmp::Ordering;
 const PATTERN_SIZES: [usize; 5] = [1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10];
 /// The maximum length of a regular expression.
 const MAX_PATTERN_LEN: usize = 16 << 10;
+/// The maximum number of its capturing groups. A search takes memory for each, in every state.
+const MAX_GROUPS: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(super) enum Filter {
@@ -136,6 +138,7 @@ impl Pattern {
             match RegexBuilder::new(&text).size_limit(bytes).build() {
                 Err(error)
                     if ["size limit", "too much nesting"].iter().any(|s| error.to_string().contains(s)) => {}
+                Ok(regex) if regex.captures_len() > 1 + MAX_GROUPS => break,
                 built => return Ok(Pattern { regex: built.ok(), bytes }),
             }
         }

@@ -18,11 +18,11 @@ pub(crate) struct Budget {
 impl Budget {
     pub fn of(document: &Json) -> Budget {
         let bytes = document.text_len();
-        Budget { visits: 16_000_000 + 16 * bytes, matches: 1_000_000 + bytes / 2 }
+        Budget { visits: 2_000_000 + 16 * bytes, matches: 1_000_000 + bytes / 2 }
     }
 
     /// Counts work, in visits of a value.
-    pub(super) fn spend(&mut self, visits: usize) -> Result<(), PathError> {
+    pub fn spend(&mut self, visits: usize) -> Result<(), PathError> {
         self.visits = self.visits.checked_sub(visits).ok_or(PathError::TooCostly)?;
         Ok(())
     }
@@ -71,12 +71,12 @@ impl<'a, 'b> Search<'a, 'b> {
         Search { root, budget, pattern: None }
     }
 
-    /// Visits what `steps` lead to from `value`.
+    /// Visits what `steps` lead to from `value`, while `visit` returns true.
     pub fn run(
         &mut self,
         mut steps: &[Step],
         mut value: Node<'a>,
-        visit: &mut dyn FnMut(Node<'a>, &[usize]),
+        visit: &mut dyn FnMut(Node<'a>, &[usize]) -> bool,
     ) -> Result<(), PathError> {
         let mut frames = SmallVec::<[Frame; 3]>::new();
         let mut place = SmallVec::<[usize; 8]>::new();
@@ -84,7 +84,9 @@ impl<'a, 'b> Search<'a, 'b> {
             if steps.is_empty() {
                 self.budget.matches = self.budget.matches.checked_sub(1).ok_or(PathError::TooCostly)?;
                 self.budget.spend(place.len() / 2)?;
-                visit(value, &place);
+                if !visit(value, &place) {
+                    return Ok(());
+                }
             } else if value.is_container() {
                 frames.push(Frame::new(steps, value, place.len()));
                 if let [Step::Descendants, rest @ ..] = steps {
@@ -107,7 +109,10 @@ impl<'a, 'b> Search<'a, 'b> {
     /// The values of an operand of a filter. They are soon dropped, so they do not use up the budget of matches.
     pub fn operands(&mut self, steps: &[Step], from: Node<'a>) -> Result<Vec<Node<'a>>, PathError> {
         let (mut values, matches) = (Vec::new(), self.budget.matches);
-        self.run(steps, from, &mut |value, _| values.push(value))?;
+        self.run(steps, from, &mut |value, _| {
+            values.push(value);
+            true
+        })?;
         self.budget.matches = matches;
         Ok(values)
     }

@@ -1,0 +1,151 @@
+//! JSON.GET and JSON.MGET.
+
+use super::matches::select;
+use super::reply::{self, Format};
+use super::{NO_PATH, read, reading, utf8};
+use crate::engine::error::{self, CmdError};
+use crate::engine::parse::is;
+use crate::engine::table::command::{Command, Cx, Merge, Spread};
+use crate::engine::table::spec;
+use crate::store::types::json::{Budget, Json, Kind, Node, Path, PathError, Style};
+use shoal_protocol::resp::{Args, Output, Proto};
+use smallvec::SmallVec;
+use std::collections::HashSet;
+
+/// The commands of this family.
+pub(crate) const COMMANDS: &[Command] = &[
+    reading("json.get", -2, json_get).doc(
+        "1.0.0",
+        "key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT format] [path [path ...]]",
+        "Returns the values at one or more paths of a document as JSON text.",
+    ),
+    reading("json.mget", -3, json_mget).keys(spec::READ_BUT_LAST).spread(Spread::Keys(1, Merge::Places)).doc(
+        "1.0.0",
+        "key [key ...] path",
+        "Returns the values at a path of one or more documents.",
+    ),
+];
+
+/// Parses a path for a command that takes one with a syntax error for one without matches.
+pub(super) fn lenient_path(text: &[u8]) -> Result<Option<Path>, CmdError> {
+    match Path::parse(text) {
+        Err(PathError::Syntax { .. }) => Ok(None),
+        parsed => Ok(Some(parsed?)),
+    }
+}
+
+/// What a path adds to a text.
+enum Found<'a> {
+    First(Node<'a>),
+    All(SmallVec<[Node<'a>; 1]>),
+}
+
+impl<'a> Found<'a> {
+    fn new(
+        document: &'a Json,
+        path: &Path,
+        is_legacy: bool,
+        budget: &mut Budget,
+    ) -> Result<Option<Self>, CmdError> {
+        let mut nodes = select(document, path, if is_legacy { 1 } else { usize::MAX }, budget)?;
+        Ok(if is_legacy { nodes.pop().map(Found::First) } else { Some(Found::All(nodes)) })
+    }
+
+    fn text_len(&self, style: &Style, depth: usize) -> Result<usize, CmdError> {
+        match self {
+            Found::First(node) => Ok(style.text_len(*node, depth)),
+            Found::All(nodes) => {
+                // Measuring white space visits all values, which takes long if the text is too long even without it.
+                reply::total(nodes.iter().map(|node| node.text_len()))?;
+                let own = [nodes.len() + 2, style.own_white_len(Kind::Array, nodes.len(), depth)];
+                reply::total(nodes.iter().map(|node| style.text_len(*node, depth + 1)).chain(own))
+            }
+        }
+    }
+
+    fn write(&self, style: &Style, depth: usize, text: &mut Vec<u8>) {
+        match self {
+            Found::First(node) => style.write(*node, depth, text),
+            Found::All(nodes) => {
+                let items = nodes.iter().map(|node| (None, *node));
+                style.write_items(Kind::Array, items, depth, text, |node, text| {
+                    style.write(node, depth + 1, text)
+                });
+            }
+        }
+    }
+
+    fn reply(&self, out: &mut Output, style: &Style) -> Result<(), CmdError> {
+        reply::bulk(out, self.text_len(style, 0)?, |text| self.write(style, 0, text))
+    }
+}
+
+/// JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [NOESCAPE] [FORMAT format] [path ...]
+fn json_get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let (mut style, mut format, mut paths) = (Style::default(), Format::Text, SmallVec::<[&[u8]; 2]>::new());
+    let mut words = args.from(2).iter();
+    while let Some(word) = words.next() {
+        let mut operand =
+            || utf8(words.next().ok_or_else(|| error::wrong_arity(cx.command.name))?).map(str::as_bytes);
+        match word {
+            _ if is(word, "indent") => style.indent = operand()?,
+            _ if is(word, "newline") => style.newline = operand()?,
+            _ if is(word, "space") => style.space = operand()?,
+            _ if is(word, "noescape") => {}
+            _ if !is(word, "format") => paths.push(word),
+            _ if cx.out.proto == Proto::Resp2 && paths.is_empty() => return Err(reply::FORMAT_NEEDS_RESP3),
+            _ => format = Format::parse(operand()?, b"STRING")?,
+        }
+    }
+    if paths.is_empty() {
+        paths.push(b".");
+    }
+    let Some(document) = read(&mut cx.keys, &args[1])? else { return reply::null(cx.out) };
+    let budget = &mut Budget::of(document);
+    if format != Format::Text && cx.out.proto == Proto::Resp3 {
+        reply::each(cx.out, paths.into_iter().map(Some), |out, path| {
+            let nodes = lenient_path(path)?.map(|path| select(document, &path, usize::MAX, budget));
+            let nodes = nodes.transpose()?.unwrap_or_default();
+            reply::total(nodes.iter().map(|node| node.text_len()))?;
+            reply::each(out, nodes.into_iter().map(Some), |out, node| format.write(out, node, &style))
+        })
+    } else if let [path] = paths[..] {
+        let path = Path::parse(path)?;
+        Found::new(document, &path, path.is_legacy(), budget)?.ok_or(NO_PATH)?.reply(cx.out, &style)
+    } else {
+        reply_by_path(cx.out, document, &paths, &style)
+    }
+}
+
+/// Replies with the text of an object whose names are the `paths`.
+fn reply_by_path(out: &mut Output, document: &Json, paths: &[&[u8]], style: &Style) -> Result<(), CmdError> {
+    let is_legacy = paths.iter().all(|path| Path::is_legacy_text(path));
+    let (mut budget, mut seen, mut members) = (Budget::of(document), HashSet::new(), Vec::new());
+    let mut len = style.own_white_len(Kind::Object, paths.len(), 0);
+    for text in paths.iter().filter(|text| seen.insert(**text)) {
+        let Some(path) = lenient_path(text)? else { continue };
+        let name = Json::string(utf8(text)?);
+        let found = Found::new(document, &path, is_legacy, &mut budget)?.ok_or(NO_PATH)?;
+        len = reply::total([len, name.text_len() + 3, found.text_len(style, 1)?])?;
+        members.push((name, found));
+    }
+    let items = members.iter().map(|(name, found)| (Some(name.root()), found));
+    reply::bulk(out, len, |text| {
+        style.write_items(Kind::Object, items, 0, text, |found, text| found.write(style, 1, text));
+    })
+}
+
+/// JSON.MGET key [key ...] path
+fn json_mget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let path = lenient_path(&args[args.len() - 1])?;
+    reply::each(cx.out, args.first(args.len() - 1).from(1).iter().map(Some), |out, key| {
+        // A value of another type is reported as missing.
+        let (Ok(Some(document)), Some(path)) = (read(&mut cx.keys, key), &path) else {
+            return reply::null(out);
+        };
+        match Found::new(document, path, path.is_legacy(), &mut Budget::of(document))? {
+            Some(found) => found.reply(out, &Style::default()),
+            None => reply::null(out),
+        }
+    })
+}

@@ -1,0 +1,267 @@
+//! The commands that put, merge and remove values of any type.
+
+use super::matches::{Rank, Room, Target, Targets};
+use super::{NO_KEY, WRITES, current, exists, growing, is_root, path_at, reply, update, value, writing};
+use crate::config::{id, notify};
+use crate::engine::error::{self, CmdError};
+use crate::engine::keys::Keys;
+use crate::engine::parse::{has_option, is};
+use crate::engine::table::command::{Command, Cx, Spread};
+use crate::engine::table::inspect::Inspect;
+use crate::engine::table::spec;
+use crate::store::types::json::{Draft, Json, Kind, Number, Path, Precision};
+use crate::store::value::Stored;
+use shoal_protocol::resp::Args;
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::slice;
+
+const NOT_AT_ROOT: CmdError = CmdError::new("ERR new objects must be created at the root");
+const PRECISIONS: [(&str, Precision); 4] =
+    [("bf16", Precision::Bf16), ("fp16", Precision::F16), ("fp32", Precision::F32), ("fp64", Precision::F64)];
+
+/// The commands of this family.
+pub(crate) const COMMANDS: &[Command] = &[
+    writing("json.clear", -2, json_clear).doc(
+        "2.0.0",
+        "key [path]",
+        "Empties the arrays and objects at a path, and sets its numbers to 0.",
+    ),
+    writing("json.del", -2, json_del).doc("1.0.0", "key [path]", "Deletes the values at a path."),
+    writing("json.forget", -2, json_del).doc("1.0.0", "key [path]", "Deletes the values at a path."),
+    growing("json.merge", -4, json_merge).doc(
+        "2.6.0",
+        "key path value",
+        "Applies a merge patch to the values at a path.",
+    ),
+    // Unlike MSET it can fail for one key, so nodes cannot each do their share alone.
+    growing("json.mset", -4, json_mset).keys(spec::CHANGE_TRIPLES).spread(Spread::Together).doc(
+        "2.6.0",
+        "key path value [key path value ...]",
+        "Atomically sets values in one or more documents.",
+    ),
+    growing("json.set", -4, json_set)
+        .inspect(&Inspect { is_conditional: |args| has_option(args.from(4), &["nx"]), ..WRITES })
+        .doc(
+            "1.0.0",
+            "key path value [NX | XX] [FPHA precision]",
+            "Sets the values at a path. The document is created if the path is its root.",
+        ),
+];
+
+/// What a write does, depending on whether its path has matches.
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Set,
+    Merge,
+    IfAbsent,
+    IfPresent,
+}
+
+/// JSON.SET key path value [NX | XX] [FPHA precision] [FORMAT format]
+fn json_set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    set_or_merge(cx, args, Mode::Set)
+}
+
+/// JSON.MERGE key path value [FORMAT format]
+fn json_merge(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    set_or_merge(cx, args, Mode::Merge)
+}
+
+fn options(words: Args, mut mode: Mode, command: &Command) -> Result<(Mode, Option<Precision>), CmdError> {
+    let (mut words, mut precision) = (words.iter(), None);
+    while let Some(word) = words.next() {
+        let mut operand = || words.next().ok_or_else(|| error::wrong_arity(command.name));
+        match mode {
+            Mode::Set if is(word, "nx") => mode = Mode::IfAbsent,
+            Mode::Set if is(word, "xx") => mode = Mode::IfPresent,
+            _ if is(word, "fpha") && mode != Mode::Merge => {
+                let word = operand()?;
+                let found = PRECISIONS.iter().find(|(name, _)| is(word, name));
+                precision = Some(found.ok_or(CmdError::new("ERR invalid FPHA type"))?.1);
+            }
+            _ if is(word, "format") => match operand()? {
+                b"JSON" | b"STRING" => {}
+                b"BSON" => return Err(CmdError::new("ERR FORMAT BSON is not supported")),
+                _ => return Err(CmdError::new("ERR wrong format")),
+            },
+            _ => return Err(error::SYNTAX),
+        }
+    }
+    Ok((mode, precision))
+}
+
+fn set_or_merge(cx: &mut Cx, args: Args, mode: Mode) -> Result<(), CmdError> {
+    let (keys, key, path, event) = (&mut cx.keys, &args[1], &args[2], cx.command.name);
+    let (mode, precision) = options(args.from(4), mode, cx.command)?;
+    let exists = exists(keys, key)?;
+    let value = value(&args[3], precision)?;
+    match (exists, mode) {
+        (false, Mode::IfPresent) => return reply::null(cx.out),
+        (true, Mode::IfAbsent) if is_root(path) => return reply::null(cx.out),
+        (false, _) | (true, Mode::Set | Mode::IfPresent) if is_root(path) => replace(keys, key, value, event),
+        _ => {
+            let document = current(keys, key)?.ok_or(NOT_AT_ROOT)?;
+            let Some(new) = put(Room::of(keys), document, Path::parse(path)?, &value, mode)? else {
+                return reply::null(cx.out);
+            };
+            update(keys, key, new, event)?;
+        }
+    }
+    cx.out.ok();
+    Ok(())
+}
+
+/// Stores a whole document as `SET ... KEEPTTL` stores a string: tags go, and a tombstone may stop it.
+fn replace(keys: &mut Keys, key: &[u8], document: Json, event: &'static str) {
+    let expires_at = keys.peek(key).and_then(|entry| entry.expires_at());
+    keys.put_object(key, document.into_object(), expires_at);
+    keys.modified(notify::MODULE, event, key);
+}
+
+/// The document with `value` at `path`; `None` if there is nothing to do.
+fn put(room: Room, document: Json, path: Path, value: &Json, mode: Mode) -> Result<Option<Json>, CmdError> {
+    let mut targets = Targets::find(room, &document, &path)?;
+    match (mode, targets.all.is_empty()) {
+        (Mode::IfPresent, true) => return Ok(None),
+        (Mode::IfAbsent, _) | (_, true) if !path.is_static() => {
+            return Err(CmdError::new("Err wrong static path"));
+        }
+        (_, true) => return add_member(room, document, path, value),
+        (Mode::IfAbsent, false) => return Ok(None),
+        // Inner values come first, as a patch may move or remove them.
+        (Mode::Merge, false) => targets.all.sort_unstable_by(|a, b| b.place.cmp(&a.place)),
+        (Mode::Set | Mode::IfPresent, false) => targets.keep_outermost(),
+    }
+    targets.admit(slice::from_ref(value), None)?;
+    let mut draft = Draft::new(document);
+    for target in &targets.all {
+        let old = draft.at(&target.place);
+        *old = if mode == Mode::Merge { old.root().merged(value.root()) } else { value.clone() };
+    }
+    Ok(Some(draft.finish()))
+}
+
+/// The document with the last name of a static `path` added; `None` unless the rest of the path leads to an object.
+fn add_member(room: Room, document: Json, path: Path, value: &Json) -> Result<Option<Json>, CmdError> {
+    let (parent, name) = path.split_name().ok_or(CmdError::new("ERR array index out of range"))?;
+    let targets = Targets::find(room, &document, &parent)?;
+    let [Target { kind: Kind::Object, place, .. }] = &targets.all[..] else { return Ok(None) };
+    targets.admit(slice::from_ref(value), Some(Kind::Object))?;
+    let mut draft = Draft::new(document);
+    let object = draft.at(place);
+    *object = object.root().with_member(Json::string(&name).root(), value.root());
+    Ok(Some(draft.finish()))
+}
+
+/// JSON.MSET key path value [key path value ...]
+fn json_mset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    if args.len() % 3 != 1 {
+        return Err(error::wrong_arity(cx.command.name));
+    }
+    let keys = &mut cx.keys;
+    let triples = || (1..args.len()).step_by(3).map(|at| (&args[at], &args[at + 1], &args[at + 2]));
+    // A trial finds all errors. Its results are not kept: a version of the document for each path could take much memory.
+    let (mut trial, mut values, mut copied) = (HashMap::new(), Vec::new(), 0);
+    for (key, path, text) in triples() {
+        let stored = current(keys, key)?;
+        let within =
+            if is_root(path) { None } else { Some((stored.ok_or(NOT_AT_ROOT)?, Path::parse(path)?)) };
+        let value = value(text, None)?;
+        let new = match within {
+            Some((stored, path)) => {
+                let old: &Json = trial.get(key).unwrap_or(&stored);
+                let new = put(Room::of(keys), old.clone(), path, &value, Mode::Set)?;
+                copied +=
+                    new.as_ref().map_or(0, |new| new.text_len().saturating_sub(old.text_len() + text.len()));
+                Room::of(keys).check(copied)?;
+                new
+            }
+            None => Some(value.clone()),
+        };
+        trial.extend(new.map(|new| (key, new)));
+        values.push(value);
+    }
+    drop(trial);
+    for ((key, path, text), value) in triples().zip(values) {
+        if is_root(path) {
+            replace(keys, key, value, cx.command.name);
+        } else {
+            let document = current(keys, key)?.ok_or(NOT_AT_ROOT)?;
+            let Some(new) = put(Room::Any, document, Path::parse(path)?, &value, Mode::Set)? else {
+                continue;
+            };
+            update(keys, key, new, cx.command.name)?;
+        }
+        // The keys may lie in several partitions, whose replicas would otherwise be sent whole documents.
+        keys.replay_as([b"JSON.SET", key, path, text].into_iter(), key);
+    }
+    cx.out.ok();
+    Ok(())
+}
+
+/// JSON.DEL key [path]
+fn json_del(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let (keys, key, path) = (&mut cx.keys, &args[1], path_at(args, 2));
+    if is_root(path) {
+        let existed = exists(keys, key)?;
+        if existed {
+            keys.discard(key, cx.state.config.flag(id::LAZYFREE_LAZY_USER_DEL));
+            keys.modified(notify::MODULE, "json.del", key);
+        }
+        keys.note_delete(key, existed);
+        return reply::count(cx.out, existed.into());
+    }
+    let Some(document) = current(keys, key)? else { return reply::count(cx.out, 0) };
+    let mut targets = Targets::find(Room::of(keys), &document, &Path::parse(path)?)?;
+    targets.keep_outermost();
+    if !targets.all.is_empty() {
+        let rest = without(document, &targets);
+        if rest.root().len() > 0 {
+            update(keys, key, rest, "json.del")?;
+        } else {
+            keys.remove(key);
+            keys.modified(notify::MODULE, "json.del", key);
+        }
+    }
+    reply::count(cx.out, targets.all.len())
+}
+
+fn without(document: Json, targets: &Targets) -> Json {
+    let mut items = Vec::from_iter(targets.all.iter().filter_map(|target| target.place.split_last()));
+    // Inner parents come first, as a removal moves other items.
+    items.sort_by_key(|(_, parent)| Reverse(*parent));
+    let mut draft = Draft::new(document);
+    for siblings in items.chunk_by(|a, b| a.1 == b.1) {
+        let parent = draft.at(siblings[0].1);
+        let mut positions = Vec::from_iter(siblings.iter().map(|(position, _)| **position));
+        if parent.root().kind() == Kind::Object {
+            positions.sort_by_cached_key(|position| Rank::of(parent.root(), *position));
+        }
+        *parent = parent.root().without(positions);
+    }
+    draft.finish()
+}
+
+/// JSON.CLEAR key [path]
+fn json_clear(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    if args.len() > 3 {
+        return Err(error::wrong_arity(cx.command.name));
+    }
+    let document = current(&mut cx.keys, &args[1])?.ok_or(NO_KEY)?;
+    let mut targets = Targets::find(Room::of(&cx.keys), &document, &Path::parse(path_at(args, 2))?)?;
+    targets.all.retain(|target| target.can_be_cleared);
+    let count = targets.all.len();
+    targets.keep_outermost();
+    let mut draft = Draft::new(document);
+    for target in &targets.all {
+        *draft.at(&target.place) = match target.kind {
+            Kind::Array | Kind::Object => Json::empty(target.kind),
+            _ => Json::number(Number::Int(0)),
+        };
+    }
+    if count > 0 {
+        update(&mut cx.keys, &args[1], draft.finish(), cx.command.name)?;
+    }
+    reply::count(cx.out, count)
+}

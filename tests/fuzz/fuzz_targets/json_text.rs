@@ -1,0 +1,5 @@
+//! Any bytes as JSON text: see the check for what must hold.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| shoal::store::types::json::check::text(data));

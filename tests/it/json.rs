@@ -1,0 +1,165 @@
+//! JSON commands, where `transcripts/json.txt` has no reply of Redis to go by: limits, caches, replicas, and intended differences.
+
+use crate::harness;
+use crate::harness::cluster::{Cluster, key_at};
+use crate::tags::ask;
+use shoal_testkit::resp::Client;
+
+/// Sends requests, and checks how their replies begin. Single quotes in a reply stand for the double ones of JSON.
+fn check(client: &mut Client, steps: &[(&str, &str)]) {
+    for (line, expected) in steps {
+        let reply = client.line(line).expect("a reply").to_string().replace("\\\"", "'");
+        assert!(reply.starts_with(expected), "{line:.200}: {reply:.200}");
+    }
+}
+
+#[test]
+fn a_write_that_fails_for_one_match_changes_nothing() {
+    let node = harness::node(&[]);
+    check(
+        &mut node.connect(),
+        &[
+            ("JSON.SET k $ [1,9223372036854775807,1,[1],[],[1]]", "+OK"),
+            ("JSON.NUMINCRBY k $.* 1", "-ERR numeric overflow"),
+            ("JSON.ARRINSERT k $.* 1 0", "-ERR index out of bounds"),
+            ("JSON.MSET k $ [] k $[0] 1", "-ERR array index out of range"),
+            ("JSON.GET k", r#""[1,9223372036854775807,1,[1],[],[1]]""#),
+        ],
+    );
+}
+
+#[test]
+fn what_redis_loses_or_refuses_works() {
+    let node = harness::node(&[]);
+    check(
+        &mut node.connect(),
+        &[
+            ("JSON.SET k $ [511.75,0.5,1.5]", "+OK"),
+            ("JSON.GET k", r#""[511.75,0.5,1.5]""#),
+            ("JSON.NUMINCRBY k [1] 0.1", r#""0.6""#),
+            ("JSON.DEL k $[0,0]", ":1"),
+            (r#"JSON.MSET k $[0] {} k $[0].a '"x1"' k $[1] 0.9762551055929201"#, "+OK"),
+            (r#"JSON.GET k '$[?(@.a=~"\\d")].a'"#, r#""['x1']""#),
+            ("JSON.GET k [1] [0]", r#""{'[1]':0.9762551055929201,'[0]':{'a':'x1'}}""#),
+            ("JSON.SET k $ [[1]]", "+OK"),
+            ("JSON.CLEAR k $..*", ":2"),
+            ("JSON.GET k", r#""[[]]""#),
+        ],
+    );
+}
+
+#[test]
+fn no_write_nests_deeper_than_can_be_loaded() {
+    let node = harness::node(&["--enable-debug-command", "yes"]);
+    let (deep, too_deep) = ("[".repeat(126) + "[],{}" + &"]".repeat(126), "-ERR recursion limit exceeded");
+    let inner = format!("k ${}", "[0]".repeat(125));
+    check(
+        &mut node.connect(),
+        &[
+            (&format!("JSON.SET k $ [{deep}]"), "-recursion limit exceeded"),
+            (&format!("JSON.SET k $ {deep}"), "+OK"),
+            (&format!("JSON.SET {inner}[0] [[]]"), too_deep),
+            (&format!("JSON.MSET {inner}[1].a []"), too_deep),
+            (&format!(r#"JSON.MERGE {inner}[1] '{{"a":[]}}'"#), too_deep),
+            ("JSON.ARRAPPEND k $..* []", too_deep),
+            ("JSON.ARRINSERT k $..* 0 {}", too_deep),
+            (&format!("JSON.ARRAPPEND {inner}[0] 1"), "[:1]"),
+            ("DEBUG RELOAD", "+OK"),
+            (r#"EVAL "return #redis.call('JSON.RESP', KEYS[1])" 1 k"#, ":2"),
+        ],
+    );
+}
+
+#[test]
+fn results_that_explode_are_refused() {
+    let node = harness::node(&[]);
+    let long = "x".repeat(1 << 20);
+    check(
+        &mut node.connect(),
+        &[
+            (&format!(r#"JSON.SET k $ '["{long}"{}]'"#, r#",[],"""#.repeat(10_000)), "+OK"),
+            (&format!("JSON.GET k INDENT {long}"), "-OOM"),
+            (&format!("JSON.GET k $[0{}]", ",0".repeat(10_000)), "-OOM"),
+            (&format!(r#"JSON.SET k $.* '"{long}"'"#), "-OOM"),
+            (&format!(r#"JSON.ARRAPPEND k $.* '"{long}"'"#), "-OOM"),
+            (&format!(r#"JSON.STRAPPEND k $.* '"{long}"'"#), "-OOM"),
+            (&format!("JSON.GET k $.{long}"), "-ERR the path is longer"),
+            ("JSON.GET k $[1,2]", r#""[[],'']""#),
+        ],
+    );
+}
+
+#[test]
+fn documents_follow_the_rules_of_caches_tags_and_users() {
+    let node = harness::node(&[]);
+    check(
+        &mut node.connect(),
+        &[
+            ("CACHE SET c db=1 ttl=1h tombstone=1h", "+OK"),
+            ("SELECT 1", "+OK"),
+            ("JSON.SET k $ {}", "+OK"),
+            ("PERSIST k", ":1"),
+            ("TAG.SET k t", ":1"),
+            ("JSON.SET k $.a 1", "+OK"),
+            ("TAG.GET k", r#"["t"]"#),
+            ("JSON.SET k $ {}", "+OK"),
+            ("TAG.GET k", "[]"),
+            ("JSON.DEL k", ":1"),
+            ("JSON.SET k $ 1", "+OK"),
+            ("JSON.MERGE k $ 1", "+OK"),
+            ("JSON.MSET k $ 1 j $ 1 k $ 2", "+OK"),
+            ("JSON.MGET k j .", r#"[nil "1"]"#),
+            ("JSON.SET k $ [3] NX", "+OK"),
+            ("ACL SETUSER u on nopass +@json %R~k %W~j", "+OK"),
+            ("AUTH u any", "+OK"),
+            ("JSON.GET k", r#""[3]""#),
+            ("JSON.DEL k", "-NOPERM"),
+            ("JSON.SET j $ [1]", "+OK"),
+            ("JSON.MGET k j .", "-NOPERM"),
+            ("JSON.ARRPOP j", "-NOPERM"),
+        ],
+    );
+}
+
+#[test]
+fn changes_publish_events_of_the_class_of_modules() {
+    let node = harness::node(&["--notify-keyspace-events", "Kd"]);
+    let (mut client, mut listener) = (node.connect(), node.connect());
+    ask(&mut listener, "SUBSCRIBE __keyspace@0__:k");
+    for line in [
+        "SET k $ []",
+        "ARRPOP k",
+        "CLEAR k",
+        "TOGGLE k $",
+        "MSET k $ [1]",
+        "NUMMULTBY k [0] 2",
+        "FORGET k [0]",
+    ] {
+        ask(&mut client, &format!("JSON.{line}"));
+    }
+    for event in ["json.set", "json.mset", "json.nummultby", "json.del"] {
+        assert_eq!(harness::text(&listener.recv().expect("an event").items()[2]), event);
+    }
+}
+
+/// Replicas are sent other commands than these: JSON.SET for each path, and JSON.ARRPOP without what needs RESP3.
+#[test]
+fn rewritten_commands_outlive_their_primary() {
+    let mut cluster = Cluster::start(3);
+    let [a, b, c] = [(2, "a"), (2, "b"), (1, "c")].map(|(at, name)| key_at(&cluster.nodes[at], name));
+    let mut client = Client::connect_resp(cluster.nodes[0].resp_addr(), 3).expect("a connection");
+    let read = (&*format!("JSON.MGET {a} {b} {c} ."), r#"["{'x':[2],'y':3}" "[4]" "5"]"#);
+    check(
+        &mut client,
+        &[
+            (&format!("JSON.MSET {a} $ {{}} {b} $ [0]"), "+OK"),
+            (&format!("JSON.MSET {a} $.x [1,2] {c} $ 5 {b} $[0] 4 {a} $.y 3"), "+OK"),
+            (&format!("JSON.ARRPOP {a} FORMAT EXPAND $.x 0"), "[:1]"),
+            read,
+        ],
+    );
+    cluster.settle(3);
+    cluster.nodes.truncate(2);
+    cluster.await_that("the replicas serve", || client.line(read.0).is_ok_and(|reply| !reply.is_error()));
+    check(&mut client, &[read]);
+}
