@@ -3,6 +3,7 @@
 //! A document is a key that the index covers. It keeps its number for as long as it exists, so a search can pause anywhere.
 //! `db/search.rs` decides when documents are put in.
 
+pub(super) mod check;
 mod column;
 pub(crate) mod document;
 pub(crate) mod filter;

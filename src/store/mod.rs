@@ -22,6 +22,9 @@ pub(crate) mod undo;
 pub mod value;
 pub mod wheel;
 
+#[doc(hidden)]
+pub use index::check::check_search;
+
 // Released paths.
 #[doc(hidden)]
 pub use partial as excerpt;

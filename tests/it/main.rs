@@ -54,6 +54,7 @@ mod restore;
 mod room;
 mod sandbox;
 mod scripts;
+mod search;
 mod security;
 mod sentinel;
 mod snapshots;

@@ -50,6 +50,8 @@ transcripts! {
     protocol
     pubsub
     script
+    search
+    search_own
     server
     set
     sort

@@ -1,1 +1,183 @@
+use super::check::{SCHEMA, check_search, hash_entry};
+use super::query::{Context, Query};
+use super::*;
+use crate::store::db::{Db, Visit};
+use crate::store::entry::{Extras, Payload, ValueRef};
+use crate::store::hasher::hash;
+use crate::store::types::Limits;
+use crate::store::value::Object;
 
+fn schema(words: &str) -> Arc<Schema> {
+    Arc::new(Schema::parse(b"i", words.split(' ').map(Vec::from).collect()).unwrap())
+}
+
+fn parse(schema: &Schema, text: &str, vector: &[u8]) -> Result<Query, String> {
+    let context = Context { dialect: 2, parameters: [(&b"p"[..], vector)].into(), in_fields: Vec::new() };
+    Query::parse(schema, text.as_bytes(), &context)
+}
+
+/// The keys that match, and the number of documents that were tried.
+fn search(index: &Index, text: &str, due_ms: i64) -> (BTreeSet<Vec<u8>>, usize) {
+    let (filter, budget) = (parse(index.schema(), text, b"").unwrap().filter, &mut Budget::slice());
+    let mut cursor = Cursor::new(index, &filter, budget);
+    let tried = cursor.left.len();
+    (
+        (0..tried)
+            .filter_map(|_| Some(cursor.try_next(index, &filter, due_ms, budget)?.1.key.to_vec()))
+            .collect(),
+        tried,
+    )
+}
+
+#[test]
+fn an_index_has_what_the_entries_have_after_any_changes() {
+    let (mut db, mut rng, schema) =
+        (Db::default(), fastrand::Rng::with_seed(1), schema("PREFIX 2 1 2 SCHEMA g TAG"));
+    let (schemas, mut matches) = (Schemas::from([Arc::clone(&schema)]), 0);
+    for now_ms in 1..30_000 {
+        let key = rng.u16(..400).to_string().into_bytes();
+        let (h, tag) = (hash(&key), [b'a' + rng.u8(..20)]);
+        let soon_ms = rng.bool().then(|| now_ms + rng.i64(1..500));
+        match rng.u16(..200) {
+            0..60 => drop(db.insert(hash_entry(&key, &[("g", &tag), ("other", b"")]), now_ms)),
+            60..70 => drop(db.put(h, &key, Payload::text(&tag), Extras::default(), |_| 0, now_ms)),
+            70..90 => drop(db.remove(h, &key)),
+            90..120 => {
+                drop(db.set_extras(h, &key, Extras { expires_at: soon_ms, ..Extras::default() }, now_ms))
+            }
+            120..180 => {
+                let Some(object) = db.find_mut(h, &key).and_then(Entry::object_mut) else { continue };
+                let before = object.field_expiry();
+                let Object::Hash(fields) = object else { continue };
+                fields.set(b"g", &tag, Limits::default().hash);
+                fields.set_expiry(b"g", soon_ms.map(|at_ms| at_ms as u64));
+                db.index_fields(h, before, soon_ms, now_ms);
+            }
+            180 => drop(db.expire_due(now_ms, 10, drop)),
+            181 => drop(db.defragment(&mut Visit::default(), &mut Mover::new(|_| true))),
+            // A scan that has only begun meets the changes that follow.
+            182 => {
+                drop((db.follow_schemas(None), db.follow_schemas(Some(&schemas))));
+                _ = db.update_indexes(now_ms, &mut Budget::slice());
+            }
+            _ => {
+                drop(db.follow_schemas(Some(&schemas)));
+                while db.update_index(&schema, now_ms, &mut Budget::slice()).is_err() {}
+                let has_tag = |entry: &&Entry| {
+                    let ValueRef::Object(Object::Hash(fields)) = entry.value() else { return false };
+                    entry.next_expiry().is_none_or(|at_ms| at_ms > now_ms)
+                        && fields.get(b"g").is_some_and(|own| own.eq_bytes(&tag))
+                };
+                let expected = db
+                    .iter()
+                    .filter(has_tag)
+                    .map(|entry| entry.key().to_vec())
+                    .filter(|key| b"12".contains(&key[0]));
+                let found = db
+                    .search_index(&schema)
+                    .map(|index| search(index, &format!("@g:{{{}}}", tag[0] as char), now_ms).0);
+                matches += found.as_ref().map_or(0, BTreeSet::len);
+                assert_eq!(found.unwrap_or_default(), expected.collect(), "at {now_ms}");
+            }
+        }
+    }
+    assert!(matches > 5000, "{matches}");
+}
+
+#[test]
+fn only_the_documents_of_the_rarest_condition_are_tried() {
+    let mut index = Index::new(&schema(SCHEMA));
+    let keys = Vec::from_iter((0..5000).map(|n| n.to_string().into_bytes()));
+    for (n, key) in keys.iter().enumerate() {
+        let text = format!("all,a_long_common_start_{},w{n}", n % 1000).into_bytes();
+        index.put(hash(key), &hash_entry(key, &[("g", &text), ("t", &text), ("n", key)]), 0);
+    }
+    for (query, found, tried) in [
+        ("@g:{a_long_common_start_7}", 5, 5),
+        ("@g:{all} @g:{a_long_common_start_7} -@n:[7 7]", 4, 5),
+        ("all (@n:[10 (20] | w499*)", 21, 21),
+        ("@g:{none} all", 0, 0),
+        ("-w1", 4999, 5000),
+    ] {
+        let (keys, count) = search(&index, query, 0);
+        assert_eq!((keys.len(), count), (found, tried), "{query}");
+    }
+    assert!(!index.is_sparse());
+    keys.iter().for_each(|key| index.remove(hash(key), key));
+    assert!(index.is_sparse() && index.postings() == 0 && index.key_bytes == 0);
+}
+
+#[test]
+fn distances_are_those_of_the_plain_formulas_and_no_near_vector_is_missed() {
+    let mut rng = fastrand::Rng::with_seed(2);
+    for (metric, dimensions) in
+        ["L2", "IP", "COSINE"].into_iter().flat_map(|metric| [1, 3, 33, 384].map(|count| (metric, count)))
+    {
+        let mut index = Index::new(&schema(&format!(
+            "SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM {dimensions} DISTANCE_METRIC {metric}"
+        )));
+        for round in 0..200 {
+            // Vectors of any size, some with one large element, and some nearly equal.
+            let (scale, power) = (10f32.powi(rng.i32(-8..8)), [1, 9][round % 2]);
+            let mut random = || (rng.f32() * 2.0 - 1.0).powi(power) * scale + scale / 1e3;
+            let a = Vec::from_iter((0..dimensions).map(|_| random()));
+            let b =
+                Vec::from_iter(a.iter().map(|x| if round % 3 == 0 { x + random() / 1e3 } else { random() }));
+            let blob = |vector: &[f32]| Vec::from_iter(vector.iter().flat_map(|x| x.to_le_bytes()));
+            let sum = |term: fn(f64, f64) -> f64| {
+                a.iter().zip(&b).map(|(x, y)| term((*x).into(), (*y).into())).sum::<f64>()
+            };
+            let lengths = (sum(|x, _| x * x) * sum(|_, y| y * y)).sqrt();
+            let (expected, size) = match metric {
+                "L2" => (sum(|x, y| (x - y) * (x - y)), 0.0),
+                "IP" => (1.0 - sum(|x, y| x * y), lengths),
+                _ => (1.0 - sum(|x, y| x * y) / lengths, 1.0),
+            };
+            index.put(0, &hash_entry(b"k", &[("v", &blob(&a))]), 0);
+            let (_, target) = parse(index.schema(), "*=>[KNN 1 @v $p]", &blob(&b)).unwrap().nearest.unwrap();
+            let up_to = |most| target.distance_up_to(&index, 0, most, &mut Budget::slice());
+            let found = up_to(f64::INFINITY).unwrap();
+            assert!(
+                (found - expected).abs() <= (expected.abs() + size) * 1e-5,
+                "{metric} {dimensions}: {found}, {expected}"
+            );
+            assert_eq!(
+                (up_to(found), up_to(found.next_down())),
+                (Some(found), None),
+                "{metric} {dimensions}"
+            );
+        }
+    }
+}
+
+#[test]
+fn any_query_and_any_schema_is_read_or_refused() {
+    // A plus stands for a space.
+    const OF_QUERIES: &str = r#"a1 b2 a* *1 longer_than_eight2 longer_than* "a1+b1" " ' w'a?' the ( ) (a1|b3) | - * @t: @g:{ } 3
+        @g:{a1\+b1} @n:[ ] -inf @n:[2+9] @n<4 $p \ é % => =>[KNN+2+@v+$p] @v:[VECTOR_RANGE+9+$p] =>{$yield_distance_as:d}
+        ismissing(@g) @x: @t|g: + + +"#;
+    const OF_SCHEMAS: &str = "t g n v $.t AS TEXT TAG NUMERIC VECTOR FLAT 0 2 SORTABLE NOINDEX SEPARATOR , CASESENSITIVE INDEXEMPTY ON JSON";
+    let mut rng = fastrand::Rng::with_seed(3);
+    let mut draw = |pieces: &'static str| {
+        let all = Vec::from_iter(pieces.split_whitespace());
+        Vec::from_iter((0..rng.u8(1..6)).map(|_| all[rng.usize(..all.len())]))
+    };
+    for round in 0..1500 {
+        let query = draw(OF_QUERIES).concat().replace('+', " ");
+        let schema =
+            if round % 4 == 0 { format!("SCHEMA t {}", draw(OF_SCHEMAS).join(" ")) } else { SCHEMA.into() };
+        check_search(format!("{query}\n{schema}").as_bytes());
+    }
+}
+
+#[test]
+fn queries_beyond_the_limits_are_refused() {
+    let refusal = |text: String| parse(&schema(SCHEMA), &text, &[b'x'; 1000]).err().unwrap_or_default();
+    assert_eq!(refusal(format!("{}x{}", "(".repeat(127), ")".repeat(127))), "");
+    for nested in ["(", "-", "@t:"] {
+        assert!(refusal(nested.repeat(10_000)).contains("nested too deeply"));
+    }
+    assert!(
+        refusal("x".repeat(2 << 20)).contains("too long") && refusal("$p ".repeat(2000)).contains("too long")
+    );
+}

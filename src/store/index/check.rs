@@ -1,0 +1,56 @@
+//! What must hold for any bytes that are read as a schema or a query. The fuzz target and a property test both check it.
+
+use super::query::{Context, Query};
+use super::schema::Schema;
+use super::{Cursor, Index};
+use crate::store::budget::Budget;
+use crate::store::entry::{Entry, Extras, Payload};
+use crate::store::hasher::hash;
+use crate::store::types::Limits;
+use crate::store::types::hash::Hash;
+use crate::store::value::Object;
+use std::sync::Arc;
+
+pub(super) const SCHEMA: &str = "SCHEMA t TEXT INDEXEMPTY g TAG INDEXMISSING n NUMERIC v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
+const DOCUMENTS: usize = 40;
+
+/// Nothing panics, and the postings lead to all documents that a query matches. The first line of `data` is the query, and one
+/// document's text and tags. The second, if there is one, is the schema.
+pub fn check_search(data: &[u8]) {
+    let mut lines = data.splitn(2, |byte| *byte == b'\n');
+    let (text, words) = (lines.next().unwrap_or_default(), lines.next().unwrap_or(SCHEMA.as_bytes()));
+    let Ok(schema) = Schema::parse(b"i", words.split(|byte| *byte == b' ').map(Vec::from).collect()) else {
+        return;
+    };
+    let mut index = Index::new(&Arc::new(schema));
+    for n in 0..DOCUMENTS {
+        let (key, words) =
+            (n.to_string().into_bytes(), format!("a{} b{},longer_than_eight{}", n % 7, n % 13, n % 5));
+        let words = if n == 0 { text } else { words.as_bytes() };
+        index.put(
+            hash(&key),
+            &hash_entry(&key, &[("t", words), ("g", words), ("n", &key), ("v", &[n as u8, 1])]),
+            0,
+        );
+    }
+    for dialect in [1, 2] {
+        let context =
+            Context { dialect, parameters: [(&b"p"[..], &b"12"[..])].into(), in_fields: Vec::new() };
+        let Ok(Query { filter, .. }) = Query::parse(index.schema(), text, &context) else { continue };
+        let (budget, mut found) = (&mut Budget::slice(), Vec::new());
+        let mut cursor = Cursor::new(&index, &filter, budget);
+        while !cursor.is_done() {
+            found.extend(cursor.try_next(&index, &filter, 0, budget).map(|(number, _)| number));
+        }
+        assert_eq!(
+            found,
+            Vec::from_iter((0..index.len() as u32).filter(|number| filter.matches(&index, *number, budget)))
+        );
+    }
+}
+
+pub(super) fn hash_entry(key: &[u8], fields: &[(&str, &[u8])]) -> Entry {
+    let mut hash = Hash::new();
+    fields.iter().for_each(|(name, value)| _ = hash.set(name.as_bytes(), value, Limits::default().hash));
+    Entry::new(key, Payload::Object(Object::Hash(hash)), Extras::default())
+}

@@ -1,0 +1,197 @@
+//! Search on real nodes: beside other clients, under the rules of caches, and through restarts, moves and failures. The replies
+//! themselves are in `transcripts/search.txt`.
+
+mod model;
+mod stored;
+
+use crate::harness::cluster::{Cluster, member};
+use crate::harness::{self, eventually, text};
+use crate::scripts::pipeline;
+use crate::tags::ask;
+use shoal_testkit::resp::{Client, encode};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const CREATE: &str = "FT.CREATE docs PREFIX 1 doc: SCHEMA parity TAG n NUMERIC body TEXT";
+
+/// Stores the hashes `doc:0` and so on.
+fn fill(client: &mut Client, count: usize) {
+    let set = |n: usize| {
+        let body = format!("word{n} and{} some more words that all documents have", n % 100);
+        encode(&[
+            "HSET",
+            &format!("doc:{n}"),
+            "parity",
+            ["even", "odd"][n % 2],
+            "n",
+            &n.to_string(),
+            "body",
+            &body,
+        ])
+    };
+    for first in (0..count).step_by(500) {
+        let batch = first..count.min(first + 500);
+        client.send_raw(&batch.clone().flat_map(set).collect::<Vec<u8>>()).expect("sent");
+        batch.for_each(|_| assert_eq!(client.recv().expect("a reply").int(), Some(3)));
+    }
+}
+
+fn count(client: &mut Client, query: &str) -> i64 {
+    ask(client, &format!("FT.SEARCH docs '{query}' LIMIT 0 0")).items()[0].int().expect("a number")
+}
+
+/// The total and the keys of a search whose results have content.
+fn page(client: &mut Client, line: &str) -> (usize, Vec<String>) {
+    let reply = ask(client, line);
+    (
+        reply.items()[0].int().expect("a number") as usize,
+        reply.items().iter().skip(1).step_by(2).map(text).collect(),
+    )
+}
+
+fn assert_far_pages(client: &mut Client, documents: usize) {
+    for offset in [100, 101, documents - 2, documents, documents + 1] {
+        let keys = (0..documents).rev().skip(offset).take(5).map(|n| format!("doc:{n}")).collect();
+        assert_eq!(
+            page(client, &format!("FT.SEARCH docs * SORTBY n DESC LIMIT {offset} 5")),
+            (documents, keys)
+        );
+    }
+}
+
+/// The INCRs show a second client that the search has begun and not ended. There is one worker, and one partition.
+#[test]
+fn others_are_served_during_a_long_search() {
+    let node = harness::node(&["--sharded", "no", "--io-threads", "1"]);
+    let (mut searching, mut other) = (node.connect(), node.connect());
+    fill(&mut searching, 5000);
+    ask(&mut searching, CREATE);
+    assert_far_pages(&mut searching, 5000);
+    let search = [
+        encode(&["INCR", "edges"]),
+        encode(&["FT.SEARCH", "docs", "*99|*98", "LIMIT", "0", "0"]),
+        encode(&["INCR", "edges"]),
+    ];
+    eventually("a request runs within a search", || {
+        ask(&mut other, "SET edges 0");
+        searching.send_raw(&search.concat()).expect("sent");
+        let seen = std::iter::repeat_with(|| text(&ask(&mut other, "GET edges"))).find(|edges| edges != "0");
+        assert_eq!([(); 3].map(|()| searching.recv().expect("a reply").to_string()), [":1", "[:100]", ":2"]);
+        seen.as_deref() == Some("1")
+    });
+}
+
+#[test]
+fn an_index_counts_against_its_quota_and_follows_eviction() {
+    let node = harness::node(&[
+        "--cache",
+        "plain db=1 maxmemory=3mb policy=allkeys-lru",
+        "--cache",
+        "indexed db=2 maxmemory=3mb policy=allkeys-lru",
+    ]);
+    let mut client = node.connect();
+    ask(&mut client, "SELECT 1");
+    fill(&mut client, 8000);
+    assert_eq!(ask(&mut client, "DBSIZE").int(), Some(8000));
+    pipeline(&mut client, ["SELECT 2", CREATE]);
+    fill(&mut client, 8000);
+    eventually("keys are evicted", || {
+        pipeline(&mut client, ["MULTI", "DBSIZE", "FT.SEARCH docs @parity:{even|odd} LIMIT 0 0"]);
+        let both = ask(&mut client, "EXEC");
+        let keys = both.items()[0].int().expect("a number");
+        assert_eq!(both.items()[1].items()[0].int(), Some(keys));
+        assert!(keys > 1000, "{keys}");
+        keys < 6000
+    });
+    assert_eq!(
+        pipeline(&mut client, ["CACHE FLUSH indexed", "FT.SEARCH docs *", "CACHE DROP indexed", "FT._LIST"]),
+        ["+OK", "[:0]", "+OK", "[]"]
+    );
+}
+
+#[test]
+fn what_has_expired_is_not_found_before_it_is_removed_unless_a_lock_keeps_it() {
+    let node = harness::node(&[]);
+    let mut client = node.connect();
+    fill(&mut client, 4);
+    ask(&mut client, CREATE);
+    assert_eq!(count(&mut client, "@n:[0 9]"), 4);
+    for line in [
+        "DEBUG SET-ACTIVE-EXPIRE 0",
+        "ITEM.LOCK doc:2 600000",
+        "PEXPIRE doc:2 1",
+        "PEXPIRE doc:0 1",
+        "HPEXPIRE doc:1 1 FIELDS 1 n",
+        "SET later v PX 2",
+    ] {
+        ask(&mut client, line);
+    }
+    eventually("the time has passed", || ask(&mut client, "EXISTS later").int() == Some(0));
+    let found = pipeline(
+        &mut client,
+        ["FT.SEARCH docs '@n:[0 9]' NOCONTENT", "FT.SEARCH docs '-@n:[0 9]' RETURN 2 n parity"],
+    );
+    assert_eq!(found, [r#"[:2 "doc:2" "doc:3"]"#, r#"[:1 "doc:1" ["parity" "odd"]]"#]);
+}
+
+#[test]
+fn every_search_is_complete_while_nodes_join_keys_move_and_a_node_dies() {
+    const DOCUMENTS: usize = 2000;
+    let mut cluster = Cluster { nodes: vec![member(None)] };
+    cluster.await_that("it serves", || cluster.is_spread(1));
+    let (mut client, mut searching) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
+    fill(&mut client, DOCUMENTS);
+    ask(&mut client, CREATE);
+    static IS_OVER: AtomicBool = AtomicBool::new(false);
+    let searcher = std::thread::spawn(move || {
+        for round in (1..).take_while(|_| !IS_OVER.load(Ordering::Relaxed)) {
+            ask(&mut searching, &format!("HSET doc:{} body round{round}", round * 2 % DOCUMENTS));
+            assert_eq!(
+                count(&mut searching, &format!("round{round}|@parity:{{odd}}")),
+                DOCUMENTS as i64 / 2 + 1
+            );
+        }
+    });
+    for _ in 0..2 {
+        let node = member(Some(&cluster.nodes[0]));
+        cluster.nodes.push(node);
+    }
+    cluster.settle(3);
+    assert_far_pages(&mut cluster.nodes[2].connect(), DOCUMENTS);
+    ask(&mut client, "CLUSTER REGION ADD doc:1");
+    drop(cluster.nodes.remove(1));
+    cluster.settle(2);
+    IS_OVER.store(true, Ordering::Relaxed);
+    searcher.join().expect("all searches were right");
+    assert_eq!(pipeline(&mut cluster.nodes[1].connect(), ["FT.DROPINDEX docs DD", "DBSIZE"]), ["+OK", ":0"]);
+}
+
+/// The other nodes learn of a definition later than the next request of a pipeline or transaction reaches them.
+#[test]
+fn a_request_uses_the_definitions_that_the_ones_before_it_have_made() {
+    let cluster = Cluster::start(3);
+    let mut client = cluster.nodes[1].connect();
+    let lines = [
+        CREATE,
+        "FT.ALIASADD other docs",
+        "FT.SEARCH other * LIMIT 0 0",
+        "FT.DROPINDEX docs",
+        "FT.CREATE docs PREFIX 1 doc:1 SCHEMA n NUMERIC",
+        "FT.DROPINDEX docs DD",
+        CREATE,
+        "FT.SEARCH docs * LIMIT 0 0",
+        "FLUSHALL",
+        "FT._LIST",
+    ];
+    let replies = ["+OK", "+OK", "[:100]", "+OK", "+OK", "+OK", "+OK", "[:89]", "+OK", "[]"];
+    fill(&mut client, 100);
+    assert_eq!(pipeline(&mut client, lines), replies);
+    fill(&mut client, 100);
+    ask(&mut client, "MULTI");
+    pipeline(&mut client, lines);
+    assert_eq!(ask(&mut client, "EXEC").to_string(), format!("[{}]", replies.join(" ")));
+    // The coordinator takes INCR for a success. So the script runs again, and must not meet its own index.
+    let script = "redis.call('ft.create', 'late', 'schema', 'n', 'tag') redis.call('incr', 'text') return 1";
+    let replies = pipeline(&mut client, ["SET text x", &format!("EVAL \"{script}\" 0")]);
+    assert!(replies[1].contains("not an integer"), "{replies:?}");
+    assert_eq!(pipeline(&mut cluster.nodes[2].connect(), ["FT.SEARCH late *"]), ["[:0]"]);
+}
