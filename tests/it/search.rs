@@ -61,7 +61,7 @@ fn assert_far_pages(client: &mut Client, documents: usize) {
 /// The INCRs show a second client that the search has begun and not ended. There is one worker, and one partition.
 #[test]
 fn others_are_served_during_a_long_search() {
-    let node = harness::node(&["--sharded", "no", "--io-threads", "1"]);
+    let node = harness::node(&["--sharded", "no", "--workers", "1"]);
     let (mut searching, mut other) = (node.connect(), node.connect());
     fill(&mut searching, 5000);
     ask(&mut searching, CREATE);
@@ -157,7 +157,7 @@ fn every_search_is_complete_while_nodes_join_keys_move_and_a_node_dies() {
     }
     cluster.settle(3);
     assert_far_pages(&mut cluster.nodes[2].connect(), DOCUMENTS);
-    ask(&mut client, "CLUSTER REGION ADD doc:1");
+    ask(&mut client, "CLUSTER REGION ADD 0 doc:1");
     drop(cluster.nodes.remove(1));
     cluster.settle(2);
     IS_OVER.store(true, Ordering::Relaxed);

@@ -157,7 +157,7 @@ fn run(nodes: &[Server], seed: u64, rounds: usize) {
 #[test]
 fn one_node() {
     for (seed, directives) in
-        [(1, &[][..]), (2, &["--sharded", "no"]), (3, &["--cache", "c db=0 ttl=1h sliding=1h"])]
+        [(1, &[][..]), (2, &["--sharded", "no"]), (3, &["--cache", "c db=0 ttl=1h sliding=yes"])]
     {
         let node = harness::node(directives);
         create(&node);
