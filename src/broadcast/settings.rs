@@ -51,7 +51,6 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             held = Some(map.settings.clone());
         }
         if map.is_founded() {
-            state.search.close_proposals(map.version);
             state.cluster.note_settled(map.version);
         }
         state.cluster.newer(map.version).await;

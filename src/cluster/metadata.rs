@@ -201,15 +201,6 @@ pub enum Setting {
     Directive(String),
 }
 
-/// How the names of the settings begin that define search indexes and their aliases.
-pub(crate) const SEARCH_PREFIX: &str = "search ";
-
-impl Setting {
-    pub(crate) fn is_of_search(&self) -> bool {
-        matches!(self, Setting::Directive(name) if name.starts_with(SEARCH_PREFIX))
-    }
-}
-
 /// Settings and their values; `None` removes a setting.
 pub type Settings = Vec<(Setting, Option<Vec<u8>>)>;
 

@@ -22,6 +22,7 @@ pub(crate) mod recovery;
 pub(crate) mod regions;
 pub mod returning;
 pub(crate) mod saved;
+pub(crate) mod search;
 pub(crate) mod zones;
 
 // Released paths.

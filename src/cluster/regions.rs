@@ -221,11 +221,15 @@ fn decode(value: &[u8]) -> Option<Regions> {
     postcard::from_bytes(value.strip_prefix(&[FORMAT])?).ok()
 }
 
+pub(crate) fn is_table(setting: &Setting) -> bool {
+    matches!(setting, Setting::Directive(name) if name == NAME)
+}
+
 /// Whether `setting` is the table, and its new `value` was not made from that of `map`.
 pub(super) fn is_outdated(map: &Metadata, setting: &Setting, value: Option<&[u8]>) -> bool {
     let revision = |value: &[u8]| Some(postcard::take_from_bytes::<u64>(value.get(1..)?).ok()?.0);
     let present = || map.settings.get(setting).and_then(Option::as_deref);
-    matches!(setting, Setting::Directive(name) if name == NAME)
+    is_table(setting)
         && present() != value
         && value.and_then(revision) != present().map_or(Some(0), revision).map(|revision| revision + 1)
 }

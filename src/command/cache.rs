@@ -93,7 +93,7 @@ fn drop_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if !cx.state.cluster.is_on() {
         cx.keys.flush_here(cache.db)?;
     }
-    super::keyspace::database::drop_indexes(cx, cache.db..cache.db + 1)?;
+    super::keyspace::database::drop_indexes(cx, cache.db..cache.db + 1);
     let _changing = cx.state.caches.changing.lock();
     store(cx, &after_drop(cx.state, args))
 }

@@ -11,8 +11,6 @@ mod request;
 mod results;
 mod share;
 
-pub(crate) use define::drop_all;
-
 use crate::engine::error::CmdError;
 use crate::engine::place::rounds::Conclude;
 use crate::engine::run::walk;
@@ -45,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .doc("1.0.0", "alias index", "Gives an index another name, which another index loses."),
     row("ft.alter", -6, ADD, &halves(define::check, define::ft_alter))
         .doc("1.0.0", "index SCHEMA ADD field [field ...]", "Adds fields to an index."),
-    row("ft.create", -4, ADD, &halves(define::check, define::ft_create))
+    row("ft.create", -4, ADD, &halves(define::check_new, define::ft_create))
         .doc("1.0.0", "index [ON type] [PREFIX count prefix [prefix ...]] SCHEMA field [field ...]", "Creates an index."),
     row("ft.drop", -2, CHANGE, &halves(define::remove_documents, define::ft_drop))
         .categories(category::DANGEROUS)

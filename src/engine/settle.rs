@@ -39,20 +39,17 @@ impl Conditions {
     }
 
     /// Proposes `settings` to the cluster, or logs them on a single node, and has the replies wait for that.
-    pub(crate) fn share(&mut self, state: &State, settings: Settings) -> Option<Arc<SettingsProposal>> {
+    pub(crate) fn share(&mut self, state: &State, settings: Settings) {
         if settings.is_empty() {
-            return None;
+            return;
         }
         if state.cluster.is_on() {
             self.asked.push(state.cluster.propose_settings(settings));
-            return self.asked.last().cloned();
-        }
-        if state.log.is_on() {
+        } else if state.log.is_on() {
             let position =
                 state.log.append(Item::Settings(&postcard::to_stdvec(&settings).unwrap_or_default()));
             self.waits.add_logged(&state.log, state.log.usual_goal(position));
         }
-        None
     }
 
     /// Adds those of further replies.

@@ -4,6 +4,7 @@ use super::leading::HEARTBEAT_INTERVAL;
 use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus;
 use crate::cluster::metadata::{self, Change, NodeId, Outcome};
+use crate::cluster::{regions, search};
 use crate::state::cluster::AdminProposal;
 use crate::transport::control::ANSWER_TIMEOUT;
 use std::rc::Rc;
@@ -25,6 +26,8 @@ impl Membership {
                 let mut size = metadata::size_of_settings(&settings);
                 // They are combined into one change: there may be thousands of users, for example.
                 while let Some(next) = proposals.front()
+                    && !may_be_refused(&together[0].settings)
+                    && !may_be_refused(&next.settings)
                     && size + metadata::size_of_settings(&next.settings) <= MAX_SETTINGS_CHANGE_BYTES
                 {
                     size += metadata::size_of_settings(&next.settings);
@@ -100,4 +103,9 @@ impl Membership {
             Err(_) => decode(&self.ask_leader(kind::PROPOSE, &encode(&change)?).await?),
         }
     }
+}
+
+/// Whether a change may be refused as outdated. Others that were combined with it would be lost.
+fn may_be_refused(settings: &metadata::Settings) -> bool {
+    settings.iter().any(|(setting, _)| search::is_revision(setting) || regions::is_table(setting))
 }

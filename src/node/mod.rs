@@ -480,6 +480,7 @@ fn run_worker(
         tokio::task::spawn_local(async move { freed.lazyfree.take_back().await });
         tokio::task::spawn_local(defrag::run(Arc::clone(&state), defrag::Role::Worker));
         tokio::task::spawn_local(tick::run(worker.clone(), jobs.workers()));
+        tokio::task::spawn_local(crate::worker::indexing::run(worker.clone(), jobs.workers()));
         if index == 0 {
             tokio::task::spawn_local(participant::keep(network::of(&worker)));
         }

@@ -344,6 +344,7 @@ impl PendingRequest<'_> {
     async fn resolve_shares(&mut self, part: &Part, mut share: PartitionSet, mut answer: Vec<u8>) -> Vec<u8> {
         let mut answers = Vec::new();
         loop {
+            // Other answers than counts may begin like an unfinished one.
             if let Some(count) = sliced::unfinished(&answer).filter(|_| self.request.merge == Merge::Sum) {
                 self.until = self.until.max(Instant::now() + REQUEST_TIMEOUT);
                 self.shares.extend(by_primary(share, &self.worker.state.cluster.map()).into_values());

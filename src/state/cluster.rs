@@ -141,11 +141,6 @@ impl SettingsProposal {
         self.waker.wake();
     }
 
-    /// What it was [answered](SettingsProposal::answer), if it has been.
-    pub(crate) fn outcome(&self) -> Option<Option<Outcome>> {
-        *self.answer.lock()
-    }
-
     /// Ready with the outcome once it is set.
     pub fn poll(&self, task: &mut Context<'_>) -> Poll<Option<Outcome>> {
         self.waker.register(task.waker());
@@ -406,11 +401,6 @@ impl Cluster {
     pub fn note_settled(&self, version: u64) {
         self.learning.store(false, Ordering::Release);
         self.settled.raise(version);
-    }
-
-    /// The version of the last map whose settings this node has applied.
-    pub(crate) fn settled_version(&self) -> u64 {
-        self.settled.get()
     }
 
     /// Whether this node has applied the settings of any map.

@@ -1,17 +1,16 @@
 //! The definitions of the search indexes, and their aliases. The indexes themselves lie in the partitions (`store/index.rs`).
 //!
-//! Each definition is a shared setting of its own, so that changes of different ones never conflict. Its value is the request
-//! that makes it, which is also what snapshots and the log hold.
-//!
-//! Invariant: the present definitions are the agreed ones, with this node's open proposals on top.
+//! Each definition is a shared setting of its own. Its value is the request that makes it, which is also what snapshots and the
+//! log hold. A member of a cluster has only those that the members have agreed on.
 
-use super::cluster::SettingsProposal;
-use crate::cluster::metadata::{Outcome, SEARCH_PREFIX, Setting, Settings};
+use crate::cluster::metadata::{Setting, Settings};
+use crate::cluster::search;
 use crate::store::index::Schemas;
 use crate::store::index::schema::Schema;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -19,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(crate) const FIELD: &[u8] = b"shoal-index";
 
 /// An index or an alias, as it is stored and shared. Variants may only be added.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Definition {
     /// `words` follow the name in FT.CREATE.
     Index {
@@ -59,7 +58,7 @@ impl Definition {
             Definition::Index { name, .. } => ("index", name),
             Definition::Alias { name, .. } => ("alias", name),
         };
-        Setting::Directive(format!("{SEARCH_PREFIX}{} {kind} {}", self.db(), name.escape_ascii()))
+        Setting::Directive(format!("{}{} {kind} {}", search::PREFIX, self.db(), name.escape_ascii()))
     }
 
     /// The change that makes it, or replaces the one with its name.
@@ -76,8 +75,11 @@ impl Definition {
 /// All definitions at one moment.
 #[derive(Default)]
 pub(crate) struct Definitions {
+    /// Counts the changes at this node.
     pub(crate) version: u64,
-    all: BTreeMap<Setting, Definition>,
+    /// Counts those in the cluster: see [`search`].
+    pub(crate) revision: u64,
+    all: BTreeMap<Setting, Arc<Definition>>,
     /// By database, and sorted by name.
     schemas: BTreeMap<usize, Schemas>,
     aliases: BTreeMap<(usize, Vec<u8>), Vec<u8>>,
@@ -85,7 +87,20 @@ pub(crate) struct Definitions {
 
 impl Definitions {
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Definition> {
-        self.all.values()
+        self.all.values().map(|definition| &**definition)
+    }
+
+    /// What the settings have here that these `changes` name.
+    pub(crate) fn values_of(&self, changes: &Settings) -> Settings {
+        changes
+            .iter()
+            .map(|(setting, _)| (setting.clone(), self.all.get(setting).map(|own| own.encode())))
+            .collect()
+    }
+
+    /// The changes that remove all indexes and aliases of `dbs`.
+    pub(crate) fn without(&self, dbs: Range<usize>) -> Settings {
+        self.iter().filter(|definition| dbs.contains(&definition.db())).map(Definition::removed).collect()
     }
 
     /// The indexes of a database, if it has any.
@@ -110,11 +125,11 @@ impl Definitions {
     }
 
     /// The next version. Partitions keep the indexes whose schemas it shares with this one.
-    fn followed_by(&self, all: BTreeMap<Setting, Definition>) -> Definitions {
+    fn followed_by(&self, all: BTreeMap<Setting, Arc<Definition>>, revision: u64) -> Definitions {
         let (mut by_db, mut aliases) =
             (BTreeMap::<usize, BTreeMap<&[u8], Arc<Schema>>>::new(), BTreeMap::new());
         for definition in all.values() {
-            match definition {
+            match &**definition {
                 Definition::Alias { db, name, index } => {
                     _ = aliases.insert((*db, name.clone()), index.clone())
                 }
@@ -131,7 +146,7 @@ impl Definitions {
             }
         }
         let schemas = by_db.into_iter().map(|(db, named)| (db, named.into_values().collect())).collect();
-        Definitions { version: self.version + 1, all, schemas, aliases }
+        Definitions { version: self.version + 1, revision, all, schemas, aliases }
     }
 }
 
@@ -140,14 +155,6 @@ impl Definitions {
 pub(crate) struct Catalog {
     version: AtomicU64,
     present: Mutex<Arc<Definitions>>,
-    /// Locked during a change.
-    sources: Mutex<Sources>,
-}
-
-#[derive(Default)]
-struct Sources {
-    agreed: BTreeMap<Setting, Definition>,
-    proposed: Vec<Arc<SettingsProposal>>,
 }
 
 impl Catalog {
@@ -160,71 +167,38 @@ impl Catalog {
         Arc::clone(&self.present.lock())
     }
 
-    /// Makes the changes that `decide` returns, and returns those that take them back. `share` logs or proposes them.
-    pub(crate) fn change<E>(
-        &self,
-        decide: impl FnOnce(&Definitions) -> Result<Settings, E>,
-        share: impl FnOnce(Settings) -> Option<Arc<SettingsProposal>>,
-    ) -> Result<Settings, E> {
-        let (mut sources, before) = (self.sources.lock(), self.now());
-        let changes = decide(&before)?;
-        match share(changes.clone()) {
-            Some(proposal) => sources.proposed.push(proposal),
-            None => apply(&mut sources.agreed, &changes),
-        }
-        self.publish(&sources);
-        let earlier = |setting: &Setting| before.all.get(setting).map(Definition::encode);
-        Ok(changes.iter().map(|(setting, _)| (setting.clone(), earlier(setting))).collect())
-    }
-
-    /// Makes changes that come from a file. Settings of other kinds are ignored.
+    /// Makes changes on a single node, or from a file. Settings of other kinds are ignored.
     pub(crate) fn load(&self, changes: &Settings) {
-        let mut sources = self.sources.lock();
-        apply(&mut sources.agreed, changes);
-        self.publish(&sources);
+        if !changes.is_empty() {
+            self.change(changes.iter().map(|(setting, value)| (setting, value)), None);
+        }
     }
 
-    /// Replaces the agreed definitions by those among the `settings`.
+    /// Replaces the definitions by those among the `settings`.
     pub(crate) fn adopt(&self, settings: &BTreeMap<Setting, Option<Vec<u8>>>) {
-        let own = settings.iter().filter(|(setting, _)| setting.is_of_search());
-        let mut sources = self.sources.lock();
-        sources.agreed.clear();
-        apply(&mut sources.agreed, &own.map(|(setting, value)| (setting.clone(), value.clone())).collect());
-        self.publish(&sources);
+        self.change(settings.iter(), Some(search::revision(settings)));
     }
 
-    /// Forgets the proposals that have failed, or are in the settings of the map's version that this node has `settled` on.
-    pub(crate) fn close_proposals(&self, settled: u64) {
-        let mut sources = self.sources.lock();
-        let before = sources.proposed.len();
-        sources.proposed.retain(|proposal| match proposal.outcome() {
-            None => true,
-            Some(outcome) => matches!(outcome, Some(Outcome::Set(version)) if version > settled),
-        });
-        if sources.proposed.len() < before {
-            self.publish(&sources);
+    /// With a `revision`, the `changes` are all definitions that it has.
+    fn change<'a>(
+        &self,
+        changes: impl Iterator<Item = (&'a Setting, &'a Option<Vec<u8>>)>,
+        revision: Option<u64>,
+    ) {
+        let mut present = self.present.lock();
+        let (mut all, revision) = revision
+            .map_or_else(|| (present.all.clone(), present.revision), |revision| (BTreeMap::new(), revision));
+        for (setting, value) in changes.filter(|(setting, _)| setting.is_of_search()) {
+            match value.as_deref().map(Definition::decode) {
+                Some(Ok(definition)) => _ = all.insert(setting.clone(), Arc::new(definition)),
+                Some(Err(why)) => tracing::warn!("{why}: {setting:?}"),
+                None => _ = all.remove(setting),
+            }
         }
-    }
-
-    fn publish(&self, sources: &Sources) {
-        let (before, mut all) = (self.now(), sources.agreed.clone());
-        sources.proposed.iter().for_each(|proposal| apply(&mut all, &proposal.settings));
-        if all != before.all {
+        if all != present.all || revision != present.revision {
             crate::store::value::note_use_of_modules();
-            let next = Arc::new(before.followed_by(all));
-            let mut present = self.present.lock();
-            self.version.store(next.version, Ordering::Release);
-            *present = next;
-        }
-    }
-}
-
-fn apply(all: &mut BTreeMap<Setting, Definition>, changes: &Settings) {
-    for (setting, value) in changes.iter().filter(|(setting, _)| setting.is_of_search()) {
-        match value.as_deref().map(Definition::decode) {
-            Some(Ok(definition)) => _ = all.insert(setting.clone(), definition),
-            Some(Err(why)) => tracing::warn!("{why}: {setting:?}"),
-            None => _ = all.remove(setting),
+            *present = Arc::new(present.followed_by(all, revision));
+            self.version.store(present.version, Ordering::Release);
         }
     }
 }

@@ -1,27 +1,43 @@
 //! Limits a slice of long work without reading a clock: each piece of work says how long it usually takes.
 
-/// The time that is left for a slice.
+const SLICE_NS: usize = 250_000;
+/// A piece of work that cannot pause may exceed its slice, up to this.
+const OVERDRAFT_NS: usize = 200_000_000;
+
+/// The time of one slice.
 pub(crate) struct Budget {
-    left_ns: usize,
+    spent_ns: usize,
 }
 
 impl Budget {
-    /// For a slice of a quarter of a millisecond.
     pub(crate) fn slice() -> Budget {
-        Budget { left_ns: 250_000 }
+        Budget { spent_ns: 0 }
     }
 
     pub(crate) fn left_ns(&self) -> usize {
-        self.left_ns
+        SLICE_NS.saturating_sub(self.spent_ns)
     }
 
     #[inline]
     pub(crate) fn spend(&mut self, cost_ns: usize) {
-        self.left_ns = self.left_ns.saturating_sub(cost_ns);
+        self.spent_ns += cost_ns;
+    }
+
+    /// Spends `cost_ns` in advance; false if the work has to be given up instead.
+    #[inline]
+    pub(crate) fn allows(&mut self, cost_ns: usize) -> bool {
+        self.spend(cost_ns);
+        !self.is_overdrawn()
+    }
+
+    /// Whether the work has to pause as soon as it can.
+    #[inline]
+    pub(crate) fn is_spent(&self) -> bool {
+        self.spent_ns >= SLICE_NS
     }
 
     #[inline]
-    pub(crate) fn is_spent(&self) -> bool {
-        self.left_ns == 0
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.spent_ns > OVERDRAFT_NS
     }
 }

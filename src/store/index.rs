@@ -9,6 +9,7 @@ pub(crate) mod document;
 pub(crate) mod filter;
 pub(crate) mod query;
 pub(crate) mod schema;
+mod sketch;
 pub(crate) mod terms;
 pub(crate) mod vector;
 pub(crate) mod words;
@@ -51,6 +52,7 @@ pub(crate) struct Index {
     /// The documents that have a field with an expiry, by that.
     expiring: BTreeSet<(i64, u32)>,
     key_bytes: usize,
+    column_bytes: usize,
     /// How often a key was left out as it does not fit the schema; the last such key, and the reason.
     pub(crate) failures: u64,
     pub(crate) last_failure: Option<Box<(Vec<u8>, String)>>,
@@ -77,6 +79,7 @@ impl Index {
             columns: Vec::new(),
             expiring: BTreeSet::new(),
             key_bytes: 0,
+            column_bytes: 0,
             failures: 0,
             last_failure: None,
         }
@@ -99,7 +102,11 @@ impl Index {
     /// An estimate of its memory in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let numbers = self.documents.capacity() * size_of::<Document>() + self.numbers.allocation_size();
-        numbers + self.key_bytes + self.columns.iter().map(Column::bytes).sum::<usize>()
+        size_of::<Index>()
+            + numbers
+            + self.key_bytes
+            + self.column_bytes
+            + self.expiring.len() * column::POSTING_BYTES
     }
 
     /// The part of that which one field takes.
@@ -121,33 +128,39 @@ impl Index {
     /// Makes the document of `entry`, whose key has the hash `h`, what the entry is at the Unix time `due_ms`. Returns the cost
     /// in ns.
     pub(crate) fn put(&mut self, h: u32, entry: &Entry, due_ms: i64) -> usize {
-        let read =
-            Content::of(&self.schema, entry, due_ms).and_then(|content| match content.values(&self.schema) {
+        let number = self.number_of(h, entry.key());
+        let old = |field: usize| number.map_or(&Value::Missing, |number| self.columns[field].get(number));
+        let read = Content::of(&self.schema, entry, due_ms).and_then(|content| {
+            match content.values(&self.schema, old) {
                 Ok(values) => Some((values, content.field_expiry(&self.schema))),
                 Err(why) => {
                     self.failures += 1;
                     self.last_failure = Some(Box::new((entry.key().to_vec(), why)));
                     None
                 }
-            });
+            }
+        });
         let Some((values, field_expiry)) = read else {
             self.remove(h, entry.key());
             return DOCUMENT_NS;
         };
-        let number = self.number_of(h, entry.key()).unwrap_or_else(|| self.add(h, entry.key()));
+        let number = number.unwrap_or_else(|| self.add(h, entry.key()));
         let document = self.documents[number as usize].as_mut().expect("it has a number");
         self.expiring.remove(&(document.field_expires_ms, number));
         self.expiring.extend(field_expiry.map(|at_ms| (at_ms, number)));
         (document.expires_ms, document.field_expires_ms) =
             (entry.removable_at().unwrap_or(NEVER), field_expiry.unwrap_or(NEVER));
         self.columns.resize_with(values.len(), Column::default);
-        DOCUMENT_NS
-            + self
-                .columns
-                .iter_mut()
-                .zip(values)
-                .map(|(column, value)| column.set(number, value))
-                .sum::<usize>()
+        DOCUMENT_NS + self.set_values(number, values)
+    }
+
+    /// Returns the cost in ns.
+    fn set_values(&mut self, number: u32, values: impl IntoIterator<Item = Value>) -> usize {
+        let columns = self.columns.iter_mut().zip(&self.schema.fields);
+        let cost_ns =
+            columns.zip(values).map(|((column, field), value)| column.set(&field.kind, number, value)).sum();
+        self.column_bytes = self.columns.iter().map(Column::bytes).sum();
+        cost_ns
     }
 
     pub(crate) fn remove(&mut self, h: u32, key: &[u8]) {
@@ -158,7 +171,7 @@ impl Index {
         let (number, _) = found.remove();
         let document = self.documents[number as usize].take().expect("it has a number");
         self.expiring.remove(&(document.field_expires_ms, number));
-        self.columns.iter_mut().for_each(|column| _ = column.set(number, Value::Missing));
+        self.set_values(number, std::iter::repeat_with(|| Value::Missing));
         self.key_bytes -= key.len();
         self.unused.push(number);
     }

@@ -32,7 +32,7 @@ use crate::state::transaction::{Answer, Ask, Caller, End, Output, Step, Transact
 use crate::state::{State, unix_ms};
 use fetched::FetchedCopies;
 use smallvec::SmallVec;
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ pub(super) struct Origin {
     /// The tracker that records the keys read, if the client caches them.
     pub tracker: Option<Arc<Tracker>>,
     /// What the attempts have changed in the definitions of indexes.
-    pub changes: RefCell<Changes>,
+    pub changes: Cell<Changes>,
 }
 
 /// An attempt.

@@ -12,6 +12,7 @@ use crate::engine::context::RequestContext;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Routed;
 use crate::engine::place::distributed::{Distributed, RequestKind, runs_script};
+use crate::engine::place::rounds;
 use crate::engine::pubsub::Message;
 use crate::engine::record::{self, Cost};
 use crate::engine::run::{self, script_run};
@@ -124,8 +125,10 @@ impl<'a> Coordinator<'a> {
                 self.attempt(&mut attempt, request, has_waited).await
             };
             let mut changes = self.origin.changes.take();
-            if ended.is_err() {
-                changes.revert(&net.worker().state);
+            if ended.is_err()
+                && !Box::pin(changes.revert(&net.worker().state, || net.sleep(rounds::DELAY))).await
+            {
+                return Outcome::Unknown;
             }
             self.client.conditions.append(changes.conditions);
             let abort = match ended {

@@ -2,73 +2,76 @@
 //! theirs too: a failover then needs neither time nor memory for them.
 
 use super::Worker;
+use crate::process::until_due;
+use crate::state::keyspace::evict::Scope;
 use crate::state::keyspace::partition::{PARTITIONS, Partition};
 use crate::state::search::Definitions;
 use crate::state::{State, unix_ms};
 use crate::store::budget::Budget;
 use crate::store::db::Behind;
-use std::time::{Duration, Instant};
+use std::rc::Rc;
+use std::time::Duration;
 
-/// How much of a tick may go into indexes. The rest of the housekeeping waits meanwhile.
-const TICK_TIMEOUT: Duration = Duration::from_millis(80);
+const INTERVAL: Duration = Duration::from_millis(100);
+/// The time that it takes to look at an index that needs nothing.
+const INDEX_NS: usize = 20;
 
-/// A worker's progress.
-#[derive(Default)]
-pub(super) struct Indexing {
-    /// A version without any definitions, which all its partitions have taken.
-    idle_version: u64,
+/// Looks after the indexes of `worker`, one of `workers`, for ever.
+pub(crate) async fn run(worker: Rc<Worker>, workers: usize) {
+    // A version without any definitions, which all its partitions have taken.
+    let mut idle_version = 0;
+    loop {
+        tokio::time::sleep(until_due(INTERVAL)).await;
+        if worker.state.search.version() != idle_version {
+            let definitions = worker.state.search.now();
+            if pass(&worker, workers, &definitions).await && definitions.iter().len() == 0 {
+                idle_version = definitions.version;
+            }
+        }
+    }
 }
 
-impl Indexing {
-    /// Does the work of one tick for `worker`, one of `workers`.
-    pub(super) async fn tick(&mut self, worker: &Worker, workers: usize) {
-        let state = &*worker.state;
-        if worker.index == 0 {
-            state.search.close_proposals(state.cluster.settled_version());
-        }
-        if state.search.version() == self.idle_version {
-            return;
-        }
-        let (definitions, began, mut budget) = (state.search.now(), Instant::now(), Budget::slice());
-        let mut is_idle = definitions.iter().len() == 0;
-        for number in (worker.index..PARTITIONS).step_by(workers) {
-            loop {
+/// Gives each partition of `worker` the indexes of these `definitions`; false if it had to leave one out.
+async fn pass(worker: &Worker, workers: usize, definitions: &Definitions) -> bool {
+    let (state, mut budget, mut is_complete) = (&*worker.state, Budget::slice(), true);
+    for number in (worker.index..PARTITIONS).step_by(workers) {
+        let mut is_done = false;
+        while !is_done {
+            match state.keyspace.try_enter(number as u8) {
                 // Older definitions would drop what a search has built since.
-                let entered = state
-                    .keyspace
-                    .try_enter(number as u8)
-                    .filter(|_| state.search.version() == definitions.version);
-                is_idle &= entered
-                    .map(|mut partition| update(state, &definitions, &mut partition, &mut budget))
-                    .is_some();
-                if !budget.is_spent() {
-                    break;
+                Some(_) if state.search.version() != definitions.version => return false,
+                Some(mut partition) => {
+                    is_done = (0..partition.dbs.used().count())
+                        .all(|db| update(state, definitions, &mut partition, db, &mut budget));
+                    state.count_memory(&mut partition);
                 }
-                if began.elapsed() >= TICK_TIMEOUT {
-                    return;
-                }
+                None => (is_done, is_complete) = (true, false),
+            }
+            if budget.is_spent() {
                 tokio::task::yield_now().await;
                 budget = Budget::slice();
             }
         }
-        if is_idle {
-            self.idle_version = definitions.version;
-        }
     }
+    is_complete
 }
 
-fn update(state: &State, definitions: &Definitions, partition: &mut Partition, budget: &mut Budget) {
-    for number in 0..partition.dbs.used().count() {
-        let schemas = definitions.of(number);
-        if schemas.is_none() && !partition.dbs[number].is_searchable() {
-            continue;
-        }
-        let db = &mut partition.dbs[number];
-        state.lazyfree.add_indexes(db.follow_schemas(schemas));
-        state.lazyfree.add_indexes(db.renew_sparse_indexes());
-        if db.update_indexes(unix_ms(), budget) == Err(Behind::Budget) {
-            break;
-        }
+/// Goes on with the indexes of database `number`; returns whether it has done what it can.
+fn update(
+    state: &State,
+    definitions: &Definitions,
+    partition: &mut Partition,
+    number: usize,
+    budget: &mut Budget,
+) -> bool {
+    let schemas = definitions.of(number);
+    if schemas.is_none() && !partition.dbs[number].is_searchable() {
+        return true;
     }
-    state.count_memory(partition);
+    let db = &mut partition.dbs[number];
+    state.lazyfree.add_indexes(db.follow_schemas(schemas));
+    state.lazyfree.add_indexes(db.renew_sparse_indexes());
+    budget.spend(schemas.map_or(0, |schemas| schemas.len()) * INDEX_NS);
+    db.update_indexes(unix_ms(), Scope::of(state, number).has_room_for_indexes(state), budget)
+        != Err(Behind::Budget)
 }

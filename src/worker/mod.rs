@@ -2,7 +2,7 @@
 
 pub(crate) mod codec;
 pub(crate) mod defrag;
-mod indexing;
+pub(crate) mod indexing;
 pub(crate) mod mail;
 pub(crate) mod on_stack;
 pub(crate) mod prefetch;

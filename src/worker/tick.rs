@@ -35,7 +35,6 @@ const CALM_TICKS: u64 = 3 * TICKS_PER_SECOND;
 pub async fn run(worker: Rc<Worker>, workers: usize) {
     let (mut ticks, mut memory) = (0u64, Collector::default());
     let mut map_version = 0;
-    let mut indexing = super::indexing::Indexing::default();
     let mut is_first = true;
     loop {
         if !std::mem::take(&mut is_first) {
@@ -70,7 +69,6 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         // While a script is paused, only that script may change data.
         let busy = state.scripts.is_busy();
         let paused = paused || busy || resting || state.snapshots.keep_keys();
-        indexing.tick(&worker, workers).await;
         count_memory(&worker, workers).await;
         for scope in Scope::all(state).filter(|_| worker.index == 0 && !paused) {
             make_room(&worker, scope).await;

@@ -195,3 +195,37 @@ fn a_request_uses_the_definitions_that_the_ones_before_it_have_made() {
     assert!(replies[1].contains("not an integer"), "{replies:?}");
     assert_eq!(pipeline(&mut cluster.nodes[2].connect(), ["FT.SEARCH late *"]), ["[:0]"]);
 }
+
+#[test]
+fn of_changes_at_several_nodes_none_is_lost() {
+    let cluster = Cluster::start_with(3, &["--sharded", "no"]);
+    let mut clients = Vec::from_iter(cluster.nodes.iter().map(|node| node.connect()));
+    let mut successes = |line: &str| {
+        for (client, nth) in clients.iter_mut().zip(0..) {
+            client.send_raw(format!("{line} field{nth} TAG\r\n").as_bytes()).expect("sent");
+        }
+        clients
+            .iter_mut()
+            .map(|client| client.recv().expect("a reply"))
+            .filter(|reply| !reply.is_error())
+            .count()
+    };
+    assert_eq!(successes("FT.CREATE docs SCHEMA first AS"), 1);
+    assert_eq!(successes("FT.ALTER docs SCHEMA ADD"), 2);
+    // Each node runs these scripts like commands on one partition, or forwards them so.
+    for client in &mut clients {
+        let search = "EVAL \"return redis.call('ft.search', 'docs', '@field0:{x} @field1:{x} @field2:{x}', 'dialect', 2)\" 0";
+        let create = "EVAL \"return redis.call('ft.create', 'other', 'schema', 'n', 'tag')\" 0";
+        assert_eq!(pipeline(client, [search, create, "FT.DROPINDEX other"]), ["[:0]", "+OK", "+OK"]);
+    }
+}
+
+#[test]
+fn an_index_for_which_there_is_no_room_is_built_once_there_is() {
+    let node = harness::node(&["--cache", "full db=0 maxmemory=2mb policy=noeviction"]);
+    let mut client = node.connect();
+    fill(&mut client, 8000);
+    let replies = pipeline(&mut client, [CREATE, "FT.SEARCH docs *", "CACHE SET full maxmemory=20mb"]);
+    assert!(replies[1].starts_with("-OOM the index is incomplete"), "{replies:?}");
+    assert_eq!(count(&mut client, "*"), 8000);
+}

@@ -2,6 +2,7 @@
 
 use super::{Assignment, Member, Metadata, NodeId, Period, Setting, Settings, Standing, raw};
 use crate::cluster::regions;
+use crate::cluster::search;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::cell::Cell;
@@ -584,7 +585,9 @@ impl Metadata {
     }
 
     fn set(&mut self, settings: Settings) -> Outcome {
-        if settings.iter().any(|(setting, value)| regions::is_outdated(self, setting, value.as_deref())) {
+        if settings.iter().any(|(setting, value)| regions::is_outdated(self, setting, value.as_deref()))
+            || settings.iter().any(|change| search::is_outdated(&self.settings, change))
+        {
             return Outcome::Refused(Refusal::OldEpoch);
         }
         let mut changed = false;

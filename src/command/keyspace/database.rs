@@ -5,14 +5,13 @@
 //! whole scan is therefore returned exactly once, even if tables grow meanwhile. If a pattern can match only
 //! keys of one slot, only the partition of that slot is searched.
 
-use crate::command::search;
 use crate::config::id;
 use crate::engine::client::Waiting;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::matches;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::place::redirect::is_redirected;
-use crate::engine::place::rounds::{Round, Site, conclude_alone};
+use crate::engine::place::rounds::{Round, change_here};
 use crate::engine::scan;
 use crate::engine::table::command::{
     Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
@@ -49,7 +48,10 @@ pub const COMMANDS: &[Command] = &[
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .doc("1.0.0", "", "Returns the number of keys in the database."),
     command("flushall", -1, Group::Server, flushall)
-        .inspect(&Inspect { conclude: Some(|site, _, _| flushed(site, 0..usize::MAX)), ..Inspect::NONE })
+        .inspect(&Inspect {
+            conclude: Some(|site, _, _| Ok(Round::Change(site.definitions.without(0..usize::MAX)))),
+            ..Inspect::NONE
+        })
         .in_proxy(InProxy::Passed)
         .fact(Fact::Flushes)
         .spread(Spread::Partitions(Merge::Same))
@@ -65,7 +67,7 @@ pub const COMMANDS: &[Command] = &[
         .doc("1.0.0", "[ASYNC | SYNC]", "Removes all keys from all databases."),
     command("flushdb", -1, Group::Server, flushdb)
         .inspect(&Inspect {
-            conclude: Some(|site, _, _| flushed(site, site.db..site.db + 1)),
+            conclude: Some(|site, _, _| Ok(Round::Change(site.definitions.without(site.db..site.db + 1)))),
             ..Inspect::NONE
         })
         .in_proxy(InProxy::Passed)
@@ -135,7 +137,7 @@ fn dbsize(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 fn flushall(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let all = 0..cx.state.keyspace.databases();
     flush(cx, args, all.clone())?;
-    drop_indexes(cx, all)?;
+    drop_indexes(cx, all);
     crate::command::server::persistence::answer_flushall(cx, args)
 }
 
@@ -143,24 +145,16 @@ fn flushall(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn flushdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let db = cx.keys.db;
     flush(cx, args, db..db + 1)?;
-    drop_indexes(cx, db..db + 1)?;
+    drop_indexes(cx, db..db + 1);
     cx.out.ok();
     Ok(())
 }
 
-/// Drops the search indexes of `dbs`, unless that is left to the client's node.
-pub(crate) fn drop_indexes(cx: &mut Cx, dbs: Range<usize>) -> Result<(), CmdError> {
-    if cx.keys.is_part() {
-        return Ok(());
+/// Drops the search indexes of `dbs`, as a flush does in Redis, unless that is left to the client's node.
+pub(crate) fn drop_indexes(cx: &mut Cx, dbs: Range<usize>) {
+    if !cx.keys.is_part() {
+        change_here(cx.state, cx.client, cx.state.search.now().without(dbs));
     }
-    conclude_alone(cx.state, cx.client, cx.out, |site| search::drop_all(site, dbs))
-}
-
-/// Ends a flush that all nodes have made. As in Redis, it takes the search indexes along.
-fn flushed(site: &mut Site, dbs: Range<usize>) -> Result<Round, CmdError> {
-    search::drop_all(site, dbs)?;
-    site.out.ok();
-    Ok(Round::Last)
 }
 
 /// Removes all keys of `dbs`; `args` are a name and the options of FLUSHDB.

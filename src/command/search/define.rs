@@ -15,7 +15,6 @@ use crate::store::index::filter::Filter;
 use crate::store::index::schema::Schema;
 use crate::store::index::words::unsupported;
 use shoal_protocol::resp::Args;
-use std::ops::Range;
 
 /// Every node keeps all definitions in the cluster's metadata, and a write looks at each index of its database.
 const MAX_DEFINITIONS: usize = 10_000;
@@ -51,19 +50,23 @@ pub(super) fn check_target(request: &Request) -> Result<Box<dyn Walk>, CmdError>
     share::begin(request, &request.args[2], |_| Some(Check))
 }
 
+/// [`check`] of an index that is yet to be made.
+pub(super) fn check_new(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
+    if let Ok(schema) =
+        parse(&request.state.search.now(), &request.args[1], request.args.from(2).iter().collect())
+    {
+        share::check_permission(request, &schema)?;
+    }
+    check(request)
+}
+
 /// FT.CREATE index [option ...] SCHEMA field [field ...]
 pub(super) fn ft_create(site: &mut Site, args: Args, _: &[u8]) -> Result<Round, CmdError> {
     must_be_known(site.state)?;
-    let db = site.db;
-    site.redefine(|definitions| {
-        if definitions.index(db, &args[1]).is_some() {
-            return Err(CmdError::new("SEARCH_INDEX_EXISTS Index already exists"));
-        }
-        check_limits(definitions, args.iter())?;
-        index(db, &args[1], args.from(2).iter())
-    })?;
-    site.out.ok();
-    Ok(Round::Last)
+    if site.definitions.index(site.db, &args[1]).is_some() {
+        return Err(CmdError::new("SEARCH_INDEX_EXISTS Index already exists"));
+    }
+    Ok(Round::Change(made(site.db, parse(site.definitions, &args[1], args.from(2).iter().collect())?)))
 }
 
 /// FT.ALTER index SCHEMA ADD field [field ...]
@@ -71,9 +74,24 @@ pub(super) fn ft_alter(site: &mut Site, args: Args, answer: &[u8]) -> Result<Rou
     change(site, &args[1], answer, |definitions, db, schema| {
         match (is(&args[2], "schema"), is(&args[3], "add")) {
             (true, true) => {
-                let words = || schema.words.iter().map(Vec::as_slice).chain(args.from(4));
-                check_limits(definitions, words())?;
-                index(db, &schema.name, words())
+                // By themselves first: after the last field, a word like NOINDEX would be taken for its option.
+                let added =
+                    parse(definitions, &schema.name, [&args[2]].into_iter().chain(args.from(4)).collect())?;
+                let all = parse(
+                    definitions,
+                    &schema.name,
+                    schema.words.iter().map(Vec::as_slice).chain(args.from(4)).collect(),
+                )?;
+                if all
+                    .fields
+                    .get(schema.fields.len())
+                    .is_none_or(|first| first.source.text != added.fields[0].source.text)
+                {
+                    return Err(CmdError::new(
+                        "SEARCH_PARSE_ARGS The first added field must not be named like an option",
+                    ));
+                }
+                Ok(made(db, all))
             }
             (true, false) => Err(CmdError::new("Unknown action passed to ALTER SCHEMA")),
             _ if is(&args[2], "skipinitialscan") => {
@@ -84,10 +102,13 @@ pub(super) fn ft_alter(site: &mut Site, args: Args, answer: &[u8]) -> Result<Rou
     })
 }
 
-fn index<'a>(db: usize, name: &[u8], words: impl Iterator<Item = &'a [u8]>) -> Result<Settings, CmdError> {
-    let Schema { name, words, .. } =
-        Schema::parse(name, words.map(<[u8]>::to_vec).collect()).map_err(CmdError::with)?;
-    Ok(vec![Definition::Index { db, name, words }.made()])
+fn parse(definitions: &Definitions, name: &[u8], words: Vec<&[u8]>) -> Result<Schema, CmdError> {
+    check_limits(definitions, words.iter().copied().chain([name]))?;
+    Schema::parse(name, words.into_iter().map(Vec::from).collect()).map_err(CmdError::with)
+}
+
+fn made(db: usize, Schema { name, words, .. }: Schema) -> Settings {
+    vec![Definition::Index { db, name, words }.made()]
 }
 
 /// Whether another definition with these `words` may be added.
@@ -111,7 +132,7 @@ fn check_limits<'a>(
 /// FT.ALIASADD alias index
 pub(super) fn ft_aliasadd(site: &mut Site, args: Args, answer: &[u8]) -> Result<Round, CmdError> {
     must_be_known(site.state)?;
-    target(&site.state.search.now(), site.db, args)?;
+    target(site.definitions, site.db, args)?;
     change(site, &args[2], answer, |definitions, db, _| match definitions.find(db, &args[1]) {
         None => alias(definitions, db, args),
         Some(schema) if schema.name == args[1] => {
@@ -157,18 +178,11 @@ fn change(
     answer: &[u8],
     decide: impl FnOnce(&Definitions, usize, &Schema) -> Result<Settings, CmdError>,
 ) -> Result<Round, CmdError> {
-    must_be_known(site.state)?;
-    let (db, mut is_known) = (site.db, false);
-    site.redefine(|definitions| {
-        let schema = definitions.find(db, name).ok_or_else(|| share::not_found(name))?;
-        is_known = share::found::<()>(schema, answer)?.is_some();
-        if is_known { decide(definitions, db, schema) } else { Ok(Settings::new()) }
-    })?;
-    if !is_known {
-        return Ok(Round::Again);
+    let schema = share::schema(site, name)?;
+    match share::found::<()>(&schema, answer)? {
+        Some(_) => decide(site.definitions, site.db, &schema).map(Round::Change),
+        None => Ok(Round::Again),
     }
-    site.out.ok();
-    Ok(Round::Last)
 }
 
 /// FT.DROPINDEX index [DD]
@@ -200,24 +214,23 @@ fn confirmed(args: Args) -> Option<u64> {
 /// The keys go in a round of their own, as a node with older definitions would delete the wrong ones. The index goes last, so
 /// a request that fails midway can be repeated.
 fn drop_index(site: &mut Site, args: Args, answer: &[u8], with_keys: bool) -> Result<Round, CmdError> {
-    if with_keys && confirmed(args).is_none() {
-        let fingerprint = share::schema(site, &args[1])?.fingerprint.to_le_bytes();
-        return Ok(Round::Next(
-            [&args[0], &args[1], CONFIRMED.as_bytes(), &fingerprint].into_iter().collect(),
-        ));
+    let fingerprint = share::schema(site, &args[1])?.fingerprint;
+    match confirmed(args) {
+        None if with_keys => {
+            return Ok(Round::Next(
+                [&args[0], &args[1], CONFIRMED.as_bytes(), &fingerprint.to_le_bytes()].into_iter().collect(),
+            ));
+        }
+        Some(other) if other != fingerprint => {
+            return Err(CmdError::new("ERR the index has changed while its keys were deleted"));
+        }
+        _ => {}
     }
     change(site, &args[1], answer, |definitions, db, schema| {
         let own = definitions
             .iter()
             .filter(|definition| definition.db() == db && definition.index() == schema.name);
         Ok(own.map(Definition::removed).collect())
-    })
-}
-
-/// Drops all indexes and aliases of `dbs`.
-pub(crate) fn drop_all(site: &mut Site, dbs: Range<usize>) -> Result<(), CmdError> {
-    site.redefine(|all| {
-        Ok(all.iter().filter(|definition| dbs.contains(&definition.db())).map(Definition::removed).collect())
     })
 }
 

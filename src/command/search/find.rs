@@ -14,9 +14,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::BinaryHeap;
 
 /// How many documents ahead vectors are prefetched.
-const AHEAD: usize = 4;
+const AHEAD: usize = 6;
 /// The time that it takes to keep a match, besides that for its bytes.
 const HIT_NS: usize = 1_000;
+
+const TOO_COSTLY: CmdError =
+    CmdError::new("SEARCH_LIMIT_OVER The query has too many terms or patterns for a document of this size");
 
 /// What a node has found.
 #[derive(Serialize, Deserialize)]
@@ -55,7 +58,11 @@ impl Work for Finding {
                 if let Some((distance, ahead)) = prefetched.zip(cursor.ahead(AHEAD)) {
                     distance.target.prefetch(index, ahead);
                 }
-                if let Some((number, document)) = cursor.try_next(index, filter, due_ms, budget)
+                let found = cursor.try_next(index, filter, due_ms, budget);
+                if budget.is_overdrawn() {
+                    return Err(TOO_COSTLY);
+                }
+                if let Some((number, document)) = found
                     && allowed.allows(&document.key)
                     && search.query.nearest.as_ref().is_none_or(|(_, target)| {
                         matches!(index.value(target.field, number), Value::Vectors(_))

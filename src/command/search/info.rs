@@ -74,12 +74,13 @@ impl Work for Counting {
     type Found = Figures;
 
     fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError> {
-        let figures =
+        let mut figures =
             place.look(budget, |_, index, updated, _| Figures::of(index, updated)).unwrap_or_default();
         if figures.unbuilt > 0 && self.slices < BUILDING_SLICES {
             self.slices += 1;
             return Ok(false);
         }
+        figures.last_failure.take_if(|(key, _)| !place.filter.allows(key));
         self.figures.add(figures);
         Ok(true)
     }

@@ -9,6 +9,7 @@ use crate::engine::error::CmdError;
 use crate::engine::keys::Keys;
 use crate::engine::place::rounds::Site;
 use crate::engine::run::walk::{Request, Walk};
+use crate::state::keyspace::evict::Scope;
 use crate::state::search::Definitions;
 use crate::store::budget::Budget;
 use crate::store::db::{Behind, Db};
@@ -24,8 +25,9 @@ use std::sync::Arc;
 
 const NO_PERMISSION: CmdError =
     CmdError::new("NOPERM User does not have the required permissions to query the index");
-const NO_MEMORY: CmdError =
-    CmdError::new("OOM the index is incomplete, as a node has no memory left to build it");
+const NO_MEMORY: CmdError = CmdError::new(
+    "OOM the index is incomplete, as a node has no memory left to build it: raise maxmemory or the quota, or delete keys",
+);
 const UNREADABLE: CmdError = CmdError::new("ERR the reply of another node cannot be understood");
 
 /// What a command does with the index in each partition.
@@ -60,7 +62,12 @@ impl Place<'_, '_> {
             if !partition.dbs[number].is_empty() {
                 let db = &mut partition.dbs[number];
                 state.lazyfree.add_indexes(db.follow_schemas(self.definitions.of(number)));
-                let updated = db.update_index(self.schema, due_ms, budget);
+                let updated = db.update_index(
+                    self.schema,
+                    due_ms,
+                    Scope::of(state, number).has_room_for_indexes(state),
+                    budget,
+                );
                 seen = db.search_index(self.schema).map(|index| look(db, index, updated, budget));
             }
         });
@@ -74,6 +81,8 @@ impl Place<'_, '_> {
         read: impl FnOnce(&Db, &Index, &mut Budget) -> Result<bool, CmdError>,
     ) -> Result<bool, CmdError> {
         let is_done = self.look(budget, |db, index, updated, budget| match updated {
+            // A large document that keeps changing would use up every slice.
+            Ok(()) if budget.is_spent() => read(db, index, &mut Budget::slice()),
             Ok(()) => read(db, index, budget),
             Err(Behind::Budget) => Ok(false),
             Err(Behind::Memory) => Err(NO_MEMORY),
@@ -102,7 +111,7 @@ pub(super) fn begin<W: Work>(
 }
 
 /// As in Redis, a user needs a right to all keys that an index may cover. A key that no sensible pattern names stands for them.
-fn check_permission(request: &Request, schema: &Schema) -> Result<(), CmdError> {
+pub(super) fn check_permission(request: &Request, schema: &Schema) -> Result<(), CmdError> {
     let allows_all = |prefix: &Vec<u8>| request.filter.allows(&[prefix, &b"\x01\xfe"[..]].concat());
     if schema.prefixes.iter().all(allows_all) { Ok(()) } else { Err(NO_PERMISSION) }
 }
@@ -143,11 +152,10 @@ impl<W: Work> Walk for Share<W> {
 /// The index or alias `name` at the client's node.
 pub(super) fn schema(site: &Site, name: &[u8]) -> Result<Arc<Schema>, CmdError> {
     crate::command::server::shared_settings::must_be_known(site.state)?;
-    site.state.search.now().find(site.db, name).cloned().ok_or_else(|| not_found(name))
-}
-
-pub(super) fn not_found(name: &[u8]) -> CmdError {
-    CmdError::with(format!("SEARCH_INDEX_NOT_FOUND Index not found: {}", shown(name)))
+    site.definitions
+        .find(site.db, name)
+        .cloned()
+        .ok_or_else(|| CmdError::with(format!("SEARCH_INDEX_NOT_FOUND Index not found: {}", shown(name))))
 }
 
 /// What each node has found, by their merged `answer`; `None` unless all have used this `schema`.

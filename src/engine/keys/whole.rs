@@ -24,7 +24,7 @@ impl Keys<'_> {
 
     /// Whether the command runs for some partitions only, and the client's node puts the answers together.
     pub(crate) fn is_part(&self) -> bool {
-        self.rare.as_ref().is_some_and(|rare| rare.cover.is_some())
+        self.rare.as_ref().is_some_and(|rare| rare.cover.is_some() && rare.tentative.is_none())
     }
 
     /// Whether the command may visit `partition`.

@@ -1,19 +1,29 @@
 //! Requests on all partitions whose last step is at the client's node: it makes the reply of the nodes' answers, and may
 //! change the definitions of indexes. It may also ask the nodes again, so such a request runs in *rounds*.
 //!
-//! The rounds are led by `routing/rounds.rs`, `transaction/attempt/submit.rs` and, on a single node, `engine/run/walk.rs`.
+//! In a cluster, a change counts only if no other has come since the definitions on which it was decided. Otherwise the round is
+//! concluded anew. So of two clients that create the same index, one is told that it exists.
 
-use crate::cluster::metadata::Settings;
+use crate::cluster::metadata::{Outcome, Settings};
+use crate::cluster::search;
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
 use crate::engine::settle::Conditions;
 use crate::state::State;
 use crate::state::search::Definitions;
-use shoal_protocol::resp::{Args, Output, OwnedArgs};
+use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
+use std::future::poll_fn;
 use std::time::Duration;
 
-/// The delay before a request is sent [again](Round::Again).
-pub(crate) const AGAIN_DELAY: Duration = Duration::from_millis(2);
+/// How long a request waits for definitions to reach a node before it looks again, and in all.
+pub(crate) const DELAY: Duration = Duration::from_millis(1);
+const TIMEOUT_NS: u64 = 10_000_000_000;
+
+const DISAGREED: CmdError =
+    CmdError::new("TRYAGAIN the nodes have not yet agreed on the definition of this index");
+const UNCONFIRMED: CmdError = CmdError::new(
+    "UNKNOWN other nodes did not confirm it in time: the indexes may or may not have changed; see CLUSTER STATUS",
+);
 
 /// Ends a round. It gets the request of that round, and the nodes' merged answer in RESP2.
 pub(crate) type Conclude = fn(&mut Site, Args, &[u8]) -> Result<Round, CmdError>;
@@ -22,6 +32,8 @@ pub(crate) type Conclude = fn(&mut Site, Args, &[u8]) -> Result<Round, CmdError>
 pub(crate) enum Round {
     /// Nothing: the reply is written.
     Last,
+    /// The definitions change so, and the reply is OK.
+    Change(Settings),
     /// The nodes are sent this request.
     Next(OwnedArgs),
     /// The request begins again, as some node has other definitions than this one.
@@ -31,62 +43,135 @@ pub(crate) enum Round {
 /// Where a round is concluded.
 pub(crate) struct Site<'a> {
     pub(crate) state: &'a State,
+    pub(crate) definitions: &'a Definitions,
     pub(crate) db: usize,
     pub(crate) out: &'a mut Output,
+}
+
+/// Changes the definitions without rounds. A single node's caller must hold the first partition of the database: that keeps
+/// other changes out, and the cut of a snapshot.
+pub(crate) fn change_here(state: &State, client: &mut Client, changes: Settings) {
+    if !state.cluster.is_on() {
+        state.search.load(&changes);
+    }
+    client.conditions.share(state, changes);
+}
+
+/// The nodes of a cluster, as one request reaches them.
+pub(crate) trait Nodes {
+    /// Why the request cannot go on.
+    type Abort;
+
+    /// Has all run a request for their partitions, and merges their answers.
+    async fn ask(&mut self, args: Args<'_>) -> Result<Vec<u8>, Self::Abort>;
+
+    /// Sleeps for [`DELAY`].
+    async fn pause(&self);
+}
+
+/// The rounds of one request in a cluster.
+pub(crate) struct Rounds<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) db: usize,
+    pub(crate) proto: Proto,
+    pub(crate) conclude: Conclude,
     pub(crate) changes: &'a mut Changes,
 }
 
-impl Site<'_> {
-    /// Concludes a round in which several nodes have answered. An error is written as the reply.
-    pub(crate) fn conclude(&mut self, conclude: Conclude, args: Args, answer: &[u8]) -> Round {
-        if answer.starts_with(b"-") {
-            self.out.raw(answer);
-            return Round::Last;
-        }
-        conclude(self, args, answer).unwrap_or_else(|error| {
-            self.out.error(error.text());
-            Round::Last
-        })
-    }
-
-    /// Changes the definitions of indexes as `decide` says: here at once, and everywhere before the reply leaves.
-    pub(crate) fn redefine(
-        &mut self,
-        decide: impl FnOnce(&Definitions) -> Result<Settings, CmdError>,
-    ) -> Result<(), CmdError> {
-        let Site { state, changes, .. } = self;
-        let undo = state.search.change(decide, |settings| changes.conditions.share(state, settings))?;
-        changes.undo.splice(..0, undo);
-        Ok(())
+impl Rounds<'_> {
+    /// The reply to the request `first`, which the `nodes` have given this `answer`.
+    pub(crate) async fn lead<N: Nodes>(
+        self,
+        nodes: &mut N,
+        first: Args<'_>,
+        mut answer: Vec<u8>,
+    ) -> Result<Vec<u8>, N::Abort> {
+        let (state, mut out, mut later) = (self.state, Output::new(self.proto), None);
+        let until_ns = state.cluster.now_ns() + TIMEOUT_NS;
+        let result = loop {
+            if answer.starts_with(b"-") {
+                return Ok(answer);
+            }
+            let definitions = state.search.now();
+            let mut site = Site { state, definitions: &definitions, db: self.db, out: &mut out };
+            later =
+                match (self.conclude)(&mut site, later.as_ref().map_or(first, OwnedArgs::as_args), &answer) {
+                    Err(error) => break Err(error),
+                    Ok(Round::Last) => break Ok(()),
+                    Ok(Round::Change(changes)) => {
+                        match self.changes.agree(state, &definitions, changes, || nodes.pause()).await {
+                            Ok(false) => continue,
+                            agreed => break agreed.map(|_| out.ok()),
+                        }
+                    }
+                    Ok(Round::Next(args)) => Some(args),
+                    Ok(Round::Again) if state.cluster.now_ns() > until_ns => break Err(DISAGREED),
+                    Ok(Round::Again) => {
+                        nodes.pause().await;
+                        None
+                    }
+                };
+            answer = nodes.ask(later.as_ref().map_or(first, OwnedArgs::as_args)).await?;
+        };
+        result.unwrap_or_else(|error| out.error(error.text()));
+        Ok(out.take_bytes())
     }
 }
 
-/// What a request has changed in the definitions.
+/// What a request has changed in the definitions of a cluster.
 #[derive(Default)]
 pub(crate) struct Changes {
+    /// The reply waits until all nodes have them.
     pub(crate) conditions: Conditions,
-    undo: Settings,
+    /// The settings before and after each change.
+    made: Vec<(Settings, Settings)>,
 }
 
 impl Changes {
-    /// Takes them back, for a transaction that begins again or fails.
-    pub(crate) fn revert(&mut self, state: &State) {
-        if !self.undo.is_empty() {
-            let undo = Ok::<_, std::convert::Infallible>(std::mem::take(&mut self.undo));
-            let Ok(_) = state.search.change(|_| undo, |settings| self.conditions.share(state, settings));
+    /// Proposes `changes` of these `definitions`, and waits until this node has later ones; false if another change came first.
+    async fn agree<F: Future>(
+        &mut self,
+        state: &State,
+        definitions: &Definitions,
+        changes: Settings,
+        pause: impl Fn() -> F,
+    ) -> Result<bool, CmdError> {
+        if changes.is_empty() {
+            return Ok(true);
         }
+        let proposal = state
+            .cluster
+            .propose_settings(changes.iter().cloned().chain([search::after(definitions.revision)]).collect());
+        let is_made =
+            matches!(poll_fn(|task| proposal.poll(task)).await.ok_or(UNCONFIRMED)?, Outcome::Set(_));
+        if is_made {
+            self.conditions.asked.push(proposal);
+            self.made.push((definitions.values_of(&changes), changes));
+        }
+        let until_ns = state.cluster.now_ns() + TIMEOUT_NS;
+        while state.search.now().revision == definitions.revision {
+            if state.cluster.now_ns() > until_ns {
+                return Err(UNCONFIRMED);
+            }
+            pause().await;
+        }
+        Ok(is_made)
     }
-}
 
-/// Has `conclude` end a request that has run on this node alone.
-pub(crate) fn conclude_alone<R>(
-    state: &State,
-    client: &mut Client,
-    out: &mut Output,
-    conclude: impl FnOnce(&mut Site) -> R,
-) -> R {
-    let mut changes = Changes::default();
-    let result = conclude(&mut Site { state, db: client.db, out, changes: &mut changes });
-    client.conditions.append(changes.conditions);
-    result
+    /// Takes them back, for a transaction that begins again or fails; false if that is not confirmed. What others have changed
+    /// since stays.
+    pub(crate) async fn revert<F: Future>(&mut self, state: &State, pause: impl Fn() -> F) -> bool {
+        for (before, after) in std::mem::take(&mut self.made).into_iter().rev() {
+            while let Some(definitions) =
+                Some(state.search.now()).filter(|now| now.values_of(&after) == after)
+            {
+                match self.agree(state, &definitions, before.clone(), &pause).await {
+                    Ok(true) => break,
+                    Ok(false) => {}
+                    Err(_) => return false,
+                }
+            }
+        }
+        true
+    }
 }

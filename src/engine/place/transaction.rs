@@ -38,7 +38,10 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     // A script that strays makes the transaction run again, and a command without keys cannot be undone.
     let wanders = wandering.contains(&Some(true))
         || !wandering.is_empty() && queued().any(|(row, _)| is_keyless(row.command))
-        || !is_peer && queued().any(|(row, args)| moves_keys(&state.keyspace.sharding(), row.command, args));
+        || !is_peer
+            && queued().any(|(row, args)| {
+                row.command.redefines_indexes() || moves_keys(&state.keyspace.sharding(), row.command, args)
+            });
     if held.is_empty() && !wanders {
         return context.client.would_overtake(state).then_some(Flow::Contended);
     }

@@ -256,7 +256,9 @@ impl Run<'_, '_, '_> {
         })?;
         let (command, needs_memory) = (row.command, self.needs_memory(row));
         let is_remote = self.remote.is_some() && self.cx.pause.is_some() && !is_keyless(command);
-        if !is_remote && !self.hold_partitions(row, args) {
+        // Only a distributed transaction can take a change of indexes back.
+        let is_final = command.redefines_indexes() && self.cx.keys.is_tentative();
+        if !is_remote && (is_final || !self.hold_partitions(row, args)) {
             self.cx.keys.stray(Stray::Partition);
             return Err(GIVEN_UP.into());
         }

@@ -13,7 +13,6 @@ use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::CmdError;
 use crate::engine::keys::Routed;
 use crate::engine::place;
-use crate::engine::place::rounds::Round;
 use crate::engine::record::{self, Cost};
 use crate::engine::settle::end_caching;
 use crate::engine::table::Row;
@@ -22,6 +21,7 @@ use crate::state::keyspace::Held;
 use crate::state::replication::Waits;
 use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, OwnedArgs};
+use std::ops::ControlFlow::Continue;
 
 /// The time that it takes to enter a partition and leave it.
 const PARTITION_NS: usize = 300;
@@ -122,11 +122,17 @@ fn go_on(
         End::Unserved if walk.has_counted() => context.out.raw(UNFINISHED),
         unfinished => return Ok(unfinished),
     }
-    progress.later = match request.end(walk, context.client.is_peer(), context.client, context.out)? {
-        Round::Last => return Ok(End::Done),
-        Round::Next(args) => Some(args),
-        Round::Again => None,
+    // As `change_here` requires. Such a request may walk its last partition twice.
+    let keyspace = &context.state.keyspace;
+    let first = (row.command.redefines_indexes() && !context.client.is_peer())
+        .then(|| keyspace.try_enter(*keyspace.sharding().partitions(request.db).start()));
+    if let Some(None) = first {
+        return Ok(End::Paused(Flow::Contended));
+    }
+    let Continue(next) = request.end(walk, context.client.is_peer(), context.client, context.out)? else {
+        return Ok(End::Done);
     };
+    progress.later = next;
     (progress.walk, progress.position.partition) = (None, 0);
     Ok(End::Paused(Flow::Contended))
 }

@@ -7,12 +7,13 @@ use crate::engine::admit::permission::KeyFilter;
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
 use crate::engine::keys::Keys;
-use crate::engine::place::rounds::{Round, conclude_alone};
+use crate::engine::place::rounds::{Round, Site, change_here};
 use crate::engine::table::command::{Command, Cx, flag};
 use crate::state::State;
 use crate::state::acl::selector::Access;
 use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
+use std::ops::ControlFlow::{self, Break, Continue};
 
 /// Begins the walk of a request.
 pub(crate) type Begin = fn(&Request) -> Result<Box<dyn Walk>, CmdError>;
@@ -72,20 +73,37 @@ impl<'a> Request<'a> {
     }
 
     /// Writes the answer of a `walk` that is done. If that `is_part` of a larger request, the client's node concludes it.
+    /// Otherwise another round may follow, with a later request or with the first.
     pub(super) fn end(
         &self,
         walk: &mut dyn Walk,
         is_part: bool,
         client: &mut Client,
         out: &mut Output,
-    ) -> Result<Round, CmdError> {
+    ) -> Result<ControlFlow<(), Option<OwnedArgs>>, CmdError> {
         let Some(conclude) = self.command.inspect.conclude.filter(|_| !is_part) else {
             walk.answer(out);
-            return Ok(Round::Last);
+            return Ok(Break(()));
         };
         let mut answer = Output::new(Proto::Resp2);
         walk.answer(&mut answer);
-        conclude_alone(self.state, client, out, |site| conclude(site, self.args, &answer.take_bytes()))
+        let (state, definitions) = (self.state, self.state.search.now());
+        Ok(
+            match conclude(
+                &mut Site { state, definitions: &definitions, db: self.db, out },
+                self.args,
+                &answer.take_bytes(),
+            )? {
+                Round::Last => Break(()),
+                Round::Change(changes) => {
+                    change_here(state, client, changes);
+                    out.ok();
+                    Break(())
+                }
+                Round::Next(args) => Continue(Some(args)),
+                Round::Again => Continue(None),
+            },
+        )
     }
 }
 
@@ -99,10 +117,9 @@ pub(crate) fn at_once(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         for partition in cx.state.keyspace.sharding().partitions(request.db) {
             while !walk.step(cx.keys, &request, partition, &mut Budget::slice())? {}
         }
-        later = match request.end(&mut *walk, cx.keys.is_part(), cx.client, cx.out)? {
-            Round::Last => return Ok(()),
-            Round::Next(args) => Some(args),
-            Round::Again => None,
+        let Continue(next) = request.end(&mut *walk, cx.keys.is_part(), cx.client, cx.out)? else {
+            return Ok(());
         };
+        later = next;
     }
 }

@@ -244,6 +244,11 @@ impl Command {
         self.inspect.redefinition.filter(|redefinition| (redefinition.applies)(args))
     }
 
+    /// Whether a request may change the definitions of search indexes.
+    pub(crate) fn redefines_indexes(&self) -> bool {
+        self.flags.has(flag::WRITE.or(flag::WHOLE)) && self.inspect.conclude.is_some()
+    }
+
     /// Whether a request may change something, so that it must not run twice.
     pub fn may_change(&self) -> bool {
         self.flags.any(flag::WRITE | flag::MAY_REPLICATE | flag::SCRIPT)

@@ -7,7 +7,6 @@
 //! Invariant: an index is exact, except for that key, for keys that its scan has yet to reach, and for fields that have expired.
 
 use super::Db;
-use crate::memory;
 use crate::store::budget::Budget;
 use crate::store::defrag::{Mover, Position};
 use crate::store::entry::Entry;
@@ -19,8 +18,6 @@ use std::sync::Arc;
 
 /// The time that a scan takes for an entry that it does not index.
 const LOOK_NS: usize = 100;
-/// A scan goes on only while the process could take this much more memory.
-const HEADROOM_BYTES: usize = 16 << 20;
 
 /// The indexes of a database.
 #[derive(Default)]
@@ -75,22 +72,28 @@ impl Db {
         sparse.map(|index| std::mem::replace(index, Index::new(index.schema()))).collect()
     }
 
-    /// Makes all indexes exact for the Unix time `due_ms`.
-    pub(crate) fn update_indexes(&mut self, due_ms: i64, budget: &mut Budget) -> Result<(), Behind> {
+    /// Makes all indexes exact for the Unix time `due_ms`. They are built only if the node `has_room`.
+    pub(crate) fn update_indexes(
+        &mut self,
+        due_ms: i64,
+        has_room: bool,
+        budget: &mut Budget,
+    ) -> Result<(), Behind> {
         let Some(indexes) = &mut self.search else { return Ok(()) };
-        (0..indexes.all.len()).try_for_each(|nth| indexes.update(nth, &self.table, due_ms, budget))
+        (0..indexes.all.len()).try_for_each(|nth| indexes.update(nth, &self.table, due_ms, has_room, budget))
     }
 
-    /// Makes the index of `schema` exact for the Unix time `due_ms`.
+    /// [`Db::update_indexes`] for the index of one `schema`.
     pub(crate) fn update_index(
         &mut self,
         schema: &Arc<Schema>,
         due_ms: i64,
+        has_room: bool,
         budget: &mut Budget,
     ) -> Result<(), Behind> {
         let Some(indexes) = &mut self.search else { return Ok(()) };
         position(&indexes.schemas, schema)
-            .map_or(Ok(()), |nth| indexes.update(nth, &self.table, due_ms, budget))
+            .map_or(Ok(()), |nth| indexes.update(nth, &self.table, due_ms, has_room, budget))
     }
 
     /// The index of `schema`. An empty database has none.
@@ -159,13 +162,14 @@ impl Indexes {
         nth: usize,
         table: &Table<Entry>,
         due_ms: i64,
+        has_room: bool,
         budget: &mut Budget,
     ) -> Result<(), Behind> {
         self.due_ms = due_ms;
         budget.spend(self.settle(table));
         let index = &mut self.all[nth];
         if let Some(cursor) = index.unscanned {
-            if !memory::has_room(HEADROOM_BYTES) {
+            if !has_room {
                 return Err(Behind::Memory);
             }
             let next = table.scan_until(cursor, |entry| {

@@ -42,10 +42,9 @@ pub fn check_search(data: &[u8]) {
         while !cursor.is_done() {
             found.extend(cursor.try_next(&index, &filter, 0, budget).map(|(number, _)| number));
         }
-        assert_eq!(
-            found,
-            Vec::from_iter((0..index.len() as u32).filter(|number| filter.matches(&index, *number, budget)))
-        );
+        let all =
+            Vec::from_iter((0..index.len() as u32).filter(|number| filter.matches(&index, *number, budget)));
+        assert!(found == all || budget.is_overdrawn(), "{found:?} are not {all:?}");
     }
 }
 

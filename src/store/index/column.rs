@@ -4,6 +4,8 @@
 //! That of a term has its first eight bytes and its hash, so the terms with a prefix lie together. Postings may thus name too many
 //! documents; the values decide.
 
+use super::schema::Kind;
+use super::sketch::Sketch;
 use super::terms::Terms;
 use super::vector::Vectors;
 use crate::store::defrag::Mover;
@@ -13,7 +15,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 /// What a posting takes in a B-tree whose nodes are two thirds full, and the time to add or remove one.
-const POSTING_BYTES: usize = 28;
+pub(super) const POSTING_BYTES: usize = 28;
 const POSTING_NS: usize = 300;
 
 /// What one document has in a field. A JSON path may select several values.
@@ -50,6 +52,8 @@ impl Value {
 pub(super) struct Column {
     /// By the number of the document.
     values: Vec<Value>,
+    /// Likewise, in a field of vectors.
+    sketches: Vec<Option<Sketch>>,
     postings: BTreeSet<u128>,
     heap_bytes: usize,
 }
@@ -60,10 +64,18 @@ impl Column {
         &self.values[number as usize]
     }
 
-    /// Replaces the value of a document; returns the cost in ns, including that of reading it.
-    pub(super) fn set(&mut self, number: u32, value: Value) -> usize {
+    #[inline]
+    pub(super) fn sketch(&self, number: u32) -> Option<&Sketch> {
+        self.sketches[number as usize].as_ref()
+    }
+
+    /// Replaces the value of a document in a field of this `kind`; returns the cost in ns, including that of reading it.
+    pub(super) fn set(&mut self, kind: &Kind, number: u32, value: Value) -> usize {
         if self.values.len() <= number as usize {
             self.values.resize_with(number as usize + 1, || Value::Missing);
+            if let Kind::Vector(..) = kind {
+                self.sketches.resize_with(self.values.len(), || None);
+            }
         }
         let (old, mut changed) = (&mut self.values[number as usize], 1);
         if *old != value {
@@ -73,6 +85,13 @@ impl Column {
             value
                 .each_token(|token| changed += usize::from(self.postings.insert(token | u128::from(number))));
             self.heap_bytes = self.heap_bytes + value.heap_bytes() - old.heap_bytes();
+            if let Kind::Vector(space, _) = kind {
+                let sketch =
+                    if let Value::Vectors(vectors) = &value { Sketch::of(*space, vectors) } else { None };
+                self.heap_bytes += sketch.as_ref().map_or(0, Sketch::bytes);
+                self.heap_bytes -= std::mem::replace(&mut self.sketches[number as usize], sketch)
+                    .map_or(0, |old| old.bytes());
+            }
             *old = value;
         }
         changed * POSTING_NS + 4 * old.heap_bytes()
@@ -91,10 +110,19 @@ impl Column {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.values.capacity() * size_of::<Value>() + self.heap_bytes + self.postings.len() * POSTING_BYTES
+        size_of::<Column>()
+            + self.values.capacity() * size_of::<Value>()
+            + self.sketches.capacity() * size_of::<Sketch>()
+            + self.heap_bytes
+            + self.postings.len() * POSTING_BYTES
     }
 
     pub(super) fn defragment_value(&mut self, number: u32, mover: &mut Mover) {
+        self.sketches
+            .get_mut(number as usize)
+            .into_iter()
+            .flatten()
+            .for_each(|sketch| sketch.defragment(mover));
         match &mut self.values[number as usize] {
             Value::Terms(terms) => terms.defragment(mover),
             Value::Vectors(vectors) => vectors.defragment(mover),

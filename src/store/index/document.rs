@@ -80,17 +80,21 @@ impl<'a> Content<'a> {
         times.filter(|at_ms| *at_ms > due_ms).min()
     }
 
-    /// Its value for each field of `schema`, or why it does not fit that.
-    pub(super) fn values(self, schema: &Schema) -> Result<Vec<Value>, String> {
-        let value = |field: &Field| {
+    /// Its value for each field of `schema`, or why it does not fit that. `old` gives those that it had.
+    pub(super) fn values<'v>(
+        self,
+        schema: &Schema,
+        old: impl Fn(usize) -> &'v Value,
+    ) -> Result<Vec<Value>, String> {
+        let value = |(number, field): (usize, &Field)| {
             let value = match self.select(&field.source)? {
                 Selected::Nothing => Some(Value::Missing),
-                Selected::Bytes(bytes) => of_bytes(schema, field, &bytes),
-                Selected::Nodes(nodes) => of_nodes(schema, field, nodes),
+                Selected::Bytes(bytes) => of_bytes(schema, field, old(number), &bytes),
+                Selected::Nodes(nodes) => of_nodes(schema, field, old(number), nodes),
             };
             value.ok_or_else(|| misfit(schema, field))
         };
-        schema.fields.iter().map(value).collect()
+        schema.fields.iter().enumerate().map(value).collect()
     }
 }
 
@@ -118,23 +122,28 @@ fn misfit(schema: &Schema, field: &Field) -> String {
     format!("the field `{}` is not {wanted}", field.name.escape_ascii())
 }
 
-fn of_bytes(schema: &Schema, field: &Field, bytes: &[u8]) -> Option<Value> {
+fn of_bytes(schema: &Schema, field: &Field, old: &Value, bytes: &[u8]) -> Option<Value> {
     match field.kind {
-        Kind::Text | Kind::Tag(_) => Some(of_strings(schema, field, &[bytes])),
+        Kind::Text | Kind::Tag(_) => Some(of_strings(schema, field, old, &[bytes])),
         Kind::Numeric => parse_f64(bytes).map(|number| Value::Numbers([number].into())),
         Kind::Vector(space, _) => space.decode(bytes).map(Value::Vectors),
     }
 }
 
-fn of_strings(schema: &Schema, field: &Field, strings: &[&[u8]]) -> Value {
+fn of_strings(schema: &Schema, field: &Field, old: &Value, strings: &[&[u8]]) -> Value {
     let (strings, options) = (if field.options.is_unindexed { &[] } else { strings }, &field.options);
     Value::Terms(match field.kind {
+        _ if let Value::Terms(old) = old
+            && old.are_of(strings) =>
+        {
+            old.clone()
+        }
         Kind::Tag(separator) => Terms::of_tags(strings, separator, options.keeps_case, options.keeps_empty),
         _ => Terms::of_texts(strings, &schema.stop_words, options.keeps_empty),
     })
 }
 
-fn of_nodes(schema: &Schema, field: &Field, mut nodes: Vec<Node>) -> Option<Value> {
+fn of_nodes(schema: &Schema, field: &Field, old: &Value, mut nodes: Vec<Node>) -> Option<Value> {
     if let ([only], Kind::Text | Kind::Tag(_) | Kind::Numeric) = (&*nodes, &field.kind)
         && only.kind() == json::Kind::Array
     {
@@ -152,7 +161,7 @@ fn of_nodes(schema: &Schema, field: &Field, mut nodes: Vec<Node>) -> Option<Valu
         Kind::Vector(space, _) => of_arrays(space, &nodes),
         Kind::Text | Kind::Tag(_) => {
             let strings: Vec<String> = nodes.iter().map(string).collect::<Option<_>>()?;
-            Some(of_strings(schema, field, &Vec::from_iter(strings.iter().map(String::as_bytes))))
+            Some(of_strings(schema, field, old, &Vec::from_iter(strings.iter().map(String::as_bytes))))
         }
     }
 }

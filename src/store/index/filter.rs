@@ -4,7 +4,7 @@
 
 use super::Index;
 use super::column::{self, Value, ordered};
-use super::terms::{Pattern, Terms};
+use super::terms::Pattern;
 use super::vector::Target;
 use crate::store::budget::Budget;
 use crate::store::hasher::hash;
@@ -66,24 +66,21 @@ impl Filter {
         )
     }
 
-    /// Whether the document with this `number` fulfils it.
+    /// Whether the document with this `number` fulfils it. The answer means nothing if the `budget` is overdrawn then.
     pub(super) fn matches(&self, index: &Index, number: u32, budget: &mut Budget) -> bool {
         budget.spend(TRY_NS);
-        let mut has_terms =
-            |field: usize, test: &dyn Fn(&Terms) -> bool, byte_ns: usize| match index.value(field, number) {
-                Value::Terms(terms) => {
-                    budget.spend(TRY_NS + terms.as_bytes().len() * byte_ns);
-                    test(terms)
-                }
-                _ => false,
-            };
+        let terms_of = |field: &usize| {
+            if let Value::Terms(terms) = index.value(*field, number) { Some(terms) } else { None }
+        };
         match self {
-            Filter::Tags(field, tags) => {
-                has_terms(*field, &|terms| terms.iter().any(|tag| tags.contains(tag)), 2)
-            }
-            Filter::Terms(fields, pattern) => {
-                fields.iter().any(|field| has_terms(*field, &|terms| pattern.is_in(terms), pattern.byte_ns()))
-            }
+            Filter::Tags(field, tags) => terms_of(field).is_some_and(|terms| {
+                budget.allows(TRY_NS + 2 * terms.as_bytes().len())
+                    && terms.iter().any(|tag| tags.contains(tag))
+            }),
+            Filter::Terms(fields, pattern) => fields
+                .iter()
+                .filter_map(terms_of)
+                .any(|terms| budget.allows(TRY_NS + pattern.cost_ns(terms)) && pattern.is_in(terms)),
             Filter::And(all) => all.iter().all(|filter| filter.matches(index, number, budget)),
             Filter::Or(all) => all.iter().any(|filter| filter.matches(index, number, budget)),
             Filter::Not(filter) => !filter.matches(index, number, budget),
@@ -92,9 +89,11 @@ impl Filter {
                 .is_some_and(|document| keys.contains(&*document.key)),
             Filter::Missing(field) => matches!(index.value(*field, number), Value::Missing),
             Filter::Range(field, range) => {
-                matches!(index.value(*field, number), Value::Numbers(all) if all.iter().any(|one| range.contains(&ordered(*one))))
+                matches!(index.value(*field, number), Value::Numbers(all) if budget.allows(all.len()) && all.iter().any(|one| range.contains(&ordered(*one))))
             }
-            Filter::Within(target, radius) => target.distance_up_to(index, number, *radius, budget).is_some(),
+            Filter::Within(target, radius) => {
+                !budget.is_overdrawn() && target.distance_up_to(index, number, *radius, budget).is_some()
+            }
         }
     }
 

@@ -155,6 +155,7 @@ impl Schema {
             "SCORE" if words.number::<f64>("SCORE")? == 1.0 => {}
             "SCORE" => return Err(unsupported("a SCORE other than 1", "scoring")),
             "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" | "MAXTEXTFIELDS" => self.hints.push(option),
+            // It only speeds `*` up in Redis.
             "INDEXALL" if words.take("ENABLE") || words.take("DISABLE") => {}
             "SCORE_FIELD" => return lacks("scoring"),
             "LANGUAGE" | "LANGUAGE_FIELD" => return lacks("stemming"),
@@ -207,6 +208,13 @@ impl Schema {
 impl Field {
     /// Takes an option; false if the next word is none, and so begins another field.
     fn read_option(&mut self, words: &mut Words) -> Result<bool, String> {
+        // These two options have an operand, which tells them from fields with their names.
+        if let [name, next, ..] = words.0
+            && ["WEIGHT", "SEPARATOR"].contains(&&*keyword(name))
+            && ["AS", "TEXT", "TAG", "NUMERIC", "VECTOR"].contains(&&*keyword(next))
+        {
+            return Ok(false);
+        }
         let options = &mut self.options;
         match &mut self.kind {
             _ if words.take("INDEXMISSING") => options.tells_missing = true,
@@ -215,8 +223,6 @@ impl Field {
                 (options.is_sortable, options.is_unnormalized) = (true, words.take("UNF"))
             }
             _ if words.take("NOINDEX") => options.is_unindexed = true,
-            // As in Redis, these two end a field's options. So the next field may be called "weight".
-            _ if options.is_sortable || options.is_unindexed => return Ok(false),
             Kind::Text | Kind::Tag(_) if words.take("INDEXEMPTY") => options.keeps_empty = true,
             Kind::Text | Kind::Tag(_) if words.take("WITHSUFFIXTRIE") => options.says_suffix_trie = true,
             Kind::Text if words.take("NOSTEM") => options.says_no_stem = true,

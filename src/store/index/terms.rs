@@ -18,8 +18,12 @@ pub(super) const STOP_WORDS: &str = "a an and are as at be but by for if in into
                                      these they this to was will with";
 
 /// The terms of one document in one field.
-#[derive(PartialEq)]
-pub(crate) struct Terms(Box<[u8]>);
+#[derive(Clone, PartialEq)]
+pub(crate) struct Terms {
+    bytes: Box<[u8]>,
+    /// The [`digest`] of the strings that they were made of.
+    source: u64,
+}
 
 impl Terms {
     /// The words of `texts`. With `keeps_empty`, an empty text is a term.
@@ -34,7 +38,7 @@ impl Terms {
             }
             each_word(text, stop_words, |word| push(&mut all, word));
         }
-        Terms(all.into())
+        Terms { bytes: all.into(), source: digest(texts) }
     }
 
     /// The tags in `values`, which a `separator` splits. Spaces around these parts do not count.
@@ -51,20 +55,29 @@ impl Terms {
                 push(&mut all, &normalized(part, keeps_case));
             }
         }
-        Terms(all.into())
+        Terms { bytes: all.into(), source: digest(values) }
+    }
+
+    /// Whether they were made of these `strings`. That is far quicker to find out than to make them again.
+    pub(super) fn are_of(&self, strings: &[&[u8]]) -> bool {
+        self.source == digest(strings)
     }
 
     pub(super) fn as_bytes(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.0[1..].split_inclusive(|byte| *byte == BOUNDARY).map(|term| &term[..term.len() - 1])
+        self.bytes[1..].split_inclusive(|byte| *byte == BOUNDARY).map(|term| &term[..term.len() - 1])
     }
 
     pub(super) fn defragment(&mut self, mover: &mut Mover) {
-        mover.slice(&mut self.0);
+        mover.slice(&mut self.bytes);
     }
+}
+
+fn digest(strings: &[&[u8]]) -> u64 {
+    strings.iter().fold(0, |seed, string| xxhash_rust::xxh3::xxh3_64_with_seed(string, seed))
 }
 
 fn push(all: &mut Vec<u8>, term: &[u8]) {
@@ -142,16 +155,16 @@ impl Pattern {
 
     pub(super) fn is_in(&self, terms: &Terms) -> bool {
         match self {
-            Pattern::Substring(bytes) => memchr::memmem::find(&terms.0, bytes).is_some(),
+            Pattern::Substring(bytes) => memchr::memmem::find(&terms.bytes, bytes).is_some(),
             Pattern::Glob(glob) => terms.iter().any(|term| term != GAP && glob_match(glob, term, false)),
         }
     }
 
-    /// The time that [`Pattern::is_in`] takes for each byte of the terms.
-    pub(super) fn byte_ns(&self) -> usize {
+    /// The time that [`Pattern::is_in`] may take.
+    pub(super) fn cost_ns(&self, terms: &Terms) -> usize {
         match self {
-            Pattern::Substring(_) => 1,
-            Pattern::Glob(glob) => glob.len(),
+            Pattern::Substring(bytes) => bytes.len() + terms.bytes.len() / 8,
+            Pattern::Glob(glob) => glob.len() * terms.bytes.len(),
         }
     }
 

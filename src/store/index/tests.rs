@@ -58,11 +58,11 @@ fn an_index_has_what_the_entries_have_after_any_changes() {
             // A scan that has only begun meets the changes that follow.
             182 => {
                 drop((db.follow_schemas(None), db.follow_schemas(Some(&schemas))));
-                _ = db.update_indexes(now_ms, &mut Budget::slice());
+                _ = db.update_indexes(now_ms, true, &mut Budget::slice());
             }
             _ => {
                 drop(db.follow_schemas(Some(&schemas)));
-                while db.update_index(&schema, now_ms, &mut Budget::slice()).is_err() {}
+                while db.update_index(&schema, now_ms, true, &mut Budget::slice()).is_err() {}
                 let has_tag = |entry: &&Entry| {
                     let ValueRef::Object(Object::Hash(fields)) = entry.value() else { return false };
                     entry.next_expiry().is_none_or(|at_ms| at_ms > now_ms)

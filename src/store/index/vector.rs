@@ -2,10 +2,10 @@
 //!
 //! All types but FLOAT64 are kept as `f32`, which holds them exactly. For the cosine they are scaled to length 1 beforehand.
 
+use super::sketch::Sketch;
 use super::{Index, Value};
 use crate::store::budget::Budget;
 use crate::store::defrag::Mover;
-use crate::store::prefetch::prefetch_lines;
 use half::{bf16, f16};
 use simsimd::SpatialSimilarity;
 
@@ -125,7 +125,7 @@ impl Space {
     }
 }
 
-fn dot<T: SpatialSimilarity>(a: &[T], b: &[T]) -> f64 {
+pub(super) fn dot<T: SpatialSimilarity>(a: &[T], b: &[T]) -> f64 {
     T::dot(a, b).expect("the lengths are equal")
 }
 
@@ -156,10 +156,15 @@ impl Vectors {
 pub(crate) struct Target {
     pub(crate) field: usize,
     pub(super) space: Space,
-    pub(super) vector: Vectors,
+    vector: Vectors,
+    sketch: Option<Sketch>,
 }
 
 impl Target {
+    pub(super) fn new(field: usize, space: Space, vector: Vectors) -> Target {
+        Target { field, space, sketch: Sketch::of(space, &vector), vector }
+    }
+
     /// The distance of the document with this `number`, unless it has no vector or is farther than `most`. A distance that is
     /// no number, as the cosine of a vector of zeros, counts as infinite.
     #[inline]
@@ -170,6 +175,12 @@ impl Target {
         most: f64,
         budget: &mut Budget,
     ) -> Option<f64> {
+        if let Some((own, other)) = self.sketch.as_ref().zip(index.columns[self.field].sketch(number)) {
+            budget.spend(other.bytes() / BYTES_PER_NS);
+            if self.space.rounded(own.least_distance(other, self.space.metric)) > most {
+                return None;
+            }
+        }
         let Value::Vectors(vectors) = index.value(self.field, number) else { return None };
         budget.spend(vectors.bytes() / BYTES_PER_NS);
         let distance = match (&self.vector, vectors) {
@@ -180,11 +191,9 @@ impl Target {
         Some(self.space.rounded(distance).min(f64::INFINITY)).filter(|distance| *distance <= most)
     }
 
-    /// Prefetches the vector of a document.
+    /// Prefetches what is first read of a document.
     #[inline]
     pub(crate) fn prefetch(&self, index: &Index, number: u32) {
-        if let Value::Vectors(Vectors::Single(numbers)) = index.value(self.field, number) {
-            prefetch_lines(numbers.as_ptr().cast(), (numbers.len() / 16 + 1).min(32));
-        }
+        index.columns[self.field].sketch(number).into_iter().for_each(Sketch::prefetch);
     }
 }

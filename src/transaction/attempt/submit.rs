@@ -8,7 +8,7 @@ use crate::cluster::metadata::NodeId;
 use crate::config::{id, notify};
 use crate::engine::client::Waiting;
 use crate::engine::place::merge::{self, Scanned};
-use crate::engine::place::rounds::{AGAIN_DELAY, Conclude, Round, Site};
+use crate::engine::place::rounds::{Conclude, DELAY, Nodes, Rounds};
 use crate::engine::scan;
 use crate::engine::table::Row;
 use crate::engine::table::command::{Merge, Spread, flag};
@@ -16,10 +16,7 @@ use crate::engine::table::needs::{self, reach};
 use crate::engine::table::spec;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::transaction::{Call, Expect, Output, Work};
-use shoal_protocol::resp::{self, Args, OwnedArgs, Proto};
-
-/// How often a request in rounds may begin again before its attempt lets go of the partitions.
-const MAX_REPEATS: usize = 500;
+use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 
 /// A command of a transaction.
 #[derive(Clone, Copy)]
@@ -173,31 +170,14 @@ impl Attempt {
         (merge, conclude): (Merge, Conclude),
         shares: &Shares,
     ) -> Result<Pending, Abort> {
-        let (mut later, mut nanos, mut repeats) = (None, 0, 0);
-        loop {
-            let args = later.as_ref().map_or(request.args, OwnedArgs::as_args);
-            let pending =
-                self.call_all(Request { args, expect: Expect::Reply, ..request }, merge, shares).await?;
-            let (answer, mut out) = (self.wait_for(pending).await?, resp::Output::new(request.proto));
-            nanos += answer.nanos;
-            let round = Site {
-                state: self.state(),
-                db: request.db,
-                out: &mut out,
-                changes: &mut self.origin.changes.borrow_mut(),
-            }
-            .conclude(conclude, args, &answer.bytes);
-            later = match round {
-                Round::Last => return Ok(Pending::Ready(Reply { bytes: out.take_bytes(), nanos })),
-                Round::Next(args) => Some(args),
-                Round::Again if repeats == MAX_REPEATS => return Err(Abort::Unserved),
-                Round::Again => {
-                    repeats += 1;
-                    self.net().sleep(AGAIN_DELAY).await;
-                    None
-                }
-            };
-        }
+        let origin = std::rc::Rc::clone(&self.origin);
+        let mut nodes = Participants { attempt: self, request, merge, shares, nanos: 0 };
+        let answer = nodes.ask(request.args).await?;
+        let (state, mut changes) = (&origin.net.worker().state, origin.changes.take());
+        let rounds = Rounds { state, db: request.db, proto: request.proto, conclude, changes: &mut changes };
+        let reply = rounds.lead(&mut nodes, request.args, answer).await;
+        origin.changes.set(changes);
+        Ok(Pending::Ready(Reply { bytes: reply?, nanos: nodes.nanos }))
     }
 
     fn call_each(
@@ -288,5 +268,30 @@ impl Attempt {
             }
             Pending::Unwanted => Reply::default(),
         }
+    }
+}
+
+/// The nodes that a request in rounds is sent to, and for how long they have run it.
+struct Participants<'a> {
+    attempt: &'a mut Attempt,
+    request: Request<'a>,
+    merge: Merge,
+    shares: &'a Shares,
+    nanos: u64,
+}
+
+impl Nodes for Participants<'_> {
+    type Abort = Abort;
+
+    async fn ask(&mut self, args: Args<'_>) -> Result<Vec<u8>, Abort> {
+        let request = Request { args, expect: Expect::Reply, ..self.request };
+        let pending = self.attempt.call_all(request, self.merge, self.shares).await?;
+        let reply = self.attempt.wait_for(pending).await?;
+        self.nanos += reply.nanos;
+        Ok(reply.bytes)
+    }
+
+    async fn pause(&self) {
+        self.attempt.net().sleep(DELAY).await;
     }
 }

@@ -79,7 +79,7 @@ impl Parser<'_> {
             let (given, wanted) = (blob.len(), space.blob_bytes());
             format!("{BAD_VECTOR}: query vector blob size ({given}) does not match index's expected size ({wanted}).")
         })?;
-        Ok(Arc::new(Target { field, space, vector }))
+        Ok(Arc::new(Target::new(field, space, vector)))
     }
 
     /// Takes the attributes that may follow a `filter`.
