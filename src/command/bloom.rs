@@ -25,9 +25,11 @@ const NO_CLASS: i64 = 0;
 const FILTER_BYTES: u64 = 32;
 const LINK_BYTES: u64 = 64;
 
+pub(crate) const FULL: CmdError = CmdError::new("ERR non scaling filter is full");
+pub(crate) const EXHAUSTED: CmdError = CmdError::new("ERR problem inserting into filter");
 const NOT_FOUND: CmdError = CmdError::new("ERR not found");
 const BAD_DATA: CmdError = CmdError::new("ERR received bad data");
-const TOO_LARGE: CmdError = CmdError::new("ERR the filter would exceed the limit of 4gb");
+const TOO_LARGE: CmdError = CmdError::new("ERR the filter would exceed the limit of 3gb");
 const NO_ROOM: CmdError = CmdError::new(
     "OOM the filter would not fit into 'maxmemory', the quota of its cache, or the machine's memory",
 );
@@ -202,8 +204,8 @@ fn add(cx: &mut Cx, key: &[u8], items: Args, settings: &Settings, is_array: bool
 
 fn error_of(refusal: Refusal) -> CmdError {
     match refusal {
-        Refusal::Full => CmdError::new("ERR non scaling filter is full"),
-        Refusal::Exhausted => CmdError::new("ERR problem inserting into filter"),
+        Refusal::Full => FULL,
+        Refusal::Exhausted => EXHAUSTED,
         Refusal::TooLarge => TOO_LARGE,
         Refusal::NoRoom => NO_ROOM,
     }

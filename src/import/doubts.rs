@@ -1,4 +1,4 @@
-//! Finds the hashes for which the source's stream does not tell what the source has done. `repair.rs` copies them.
+//! Finds the keys for which the source's stream does not tell what the source has done. `repair.rs` copies them.
 //!
 //! A field that has expired stays in its hash until the source removes it. The source's commands pass over it meanwhile,
 //! but are sent on as they came, and without their time. Even the source's own replicas differ then:
@@ -7,7 +7,13 @@
 //! - HDEL removes the key with its expiry, where the source keeps both.
 //! - COPY and RESTORE keep it, where the source drops it and so never sends an HDEL.
 //!
-//! A source without expiring fields pays nothing for this.
+//! And not all servers change JSON documents as Redis 8.8 does:
+//!
+//! - Valkey and older releases of Redis keep a document that JSON.DEL has emptied.
+//! - Valkey drops the expiry when the root is set, and clears strings and booleans too.
+//! - A command may fail only here, as Valkey's do that overflow an integer.
+//!
+//! A source without expiring fields and documents pays nothing for this.
 
 use crate::client::mentions;
 use crate::engine::parse::is;
@@ -32,6 +38,10 @@ enum Sign {
     Expired,
     /// EXISTS does not find the key.
     Gone,
+    /// PEXPIRETIME names any time.
+    Expires,
+    /// The command fails.
+    Failure,
     /// RENAME does not find the key. Valkey can have hashes without any field.
     NoSuchKey,
     /// SWAPDB takes the doubts along.
@@ -57,6 +67,8 @@ pub(super) struct Watches {
 #[derive(Default)]
 pub(super) struct Doubts {
     has_expiring_fields: bool,
+    changes_documents: bool,
+    pub(super) is_of_valkey: bool,
     /// By shard; each with the failure of a command on it, if there was one.
     keys: BTreeMap<Option<usize>, BTreeMap<Name, Option<String>>>,
 }
@@ -67,9 +79,10 @@ impl Doubts {
         self.keys.entry(shard).or_default()
     }
 
-    /// Notes whether a command with this `name` shows that the source lets fields expire.
+    /// Notes whether a command with this `name` shows that the source lets fields expire, or changes documents.
     pub(super) fn observe(&mut self, name: &str, args: Args) {
         self.has_expiring_fields |= matches!(name, "hpexpireat" | "hsetex") || restores_expiring_fields(args);
+        self.changes_documents |= name.starts_with("json.");
     }
 
     /// How to watch a command of the stream, which has this `name` and these `keys`.
@@ -82,12 +95,28 @@ impl Doubts {
         keys: &[&[u8]],
     ) -> Watches {
         let mut watches = Watches::default();
-        if !self.has_expiring_fields {
+        if !self.has_expiring_fields && !self.changes_documents {
             return watches;
         }
         let watch = |sign| Watch { shard, names: keys.iter().map(|key| (db, key.to_vec())).collect(), sign };
         let (mut own, number) = (watch(Sign::Never), |at| Some(parse_u64(args.get(at)?)? as usize));
         match name {
+            "json.clear" | "json.mset" if self.is_of_valkey => own.sign = Sign::Always,
+            _ if name.starts_with("json.") => {
+                let is_root = matches!(args.get(2), None | Some(b"$" | b"."));
+                let probe =
+                    |command: &[u8], sign| Some((OwnedArgs::from_iter([command, &args[1]]), watch(sign)));
+                own.sign = Sign::Failure;
+                watches.after = match name {
+                    "json.del" | "json.forget" if !is_root => probe(b"EXISTS", Sign::Gone),
+                    "json.set" if is_root && self.is_of_valkey => probe(b"PEXPIRETIME", Sign::Expires),
+                    _ => None,
+                };
+            }
+            "hdel" | "hgetdel" if !self.has_expiring_fields => {}
+            "copy" if !self.has_expiring_fields => {
+                own.names.extend(foreign::replaced_key(db, args).map(|(db, key)| (db, key.to_vec())));
+            }
             "hpersist" | "hpexpireat" => {
                 // A command for one field is sent only if it has changed that.
                 if let Some(at) = (2..args.len()).find(|at| is(&args[*at], "fields"))
@@ -118,8 +147,9 @@ impl Doubts {
         let keys = self.of(watch.shard);
         let is_shown = match (watch.sign, reply) {
             (Sign::NoSuchKey, Reply::Error(text)) => mentions(text, "no such key"),
+            (Sign::Failure, _) => failure.is_some(),
             (_, Reply::Error(_)) => false,
-            (Sign::Always, _) | (Sign::Gone, Reply::Int(0)) => true,
+            (Sign::Always, _) | (Sign::Gone, Reply::Int(0)) | (Sign::Expires, Reply::Int(0..)) => true,
             (Sign::Expired, Reply::Array(times)) => {
                 let past = 0..unix_ms() + CLOCK_SKEW_MS;
                 times.iter().any(|time| matches!(time, Reply::Int(at_ms) if past.contains(at_ms)))
@@ -153,4 +183,34 @@ impl Doubts {
 
 fn restores_expiring_fields(args: Args) -> bool {
     foreign::is_restore(args) && args.get(3).is_some_and(rdb::has_expiring_fields)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_document_is_copied_if_its_source_may_have_changed_it_otherwise() {
+        let failed = Reply::Error(b"ERR numeric overflow".to_vec());
+        for (line, reply, at_redis, at_valkey) in [
+            ("json.del k $.a", Reply::Int(0), true, true),
+            ("json.del k $.a", Reply::Int(1), false, false),
+            ("json.del k", Reply::Int(0), false, false),
+            ("json.set k . 1", Reply::Int(5000), false, true),
+            ("json.set k . 1", Reply::Int(-1), false, false),
+            ("json.clear k $.*", Reply::Int(1), false, true),
+            ("json.numincrby k . 1", failed, true, true),
+        ] {
+            for (is_of_valkey, expected) in [(false, at_redis), (true, at_valkey)] {
+                let (mut doubts, words) =
+                    (Doubts { is_of_valkey, ..Doubts::default() }, Vec::from_iter(line.split(' ')));
+                let args = OwnedArgs::from_iter(&words);
+                doubts.observe(words[0], args.as_args());
+                let Watches { own, after, .. } = doubts.watches(None, 0, words[0], args.as_args(), &[b"k"]);
+                let last = after.map(|(_, watch)| watch).or(own).unwrap();
+                let failure = matches!(reply, Reply::Error(_)).then(String::new);
+                assert_eq!(doubts.learn(&last, &reply, failure.as_ref()), expected, "{line}");
+            }
+        }
+    }
 }

@@ -1,14 +1,14 @@
 //! Follows a source that refuses PSYNC: subscribes to its key events, copies all keys, and then each key again whenever
 //! an event names it. After a lost connection or too many events, all keys are copied again.
 //!
-//! No event tells what a consumer group reads, claims or acknowledges. So the groups are polled, and the cut-over copies
-//! all streams again.
+//! No event tells what a consumer group reads, claims or acknowledges, or what a Bloom filter is given. So these are polled,
+//! and the cut-over copies all streams and filters again.
 
 use super::doubts::Name;
 use super::lineage;
 use super::session::{Break, End, RETRY_DELAY, Session};
 use crate::client::deployment::{Cursor, Deployment};
-use crate::client::{Address, Client, ClientError};
+use crate::client::{Address, Client, ClientError, mentions};
 use crate::state::import::{Phase, ShardProgress};
 use shoal_protocol::resp::{OwnedArgs, Reply};
 use std::cell::RefCell;
@@ -37,6 +37,14 @@ const BATCH_STREAMS: usize = 500;
 /// During a cut-over, how many attempts may fail.
 const MAX_FAILURES: usize = 3;
 const EVENTS: &str = "notify-keyspace-events";
+
+/// A key that changes without events.
+#[derive(Default)]
+pub(super) struct Polled {
+    pub(super) is_filter: bool,
+    /// A hash of the last answer about it.
+    seen: u64,
+}
 
 /// What the subscribers have heard.
 #[derive(Default)]
@@ -89,8 +97,8 @@ async fn attempt(session: &Session, refusal: &str) -> Result<(), Break> {
     let missed = if has_events {
         "This misses FLUSHALL, FLUSHDB, SWAPDB and messages, and splits transactions"
     } else {
-        "Key events cannot be turned on or confirmed (notify-keyspace-events EA): any change may be missed until \
-         REPLICAOF NO ONE copies all keys again"
+        "Key events cannot be turned on or confirmed (notify-keyspace-events EA, and n for Bloom filters): any change \
+         may be missed until REPLICAOF NO ONE copies all keys again"
     };
     session.warn(format!(
         "PSYNC is refused ({refusal}), so keys are copied with SCAN, DUMP and key events. {missed}"
@@ -110,7 +118,7 @@ async fn attempt(session: &Session, refusal: &str) -> Result<(), Break> {
         let now = Instant::now();
         if now > refresh_at {
             copier.check_primaries().await?;
-            copier.copy_advanced_streams().await?;
+            copier.copy_advanced().await?;
             refresh_at = Instant::now() + REFRESH_INTERVAL.max(now.elapsed() * PAUSE_FACTOR);
         }
     }
@@ -123,24 +131,28 @@ async fn attempt(session: &Session, refusal: &str) -> Result<(), Break> {
         copier.copy_changed(Phase::Following, Vec::new()).await?;
         sleep(COPY_INTERVAL).await;
     }
-    let streams = copier.streams().await;
-    copier.copy_changed(Phase::Following, streams).await?;
+    let polled = copier.polled().await.into_iter().map(|(name, _)| name).collect();
+    copier.copy_changed(Phase::Following, polled).await?;
     copier.copy_functions().await
 }
 
 /// Makes the server publish all key events; false if it is not known to.
 async fn turn_events_on(client: &mut Client, address: &Address) -> Result<bool, ClientError> {
-    let Some(classes) = client.directive(EVENTS).await? else { return Ok(false) };
-    if classes.contains(&b'E') && classes.contains(&b'A') {
-        return Ok(true);
+    let Some(mut classes) = client.directive(EVENTS).await? else { return Ok(false) };
+    // Only the event `new` tells of a new Bloom filter.
+    let probe = client.call(["BF.EXISTS", "", ""]).await?;
+    let has_filters = !matches!(probe, Reply::Error(text) if mentions(&text, "unknown command"));
+    for needed in ["EA"].into_iter().chain(has_filters.then_some("n")) {
+        if needed.bytes().all(|class| classes.contains(&class)) {
+            continue;
+        }
+        classes.extend(needed.bytes());
+        if let Reply::Error(_) = client.call([&b"CONFIG"[..], b"SET", EVENTS.as_bytes(), &classes]).await? {
+            return Ok(false);
+        }
+        tracing::warn!("the import has added {needed} to {EVENTS} of {address}, and leaves it so");
     }
-    let wanted = [&classes[..], b"EA"].concat();
-    let is_set =
-        !matches!(client.call([&b"CONFIG"[..], b"SET", EVENTS.as_bytes(), &wanted]).await?, Reply::Error(_));
-    if is_set {
-        tracing::warn!("the import has added EA to {EVENTS} of {address}, and leaves it so");
-    }
-    Ok(is_set)
+    Ok(true)
 }
 
 /// Records the events of the primary at `place`, until the connection fails.
@@ -236,22 +248,30 @@ impl Copier<'_> {
         Ok(writer.commit(self.session).await?)
     }
 
-    async fn streams(&self) -> Vec<Name> {
-        self.session.writer.lock().await.streams.keys().cloned().collect()
+    /// The keys that change without events, and whether each is a filter.
+    async fn polled(&self) -> Vec<(Name, bool)> {
+        let writer = self.session.writer.lock().await;
+        writer.polled.iter().map(|(name, polled)| (name.clone(), polled.is_filter)).collect()
     }
 
-    /// Copies the streams whose groups have read or acknowledged something since the last look.
-    async fn copy_advanced_streams(&mut self) -> Result<(), Break> {
-        let streams = self.streams().await;
-        for batch in streams.chunk_by(|a, b| a.0 == b.0).flat_map(|of_db| of_db.chunks(BATCH_STREAMS)) {
-            let keys: Vec<&[u8]> = batch.iter().map(|(_, key)| &key[..]).collect();
-            let ask = |client: &mut Client, at: usize, _| client.queue([&b"XINFO"[..], b"GROUPS", keys[at]]);
-            let replies = self.source.run(batch[0].0, &keys, ask).await?;
+    /// Copies the filters that have got items since the last look, and the streams whose groups have read or acknowledged.
+    async fn copy_advanced(&mut self) -> Result<(), Break> {
+        let all = self.polled().await;
+        for batch in all.chunk_by(|(a, _), (b, _)| a.0 == b.0).flat_map(|of_db| of_db.chunks(BATCH_STREAMS)) {
+            let keys: Vec<&[u8]> = batch.iter().map(|((_, key), _)| &key[..]).collect();
+            let ask = |client: &mut Client, at: usize, _| match batch[at] {
+                (_, true) => client.queue([&b"BF.CARD"[..], keys[at]]),
+                (_, false) => client.queue([&b"XINFO"[..], b"GROUPS", keys[at]]),
+            };
+            let replies = self.source.run(batch[0].0.0, &keys, ask).await?;
             let (mut writer, mut advanced) = (self.session.writer.lock().await, Vec::new());
-            for (name, [groups]) in batch.iter().zip(replies) {
-                let seen = xxh3_64(format!("{groups:?}").as_bytes());
-                if groups != Reply::Array(Vec::new())
-                    && writer.streams.insert(name.clone(), seen) != Some(seen)
+            for ((name, _), [answer]) in batch.iter().zip(replies) {
+                let seen = xxh3_64(format!("{answer:?}").as_bytes());
+                if answer != Reply::Array(Vec::new())
+                    && writer
+                        .polled
+                        .get_mut(name)
+                        .is_some_and(|polled| std::mem::replace(&mut polled.seen, seen) != seen)
                 {
                     advanced.push(name.clone());
                 }

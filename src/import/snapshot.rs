@@ -14,6 +14,8 @@ use crate::store::entry::ValueRef;
 use crate::store::rdb;
 use crate::store::rdb::file::{Batch, FileError, FileReader, Item, Key, Parcel};
 use crate::store::table::Keyed;
+use crate::store::types::bloom::Bloom;
+use crate::store::value::Object;
 use shoal_protocol::resp::{OwnedArgs, parse_u64};
 use std::io::BufReader;
 use std::sync::Arc;
@@ -21,6 +23,8 @@ use tokio::sync::mpsc::{Sender, channel};
 
 /// The size of the reads from the spool.
 const READ_BYTES: usize = 256 << 10;
+/// How many chunks of a Bloom filter, of the same size, make a part.
+const CHUNKS_AT_ONCE: usize = 16;
 
 /// What rebuilds a part of a snapshot.
 #[derive(Default)]
@@ -29,6 +33,7 @@ struct Part {
     commands: Vec<(usize, OwnedArgs)>,
     /// The directives `sharded` and `cache` of a Shoal source.
     caches: Option<(String, String)>,
+    is_of_valkey: bool,
 }
 
 /// Replaces the keys of `shard` by those of `snapshot`, unless a later one arrives meanwhile. Returns the database in
@@ -39,7 +44,7 @@ pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> R
     let is_shoal = shard.feed().is_shoal;
     let reader = tokio::task::spawn_blocking(move || read(&state, snapshot, is_shoal, &sender));
     let mut is_first = true;
-    while let Some(Part { commands, caches }) = batches.recv().await {
+    while let Some(Part { commands, caches, is_of_valkey }) = batches.recv().await {
         if shard.feed().snapshots != number {
             return Ok(0);
         }
@@ -47,6 +52,7 @@ pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> R
         if std::mem::take(&mut is_first) {
             writer.clear(session, shard.number).await?;
         }
+        writer.doubts.is_of_valkey |= is_of_valkey;
         if let Some((sharded, caches)) = caches {
             super::caches::define(session, &mut writer, sharded.as_bytes(), caches.as_bytes()).await?;
         }
@@ -54,8 +60,10 @@ pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> R
             writer.add(shard.number, *db, command.as_args())?;
         }
         writer.commit(session).await?;
-        let is_key =
-            |command: &OwnedArgs| matches!(&command.as_args()[0], b"SET" | b"RESTORE" | b"ITEM.RESTORE");
+        let is_key = |command: &OwnedArgs| match &command.as_args()[0] {
+            b"BF.LOADCHUNK" => &command.as_args()[2] == b"1",
+            name => matches!(name, b"SET" | b"RESTORE" | b"ITEM.RESTORE"),
+        };
         session.progress.borrow_mut().keys +=
             commands.iter().filter(|(_, command)| is_key(command)).count() as u64;
     }
@@ -83,6 +91,7 @@ fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) 
             None => break,
             Some(Item::Aux { name, value }) => match &name[..] {
                 b"repl-stream-db" => stream_db = parse_u64(&value).unwrap_or(0) as usize,
+                b"valkey-ver" => part.is_of_valkey = true,
                 // Redis 6 may call these scripts in its stream.
                 b"lua" => add([b"SCRIPT", b"LOAD", &value]),
                 DIRECTIVE_FIELD if is_shoal => match settings::read(&value) {
@@ -99,10 +108,22 @@ fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) 
             Some(Item::Skipped(unknown)) => state.note_skipped(&unknown),
             Some(Item::Keys(batch)) if is_shoal => part.commands = parcels(&batch),
             Some(Item::Keys(batch)) => {
-                part.commands = batch
-                    .decode(limits)
-                    .map(|key| key.map(|key| (key.db, command(&key))))
-                    .collect::<Result<_, _>>()?;
+                for key in batch.decode(limits) {
+                    let key = key?;
+                    let ValueRef::Object(Object::Bloom(filter)) = key.entry.value() else {
+                        part.commands.push((key.db, command(&key)));
+                        continue;
+                    };
+                    for (nth, command) in load_filter(&key, filter).enumerate() {
+                        part.commands.push((key.db, command));
+                        // The chunks of a large filter do not wait all at once.
+                        if nth % CHUNKS_AT_ONCE == CHUNKS_AT_ONCE - 1
+                            && batches.blocking_send(std::mem::take(&mut part)).is_err()
+                        {
+                            break;
+                        }
+                    }
+                }
             }
         }
     }
@@ -120,6 +141,16 @@ fn parcels(batch: &Batch) -> Vec<(usize, OwnedArgs)> {
         (db, OwnedArgs::from_iter([&b"ITEM.RESTORE"[..], &key, b"REPLACE", &parcel]))
     });
     commands.collect()
+}
+
+/// The commands that store a key whose value is this `filter`, which may be larger than a request can be.
+fn load_filter(Key { entry, .. }: &Key, filter: &Bloom) -> impl Iterator<Item = OwnedArgs> {
+    let on_key = |name: &[u8], rest: &[&[u8]]| OwnedArgs::from_iter([name, entry.key()].iter().chain(rest));
+    let chunks = filter
+        .scan_all(READ_BYTES)
+        .map(move |(cursor, bytes)| on_key(b"BF.LOADCHUNK", &[cursor.to_string().as_bytes(), &bytes]));
+    let expiry = entry.expires_at().map(|at_ms| on_key(b"PEXPIREAT", &[at_ms.max(1).to_string().as_bytes()]));
+    [on_key(b"UNLINK", &[])].into_iter().chain(chunks).chain(expiry)
 }
 
 /// The command that stores a key.

@@ -8,6 +8,7 @@
 
 use super::doubts::{Doubts, Name, Watch, Watches};
 use super::lineage;
+use super::scan::Polled;
 use super::session::{self, Break, End, RETRY_DELAY, Session};
 use super::snapshot::restore;
 use crate::client::deployment::{self, Deployment};
@@ -33,6 +34,16 @@ const OTHERS: [&str; 7] =
 /// The errors after which it is unknown what has been applied, but which pass.
 const PASSING: [&str; 8] =
     ["CLUSTERDOWN", "UNKNOWN", "NOREPLICAS", "BUSY ", "LOADING", "MISCONF", "TRYAGAIN", "READONLY"];
+/// Words of the errors that a command may get because its key is missing.
+const OF_MISSING_KEY: &[&str] = &[
+    "no such key",
+    "out of range",
+    "NOGROUP",
+    "key to exist",
+    "ERR not found",
+    "key that doesn't exist",
+    "created at the root",
+];
 /// How much of a key is kept for an error message.
 const LABEL_BYTES: usize = 64;
 /// During a cut-over, how long the source is asked in vain for stale keys.
@@ -80,8 +91,8 @@ pub(super) struct Writer {
     pub(super) source: Option<Deployment>,
     /// Its count of reconnections and its primaries when `lineage.rs` last checked it.
     pub(super) admitted: Option<(usize, Vec<Address>)>,
-    /// The streams among the copied keys, each with a hash of what `scan.rs` has last seen of its groups.
-    pub(super) streams: BTreeMap<Name, u64>,
+    /// The streams and Bloom filters that have been copied with DUMP. They change without events.
+    pub(super) polled: BTreeMap<Name, Polled>,
     pub(super) doubts: Doubts,
     pub(super) refused_caches: Option<super::caches::Refused>,
 }
@@ -101,7 +112,7 @@ impl Writer {
             stale: BTreeSet::new(),
             source: None,
             admitted: None,
-            streams: BTreeMap::new(),
+            polled: BTreeMap::new(),
             doubts: Doubts::default(),
             refused_caches: None,
         }
@@ -115,10 +126,12 @@ impl Writer {
 
     /// What to do with a command of the source in database `db`, unless the import cannot go on.
     pub(super) fn check(&self, db: usize, args: Args) -> Result<Verdict, End> {
-        if let Some(unknown) = foreign::unknown_value(db, args) {
+        if let Some(unknown) = foreign::unknown_value(&self.state, self.doubts.is_of_valkey, db, args) {
             return match self.state.config.flag(id::SKIP_UNKNOWN_TYPES) {
                 true => Ok(Verdict::Skip(unknown)),
-                false if foreign::is_restore(args) => Err(End::Stop(format!("{unknown}; {SKIP_ADVICE}"))),
+                false if table::by_name(&args[0]).is_some() => {
+                    Err(End::Stop(format!("{unknown}; {SKIP_ADVICE}")))
+                }
                 false => Err(End::Stop(format!(
                     "{}. If it is a module's or an array's, {SKIP_ADVICE}",
                     cannot_follow(args)
@@ -305,10 +318,12 @@ impl Writer {
         lineage::admit_all(session, self).await?;
         for (key, dump) in keys.iter().zip(dumps) {
             let name = self.stale.pop_first().expect("the keys are the first stale ones");
-            if dump.as_ref().is_some_and(|dump| rdb::is_stream(&dump.payload)) {
-                self.streams.entry(name).or_default();
+            if let Some(dump) =
+                dump.as_ref().filter(|dump| rdb::is_stream(&dump.payload) || rdb::is_filter(&dump.payload))
+            {
+                self.polled.entry(name).or_default().is_filter = rdb::is_filter(&dump.payload);
             } else {
-                self.streams.remove(&name);
+                self.polled.remove(&name);
             }
             let command = match dump {
                 Some(dump) => restore(key, &dump.payload, dump.expires_at),
@@ -356,13 +371,18 @@ impl Writer {
 
     /// Fails if `reply` shows that the data differs from the source's.
     fn judge(&self, sent: &Sent, reply: &Reply) -> Result<(), End> {
-        let Reply::Error(text) = reply else { return Ok(()) };
+        let text = match reply {
+            Reply::Error(text) if !foreign::is_refused_item(text) => text,
+            // A filter answers for each item.
+            Reply::Array(items) if sent.name.starts_with("bf.") => {
+                return items.iter().try_for_each(|item| self.judge(sent, item));
+            }
+            _ => return Ok(()),
+        };
         let key =
             if sent.key.is_empty() { String::new() } else { format!(" of the key \"{}\"", shown(&sent.key)) };
         let what = format!("{}{key} fails here: {}", sent.name.to_uppercase().replace('|', " "), shown(text));
-        let lacks_key = ["no such key", "out of range", "NOGROUP", "key to exist"]
-            .iter()
-            .any(|words| mentions(text, words));
+        let lacks_key = OF_MISSING_KEY.iter().any(|words| mentions(text, words));
         if mentions(text, "OOM ") {
             Err(End::Stop(format!(
                 "the data does not fit into maxmemory: raise it, add nodes, or allow eviction with a maxmemory-policy and \

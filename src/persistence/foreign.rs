@@ -1,7 +1,9 @@
 //! The commands that Redis and Valkey write to their logs and send to their replicas, where they differ from those of clients.
 
+use crate::command::bloom;
 use crate::engine::parse::is;
 use crate::engine::table;
+use crate::state::State;
 use crate::state::keyspace::partition::SLOTS;
 use crate::store::rdb::file::{Unknown, unknown_type};
 use shoal_protocol::resp::{Args, OwnedArgs, parse_u64};
@@ -9,14 +11,18 @@ use std::ops::RangeInclusive;
 
 /// The longest name of a command that is shown.
 const MAX_NAME_BYTES: usize = 32;
+/// The type of Valkey's Bloom filters.
+const VALKEY_FILTER: &str = "bloomfltr";
 
 /// The key that a command in database `db` gives a value which Shoal cannot hold, if it does.
 ///
 /// Any command that Shoal lacks is taken for that of a module or an array, whose first argument is nearly always the key.
-/// The name of the command stands for the type then.
-pub(crate) fn unknown_value(db: usize, args: Args) -> Option<Unknown> {
+/// The name of the command stands for the type then. If the server `may_be_valkey`, so may its filters.
+pub(crate) fn unknown_value(state: &State, may_be_valkey: bool, db: usize, args: Args) -> Option<Unknown> {
     let kind = if is_restore(args) {
         unknown_type(args.get(3)?)?
+    } else if may_be_valkey && is_for_valkey_filter(state, args) {
+        VALKEY_FILTER.into()
     } else if table::by_name(&args[0]).is_none() {
         let shown =
             |byte: &u8| if byte.is_ascii_alphanumeric() || *byte == b'.' { *byte as char } else { '_' };
@@ -25,6 +31,20 @@ pub(crate) fn unknown_value(db: usize, args: Args) -> Option<Unknown> {
         return None;
     };
     Some(Unknown { db, key: args.get(1).unwrap_or_default().to_vec(), kind })
+}
+
+/// Whether the command makes or changes a Bloom filter of Valkey. Here, BF.ADD would make another that lacks the earlier items.
+fn is_for_valkey_filter(state: &State, args: Args) -> bool {
+    let has_seed = || args.iter().skip(2).take_while(|word| !is(word, "items")).any(|word| is(word, "seed"));
+    args[0].get(..3).is_some_and(|start| is(start, "bf."))
+        && (is(&args[0], "bf.load")
+            || is(&args[0], "bf.insert") && has_seed()
+            || state.skipped.lock().has(VALKEY_FILTER))
+}
+
+/// Whether this `error` says that a Bloom filter takes no more items. Redis passes the command on all the same.
+pub(crate) fn is_refused_item(error: &[u8]) -> bool {
+    [bloom::FULL, bloom::EXHAUSTED].iter().any(|refusal| refusal.text() == error)
 }
 
 /// Whether the command is a kind of RESTORE.

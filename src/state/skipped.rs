@@ -43,7 +43,12 @@ impl Skipped {
         self.keys
     }
 
-    /// Their numbers by type, as `array=2,ReJSON-RL=1`.
+    /// Whether any is of this `kind`.
+    pub(crate) fn has(&self, kind: &str) -> bool {
+        self.by_kind.contains_key(kind)
+    }
+
+    /// Their numbers by type, as `array=2,TSDB-TYPE=1`.
     pub(crate) fn kinds(&self) -> String {
         self.by_kind.iter().map(|(kind, keys)| format!("{kind}={keys}")).collect::<Vec<_>>().join(",")
     }

@@ -28,7 +28,9 @@ use std::borrow::Cow;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
-pub(crate) use self::modules::is_of_module;
+#[doc(hidden)]
+pub use self::modules::check::check as check_modules;
+pub(crate) use self::modules::{is_filter, is_of_module};
 pub use self::read::Reader;
 pub use self::write::Writer;
 use super::entry::ValueRef;

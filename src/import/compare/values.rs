@@ -5,6 +5,7 @@ use crate::state::unix_ms;
 use crate::store::rdb::{self, Leniency, Value};
 use crate::store::types::Limits;
 use crate::store::types::hash::Hash;
+use crate::store::types::json::{Kind, Node};
 use crate::store::types::stream::{Stream, StreamId};
 use crate::store::value::Object;
 
@@ -86,12 +87,26 @@ fn are_equal(a: &Value, b: &Value, tolerance_ms: u64) -> bool {
                 includes(a, b, tolerance_ms) && includes(b, a, tolerance_ms)
             }
             (Object::Stream(a), Object::Stream(b)) => is_same_stream(a, b),
-            // Servers differ in the order of members after one is removed.
-            (Object::Json(a), Object::Json(b)) => a.root().equals(b.root()),
+            (Object::Json(a), Object::Json(b)) => is_same_json(a.root(), b.root()),
             (Object::Bloom(a), Object::Bloom(b)) => a == b,
             _ => false,
         },
         _ => false,
+    }
+}
+
+/// Servers differ in the order of members after one is removed, and Redis does not always parse a number to the nearest double.
+fn is_same_json(a: Node, b: Node) -> bool {
+    match (a.kind(), b.kind()) {
+        _ if a.len() != b.len() => false,
+        (Kind::Array, Kind::Array) => a.elements().zip(b.elements()).all(|(a, b)| is_same_json(a, b)),
+        (Kind::Object, Kind::Object) => {
+            a.items().all(|a| b.member(&a.name_bytes()).is_some_and(|(_, b)| is_same_json(a.value, b)))
+        }
+        (Kind::Float, _) | (_, Kind::Float) => {
+            a.as_f64().zip(b.as_f64()).is_some_and(|(a, b)| (a - b).abs() <= a.abs() * 4.0 * f64::EPSILON)
+        }
+        _ => a.equals(b),
     }
 }
 

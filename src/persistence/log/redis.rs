@@ -223,11 +223,13 @@ impl<'s> Runner<'s> {
             drop_slots(state, &slots);
             return Ok(());
         }
-        let unknown = foreign::unknown_value(db, args);
+        let unknown = foreign::unknown_value(state, true, db, args);
         match &unknown {
             None => {}
             Some(unknown) if state.config.flag(id::SKIP_UNKNOWN_TYPES) => state.note_skipped(unknown),
-            Some(unknown) if foreign::is_restore(args) => return Err(format!("{unknown}; {SKIP_ADVICE}")),
+            Some(unknown) if table::by_name(&args[0]).is_some() => {
+                return Err(format!("{unknown}; {SKIP_ADVICE}"));
+            }
             Some(_) => {
                 let name = quoted(&args[0]);
                 return Err(format!(
@@ -281,7 +283,9 @@ impl<'s> Runner<'s> {
         let result = silently(|| run::execute(&mut context, row, args, &mut keys));
         drop(keys);
         self.out.clear();
-        if let Err(error) = result {
+        if let Err(error) = result
+            && !foreign::is_refused_item(error.text())
+        {
             self.failures += 1;
             if self.failures <= MAX_WARNINGS {
                 let (name, why) = (row.command.name, error.text().escape_ascii());

@@ -443,6 +443,7 @@ mod tests {
     use crate::store::entry::{Extras, Payload};
     use crate::store::rdb::file::{FileReader, FileWriter, Item, Version};
     use crate::store::types::Limits;
+    use crate::store::types::bloom::{Bloom, Header};
     use crate::store::types::set::Set;
 
     fn change(db: &mut Db, keys: usize, random: &mut fastrand::Rng) {
@@ -458,12 +459,17 @@ mod tests {
                 db.put(h, &key, Payload::Object(Object::Set(set)), extras, |_| 0, 0);
             }
             1 => _ = db.expire_due(random.i64(..500).max(0), 8, drop),
+            2 if random.u8(..4) == 0 => {
+                let filter = Bloom::new(&Header::new(random.u64(1..200_000), 0.01, 2, false)).unwrap();
+                db.put(h, &key, Payload::Object(Object::Bloom(filter.into())), extras, |_| 0, 0);
+            }
             2..20 => drop(db.remove(h, &key)),
             20..25 => drop(db.remove_if(h, |_| true)),
             25..30 => _ = db.set_extras(h, &key, extras, 0),
             30..35 => drop(db.insert(Entry::new(&key, Payload::Int(1), extras), 0)),
             35..40 => _ = db.preserve_some(h),
             40..60 => match db.find_mut(h, &key).and_then(Entry::object_mut) {
+                Some(Object::Bloom(filter)) => _ = filter.add(number.as_bytes(), |_, _| true),
                 Some(Object::Set(set)) => _ = set.add(number.as_bytes(), limits.set),
                 _ => _ = db.put(h, &key, Payload::text(&b"x".repeat(4000)), extras, |_| 0, 0),
             },
@@ -498,7 +504,7 @@ mod tests {
                 }
                 let mut out = Vec::new();
                 db.save_some(&mut out);
-                while outbox.take(&mut out) && random.bool() {}
+                while outbox.take(&mut out) && (outbox.is_within_record() || random.bool()) {}
                 writer.keys(&out).unwrap();
             }
             assert_eq!((outbox.left(), outbox.backlog.load(Relaxed), db.is_saving()), (0, 0, false));

@@ -5,7 +5,9 @@ use crate::store::entry::{Entry, Extras, Payload, ValueRef};
 use crate::store::hasher::hash;
 use crate::store::table::{Keyed, Table};
 use crate::store::types::Limits;
+use crate::store::types::bloom::Bloom;
 use crate::store::types::hash::Hash;
+use crate::store::types::json::Json;
 use crate::store::types::list::{End, List};
 use crate::store::types::set::Set;
 use crate::store::types::stream::{Group, Stream, StreamId, StreamLimits};
@@ -26,7 +28,7 @@ fn name(n: usize) -> Box<[u8]> {
 }
 
 /// An object of each type with `len` elements.
-fn objects(len: usize) -> [Object; 6] {
+fn objects(len: usize) -> [Object; 8] {
     let limits = Limits::default();
     let (mut list, mut hash, mut set, mut ints) = (List::new(), Hash::new(), Set::new(), Set::new());
     let (mut zset, mut stream, mut group) =
@@ -46,6 +48,10 @@ fn objects(len: usize) -> [Object; 6] {
         group.deliver(id, b"consumer", 0, 1);
     }
     stream.groups_mut().extend((0..2).map(|n| (name(n), group.clone())));
+    let mut filter = Bloom::default();
+    (0..4 * len).for_each(|n| _ = filter.add(&name(n), |_, _| true));
+    let members: Vec<String> = (0..len).map(|n| format!(r#""name {n}":[{n}]"#)).collect();
+    let document = Json::parse(format!("{{{}}}", members.join(",")).as_bytes()).unwrap();
     [
         list.into_object(),
         hash.into_object(),
@@ -53,6 +59,8 @@ fn objects(len: usize) -> [Object; 6] {
         ints.into_object(),
         zset.into_object(),
         stream.into_object(),
+        filter.into_object(),
+        document.into_object(),
     ]
 }
 

@@ -7,6 +7,8 @@
 //! A document is one string: text in versions 2 and 3, which Valkey also writes, and CBOR in version 4. A filter is its
 //! counts and options, and then the figures and the bits of each link.
 
+pub(super) mod check;
+
 use super::{Reader, Writer, kind};
 use crate::store::types::bloom::{Bloom, Header, Link, MAX_BYTES, MAX_LINKS, Shape};
 use crate::store::types::json::{Json, TextWriter};
@@ -38,7 +40,16 @@ pub(super) fn is_known(id: u64) -> bool {
 
 /// Whether this is the dump of a document or a filter.
 pub(crate) fn is_of_module(dump: &[u8]) -> bool {
-    matches!(dump, [kind::MODULE, rest @ ..] if Reader::new(rest).length().is_some_and(is_known))
+    id_in(dump).is_some_and(is_known)
+}
+
+/// Whether this is the dump of a filter.
+pub(crate) fn is_filter(dump: &[u8]) -> bool {
+    id_in(dump).is_some_and(|id| id & !VERSION_MASK == BLOOM)
+}
+
+fn id_in(dump: &[u8]) -> Option<u64> {
+    Reader::new(dump.strip_prefix(&[kind::MODULE])?).length()
 }
 
 pub(super) fn read(reader: &mut Reader<'_>) -> Option<Object> {

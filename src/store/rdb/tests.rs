@@ -44,6 +44,7 @@ fn words(value: &Value) -> String {
             join(hash.iter().map(word).collect(), true)
         }
         Value::Object(Object::Stream(stream)) => format!("a stream of {}", stream.len()),
+        Value::Object(other) => other.type_name().into(),
     }
 }
 

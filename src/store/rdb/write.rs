@@ -67,10 +67,10 @@ impl<'o> Writer<'o> {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Writes a string of `len` bytes that lies in `pieces`, if it is compressed; returns whether it is.
+    /// Writes a string of `len` bytes that lies in `pieces`, if compression halves it; returns whether it has. This holds
+    /// for any writer, as the pieces may stand for gigabytes of zeros that take no memory.
     pub(super) fn packed<'p>(&mut self, pieces: impl Iterator<Item = &'p [u8]>, len: usize) -> bool {
-        let is_wanted = self.compress && len > MAX_UNCOMPRESSED_LEN;
-        let packed = is_wanted.then(|| lzf::compress_pieces(pieces, len / 2)).flatten();
+        let packed = (len > MAX_UNCOMPRESSED_LEN).then(|| lzf::compress_pieces(pieces, len / 2)).flatten();
         packed.map(|packed| self.compressed(&packed, len)).is_some()
     }
 

@@ -20,8 +20,8 @@ use crate::store::journal::Journal;
 use bits::Bits;
 use link::Hashes;
 
-/// The most bytes of bits that a filter may have.
-pub(crate) const MAX_BYTES: u64 = 4 << 30;
+/// The most bytes of bits that a filter may have. A whole one has to fit into a record, whose length has 32 bits.
+pub(crate) const MAX_BYTES: u64 = 3 << 30;
 /// No double can be halved more often, so no filter grows beyond this.
 pub(crate) const MAX_LINKS: usize = 1075;
 /// The most bytes that a step of BF.SCANDUMP gives.
@@ -200,6 +200,12 @@ impl Bloom {
         self.read(offset, most).map(|bytes| (cursor + bytes.len() as u64, bytes))
     }
 
+    /// The steps of a whole scan, but for those that give only zeros.
+    pub(crate) fn scan_all(&self, most: usize) -> impl Iterator<Item = (u64, Vec<u8>)> {
+        let steps = std::iter::successors(self.scan(0, most), move |(cursor, _)| self.scan(*cursor, most));
+        steps.filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0))
+    }
+
     /// Where `bytes` belong that [`Bloom::scan`] has given with this `cursor`. That may be beyond any filter.
     pub(crate) fn offset_of(cursor: u64, bytes: &[u8]) -> u64 {
         cursor.wrapping_sub(bytes.len() as u64 + 1)
@@ -259,3 +265,6 @@ impl PartialEq for Bloom {
         (self.options, self.expansion(), &self.links) == (other.options, other.expansion(), &other.links)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -164,10 +164,8 @@ impl Batch<'_> {
             Object::Stream(stream) => self.add_stream(stream),
             Object::Json(document) => _ = self.add(&[b"JSON.SET", self.key, b"$", &document.root().text()]),
             Object::Bloom(filter) => {
-                let mut cursor = 0;
-                while let Some((next, bytes)) = filter.scan(cursor, SCAN_BYTES) {
-                    self.add(&[b"BF.LOADCHUNK", self.key, next.to_string().as_bytes(), &bytes]);
-                    cursor = next;
+                for (cursor, bytes) in filter.scan_all(SCAN_BYTES) {
+                    self.add(&[b"BF.LOADCHUNK", self.key, cursor.to_string().as_bytes(), &bytes]);
                 }
             }
         }

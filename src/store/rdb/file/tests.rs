@@ -6,6 +6,7 @@ use crate::store::rdb::{self, kind};
 use crate::store::table::Keyed;
 use crate::store::types::Limits;
 use crate::store::types::hash::Hash;
+use crate::store::types::json::Json;
 use crate::store::types::list::{End, List};
 use crate::store::types::set::Set;
 use crate::store::types::stream::{Group, Producers, Stream, StreamId};
@@ -65,6 +66,8 @@ fn keys_of_all_types(len: usize) -> Vec<Key> {
         Payload::Object(Object::Hash(expiring)),
         Payload::Object(Object::ZSet(zset)),
         Payload::Object(Object::Stream(Box::new(stream_with_all_features()))),
+        Payload::Object(Object::Bloom(Box::default())),
+        Payload::Object(Object::Json(Json::parse(br#"{"a":[1,2.5,"x"]}"#).unwrap())),
     ];
     let key = |(n, payload): (usize, Payload<'_>)| {
         let extras = Extras {
@@ -137,7 +140,8 @@ fn what_follows_a_file_stays_in_the_stream() {
 fn items_come_in_the_order_of_the_file() {
     let items = b"\xfa\x01a\xc0\x07\xf5\x04code\xf6\x03lib\x03LUA\x01\x01d\x04body\
         \xfe\x02\xfb\x01\x00\xf4\x05\x01\x00\xfd\x10\0\0\0\x00\x01k\x01v\
-        \xf7\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x02\x02\x05\x01s\x04\0\0\0\0\0\0\0\0\x00\
+        \xf7\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x02\x02\x00\
+        \xf7\x81\x6e\x5a\x28\x99\xf9\x6d\xac\x01\x02\x02\x05\x01s\x04\0\0\0\0\0\0\0\0\x00\
         \x02\x01e\x00\x16\x01h\x01\x41\x00\x01f\x01v";
     let (bytes, mut seen) = (file("REDIS0012", items), Vec::new());
     let mut reader = FileReader::open(&*bytes).unwrap();
@@ -158,7 +162,7 @@ fn items_come_in_the_order_of_the_file() {
     }
     assert_eq!(
         seen,
-        ["a=7", "code", "#!LUA name=lib\\nbody", "2 k Some(16000)", "ReJSON-RL", "2 h Some(256)"]
+        ["a=7", "code", "#!LUA name=lib\\nbody", "2 k Some(16000)", "bloomfltr", "2 h Some(256)"]
     );
     assert_eq!(reader.offset(), bytes.len() as u64);
     assert!(read_keys(&*file("VALKEY080", b"\xf3\x03job\x01\x00\x05")).unwrap().is_empty());
@@ -177,8 +181,13 @@ fn errors_name_the_offset_and_the_cause() {
         ("VALKEY081", b"", "at offset 0: Valkey's RDB version 81 is too new"),
         (
             "REDIS0009",
-            b"\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03",
-            "at offset 9: key \"k\" has a value of the module type ReJSON-RL",
+            b"\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x05",
+            "at offset 9: key \"k\" has a value of the module type ReJSON-RL, in an encoding that Shoal lacks",
+        ),
+        (
+            "REDIS0009",
+            b"\x07\x01k\x81\x6e\x5a\x28\x99\xf9\x6d\xac\x01",
+            "at offset 9: key \"k\" has a value of the module type bloomfltr, which Shoal lacks",
         ),
         ("REDIS0014", b"\x1c\x01k", "at offset 9: unsupported data: key \"k\" is an array"),
         ("VALKEY080", b"\x18\x01k", "at offset 9: the file is corrupt: key \"k\" has the unknown type 24"),
