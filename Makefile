@@ -143,7 +143,7 @@ fuzz-%:
 
 # The same for the readers of snapshots and logs, from the sample files. This builds all of Shoal with a sanitizer, which takes long.
 fuzz-files:
-	for name in rdb log redis_aof; do \
+	for name in rdb module_value log redis_aof; do \
 		mkdir -p target/fuzz/$$name && \
 		cargo +nightly fuzz run --fuzz-dir tests/fuzz $$name target/fuzz/$$name tests/it/samples -- -max_total_time=$(FUZZ_SECONDS) || exit; \
 	done

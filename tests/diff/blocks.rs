@@ -55,7 +55,7 @@ impl Request {
 
 /// Whether `word` is one of the names that the grammar has for keys.
 pub fn is_key(word: &[u8]) -> bool {
-    matches!(word.strip_prefix(b"{t}").unwrap_or(word), [kind, b'1'..=b'3'] if b"sbhltzgpxy".contains(kind))
+    matches!(word.strip_prefix(b"{t}").unwrap_or(word), [kind, b'1'..=b'3'] if b"sbhltzgpxyjf".contains(kind))
 }
 
 fn lua_arguments(words: &Words) -> String {

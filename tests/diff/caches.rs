@@ -116,7 +116,10 @@ impl Servers {
         let allowed =
             |row: &Row| chosen(against, row) && !["WAIT", "WAITAOF", "OBJECT"].contains(&row.command());
         let several = table::all().filter(|row| row.only_key == 0).map(|row| row.command.name.to_string());
-        let drawn = blocks::draw(seed, Allowed { against, row: &allowed }, &several.collect(), &self.derived);
+        let of_modules =
+            crate::modules::ROWS.iter().flat_map(|row| std::iter::repeat_n(row, row.weight as usize));
+        let always = if seed % 3 == 1 { &of_modules.collect() } else { &self.derived };
+        let drawn = blocks::draw(seed, Allowed { against, row: &allowed }, &several.collect(), always);
         let mut blocks = Vec::new();
         for block in drawn {
             // The keys that are about to be used are given what the rules are about.

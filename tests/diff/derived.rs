@@ -26,6 +26,7 @@ pub fn rows(server: &mut Client) -> io::Result<Vec<&'static Row>> {
         let has_row = written.iter().any(|row| row.name == name || row.command() == name);
         let is_about_keys = !command.keys.is_empty() || table::is_whole(command);
         if has_row
+            || crate::modules::has_command(name.as_bytes())
             || !is_about_keys
             || !command.flags.any(flag::READONLY | flag::WRITE)
             || LEFT_OUT.contains(&command.name)

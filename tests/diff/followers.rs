@@ -12,6 +12,7 @@ use crate::caches::{self, Sequence, Side, contents};
 use crate::cluster::{exchange, shown, three_nodes, transcript};
 use crate::grammar::Reply;
 use crate::judge::{agree, equivalent};
+use crate::modules::has_command;
 use crate::reference::{ALL, Reference};
 
 /// Both sources, and their followers.
@@ -28,6 +29,8 @@ impl Servers {
         let standbys = [three_nodes(binary)?, vec![Server::shoal(binary, &["--workers", "2"])?]];
         let mut followers = standbys.map(|standby| vec![(None, standby)]);
         for (source, all) in sources.sides().iter().zip(&mut followers) {
+            // This build of Redis 8 has no modules either.
+            source[0].connect().line("CONFIG SET repl-modules no")?;
             for reference in ALL {
                 all.push((Some(*reference), vec![reference.start()?]));
             }
@@ -57,8 +60,10 @@ impl Servers {
             std::thread::sleep(std::time::Duration::from_millis(3));
             let requests = inspection(client)?;
             let expected = exchange(client, &requests)?;
+            let (for_references, for_standby) = (without_modules(&requests, &expected), (requests, expected));
             for (reference, follower) in followers {
-                if let Some((kind, text)) = difference(*reference, &follower[0], &requests, &expected)? {
+                let (requests, expected) = if reference.is_some() { &for_references } else { &for_standby };
+                if let Some((kind, text)) = difference(*reference, &follower[0], requests, expected)? {
                     let (caches, blocks) = (sequence.caches.join("\n"), transcript(&sequence.blocks));
                     let kind = format!("{kind} at {reference:?}, from {} nodes", 1 + 2 * copies);
                     return Ok(Some((kind, format!("{caches}\n{blocks}{text}"))));
@@ -107,6 +112,25 @@ fn inspection(source: &mut Client) -> io::Result<Vec<Request>> {
         all.push(Request { reply, ..request });
     }
     Ok(all)
+}
+
+/// The `requests` of an inspection and their `replies`, for a follower that gets no documents and filters.
+fn without_modules(requests: &[Request], replies: &[Value]) -> (Vec<Request>, Vec<Value>) {
+    let (all, mut kept) = (Vec::from_iter(requests.iter().zip(replies)), Vec::new());
+    for of_db in all.chunk_by(|_, (next, _)| next.words[0] != b"SELECT") {
+        let is_left_out = |key: Option<&[u8]>| {
+            of_db.iter().any(|(read, _)| has_command(&read.words[0]) && key == Some(&read.words[1]))
+        };
+        for &(request, reply) in of_db {
+            let others = reply.items().iter().filter(|key| !is_left_out(key.text()));
+            match &*request.words[0] {
+                b"KEYS" => kept.push((request.clone(), Value::Array(others.cloned().collect()))),
+                name if name != b"SELECT" && is_left_out(request.words.get(1).map(Vec::as_slice)) => {}
+                _ => kept.push((request.clone(), reply.clone())),
+            }
+        }
+    }
+    kept.into_iter().unzip()
 }
 
 fn difference(

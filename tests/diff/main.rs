@@ -21,6 +21,7 @@ mod known;
 mod memcached;
 mod memcached_binary;
 mod metadata;
+mod modules;
 mod newer;
 mod play;
 mod reference;

@@ -431,6 +431,8 @@ pub fn content<'a>(against: Reference, kind: &[u8], key: &'a [u8]) -> Vec<Check<
             check("HPEXPIRETIME key FIELDS 4 a b c 1", Reply::Near(2000)),
         ],
         b"zset" => vec![check("ZRANGE key 0 -1 WITHSCORES", Reply::Exact)],
+        b"ReJSON-RL" => vec![check("JSON.GET key", Reply::Exact)],
+        b"MBbloom--" => vec![check("BF.DEBUG key", Reply::Exact), check("DUMP key", Reply::Exact)],
         b"stream" if key == newer::TIMED_KEY.as_bytes() => vec![check("XRANGE key - +", Reply::Shape)],
         b"stream" => vec![
             check("XRANGE key - +", Reply::Exact),

@@ -39,6 +39,7 @@ mod memcache_admin;
 mod memcache_details;
 mod memory;
 mod migrate;
+mod modules;
 mod once;
 mod operator;
 mod outage;

@@ -29,6 +29,7 @@ transcripts! {
     admin
     bitmap
     blocking
+    bloom
     caches
     cluster
     connection

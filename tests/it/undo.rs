@@ -8,7 +8,7 @@ use std::fmt::Write;
 
 /// Number of elements of each value.
 const LARGE: usize = 3000;
-const KEYS: [&str; 6] = ["jobs", "done", "fields", "members", "delayed", "events"];
+const KEYS: [&str; 8] = ["jobs", "done", "fields", "members", "delayed", "events", "seen", "doc"];
 
 fn call(client: &mut Client, args: &[&str]) -> String {
     client.call(args).expect("a reply").to_string()
@@ -27,6 +27,13 @@ fn fill(client: &mut Client, tag: &str) {
     add(&["HSET", "fields"], &|i| vec![format!("field{i}"), format!("value {i}")]);
     add(&["SADD", "members"], &|i| vec![format!("member{i}")]);
     add(&["ZADD", "delayed"], &|i| vec![i.to_string(), format!("member{i}")]);
+    // The filter is about to grow.
+    add(&["BF.MADD", "seen"], &|i| (0..1 + usize::from(i <= 120)).map(|n| format!("item{i}-{n}")).collect());
+    let members: String = (1..=LARGE).map(|i| format!(r#""m{i}":{i},"#)).collect();
+    assert_eq!(
+        call(client, &["JSON.SET", &format!("{tag}doc"), "$", &format!(r#"{{{members}"log":[]}}"#)]),
+        "+OK"
+    );
     let events = "for i = 1, ARGV[1] do redis.call('xadd', KEYS[1], i .. '-1', 'field', 'value ' .. i) end";
     call(client, &["EVAL", events, "1", &format!("{tag}events"), &LARGE.to_string()]);
 }
@@ -39,7 +46,7 @@ fn command(rng: &mut fastrand::Rng) -> String {
     // Some that exist, some that do not, and often the same ones.
     let n = if rng.bool() { rng.usize(1..20) } else { rng.usize(1..LARGE + 50) };
     let (few, i) = (rng.usize(1..40), rng.i32(-30..30));
-    match rng.u8(..60) {
+    match rng.u8(..70) {
         0 => format!("'lpop', {list}"),
         1 => format!("'rpop', {list}, {few}"),
         2 => format!("'lpush', {list}, 'new {n}', {n}"),
@@ -87,24 +94,32 @@ fn command(rng: &mut fastrand::Rng) -> String {
         44 => format!("'xadd', KEYS[6], 'maxlen', '~', {LARGE}, '*', 'field', {n}"),
         45 => "'xlen', KEYS[6]".into(),
         46 => format!("'xrange', KEYS[6], {n}, {}", n + few),
-        47 => format!("'expire', KEYS[{}], 10000", rng.u8(1..7)),
-        48 => format!("'type', KEYS[{}]", rng.u8(1..7)),
-        49 => format!("'hget', KEYS[{}], 'field1'", rng.u8(1..7)),
-        50 => format!("'lpush', KEYS[{}], 'one'", rng.u8(1..7)),
+        47 => format!("'expire', KEYS[{}], 10000", rng.u8(1..9)),
+        48 => format!("'type', KEYS[{}]", rng.u8(1..9)),
+        49 => format!("'hget', KEYS[{}], 'field1'", rng.u8(1..9)),
+        50 => format!("'lpush', KEYS[{}], 'one'", rng.u8(1..9)),
         51 => format!("'zrevrangebyscore', KEYS[5], '+inf', '-inf', 'limit', {few}, 5"),
         52 => format!("'zrangebyscore', KEYS[5], '-inf', '+inf', 'limit', {few}, 5"),
         // Moves members past those whose ranks are known.
         53 => format!("'zadd', KEYS[5], {n}.5, 'member{few}'"),
         54 => format!("'zpopmin', KEYS[5], {few}"),
         55 => format!("'xadd', KEYS[6], 'maxlen', '=', {}, '*', 'field', {n}", LARGE - few),
-        56 => format!("'expire', KEYS[{}], -1", rng.u8(1..7)),
+        56 => format!("'expire', KEYS[{}], -1", rng.u8(1..9)),
         57 => {
             let members: Vec<String> = (1..=few).map(|i| format!("'member{i}'")).collect();
             format!("'zrem', KEYS[5], {}", members.join(", "))
         }
         58 => format!("'xadd', KEYS[6], 'maxlen', '~', {}, '*', 'field', {n}", few / 20),
-        _ if rng.u8(..8) > 0 => format!("'exists', KEYS[{}], KEYS[1]", rng.u8(1..7)),
-        _ => format!("'del', KEYS[{}]", rng.u8(1..7)),
+        59 | 60 => format!("'bf.add', KEYS[7], 'item{n}-1'"),
+        61 | 62 => (0..few).fold("'bf.madd', KEYS[7]".into(), |all, more| format!("{all}, {}", n + more)),
+        63 => format!("'bf.loadchunk', KEYS[7], {n}, 'bytes'"),
+        64 => format!("'json.numincrby', KEYS[8], '$.m{n}', {i}"),
+        65 => format!("'json.del', KEYS[8], '$.m{n}'"),
+        66 => format!("'json.arrappend', KEYS[8], '.log', {n}"),
+        67 => format!("'json.set', KEYS[8], '$.new{few}', {n}, 'nx'"),
+        68 => format!("'json.merge', KEYS[8], '$', '{{\"m{n}\":null,\"m{few}\":0}}'"),
+        _ if rng.u8(..8) > 0 => format!("'exists', KEYS[{}], KEYS[1]", rng.u8(1..9)),
+        _ => format!("'del', KEYS[{}]", rng.u8(1..9)),
     }
 }
 
@@ -123,6 +138,7 @@ fn script(rng: &mut fastrand::Rng) -> String {
 /// The complete values.
 fn contents(client: &mut Client, tag: &str) -> Vec<String> {
     let mut all = vec![call(client, &["XLEN", &format!("{tag}events")])];
+    all.extend(["seen", "doc"].map(|key| call(client, &["DUMP", &format!("{tag}{key}")])));
     for key in ["jobs", "done"] {
         all.push(call(client, &["LRANGE", &format!("{tag}{key}"), "0", "-1"]));
     }
@@ -187,7 +203,7 @@ fn scripts_do_what_they_do_on_one_node(tag: &str) {
         }
         let script = script(&mut rng);
         let args: Vec<&str> =
-            ["EVAL", &script, "6"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+            ["EVAL", &script, "8"].into_iter().chain(keys.iter().map(String::as_str)).collect();
         let (one, other) = (call(&mut spread[turn % 3], &args), call(&mut alone, &args));
         assert_eq!(one, other, "script {turn}:\n{script}\n{}", cluster.logs());
         if turn % 40 == 39 {

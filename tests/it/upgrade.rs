@@ -602,3 +602,48 @@ fn proxies_of_both_releases_get_each_message_once() {
         }
     }
 }
+
+/// An older replica could not hold them, and an older node would ignore all changes of a user whose rules name them.
+#[test]
+fn documents_and_filters_wait_for_the_last_older_node_and_then_keep_it_out() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 4].map(|()| Seat::new());
+    let binaries = [Path::new(BINARY), Path::new(BINARY), &previous];
+    let mut cluster = Cluster {
+        nodes: seats.iter().zip(binaries).map(|(seat, binary)| seat.start(binary, &seats[0])).collect(),
+    };
+    cluster.settle(3);
+    let alone = crate::harness::node(&[]);
+    alone.connect().line("BF.ADD filter a").expect("a reply");
+    let dump = alone.connect().line("DUMP filter").expect("a reply");
+    let lines = [
+        "BF.ADD filter a",
+        "JSON.SET doc $ 1",
+        r#"EVAL "return redis.call('bf.add', 'undeclared', 'a')" 0"#,
+        &format!("RESTORE {} 0 {dump} REPLACE", key_at(&cluster.nodes[1], "restored")),
+        "ACL SETUSER app on nopass +@json",
+        "ACL SETUSER app (+bf.add ~*)",
+    ];
+    let mut client = cluster.nodes[0].connect();
+    for line in lines {
+        assert!(text(&client.line(line).expect("a reply")).contains("to be upgraded"), "{line}");
+    }
+    signal(&cluster.nodes[2], "TERM");
+    cluster.nodes[2].wait(SETTLES).expect("it ends");
+    cluster.nodes[2] = seats[2].start(Path::new(BINARY), &seats[0]);
+    cluster.settle(3);
+    for line in lines {
+        cluster.await_that(line, || !client.line(line).expect("a reply").is_error());
+    }
+    // Each node then knows by itself, without waiting for the map.
+    for node in &cluster.nodes {
+        assert_eq!(
+            client.line(&format!("BF.ADD {} a", key_at(node, "own"))).expect("a reply").int(),
+            Some(1)
+        );
+    }
+    let late = seats[3].start(&previous, &seats[0]);
+    cluster.await_that("the older node is told why it is refused", || {
+        std::fs::read_to_string(late.dir().join("log")).is_ok_and(|log| log.contains("has used JSON"))
+    });
+}

@@ -123,6 +123,8 @@ fn contents(client: &mut Client, key: &str) -> String {
         "+zset" => &["ZRANGE # 0 -1 WITHSCORES"],
         "+hash" => &["HLEN #", "HMGET # a b c"],
         "+stream" => &["XRANGE # - +", "XPENDING # g"],
+        "+ReJSON-RL" => &["JSON.GET #"],
+        "+MBbloom--" => &["BF.DEBUG #", "BF.SCANDUMP # 1"],
         _ => &["GET #"],
     };
     reads.iter().chain(&["PEXPIRETIME #"]).map(|read| says(client, &read.replace('#', key)) + " ").collect()

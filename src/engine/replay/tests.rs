@@ -148,6 +148,14 @@ fn a_replica_ends_up_as_its_primary_is() {
     let stream = ReplicationStream::new(2, 1);
     let (primary, replica) = (node(Role::Primary, Some(&stream)), node(Role::Replica, None));
     let mut client = peer(&primary, u64::MAX, None);
+    // A log is replayed under the directives of a later start.
+    let other_defaults: [(&[u8], &[u8]); 2] = [(b"bf-initial-size", b"7"), (b"bf-expansion-factor", b"0")];
+    drop(
+        replica
+            .config
+            .change(&other_defaults, crate::config::Caller { local: true, loading: false })
+            .unwrap(),
+    );
     let lines = [
         "SET a 1 EX 100",
         "INCR a",
@@ -191,6 +199,18 @@ fn a_replica_ends_up_as_its_primary_is() {
         "XADD x 9999999999999-1 f 4",
         "XNACK x g FATAL IDS 1 9999999999999-1 FORCE",
         "PFADD hll a b c",
+        "BF.RESERVE seen 0.001 2",
+        "BF.MADD seen a b c d",
+        "BF.ADD made a",
+        "BF.INSERT fixed CAPACITY 2 NONSCALING ITEMS a b c",
+        "BF.LOADCHUNK seen 4 abc",
+        "COPY seen also-seen",
+        r#"JSON.SET doc $ {"a":[1,2.5],"b":{"c":"x"}}"#,
+        "JSON.NUMINCRBY doc $.a[*] 0.1",
+        r#"JSON.MERGE doc $ {"b":null,"d":true}"#,
+        "JSON.MSET doc $.e 1 second $ []",
+        "JSON.ARRPOP doc .a",
+        "RENAME doc moved",
         "SETBIT bits 7 1",
         "BITOP NOT notbits bits",
         "GETEX a PERSIST",
@@ -350,6 +370,9 @@ fn a_copy_is_synced_while_the_partition_changes() {
         "SADD {t}s1 1 2 3 4",
         "SADD {t}s2 3 4 5",
         "SPOP {t}s1",
+        "BF.MADD {t}f K K",
+        "JSON.SET {t}j $ [0] NX",
+        "JSON.ARRAPPEND {t}j $ 1",
         "SMOVE {t}s1 {t}s2 2",
         "SINTERSTORE {t}s1 {t}s2 {t}s1",
         "PEXPIRE K 100000",

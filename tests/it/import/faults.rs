@@ -111,8 +111,14 @@ fn a_cut_over_that_misses_data_is_an_error() {
     assert_eq!(ask(&node, "SET k new"), "+OK");
 }
 
+/// An answer to PSYNC.
+pub(super) fn full_sync(snapshot: &[u8], stream: &[u8]) -> Vec<u8> {
+    [format!("+FULLRESYNC {} 0\r\n${}\r\n", "a".repeat(40), snapshot.len()).as_bytes(), snapshot, stream]
+        .concat()
+}
+
 /// A node with the key `old` that follows a server which answers PSYNC with `answer`.
-fn following(answer: Vec<u8>) -> Server {
+pub(super) fn following(answer: Vec<u8>, directives: &[&str]) -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
     std::thread::spawn(move || {
@@ -126,7 +132,7 @@ fn following(answer: Vec<u8>) -> Server {
             }
         }
     });
-    let node = harness::node(&[]);
+    let node = harness::node(directives);
     ask(&node, "SET old 1");
     assert_eq!(ask(&node, &format!("REPLICAOF 127.0.0.1 {port}")), "+OK");
     node
@@ -135,28 +141,22 @@ fn following(answer: Vec<u8>) -> Server {
 #[test]
 fn what_cannot_be_followed_stops_the_import_with_its_cause() {
     let sync = |keys: &[u8], stream: &[u8]| {
-        let snapshot = [b"REDIS0010", keys, b"\xff\0\0\0\0\0\0\0\0"].concat();
-        [format!("+FULLRESYNC {} 0\r\n${}\r\n", "a".repeat(40), snapshot.len()).as_bytes(), &snapshot, stream]
-            .concat()
+        full_sync(&[b"REDIS0010", keys, b"\xff\0\0\0\0\0\0\0\0"].concat(), stream)
     };
     let after_set = |rest: &[u8]| sync(b"", &[&encode(&["SET", "new", "1"]), rest].concat());
-    let unknown = [
-        encode(&["MULTI"]),
-        encode(&["DEL", "new"]),
-        encode(&["JSON.SET", "j", "$", "1"]),
-        encode(&["EXEC"]),
-    ];
+    let unknown =
+        [encode(&["MULTI"]), encode(&["DEL", "new"]), encode(&["CF.ADD", "c", "1"]), encode(&["EXEC"])];
     for (answer, cause, key) in [
         (b"HTTP/1.1 400\r\n".to_vec(), "neither FULLRESYNC nor CONTINUE", "old"),
-        (sync(b"\x07\x01m\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\0", b""), "module type", "old"),
+        (sync(b"\x07\x01m\x81\x6e\x5a\x28\x99\xf9\x6d\xac\x01\0", b""), "module type", "old"),
         (sync(b"\0\x01k\x3fcut", b""), "at offset", "old"),
         (after_set(b"\x1b[2J"), r"a command begins with '\x1b'", "new"),
-        (after_set(&unknown.concat()), "JSON.SET", "new"),
+        (after_set(&unknown.concat()), "CF.ADD", "new"),
         (after_set(&encode(&["SHUTDOWN"])), "SHUTDOWN", "new"),
         (after_set(&encode(&["LPUSH", "new", "x"])), "LPUSH of the key \"new\" fails here: WRONGTYPE", "new"),
         (after_set(&[encode(&["SELECT", "16"]), encode(&["DEL", "new"])].concat()), "database 16", "new"),
     ] {
-        let node = following(answer);
+        let node = following(answer, &[]);
         await_info(&node, "shoal_import_error", cause);
         assert_eq!(
             [info(&node, "shoal_import_state"), info(&node, "master_link_status")],

@@ -47,6 +47,20 @@ const REQUESTS: &[&str] = &[
     r#"EVAL "return redis.call('append', KEYS[1], redis.call('lpop', 'l#') or 'x')" 1 s#"#,
 ];
 
+/// Half of the requests, if the old servers have these commands.
+const OF_MODULES: &[&str] = &[
+    r#"JSON.SET j# . '{"a":["$"],"n":#}'"#,
+    r#"JSON.ARRAPPEND j# .a '"$"'"#,
+    "JSON.NUMINCRBY j# .n 1",
+    "JSON.ARRPOP j# .a",
+    "JSON.DEL j#",
+    "COPY j# j# REPLACE",
+    "BF.MADD f# # $",
+    "BF.INSERT f# CAPACITY 1#00 ITEMS # $",
+    "BF.INSERT f# CAPACITY 2 ITEMS # # #",
+    "DEL f#",
+];
+
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Fault(Mode),
@@ -75,10 +89,11 @@ struct Run {
     /// Whether there are edits from a pause, which are not copied unasked.
     is_apart: bool,
     refused: usize,
+    has_modules: bool,
 }
 
 fn keys() -> impl Iterator<Item = String> {
-    "slhz".chars().flat_map(|kind| (0..KEYS_OF_A_TYPE).map(move |n| format!("{kind}{n}")))
+    "slhzjf".chars().flat_map(|kind| (0..KEYS_OF_A_TYPE).map(move |n| format!("{kind}{n}")))
 }
 
 /// The last reply to requests with `;` between them.
@@ -94,6 +109,8 @@ fn rough(client: &mut Client, key: &str) -> String {
 
 impl Run {
     fn draw(&mut self, templates: &[&str]) -> String {
+        let templates =
+            if self.has_modules && templates == REQUESTS && self.rng.bool() { OF_MODULES } else { templates };
         let template = templates[self.rng.usize(..templates.len())];
         let fill = |char| match char {
             '#' => self.rng.usize(..KEYS_OF_A_TYPE).to_string(),
@@ -258,12 +275,14 @@ impl Run {
     }
 }
 
-fn follows_the_model(nodes: Vec<Server>, seed: u64) {
+fn follows_the_model(nodes: Vec<Server>, seed: u64, has_modules: bool) {
     use Event::{
         Eviction, Failover, Fault, Flush, LossInPause, OtherServer, OtherWrites, Pause, Proxy, StallOfOneNode,
     };
     let seed = std::env::var("WARM_SEED").map_or(seed, |seed| seed.parse().expect("a number"));
     println!("WARM_SEED={seed}");
+    // Of the installed servers, only Shoal has JSON and Bloom filters.
+    let redis = || if has_modules { harness::node(&[]) } else { redis() };
     let (model, clients) = (redis(), nodes.iter().map(Server::connect).collect());
     let old =
         [redis(), redis()].map(|old| (Relay::to(old.resp_addr()), old)).map(|(relay, old)| (old, relay));
@@ -278,6 +297,7 @@ fn follows_the_model(nodes: Vec<Server>, seed: u64) {
         copies: false,
         is_apart: false,
         refused: 0,
+        has_modules,
     };
     let mut first = own.old[0].0.connect();
     for _ in 0..100 {
@@ -314,10 +334,15 @@ fn follows_the_model(nodes: Vec<Server>, seed: u64) {
 
 #[test]
 fn one_node_follows_the_model() {
-    follows_the_model(vec![harness::node(&DIRECTIVES)], 1);
+    follows_the_model(vec![harness::node(&DIRECTIVES)], 1, false);
 }
 
 #[test]
 fn three_nodes_follow_the_model() {
-    follows_the_model(std::mem::take(&mut Cluster::start_with(3, &DIRECTIVES).nodes), 2);
+    follows_the_model(std::mem::take(&mut Cluster::start_with(3, &DIRECTIVES).nodes), 2, false);
+}
+
+#[test]
+fn documents_and_filters_follow_the_model() {
+    follows_the_model(vec![harness::node(&DIRECTIVES)], 3, true);
 }

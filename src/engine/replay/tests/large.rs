@@ -42,6 +42,11 @@ impl Pair {
         pair.run("XGROUP CREATE {t}x g 0");
         pair.run("XREADGROUP GROUP g one COUNT 500 STREAMS {t}x >");
         pair.run("SETRANGE {t}b 60000 x");
+        pair.run("BF.RESERVE {t}f 1e-80 702");
+        pair.run(&format!("BF.MADD {{t}}f{}", many(&|n| format!(" first{n}"))));
+        let (members, elements) = (many(&|n| format!(r#""m-{n}":[{n}],"#)), many(&|n| format!("{n}.1,")));
+        let text = "é".repeat(15_000);
+        pair.run(&format!(r#"JSON.SET {{t}}j $ {{{members}"a":[{elements}0],"s":"{text}","{text}":1}}"#));
         pair.run("PEXPIRE {t}s 100000");
         pair
     }
@@ -152,10 +157,22 @@ fn large_values_change_while_they_are_synced() {
         "XGROUP DESTROY {t}x other",
         "SETBIT {t}b N0 1",
         "APPEND {t}b N",
+        "BF.ADD {t}f N",
+        "BF.MADD {t}f N N0 N1",
+        "BF.LOADCHUNK {t}f N0 bytes",
+        "JSON.SET {t}j $.m-N N",
+        "JSON.DEL {t}j $.m-N",
+        "JSON.ARRINSERT {t}j $.a N N",
+        "JSON.ARRPOP {t}j $.a N",
+        r#"JSON.STRAPPEND {t}j $.s "-N""#,
         "PEXPIRE {t}z 100000",
     ];
     let replacements = [
         "DEL {t}h",
+        "DEL {t}f",
+        "COPY {t}f {t}h REPLACE",
+        "COPY {t}j {t}m REPLACE",
+        "JSON.SET {t}j $ [1]",
         "RENAME {t}s {t}z",
         "COPY {t}l {t}m REPLACE",
         "COPY {t}x {t}b REPLACE",
@@ -187,9 +204,15 @@ fn large_values_change_while_they_are_synced() {
             }
         }
         pair.assert_equal(&format!("seed {seed}"));
-        ["XGROUP DELCONSUMER {t}x g two", "XACK {t}x g 1-400", "RPOP {t}l 300"]
-            .iter()
-            .for_each(|line| pair.run(line));
+        [
+            "XGROUP DELCONSUMER {t}x g two",
+            "XACK {t}x g 1-400",
+            "RPOP {t}l 300",
+            "JSON.DEL {t}j $.m-650",
+            "BF.ADD {t}f last",
+        ]
+        .iter()
+        .for_each(|line| pair.run(line));
         pair.assert_equal(&format!("seed {seed}, afterwards"));
         let largest = entries(&take_sent(&in_sync)).map(|(_, entry)| entry.effects.len()).max();
         assert!(seed % 2 == 1 || largest < Some(1000), "seed {seed}: {largest:?}");

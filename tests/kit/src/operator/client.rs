@@ -74,8 +74,13 @@ impl Operator<'_> {
 
     /// Reads all keys, and compares them with the oracle.
     pub(super) fn check(&mut self) -> Outcome {
-        let gets: Vec<Request> =
-            self.keys.iter().map(|key| (key.cache as u8, format!("GET {}", key.name))).collect();
+        let gets: Vec<Request> = self
+            .keys
+            .iter()
+            .map(|key| {
+                (key.cache as u8, format!("{}GET {}", if is_document(key) { "JSON." } else { "" }, key.name))
+            })
+            .collect();
         let replies = self.until("all keys are served", |this| this.ask(&gets))?;
         let mut wrong = Vec::new();
         for (key, reply) in self.keys.iter_mut().zip(replies) {
@@ -142,8 +147,14 @@ impl Operator<'_> {
     }
 }
 
+/// Whether a key holds its number as a JSON document.
+fn is_document(key: &Key) -> bool {
+    key.cache != Cache::Tombstones && key.name.ends_with(['3', '8'])
+}
+
 fn request(key: &Key, write: Write) -> Request {
     let line = match write {
+        Write::Set(value) if is_document(key) => format!("JSON.SET {} $ {value}", key.name),
         Write::Set(value) => format!("SET {} {value}", key.name),
         Write::Add(value) => format!("SET {} {value} NX", key.name),
         Write::Delete | Write::Flush => format!("DEL {}", key.name),

@@ -1,0 +1,5 @@
+//! Any bytes as a JSON document or a Bloom filter of a dump: see the check for what must hold.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| _ = shoal::store::rdb::check_modules(data));
