@@ -15,10 +15,11 @@ free_port() {
 
 listens() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 
+# All but the one that a suite is meant to kill.
 all_are_running() {
     local pid
     for pid in "${servers[@]}"; do
-        kill -0 "$pid" 2>/dev/null || { echo "a server is gone"; return 1; }
+        [ "$pid" = "${VICTIM_PID:-}" ] || kill -0 "$pid" 2>/dev/null || { echo "a server is gone"; return 1; }
     done
 }
 
@@ -101,13 +102,13 @@ has_settled() { # port
 }
 
 # No suite is about the time of a failover: with the longest lease, a busy machine gets no node taken for dead.
-three_nodes() { # sharded: yes|no
+three_nodes() { # sharded: yes|no, [lease in ms]
     local ports=() memcached_ports=() n port
     for n in 0 1 2; do
         ports+=("$(free_port)")
         memcached_ports+=("$(free_port)")
         serve "node$n" "$SHOAL" --bind 127.0.0.1 --port "${ports[n]}" --memcached-port "${memcached_ports[n]}" \
-            --cluster-port "$(free_port)" --workers 1 --cluster-lease-time 5000 --sharded "$1" \
+            --cluster-port "$(free_port)" --workers 1 --cluster-lease-time "${2:-5000}" --sharded "$1" \
             ${ports[1]:+--join "127.0.0.1:${ports[0]}"}
         eventually listens "${ports[n]}" || return
     done
