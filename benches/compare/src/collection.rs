@@ -4,6 +4,7 @@
 
 use fastrand::Rng;
 
+use crate::documents::{DOCUMENT, OWN};
 use crate::workload::{Op, RESP, Workload, array, element, name, number};
 
 /// Ten thousand collections, pipelines of sixteen requests, with a bound against the faster rival.
@@ -110,6 +111,7 @@ impl Workload {
 /// | `@all9` | the first 9 elements; `@pairs9`: each followed by a value, `@scored9`: preceded by a score |
 /// | `@run9` | 9 elements unique to the key number; likewise `@pairrun9`, `@scorerun9` |
 /// | `@evenrun9` | as `@scorerun9`, with all scores 0 |
+/// | `@document` | a JSON document of 1 KB |
 /// | `@ints9` | 9 integers |
 /// | `@num9` | a random number below 9 |
 /// | `@id9` | a random one of the stream ids 0-1 to 0-9 |
@@ -128,6 +130,7 @@ pub fn request(line: &str, key: u64, rng: &mut Rng, out: &mut Vec<u8>) {
             "key" => args.push(name(key).to_vec()),
             "big" => args.push(number(*b"big:000000000000", key / 1000).to_vec()),
             "huge" => args.push(number(*b"huge:00000000000", key / 100_000).to_vec()),
+            "document" => args.push(DOCUMENT.replace(OWN, &format!("{key:08}")).into_bytes()),
             "any" => args.push(element(rng.u64(..count)).to_vec()),
             "mid" => args.push(element(count / 2).to_vec()),
             "num" => args.push(rng.u64(..count).to_string().into_bytes()),

@@ -21,6 +21,8 @@ pub enum Kind {
     Relay(u16),
     /// Redis 8.
     Redis,
+    /// The same with its modules for JSON and Bloom filters.
+    RedisWithModules,
     /// Valkey.
     Valkey,
     /// memcached with this many worker threads.
@@ -29,6 +31,9 @@ pub enum Kind {
     Shoal(usize),
 }
 
+/// The environment variable that names the folder of Redis's modules.
+pub const MODULES_VARIABLE: &str = "REDIS_MODULES";
+
 /// The servers for RESP that a user would choose among.
 pub const RIVALS: [Kind; 2] = [Kind::Redis, Kind::Valkey];
 
@@ -36,7 +41,7 @@ impl Kind {
     /// The program of another product.
     fn program(self) -> Option<&'static str> {
         match self {
-            Kind::Redis => Some("redis-server-8"),
+            Kind::Redis | Kind::RedisWithModules => Some("redis-server-8"),
             Kind::Valkey => Some("valkey-server"),
             Kind::Memcached(_) => Some("memcached"),
             Kind::Floor(_) | Kind::Relay(_) | Kind::Shoal(_) => None,
@@ -49,7 +54,7 @@ impl Kind {
             Kind::Floor(1) => "floor".into(),
             Kind::Floor(n) => format!("floor x{n}"),
             Kind::Relay(_) => "relay".into(),
-            Kind::Redis => "redis 8".into(),
+            Kind::Redis | Kind::RedisWithModules => "redis 8".into(),
             Kind::Valkey => "valkey".into(),
             Kind::Memcached(1) => "memcached".into(),
             Kind::Memcached(n) => format!("memcached -t {n}"),
@@ -101,7 +106,7 @@ impl Contender {
                 }
                 memcached = resp;
             }
-            Kind::Redis | Kind::Valkey => {
+            Kind::Redis | Kind::RedisWithModules | Kind::Valkey => {
                 command.args(["--port", &text, "--bind", "127.0.0.1", "--save", ""]);
                 command.args(["--appendonly", "no"]).stdout(std::process::Stdio::null());
             }
@@ -121,6 +126,14 @@ impl Contender {
         }
         if let (Kind::Redis | Kind::Valkey | Kind::Shoal(_), Some(memory_mb)) = (kind, workload.memory_mb) {
             command.args(["--maxmemory", &format!("{memory_mb}mb"), "--maxmemory-policy", "allkeys-lru"]);
+        }
+        if kind == Kind::RedisWithModules {
+            for name in ["rejson.so", "redisbloom.so"] {
+                let path = format!("{}/{name}", std::env::var(MODULES_VARIABLE)?);
+                command
+                    .arg("--loadmodule")
+                    .arg(fs::canonicalize(&path).map_err(|error| format!("{path}: {error}"))?);
+            }
         }
         let is_floor = matches!(kind, Kind::Floor(_) | Kind::Relay(_));
         let server = Server::other(command, resp, if is_floor { None } else { memcached })?;

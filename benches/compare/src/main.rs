@@ -11,6 +11,7 @@ mod clusters;
 mod collection;
 mod contender;
 mod cost;
+mod documents;
 mod failover;
 mod floor;
 mod forwarded;
@@ -44,7 +45,8 @@ const USAGE: &str = "usage: shoal-compare [targets|cost|memory|full|growth|scale
   --keys N        to how many keys the servers grow: 10 million, at most 50
   --charts DIR    draw the results as SVG files in this directory
   --trace FILE    also count the misses on this trace of big-endian 32-bit keys; may be repeated
-  --check         fail if a bound is exceeded";
+  --check         fail if a bound is exceeded
+REDIS_MODULES names the folder of rejson.so and redisbloom.so, for the targets of documents.";
 
 /// The selected measurements and their duration.
 pub struct Options {

@@ -47,7 +47,8 @@ pub fn report(options: &Options) -> Result<bool, Failure> {
     Ok(held & report_collections(options)?)
 }
 
-fn per_item(kind: Kind, op: Op, items: u64, options: &Options) -> Result<Option<f64>, Failure> {
+/// The resident bytes for each of so many `items` that `op` writes.
+pub fn per_item(kind: Kind, op: Op, items: u64, options: &Options) -> Result<Option<f64>, Failure> {
     let protocol = if matches!(kind, Kind::Memcached(_)) { Protocol::Memcached } else { Protocol::Resp };
     let workload = Workload { protocol, op, pipeline: 64, keys: items, ..RESP };
     Ok(taken(kind, &workload, 1, options)?.map(|bytes| bytes / items as f64))

@@ -1,7 +1,9 @@
 //! The headline figures: where Shoal stands against Redis 8 and Valkey, beside its targets. They take ten minutes.
 
 use crate::forwarded::judged;
-use crate::{Failure, Options, bullmq, chart, clusters, misses, one_node, proxy, resident, scraping};
+use crate::{
+    Failure, Options, bullmq, chart, clusters, documents, misses, one_node, proxy, resident, scraping,
+};
 
 /// A ratio; lower is better.
 pub struct Row {
@@ -33,6 +35,7 @@ const GROUPS: &[Group] = &[
     misses::rows,
     proxy::rows,
     scraping::rows,
+    documents::rows,
 ];
 
 /// Measures and prints the results; returns whether all bounds were met.
