@@ -1,5 +1,6 @@
 //! Reads and writes the keys of a server, or of a whole Redis Cluster, where it follows MOVED and ASK.
 
+use super::indexes::{self, Described};
 use super::redirection::{ASKING, Owners, Redirection};
 use super::topology::{self, Shard};
 use super::{Address, Client, ClientError, Endpoint, mentions};
@@ -137,6 +138,22 @@ impl Deployment {
         request: &[impl AsRef<[u8]>],
     ) -> Result<Reply, ClientError> {
         self.server(address).await?.client.call(request).await
+    }
+
+    /// The search indexes that any primary has in database `db`; `None` if they have no search.
+    pub(crate) async fn indexes(&mut self, db: usize) -> Result<Option<Described>, ClientError> {
+        let mut all = Described::new();
+        for address in self.primaries() {
+            let Some(client) = self.select(&address, db).await? else { continue };
+            // Redis shows the indexes of database 0 in all others.
+            if db == 0 || client.info().await?.is_shoal() {
+                match indexes::describe(client).await {
+                    Err(ClientError::Refused(text)) if mentions(&text, "unknown command") => return Ok(None),
+                    described => all.extend(described?),
+                }
+            }
+        }
+        Ok(Some(all))
     }
 
     /// The databases that have keys, and how many.

@@ -10,6 +10,7 @@
 pub(crate) mod deployment;
 pub(crate) mod dialer;
 mod endpoint;
+pub(crate) mod indexes;
 pub(crate) mod memcached;
 pub(crate) mod pipeline;
 pub(crate) mod redirection;

@@ -40,7 +40,7 @@ struct Transaction {
 pub(super) struct Merge {
     lanes: Vec<Lane>,
     open: HashMap<u64, Transaction>,
-    stream: Stream,
+    pub(super) stream: Stream,
     /// The size of the scripts that wait.
     pub(super) waiting_bytes: usize,
     as_of_ns: u64,

@@ -8,6 +8,7 @@
 //! sync.
 
 mod changes;
+mod indexes;
 pub(crate) mod leaving;
 mod limits;
 mod merge;
@@ -23,6 +24,7 @@ use crate::state::State;
 use crate::state::export::{Dialect, Feed, Phase};
 use crate::state::snapshots::Export;
 use crate::worker::Worker;
+use indexes::Indexes;
 use settings::Settings;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -51,14 +53,15 @@ pub(crate) async fn begin(worker: &Rc<Worker>, feed: &Arc<Feed>, options: Export
         status.append_command(&["PING"]);
     });
     let (listed, settings) = (Listed::new(worker, feed), Settings::now(state));
-    let (reply, positions) = Reply::for_follower(worker, feed, options).await?;
+    let (mut reply, positions) = Reply::for_follower(worker, feed, options).await?;
+    let indexes = Indexes::after_snapshot(feed, std::mem::take(&mut reply.indexes));
     state.exports.full_syncs.fetch_add(1, Relaxed);
     for cache in state.caches.all().iter().filter(|cache| !cache.replicated) {
         let (follower, name) = (feed.address(), &cache.name);
         tracing::warn!("follower {follower} gets no keys of cache '{name}', which has replicated=no");
     }
     spawn_local(async move {
-        let why = pump::run(&listed.worker, &listed.feed, positions, settings).await;
+        let why = pump::run(&listed.worker, &listed.feed, positions, settings, indexes).await;
         tracing::warn!("follower {} will need a full sync: {why}", listed.feed.address());
         listed.feed.end(&why);
     });

@@ -1,5 +1,6 @@
 //! The tasks that keep a feed current: one that pulls from each node, and one that watches over them.
 
+use super::indexes::Indexes;
 use super::limits::{Limits, nanos};
 use super::merge::Merge;
 use super::pull::{self, Gaps, Question, Summary};
@@ -37,6 +38,7 @@ struct Pump {
     gaps: BTreeMap<u8, (EntryId, u64)>,
     merge: Merge,
     settings: Settings,
+    indexes: Indexes,
     limits: Limits,
     /// When the follower was last sent PING, and when the feed last came closer to the present.
     pinged_ns: u64,
@@ -49,6 +51,7 @@ pub(super) async fn run(
     feed: &Arc<Feed>,
     positions: Positions,
     settings: Settings,
+    indexes: Indexes,
 ) -> String {
     let (cluster, now_ns) = (&worker.state.cluster, worker.state.cluster.now_ns());
     let pump = Rc::new(RefCell::new(Pump {
@@ -57,6 +60,7 @@ pub(super) async fn run(
         gaps: BTreeMap::new(),
         merge: Merge::new(feed.status().as_of_ns),
         settings,
+        indexes,
         limits: Limits::default(),
         pinged_ns: now_ns,
         advanced_ns: now_ns,
@@ -140,6 +144,7 @@ impl Pump {
             }
             self.gaps.insert(partition, (until, found_ns));
         }
+        self.indexes.write_changes(state, &self.feed, &mut self.merge.stream);
         let (commands, as_of_ns) = self.merge.take()?;
         self.feed.change(|status| {
             status.append(&commands);

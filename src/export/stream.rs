@@ -10,6 +10,8 @@ pub(super) struct Stream {
     /// What has been written and not yet taken.
     pub(super) bytes: Vec<u8>,
     pub(super) owed: Owed,
+    /// Whether a flush has been written since the indexes were last looked at.
+    pub(super) has_flushed: bool,
     selected: Option<usize>,
 }
 
@@ -45,6 +47,7 @@ impl Stream {
     }
 
     fn write_whole(&mut self, change: Whole) {
+        self.has_flushed |= !matches!(change, Whole::Swap(..));
         match change {
             Whole::Clear(db) => {
                 self.select(db);
@@ -55,7 +58,7 @@ impl Stream {
         }
     }
 
-    fn select(&mut self, db: usize) {
+    pub(super) fn select(&mut self, db: usize) {
         if self.selected.replace(db) != Some(db) {
             write_command(&mut self.bytes, &["SELECT", itoa::Buffer::new().format(db)]);
         }

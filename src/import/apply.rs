@@ -10,7 +10,8 @@ use super::writer::Writer;
 use crate::client::shown;
 use crate::engine::parse::is;
 use crate::persistence::foreign;
-use crate::state::export::standby::{CACHES, STALLED, TIME};
+use crate::persistence::outline::{self, Outline};
+use crate::state::export::standby::{CACHES, INDEX, STALLED, TIME};
 use shoal_protocol::resp::replication::{StreamParser, Unit};
 use shoal_protocol::resp::{Args, OwnedArgs, parse_u64};
 use std::io::Read;
@@ -50,8 +51,7 @@ pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
             repairs.follow(&shard.feed().id);
             let mut writer = session.writer.lock().await;
             let applied =
-                apply(session, &mut writer, &mut repairs, shard.number, &mut parser, &mut db, &mut offset)
-                    .await;
+                apply(session, &mut writer, &mut repairs, shard, &mut parser, &mut db, &mut offset).await;
             // What came before a command that cannot be followed is kept.
             if matches!(applied, Ok(_) | Err(End::Stop(_))) {
                 writer.commit(session).await?;
@@ -71,7 +71,10 @@ pub(super) async fn run(session: &Session, shard: &Shard) -> Result<(), End> {
         }
     }
     if shard.feed().fate == Fate::Gone {
-        session.writer.lock().await.recheck(session, |owner, _| owner == shard.number).await
+        let mut writer = session.writer.lock().await;
+        writer.indexes.set(shard.number, Outline::default());
+        writer.recheck(session, |owner, _| owner == shard.number).await?;
+        writer.commit(session).await
     } else {
         repairs.finish(session, shard).await
     }
@@ -82,12 +85,12 @@ async fn apply(
     session: &Session,
     writer: &mut Writer,
     repairs: &mut Repairs,
-    shard: Option<usize>,
+    shard: &Shard,
     parser: &mut StreamParser,
     db: &mut usize,
     offset: &mut u64,
 ) -> Result<Option<Echo>, End> {
-    let mut last_echo = None;
+    let (is_shoal, shard, mut last_echo) = (shard.feed().is_shoal, shard.number, None);
     while let Some(Unit { commands, bytes }) = parser.parse().map_err(|error| End::Stop(error.to_string()))? {
         let meanings = commands.iter().map(|command| meaning(command.as_args(), shard.is_some()));
         let meanings: Vec<Meaning> = meanings.collect::<Result<_, _>>()?;
@@ -102,8 +105,13 @@ async fn apply(
         }
         writer.begin_unit(meanings.iter().filter(|meaning| matches!(meaning, Meaning::Run)).count() > 1);
         for (command, meaning) in commands.iter().map(OwnedArgs::as_args).zip(meanings) {
+            if foreign::is_flush(command) {
+                writer.indexes.note_flush(shard, is_shoal);
+            }
             match meaning {
                 Meaning::Nothing => {}
+                Meaning::Search => writer.indexes.follow(session, shard, *db, command),
+                Meaning::Index { db } => writer.indexes.follow(session, shard, db, command.from(3)),
                 Meaning::Echo(echo) => last_echo = Some(echo),
                 Meaning::Caches => caches::define(session, writer, &command[2], &command[3]).await?,
                 Meaning::Select(selected) => *db = selected,
@@ -132,6 +140,12 @@ enum Meaning {
     Echo(Echo),
     /// [`CACHES`].
     Caches,
+    /// [`INDEX`].
+    Index {
+        db: usize,
+    },
+    /// A command of search from Redis.
+    Search,
     Select(usize),
     Run,
     /// A shard of a cluster has removed its keys, of all databases or of the selected one.
@@ -155,6 +169,10 @@ fn meaning(args: Args, in_cluster: bool) -> Result<Meaning, End> {
         })
     } else if has_option(CACHES, 2) {
         Meaning::Caches
+    } else if has_option(INDEX, 2) {
+        Meaning::Index { db: parse_u64(&args[2]).ok_or_else(malformed)? as usize }
+    } else if outline::is_of_search(args) {
+        Meaning::Search
     } else if is_named("ping") || is_named("replconf") || has_subcommand("syncslots") {
         // GETACK advances the offset, which the link acknowledges.
         Meaning::Nothing
@@ -162,7 +180,7 @@ fn meaning(args: Args, in_cluster: bool) -> Result<Meaning, End> {
         Meaning::Select(args.get(1).and_then(parse_u64).ok_or_else(malformed)? as usize)
     } else if !in_cluster {
         Meaning::Run
-    } else if is_named("flushall") || is_named("flushdb") {
+    } else if foreign::is_flush(args) {
         Meaning::FlushShard { all: is_named("flushall") }
     } else {
         foreign::dropped_slots(args).map_or(Meaning::Run, Meaning::DropSlots)

@@ -1,4 +1,5 @@
-//! `shoal compare SOURCE TARGET`: checks that two servers or clusters hold the same keys, values, expiries and functions.
+//! `shoal compare SOURCE TARGET`: checks that two servers or clusters hold the same keys, values, expiries, functions
+//! and search indexes.
 //!
 //! Each side is scanned once. A key that differs is only a suspect, as a change may be on its way: it is read again a
 //! few times, and counts as different if it has stayed as it is on both sides.
@@ -9,9 +10,11 @@ mod values;
 
 use super::tool;
 use crate::client::deployment::{Cursor, Deployment, Dump};
+use crate::client::indexes::Described;
 use crate::client::{ClientError, mentions, shown};
 use indicatif::ProgressBar;
 use options::{Options, USAGE};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
@@ -44,7 +47,8 @@ async fn compare(options: Options) -> Result<u8, String> {
     let mut source = Deployment::open(options.endpoints[0].clone()).await.map_err(failed(0))?;
     let mut target = Deployment::open(options.endpoints[1].clone()).await.map_err(failed(1))?;
     let sizes = [source.databases().await.map_err(failed(0))?, target.databases().await.map_err(failed(1))?];
-    let mut pairs: Vec<[usize; 2]> = sizes.iter().flat_map(|sizes| sizes.keys()).map(|db| [*db; 2]).collect();
+    let mut pairs: Vec<[usize; 2]> =
+        sizes.iter().flat_map(|sizes| sizes.keys()).chain(&[0]).map(|db| [*db; 2]).collect();
     pairs.sort_unstable();
     pairs.dedup();
     let pairs = options.dbs.map_or(pairs, |pair| vec![pair]);
@@ -62,8 +66,10 @@ async fn compare(options: Options) -> Result<u8, String> {
         different: 0,
         changing: 0,
     };
+    let mut indexes = 0;
     for pair in pairs {
         comparison.database(pair).await.map_err(|(side, error)| failed(side)(error))?;
+        indexes += comparison.indexes().await.map_err(|(side, error)| failed(side)(error))?;
     }
     // Libraries belong to no database.
     let libraries = match options.dbs {
@@ -74,7 +80,7 @@ async fn compare(options: Options) -> Result<u8, String> {
     drop(bar);
     let unsure = if changing == 0 { String::new() } else { format!(", {changing} kept changing") };
     let _ = writeln!(std::io::stdout(), "{keys} keys compared: {different} differ{unsure}");
-    Ok(if different > 0 || libraries > 0 {
+    Ok(if different > 0 || libraries > 0 || indexes > 0 {
         DIFFERENT
     } else if changing > 0 {
         CHANGING
@@ -136,7 +142,7 @@ impl Comparison<'_> {
     /// Compares the function libraries, reports the result, and returns how many differ.
     async fn libraries(&mut self) -> Result<usize, Failure> {
         let mut delays_ms = RECHECK_DELAYS_MS.into_iter();
-        let (count, mut lines) = loop {
+        let (count, lines) = loop {
             let mut both = <[libraries::Libraries; 2]>::default();
             for (side, name) in ["source", "target"].into_iter().enumerate() {
                 both[side] = match libraries::read(&mut self.sides[side]).await {
@@ -158,17 +164,51 @@ impl Comparison<'_> {
                     Err(error) => return Err((side, error)),
                 };
             }
-            let (count, lines) = libraries::differences(&both);
+            let (count, lines) = differences(&both, "library", "code");
             match delays_ms.next().filter(|_| !lines.is_empty()) {
                 Some(delay_ms) => tokio::time::sleep(Duration::from_millis(delay_ms)).await,
                 None => break (count, lines),
             }
         };
+        Ok(self.report("libraries", count, lines))
+    }
+
+    /// The same for the definitions of the search indexes in the present databases.
+    async fn indexes(&mut self) -> Result<usize, Failure> {
+        let (mut delays_ms, db) = (RECHECK_DELAYS_MS.into_iter(), self.dbs[0]);
+        loop {
+            let mut both = <[Described; 2]>::default();
+            for (side, name) in ["source", "target"].into_iter().enumerate() {
+                both[side] = match self.sides[side].indexes(self.dbs[side]).await {
+                    Ok(indexes) => indexes.unwrap_or_default(),
+                    Err(ClientError::Refused(text))
+                        if both[0].is_empty()
+                            && (text.starts_with(b"ERR") || text.starts_with(b"NOPERM")) =>
+                    {
+                        self.print(&format!(
+                            "indexes of db {db} are not compared, as the {name} says: {}",
+                            shown(&text)
+                        ));
+                        return Ok(0);
+                    }
+                    Err(error) => return Err((side, error)),
+                };
+            }
+            let (count, lines) = differences(&both, &format!("db {db} index"), "definition");
+            match delays_ms.next().filter(|_| !lines.is_empty()) {
+                Some(delay_ms) => tokio::time::sleep(Duration::from_millis(delay_ms)).await,
+                None => return Ok(self.report(&format!("indexes of db {db}"), count, lines)),
+            }
+        }
+    }
+
+    /// Prints the `lines` about those of `count` `things` that differ, and returns their number.
+    fn report(&self, things: &str, count: usize, mut lines: Vec<String>) -> usize {
         let different = lines.len();
         lines.truncate(self.options.max_lines as usize);
-        lines.extend((count > 0).then(|| format!("{count} libraries compared: {different} differ")));
+        lines.extend((count > 0).then(|| format!("{count} {things} compared: {different} differ")));
         lines.iter().for_each(|line| self.print(line));
-        Ok(different)
+        different
     }
 
     fn print(&self, line: &str) {
@@ -223,4 +263,23 @@ impl Comparison<'_> {
         }
         Ok(())
     }
+}
+
+/// How many things of a `kind` the two sides have, and a line for each that is missing or differs in its `content`.
+fn differences<T: PartialEq>(
+    [source, target]: &[BTreeMap<Vec<u8>, T>; 2],
+    kind: &str,
+    content: &str,
+) -> (usize, Vec<String>) {
+    let names: BTreeSet<&Vec<u8>> = source.keys().chain(target.keys()).collect();
+    let lines = names.iter().filter_map(|name| {
+        let what = match (source.get(*name), target.get(*name)) {
+            (theirs, ours) if theirs == ours => return None,
+            (_, None) => "missing in the target",
+            (None, _) => "only in the target",
+            _ => &format!("the {content} differs"),
+        };
+        Some(format!("{kind} \"{}\": {what}", shown(name)))
+    });
+    (names.len(), lines.collect())
 }

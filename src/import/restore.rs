@@ -118,6 +118,7 @@ fn check(options: &Options, skips_unknown: bool) -> Result<(Vec<Share>, Option<S
     files.iter_mut().try_for_each(|file| file.check(skips_unknown, &bar))?;
     drop(bar);
     for file in &mut files {
+        file.warnings.iter().for_each(|warning| say(&format!("{}: {warning}", file.name)));
         file.modules.dedup();
         for module in &file.modules {
             say(&format!(

@@ -2,13 +2,13 @@
 //! an event names it. After a lost connection or too many events, all keys are copied again.
 //!
 //! No event tells what a consumer group reads, claims or acknowledges, or what a Bloom filter is given. So these are polled,
-//! and the cut-over copies all streams and filters again.
+//! and the cut-over copies all streams and filters again. The search indexes are polled, too.
 
 use super::doubts::Name;
 use super::lineage;
 use super::session::{Break, End, RETRY_DELAY, Session};
 use crate::client::deployment::{Cursor, Deployment};
-use crate::client::{Address, Client, ClientError, mentions};
+use crate::client::{Address, Client, ClientError, mentions, shown};
 use crate::state::import::{Phase, ShardProgress};
 use shoal_protocol::resp::{OwnedArgs, Reply};
 use std::cell::RefCell;
@@ -106,7 +106,7 @@ async fn attempt(session: &Session, refusal: &str) -> Result<(), Break> {
     // The old data stays if the source refuses these, too.
     source.scan(0, &mut Cursor::default()).await?;
     source.dump(0, &[Vec::new()]).await?;
-    let mut copier = Copier { session, heard: &heard, primaries: &primaries, source };
+    let mut copier = Copier { session, heard: &heard, primaries: &primaries, source, shows_indexes: true };
     session.writer.lock().await.open_source(session).await?;
     session.note_problem(None);
     session.has_begun.store(true, Ordering::Relaxed);
@@ -119,6 +119,7 @@ async fn attempt(session: &Session, refusal: &str) -> Result<(), Break> {
         if now > refresh_at {
             copier.check_primaries().await?;
             copier.copy_advanced().await?;
+            copier.copy_indexes().await?;
             refresh_at = Instant::now() + REFRESH_INTERVAL.max(now.elapsed() * PAUSE_FACTOR);
         }
     }
@@ -133,6 +134,7 @@ async fn attempt(session: &Session, refusal: &str) -> Result<(), Break> {
     }
     let polled = copier.polled().await.into_iter().map(|(name, _)| name).collect();
     copier.copy_changed(Phase::Following, polled).await?;
+    copier.copy_indexes().await?;
     copier.copy_functions().await
 }
 
@@ -201,6 +203,8 @@ struct Copier<'a> {
     heard: &'a RefCell<Heard>,
     primaries: &'a [Address],
     source: Deployment,
+    /// False once the source has turned out to lack search, or to refuse it.
+    shows_indexes: bool,
 }
 
 impl Copier<'_> {
@@ -215,6 +219,7 @@ impl Copier<'_> {
             writer.clear(self.session, None).await?;
         }
         drop(writer);
+        self.copy_indexes().await?;
         for db in self.source.databases().await?.into_keys() {
             let mut cursor = Cursor::default();
             while let Some(keys) = self.source.scan(db, &mut cursor).await? {
@@ -297,6 +302,29 @@ impl Copier<'_> {
             writer.commit(self.session).await?;
         }
         Ok(())
+    }
+
+    /// Copies the definitions of the search indexes.
+    async fn copy_indexes(&mut self) -> Result<(), Break> {
+        if !self.shows_indexes {
+            return Ok(());
+        }
+        let mut writer = self.session.writer.lock().await;
+        let source = writer.source.as_mut().expect("it is opened before anything is copied");
+        let described = match source.indexes(0).await {
+            Err(ClientError::Refused(text)) => {
+                self.shows_indexes = !text.starts_with(b"NOPERM");
+                Err(shown(&text))
+            }
+            answer => {
+                let answer = answer?;
+                self.shows_indexes = answer.is_some();
+                Ok(answer.unwrap_or_default())
+            }
+        };
+        lineage::admit_all(self.session, &mut writer).await?;
+        writer.indexes.set_described(self.session, None, described);
+        Ok(writer.commit(self.session).await?)
     }
 
     /// Fails if other nodes publish the events by now.

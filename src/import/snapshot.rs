@@ -2,17 +2,20 @@
 //!
 //! The snapshot is read twice. The first time finds a wrong checksum or a module's value while the old data is intact.
 
-use super::session::{End, Session};
+use super::session::{Break, End, Session};
 use super::shard::Shard;
-use crate::client::shown;
+use crate::client::indexes::{Described, describe};
+use crate::client::{Address, shown};
 use crate::config::id;
 use crate::engine::encoding;
+use crate::persistence::outline::Outline;
 use crate::persistence::settings::{self, DIRECTIVE_FIELD};
 use crate::persistence::spool::Spool;
 use crate::state::State;
+use crate::state::search::{self, Definition};
 use crate::store::entry::ValueRef;
 use crate::store::rdb;
-use crate::store::rdb::file::{Batch, FileError, FileReader, Item, Key, Parcel};
+use crate::store::rdb::file::{Batch, FileError, FileReader, Item, Key, Parcel, indexes};
 use crate::store::table::Keyed;
 use crate::store::types::bloom::Bloom;
 use crate::store::value::Object;
@@ -34,6 +37,35 @@ struct Part {
     /// The directives `sharded` and `cache` of a Shoal source.
     caches: Option<(String, String)>,
     is_of_valkey: bool,
+    /// Only the first part has them.
+    indexes: SavedIndexes,
+}
+
+/// The search indexes of a snapshot.
+#[derive(Default)]
+struct SavedIndexes {
+    definitions: Vec<Definition>,
+    warnings: Vec<String>,
+    /// Whether they are in a layout that Shoal does not know.
+    is_unreadable: bool,
+}
+
+impl SavedIndexes {
+    fn note(&mut self, item: Item) {
+        match item {
+            Item::Aux { name, value } if name == search::FIELD => match Definition::decode(&value) {
+                Ok(definition) => self.definitions.push(definition),
+                Err(why) => self.warnings.push(why),
+            },
+            Item::Indexes(saved) => {
+                let (outline, warnings) = Outline::of_saved(saved);
+                self.definitions.extend(outline.definitions());
+                self.warnings.extend(warnings);
+            }
+            Item::ModuleData(name) => self.is_unreadable |= name == indexes::MODULE,
+            _ => {}
+        }
+    }
 }
 
 /// Replaces the keys of `shard` by those of `snapshot`, unless a later one arrives meanwhile. Returns the database in
@@ -44,13 +76,22 @@ pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> R
     let is_shoal = shard.feed().is_shoal;
     let reader = tokio::task::spawn_blocking(move || read(&state, snapshot, is_shoal, &sender));
     let mut is_first = true;
-    while let Some(Part { commands, caches, is_of_valkey }) = batches.recv().await {
+    while let Some(Part { commands, caches, is_of_valkey, indexes }) = batches.recv().await {
         if shard.feed().snapshots != number {
             return Ok(0);
         }
         let mut writer = session.writer.lock().await;
         if std::mem::take(&mut is_first) {
             writer.clear(session, shard.number).await?;
+            writer.indexes.set(shard.number, indexes.definitions.into_iter().collect());
+            writer.indexes.warn(session, indexes.warnings);
+            if indexes.is_unreadable {
+                writer.indexes.set_described(
+                    session,
+                    shard.number,
+                    ask_for_indexes(session, &address).await?,
+                );
+            }
         }
         writer.doubts.is_of_valkey |= is_of_valkey;
         if let Some((sharded, caches)) = caches {
@@ -76,15 +117,28 @@ pub(super) async fn load(session: &Session, shard: &Shard, snapshot: Spool) -> R
     Ok(db)
 }
 
+/// The indexes that the primary at `address` has now, or why it does not tell. Its stream leads to the same.
+async fn ask_for_indexes(session: &Session, address: &Address) -> Result<Result<Described, String>, End> {
+    match async { Ok(describe(&mut session.connect(address.clone()).await?).await?) }.await {
+        Ok(described) => Ok(Ok(described)),
+        Err(Break::Link(why)) => Ok(Err(why)),
+        Err(Break::End(end)) => Err(end),
+    }
+}
+
 /// Sends the commands for a `snapshot`, as long as they are wanted; first none, once it has been checked.
 fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) -> Result<usize, FileError> {
     let (limits, skips) = (&encoding::limits(state), state.config.flag(id::SKIP_UNKNOWN_TYPES));
     let mut check =
         FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot.peek()))?.skipping_unknown(skips);
-    while !batches.is_closed() && check.next()?.is_some() {}
+    let (mut part, mut stream_db, mut sharded) = (Part::default(), 0, String::new());
+    while !batches.is_closed()
+        && let Some(item) = check.next()?
+    {
+        part.indexes.note(item);
+    }
     drop(check);
     let mut file = FileReader::open(BufReader::with_capacity(READ_BYTES, snapshot))?.skipping_unknown(skips);
-    let (mut part, mut stream_db, mut sharded) = (Part::default(), 0, String::new());
     while batches.blocking_send(std::mem::take(&mut part)).is_ok() {
         let mut add = |request: [&[u8]; 3]| part.commands.push((0, OwnedArgs::from_iter(request)));
         match file.next()? {
@@ -102,9 +156,10 @@ fn read(state: &State, snapshot: Spool, is_shoal: bool, batches: &Sender<Part>) 
                 _ => {}
             },
             Some(Item::Library(source)) => add([b"FUNCTION", b"LOAD", &source]),
-            Some(Item::ModuleData(name)) => {
+            Some(Item::ModuleData(name)) if name != indexes::MODULE => {
                 tracing::warn!("the import skips the settings of the module {}", shown(name.as_bytes()));
             }
+            Some(Item::Indexes(_) | Item::ModuleData(_)) => {}
             Some(Item::Skipped(unknown)) => state.note_skipped(&unknown),
             Some(Item::Keys(batch)) if is_shoal => part.commands = parcels(&batch),
             Some(Item::Keys(batch)) => {

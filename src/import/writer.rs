@@ -7,6 +7,7 @@
 //! Invariant: a reply that the source's command did not get ends the session, unless its key is copied again.
 
 use super::doubts::{Doubts, Name, Watch, Watches};
+use super::indexes::Indexes;
 use super::lineage;
 use super::scan::Polled;
 use super::session::{self, Break, End, RETRY_DELAY, Session};
@@ -94,6 +95,7 @@ pub(super) struct Writer {
     /// The streams and Bloom filters that have been copied with DUMP. They change without events.
     pub(super) polled: BTreeMap<Name, Polled>,
     pub(super) doubts: Doubts,
+    pub(super) indexes: Indexes,
     pub(super) refused_caches: Option<super::caches::Refused>,
 }
 
@@ -114,6 +116,7 @@ impl Writer {
             admitted: None,
             polled: BTreeMap::new(),
             doubts: Doubts::default(),
+            indexes: Indexes::default(),
             refused_caches: None,
         }
     }
@@ -273,6 +276,7 @@ impl Writer {
     /// Waits until the nodes have all that was added, and copies the stale keys.
     pub(super) async fn commit(&mut self, session: &Session) -> Result<(), End> {
         self.run().await?;
+        self.define_indexes(session).await?;
         if session.progress.borrow().warning.is_none() && self.has_skipped() {
             session
                 .warn("skip-unknown-types leaves keys out: the log of the importing node names them".into());
@@ -302,6 +306,24 @@ impl Writer {
                         let _ = source.refresh().await;
                     }
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the nodes the indexes that the source has. The keys are worth having even if they refuse one.
+    async fn define_indexes(&mut self, session: &Session) -> Result<(), End> {
+        for (db, step) in self.indexes.take_steps(&self.state) {
+            let request = Vec::from_iter(step.as_args());
+            self.check(db, step.as_args())?;
+            self.select(db);
+            if let Reply::Error(text) = self.call(&request).await? {
+                let what =
+                    format!("{} \"{}\" fails here: {}", shown(request[0]), shown(request[1]), shown(&text));
+                if PASSING.iter().any(|code| text.starts_with(code.as_bytes())) {
+                    return Err(End::Restart(what));
+                }
+                self.indexes.warn(session, [what]);
             }
         }
         Ok(())
@@ -415,6 +437,7 @@ impl Writer {
         if std::mem::replace(&mut self.is_cleared, true) && shard.is_some() {
             return self.flush_shard(session, shard, None).await;
         }
+        self.indexes = Indexes::default();
         self.queue("flushall", b"", ["FLUSHALL", "SYNC"]);
         self.queue("function|flush", b"", ["FUNCTION", "FLUSH"]);
         self.run().await

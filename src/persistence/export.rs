@@ -4,6 +4,7 @@
 //! before the client is ready for it waits in a spool.
 
 use super::coordinator::{GARBLED, Sessions};
+use super::outline::Outline;
 use super::session::{Start, WITHIN_RECORD};
 use super::settings;
 use super::snapshot::{Head, LONG_DELAY, is_for_valkey};
@@ -12,6 +13,7 @@ use crate::config::id;
 use crate::memory::aside;
 use crate::state::export::standby::Offer;
 use crate::state::export::{Dialect, Feed, Positions};
+use crate::state::search::{self, Definition};
 use crate::state::snapshots::{Ask, Export, Purpose};
 use crate::store::rdb::file::{FileWriter, Version};
 use crate::worker::Worker;
@@ -38,6 +40,7 @@ pub(crate) struct Reply {
     spool_failure: Option<String>,
     /// What it holds, for a follower.
     pub(crate) offer: Offer,
+    pub(crate) indexes: Outline,
 }
 
 /// A file that is being made.
@@ -90,6 +93,8 @@ impl Reply {
         };
         head.fields.push(settings::origin_of_backup(state));
         head.libraries.retain(|_| !options.omits_libraries);
+        let definitions = head.fields.iter().filter(|(name, _)| name == search::FIELD);
+        let indexes = definitions.map(|(_, value)| Definition::decode(value)).collect::<Result<_, _>>()?;
         let has_fields = sessions.as_ref().is_some_and(|sessions| sessions.has_fields);
         let version = if has_fields { Version::with_fields(for_valkey) } else { Version::COMMON };
         let writer = head.write(state, version, Vec::new()).map_err(|error| error.to_string())?;
@@ -103,6 +108,7 @@ impl Reply {
             dir: PathBuf::from(&*state.config.text(id::DIR)),
             spool_failure: None,
             offer: Offer::default(),
+            indexes,
         })
     }
 

@@ -47,6 +47,11 @@ pub(crate) fn is_refused_item(error: &[u8]) -> bool {
     [bloom::FULL, bloom::EXHAUSTED].iter().any(|refusal| refusal.text() == error)
 }
 
+/// Whether the command is FLUSHDB or FLUSHALL.
+pub(crate) fn is_flush(args: Args) -> bool {
+    is(&args[0], "flushdb") || is(&args[0], "flushall")
+}
+
 /// Whether the command is a kind of RESTORE.
 pub(crate) fn is_restore(args: Args) -> bool {
     is(&args[0], "restore") || is(&args[0], "restore-asking")

@@ -1,6 +1,7 @@
 //! Loads an RDB file into the partitions: the calling thread reads it, and one thread for each worker decodes the keys
 //! and files them. Nobody is told of them: no client, no subscriber and no replica.
 
+use super::outline::Outline;
 use super::settings;
 use crate::command::script::function;
 use crate::config::allowance::{self, Allowance};
@@ -160,6 +161,12 @@ impl Loader<'_> {
                     Ok(())
                 }
                 Item::Library(source) => function::load_saved(state, &source, self.source.replaces),
+                Item::Indexes(saved) => {
+                    let (outline, warnings) = Outline::of_saved(saved);
+                    warnings.iter().for_each(|warning| tracing::warn!("{name}: {warning}"));
+                    state.search.load(&outline.definitions().map(|definition| definition.made()).collect());
+                    Ok(())
+                }
                 Item::ModuleData(module) => {
                     tracing::warn!(
                         "{name} has settings or indexes of the module type {module}, which are left out"

@@ -17,6 +17,7 @@ pub(crate) mod kept;
 pub(crate) mod load;
 pub mod log;
 pub(crate) mod origin;
+pub(crate) mod outline;
 mod own;
 mod reload;
 pub(crate) mod session;

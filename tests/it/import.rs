@@ -4,6 +4,7 @@ pub mod cluster;
 mod faults;
 mod fields;
 mod followers;
+mod indexes;
 mod modules;
 mod restarts;
 mod standby;

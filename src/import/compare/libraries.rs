@@ -1,7 +1,7 @@
-//! Reads the function libraries of a server or cluster, and tells how two sides differ.
+//! Reads the function libraries of a server or cluster.
 
+use crate::client::ClientError;
 use crate::client::deployment::Deployment;
-use crate::client::{ClientError, shown};
 use shoal_protocol::resp::Reply;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,19 +34,4 @@ fn field(library: &Reply, wanted: &[u8]) -> Option<Vec<u8>> {
         [Reply::Bulk(name), Reply::Bulk(value)] if name == wanted => Some(value.clone()),
         _ => None,
     })
-}
-
-/// How many libraries there are, and a line for each that differs.
-pub(super) fn differences([source, target]: &[Libraries; 2]) -> (usize, Vec<String>) {
-    let names: BTreeSet<&Vec<u8>> = source.keys().chain(target.keys()).collect();
-    let lines = names.iter().filter_map(|name| {
-        let what = match (source.get(*name), target.get(*name)) {
-            (theirs, ours) if theirs == ours => return None,
-            (_, None) => "missing in the target",
-            (None, _) => "only in the target",
-            _ => "the code differs",
-        };
-        Some(format!("library \"{}\": {what}", shown(name)))
-    });
-    (names.len(), lines.collect())
 }

@@ -7,8 +7,8 @@ use std::ffi::OsString;
 pub(super) const USAGE: &str = "\
 Usage: shoal compare [OPTION]... SOURCE TARGET
 
-Checks that two servers or clusters (Redis, Valkey, Shoal) have the same keys, values, expiries and functions.
-It only reads. A key that differs is read again for 1.5 s, in case a change is on its way.
+Checks that two servers or clusters (Redis, Valkey, Shoal) have the same keys, values, expiries, functions
+and search indexes. It only reads. A key that differs is read again for 1.5 s, in case a change is on its way.
 
   SOURCE, TARGET          host:port, or redis://[[user]:password@]host[:port][/database]; rediss:// for TLS.
                           Without a database, all are compared, and functions. Any node stands for its cluster

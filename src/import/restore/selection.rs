@@ -22,7 +22,7 @@ pub(super) struct Share {
     unreplicated: (u64, PartitionSet),
     /// The databases whose sharding has changed since the file was made, without regions: they were empty then.
     emptied: u64,
-    /// Whether its caches, `sharded` and libraries are taken.
+    /// Whether its caches, `sharded`, libraries and indexes are taken.
     pub(super) has_settings: bool,
 }
 

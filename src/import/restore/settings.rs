@@ -1,4 +1,5 @@
-//! Prepares the target for the keys: its sharding, named caches and function libraries, and room for what has fitted before.
+//! Prepares the target for the keys: its sharding, named caches, function libraries and search indexes, and room
+//! for what has fitted before.
 
 use super::say;
 use super::selection::Share;
@@ -7,6 +8,7 @@ use crate::client::shown;
 use crate::config::allowance::{self, Allowance};
 use crate::config::cache::{Cache, Caches};
 use crate::config::{id, passwords};
+use crate::persistence::outline::Outline;
 use shoal_protocol::resp::Reply;
 
 const QUERY_BUFFER_LIMIT: &str = "client-query-buffer-limit";
@@ -50,7 +52,32 @@ pub(super) async fn apply(target: &mut Target, shares: &[Share], keeps_existing:
             apply_library(target, source, keeps_existing).await?;
         }
     }
-    check_passwords(target, shares).await
+    check_passwords(target, shares).await?;
+    apply_indexes(target, shares).await
+}
+
+/// Adds the indexes and aliases whose names are free. An application at the target may rely on the others as they are.
+async fn apply_indexes(target: &mut Target, shares: &[Share]) -> Result<(), String> {
+    let mut files = Vec::from_iter(shares.iter().filter(|share| share.has_settings).map(|share| &share.file));
+    files.sort_by_key(|file| file.made_s);
+    let saved = files.iter().flat_map(|file| &file.indexes).cloned().collect();
+    for (db, step) in Outline::default().steps_to(&saved) {
+        let step = step.as_args();
+        let kind = if &step[0] == b"FT.CREATE" { "index" } else { "alias" };
+        let what = format!("the {kind} \"{}\" of database {db}", shown(&step[1]));
+        let is_taken = |text: &[u8]| {
+            text.starts_with(b"SEARCH_INDEX_EXISTS") || text.starts_with(b"SEARCH_ALIAS_CONFLICT")
+        };
+        match &target.run(db, &[&step[1]], |client, _| client.queue(step)).await?[0] {
+            Reply::Error(text) if is_taken(text) => say(&format!("{what} is kept as the target has it")),
+            Reply::Error(text) => return Err(format!("{what} cannot be created: {}", shown(text))),
+            Reply::Null => {
+                return Err(format!("{what} cannot be created: `databases` is too low at the target"));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Fails if keys are to go into a cache that lacks the password of its servers, which each write would need.

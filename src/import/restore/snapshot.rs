@@ -2,10 +2,12 @@
 
 use crate::config::cache::Caches;
 use crate::config::id;
+use crate::persistence::outline::Outline;
 use crate::persistence::settings;
 use crate::persistence::spool;
 use crate::state::keyspace::partition::{PARTITIONS, Unsharded};
 use crate::state::replication::restored::{self, Description};
+use crate::state::search::{self, Definition};
 use crate::store::db::Tombstone;
 use crate::store::entry::Entry;
 use crate::store::rdb::file::{FileReader, Item, tombstones};
@@ -40,6 +42,9 @@ pub(super) struct Snapshot {
     pub(super) sharded: Option<String>,
     pub(super) caches: Caches,
     pub(super) libraries: Vec<Vec<u8>>,
+    /// Its search indexes and aliases, and what is left out of them.
+    pub(super) indexes: Vec<Definition>,
+    pub(super) warnings: Vec<String>,
     /// The names of the modules whose own data it has.
     pub(super) modules: Vec<String>,
     /// By database, about how much memory the keys of each partition take.
@@ -76,6 +81,8 @@ impl Snapshot {
             sharded: None,
             caches: Caches::default(),
             libraries: Vec::new(),
+            indexes: Vec::new(),
+            warnings: Vec::new(),
             modules: Vec::new(),
             memory: BTreeMap::new(),
             longest: 0,
@@ -99,6 +106,11 @@ impl Snapshot {
             match item {
                 Item::Aux { name, value } => self.note_field(&name, &value)?,
                 Item::Library(source) => self.libraries.push(source),
+                Item::Indexes(saved) => {
+                    let (outline, warnings) = Outline::of_saved(saved);
+                    self.indexes.extend(outline.definitions());
+                    self.warnings.extend(warnings);
+                }
                 Item::ModuleData(module) => self.modules.push(module),
                 Item::Skipped(_) => {}
                 Item::Keys(batch) => {
@@ -126,6 +138,7 @@ impl Snapshot {
                 (id::CACHE, value) => self.caches = Caches::parse(&value)?,
                 (_, value) => self.sharded = Some(value),
             },
+            search::FIELD => self.indexes.push(Definition::decode(value)?),
             tombstones::FIELD => {
                 for (db, key, until_ms, displaced) in tombstones::read(value)? {
                     self.weigh(db, &Tombstone { until_ms, run: 0 }.entry(key), displaced);

@@ -165,7 +165,7 @@ fn read(
             Item::Skipped(unknown) => {
                 skipped.lock().add(&unknown).iter().for_each(|line| bar.suspend(|| say(line)))
             }
-            Item::Aux { .. } | Item::Library(_) | Item::ModuleData(_) => {}
+            Item::Aux { .. } | Item::Library(_) | Item::Indexes(_) | Item::ModuleData(_) => {}
         }
         Ok(())
     })?;

@@ -17,6 +17,7 @@ use crate::engine::table::needs::{self, Needs, needs};
 use crate::engine::{parse, run};
 use crate::persistence::foreign;
 use crate::persistence::load::{self, Source};
+use crate::persistence::outline::{self, Outline};
 use crate::state::State;
 use crate::state::keyspace::events::silently;
 use crate::state::keyspace::partition::{SLOTS_PER_PARTITION, slot};
@@ -157,12 +158,21 @@ struct Runner<'s> {
     client: Client,
     out: Output,
     failures: u64,
+    /// What was last said about search, so that a run of like commands takes one line.
+    last_warning: String,
 }
 
 impl<'s> Runner<'s> {
     fn new(state: &'s State) -> Runner<'s> {
         let (stats, client) = (Stats::new(0, table::len()), Client::detached(state));
-        Runner { state, stats, client, out: Output::new(Proto::Resp2), failures: 0 }
+        Runner {
+            state,
+            stats,
+            client,
+            out: Output::new(Proto::Resp2),
+            failures: 0,
+            last_warning: String::new(),
+        }
     }
 
     fn load(&mut self, path: &Path, is_last: bool) -> Result<(), String> {
@@ -222,6 +232,19 @@ impl<'s> Runner<'s> {
         if let Some(slots) = foreign::dropped_slots(args) {
             drop_slots(state, &slots);
             return Ok(());
+        }
+        if outline::is_of_search(args) {
+            let mut indexes = Outline::of(state);
+            if let Some(warning) = indexes.follow(db, args).filter(|warning| *warning != self.last_warning) {
+                tracing::warn!("{} at offset {offset}: {warning}", path.display());
+                self.last_warning = warning;
+            }
+            replace_indexes(state, &indexes);
+            return Ok(());
+        }
+        // Redis drops its indexes with the keys of any database.
+        if foreign::is_flush(args) {
+            replace_indexes(state, &Outline::default());
         }
         let unknown = foreign::unknown_value(state, true, db, args);
         match &unknown {
@@ -294,6 +317,10 @@ impl<'s> Runner<'s> {
         }
         Ok(())
     }
+}
+
+fn replace_indexes(state: &State, outline: &Outline) {
+    state.search.adopt(&outline.definitions().map(|definition| definition.made()).collect());
 }
 
 /// Removes the keys of these `slots` from all databases.

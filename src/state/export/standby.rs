@@ -16,6 +16,8 @@ pub(crate) const TIME: &str = "shoal-time";
 pub(crate) const STALLED: &str = "shoal-stalled";
 /// `REPLCONF shoal-caches <sharded> <cache>` in the stream has the new values of these directives.
 pub(crate) const CACHES: &str = "shoal-caches";
+/// `REPLCONF shoal-index <db> <command of search ...>` changes an index or an alias. A flush in the stream drops none.
+pub(crate) const INDEX: &str = "shoal-index";
 
 /// A cluster, or a lone node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

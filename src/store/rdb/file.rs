@@ -16,6 +16,7 @@
 
 mod batch;
 mod check;
+pub(crate) mod indexes;
 mod input;
 mod parcel;
 mod reader;

@@ -100,15 +100,15 @@ fn field<'r, 'a>(code: u8, reader: &'r mut Reader<'a>) -> Option<&'r mut Reader<
     (reader.length()? == u64::from(code)).then_some(reader)
 }
 
-fn unsigned<T: TryFrom<u64>>(reader: &mut Reader<'_>) -> Option<T> {
+pub(super) fn unsigned<T: TryFrom<u64>>(reader: &mut Reader<'_>) -> Option<T> {
     field(code::UNSIGNED, reader)?.length()?.try_into().ok()
 }
 
-fn double(reader: &mut Reader<'_>) -> Option<f64> {
+pub(super) fn double(reader: &mut Reader<'_>) -> Option<f64> {
     field(code::DOUBLE, reader)?.double()
 }
 
-fn string<'a>(reader: &mut Reader<'a>) -> Option<Cow<'a, [u8]>> {
+pub(super) fn string<'a>(reader: &mut Reader<'a>) -> Option<Cow<'a, [u8]>> {
     field(code::STRING, reader)?.string()
 }
 

@@ -199,11 +199,6 @@ impl<R: BufRead> Input<R> {
         Ok(())
     }
 
-    /// Takes the id of a module's type, and returns the name in it.
-    pub(super) fn module_name(&mut self) -> Result<String> {
-        self.length().map(super::unknown::module_name)
-    }
-
     /// Takes an array of Redis: the place of the next insert if there is one, then each element's index, type and value.
     pub(super) fn sparse_array(&mut self) -> Result<()> {
         let count = self.length()?;

@@ -1,6 +1,7 @@
 //! Reads a file from a stream, item by item.
 
 use super::batch::{Batch, Frame};
+use super::indexes::{self, SavedIndex};
 use super::input::Input;
 use super::{Cause, FileError, KEY_FIELD, Unknown, Version, opcode, quoted, unknown};
 use crate::store::rdb::{Leniency, Reader, kind, modules};
@@ -19,6 +20,8 @@ pub(crate) enum Item {
     },
     /// The source of a function library.
     Library(Vec<u8>),
+    /// The search indexes of Redis.
+    Indexes(Vec<SavedIndex>),
     /// The name of a module whose own data, which belongs to no key, has been skipped.
     ModuleData(String),
     /// A key that has been skipped, by a reader that is [told to](FileReader::skipping_unknown).
@@ -125,8 +128,14 @@ impl<R: BufRead> FileReader<R> {
                 return Ok(Some(Item::Library(source)));
             }
             opcode::MODULE_DATA => {
-                let name = input.module_name()?;
+                let (id, at) = (input.length()?, input.taken.len());
                 input.module_data()?;
+                if id == indexes::ID
+                    && let Some(all) = indexes::read(&input.taken[at..])
+                {
+                    return Ok(Some(Item::Indexes(all)));
+                }
+                let name = unknown::module_name(id);
                 // The values of the types that Shoal has are complete without it.
                 return Ok((!TYPE_NAMES.contains(&&*name)).then_some(Item::ModuleData(name)));
             }

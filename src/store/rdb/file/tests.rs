@@ -151,6 +151,7 @@ fn items_come_in_the_order_of_the_file() {
                 seen.push(format!("{}={}", name.escape_ascii(), value.escape_ascii()))
             }
             Item::Library(source) => seen.push(source.escape_ascii().to_string()),
+            Item::Indexes(_) => panic!("there are no indexes"),
             Item::ModuleData(name) => seen.push(name),
             Item::Skipped(unknown) => panic!("{unknown}"),
             Item::Keys(batch) => {
