@@ -85,6 +85,8 @@ fn results_that_explode_are_refused() {
             (&format!(r#"JSON.STRAPPEND k $.* '"{long}"'"#), "-OOM"),
             (&format!("JSON.GET k $.{long}"), "-ERR the path is longer"),
             ("JSON.GET k $[1,2]", r#""[[],'']""#),
+            ("JSON.SET k $ [[[]]]", "+OK"),
+            (&format!("JSON.ARRAPPEND k $[0{0}][0{0}] 1", ",0".repeat(200)), "-ERR the path visits"),
         ],
     );
 }
@@ -128,7 +130,7 @@ fn changes_publish_events_of_the_class_of_modules() {
     ask(&mut listener, "SUBSCRIBE __keyspace@0__:k");
     for line in [
         "SET k $ []",
-        "ARRPOP k",
+        "ARRPOP k $",
         "CLEAR k",
         "TOGGLE k $",
         "MSET k $ [1]",

@@ -70,7 +70,7 @@ pub(super) struct Targets {
 impl Targets {
     pub fn find(room: Room, document: &Json, path: &Path) -> Result<Targets, CmdError> {
         let (mut all, mut bytes, mut fits) = (Vec::new(), 0, true);
-        path.visit(document, &mut Budget::of(document), |node, place| {
+        path.visit(document, &mut Budget::of_write(document), |node, place| {
             let can_be_cleared = node.as_f64().map_or(node.items().len() > 0, |number| number != 0.0);
             all.push(Target { place: place.into(), kind: node.kind(), can_be_cleared });
             bytes += BYTES_PER_TARGET + size_of_val(place);
@@ -190,7 +190,8 @@ impl<'a> Change<'a> {
         }
         // The stored document must hold the last reference to what is removed, or that would be freed here.
         drop(self.document);
-        if has_changed {
+        // With a legacy path, Redis also announces a pop from an empty array.
+        if has_changed || self.is_legacy && self.last.is_some() {
             update(&mut cx.keys, self.key, draft.finish(), cx.command.name)?;
         }
         Ok(Results { each, is_legacy: self.is_legacy, last: self.last })

@@ -54,6 +54,12 @@ fn any<T>(items: &[T], mut holds: impl FnMut(&T) -> Result<bool, PathError>) -> 
 impl Filter {
     pub fn holds<'a>(&self, current: Node<'a>, search: &mut Search<'a, '_>) -> Result<bool, PathError> {
         search.budget.spend(1)?;
+        // Operands count as matches for as long as they take memory.
+        let matches = search.budget.matches;
+        self.evaluate(current, search).inspect(|_| search.budget.matches = matches)
+    }
+
+    fn evaluate<'a>(&self, current: Node<'a>, search: &mut Search<'a, '_>) -> Result<bool, PathError> {
         match self {
             Filter::AnyOfAll(groups) => {
                 any(groups, |all| Ok(!any(all, |one| Ok(!one.holds(current, search)?))?))

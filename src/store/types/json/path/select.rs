@@ -12,13 +12,18 @@ use std::ops::Range;
 /// It depends on the document's text alone, so a replica refuses nothing that its primary has done.
 pub(crate) struct Budget {
     visits: usize,
-    matches: usize,
+    pub(super) matches: usize,
 }
 
 impl Budget {
     pub fn of(document: &Json) -> Budget {
         let bytes = document.text_len();
         Budget { visits: 2_000_000 + 16 * bytes, matches: 1_000_000 + bytes / 2 }
+    }
+
+    /// Allows fewer repeated matches, as each may rewrite a block.
+    pub fn of_write(document: &Json) -> Budget {
+        Budget { matches: 10_000 + document.text_len() / 2, ..Budget::of(document) }
     }
 
     /// Counts work, in visits of a value.
@@ -106,14 +111,13 @@ impl<'a, 'b> Search<'a, 'b> {
         }
     }
 
-    /// The values of an operand of a filter. They are soon dropped, so they do not use up the budget of matches.
+    /// The values of an operand of a filter.
     pub fn operands(&mut self, steps: &[Step], from: Node<'a>) -> Result<Vec<Node<'a>>, PathError> {
-        let (mut values, matches) = (Vec::new(), self.budget.matches);
+        let mut values = Vec::new();
         self.run(steps, from, &mut |value, _| {
             values.push(value);
             true
         })?;
-        self.budget.matches = matches;
         Ok(values)
     }
 
