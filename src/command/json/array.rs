@@ -66,14 +66,14 @@ fn json_arrappend(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(error::wrong_arity(cx.command.name));
     }
     let values = values(args.from(3))?;
-    let change = Change::new(&mut cx.keys, &args[1], &args[2], ARRAYS)?;
+    let change = Change::new(cx.keys, &args[1], &args[2], ARRAYS)?;
     insert(cx, change, None, &values)
 }
 
 /// JSON.ARRINSERT key path index value [value ...]
 fn json_arrinsert(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (index, values) = (integer(&args[3])?, values(args.from(4))?);
-    let change = Change::new(&mut cx.keys, &args[1], &args[2], ARRAYS)?.sorted();
+    let change = Change::new(cx.keys, &args[1], &args[2], ARRAYS)?.sorted();
     insert(cx, change, Some(index), &values)
 }
 
@@ -94,7 +94,7 @@ fn insert(cx: &mut Cx, change: Change, index: Option<i64>, values: &[Json]) -> R
 /// JSON.ARRTRIM key path start stop
 fn json_arrtrim(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (start, stop) = (integer(&args[3])?, integer(&args[4])?);
-    let lengths = Change::new(&mut cx.keys, &args[1], &args[2], ARRAYS)?.sorted().apply(cx, |array| {
+    let lengths = Change::new(cx.keys, &args[1], &args[2], ARRAYS)?.sorted().apply(cx, |array| {
         let kept = string_range(array.len(), start, stop);
         Ok((Some(array.trimmed(kept.clone())), kept.len()))
     })?;
@@ -113,7 +113,7 @@ fn json_arrpop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     } else if format != Format::Text && Path::is_legacy_text(path) {
         return Err(CmdError::new("Legacy paths are supported only with FORMAT STRINGS"));
     }
-    let popped = Change::new(&mut cx.keys, key, path, ARRAYS)?.sorted().apply(cx, |array| {
+    let popped = Change::new(cx.keys, key, path, ARRAYS)?.sorted().apply(cx, |array| {
         let position = nearest(index, array.len());
         let element = array.item(position).map(|item| item.value.to_json());
         Ok((element.is_some().then(|| array.without([position])), element))

@@ -100,7 +100,7 @@ fn json_get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if paths.is_empty() {
         paths.push(b".");
     }
-    let Some(document) = read(&mut cx.keys, &args[1])? else { return reply::null(cx.out) };
+    let Some(document) = read(cx.keys, &args[1])? else { return reply::null(cx.out) };
     let budget = &mut Budget::of(document);
     if format != Format::Text && cx.out.proto == Proto::Resp3 {
         reply::each(cx.out, paths.into_iter().map(Some), |out, path| {
@@ -140,7 +140,7 @@ fn json_mget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let path = lenient_path(&args[args.len() - 1])?;
     reply::each(cx.out, args.first(args.len() - 1).from(1).iter().map(Some), |out, key| {
         // A value of another type is reported as missing.
-        let (Ok(Some(document)), Some(path)) = (read(&mut cx.keys, key), &path) else {
+        let (Ok(Some(document)), Some(path)) = (read(cx.keys, key), &path) else {
             return reply::null(out);
         };
         match Found::new(document, path, path.is_legacy(), &mut Budget::of(document))? {

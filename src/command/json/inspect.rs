@@ -85,7 +85,7 @@ impl Query {
     ) -> Result<(), CmdError> {
         let text = path_at(args, 2);
         let is_legacy = Path::is_legacy_text(text);
-        let Some(document) = read(&mut cx.keys, &args[1])? else {
+        let Some(document) = read(cx.keys, &args[1])? else {
             return if is_legacy { self.legacy_no_key } else { self.no_key }
                 .map_or_else(|| reply::null(cx.out), Err);
         };

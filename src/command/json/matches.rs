@@ -192,7 +192,7 @@ impl<'a> Change<'a> {
         drop(self.document);
         // With a legacy path, Redis also announces a pop from an empty array.
         if has_changed || self.is_legacy && self.last.is_some() {
-            update(&mut cx.keys, self.key, draft.finish(), cx.command.name)?;
+            update(cx.keys, self.key, draft.finish(), cx.command.name)?;
         }
         Ok(Results { each, is_legacy: self.is_legacy, last: self.last })
     }

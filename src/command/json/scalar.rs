@@ -60,7 +60,7 @@ fn calculate(
     // A bad operand is an error only if there is a number to apply it to.
     let operand =
         operand(&args[3]).and_then(|json| json.root().as_number().ok_or(CmdError::new("bad input number")));
-    let change = Change::new(&mut cx.keys, &args[1], &args[2], &[Kind::Integer, Kind::Float])?;
+    let change = Change::new(cx.keys, &args[1], &args[2], &[Kind::Integer, Kind::Float])?;
     let results = change.apply(cx, |old| {
         let new = match (old.as_number().expect("only numbers are changed"), operand.clone()?) {
             (Number::Int(a), Number::Int(b)) => {
@@ -93,7 +93,7 @@ fn calculate(
 
 /// JSON.TOGGLE key path
 fn json_toggle(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let results = Change::new(&mut cx.keys, &args[1], &args[2], &[Kind::Boolean])?.apply(cx, |old| {
+    let results = Change::new(cx.keys, &args[1], &args[2], &[Kind::Boolean])?.apply(cx, |old| {
         let new = old.as_bool() == Some(false);
         Ok((Some(Json::boolean(new)), new))
     })?;
@@ -110,7 +110,7 @@ fn json_toggle(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// JSON.STRAPPEND key [path] value
 fn json_strappend(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (path, text) = args.get(3).map_or((&b"."[..], &args[2]), |text| (&args[2], text));
-    let change = Change::new(&mut cx.keys, &args[1], path, &[Kind::String])?;
+    let change = Change::new(cx.keys, &args[1], path, &[Kind::String])?;
     // A bad operand is an error only if there is a string to append it to.
     let has_strings = change.targets.all.iter().any(|target| target.kind == Kind::String);
     let value = if has_strings { operand(text)? } else { Json::string("") };

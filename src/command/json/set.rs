@@ -92,7 +92,7 @@ fn options(words: Args, mut mode: Mode, command: &Command) -> Result<(Mode, Opti
 }
 
 fn set_or_merge(cx: &mut Cx, args: Args, mode: Mode) -> Result<(), CmdError> {
-    let (keys, key, path, event) = (&mut cx.keys, &args[1], &args[2], cx.command.name);
+    let (keys, key, path, event) = (&mut *cx.keys, &args[1], &args[2], cx.command.name);
     let (mode, precision) = options(args.from(4), mode, cx.command)?;
     let exists = exists(keys, key)?;
     let value = value(&args[3], precision)?;
@@ -159,7 +159,7 @@ fn json_mset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if args.len() % 3 != 1 {
         return Err(error::wrong_arity(cx.command.name));
     }
-    let keys = &mut cx.keys;
+    let keys = &mut *cx.keys;
     let triples = || (1..args.len()).step_by(3).map(|at| (&args[at], &args[at + 1], &args[at + 2]));
     // A trial finds all errors. Its results are not kept: a version of the document for each path could take much memory.
     let (mut trial, mut values, mut copied) = (HashMap::new(), Vec::new(), 0);
@@ -202,7 +202,7 @@ fn json_mset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// JSON.DEL key [path]
 fn json_del(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let (keys, key, path) = (&mut cx.keys, &args[1], path_at(args, 2));
+    let (keys, key, path) = (&mut *cx.keys, &args[1], path_at(args, 2));
     if is_root(path) {
         let existed = exists(keys, key)?;
         if existed {
@@ -248,8 +248,8 @@ fn json_clear(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if args.len() > 3 {
         return Err(error::wrong_arity(cx.command.name));
     }
-    let document = current(&mut cx.keys, &args[1])?.ok_or(NO_KEY)?;
-    let mut targets = Targets::find(Room::of(&cx.keys), &document, &Path::parse(path_at(args, 2))?)?;
+    let document = current(cx.keys, &args[1])?.ok_or(NO_KEY)?;
+    let mut targets = Targets::find(Room::of(cx.keys), &document, &Path::parse(path_at(args, 2))?)?;
     targets.all.retain(|target| target.can_be_cleared);
     let count = targets.all.len();
     targets.keep_outermost();
@@ -261,7 +261,7 @@ fn json_clear(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         };
     }
     if count > 0 {
-        update(&mut cx.keys, &args[1], draft.finish(), cx.command.name)?;
+        update(cx.keys, &args[1], draft.finish(), cx.command.name)?;
     }
     reply::count(cx.out, count)
 }
