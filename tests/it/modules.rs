@@ -61,7 +61,7 @@ fn a_filter_that_would_not_fit_is_refused_and_evicts_nothing() {
             ("SELECT 1", "+OK"),
             ("BF.RESERVE large 0.01 2000000", no_room),
             (&format!("BF.INSERT growing EXPANSION 32768 ITEMS{items}"), "[:1"),
-            ("BF.ADD growing more", no_room),
+            ("BF.ADD growing further", no_room),
             ("BF.CARD growing", ":100"),
         ],
     );
