@@ -11,7 +11,7 @@ use crate::engine::table::command::{Command, Cx, Group, Run, category, command, 
 use crate::engine::table::facts::{Edit, Fact};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
-use crate::engine::table::spec;
+use crate::engine::table::spec::{self, Usage};
 use crate::state::keyspace::evict;
 use crate::store::types::bloom::{Bloom, Header, Misfit, Refusal, SCAN_BYTES};
 use crate::store::value::Stored;
@@ -34,16 +34,23 @@ const NO_ROOM: CmdError = CmdError::new(
     "OOM the filter would not fit into 'maxmemory', the quota of its cache, or the machine's memory",
 );
 
+// COMMAND shows Redis's key specifications, which lack the words by which ACL rules tell reading from writing.
+const READS: Inspect = Inspect { usage: Some(|_| &[Usage::RO, Usage::Access]), ..Inspect::NONE };
+/// The reply of a write tells what was there, so no tombstone may stop it.
+const WRITES: Inspect = Inspect { usage: Some(|_| &[Usage::RW, Usage::Update]), ..Inspect::CONDITIONAL };
+
 const fn reading(name: &'static str, arity: i32, run: Run) -> Command {
-    command(name, arity, Group::Bloom, run).flags(flags([flag::READONLY, flag::FAST])).keys(spec::READ)
+    command(name, arity, Group::Bloom, run)
+        .flags(flags([flag::READONLY, flag::FAST]))
+        .keys(spec::READ_META)
+        .inspect(&READS)
 }
 
-/// Its reply tells what was there, so no tombstone may stop it.
 const fn writing(name: &'static str, arity: i32, run: Run) -> Command {
     command(name, arity, Group::Bloom, run)
         .flags(flags([flag::WRITE, flag::DENYOOM]))
-        .keys(spec::INSERT)
-        .inspect(&Inspect::CONDITIONAL)
+        .keys(spec::CHANGE)
+        .inspect(&WRITES)
         .edits(Edit::Members)
 }
 
@@ -75,7 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
          ITEMS item [item ...]",
         "Adds items to a Bloom filter, which is created with these settings if necessary.",
     ),
-    writing("bf.loadchunk", 4, bf_loadchunk).keys(spec::UPDATE).edits(Edit::Bytes).complexity("O(N)").doc(
+    writing("bf.loadchunk", 4, bf_loadchunk).edits(Edit::Bytes).complexity("O(N)").doc(
         "1.0.0",
         "key iterator data",
         "Restores a part of a Bloom filter that BF.SCANDUMP has returned.",

@@ -170,10 +170,11 @@ fn commands_on_any_type_and_categories_know_them() {
         &[
             ("COPY filter copy", ":1"),
             ("BF.ADD copy new", ":1"),
-            ("ACL SETUSER reader on nopass ~* +@bloom -@write", "+OK"),
+            ("ACL SETUSER reader on nopass %R~filter %W~copy ~doc +@bloom", "+OK"),
             ("AUTH reader any", "+OK"),
             ("BF.EXISTS filter new", ":0"),
             ("BF.ADD filter new", "-NOPERM"),
+            ("BF.EXISTS copy new", "-NOPERM"),
             ("JSON.GET doc .log", "-NOPERM"),
         ],
     );
