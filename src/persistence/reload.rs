@@ -41,7 +41,7 @@ async fn reload_held(worker: &Rc<Worker>, options: Reload) -> Result<(), String>
         while !function::adopt(&state, &mut Clock::new(), BTreeMap::new()) {
             worker.give_way().await;
         }
-        state.search.adopt(&BTreeMap::new());
+        state.search.clear();
         with_keys(worker, |keys| keys.flush(0..state.keyspace.databases(), true));
         state.note_save();
     }
@@ -78,7 +78,7 @@ async fn reload_log(worker: &Rc<Worker>) -> Result<(), String> {
         while !function::adopt(&state, &mut Clock::new(), BTreeMap::new()) {
             std::thread::yield_now();
         }
-        state.search.adopt(&BTreeMap::new());
+        state.search.clear();
         state.keyspace.each(|_, partition| {
             partition.touch_all_watched();
             partition.empty(&state.lazyfree);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The name of the fields of a snapshot that hold a [`Definition`].
 pub(crate) const FIELD: &[u8] = b"shoal-index";
@@ -155,6 +155,8 @@ impl Definitions {
 pub(crate) struct Catalog {
     version: AtomicU64,
     present: Mutex<Arc<Definitions>>,
+    /// Whether they are a cluster's. A member knows those before it has loaded its files, which may have older ones.
+    is_agreed: AtomicBool,
 }
 
 impl Catalog {
@@ -174,7 +176,12 @@ impl Catalog {
         }
     }
 
-    /// Replaces the definitions by those among the `settings`.
+    /// Removes those of a single node, before it loads its files again.
+    pub(crate) fn clear(&self) {
+        self.load(&self.now().without(0..usize::MAX));
+    }
+
+    /// Replaces the definitions by those among the cluster's `settings`. Files change nothing from then on.
     pub(crate) fn adopt(&self, settings: &BTreeMap<Setting, Option<Vec<u8>>>) {
         self.change(settings.iter(), Some(search::revision(settings)));
     }
@@ -186,6 +193,9 @@ impl Catalog {
         revision: Option<u64>,
     ) {
         let mut present = self.present.lock();
+        if self.is_agreed.fetch_or(revision.is_some(), Ordering::Relaxed) && revision.is_none() {
+            return;
+        }
         let (mut all, revision) = revision
             .map_or_else(|| (present.all.clone(), present.revision), |revision| (BTreeMap::new(), revision));
         for (setting, value) in changes.filter(|(setting, _)| setting.is_of_search()) {

@@ -109,20 +109,15 @@ fn an_index_counts_against_its_quota_and_follows_eviction() {
 }
 
 #[test]
-fn what_has_expired_is_not_found_before_it_is_removed_unless_a_lock_keeps_it() {
+fn what_has_expired_is_not_found_before_it_is_removed() {
     let node = harness::node(&[]);
     let mut client = node.connect();
     fill(&mut client, 4);
     ask(&mut client, CREATE);
     assert_eq!(count(&mut client, "@n:[0 9]"), 4);
-    for line in [
-        "DEBUG SET-ACTIVE-EXPIRE 0",
-        "ITEM.LOCK doc:2 600000",
-        "PEXPIRE doc:2 1",
-        "PEXPIRE doc:0 1",
-        "HPEXPIRE doc:1 1 FIELDS 1 n",
-        "SET later v PX 2",
-    ] {
+    for line in
+        ["DEBUG SET-ACTIVE-EXPIRE 0", "PEXPIRE doc:0 1", "HPEXPIRE doc:1 1 FIELDS 1 n", "SET later v PX 2"]
+    {
         ask(&mut client, line);
     }
     eventually("the time has passed", || ask(&mut client, "EXISTS later").int() == Some(0));

@@ -55,7 +55,8 @@ impl Search {
     /// The request with these `args`, or the error to answer with.
     pub(super) fn parse(schema: &Schema, args: Args) -> Result<Search, String> {
         let all = Vec::from_iter(args.from(3));
-        let context = Context { dialect: 1, parameters: BTreeMap::new(), in_fields: Vec::new() };
+        let context =
+            Context { dialect: 1, parameters: BTreeMap::new(), in_fields: Vec::new(), is_sorted: false };
         let mut options = Options {
             context,
             filters: Vec::new(),
@@ -148,6 +149,7 @@ impl<'a> Options<'a> {
             "RETURN" => self.read_returned(Words(words.counted(option)?))?,
             "SORTBY" => {
                 let name = words.next().ok_or("SEARCH_PARSE_ARGS Bad SORTBY arguments")?;
+                self.context.is_sorted = true;
                 self.sort = Some((name, !words.take("ASC") && words.take("DESC")));
             }
             "LIMIT" => self.limit = read_limit(words)?,

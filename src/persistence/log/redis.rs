@@ -320,7 +320,8 @@ impl<'s> Runner<'s> {
 }
 
 fn replace_indexes(state: &State, outline: &Outline) {
-    state.search.adopt(&outline.definitions().map(|definition| definition.made()).collect());
+    state.search.clear();
+    state.search.load(&outline.definitions().map(|definition| definition.made()).collect());
 }
 
 /// Removes the keys of these `slots` from all databases.

@@ -34,8 +34,12 @@ pub fn check_search(data: &[u8]) {
         );
     }
     for dialect in [1, 2] {
-        let context =
-            Context { dialect, parameters: [(&b"p"[..], &b"12"[..])].into(), in_fields: Vec::new() };
+        let context = Context {
+            dialect,
+            parameters: [(&b"p"[..], &b"12"[..])].into(),
+            in_fields: Vec::new(),
+            is_sorted: false,
+        };
         let Ok(Query { filter, .. }) = Query::parse(index.schema(), text, &context) else { continue };
         let (budget, mut found) = (&mut Budget::slice(), Vec::new());
         let mut cursor = Cursor::new(&index, &filter, budget);

@@ -49,6 +49,8 @@ pub(crate) struct Context<'a> {
     pub(crate) parameters: BTreeMap<&'a [u8], &'a [u8]>,
     /// The only fields in which words are looked for, if there are any.
     pub(crate) in_fields: Vec<&'a [u8]>,
+    /// With SORTBY, Redis finds nothing for an empty tag that is not indexed. Otherwise that is an error.
+    pub(crate) is_sorted: bool,
 }
 
 impl Query {

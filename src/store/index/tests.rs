@@ -12,7 +12,12 @@ fn schema(words: &str) -> Arc<Schema> {
 }
 
 fn parse(schema: &Schema, text: &str, vector: &[u8]) -> Result<Query, String> {
-    let context = Context { dialect: 2, parameters: [(&b"p"[..], vector)].into(), in_fields: Vec::new() };
+    let context = Context {
+        dialect: 2,
+        parameters: [(&b"p"[..], vector)].into(),
+        in_fields: Vec::new(),
+        is_sorted: false,
+    };
     Query::parse(schema, text.as_bytes(), &context)
 }
 
@@ -43,7 +48,7 @@ fn an_index_has_what_the_entries_have_after_any_changes() {
             60..70 => drop(db.put(h, &key, Payload::text(&tag), Extras::default(), |_| 0, now_ms)),
             70..90 => drop(db.remove(h, &key)),
             90..120 => {
-                drop(db.set_extras(h, &key, Extras { expires_at: soon_ms, ..Extras::default() }, now_ms))
+                _ = db.set_extras(h, &key, Extras { expires_at: soon_ms, ..Extras::default() }, now_ms)
             }
             120..180 => {
                 let Some(object) = db.find_mut(h, &key).and_then(Entry::object_mut) else { continue };

@@ -76,7 +76,7 @@ impl Parser<'_> {
         }
         self.expect(Kind::Sign(b'}'))?;
         let Some(field) = field else { return Ok(Filter::NONE) };
-        if tags.contains(&b""[..]) && !options.keeps_empty {
+        if tags.contains(&b""[..]) && !options.keeps_empty && !self.context.is_sorted {
             return Err(NOT_EMPTY.into());
         }
         let patterns = patterns.into_iter().map(|pattern| Filter::Terms([field].into(), pattern));
