@@ -66,9 +66,14 @@ async fn share(state: &State) {
         };
         // If a disk is slow, the proposal may fail, or be accepted late. Then others may have changed the
         // settings since, and this node's must not be proposed again.
-        let is_answered = state.cluster.agree_on(own.clone()).await.is_some();
-        let map = state.cluster.map();
-        if is_answered || own.iter().all(|(setting, _)| map.settings.contains_key(setting)) {
+        let outcome = state.cluster.agree_on(own.clone()).await;
+        let mut map = state.cluster.map();
+        // The answer may overtake its map. Under an older one, this node would drop its libraries and indexes for a moment.
+        while matches!(outcome, Some(Outcome::Set(version)) if map.version < version) {
+            state.cluster.newer(map.version).await;
+            map = state.cluster.map();
+        }
+        if outcome.is_some() || own.iter().all(|(setting, _)| map.settings.contains_key(setting)) {
             return;
         }
     }

@@ -155,7 +155,7 @@ impl Definitions {
 pub(crate) struct Catalog {
     version: AtomicU64,
     present: Mutex<Arc<Definitions>>,
-    /// Whether they are a cluster's. A member knows those before it has loaded its files, which may have older ones.
+    /// Whether they are a cluster's. A member's files may have older ones, which must not replace these.
     is_agreed: AtomicBool,
 }
 

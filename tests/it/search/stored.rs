@@ -1,6 +1,7 @@
 //! Indexes and aliases are there again after a restart, and those that were dropped are not.
 
 use super::{CREATE, fill};
+use crate::harness::cluster::{member, slots};
 use crate::harness::disk::await_rewrite;
 use crate::harness::{self, eventually};
 use crate::scripts::pipeline;
@@ -36,6 +37,11 @@ fn from_a_snapshot_a_log_and_the_metadata_of_a_cluster() {
         let dir = TempDir::new().expect("a directory");
         let node = start(&dir, directives);
         let mut client = node.connect();
+        // A node is a cluster only once another has joined it.
+        let other = directives.contains(&"--cluster-port").then(|| member(Some(&node)));
+        eventually("it has joined", || {
+            other.is_none() || slots(&node).is_ok_and(|all| all.iter().all(|(nodes, _)| nodes.len() == 2))
+        });
         fill(&mut client, 4);
         for line in [CREATE, "FT.CREATE gone SCHEMA n TAG", "SELECT 1", CREATE, midway] {
             ask(&mut client, line);
