@@ -22,6 +22,9 @@ use crate::judge::equivalent;
 use crate::play::content;
 use crate::reference::Reference;
 
+/// Selects each database that a sequence may have used.
+pub const SELECTS: [&str; 4] = ["SELECT 0", "SELECT 1", "SELECT 2", "SELECT 15"];
+
 /// The values of each setting. Nothing ends or is evicted by itself during a sequence.
 const SETTINGS: &[(&str, &[&str])] = &[
     ("ttl", &["0", "1000d", "1000d"]),
@@ -338,7 +341,7 @@ fn eventually(mut compare: impl FnMut() -> io::Result<Option<Difference>>) -> io
 pub fn contents(single: &mut Client) -> io::Result<Vec<Request>> {
     let mut all = Vec::new();
     let unordered = |line: &str| Request { reply: Reply::Unordered, ..Request::of(line) };
-    for select in ["SELECT 0", "SELECT 1", "SELECT 2", "SELECT 15"] {
+    for select in SELECTS {
         single.line(select)?;
         all.extend([Request::of(select), unordered("KEYS *"), unordered("ITEM.LOCKS")]);
         all.extend(TAGS.iter().map(|tag| unordered(&format!("TAG.KEYS ANY {tag}"))));

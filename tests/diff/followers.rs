@@ -56,6 +56,7 @@ impl Servers {
             }
             // Reading must change nothing, and no key may expire between the two readings.
             exchange(client, &["CACHE SET c0 sliding=no", "CACHE SET c1 sliding=no"].map(Request::of))?;
+            break_locks(client)?;
             await_followers(client, copies + followers.len());
             std::thread::sleep(std::time::Duration::from_millis(3));
             let requests = inspection(client)?;
@@ -96,6 +97,22 @@ fn await_followers(source: &mut Client, count: usize) {
     let mut have_all =
         |_| source.line(&format!("WAIT {count} 500")).expect("a reply").int() == Some(count as i64);
     assert!((0..120).any(&mut have_all), "{}", source.line("INFO replication").expect("a reply"));
+}
+
+/// Followers get no locks, so they hide a key that only its lock keeps from expiring. Every other locked key is made to last,
+/// which shows that they still have it.
+fn break_locks(source: &mut Client) -> io::Result<()> {
+    for select in caches::SELECTS {
+        source.line(select)?;
+        let locks = source.line("ITEM.LOCKS")?;
+        for (nth, key) in locks.items().iter().filter_map(|lock| lock.items()[0].text()).enumerate() {
+            if nth % 2 == 0 {
+                source.call(&[b"PERSIST", key])?;
+            }
+            source.call(&[b"ITEM.BREAK", key])?;
+        }
+    }
+    Ok(())
 }
 
 /// The requests that show all that a follower gets of the `source`.
