@@ -30,34 +30,42 @@ const ADD: Flags = flags([CHANGE, flag::DENYOOM]);
 pub(crate) const COMMANDS: &[Command] = &[
     command("ft._list", 1, Group::Search, ft_list)
         .flags(flag::READONLY)
-        .categories(category::ADMIN)
+        .categories(category::ADMIN.or(category::SLOW).or(category::NO_ACCESS))
         .complexity("O(N)")
         .doc("2.0.0", "", "Returns the names of all indexes."),
     command("ft.aggregate", -3, Group::Search, |_, _| Err(CmdError::with(unsupported("FT.AGGREGATE", "aggregation"))))
         .flags(flag::READONLY)
         .doc("1.1.0", "index query", "Refuses: there is no aggregation."),
     row("ft.aliasadd", 3, ADD, &halves(define::check_target, define::ft_aliasadd))
+        .categories(category::NO_ACCESS)
         .doc("1.0.0", "alias index", "Gives an index another name."),
-    row("ft.aliasdel", 2, CHANGE, &halves(define::check, define::ft_aliasdel)).doc("1.0.0", "alias", "Removes an alias."),
+    row("ft.aliasdel", 2, CHANGE, &halves(define::check, define::ft_aliasdel))
+        .categories(category::NO_ACCESS)
+        .doc("1.0.0", "alias", "Removes an alias."),
     row("ft.aliasupdate", 3, ADD, &halves(define::check_target, define::ft_aliasupdate))
+        .categories(category::NO_ACCESS)
         .doc("1.0.0", "alias index", "Gives an index another name, which another index loses."),
     row("ft.alter", -6, ADD, &halves(define::check, define::ft_alter))
+        .categories(category::NO_ACCESS)
         .doc("1.0.0", "index SCHEMA ADD field [field ...]", "Adds fields to an index."),
     row("ft.create", -4, ADD, &halves(define::check_new, define::ft_create))
+        .categories(category::NO_ACCESS)
         .doc("1.0.0", "index [ON type] [PREFIX count prefix [prefix ...]] SCHEMA field [field ...]", "Creates an index."),
     row("ft.drop", -2, CHANGE, &halves(define::remove_documents, define::ft_drop))
-        .categories(category::DANGEROUS)
+        .categories(category::DANGEROUS.or(category::SLOW))
         .deprecated("2.0.0", "`FT.DROPINDEX`")
         .complexity("O(N) where N is the number of deleted keys")
         .doc("1.0.0", "index [KEEPDOCS]", "Removes an index and its keys."),
     row("ft.dropindex", -2, CHANGE, &halves(define::remove_documents, define::ft_dropindex))
-        .categories(category::DANGEROUS)
+        .categories(category::DANGEROUS.or(category::SLOW))
         .complexity("O(N) where N is the number of deleted keys")
         .doc("2.0.0", "index [DD]", "Removes an index, and with DD its keys."),
     command("ft.hybrid", -2, Group::Search, |_, _| Err(CmdError::with(unsupported("FT.HYBRID", "scoring"))))
         .flags(flag::READONLY)
         .doc("8.4.0", "index", "Refuses: there is no scoring."),
-    row("ft.info", 2, READ, &halves(info::count, info::ft_info)).doc("1.0.0", "index", "Returns the definition and the size of an index."),
+    row("ft.info", 2, READ, &halves(info::count, info::ft_info))
+        .categories(category::NO_ACCESS)
+        .doc("1.0.0", "index", "Returns the definition and the size of an index."),
     row("ft.search", -3, READ, &halves(find::find, results::ft_search))
         .complexity("O(N) where N is the number of matches")
         .doc(

@@ -63,7 +63,8 @@ impl PendingRequest<'_> {
             if self.request.merge == Merge::Sum && part_changes(first) {
                 removed += answers.iter().filter_map(|answer| count_in(answer)).sum::<i64>();
             }
-            let shares = by_primary(PartitionSet::ALL, &self.worker.state.cluster.map()).into_values();
+            let map = self.worker.state.cluster.map();
+            let shares = by_primary(PartitionSet::ALL, &map).into_values();
             let part = |share| Part {
                 target: Target::Partitions(share),
                 requests: smallvec![args.clone()],
@@ -71,10 +72,11 @@ impl PendingRequest<'_> {
                 ..*first
             };
             let request = self.request_of(shares.map(part).collect());
+            let (asked, _numbers) = super::ask_all(self.worker, std::slice::from_ref(&request), map.version);
             let mut pending = self.with(&request);
             answers.clear();
-            for part in &request.parts {
-                answers.push(pending.resolve(part, None).await);
+            for (part, asked) in request.parts.iter().zip(asked) {
+                answers.push(pending.resolve(part, asked).await);
             }
             self.given_up = pending.given_up;
             if self.given_up.is_empty() {

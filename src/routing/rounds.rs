@@ -36,4 +36,8 @@ impl Nodes for PendingRequest<'_> {
     async fn pause(&self) {
         tokio::time::sleep(DELAY).await;
     }
+
+    async fn give_way(&self) {
+        tokio::task::yield_now().await;
+    }
 }

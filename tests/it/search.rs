@@ -48,7 +48,10 @@ fn page(client: &mut Client, line: &str) -> (usize, Vec<String>) {
     )
 }
 
+/// These take many slices to pick and to write.
 fn assert_far_pages(client: &mut Client, documents: usize) {
+    let all = (7..documents).map(|n| format!("doc:{n}")).collect();
+    assert_eq!(page(client, "FT.SEARCH docs * LIMIT 7 1000000"), (documents, all));
     for offset in [100, 101, documents - 2, documents, documents + 1] {
         let keys = (0..documents).rev().skip(offset).take(5).map(|n| format!("doc:{n}")).collect();
         assert_eq!(
@@ -223,4 +226,16 @@ fn an_index_for_which_there_is_no_room_is_built_once_there_is() {
     let replies = pipeline(&mut client, [CREATE, "FT.SEARCH docs *", "CACHE SET full maxmemory=20mb"]);
     assert!(replies[1].starts_with("-OOM the index is incomplete"), "{replies:?}");
     assert_eq!(count(&mut client, "*"), 8000);
+}
+
+#[test]
+fn a_search_that_exceeds_its_timeout_fails_and_gives_no_partial_result() {
+    let node = harness::node(&[]);
+    let mut client = node.connect();
+    fill(&mut client, 5000);
+    ask(&mut client, CREATE);
+    let query = Vec::from_iter((0..100).map(|n| format!("*x{n}"))).join("|");
+    let replies =
+        pipeline(&mut client, [1, 0, u64::MAX].map(|ms| format!("FT.SEARCH docs {query} TIMEOUT {ms}")));
+    assert_eq!(replies, ["-SEARCH_TIMEOUT Timeout limit was reached", "[:0]", "[:0]"]);
 }

@@ -15,13 +15,14 @@ use std::collections::BinaryHeap;
 
 /// How many documents ahead vectors are prefetched.
 const AHEAD: usize = 6;
-/// The time that it takes to keep a match, besides that for its bytes.
-const HIT_NS: usize = 1_000;
+/// The most hits in a piece of a node's answer.
+pub(super) const PIECE_HITS: usize = 16;
 
 const TOO_COSTLY: CmdError =
     CmdError::new("SEARCH_LIMIT_OVER The query has too many terms or patterns for a document of this size");
+const TIMED_OUT: CmdError = CmdError::new("SEARCH_TIMEOUT Timeout limit was reached");
 
-/// What a node has found.
+/// A piece of what a node has found.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Found {
     pub(super) total: usize,
@@ -31,7 +32,7 @@ pub(super) struct Found {
 pub(super) fn find(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
     share::begin(request, &request.args[1], |schema| {
         let search = Search::parse(schema, request.args).ok()?;
-        Some(Finding { best: Best::of(&search), search, total: 0, open: None })
+        Some(Finding { best: Best::of(&search), search, total: 0, open: None, began_ms: None })
     })
 }
 
@@ -42,6 +43,7 @@ struct Finding {
     total: usize,
     /// The position in the present partition, and the matches there.
     open: Option<(Cursor, usize)>,
+    began_ms: Option<i64>,
 }
 
 impl Work for Finding {
@@ -49,6 +51,10 @@ impl Work for Finding {
 
     fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError> {
         let (search, due_ms, allowed) = (&self.search, place.keys.due_ms, place.filter);
+        let began_ms = *self.began_ms.get_or_insert(place.keys.now_ms);
+        if search.timeout_ms > 0 && place.keys.now_ms > began_ms.saturating_add_unsigned(search.timeout_ms) {
+            return Err(TIMED_OUT);
+        }
         let (filter, prefetched) = (&search.query.filter, search.query.distances.first());
         let is_done = place.read(budget, |db, index, budget| {
             // In an index that has been built anew, the partition is counted again. The client's node drops the double hits.
@@ -78,10 +84,15 @@ impl Work for Finding {
         Ok(is_done)
     }
 
+    fn size(&self) -> (usize, usize) {
+        (self.best.hits.len().div_ceil(PIECE_HITS).max(1), self.best.bytes)
+    }
+
     fn take(&mut self) -> Found {
         self.open = None;
-        let best = std::mem::replace(&mut self.best, Best::of(&self.search));
-        Found { total: std::mem::take(&mut self.total), hits: best.hits.into_vec() }
+        self.best.aside.set(self.best.bytes);
+        let hits = std::iter::from_fn(|| self.best.take_worst()).take(PIECE_HITS).collect();
+        Found { total: std::mem::take(&mut self.total), hits }
     }
 }
 
@@ -118,13 +129,17 @@ impl Best {
         if is_better { self.add(found, budget) } else { Ok(()) }
     }
 
+    fn take_worst(&mut self) -> Option<Hit> {
+        self.hits.pop().inspect(|worst| self.bytes -= worst.bytes())
+    }
+
     fn add(&mut self, found: &Match, budget: &mut Budget) -> Result<(), CmdError> {
         let hit = found.hit(self.rank.clone(), budget)?;
-        budget.spend(HIT_NS + 2 * hit.bytes());
+        budget.spend(hit.cost_ns());
         self.bytes += hit.bytes();
         self.hits.push(hit);
         if self.hits.len() > self.needed {
-            self.bytes -= self.hits.pop().map_or(0, |worst| worst.bytes());
+            self.take_worst();
         }
         self.aside.set(self.bytes);
         if memory::may_copy(2 * self.bytes) { Ok(()) } else { Err(REPLY_TOO_LARGE) }

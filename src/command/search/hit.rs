@@ -47,12 +47,18 @@ pub(super) struct Named {
 }
 
 impl Hit {
+    /// The time that it takes to make it, or to write it.
+    pub(super) fn cost_ns(&self) -> usize {
+        1_000 + 2 * self.bytes()
+    }
+
     /// Its memory.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Hit>()
             + self.rank.len()
             + self.second_rank.len()
             + self.key.len()
+            + self.sort_key.as_ref().map_or(0, Vec::len)
             + self.fields.iter().map(Named::bytes).sum::<usize>()
     }
 }

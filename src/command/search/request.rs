@@ -28,6 +28,8 @@ pub(super) struct Search {
     pub(super) has_sort_keys: bool,
     /// Whether a JSON path gives an array of all its values, and not the first.
     pub(super) gives_arrays: bool,
+    /// For how long each node may search; 0 for no limit.
+    pub(super) timeout_ms: u64,
 }
 
 pub(super) struct Order {
@@ -66,6 +68,7 @@ impl Search {
             returned: None,
             has_content: true,
             has_sort_keys: false,
+            timeout_ms: 0,
         };
         let mut words = Words(&all);
         while let Some(word) = words.next() {
@@ -95,6 +98,7 @@ impl Search {
             content: options.content(schema, &query),
             has_sort_keys: options.has_sort_keys,
             gives_arrays: options.context.dialect >= 3,
+            timeout_ms: options.timeout_ms,
             query,
         })
     }
@@ -137,6 +141,7 @@ struct Options<'a> {
     returned: Option<Vec<(&'a [u8], &'a [u8])>>,
     has_content: bool,
     has_sort_keys: bool,
+    timeout_ms: u64,
 }
 
 impl<'a> Options<'a> {
@@ -171,8 +176,8 @@ impl<'a> Options<'a> {
             // Words are always taken as they are, and every search is complete and counted.
             "VERBATIM" | "WITHCOUNT" | "WITHOUTCOUNT" => {}
             "TIMEOUT" => {
-                _ = words
-                    .number::<u64>(option)
+                self.timeout_ms = words
+                    .number(option)
                     .map_err(|_| "SEARCH_PARSE_ARGS TIMEOUT requires a non negative integer")?
             }
             "FORMAT" if words.take("STRING") => {}

@@ -1,66 +1,154 @@
 //! The half of FT.SEARCH at the client's node: it picks the page from what the nodes have found, and writes the reply.
+//!
+//! There may be a million results, so this runs in slices too.
 
-use super::find::Found;
+use super::find::{Found, PIECE_HITS};
 use super::hit::{Hit, Named};
 use super::request::{AFTER, Search};
-use super::share;
+use super::share::{self, Pieces};
 use crate::engine::error::CmdError;
 use crate::engine::place::rounds::{Round, Site};
 use crate::memory;
+use crate::store::budget::Budget;
 use hashbrown::HashSet;
 use shoal_protocol::resp::{Args, Output, Proto};
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_128;
 
 /// FT.SEARCH index query [option ...]
 pub(super) fn ft_search(site: &mut Site, args: Args, answer: &[u8]) -> Result<Round, CmdError> {
     let schema = share::schema(site, &args[1])?;
     let search = Search::parse(&schema, args).map_err(CmdError::with)?;
-    let aside = memory::Aside::default();
-    aside.set(answer.len());
-    let Some(found) = share::found::<Found>(&schema, answer)? else { return Ok(Round::Again) };
-    let most = search.query.nearest.as_ref().map_or(usize::MAX, |(count, _)| *count);
-    let total = found.iter().map(|found| found.total).sum::<usize>().min(most);
-    let mut hits = Vec::from_iter(found.iter().flat_map(|found| &found.hits));
-    if search.seeks_page() && hits.len() >= search.offset {
-        let (_, last, _) = hits.select_nth_unstable(search.offset - 1);
-        return Ok(Round::Next(args.iter().chain([AFTER.as_bytes(), &last.rank]).collect()));
-    }
-    hits.sort_unstable();
-    // A key that is deleted and stored again during the search may be found twice.
-    let mut seen = HashSet::with_capacity(hits.len());
-    hits.retain(|hit| seen.insert(&hit.key));
-    hits.truncate(search.needed());
-    hits.sort_by_key(|hit| &hit.second_rank);
-    let page = &hits[search.offset.min(hits.len())..(search.offset + search.count).min(hits.len())];
-    match site.out.proto {
-        Proto::Resp2 => write_flat(site.out, &search, total, page),
-        Proto::Resp3 => write_maps(site.out, &search, total, page),
-    }
-    Ok(Round::Last)
+    let pieces = Pieces::of(&schema, answer)?;
+    // All has its full size at once, as growing could not pause.
+    let most = pieces.left * PIECE_HITS;
+    let picking = memory::aside(|| Picking {
+        pieces,
+        total: 0,
+        found: BinaryHeap::with_capacity(most),
+        taken: HashSet::with_capacity(most.min(search.needed())),
+        nearest: BinaryHeap::new(),
+        placed: 0,
+        before_page: None,
+        page: Output::new(site.out.proto),
+        aside: Default::default(),
+        search,
+    });
+    picking.go_on(site, args, answer)
 }
 
-fn write_flat(out: &mut Output, search: &Search, total: usize, page: &[&Hit]) {
-    out.array(1 + page.len() * parts(search));
-    out.int(total as i64);
-    page.iter().for_each(|hit| write_hit(out, search, hit, |_, _| {}));
+/// How far the reply has come. Hits pass through its fields from top to bottom.
+struct Picking {
+    search: Search,
+    pieces: Pieces,
+    total: usize,
+    found: BinaryHeap<Reverse<Hit>>,
+    /// The hashes of the keys of the best. A key that is deleted and stored again during the search may be found twice.
+    taken: HashSet<u128>,
+    /// The best, if they are sorted a second time.
+    nearest: BinaryHeap<Reverse<Hit>>,
+    /// How many have their place, before, on or after the page.
+    placed: usize,
+    /// The rank of the last hit before the page.
+    before_page: Option<Vec<u8>>,
+    page: Output,
+    /// The hits that are held.
+    aside: memory::Aside,
 }
 
-fn write_maps(out: &mut Output, search: &Search, total: usize, page: &[&Hit]) {
-    out.map(5);
-    out.simple("attributes");
-    out.array(0);
-    out.simple("format");
-    out.simple("STRING");
-    out.simple("results");
-    out.array(page.len());
-    for hit in page {
-        out.map(parts(search) + 1);
-        write_hit(out, search, hit, |out, name| out.simple(name));
-        out.simple("values");
+impl Picking {
+    fn go_on(mut self, site: &mut Site, args: Args, answer: &[u8]) -> Result<Round, CmdError> {
+        let budget = &mut Budget::slice();
+        while !budget.is_spent() {
+            if self.pieces.left > 0 {
+                let Some(piece) = self.pieces.read(answer, budget)? else { return Ok(Round::Again) };
+                self.add(piece);
+            } else if let Some(Reverse(hit)) = self.found.pop() {
+                budget.spend(hit.cost_ns());
+                self.pick(hit);
+            } else if let Some(Reverse(hit)) = self.nearest.pop() {
+                budget.spend(hit.cost_ns());
+                self.place(hit);
+            } else {
+                return Ok(self.end(site.out, args));
+            }
+        }
+        Ok(Round::Paused(Box::new(|site, args, answer| self.go_on(site, args, answer))))
+    }
+
+    fn add(&mut self, piece: Found) {
+        self.total += piece.total;
+        self.aside.set(self.aside.bytes() + piece.hits.iter().map(Hit::bytes).sum::<usize>());
+        self.found.extend(piece.hits.into_iter().map(Reverse));
+        if self.pieces.left == 0 {
+            // A hit takes more memory than its part of the reply.
+            let each = self.aside.bytes() / self.found.len().max(1);
+            self.page =
+                Output::with_capacity(self.page.proto, each * self.found.len().min(self.search.count));
+        }
+    }
+
+    fn pick(&mut self, mut hit: Hit) {
+        if self.taken.len() == self.search.needed() || !self.taken.insert(xxh3_128(&hit.key)) {
+            self.aside.set(self.aside.bytes() - hit.bytes());
+        } else if self.search.sorts_nearest() {
+            std::mem::swap(&mut hit.rank, &mut hit.second_rank);
+            self.nearest.push(Reverse(hit));
+        } else {
+            self.place(hit);
+        }
+    }
+
+    fn place(&mut self, hit: Hit) {
+        self.aside.set(self.aside.bytes() - hit.bytes());
+        self.placed += 1;
+        match self.placed.checked_sub(self.search.offset) {
+            Some(0) => self.before_page = Some(hit.rank),
+            Some(nth) if nth <= self.search.count => write_result(&mut self.page, &self.search, &hit),
+            _ => {}
+        }
+    }
+
+    fn end(mut self, out: &mut Output, args: Args) -> Round {
+        let search = &self.search;
+        if let Some(rank) = self.before_page.filter(|_| search.seeks_page()) {
+            return Round::Next(args.iter().chain([AFTER.as_bytes(), &rank]).collect());
+        }
+        let total =
+            search.query.nearest.as_ref().map_or(self.total, |(count, _)| self.total.min(*count)) as i64;
+        let len = self.placed.saturating_sub(search.offset).min(search.count);
+        let page = Arc::new(self.page.take_bytes());
+        if out.proto == Proto::Resp2 {
+            out.array(1 + len * parts(search));
+            out.int(total);
+            out.raw_shared(&page);
+            return Round::Last;
+        }
+        out.map(5);
+        out.simple("attributes");
         out.array(0);
+        out.simple("format");
+        out.simple("STRING");
+        out.simple("results");
+        out.array(len);
+        out.raw_shared(&page);
+        out.simple("total_results");
+        out.int(total);
+        out.simple("warning");
+        out.array(0);
+        Round::Last
     }
-    out.simple("total_results");
-    out.int(total as i64);
-    out.simple("warning");
+}
+
+fn write_result(out: &mut Output, search: &Search, hit: &Hit) {
+    if out.proto == Proto::Resp2 {
+        return write_hit(out, search, hit, |_, _| {});
+    }
+    out.map(parts(search) + 1);
+    write_hit(out, search, hit, |out, name| out.simple(name));
+    out.simple("values");
     out.array(0);
 }
 

@@ -1,12 +1,13 @@
 //! One node's share of a request on an index: how it reaches the index in each partition, and how its answer travels.
 //!
-//! An answer is an array of one string: the fingerprint of the schema that the node has used, and what it has found. Definitions
-//! reach the nodes one after the other, so the client's node checks that all have used its own, and otherwise asks again. It also
-//! finds the errors of a request by itself.
+//! An answer is an array of small *pieces*, so that it can be written and read in slices. Each has the fingerprint of the schema that
+//! the node has used, and some of what it has found. Definitions reach the nodes one after the other, so the client's node checks that
+//! all have used its own, and otherwise asks again. It also finds the errors of a request by itself.
 
 use crate::engine::admit::permission::KeyFilter;
 use crate::engine::error::CmdError;
 use crate::engine::keys::Keys;
+use crate::engine::place::merge;
 use crate::engine::place::rounds::Site;
 use crate::engine::run::walk::{Request, Walk};
 use crate::state::keyspace::evict::Scope;
@@ -20,7 +21,7 @@ use redis_protocol::resp2::decode::decode_range;
 use redis_protocol::resp2::types::RangeFrame;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shoal_protocol::resp::Output;
+use shoal_protocol::resp::{Output, Proto};
 use std::sync::Arc;
 
 const NO_PERMISSION: CmdError =
@@ -37,7 +38,12 @@ pub(super) trait Work: Send + 'static {
     /// Goes on in a partition; returns whether it is done there.
     fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError>;
 
-    /// Takes what it has found, and is then as at its beginning.
+    /// The number of pieces that it has left, and about their bytes.
+    fn size(&self) -> (usize, usize) {
+        (1, 0)
+    }
+
+    /// Takes a piece of what it has found. After the last, it is as at its beginning.
     fn take(&mut self) -> Self::Found;
 }
 
@@ -95,6 +101,17 @@ struct Share<W> {
     definitions: Arc<Definitions>,
     /// `None` if the request makes no sense under this node's definitions.
     work: Option<(Arc<Schema>, W)>,
+    answer: Output,
+}
+
+impl<W: Work> Share<W> {
+    fn size(&self) -> (usize, usize) {
+        self.work.as_ref().map_or((1, 0), |(_, work)| work.size())
+    }
+
+    fn take(&mut self) -> Option<(u64, W::Found)> {
+        self.work.as_mut().map(|(schema, work)| (schema.fingerprint, work.take()))
+    }
 }
 
 /// Begins the work that `plan` makes for the index or alias `name`.
@@ -107,7 +124,7 @@ pub(super) fn begin<W: Work>(
     let schema = definitions.find(request.db, name);
     schema.map_or(Ok(()), |schema| check_permission(request, schema))?;
     let work = schema.and_then(|schema| Some((Arc::clone(schema), plan(schema)?)));
-    Ok(Box::new(Share { definitions, work }))
+    Ok(Box::new(Share { definitions, work, answer: Output::default() }))
 }
 
 /// As in Redis, a user needs a right to all keys that an index may cover. A key that no sensible pattern names stands for them.
@@ -139,13 +156,26 @@ impl<W: Work> Walk for Share<W> {
     }
 
     fn restart(&mut self) {
-        self.work.iter_mut().for_each(|(_, work)| drop(work.take()));
+        (0..self.size().0).for_each(|_| drop(self.take()));
+    }
+
+    fn finish(&mut self, budget: &mut Budget) -> bool {
+        let (mut left, bytes) = self.size();
+        if self.answer.is_empty() {
+            self.answer = Output::with_capacity(Proto::Resp2, bytes);
+            self.answer.array(left);
+        }
+        while left > 0 && !budget.is_spent() {
+            let piece = crate::memory::aside(|| postcard::to_stdvec(&self.take())).expect("plain data");
+            self.answer.bulk(&piece);
+            budget.spend(cost_ns(&piece));
+            left -= 1;
+        }
+        left == 0
     }
 
     fn answer(&mut self, out: &mut Output) {
-        let found = self.work.as_mut().map(|(schema, work)| (schema.fingerprint, work.take()));
-        out.array(1);
-        out.bulk(&crate::memory::aside(|| postcard::to_stdvec(&found)).expect("plain data"));
+        out.append(&mut self.answer);
     }
 }
 
@@ -158,13 +188,43 @@ pub(super) fn schema(site: &Site, name: &[u8]) -> Result<Arc<Schema>, CmdError> 
         .ok_or_else(|| CmdError::with(format!("SEARCH_INDEX_NOT_FOUND Index not found: {}", shown(name))))
 }
 
-/// What each node has found, by their merged `answer`; `None` unless all have used this `schema`.
+/// The time that it takes to write or read a piece.
+fn cost_ns(piece: &[u8]) -> usize {
+    10_000 + 2 * piece.len()
+}
+
+/// A position in the nodes' merged answer.
+pub(super) struct Pieces {
+    pub(super) left: usize,
+    at: usize,
+    fingerprint: u64,
+}
+
+impl Pieces {
+    pub(super) fn of(schema: &Schema, answer: &[u8]) -> Result<Pieces, CmdError> {
+        let Some((Some(left), at)) = merge::line(answer) else { return Err(UNREADABLE) };
+        Ok(Pieces { left, at, fingerprint: schema.fingerprint })
+    }
+
+    /// Reads the next piece of the `answer`; `None` if its node has used another schema.
+    pub(super) fn read<T: DeserializeOwned>(
+        &mut self,
+        answer: &[u8],
+        budget: &mut Budget,
+    ) -> Result<Option<T>, CmdError> {
+        let rest = &answer[self.at..];
+        let Ok(Some((RangeFrame::BulkString((start, end)), len))) = decode_range(rest) else {
+            return Err(UNREADABLE);
+        };
+        (self.left, self.at) = (self.left - 1, self.at + len);
+        budget.spend(cost_ns(&rest[start..end]));
+        let found: Option<(u64, T)> = postcard::from_bytes(&rest[start..end]).map_err(|_| UNREADABLE)?;
+        Ok(found.filter(|(fingerprint, _)| *fingerprint == self.fingerprint).map(|(_, found)| found))
+    }
+}
+
+/// All pieces of a small `answer`; `None` unless all nodes have used this `schema`.
 pub(super) fn found<T: DeserializeOwned>(schema: &Schema, answer: &[u8]) -> Result<Option<Vec<T>>, CmdError> {
-    let Ok(Some((RangeFrame::Array(shares), _))) = decode_range(answer) else { return Err(UNREADABLE) };
-    let read = |share: &RangeFrame| {
-        let RangeFrame::BulkString((start, end)) = *share else { return Err(UNREADABLE) };
-        let found: Option<(u64, T)> = postcard::from_bytes(&answer[start..end]).map_err(|_| UNREADABLE)?;
-        Ok(found.filter(|(fingerprint, _)| *fingerprint == schema.fingerprint).map(|(_, found)| found))
-    };
-    shares.iter().map(read).collect()
+    let mut pieces = Pieces::of(schema, answer)?;
+    (0..pieces.left).map(|_| pieces.read(answer, &mut Budget::slice())).collect()
 }

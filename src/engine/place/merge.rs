@@ -40,10 +40,9 @@ fn combine(how: Merge, parts: &[&[usize]], proto: Proto, mut answers: Vec<Vec<u8
             return answers.pop().unwrap_or_default();
         }
         Merge::Success => return success(answers),
-        Merge::Same | Merge::Places => None,
+        Merge::Same | Merge::Places | Merge::Concat => None,
         Merge::Sum => Some(|out, frames| out.int(frames.iter().filter_map(as_int).sum())),
         Merge::Random => Some(random),
-        Merge::Concat => Some(concat),
         Merge::Union => Some(union),
         Merge::Greatest => Some(|out, frames| by_place(out, frames, |numbers| numbers.max().unwrap_or(0))),
         Merge::Counts => Some(|out, frames| by_place(out, frames, |numbers| numbers.sum())),
@@ -52,8 +51,10 @@ fn combine(how: Merge, parts: &[&[usize]], proto: Proto, mut answers: Vec<Vec<u8
     if let Some(error) = take_error(&mut answers) {
         return error;
     }
-    if how == Merge::Places {
-        return places(parts, proto, &answers);
+    match how {
+        Merge::Places => return places(parts, proto, &answers),
+        Merge::Concat => return concat(&answers),
+        _ => {}
     }
     let Some(merge_frames) = merge_frames else { return answers.pop().unwrap_or_default() };
     let frames: Vec<OwnedFrame> =
@@ -74,22 +75,13 @@ fn random(out: &mut Output, frames: &[OwnedFrame]) {
     }
 }
 
-fn concat(out: &mut Output, frames: &[OwnedFrame]) {
-    let all: Vec<&OwnedFrame> = frames.iter().flat_map(elements).collect();
-    out.array(all.len());
-    all.into_iter().for_each(|element| copy(out, element));
-}
-
-/// Writes a string, an integer, or an array of such.
-fn copy(out: &mut Output, frame: &OwnedFrame) {
-    match frame {
-        OwnedFrame::Integer(n) => out.int(*n),
-        OwnedFrame::Array(elements) => {
-            out.array(elements.len());
-            elements.iter().for_each(|element| copy(out, element));
-        }
-        _ => bulk(out, Some(frame)),
-    }
+/// Joins arrays without decoding their elements, which must be the same in RESP2 and RESP3.
+fn concat(answers: &[Vec<u8>]) -> Vec<u8> {
+    let arrays = answers
+        .iter()
+        .filter_map(|answer| line(answer).and_then(|(len, start)| Some((len?, &answer[start..]))));
+    let head = format!("*{}\r\n", arrays.clone().map(|(len, _)| len).sum::<usize>());
+    Vec::from_iter([head.as_bytes()].into_iter().chain(arrays.map(|(_, elements)| elements))).concat()
 }
 
 fn union(out: &mut Output, frames: &[OwnedFrame]) {
@@ -150,7 +142,7 @@ fn places(parts: &[&[usize]], proto: Proto, answers: &[Vec<u8>]) -> Vec<u8> {
 
 /// The number in the line at the start of `bytes`, unless it is negative, and the length of that line.
 #[inline]
-fn line(bytes: &[u8]) -> Option<(Option<usize>, usize)> {
+pub(crate) fn line(bytes: &[u8]) -> Option<(Option<usize>, usize)> {
     let end = bytes.iter().position(|byte| *byte == b'\r')?;
     Some((usize::try_from(parse_i64(bytes.get(1..end)?)?).ok(), bytes.len().min(end + 2)))
 }

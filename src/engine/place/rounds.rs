@@ -28,8 +28,13 @@ const UNCONFIRMED: CmdError = CmdError::new(
 /// Ends a round. It gets the request of that round, and the nodes' merged answer in RESP2.
 pub(crate) type Conclude = fn(&mut Site, Args, &[u8]) -> Result<Round, CmdError>;
 
+/// The rest of a [`Conclude`], which gets the same request and answer.
+pub(crate) type Rest = Box<dyn FnOnce(&mut Site, Args, &[u8]) -> Result<Round, CmdError> + Send>;
+
 /// What follows a round.
 pub(crate) enum Round {
+    /// The rest of its conclusion, after other clients have had a turn. Nothing is written yet.
+    Paused(Rest),
     /// Nothing: the reply is written.
     Last,
     /// The definitions change so, and the reply is OK.
@@ -67,6 +72,9 @@ pub(crate) trait Nodes {
 
     /// Sleeps for [`DELAY`].
     async fn pause(&self);
+
+    /// Lets other tasks have a turn.
+    async fn give_way(&self);
 }
 
 /// The rounds of one request in a cluster.
@@ -88,29 +96,35 @@ impl Rounds<'_> {
     ) -> Result<Vec<u8>, N::Abort> {
         let (state, mut out, mut later) = (self.state, Output::new(self.proto), None);
         let until_ns = state.cluster.now_ns() + TIMEOUT_NS;
+        let mut rest: Option<Rest> = None;
         let result = loop {
             if answer.starts_with(b"-") {
                 return Ok(answer);
             }
             let definitions = state.search.now();
             let mut site = Site { state, definitions: &definitions, db: self.db, out: &mut out };
-            later =
-                match (self.conclude)(&mut site, later.as_ref().map_or(first, OwnedArgs::as_args), &answer) {
-                    Err(error) => break Err(error),
-                    Ok(Round::Last) => break Ok(()),
-                    Ok(Round::Change(changes)) => {
-                        match self.changes.agree(state, &definitions, changes, || nodes.pause()).await {
-                            Ok(false) => continue,
-                            agreed => break agreed.map(|_| out.ok()),
-                        }
+            let conclude = rest.take().unwrap_or_else(|| Box::new(self.conclude));
+            later = match conclude(&mut site, later.as_ref().map_or(first, OwnedArgs::as_args), &answer) {
+                Err(error) => break Err(error),
+                Ok(Round::Paused(more)) => {
+                    rest = Some(more);
+                    nodes.give_way().await;
+                    continue;
+                }
+                Ok(Round::Last) => break Ok(()),
+                Ok(Round::Change(changes)) => {
+                    match self.changes.agree(state, &definitions, changes, || nodes.pause()).await {
+                        Ok(false) => continue,
+                        agreed => break agreed.map(|_| out.ok()),
                     }
-                    Ok(Round::Next(args)) => Some(args),
-                    Ok(Round::Again) if state.cluster.now_ns() > until_ns => break Err(DISAGREED),
-                    Ok(Round::Again) => {
-                        nodes.pause().await;
-                        None
-                    }
-                };
+                }
+                Ok(Round::Next(args)) => Some(args),
+                Ok(Round::Again) if state.cluster.now_ns() > until_ns => break Err(DISAGREED),
+                Ok(Round::Again) => {
+                    nodes.pause().await;
+                    None
+                }
+            };
             answer = nodes.ask(later.as_ref().map_or(first, OwnedArgs::as_args)).await?;
         };
         result.unwrap_or_else(|error| out.error(error.text()));

@@ -8,7 +8,7 @@
 //! then finds fewer keys.
 
 use super::blocking;
-use super::walk::{Request, Walk};
+use super::walk::{After, Ending, Request, Walk};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::CmdError;
 use crate::engine::keys::Routed;
@@ -21,7 +21,6 @@ use crate::state::keyspace::Held;
 use crate::state::replication::Waits;
 use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, OwnedArgs};
-use std::ops::ControlFlow::Continue;
 
 /// The time that it takes to enter a partition and leave it.
 const PARTITION_NS: usize = 300;
@@ -37,6 +36,8 @@ pub(crate) struct Progress {
     later: Option<OwnedArgs>,
     walk: Option<Box<dyn Walk>>,
     position: Position,
+    /// Set once the walk has left its last partition.
+    ending: Option<Ending>,
     nanos: u64,
 }
 
@@ -117,23 +118,29 @@ fn go_on(
         Some(walk) => &mut **walk,
         none => &mut **none.insert(request.begin()?),
     };
-    match slice(context, &request, walk, &mut progress.position)? {
-        End::Done => {}
-        End::Unserved if walk.has_counted() => context.out.raw(UNFINISHED),
-        unfinished => return Ok(unfinished),
+    if progress.ending.is_none() {
+        match slice(context, &request, walk, &mut progress.position)? {
+            End::Done => {}
+            End::Unserved if walk.has_counted() => context.out.raw(UNFINISHED),
+            unfinished => return Ok(unfinished),
+        }
     }
-    // As `change_here` requires. Such a request may walk its last partition twice.
+    let ending = progress.ending.get_or_insert_default();
+    // As `change_here` requires.
     let keyspace = &context.state.keyspace;
     let first = (row.command.redefines_indexes() && !context.client.is_peer())
         .then(|| keyspace.try_enter(*keyspace.sharding().partitions(request.db).start()));
     if let Some(None) = first {
         return Ok(End::Paused(Flow::Contended));
     }
-    let Continue(next) = request.end(walk, context.client.is_peer(), context.client, context.out)? else {
-        return Ok(End::Done);
-    };
-    progress.later = next;
-    (progress.walk, progress.position.partition) = (None, 0);
+    match request.end((walk, ending), context.client.is_peer(), context.client, context.out)? {
+        After::Nothing => return Ok(End::Done),
+        After::Pause => context.stats.steps.add(1),
+        After::Round(next) => {
+            progress.later = next;
+            (progress.walk, progress.ending, progress.position.partition) = (None, None, 0);
+        }
+    }
     Ok(End::Paused(Flow::Contended))
 }
 

@@ -7,13 +7,12 @@ use crate::engine::admit::permission::KeyFilter;
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
 use crate::engine::keys::Keys;
-use crate::engine::place::rounds::{Round, Site, change_here};
+use crate::engine::place::rounds::{Rest, Round, Site, change_here};
 use crate::engine::table::command::{Command, Cx, flag};
 use crate::state::State;
 use crate::state::acl::selector::Access;
 use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
-use std::ops::ControlFlow::{self, Break, Continue};
 
 /// Begins the walk of a request.
 pub(crate) type Begin = fn(&Request) -> Result<Box<dyn Walk>, CmdError>;
@@ -31,6 +30,11 @@ pub(crate) trait Walk: Send {
 
     /// Gets ready to visit all partitions again, as keys have moved between them.
     fn restart(&mut self);
+
+    /// Goes on making a large answer, after the last partition; returns whether that is ready.
+    fn finish(&mut self, _: &mut Budget) -> bool {
+        true
+    }
 
     /// Writes the node's answer.
     fn answer(&mut self, out: &mut Output);
@@ -72,39 +76,59 @@ impl<'a> Request<'a> {
         self.command.inspect.walk.expect("the row of a sliced command has a walk")(self)
     }
 
-    /// Writes the answer of a `walk` that is done. If that `is_part` of a larger request, the client's node concludes it.
-    /// Otherwise another round may follow, with a later request or with the first.
+    /// Takes the next step after the last partition of a `walk`. If that `is_part` of a larger request, its answer is written, and
+    /// the client's node concludes it.
     pub(super) fn end(
         &self,
-        walk: &mut dyn Walk,
+        (walk, ending): (&mut dyn Walk, &mut Ending),
         is_part: bool,
         client: &mut Client,
         out: &mut Output,
-    ) -> Result<ControlFlow<(), Option<OwnedArgs>>, CmdError> {
-        let Some(conclude) = self.command.inspect.conclude.filter(|_| !is_part) else {
-            walk.answer(out);
-            return Ok(Break(()));
+    ) -> Result<After, CmdError> {
+        let (conclude, answer) = match (ending.0.take(), self.command.inspect.conclude) {
+            (Some(paused), _) => paused,
+            _ if !walk.finish(&mut Budget::slice()) => return Ok(After::Pause),
+            (None, Some(conclude)) if !is_part => {
+                let mut answer = Output::new(Proto::Resp2);
+                walk.answer(&mut answer);
+                (Box::new(conclude) as Rest, answer.take_bytes())
+            }
+            _ => {
+                walk.answer(out);
+                return Ok(After::Nothing);
+            }
         };
-        let mut answer = Output::new(Proto::Resp2);
-        walk.answer(&mut answer);
         let (state, definitions) = (self.state, self.state.search.now());
-        Ok(
-            match conclude(
-                &mut Site { state, definitions: &definitions, db: self.db, out },
-                self.args,
-                &answer.take_bytes(),
-            )? {
-                Round::Last => Break(()),
-                Round::Change(changes) => {
-                    change_here(state, client, changes);
-                    out.ok();
-                    Break(())
-                }
-                Round::Next(args) => Continue(Some(args)),
-                Round::Again => Continue(None),
-            },
-        )
+        let round =
+            conclude(&mut Site { state, definitions: &definitions, db: self.db, out }, self.args, &answer)?;
+        Ok(match round {
+            Round::Paused(rest) => {
+                ending.0 = Some((rest, answer));
+                After::Pause
+            }
+            Round::Last => After::Nothing,
+            Round::Change(changes) => {
+                change_here(state, client, changes);
+                out.ok();
+                After::Nothing
+            }
+            Round::Next(args) => After::Round(Some(args)),
+            Round::Again => After::Round(None),
+        })
     }
+}
+
+/// A conclusion that has paused, if any, and the answer that it works on.
+#[derive(Default)]
+pub(super) struct Ending(Option<(Rest, Vec<u8>)>);
+
+/// What follows a step of [`Request::end`].
+pub(super) enum After {
+    Nothing,
+    /// Another step.
+    Pause,
+    /// Another walk, for this request or else the first.
+    Round(Option<OwnedArgs>),
 }
 
 /// The function of every command that has a walk.
@@ -113,13 +137,16 @@ pub(crate) fn at_once(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     loop {
         let request =
             Request::new(cx.state, cx.client, cx.command, later.as_ref().map_or(args, OwnedArgs::as_args))?;
-        let mut walk = request.begin()?;
+        let (mut walk, mut ending) = (request.begin()?, Ending::default());
         for partition in cx.state.keyspace.sharding().partitions(request.db) {
             while !walk.step(cx.keys, &request, partition, &mut Budget::slice())? {}
         }
-        let Continue(next) = request.end(&mut *walk, cx.keys.is_part(), cx.client, cx.out)? else {
-            return Ok(());
+        later = loop {
+            match request.end((&mut *walk, &mut ending), cx.keys.is_part(), cx.client, cx.out)? {
+                After::Nothing => return Ok(()),
+                After::Pause => {}
+                After::Round(next) => break next,
+            }
         };
-        later = next;
     }
 }

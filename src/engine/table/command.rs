@@ -518,6 +518,10 @@ pub mod category {
     pub const ADMIN: Categories = Categories(1 << 6);
     /// Is fast. For the commands of modules, that does not follow from the flag.
     pub(crate) const FAST: Categories = Categories(1 << 7);
+    /// Is slow, likewise.
+    pub(crate) const SLOW: Categories = Categories(1 << 8);
+    /// Neither reads nor writes, whatever its flags say: it is about the definition of an index.
+    pub(crate) const NO_ACCESS: Categories = Categories(1 << 9);
 }
 
 /// The groups of COMMAND DOCS.
@@ -564,6 +568,7 @@ impl Command {
         let grouped = |group| self.group == group && self.subcommands.is_empty();
         match name {
             "keyspace" => explicit(category::KEYSPACE),
+            "read" | "write" if explicit(category::NO_ACCESS) => false,
             "read" => flags.has(flag::READONLY) && self.group != Group::Scripting,
             "write" => flags.has(flag::WRITE),
             "set" => grouped(Group::Set) || explicit(category::SET),
@@ -577,7 +582,8 @@ impl Command {
             "stream" => grouped(Group::Stream),
             "pubsub" => flags.has(flag::PUBSUB),
             "admin" => flags.has(flag::ADMIN) || explicit(category::ADMIN),
-            "fast" | "slow" if self.group.module().is_some() => name == "fast" && explicit(category::FAST),
+            "fast" if self.group.module().is_some() => explicit(category::FAST),
+            "slow" if self.group.module().is_some() => explicit(category::SLOW),
             "fast" => flags.has(flag::FAST),
             "slow" => !flags.has(flag::FAST),
             "blocking" => flags.has(flag::BLOCKING),

@@ -294,4 +294,8 @@ impl Nodes for Participants<'_> {
     async fn pause(&self) {
         self.attempt.net().sleep(DELAY).await;
     }
+
+    async fn give_way(&self) {
+        self.attempt.net().sleep(std::time::Duration::ZERO).await;
+    }
 }
