@@ -92,7 +92,7 @@ const fn row(name: &'static str, arity: i32, flags: Flags, halves: &'static Insp
 fn ft_list(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     super::server::shared_settings::must_be_known(cx.state)?;
     let definitions = cx.state.search.now();
-    let all = definitions.of(cx.keys.db).map_or(&[][..], |all| all);
+    let all = definitions.of(cx.keys.db).map_or(&[][..], |schemas| schemas.all());
     cx.out.set(all.len());
     all.iter().for_each(|schema| info::name(cx.out, &schema.name));
     Ok(())

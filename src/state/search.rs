@@ -53,6 +53,16 @@ impl Definition {
         index
     }
 
+    /// The bytes of its names and words.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Definition::Index { name, words, .. } => {
+                words.iter().chain([name]).map(|word| word.len() + 1).sum()
+            }
+            Definition::Alias { name, index, .. } => name.len() + index.len(),
+        }
+    }
+
     fn setting(&self) -> Setting {
         let (kind, name) = match self {
             Definition::Index { name, .. } => ("index", name),
@@ -80,14 +90,20 @@ pub(crate) struct Definitions {
     /// Counts those in the cluster: see [`search`].
     pub(crate) revision: u64,
     all: BTreeMap<Setting, Arc<Definition>>,
-    /// By database, and sorted by name.
-    schemas: BTreeMap<usize, Schemas>,
+    /// By database.
+    schemas: BTreeMap<usize, Arc<Schemas>>,
     aliases: BTreeMap<(usize, Vec<u8>), Vec<u8>>,
 }
 
 impl Definitions {
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Definition> {
         self.all.values().map(|definition| &**definition)
+    }
+
+    /// All but the one that `definition` would replace.
+    pub(crate) fn besides(&self, definition: &Definition) -> impl Iterator<Item = &Definition> {
+        let replaced = definition.setting();
+        self.all.iter().filter(move |(setting, _)| **setting != replaced).map(|(_, other)| &**other)
     }
 
     /// What the settings have here that these `changes` name.
@@ -104,14 +120,13 @@ impl Definitions {
     }
 
     /// The indexes of a database, if it has any.
-    pub(crate) fn of(&self, db: usize) -> Option<&Schemas> {
+    pub(crate) fn of(&self, db: usize) -> Option<&Arc<Schemas>> {
         self.schemas.get(&db)
     }
 
     /// The index with this very name.
     pub(crate) fn index(&self, db: usize, name: &[u8]) -> Option<&Arc<Schema>> {
-        let all = self.of(db)?;
-        all.binary_search_by_key(&name, |schema| &schema.name).ok().map(|at| &all[at])
+        self.of(db)?.named(name)
     }
 
     /// The index that an alias stands for.
@@ -126,8 +141,7 @@ impl Definitions {
 
     /// The next version. Partitions keep the indexes whose schemas it shares with this one.
     fn followed_by(&self, all: BTreeMap<Setting, Arc<Definition>>, revision: u64) -> Definitions {
-        let (mut by_db, mut aliases) =
-            (BTreeMap::<usize, BTreeMap<&[u8], Arc<Schema>>>::new(), BTreeMap::new());
+        let (mut by_db, mut aliases) = (BTreeMap::<usize, Vec<Arc<Schema>>>::new(), BTreeMap::new());
         for definition in all.values() {
             match &**definition {
                 Definition::Alias { db, name, index } => {
@@ -136,7 +150,7 @@ impl Definitions {
                 Definition::Index { db, name, words } => {
                     let kept = self.index(*db, name).filter(|schema| schema.words == *words).cloned();
                     match kept.map_or_else(|| Schema::parse(name, words.clone()).map(Arc::new), Ok) {
-                        Ok(schema) => _ = by_db.entry(*db).or_default().insert(name, schema),
+                        Ok(schema) => by_db.entry(*db).or_default().push(schema),
                         Err(why) => tracing::warn!(
                             "this node cannot serve the index \"{}\": {why:?}",
                             name.escape_ascii()
@@ -145,7 +159,7 @@ impl Definitions {
                 }
             }
         }
-        let schemas = by_db.into_iter().map(|(db, named)| (db, named.into_values().collect())).collect();
+        let schemas = by_db.into_iter().map(|(db, own)| (db, Schemas::new(own))).collect();
         Definitions { version: self.version + 1, revision, all, schemas, aliases }
     }
 }

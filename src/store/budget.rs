@@ -14,6 +14,10 @@ impl Budget {
         Budget { spent_ns: 0 }
     }
 
+    pub(crate) fn spent_ns(&self) -> usize {
+        self.spent_ns
+    }
+
     pub(crate) fn left_ns(&self) -> usize {
         SLICE_NS.saturating_sub(self.spent_ns)
     }

@@ -9,12 +9,14 @@ pub(crate) mod document;
 pub(crate) mod filter;
 pub(crate) mod query;
 pub(crate) mod schema;
+mod schemas;
 mod sketch;
 pub(crate) mod terms;
 pub(crate) mod vector;
 pub(crate) mod words;
 
 pub(crate) use column::{Value, ordered, unordered};
+pub(crate) use schemas::Schemas;
 
 use super::budget::Budget;
 use super::defrag::{Mover, Position};
@@ -28,9 +30,6 @@ use schema::Schema;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The schemas of a database, sorted by name.
-pub(crate) type Schemas = Arc<[Arc<Schema>]>;
-
 /// The time that indexing takes for a document, besides that for its values.
 const DOCUMENT_NS: usize = 500;
 /// An index with fewer unused numbers is never worth building anew.
@@ -41,8 +40,6 @@ pub(crate) struct Index {
     schema: Arc<Schema>,
     /// Tells it from other indexes that have been in its place, whose documents had other numbers.
     serial: u64,
-    /// Where the scan that builds it goes on; `None` once that is done.
-    pub(crate) unscanned: Option<u64>,
     /// By number.
     documents: Vec<Option<Document>>,
     numbers: HashTable<u32>,
@@ -72,7 +69,6 @@ impl Index {
         Index {
             schema: Arc::clone(schema),
             serial: fastrand::u64(..),
-            unscanned: Some(0),
             documents: Vec::new(),
             numbers: HashTable::new(),
             unused: Vec::new(),
@@ -130,8 +126,9 @@ impl Index {
     pub(crate) fn put(&mut self, h: u32, entry: &Entry, due_ms: i64) -> usize {
         let number = self.number_of(h, entry.key());
         let old = |field: usize| number.map_or(&Value::Missing, |number| self.columns[field].get(number));
+        let reading = &mut Budget::slice();
         let read = Content::of(&self.schema, entry, due_ms).and_then(|content| {
-            match content.values(&self.schema, old) {
+            match content.values(&self.schema, old, reading) {
                 Ok(values) => Some((values, content.field_expiry(&self.schema))),
                 Err(why) => {
                     self.failures += 1;
@@ -142,7 +139,7 @@ impl Index {
         });
         let Some((values, field_expiry)) = read else {
             self.remove(h, entry.key());
-            return DOCUMENT_NS;
+            return DOCUMENT_NS + reading.spent_ns();
         };
         let number = number.unwrap_or_else(|| self.add(h, entry.key()));
         let document = self.documents[number as usize].as_mut().expect("it has a number");
@@ -151,7 +148,7 @@ impl Index {
         (document.expires_ms, document.field_expires_ms) =
             (entry.removable_at().unwrap_or(NEVER), field_expiry.unwrap_or(NEVER));
         self.columns.resize_with(values.len(), Column::default);
-        DOCUMENT_NS + self.set_values(number, values)
+        DOCUMENT_NS + reading.spent_ns() + self.set_values(number, values)
     }
 
     /// Returns the cost in ns.
@@ -243,6 +240,8 @@ pub(crate) struct Cursor {
     /// The only documents that may match; `None` if all are tried.
     candidates: Option<Vec<u32>>,
     left: std::ops::Range<usize>,
+    /// Whether it begins with the highest numbers, which are mostly those of the newest documents.
+    pub(crate) is_reversed: bool,
 }
 
 impl Cursor {
@@ -252,6 +251,7 @@ impl Cursor {
             serial: index.serial,
             left: 0..candidates.as_ref().map_or(index.documents.len(), Vec::len),
             candidates,
+            is_reversed: false,
         }
     }
 
@@ -288,6 +288,7 @@ impl Cursor {
 
     #[inline]
     fn number_at(&self, at: usize) -> u32 {
+        let at = if self.is_reversed { self.left.end - 1 - at } else { at };
         self.candidates.as_ref().map_or(at as u32, |candidates| candidates[at])
     }
 }

@@ -13,8 +13,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The time that it takes to look at an index that needs nothing.
-const INDEX_NS: usize = 20;
 
 /// Looks after the indexes of `worker`, one of `workers`, for ever.
 pub(crate) async fn run(worker: Rc<Worker>, workers: usize) {
@@ -69,9 +67,8 @@ fn update(
         return true;
     }
     let db = &mut partition.dbs[number];
-    state.lazyfree.add_indexes(db.follow_schemas(schemas));
+    state.lazyfree.add_indexes(db.follow_schemas(schemas, budget));
     state.lazyfree.add_indexes(db.renew_sparse_indexes());
-    budget.spend(schemas.map_or(0, |schemas| schemas.len()) * INDEX_NS);
-    db.update_indexes(unix_ms(), Scope::of(state, number).has_room_for_indexes(state), budget)
+    db.build_indexes(unix_ms(), Scope::of(state, number).has_room_for_indexes(state), budget)
         != Err(Behind::Budget)
 }

@@ -239,3 +239,57 @@ fn a_search_that_exceeds_its_timeout_fails_and_gives_no_partial_result() {
         pipeline(&mut client, [1, 0, u64::MAX].map(|ms| format!("FT.SEARCH docs {query} TIMEOUT {ms}")));
     assert_eq!(replies, ["-SEARCH_TIMEOUT Timeout limit was reached", "[:0]", "[:0]"]);
 }
+
+#[test]
+fn keys_can_be_dropped_with_an_index_for_which_nothing_can_be_evicted() {
+    let node = harness::node(&["--cache", "full db=0 maxmemory=2mb policy=volatile-lru sharded=no"]);
+    let mut client = node.connect();
+    fill(&mut client, 8000);
+    let replies = pipeline(&mut client, [CREATE, "FT.SEARCH docs *", "FT.DROPINDEX docs DD", "DBSIZE"]);
+    assert!(replies[1].starts_with("-OOM the index is incomplete"), "{replies:?}");
+    assert_eq!(replies[2..], ["+OK", ":0"]);
+}
+
+#[test]
+fn indexes_without_documents_take_nothing_of_a_quota() {
+    let node = harness::node(&["--cache", "small db=0 maxmemory=2mb policy=noeviction"]);
+    let mut client = node.connect();
+    fill(&mut client, 1000);
+    pipeline(&mut client, (0..100).map(|n| format!("FT.CREATE i{n} PREFIX 1 tenant{n}: SCHEMA g TAG")));
+    let replies = pipeline(
+        &mut client,
+        ["FT.SEARCH i7 *", "HSET tenant7:a g x", "FT.SEARCH i7 * NOCONTENT", "FT.SEARCH i70 *"],
+    );
+    assert_eq!(replies, ["[:0]", ":1", r#"[:1 "tenant7:a"]"#, "[:0]"]);
+}
+
+#[test]
+fn a_hash_ends_with_its_last_field_although_none_is_indexed() {
+    let node = harness::node(&[]);
+    let mut client = node.connect();
+    for line in [
+        CREATE,
+        "DEBUG SET-ACTIVE-EXPIRE 0",
+        "MULTI",
+        "HSETEX doc:1 PX 300 FIELDS 1 b 2",
+        "HSETEX doc:1 PX 1 FIELDS 1 a 1",
+        "EXEC",
+    ] {
+        ask(&mut client, line);
+    }
+    eventually("it is gone", || count(&mut client, "*") == 0);
+}
+
+#[test]
+fn paths_that_would_stall_the_node_are_refused() {
+    let node = harness::node(&[]);
+    let mut client = node.connect();
+    client.call(&["JSON.SET", "k", "$", &format!("[{}0]", "0,".repeat(200))]).expect("a reply");
+    // Each lookup by position counts as many visits, so this takes little time.
+    let paths = Vec::from_iter((0..70).map(|n| format!("$[{}{n}]", "999,".repeat(10_000))));
+    ask(&mut client, "FT.CREATE docs ON JSON SCHEMA $.g TAG");
+    let request =
+        ["FT.SEARCH", "docs", "*", "RETURN", "70"].into_iter().chain(paths.iter().map(String::as_str));
+    let reply = client.call(&Vec::from_iter(request)).expect("a reply").to_string();
+    assert!(reply.starts_with("-SEARCH_LIMIT_OVER there are too many paths"), "{reply:.200}");
+}

@@ -16,9 +16,10 @@ use crate::store::index::schema::Schema;
 use crate::store::index::words::unsupported;
 use shoal_protocol::resp::Args;
 
-/// Every node keeps all definitions in the cluster's metadata, and a write looks at each index of its database.
+/// Every node keeps all definitions in the cluster's metadata.
 const MAX_DEFINITIONS: usize = 10_000;
 const MAX_DEFINITION_BYTES: usize = 256 << 10;
+const MAX_TOTAL_BYTES: usize = 16 << 20;
 
 /// In the second round of a drop, this word comes after the name, and then the fingerprint of the index whose keys go.
 const CONFIRMED: &str = "_confirmed";
@@ -52,9 +53,7 @@ pub(super) fn check_target(request: &Request) -> Result<Box<dyn Walk>, CmdError>
 
 /// [`check`] of an index that is yet to be made.
 pub(super) fn check_new(request: &Request) -> Result<Box<dyn Walk>, CmdError> {
-    if let Ok(schema) =
-        parse(&request.state.search.now(), &request.args[1], request.args.from(2).iter().collect())
-    {
+    if let Ok(schema) = parse(&request.args[1], request.args.from(2).iter().collect()) {
         share::check_permission(request, &schema)?;
     }
     check(request)
@@ -66,7 +65,7 @@ pub(super) fn ft_create(site: &mut Site, args: Args, _: &[u8]) -> Result<Round, 
     if site.definitions.index(site.db, &args[1]).is_some() {
         return Err(CmdError::new("SEARCH_INDEX_EXISTS Index already exists"));
     }
-    Ok(Round::Change(made(site.db, parse(site.definitions, &args[1], args.from(2).iter().collect())?)))
+    made(site.definitions, index(site.db, parse(&args[1], args.from(2).iter().collect())?)).map(Round::Change)
 }
 
 /// FT.ALTER index SCHEMA ADD field [field ...]
@@ -75,10 +74,8 @@ pub(super) fn ft_alter(site: &mut Site, args: Args, answer: &[u8]) -> Result<Rou
         match (is(&args[2], "schema"), is(&args[3], "add")) {
             (true, true) => {
                 // By themselves first: after the last field, a word like NOINDEX would be taken for its option.
-                let added =
-                    parse(definitions, &schema.name, [&args[2]].into_iter().chain(args.from(4)).collect())?;
+                let added = parse(&schema.name, [&args[2]].into_iter().chain(args.from(4)).collect())?;
                 let all = parse(
-                    definitions,
                     &schema.name,
                     schema.words.iter().map(Vec::as_slice).chain(args.from(4)).collect(),
                 )?;
@@ -91,7 +88,7 @@ pub(super) fn ft_alter(site: &mut Site, args: Args, answer: &[u8]) -> Result<Rou
                         "SEARCH_PARSE_ARGS The first added field must not be named like an option",
                     ));
                 }
-                Ok(made(db, all))
+                made(definitions, index(db, all))
             }
             (true, false) => Err(CmdError::new("Unknown action passed to ALTER SCHEMA")),
             _ if is(&args[2], "skipinitialscan") => {
@@ -102,25 +99,28 @@ pub(super) fn ft_alter(site: &mut Site, args: Args, answer: &[u8]) -> Result<Rou
     })
 }
 
-fn parse(definitions: &Definitions, name: &[u8], words: Vec<&[u8]>) -> Result<Schema, CmdError> {
-    check_limits(definitions, words.iter().copied().chain([name]))?;
+fn parse(name: &[u8], words: Vec<&[u8]>) -> Result<Schema, CmdError> {
+    check_length(words.iter().copied().chain([name]))?;
     Schema::parse(name, words.into_iter().map(Vec::from).collect()).map_err(CmdError::with)
 }
 
-fn made(db: usize, Schema { name, words, .. }: Schema) -> Settings {
-    vec![Definition::Index { db, name, words }.made()]
+fn index(db: usize, Schema { name, words, .. }: Schema) -> Definition {
+    Definition::Index { db, name, words }
 }
 
-/// Whether another definition with these `words` may be added.
-fn check_limits<'a>(
-    definitions: &Definitions,
-    words: impl Iterator<Item = &'a [u8]>,
-) -> Result<(), CmdError> {
-    if definitions.iter().len() >= MAX_DEFINITIONS {
+/// The change that makes a `new` definition, if there is room for it.
+fn made(definitions: &Definitions, new: Definition) -> Result<Settings, CmdError> {
+    let all = definitions.besides(&new).chain([&new]);
+    let (count, bytes) = all.fold((0, 0), |(count, bytes), one| (count + 1, bytes + one.bytes()));
+    if count > MAX_DEFINITIONS || bytes > MAX_TOTAL_BYTES {
         return Err(CmdError::with(format!(
-            "SEARCH_LIMIT_OVER Too many indexes and aliases: the limit is {MAX_DEFINITIONS}"
+            "SEARCH_LIMIT_OVER Too many indexes and aliases: the limit is {MAX_DEFINITIONS}, with {MAX_TOTAL_BYTES} bytes in all"
         )));
     }
+    Ok(vec![new.made()])
+}
+
+fn check_length<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<(), CmdError> {
     if words.map(|word| word.len() + 1).sum::<usize>() > MAX_DEFINITION_BYTES {
         return Err(CmdError::with(format!(
             "SEARCH_LIMIT_OVER The definition is too long: the limit is {MAX_DEFINITION_BYTES} bytes"
@@ -151,8 +151,8 @@ pub(super) fn ft_aliasupdate(site: &mut Site, args: Args, answer: &[u8]) -> Resu
 }
 
 fn alias(definitions: &Definitions, db: usize, args: Args) -> Result<Settings, CmdError> {
-    check_limits(definitions, args.iter())?;
-    Ok(vec![Definition::Alias { db, name: args[1].to_vec(), index: target(definitions, db, args)? }.made()])
+    check_length(args.iter())?;
+    made(definitions, Definition::Alias { db, name: args[1].to_vec(), index: target(definitions, db, args)? })
 }
 
 /// The name of the index to which a request gives an alias.
@@ -242,31 +242,38 @@ pub(super) fn remove_documents(request: &Request) -> Result<Box<dyn Walk>, CmdEr
     })
 }
 
-struct Removal(Option<Cursor>);
+/// Removes the documents that are indexed, builds a little more of the index if that is incomplete, and so on. So it works also when
+/// there is no memory for the whole index. It holds the present pass, and whether that is the last in its partition.
+struct Removal(Option<(Cursor, bool)>);
 
 impl Work for Removal {
     type Found = ();
 
     fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError> {
-        let (due_ms, mut found) = (place.keys.due_ms, Vec::new());
-        let is_done = place.read(budget, |_, index, budget| {
-            self.0.take_if(|cursor| !cursor.fits(index));
-            let cursor = self.0.get_or_insert_with(|| Cursor::new(index, &Filter::ALL, budget));
+        let (due_ms, mut found, pass) = (place.keys.due_ms, Vec::new(), self.0.take());
+        let is_done = place.look(pass.is_none(), budget, |_, index, updated, _| {
+            let Some(index) = index else { return updated.is_ok() };
+            let budget = &mut Budget::slice();
+            let (mut cursor, is_last) = pass
+                .filter(|(cursor, _)| cursor.fits(index))
+                .unwrap_or_else(|| (Cursor::new(index, &Filter::ALL, budget), updated.is_ok()));
             while !cursor.is_done() && !budget.is_spent() {
                 if let Some((_, document)) = cursor.try_next(index, &Filter::ALL, due_ms, budget) {
                     found.push(document.key.clone());
                     budget.spend(REMOVAL_NS);
                 }
             }
-            Ok(cursor.is_done())
-        })?;
+            self.0 = (!cursor.is_done()).then_some((cursor, is_last));
+            is_last && self.0.is_none()
+        });
+        budget.spend(found.len() * REMOVAL_NS);
         for key in found.iter().filter(|key| place.filter.allows(key)) {
             if place.keys.discard(key, true) {
                 place.keys.modified(notify::GENERIC, "del", key);
                 place.keys.note_delete(key, true);
             }
         }
-        Ok(is_done)
+        Ok(is_done.unwrap_or(true))
     }
 
     fn take(&mut self) {

@@ -59,7 +59,12 @@ impl Work for Finding {
         let is_done = place.read(budget, |db, index, budget| {
             // In an index that has been built anew, the partition is counted again. The client's node drops the double hits.
             self.open.take_if(|(cursor, _)| !cursor.fits(index));
-            let (cursor, matches) = self.open.get_or_insert_with(|| (Cursor::new(index, filter, budget), 0));
+            let (cursor, matches) = self.open.get_or_insert_with(|| {
+                let mut cursor = Cursor::new(index, filter, budget);
+                // For "newest first", each match would otherwise be the best so far, and be read in vain.
+                cursor.is_reversed = search.order.as_ref().is_some_and(|order| order.is_descending);
+                (cursor, 0)
+            });
             while !cursor.is_done() && !budget.is_spent() {
                 if let Some((distance, ahead)) = prefetched.zip(cursor.ahead(AHEAD)) {
                     distance.target.prefetch(index, ahead);

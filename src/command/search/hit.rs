@@ -16,9 +16,9 @@ use crate::store::types::json::{self, Node};
 use crate::text::number::format_general;
 use serde::{Deserialize, Serialize};
 
-/// The time that it takes to write a rank, and to read a field from a key.
+/// The time that it takes to write a rank, and to find a key.
 const RANK_NS: usize = 50;
-const FIELD_NS: usize = 500;
+const KEY_NS: usize = 300;
 
 /// The first byte of a rank. Documents without a value come last in both directions.
 const HAS_VALUE: u8 = 0;
@@ -170,8 +170,10 @@ impl<'a> Match<'a> {
     }
 
     fn select(&self, source: &Source, budget: &mut Budget) -> Result<Selected<'a>, CmdError> {
-        budget.spend(FIELD_NS);
-        self.content().map_or(Ok(Selected::Nothing), |content| content.select(source)).map_err(CmdError::with)
+        budget.spend(KEY_NS);
+        self.content()
+            .map_or(Ok(Selected::Nothing), |content| content.select(source, budget))
+            .map_err(|why| CmdError::with(format!("SEARCH_LIMIT_OVER {why}")))
     }
 
     /// A property as the reply has it.
@@ -183,6 +185,7 @@ impl<'a> Match<'a> {
                 return Ok(found.map_or(Datum::Missing, Datum::Number));
             }
             Property::Field(field) => (&self.index.schema().fields[*field].source, self.number_in(*field)),
+            Property::Key => return Ok(Datum::Text(self.document.key.to_vec())),
             Property::Other(source) => (source, None),
         };
         Ok(match self.select(source, budget)? {

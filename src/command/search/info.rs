@@ -31,7 +31,7 @@ struct Figures {
 }
 
 impl Figures {
-    fn of(index: &Index, updated: Result<(), Behind>) -> Figures {
+    fn of(index: &Index) -> Figures {
         let vectors = index
             .schema()
             .fields
@@ -43,11 +43,9 @@ impl Figures {
             postings: index.postings(),
             bytes: index.bytes(),
             vector_bytes: vectors.map(|(number, _)| index.bytes_of(number)).sum(),
-            partitions: 1,
-            unbuilt: index.unscanned.is_some().into(),
-            lacks_memory: updated == Err(Behind::Memory),
             failures: index.failures,
             last_failure: index.last_failure.as_deref().cloned(),
+            ..Figures::default()
         }
     }
 
@@ -74,8 +72,13 @@ impl Work for Counting {
     type Found = Figures;
 
     fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError> {
-        let mut figures =
-            place.look(budget, |_, index, updated, _| Figures::of(index, updated)).unwrap_or_default();
+        let figures = place.look(place.has_room(), budget, |_, index, updated, _| Figures {
+            partitions: 1,
+            unbuilt: updated.is_err().into(),
+            lacks_memory: updated == Err(Behind::Memory),
+            ..index.map(Figures::of).unwrap_or_default()
+        });
+        let mut figures = figures.unwrap_or_default();
         if figures.unbuilt > 0 && self.slices < BUILDING_SLICES {
             self.slices += 1;
             return Ok(false);

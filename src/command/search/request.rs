@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 /// The most for each number of LIMIT.
 const MAX_RESULTS: usize = 1_000_000;
+/// Nodes do not notice that a search's client has gone, so the searches of one that retries must not pile up for ever.
+const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 /// A page that begins later than this is found in two rounds, so that the documents before it need not be read.
 const NEAR_OFFSET: usize = 100;
 /// The option with which the second round names the rank before the page.
@@ -44,6 +46,7 @@ pub(super) enum Property {
     Distance(usize),
     /// With its number in the schema.
     Field(usize),
+    Key,
     Other(Source),
 }
 
@@ -68,7 +71,7 @@ impl Search {
             returned: None,
             has_content: true,
             has_sort_keys: false,
-            timeout_ms: 0,
+            timeout_ms: DEFAULT_TIMEOUT_MS,
         };
         let mut words = Words(&all);
         while let Some(word) = words.next() {
@@ -85,7 +88,7 @@ impl Search {
             query.filter = Filter::And(options.filters.drain(..).chain([query.filter]).collect());
         }
         let order = options.sort.map(|(name, is_descending)| match property(schema, &query, name) {
-            Property::Other(_) => {
+            Property::Key | Property::Other(_) => {
                 Err(format!("SEARCH_PROP_NOT_FOUND Property `{}` not loaded nor in schema", shown(name)))
             }
             by => Ok(Order { by, is_descending }),
@@ -235,6 +238,9 @@ impl<'a> Options<'a> {
 fn property(schema: &Schema, query: &Query, name: &[u8]) -> Property {
     let distance = query.distances.iter().position(|distance| distance.name == name).map(Property::Distance);
     distance.or_else(|| schema.field(name).map(|(number, _)| Property::Field(number))).unwrap_or_else(|| {
+        if name == b"__key" {
+            return Property::Key;
+        }
         let path = (schema.storage == Storage::Json && name.starts_with(b"$"))
             .then(|| Path::parse(name).ok())
             .flatten();

@@ -27,7 +27,7 @@ use std::sync::Arc;
 const NO_PERMISSION: CmdError =
     CmdError::new("NOPERM User does not have the required permissions to query the index");
 const NO_MEMORY: CmdError = CmdError::new(
-    "OOM the index is incomplete, as a node has no memory left to build it: raise maxmemory or the quota, or delete keys",
+    "OOM the index is incomplete, as a node has no memory left to build it: raise maxmemory or the quota, delete keys, or drop it",
 );
 const UNREADABLE: CmdError = CmdError::new("ERR the reply of another node cannot be understood");
 
@@ -57,24 +57,26 @@ pub(super) struct Place<'p, 's> {
 }
 
 impl Place<'_, '_> {
-    /// Goes on making the index exact, and has `look` see it and what it still lacks; `None` if the partition has no keys.
+    /// Whether there is memory to build the index.
+    pub(super) fn has_room(&self) -> bool {
+        Scope::of(self.keys.state(), self.keys.db).has_room_for_indexes(self.keys.state())
+    }
+
+    /// Goes on making the index exact, and has `look` see it, unless it is empty, and what it still lacks. `None` if the partition
+    /// has no keys.
     pub(super) fn look<R>(
         &mut self,
+        may_build: bool,
         budget: &mut Budget,
-        look: impl FnOnce(&Db, &Index, Result<(), Behind>, &mut Budget) -> R,
+        look: impl FnOnce(&Db, Option<&Index>, Result<(), Behind>, &mut Budget) -> R,
     ) -> Option<R> {
         let (state, number, due_ms, mut seen) = (self.keys.state(), self.keys.db, self.keys.due_ms, None);
         self.keys.visit(self.partition, |partition| {
             if !partition.dbs[number].is_empty() {
                 let db = &mut partition.dbs[number];
-                state.lazyfree.add_indexes(db.follow_schemas(self.definitions.of(number)));
-                let updated = db.update_index(
-                    self.schema,
-                    due_ms,
-                    Scope::of(state, number).has_room_for_indexes(state),
-                    budget,
-                );
-                seen = db.search_index(self.schema).map(|index| look(db, index, updated, budget));
+                state.lazyfree.add_indexes(db.follow_schemas(self.definitions.of(number), budget));
+                let updated = db.update_index(self.schema, due_ms, may_build, budget);
+                seen = Some(look(db, db.search_index(self.schema), updated, budget));
             }
         });
         seen
@@ -86,13 +88,15 @@ impl Place<'_, '_> {
         budget: &mut Budget,
         read: impl FnOnce(&Db, &Index, &mut Budget) -> Result<bool, CmdError>,
     ) -> Result<bool, CmdError> {
-        let is_done = self.look(budget, |db, index, updated, budget| match updated {
-            // A large document that keeps changing would use up every slice.
-            Ok(()) if budget.is_spent() => read(db, index, &mut Budget::slice()),
-            Ok(()) => read(db, index, budget),
-            Err(Behind::Budget) => Ok(false),
-            Err(Behind::Memory) => Err(NO_MEMORY),
-        });
+        let is_done =
+            self.look(self.has_room(), budget, |db, index, updated, budget| match (updated, index) {
+                (Ok(()), None) => Ok(true),
+                // A large document that keeps changing would use up every slice.
+                (Ok(()), Some(index)) if budget.is_spent() => read(db, index, &mut Budget::slice()),
+                (Ok(()), Some(index)) => read(db, index, budget),
+                (Err(Behind::Budget), _) => Ok(false),
+                (Err(Behind::Memory), _) => Err(NO_MEMORY),
+            });
         is_done.unwrap_or(Ok(true))
     }
 }
@@ -127,9 +131,12 @@ pub(super) fn begin<W: Work>(
     Ok(Box::new(Share { definitions, work, answer: Output::default() }))
 }
 
-/// As in Redis, a user needs a right to all keys that an index may cover. A key that no sensible pattern names stands for them.
+/// As in Redis, a user needs a right to all keys that an index may cover. A pattern that matches a prefix, and also
+/// what no sensible one names behind it, ends with a star and so matches them all.
 pub(super) fn check_permission(request: &Request, schema: &Schema) -> Result<(), CmdError> {
-    let allows_all = |prefix: &Vec<u8>| request.filter.allows(&[prefix, &b"\x01\xfe"[..]].concat());
+    let allows_all = |prefix: &Vec<u8>| {
+        request.filter.allows(prefix) && request.filter.allows(&[prefix, &[0xfe; 101][..]].concat())
+    };
     if schema.prefixes.iter().all(allows_all) { Ok(()) } else { Err(NO_PERMISSION) }
 }
 

@@ -126,11 +126,11 @@ fn go_on(
         }
     }
     let ending = progress.ending.get_or_insert_default();
-    // As `change_here` requires.
+    // `change_here` requires the first partition to be held.
     let keyspace = &context.state.keyspace;
-    let first = (row.command.redefines_indexes() && !context.client.is_peer())
+    let guard = (row.command.redefines_indexes() && !context.client.is_peer())
         .then(|| keyspace.try_enter(*keyspace.sharding().partitions(request.db).start()));
-    if let Some(None) = first {
+    if let Some(None) = guard {
         return Ok(End::Paused(Flow::Contended));
     }
     match request.end((walk, ending), context.client.is_peer(), context.client, context.out)? {

@@ -1,8 +1,8 @@
 //! The values that the documents of an index have in one field, and the postings that lead from a value to its documents.
 //!
 //! A posting is one integer: a *token* of 96 bits, then the document's number. The token of a number sorts as the number does.
-//! That of a term has its first eight bytes and its hash, so the terms with a prefix lie together. Postings may thus name too many
-//! documents; the values decide.
+//! That of a term has its first eight bytes and its hash, so the terms with a prefix lie together. A longer term has a second
+//! posting for longer prefixes ([`of_long_prefix`]). Postings may thus name too many documents; the values decide.
 
 use super::schema::Kind;
 use super::sketch::Sketch;
@@ -17,6 +17,8 @@ use std::ops::RangeInclusive;
 /// What a posting takes in a B-tree whose nodes are two thirds full, and the time to add or remove one.
 pub(super) const POSTING_BYTES: usize = 28;
 const POSTING_NS: usize = 300;
+/// How many bytes of a term its token has as they are.
+const HEAD_BYTES: usize = 8;
 
 /// What one document has in a field. A JSON path may select several values.
 #[derive(PartialEq)]
@@ -37,14 +39,22 @@ impl Value {
         }
     }
 
-    fn each_token(&self, mut visit: impl FnMut(u128)) {
-        match self {
+    /// Its tokens, in order.
+    fn tokens(&self) -> SmallVec<[u128; 8]> {
+        let mut all: SmallVec<_> = match self {
             Value::Numbers(numbers) => {
-                numbers.iter().for_each(|number| visit(u128::from(ordered(*number)) << 64))
+                numbers.iter().map(|number| u128::from(ordered(*number)) << 64).collect()
             }
-            Value::Terms(terms) => terms.iter().for_each(|term| visit(*of_term(term).start())),
-            Value::Missing | Value::Vectors(_) => {}
-        }
+            Value::Terms(terms) => {
+                let postings =
+                    terms.iter().flat_map(|term| [of_term(term)].into_iter().chain(of_long_prefix(term)));
+                postings.map(|postings| *postings.start()).collect()
+            }
+            Value::Missing | Value::Vectors(_) => SmallVec::new(),
+        };
+        all.sort_unstable();
+        all.dedup();
+        all
     }
 }
 
@@ -79,11 +89,13 @@ impl Column {
         }
         let (old, mut changed) = (&mut self.values[number as usize], 1);
         if *old != value {
-            old.each_token(|token| {
-                changed += usize::from(self.postings.remove(&(token | u128::from(number))))
-            });
-            value
-                .each_token(|token| changed += usize::from(self.postings.insert(token | u128::from(number))));
+            let (before, after) = (old.tokens(), value.tokens());
+            for token in difference(&before, &after) {
+                changed += usize::from(self.postings.remove(&(token | u128::from(number))));
+            }
+            for token in difference(&after, &before) {
+                changed += usize::from(self.postings.insert(token | u128::from(number)));
+            }
             self.heap_bytes = self.heap_bytes + value.heap_bytes() - old.heap_bytes();
             if let Kind::Vector(space, _) = kind {
                 let sketch =
@@ -135,6 +147,15 @@ impl Column {
     }
 }
 
+/// The `tokens` that are not among the `others`. Both are in order.
+fn difference(tokens: &[u128], others: &[u128]) -> impl Iterator<Item = u128> {
+    let mut others = others.iter().copied().peekable();
+    tokens.iter().copied().filter(move |token| {
+        while others.next_if(|other| other < token).is_some() {}
+        others.peek() != Some(token)
+    })
+}
+
 /// An integer that sorts as `number` does.
 pub(crate) fn ordered(number: f64) -> u64 {
     // The addition makes -0 a 0.
@@ -160,8 +181,22 @@ pub(super) fn of_term(term: &[u8]) -> RangeInclusive<u128> {
 
 /// The postings of the terms that begin with `prefix`.
 pub(super) fn of_prefix(prefix: &[u8]) -> RangeInclusive<u128> {
-    let (mut bytes, len) = ([0; 16], prefix.len().min(8));
+    let (mut bytes, len) = ([0; 16], prefix.len().min(HEAD_BYTES));
     bytes[..len].copy_from_slice(&prefix[..len]);
     let first = u128::from_be_bytes(bytes);
     first..=first | u128::MAX >> (8 * len)
+}
+
+/// Other postings of the terms that begin with `prefix`, if it is long. They tell `customer_17` from `customer_42`: after a byte
+/// that UTF-8 never has, the token has three bits for each byte beyond the head, of a hash of the term up to there.
+pub(super) fn of_long_prefix(prefix: &[u8]) -> Option<RangeInclusive<u128>> {
+    const BITS: u32 = 3;
+    let (head, rest) = prefix.split_first_chunk::<HEAD_BYTES>().filter(|(_, rest)| !rest.is_empty())?;
+    let (mut state, mut token, mut free_bits) = (u64::from_le_bytes(*head), 0xff, u128::BITS - u8::BITS);
+    for byte in rest.iter().take(((free_bits - u32::BITS) / BITS) as usize) {
+        state = (state.rotate_left(23) ^ u64::from(*byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        token = token << BITS | u128::from(state >> (u64::BITS - BITS));
+        free_bits -= BITS;
+    }
+    Some(token << free_bits..=token << free_bits | ((1 << free_bits) - 1))
 }

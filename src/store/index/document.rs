@@ -4,6 +4,7 @@ use super::Value;
 use super::schema::{Field, Kind, Schema, Source, Storage};
 use super::terms::Terms;
 use super::vector::Space;
+use crate::store::budget::Budget;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::types::hash::Hash;
 use crate::store::types::json::{self, Json, Node};
@@ -11,6 +12,10 @@ use crate::store::types::listpack::Element;
 use crate::store::value::Object;
 use crate::text::number::parse_f64;
 use std::borrow::Cow;
+
+/// The time that it takes to find a field, and for each value that a path visits.
+const FIELD_NS: usize = 200;
+const VISIT_NS: usize = 20;
 
 /// The value of a key that an index covers.
 #[derive(Clone, Copy)]
@@ -42,8 +47,11 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// What it has at `source`. A path may be too expensive for it.
-    pub(crate) fn select(self, source: &Source) -> Result<Selected<'a>, String> {
+    /// What it has at `source`. That may be too much for the `budget`.
+    pub(crate) fn select(self, source: &Source, budget: &mut Budget) -> Result<Selected<'a>, String> {
+        if !budget.allows(FIELD_NS) {
+            return Err("there are too many paths for a document of this size".into());
+        }
         Ok(match (self, &source.path) {
             (Content::Hash(hash, due_ms), _) => match hash.stored(&source.text) {
                 Some((_, Some(at_ms))) if at_ms as i64 <= due_ms => Selected::Nothing,
@@ -53,7 +61,14 @@ impl<'a> Content<'a> {
                 }
             },
             (Content::Json(json), Some(path)) => {
-                let nodes = path.select(json).map_err(|error| error.to_string())?;
+                let (mut visits, mut nodes) = (json::Budget::of(json), Vec::new());
+                let allowed = visits.left();
+                let visited = path.visit(json, &mut visits, |node, _| {
+                    nodes.push(node);
+                    true
+                });
+                budget.spend((allowed - visits.left()) * VISIT_NS);
+                visited.map_err(|error| error.to_string())?;
                 if nodes.is_empty() { Selected::Nothing } else { Selected::Nodes(nodes) }
             }
             (Content::Json(_), None) => Selected::Nothing,
@@ -74,9 +89,12 @@ impl<'a> Content<'a> {
     pub(super) fn field_expiry(self, schema: &Schema) -> Option<i64> {
         let Content::Hash(hash, due_ms) = self else { return None };
         let first = hash.next_expiry()? as i64;
-        // The key may end with its first field.
-        let times =
-            schema.fields.iter().filter_map(|field| expiry_of(hash, &field.source.text)).chain([first]);
+        // The key ends with its last field, which is only worth looking for once the first is due.
+        let last = || {
+            hash.iter().try_fold(first, |last, (name, _)| Some(last.max(expiry_of(hash, &bytes_of(name))?)))
+        };
+        let end = if first > due_ms { Some(first) } else { last() };
+        let times = schema.fields.iter().filter_map(|field| expiry_of(hash, &field.source.text)).chain(end);
         times.filter(|at_ms| *at_ms > due_ms).min()
     }
 
@@ -85,9 +103,10 @@ impl<'a> Content<'a> {
         self,
         schema: &Schema,
         old: impl Fn(usize) -> &'v Value,
+        budget: &mut Budget,
     ) -> Result<Vec<Value>, String> {
         let value = |(number, field): (usize, &Field)| {
-            let value = match self.select(&field.source)? {
+            let value = match self.select(&field.source, budget)? {
                 Selected::Nothing => Some(Value::Missing),
                 Selected::Bytes(bytes) => of_bytes(schema, field, old(number), &bytes),
                 Selected::Nodes(nodes) => of_nodes(schema, field, old(number), nodes),
@@ -143,16 +162,16 @@ fn of_strings(schema: &Schema, field: &Field, old: &Value, strings: &[&[u8]]) ->
     })
 }
 
-fn of_nodes(schema: &Schema, field: &Field, old: &Value, mut nodes: Vec<Node>) -> Option<Value> {
+fn of_nodes<'a>(schema: &Schema, field: &Field, old: &Value, mut nodes: Vec<Node<'a>>) -> Option<Value> {
     if let ([only], Kind::Text | Kind::Tag(_) | Kind::Numeric) = (&*nodes, &field.kind)
         && only.kind() == json::Kind::Array
     {
         nodes = only.elements().collect();
     }
     nodes.retain(|node| node.kind() != json::Kind::Null);
-    let string = |node: &Node| match (node.as_bool(), &field.kind) {
-        (Some(flag), Kind::Tag(_)) => Some(flag.to_string()),
-        _ => node.as_str().map(String::from),
+    let string = |node: &Node<'a>| match (node.as_bool(), &field.kind) {
+        (Some(flag), Kind::Tag(_)) => Some(flag.to_string().into()),
+        _ => node.as_str(),
     };
     match field.kind {
         // A null is not missing, and matches nothing.
@@ -160,8 +179,8 @@ fn of_nodes(schema: &Schema, field: &Field, old: &Value, mut nodes: Vec<Node>) -
         Kind::Numeric => nodes.iter().map(|node| node.as_f64()).collect::<Option<_>>().map(Value::Numbers),
         Kind::Vector(space, _) => of_arrays(space, &nodes),
         Kind::Text | Kind::Tag(_) => {
-            let strings: Vec<String> = nodes.iter().map(string).collect::<Option<_>>()?;
-            Some(of_strings(schema, field, old, &Vec::from_iter(strings.iter().map(String::as_bytes))))
+            let strings: Vec<Cow<str>> = nodes.iter().map(string).collect::<Option<_>>()?;
+            Some(of_strings(schema, field, old, &Vec::from_iter(strings.iter().map(|text| text.as_bytes()))))
         }
     }
 }

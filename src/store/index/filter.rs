@@ -17,6 +17,8 @@ use std::sync::Arc;
 const LOOKUP_NS: usize = 200;
 const POSTING_NS: usize = 15;
 const TRY_NS: usize = 30;
+/// The time that it takes to see that a document lacks a field.
+const MISS_NS: usize = 5;
 /// Finding candidates cannot pause. If it takes longer than this, all documents are tried instead.
 const MAX_GATHERING_NS: usize = 1_000_000;
 
@@ -77,10 +79,13 @@ impl Filter {
                 budget.allows(TRY_NS + 2 * terms.as_bytes().len())
                     && terms.iter().any(|tag| tags.contains(tag))
             }),
-            Filter::Terms(fields, pattern) => fields
-                .iter()
-                .filter_map(terms_of)
-                .any(|terms| budget.allows(TRY_NS + pattern.cost_ns(terms)) && pattern.is_in(terms)),
+            Filter::Terms(fields, pattern) => {
+                budget.allows(fields.len() * MISS_NS)
+                    && fields
+                        .iter()
+                        .filter_map(terms_of)
+                        .any(|terms| budget.allows(TRY_NS + pattern.cost_ns(terms)) && pattern.is_in(terms))
+            }
             Filter::And(all) => all.iter().all(|filter| filter.matches(index, number, budget)),
             Filter::Or(all) => all.iter().any(|filter| filter.matches(index, number, budget)),
             Filter::Not(filter) => !filter.matches(index, number, budget),
@@ -126,13 +131,7 @@ impl Gathering<'_> {
     /// Adds at least the documents that match `filter`; false if they are too many, or postings do not tell.
     fn add(&mut self, filter: &Filter) -> bool {
         match filter {
-            Filter::And(all) => {
-                let before = self.found.len();
-                all.iter().any(|filter| {
-                    self.found.truncate(before);
-                    self.add(filter)
-                })
-            }
+            Filter::And(all) => self.add_any(all.iter(), Gathering::add),
             Filter::Or(all) => all.iter().all(|filter| self.add(filter)),
             Filter::Keys(keys) => {
                 keys.iter().all(|key| self.add_all(self.index.number_of(hash(key), key).into_iter()))
@@ -141,11 +140,20 @@ impl Gathering<'_> {
             Filter::Tags(field, tags) => {
                 tags.iter().all(|tag| self.add_postings(*field, &column::of_term(tag)))
             }
-            Filter::Terms(fields, pattern) => pattern
-                .postings()
-                .is_some_and(|postings| fields.iter().all(|field| self.add_postings(*field, &postings))),
+            Filter::Terms(fields, pattern) => self.add_any(pattern.postings(), |gathering, postings| {
+                fields.iter().all(|field| gathering.add_postings(*field, &postings))
+            }),
             Filter::Not(_) | Filter::Missing(_) | Filter::Within(..) => false,
         }
+    }
+
+    /// Adds the documents of the first of these `ways` that has few enough.
+    fn add_any<W>(&mut self, mut ways: impl Iterator<Item = W>, add: impl Fn(&mut Self, W) -> bool) -> bool {
+        let before = self.found.len();
+        ways.any(|way| {
+            self.found.truncate(before);
+            add(self, way)
+        })
     }
 
     fn add_postings(&mut self, field: usize, postings: &RangeInclusive<u128>) -> bool {

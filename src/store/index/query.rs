@@ -215,7 +215,9 @@ impl<'a> Parser<'a> {
         let token = self.peek();
         let text = match token.kind {
             Kind::Word | Kind::Quoted => token.unescaped(),
-            Kind::Parameter if !self.is_legacy() => self.parameter(token.text)?.to_vec(),
+            Kind::Parameter if !self.is_legacy() => {
+                Token { text: self.parameter(token.text)?, ..token }.unescaped()
+            }
             _ => return Err(self.unexpected()),
         };
         self.at += 1;

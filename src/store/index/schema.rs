@@ -123,12 +123,6 @@ impl Schema {
         Ok(Schema { words, ..schema })
     }
 
-    /// Whether `key` is a document if it has the right type.
-    #[inline]
-    pub(crate) fn covers(&self, key: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
-    }
-
     /// The field with this `name`, and its number.
     pub(crate) fn field(&self, name: &[u8]) -> Option<(usize, &Field)> {
         self.fields.iter().enumerate().find(|(_, field)| field.name == name)

@@ -168,13 +168,15 @@ impl Pattern {
         }
     }
 
-    /// The postings of the term with which it begins, unless that is open.
-    pub(super) fn postings(&self) -> Option<RangeInclusive<u128>> {
-        let Pattern::Substring(bytes) = self else { return None };
-        let rest = bytes.strip_prefix(&[BOUNDARY])?;
-        Some(
-            memchr::memchr(BOUNDARY, rest)
-                .map_or_else(|| column::of_prefix(rest), |end| column::of_term(&rest[..end])),
-        )
+    /// Ranges of postings, each of which names all documents that have it.
+    pub(super) fn postings(&self) -> impl Iterator<Item = RangeInclusive<u128>> {
+        let bytes = if let Pattern::Substring(bytes) = self { &**bytes } else { &[] };
+        // What comes before the first boundary is the end of some term.
+        let parts = bytes.split_inclusive(|byte| *byte == BOUNDARY).skip(1);
+        let of_part = |part: &[u8]| match part.strip_suffix(&[BOUNDARY]) {
+            Some(term) => [Some(column::of_term(term)), None],
+            None => [Some(column::of_prefix(part)), column::of_long_prefix(part)],
+        };
+        parts.flat_map(of_part).flatten()
     }
 }

@@ -37,12 +37,16 @@ fn search(index: &Index, text: &str, due_ms: i64) -> (BTreeSet<Vec<u8>>, usize) 
 #[test]
 fn an_index_has_what_the_entries_have_after_any_changes() {
     let (mut db, mut rng, schema) =
-        (Db::default(), fastrand::Rng::with_seed(1), schema("PREFIX 2 1 2 SCHEMA g TAG"));
-    let (schemas, mut matches) = (Schemas::from([Arc::clone(&schema)]), 0);
+        (Db::default(), fastrand::Rng::with_seed(1), schema("PREFIX 3 1 2 12 SCHEMA g TAG"));
+    // It takes the first position, and leaves it again.
+    let other = Arc::new(Schema::parse(b"a", ["SCHEMA", "g", "TEXT"].map(Vec::from).into()).unwrap());
+    let both = [Schemas::new(vec![Arc::clone(&schema)]), Schemas::new(vec![Arc::clone(&schema), other])];
+    let mut matches = 0;
     for now_ms in 1..30_000 {
         let key = rng.u16(..400).to_string().into_bytes();
         let (h, tag) = (hash(&key), [b'a' + rng.u8(..20)]);
         let soon_ms = rng.bool().then(|| now_ms + rng.i64(1..500));
+        let (schemas, budget) = (&both[now_ms as usize / 500 % 2], &mut Budget::slice());
         match rng.u16(..200) {
             0..60 => drop(db.insert(hash_entry(&key, &[("g", &tag), ("other", b"")]), now_ms)),
             60..70 => drop(db.put(h, &key, Payload::text(&tag), Extras::default(), |_| 0, now_ms)),
@@ -62,11 +66,11 @@ fn an_index_has_what_the_entries_have_after_any_changes() {
             181 => drop(db.defragment(&mut Visit::default(), &mut Mover::new(|_| true))),
             // A scan that has only begun meets the changes that follow.
             182 => {
-                drop((db.follow_schemas(None), db.follow_schemas(Some(&schemas))));
-                _ = db.update_indexes(now_ms, true, &mut Budget::slice());
+                drop((db.follow_schemas(None, budget), db.follow_schemas(Some(schemas), budget)));
+                _ = db.build_indexes(now_ms, true, budget);
             }
             _ => {
-                drop(db.follow_schemas(Some(&schemas)));
+                drop(db.follow_schemas(Some(schemas), budget));
                 while db.update_index(&schema, now_ms, true, &mut Budget::slice()).is_err() {}
                 let has_tag = |entry: &&Entry| {
                     let ValueRef::Object(Object::Hash(fields)) = entry.value() else { return false };
@@ -81,6 +85,8 @@ fn an_index_has_what_the_entries_have_after_any_changes() {
                 let found = db
                     .search_index(&schema)
                     .map(|index| search(index, &format!("@g:{{{}}}", tag[0] as char), now_ms).0);
+                let indexes = schemas.all().iter().filter_map(|schema| db.search_index(schema));
+                assert_eq!(db.search_bytes(), indexes.map(Index::bytes).sum::<usize>());
                 matches += found.as_ref().map_or(0, BTreeSet::len);
                 assert_eq!(found.unwrap_or_default(), expected.collect(), "at {now_ms}");
             }
@@ -101,12 +107,15 @@ fn only_the_documents_of_the_rarest_condition_are_tried() {
         ("@g:{a_long_common_start_7}", 5, 5),
         ("@g:{all} @g:{a_long_common_start_7} -@n:[7 7]", 4, 5),
         ("all (@n:[10 (20] | w499*)", 21, 21),
+        ("\"all a_long_common_start_7\"", 5, 5),
         ("@g:{none} all", 0, 0),
         ("-w1", 4999, 5000),
     ] {
         let (keys, count) = search(&index, query, 0);
         assert_eq!((keys.len(), count), (found, tried), "{query}");
     }
+    let (found, tried) = search(&index, "@g:{a_long_common_start_777*}", 0);
+    assert!(found.len() == 5 && tried <= 50, "{tried}");
     assert!(!index.is_sparse());
     keys.iter().for_each(|key| index.remove(hash(key), key));
     assert!(index.is_sparse() && index.postings() == 0 && index.key_bytes == 0);

@@ -117,12 +117,12 @@ impl Scope {
             }
     }
 
-    /// Whether search indexes may be built in it. Without eviction they may exceed its limit by a quarter, so that a node which
+    /// Whether search indexes may be built in it. With nothing to evict they may exceed its limit by a quarter, so that a node which
     /// was full can build them again after a restart.
     pub(crate) fn has_room_for_indexes(self, state: &State) -> bool {
         const HEADROOM_BYTES: usize = 16 << 20;
         crate::memory::has_room(HEADROOM_BYTES)
-            && (!self.is_over(state) || self.evicts(state) || self.excess(state) <= self.limit(state) / 4)
+            && (!super::is_stuck(state, self) || self.excess(state) <= self.limit(state) / 4)
     }
 
     /// By how many bytes it exceeds its limit, not counting memory that is about to be freed.

@@ -109,6 +109,7 @@ impl Path {
     }
 
     /// The matches, in order.
+    #[cfg(test)]
     pub fn select<'a>(&self, document: &'a Json) -> Result<Vec<Node<'a>>, PathError> {
         let mut matches = Vec::new();
         self.visit(document, &mut Budget::of(document), |node, _| {

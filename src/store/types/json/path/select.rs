@@ -26,6 +26,11 @@ impl Budget {
         Budget { matches: 10_000 + document.text_len() / 2, ..Budget::of(document) }
     }
 
+    /// The visits that it still allows.
+    pub fn left(&self) -> usize {
+        self.visits
+    }
+
     /// Counts work, in visits of a value.
     pub fn spend(&mut self, visits: usize) -> Result<(), PathError> {
         self.visits = self.visits.checked_sub(visits).ok_or(PathError::TooCostly)?;
