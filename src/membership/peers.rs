@@ -6,6 +6,7 @@ use crate::cluster::joining::address_of;
 use crate::cluster::link::{Frame, LinkError, Peer, Sender};
 use crate::cluster::metadata::{Change, Member, NodeId};
 use crate::cluster::recovery::{self, EXPELLED};
+use crate::command::server::acl;
 use crate::server::jobs::Job;
 use crate::state::caches;
 use crate::transport::{self, Begin, HANDSHAKE_TIMEOUT, Purpose, log_refused_link};
@@ -83,6 +84,14 @@ impl Membership {
                 "new upstream settings are in use, or a cache has keys or state-server-port, so this cluster takes no node of an earlier version"
                     .into(),
             ),
+            // It would ignore these users once they are shared, and so might ask for no password.
+            kind::PREPARE | kind::JOIN
+                if sender.peer().is_of_last_release()
+                    && !self.map().members.contains_key(&sender.peer().node)
+                    && acl::any_names_modules(&self.state) =>
+            {
+                Err("ACL rules name JSON, Bloom filters or search, so this cluster takes no node of an earlier version".into())
+            }
             _ if sender.peer().is_of_last_release() && self.state.excludes_last_release() => {
                 Err("this cluster has used JSON, Bloom filters or search, and takes no node of an earlier version".into())
             }

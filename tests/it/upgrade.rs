@@ -642,8 +642,50 @@ fn documents_and_filters_wait_for_the_last_older_node_and_then_keep_it_out() {
             Some(1)
         );
     }
+    assert_eq!(client.line("ACL DELUSER app").expect("a reply").int(), Some(1));
     let late = seats[3].start(&previous, &seats[0]);
     cluster.await_that("the older node is told why it is refused", || {
         std::fs::read_to_string(late.dir().join("log")).is_ok_and(|log| log.contains("has used JSON"))
     });
+}
+
+/// An older node ignored the whole user. It kept a password that had been replaced, or served its clients without any.
+#[test]
+fn users_in_files_that_name_new_commands_never_reach_an_older_node() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 5].map(|()| Seat::new());
+    let start = |at: usize, seed: usize, rule| {
+        seats[at].start_with(
+            Path::new(BINARY),
+            &seats[seed],
+            &["--user", "app", "on", "nopass", rule, "--user", &format!("own{at}{rule}"), rule],
+        )
+    };
+    let has_logged = |node: &Server, words| {
+        std::fs::read_to_string(node.dir().join("log")).is_ok_and(|log| log.contains(words))
+    };
+    let says = |node: &Server, line: &str| node.connect().line(line).expect("a reply").to_string();
+    let has_rule = |node: &Server, user| says(node, &format!("ACL GETUSER {user}")).contains("+@json");
+    let stop = |node: &mut Server| {
+        signal(node, "TERM");
+        node.wait(SETTLES).expect("it ends");
+    };
+    let mut cluster = Cluster {
+        nodes: vec![start(0, 0, "+get"), start(1, 0, "+get"), seats[2].start_with(&previous, &seats[0], &[])],
+    };
+    cluster.settle(3);
+    stop(&mut cluster.nodes[1]);
+    cluster.nodes[1] = start(1, 0, "+@json");
+    cluster.await_that("the edit waits", || has_logged(&cluster.nodes[1], "to be upgraded"));
+    cluster.settle(3);
+    assert!(!cluster.nodes.iter().any(|node| has_rule(node, "app")));
+    assert!(says(&cluster.nodes[1], "ACL SETUSER own1+@json on").contains("to be upgraded"));
+    stop(&mut cluster.nodes[2]);
+    cluster.nodes[2] = start(2, 0, "+@json");
+    cluster.await_that("the edit applies", || {
+        cluster.nodes.iter().all(|node| has_rule(node, "app") && has_rule(node, "own1+@json"))
+    });
+
+    let (_founder, late) = (start(3, 3, "+@json"), seats[4].start(&previous, &seats[3]));
+    cluster.await_that("the older node is refused", || has_logged(&late, "ACL rules name JSON"));
 }

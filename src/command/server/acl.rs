@@ -219,6 +219,10 @@ pub(super) fn untouched_default(state: &State) -> Rules {
 pub fn adopt(state: &State, name: &[u8], rules: Option<&[u8]>) {
     let lost = match rules {
         Some(rules) => {
+            // A node of the last release would ignore such a user, and must stay out from now on.
+            if names_modules(rules) {
+                crate::store::value::note_use_of_modules();
+            }
             if state.acl.user(name).is_some_and(|user| user.rules().describe() == rules) {
                 return;
             }
@@ -276,6 +280,10 @@ fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(CmdError::new("ERR Usernames can't contain spaces or null characters"));
     }
     args.from(3).iter().try_for_each(|rules| check_release(cx.state, rules))?;
+    // The user may be from this node's files alone, and all its rules are about to be shared.
+    if let Some(user) = cx.state.acl.user(&args[2]) {
+        check_release(cx.state, &user.rules().describe())?;
+    }
     let set = cx.state.acl.set_user(&args[2], args.from(3).iter(), all_channels(cx.state));
     let user = set.map_err(|error| match error {
         SetError::OpenSelector(start) => {
@@ -294,7 +302,17 @@ fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 /// Fails if `rules` name a command or category that another node lacks. It would keep the user as it was, with its passwords.
-fn check_release(state: &State, rules: &[u8]) -> Result<(), CmdError> {
+pub(super) fn check_release(state: &State, rules: &[u8]) -> Result<(), CmdError> {
+    if names_modules(rules) { require_upgraded(state) } else { Ok(()) }
+}
+
+/// Whether the rules of any user [name modules](names_modules).
+pub(crate) fn any_names_modules(state: &State) -> bool {
+    state.acl.users().iter().any(|user| names_modules(&user.rules().describe()))
+}
+
+/// Whether `rules` name a command or category of JSON, Bloom filters or search.
+pub(crate) fn names_modules(rules: &[u8]) -> bool {
     let is_new = |word: &[u8]| match word {
         [b'+' | b'-', b'@', name @ ..] => {
             ["json", "bloom", "search"].iter().any(|new| crate::engine::parse::is(name, new))
@@ -304,8 +322,7 @@ fn check_release(state: &State, rules: &[u8]) -> Result<(), CmdError> {
         }
         _ => false,
     };
-    let mut words = rules.split(|byte| byte.is_ascii_whitespace() || b"()|".contains(byte));
-    if words.any(is_new) { require_upgraded(state) } else { Ok(()) }
+    rules.split(|byte| byte.is_ascii_whitespace() || b"()|".contains(byte)).any(is_new)
 }
 
 /// ACL DELUSER username [username ...]

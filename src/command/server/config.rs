@@ -89,6 +89,9 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if shared_settings::are_shared(&pairs) {
         shared_settings::must_be_known(cx.state)?;
     }
+    if given_value(args, id::REQUIREPASS).is_some() {
+        super::acl::check_release(cx.state, &cx.state.acl.default_user().rules().describe())?;
+    }
     let moves_keys = |directive: &Id| {
         [id::SHARDED, id::CACHE].contains(directive)
             || concerned(cx.state, &cx.state.config.named_caches(), |id| given_value(args, id)).is_some()
