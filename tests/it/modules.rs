@@ -67,6 +67,33 @@ fn a_filter_that_would_not_fit_is_refused_and_evicts_nothing() {
     );
 }
 
+/// Copies share their bits, and must not take memory beyond the limit when they are written to.
+#[test]
+fn each_copy_of_a_filter_counts_in_full_until_it_is_gone() {
+    let node = node(&[]);
+    let client = &mut node.connect();
+    let used = |client: &mut Client| -> f64 {
+        let info = text(&client.line("INFO memory").expect("a reply"));
+        info.lines().find_map(|line| line.strip_prefix("used_memory:")?.parse().ok()).expect("a number")
+    };
+    // So many items reach nearly all chunks of these 40 MB.
+    let add = |key| format!("BF.MADD {key}{}", String::from_iter((0..100).map(|n| format!(" {key}{n}"))));
+    let before = used(client);
+    for (request, filters) in [
+        ("BF.RESERVE a 1e-60 1100000", 1.0),
+        (&add("a"), 1.0),
+        ("COPY a b", 2.0),
+        ("COPY b c", 3.0),
+        (&add("b"), 3.0),
+        ("DEL a", 2.0),
+        (&add("c"), 2.0),
+        ("DEL b c", 0.0),
+    ] {
+        assert!(!says(client, request).starts_with('-'));
+        eventually(request, || ((used(client) - before) / 40e6).round() == filters);
+    }
+}
+
 #[test]
 fn the_log_restores_them_whatever_the_directives_are_by_then() {
     let Some(mut host) = Host::new(&["--appendonly", "yes"]) else { return };

@@ -88,7 +88,7 @@ impl Bloom {
         })
     }
 
-    /// A copy for a snapshot, which shares the bits until they change.
+    /// A copy for a snapshot, which is only read and does not count against `maxmemory`.
     pub(crate) fn freeze(&self) -> Bloom {
         let links = self.links.iter().map(|link| Link { shape: link.shape, bits: link.bits.freeze() });
         Bloom { links: links.collect(), journal: Journal::default(), ..*self }

@@ -1,7 +1,9 @@
 //! The bits of one link of a filter, in chunks.
 //!
-//! A chunk is allocated when it is first written, so a link of a gigabyte is made at once. A snapshot shares the chunks, and
-//! a write copies only the one that it changes.
+//! A chunk is allocated when it is first written, so a link of a gigabyte is made at once. Copies and snapshots share the
+//! chunks, and a write copies only the one that it changes.
+//!
+//! Invariant: each filter counts in full against `maxmemory`, whatever it shares, and a frozen one does not count.
 
 use crate::memory::{Aside, Pledge, taken};
 use crate::store::defrag::Mover;
@@ -18,17 +20,34 @@ pub(crate) struct Bits {
     /// `None` stands for zeros.
     chunks: Box<[Option<Arc<Chunk>>]>,
     unwritten: Pledge,
+    is_frozen: bool,
 }
 
 struct Chunk {
     bytes: Box<[u8]>,
+    owners: Mutex<Owners>,
+}
+
+/// The filters that have a chunk and are not frozen.
+#[derive(Default)]
+struct Owners {
+    count: usize,
+    /// The memory that all but one will take when they write to it.
+    _copies: Pledge,
     /// Its size once only a snapshot has it: evicting keys would not free it then.
-    aside: Mutex<Aside>,
+    aside: Aside,
 }
 
 impl Chunk {
     fn new(bytes: Box<[u8]>) -> Arc<Chunk> {
-        Arc::new(Chunk { bytes, aside: Mutex::default() })
+        Arc::new(Chunk { bytes, owners: Mutex::new(Owners { count: 1, ..Owners::default() }) })
+    }
+
+    fn change_owners(&self, by: isize) {
+        let (mut owners, weight) = (self.owners.lock(), Chunk::weight(self.bytes.len()));
+        let count = owners.count.checked_add_signed(by).expect("only an owner leaves");
+        (owners.count, owners._copies) = (count, Pledge::new(weight * count.saturating_sub(1)));
+        owners.aside.set(if count == 0 { weight } else { 0 });
     }
 
     /// The memory of one with `len` bytes, including the counts of its `Arc`.
@@ -41,12 +60,12 @@ impl Bits {
     /// `len` bytes of zeros.
     pub(super) fn new(len: usize) -> Bits {
         let chunks = vec![None; len.div_ceil(CHUNK_BYTES)].into();
-        Bits { len, chunks, unwritten: Pledge::new(weight_of_chunks(len)) }
+        Bits { len, chunks, unwritten: Pledge::new(weight_of_chunks(len)), is_frozen: false }
     }
 
     /// A copy that shares the chunks, and is only read.
     pub(super) fn freeze(&self) -> Bits {
-        Bits { len: self.len, chunks: self.chunks.clone(), unwritten: Pledge::default() }
+        Bits { len: self.len, chunks: self.chunks.clone(), unwritten: Pledge::default(), is_frozen: true }
     }
 
     /// The memory that `len` bytes take once all are written.
@@ -96,10 +115,10 @@ impl Bits {
 
     #[cold]
     fn own(&mut self, nth: usize) {
-        let weight = Chunk::weight(self.chunk(nth).len());
+        debug_assert!(!self.is_frozen);
         match &self.chunks[nth] {
-            Some(shared) => shared.aside.lock().set(weight),
-            None => self.unwritten.redeem(weight),
+            Some(shared) => shared.change_owners(-1),
+            None => self.unwritten.redeem(Chunk::weight(self.chunk(nth).len())),
         }
         self.chunks[nth] = Some(Chunk::new(self.chunk(nth).into()));
     }
@@ -145,14 +164,28 @@ impl Bits {
     }
 }
 
-/// A clone may become the value of another key, and so has memory of its own.
 impl Clone for Bits {
     fn clone(&self) -> Bits {
-        let mut clone = Bits::new(self.len);
-        for nth in (0..self.chunks.len()).filter(|nth| self.is_written(*nth)) {
-            clone.write(nth * CHUNK_BYTES, self.chunk(nth));
+        let mut unwritten = weight_of_chunks(self.len);
+        for chunk in self.chunks.iter().flatten() {
+            chunk.change_owners(1);
+            unwritten -= Chunk::weight(chunk.bytes.len());
         }
-        clone
+        Bits {
+            len: self.len,
+            chunks: self.chunks.clone(),
+            unwritten: Pledge::new(unwritten),
+            is_frozen: false,
+        }
+    }
+}
+
+impl Drop for Bits {
+    fn drop(&mut self) {
+        if !self.is_frozen {
+            let shared = self.chunks.iter().flatten().filter(|chunk| Arc::strong_count(chunk) > 1);
+            shared.for_each(|chunk| chunk.change_owners(-1));
+        }
     }
 }
 

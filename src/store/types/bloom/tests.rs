@@ -19,14 +19,16 @@ fn no_item_is_forgotten_and_few_others_are_found() {
 }
 
 #[test]
-fn an_item_copies_only_its_own_chunks_from_a_snapshot() {
+fn an_item_copies_only_its_own_chunks_from_a_snapshot_or_a_clone() {
     let mut filter = filter(400_000_000, 2);
     (0..100).for_each(|item| _ = add(&mut filter, item));
-    let frozen = filter.freeze();
+    let copies = [filter.freeze(), filter.clone()];
     assert_eq!(add(&mut filter, 100), Ok(true));
-    let chunks = filter.last().bits.chunks().zip(frozen.last().bits.chunks());
-    assert_eq!(chunks.filter(|(ours, theirs)| !std::ptr::eq(*ours, *theirs)).count(), 8);
-    assert!(!frozen.contains(&100u32.to_le_bytes()) && frozen.items() == 100);
+    for copy in copies {
+        let chunks = filter.last().bits.chunks().zip(copy.last().bits.chunks());
+        assert_eq!(chunks.filter(|(ours, theirs)| !std::ptr::eq(*ours, *theirs)).count(), 8);
+        assert!(!copy.contains(&100u32.to_le_bytes()) && copy.items() == 100);
+    }
     assert!(filter.weight() > 550_000_000);
 }
 
