@@ -30,7 +30,7 @@ use crc::{CRC_64_REDIS, Crc, Table};
 
 #[doc(hidden)]
 pub use self::modules::check::check as check_modules;
-pub(crate) use self::modules::{is_filter, is_of_module};
+pub(crate) use self::modules::{flaw_of_document, is_filter, is_of_module};
 pub use self::read::Reader;
 pub use self::write::Writer;
 use super::entry::ValueRef;

@@ -72,7 +72,8 @@ pub const COMMANDS: &[Command] = &[
 /// DUMP key
 fn dump(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     match cx.keys.read(&args[1]) {
-        Some(entry) => cx.out.bulk(&rdb::dump(entry.value())),
+        // Other workers would evict keys to make room for the dump.
+        Some(entry) => cx.out.bulk(&crate::memory::aside(|| rdb::dump(entry.value()))),
         None => cx.out.null(),
     }
     Ok(())
@@ -207,6 +208,12 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             RestoreError::Format if let Some(name) = rdb::file::unknown_type(&args[3]) => CmdError::with(
                 format!("ERR Bad data format: Shoal cannot hold this value of the type {name}"),
             ),
+            RestoreError::Format
+                if let [kind, value @ ..] = &args[3]
+                    && let Some(why) = rdb::flaw_of_document(*kind, rdb::Reader::new(value)) =>
+            {
+                CmdError::with(format!("ERR Bad data format: invalid JSON: {why}"))
+            }
             RestoreError::Format => CmdError::new("ERR Bad data format"),
         })?;
     cx.out.ok();

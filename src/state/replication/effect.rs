@@ -109,7 +109,7 @@ pub fn write_put(out: &mut Vec<u8>, db: usize, entry: &Entry) {
         ValueRef::Int(n) => bytes(out, itoa::Buffer::new().format(n).as_bytes()),
         object @ ValueRef::Object(_) => {
             let mut value = Vec::new();
-            rdb::append_value(object, false, &mut value);
+            crate::memory::aside(|| rdb::append_value(object, false, &mut value));
             bytes(out, &value);
         }
     }

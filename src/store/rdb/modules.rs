@@ -11,7 +11,7 @@ pub(super) mod check;
 
 use super::{Reader, Writer, kind};
 use crate::store::types::bloom::{Bloom, Header, Link, MAX_BYTES, MAX_LINKS, Shape};
-use crate::store::types::json::{Json, TextWriter};
+use crate::store::types::json::{Json, JsonError, TextWriter};
 use crate::store::value::{Object, Stored};
 use std::borrow::Cow;
 
@@ -67,7 +67,17 @@ fn read_document(version: u64, reader: &mut Reader<'_>) -> Option<Json> {
     if version == 2 && unsigned::<u64>(reader)? != 0 {
         string(reader).and_then(|_| string(reader))?;
     }
-    if version == 4 { Json::from_cbor(&encoded).ok() } else { Json::parse(&encoded).ok() }
+    decode_document(version, &encoded).ok()
+}
+
+fn decode_document(version: u64, encoded: &[u8]) -> Result<Json, JsonError> {
+    if version == 4 { Json::from_cbor(encoded) } else { Json::parse(encoded) }
+}
+
+/// Why a `value` of this `kind` is refused, if it is a document. Valkey stores some that are not valid JSON.
+pub(crate) fn flaw_of_document(kind: u8, mut value: Reader<'_>) -> Option<JsonError> {
+    let id = value.length().filter(|id| kind == kind::MODULE && id & !VERSION_MASK == JSON)?;
+    decode_document(id & VERSION_MASK, &string(&mut value)?).err()
 }
 
 fn read_filter(version: u64, reader: &mut Reader<'_>) -> Option<Bloom> {
@@ -118,6 +128,8 @@ pub(super) struct Progress {
     /// Of a filter: the next link, and its next chunk.
     link: usize,
     chunk: usize,
+    /// Whether all parts go into one buffer, which would be copied again and again as it grows.
+    is_whole: bool,
     /// Of a document: the rest of its text.
     text: Option<TextWriter>,
 }
@@ -139,7 +151,7 @@ impl Progress {
         match (is_first, is_last) {
             (true, true) => writer.string(&part),
             (true, false) => {
-                writer.length(document.text_len());
+                self.begin_string(document.text_len(), writer);
                 writer.bytes(&part);
             }
             (false, _) => writer.bytes(&part),
@@ -167,7 +179,7 @@ impl Progress {
             writer.byte(code::STRING);
             is_packed = shape.items <= shape.capacity / SPARSE && writer.packed(bits.chunks(), bits.len());
             if !is_packed {
-                writer.length(bits.len());
+                self.begin_string(bits.len(), writer);
             }
         }
         if !is_packed {
@@ -180,6 +192,16 @@ impl Progress {
         }
         Some(())
     }
+
+    /// Begins a string of `len` bytes that is written in parts.
+    fn begin_string(&self, len: usize, writer: &mut Writer<'_>) {
+        /// Room for the last fields, and the footer of a dump.
+        const END_BYTES: usize = 32;
+        writer.length(len);
+        if self.is_whole {
+            writer.reserve(len + END_BYTES);
+        }
+    }
 }
 
 /// Writes the type of a value, and all the parts that `write` gives.
@@ -187,7 +209,7 @@ pub(super) fn write_whole(
     writer: &mut Writer<'_>,
     write: impl Fn(&mut Progress, &mut Writer<'_>) -> Option<()>,
 ) {
-    let mut progress = Progress::default();
+    let mut progress = Progress { is_whole: true, ..Progress::default() };
     writer.byte(kind::MODULE);
     while write(&mut progress, writer).is_some() {}
 }

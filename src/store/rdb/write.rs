@@ -62,6 +62,10 @@ impl<'o> Writer<'o> {
         self.out.extend_from_slice(text);
     }
 
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        self.out.reserve(bytes);
+    }
+
     /// Writes a part of a string whose length has been written.
     pub(super) fn bytes(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);

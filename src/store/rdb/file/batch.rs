@@ -138,12 +138,15 @@ impl<'a> Encoded<'a> {
                 .map(|stream| of_object(Object::Stream(Box::new(stream)))),
             _ => match rdb::read_value_of(kind, &mut reader, self.version.0, limits) {
                 Some(Value::Object(object)) => Some(of_object(object)),
-                _ if is_empty(kind, value) == Some(true) => return Ok(None),
+                _ if is_empty(kind, value.clone()) == Some(true) => return Ok(None),
                 _ => None,
             },
         };
-        let invalid =
-            || Cause::Corrupt(format!("the value of key {} (type {kind}) is invalid", quoted(&key)));
+        let invalid = || {
+            let why =
+                rdb::flaw_of_document(kind, value).map(|why| format!(" JSON: {why}")).unwrap_or_default();
+            Cause::Corrupt(format!("the value of key {} (type {kind}) is invalid{why}", quoted(&key)))
+        };
         let mut entry = entry.ok_or_else(invalid)?;
         entry.set_marks(own.marks);
         if own.is_raw {

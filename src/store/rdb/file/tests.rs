@@ -190,6 +190,11 @@ fn errors_name_the_offset_and_the_cause() {
             b"\x07\x01k\x81\x6e\x5a\x28\x99\xf9\x6d\xac\x01",
             "at offset 9: key \"k\" has a value of the module type bloomfltr, which Shoal lacks",
         ),
+        (
+            "REDIS0009",
+            b"\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x059e308\0",
+            "at offset 9: the file is corrupt: the value of key \"k\" (type 7) is invalid JSON: number out of range",
+        ),
         ("REDIS0014", b"\x1c\x01k", "at offset 9: unsupported data: key \"k\" is an array"),
         ("VALKEY080", b"\x18\x01k", "at offset 9: the file is corrupt: key \"k\" has the unknown type 24"),
         (
