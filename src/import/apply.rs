@@ -85,12 +85,12 @@ async fn apply(
     session: &Session,
     writer: &mut Writer,
     repairs: &mut Repairs,
-    shard: &Shard,
+    source: &Shard,
     parser: &mut StreamParser,
     db: &mut usize,
     offset: &mut u64,
 ) -> Result<Option<Echo>, End> {
-    let (is_shoal, shard, mut last_echo) = (shard.feed().is_shoal, shard.number, None);
+    let (is_shoal, shard, mut last_echo) = (source.feed().is_shoal, source.number, None);
     while let Some(Unit { commands, bytes }) = parser.parse().map_err(|error| End::Stop(error.to_string()))? {
         let meanings = commands.iter().map(|command| meaning(command.as_args(), shard.is_some()));
         let meanings: Vec<Meaning> = meanings.collect::<Result<_, _>>()?;
@@ -115,7 +115,15 @@ async fn apply(
                 Meaning::Echo(echo) => last_echo = Some(echo),
                 Meaning::Caches => caches::define(session, writer, &command[2], &command[3]).await?,
                 Meaning::Select(selected) => *db = selected,
-                Meaning::Run => writer.replay(shard, *db, command)?,
+                Meaning::Run => {
+                    let exact = writer
+                        .filter_defaults
+                        .entry(shard)
+                        .or_default()
+                        .spell_out(session, source, command)
+                        .await?;
+                    writer.replay(shard, *db, exact.as_ref().map_or(command, OwnedArgs::as_args))?
+                }
                 Meaning::FlushShard { all } => {
                     writer.flush_shard(session, shard, Some(*db).filter(|_| !all)).await?
                 }

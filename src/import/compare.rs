@@ -12,6 +12,7 @@ use super::tool;
 use crate::client::deployment::{Cursor, Deployment, Dump};
 use crate::client::indexes::Described;
 use crate::client::{ClientError, mentions, shown};
+use crate::persistence::outline::inert;
 use indicatif::ProgressBar;
 use options::{Options, USAGE};
 use std::collections::{BTreeMap, BTreeSet};
@@ -194,10 +195,17 @@ impl Comparison<'_> {
                     Err(error) => return Err((side, error)),
                 };
             }
+            let remarks = excuse_inert_options(&mut both, db);
             let (count, lines) = differences(&both, &format!("db {db} index"), "definition");
             match delays_ms.next().filter(|_| !lines.is_empty()) {
                 Some(delay_ms) => tokio::time::sleep(Duration::from_millis(delay_ms)).await,
-                None => return Ok(self.report(&format!("indexes of db {db}"), count, lines)),
+                None => {
+                    remarks
+                        .iter()
+                        .take(self.options.max_lines as usize)
+                        .for_each(|remark| self.print(remark));
+                    return Ok(self.report(&format!("indexes of db {db}"), count, lines));
+                }
             }
         }
     }
@@ -263,6 +271,23 @@ impl Comparison<'_> {
         }
         Ok(())
     }
+}
+
+/// Takes the indexes for equal that the target has as an import makes them, and returns a line for each that lacks options.
+fn excuse_inert_options([source, target]: &mut [Described; 2], db: usize) -> Vec<String> {
+    let mut remarks = Vec::new();
+    for (name, words) in source {
+        if let (stripped, Some(options)) = inert::strip(words)
+            && target.get(name) == Some(&stripped)
+        {
+            *words = stripped;
+            remarks.push(format!(
+                "db {db} index \"{}\": the same but for {options}, which Shoal lacks",
+                shown(name)
+            ));
+        }
+    }
+    remarks
 }
 
 /// How many things of a `kind` the two sides have, and a line for each that is missing or differs in its `content`.

@@ -11,15 +11,20 @@
 //!
 //! - Valkey and older releases of Redis keep a document that JSON.DEL has emptied.
 //! - Valkey drops the expiry when the root is set, and clears strings and booleans too.
+//! - It reads wildcards, filters, blanks in names and the negative indexes of JSON.ARRTRIM in its own way.
 //! - A command may fail only here, as Valkey's do that overflow an integer.
 //!
-//! A source without expiring fields and documents pays nothing for this.
+//! Nor is the size of a new Bloom filter known if the source does not show its directives (`filters.rs`).
+//!
+//! A source without any of these pays nothing for this.
 
+use super::filters::leaves_size_open;
 use crate::client::mentions;
 use crate::engine::parse::is;
 use crate::persistence::foreign;
 use crate::state::unix_ms;
 use crate::store::rdb;
+use crate::store::types::json::Path;
 use shoal_protocol::resp::{Args, OwnedArgs, Reply, parse_u64};
 use std::collections::BTreeMap;
 
@@ -67,7 +72,7 @@ pub(super) struct Watches {
 #[derive(Default)]
 pub(super) struct Doubts {
     has_expiring_fields: bool,
-    changes_documents: bool,
+    has_module_writes: bool,
     pub(super) is_of_valkey: bool,
     /// By shard; each with the failure of a command on it, if there was one.
     keys: BTreeMap<Option<usize>, BTreeMap<Name, Option<String>>>,
@@ -79,10 +84,10 @@ impl Doubts {
         self.keys.entry(shard).or_default()
     }
 
-    /// Notes whether a command with this `name` shows that the source lets fields expire, or changes documents.
+    /// Notes whether a command with this `name` shows that the source lets fields expire, or may leave a document or filter in doubt.
     pub(super) fn observe(&mut self, name: &str, args: Args) {
         self.has_expiring_fields |= matches!(name, "hpexpireat" | "hsetex") || restores_expiring_fields(args);
-        self.changes_documents |= name.starts_with("json.");
+        self.has_module_writes |= name.starts_with("json.") || leaves_size_open(name, args);
     }
 
     /// How to watch a command of the stream, which has this `name` and these `keys`.
@@ -95,13 +100,13 @@ impl Doubts {
         keys: &[&[u8]],
     ) -> Watches {
         let mut watches = Watches::default();
-        if !self.has_expiring_fields && !self.changes_documents {
+        if !self.has_expiring_fields && !self.has_module_writes {
             return watches;
         }
         let watch = |sign| Watch { shard, names: keys.iter().map(|key| (db, key.to_vec())).collect(), sign };
         let (mut own, number) = (watch(Sign::Never), |at| Some(parse_u64(args.get(at)?)? as usize));
         match name {
-            "json.clear" | "json.mset" if self.is_of_valkey => own.sign = Sign::Always,
+            _ if self.is_of_valkey && differs_at_valkey(name, args) => own.sign = Sign::Always,
             _ if name.starts_with("json.") => {
                 let is_root = matches!(args.get(2), None | Some(b"$" | b"."));
                 let probe =
@@ -112,6 +117,9 @@ impl Doubts {
                     "json.set" if is_root && self.is_of_valkey => probe(b"PEXPIRETIME", Sign::Expires),
                     _ => None,
                 };
+            }
+            _ if leaves_size_open(name, args) => {
+                watches.before = Some((OwnedArgs::from_iter([&b"EXISTS"[..], &args[1]]), watch(Sign::Gone)));
             }
             "hdel" | "hgetdel" if !self.has_expiring_fields => {}
             "copy" if !self.has_expiring_fields => {
@@ -181,6 +189,18 @@ impl Doubts {
     }
 }
 
+/// Whether a command with this `name` may succeed both here and at Valkey, and leave different documents.
+fn differs_at_valkey(name: &str, args: Args) -> bool {
+    let is_plain =
+        |path: &[u8]| !path.contains(&b' ') && Path::parse(path).is_ok_and(|path| path.is_static());
+    match name {
+        "json.clear" | "json.mset" => true,
+        "json.arrtrim" if args.iter().skip(3).any(|index| index.starts_with(b"-")) => true,
+        "json.strappend" if args.len() == 3 => false,
+        _ => name.starts_with("json.") && !args.get(2).is_none_or(is_plain),
+    }
+}
+
 fn restores_expiring_fields(args: Args) -> bool {
     foreign::is_restore(args) && args.get(3).is_some_and(rdb::has_expiring_fields)
 }
@@ -188,6 +208,25 @@ fn restores_expiring_fields(args: Args) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_filter_is_copied_unless_its_command_says_enough() {
+        for (line, expected) in [
+            ("bf.madd k capacity 5 error 0.1 nonscaling", true),
+            ("bf.insert k capacity 5 expansion 2 items error", true),
+            ("bf.insert k capacity 5 error 0.1 expansion 2 items a", false),
+            ("bf.reserve k 0.1 5", true),
+            ("bf.reserve k 0.1 5 nonscaling", false),
+            ("bf.reserve k 0.1 500000000", false),
+        ] {
+            let words = Vec::from_iter(line.split(' '));
+            assert_eq!(
+                leaves_size_open(words[0], OwnedArgs::from_iter(&words).as_args()),
+                expected,
+                "{line}"
+            );
+        }
+    }
 
     #[test]
     fn a_document_is_copied_if_its_source_may_have_changed_it_otherwise() {
@@ -199,6 +238,10 @@ mod tests {
             ("json.set k . 1", Reply::Int(5000), false, true),
             ("json.set k . 1", Reply::Int(-1), false, false),
             ("json.clear k $.*", Reply::Int(1), false, true),
+            ("json.set k $.o.*.n 1", Reply::Int(1), false, true),
+            ("json.arrtrim k $.a 0 -1", Reply::Int(1), false, true),
+            ("json.arrtrim k $.a 0 1", Reply::Int(1), false, false),
+            ("json.strappend k \"*\"", Reply::Int(1), false, false),
             ("json.numincrby k . 1", failed, true, true),
         ] {
             for (is_of_valkey, expected) in [(false, at_redis), (true, at_valkey)] {

@@ -13,6 +13,7 @@ mod caches;
 mod cluster;
 pub mod compare;
 mod doubts;
+mod filters;
 mod indexes;
 mod lineage;
 mod link;

@@ -172,7 +172,7 @@ async fn give_up(session: &Session, shard: &Shard, why: &str) -> Result<(), End>
         return Err(End::Stop(format!("{failure}, and the key cannot be read from the source: {why}")));
     }
     session.warn(format!(
-        "JSON documents and hashes with expired fields may differ, as they cannot be read from the source: {why}"
+        "JSON documents, new Bloom filters and hashes with expired fields may differ, as they cannot be read from the source: {why}"
     ));
     Ok(())
 }

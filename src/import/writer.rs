@@ -7,6 +7,7 @@
 //! Invariant: a reply that the source's command did not get ends the session, unless its key is copied again.
 
 use super::doubts::{Doubts, Name, Watch, Watches};
+use super::filters::FilterDefaults;
 use super::indexes::Indexes;
 use super::lineage;
 use super::scan::Polled;
@@ -96,6 +97,8 @@ pub(super) struct Writer {
     pub(super) polled: BTreeMap<Name, Polled>,
     pub(super) doubts: Doubts,
     pub(super) indexes: Indexes,
+    /// By shard.
+    pub(super) filter_defaults: BTreeMap<Option<usize>, FilterDefaults>,
     pub(super) refused_caches: Option<super::caches::Refused>,
 }
 
@@ -117,6 +120,7 @@ impl Writer {
             polled: BTreeMap::new(),
             doubts: Doubts::default(),
             indexes: Indexes::default(),
+            filter_defaults: BTreeMap::new(),
             refused_caches: None,
         }
     }

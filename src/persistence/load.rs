@@ -16,7 +16,7 @@ use crate::state::snapshots::Load;
 use crate::state::{State, unix_ms};
 use crate::store::db::Tombstone;
 use crate::store::rdb::Leniency;
-use crate::store::rdb::file::{Access, Batch, FileReader, Item, Key, quoted, tombstones};
+use crate::store::rdb::file::{Access, Batch, FileReader, Item, Key, indexes, quoted, tombstones};
 use crate::store::table::Keyed;
 use crossbeam::channel::{Sender, bounded};
 use std::fs::File;
@@ -165,6 +165,10 @@ impl Loader<'_> {
                     let (outline, warnings) = Outline::of_saved(saved);
                     warnings.iter().for_each(|warning| tracing::warn!("{name}: {warning}"));
                     state.search.load(&outline.definitions().map(|definition| definition.made()).collect());
+                    Ok(())
+                }
+                Item::ModuleData(module) if module == indexes::MODULE => {
+                    tracing::warn!("{name}: {}", indexes::UNREADABLE);
                     Ok(())
                 }
                 Item::ModuleData(module) => {

@@ -6,6 +6,8 @@
 //!
 //! Invariant: each alias stands for an index of the outline.
 
+pub(crate) mod inert;
+
 use crate::client::shown;
 use crate::engine::parse::is;
 use crate::state::State;
@@ -17,9 +19,6 @@ use std::collections::BTreeMap;
 
 /// A database, and the name of an index or an alias.
 type Name = (usize, Vec<u8>);
-
-/// Redis itself indexes the older keys once it loads a snapshot, so this option is dropped.
-const SKIP_SCAN: &str = "skipinitialscan";
 
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct Outline {
@@ -53,8 +52,8 @@ impl Outline {
     pub(crate) fn of_saved(saved: Vec<SavedIndex>) -> (Outline, Vec<String>) {
         let (mut outline, mut warnings) = (Outline::default(), Vec::new());
         for SavedIndex { name, words, aliases, has_synonyms } in saved {
-            warnings
-                .extend(outline.define(0, &name, words).or_else(|| has_synonyms.then(|| no_synonyms(&name))));
+            warnings.extend(outline.define(0, &name, words));
+            warnings.extend(has_synonyms.then(|| no_synonyms(&name)));
             aliases.iter().for_each(|alias| outline.point(0, alias, &name));
         }
         (outline, warnings)
@@ -66,14 +65,16 @@ impl Outline {
         indexes.chain(aliases.into_iter().map(|((db, name), index)| Definition::Alias { db, name, index }))
     }
 
-    /// Adds or replaces an index. Returns a warning if it is left out instead.
+    /// Adds or replaces an index. Returns a warning if it is left out instead, or some of its options are.
     #[must_use]
     pub(crate) fn define(&mut self, db: usize, name: &[u8], words: Vec<Vec<u8>>) -> Option<String> {
-        let scanning = || words.iter().filter(|word| !is(word, SKIP_SCAN)).cloned().collect();
-        match Schema::parse(name, words.clone()).or_else(|_| Schema::parse(name, scanning())) {
+        let (words, inert) = inert::strip(&words);
+        match Schema::parse(name, words) {
             Ok(schema) => {
                 self.indexes.insert((db, schema.name), schema.words);
-                None
+                inert.map(|options| {
+                    format!("the index \"{}\" is kept without {options}, which Shoal lacks", shown(name))
+                })
             }
             Err(why) => {
                 self.remove(db, name);

@@ -10,7 +10,7 @@ use crate::state::replication::restored::{self, Description};
 use crate::state::search::{self, Definition};
 use crate::store::db::Tombstone;
 use crate::store::entry::Entry;
-use crate::store::rdb::file::{FileReader, Item, tombstones};
+use crate::store::rdb::file::{FileReader, Item, indexes, tombstones};
 use crate::store::table::Keyed;
 use crate::store::types::Limits;
 use indicatif::ProgressBar;
@@ -110,6 +110,9 @@ impl Snapshot {
                     let (outline, warnings) = Outline::of_saved(saved);
                     self.indexes.extend(outline.definitions());
                     self.warnings.extend(warnings);
+                }
+                Item::ModuleData(module) if module == indexes::MODULE => {
+                    self.warnings.push(indexes::UNREADABLE.into())
                 }
                 Item::ModuleData(module) => self.modules.push(module),
                 Item::Skipped(_) => {}

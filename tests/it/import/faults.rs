@@ -119,19 +119,32 @@ pub(super) fn full_sync(snapshot: &[u8], stream: &[u8]) -> Vec<u8> {
 
 /// A node with the key `old` that follows a server which answers PSYNC with `answer`.
 pub(super) fn following(answer: Vec<u8>, directives: &[&str]) -> Server {
+    following_port(scripted(vec![("PSYNC", answer)]), directives)
+}
+
+/// The port of a server that has `answers` for the requests with certain words, and says OK to all others.
+pub(super) fn scripted(answers: Vec<(&'static str, Vec<u8>)>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            let mut bytes = [0; 4096];
-            while let Ok(len @ 1..) = stream.read(&mut bytes) {
-                let requests = String::from_utf8_lossy(&bytes[..len]);
-                let count = if requests.contains("ACK") { 0 } else { requests.matches('*').count() };
-                let usual = b"+OK\r\n".repeat(count);
-                let _ = stream.write_all(if requests.contains("PSYNC") { &answer } else { &usual });
-            }
+            let (answers, mut bytes) = (answers.clone(), [0; 4096]);
+            std::thread::spawn(move || {
+                while let Ok(len @ 1..) = stream.read(&mut bytes) {
+                    let requests = String::from_utf8_lossy(&bytes[..len]);
+                    for request in requests.split('*').skip(1).filter(|request| !request.contains("ACK")) {
+                        let answer = answers.iter().find(|(word, _)| request.contains(word));
+                        let _ = stream.write_all(answer.map_or(b"+OK\r\n", |(_, answer)| answer));
+                    }
+                }
+            });
         }
     });
+    port
+}
+
+/// A node with the key `old` that follows the server at `port`.
+pub(super) fn following_port(port: u16, directives: &[&str]) -> Server {
     let node = harness::node(directives);
     ask(&node, "SET old 1");
     assert_eq!(ask(&node, &format!("REPLICAOF 127.0.0.1 {port}")), "+OK");
@@ -140,6 +153,8 @@ pub(super) fn following(answer: Vec<u8>, directives: &[&str]) -> Server {
 
 #[test]
 fn what_cannot_be_followed_stops_the_import_with_its_cause() {
+    const OF_VALKEY: &[u8] =
+        b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x059e308\x00\x0b\x00\xca\xf2\xe7\x33\x04\xec\x04\x66";
     let sync = |keys: &[u8], stream: &[u8]| {
         full_sync(&[b"REDIS0010", keys, b"\xff\0\0\0\0\0\0\0\0"].concat(), stream)
     };
@@ -149,6 +164,11 @@ fn what_cannot_be_followed_stops_the_import_with_its_cause() {
     for (answer, cause, key) in [
         (b"HTTP/1.1 400\r\n".to_vec(), "neither FULLRESYNC nor CONTINUE", "old"),
         (sync(b"\x07\x01m\x81\x6e\x5a\x28\x99\xf9\x6d\xac\x01\0", b""), "module type", "old"),
+        (
+            after_set(&encode(&[&b"RESTORE"[..], b"j", b"0", OF_VALKEY])),
+            "invalid JSON: number out of range",
+            "new",
+        ),
         (sync(b"\0\x01k\x3fcut", b""), "at offset", "old"),
         (after_set(b"\x1b[2J"), r"a command begins with '\x1b'", "new"),
         (after_set(&unknown.concat()), "CF.ADD", "new"),

@@ -3,7 +3,7 @@
 //! Redis 8.8 has written the samples `redis-8.8-indexes.*`. The snapshot has [`SAVED`], and indexes that need what Shoal
 //! lacks. The log that followed it alters, drops and adds some, and ends with the alias `end`.
 
-use super::faults::{following, full_sync};
+use super::faults::{following, following_port, full_sync, scripted};
 use super::followers::CALM;
 use super::*;
 use crate::harness::disk::Host;
@@ -28,12 +28,15 @@ const SAVED: &[&str] = &[
     "HSET o:1 t a",
     r#"JSON.SET d:1 $ {"t":["a","b"],"v":[1,2]}"#,
 ];
+/// Those that had options which Shoal lacks.
+const SIMPLIFIED: &[&str] =
+    &["FT.CREATE german SCHEMA t TEXT", "FT.CREATE ranked SCHEMA t TEXT", "FT.CREATE sounds SCHEMA t TEXT"];
 const LEFT_OUT: &[&str] = &[
     "\"places\" is left out: GEO",
     "\"adults\" is left out: FILTER",
-    "\"german\" is left out: LANGUAGE",
-    "\"ranked\" is left out: a WEIGHT",
-    "\"sounds\" is left out: PHONETIC",
+    "\"german\" is kept without LANGUAGE",
+    "\"ranked\" is kept without WEIGHT",
+    "\"sounds\" is kept without PHONETIC",
     "the synonyms of the index \"people\"",
 ];
 const NONE: &str = "-SEARCH_INDEX_NOT_FOUND";
@@ -77,7 +80,7 @@ fn await_index(node: &Server, name: &str) {
 fn a_snapshot_of_redis_gives_the_indexes_that_shoal_can_serve() {
     let Some(host) = loaded("dump.rdb", SNAPSHOT) else { return };
     let (made, target) = (harness::node(&[]), harness::node(&[]));
-    run(&made, SAVED);
+    run(&made, &[SAVED, SIMPLIFIED].concat());
     let said = restore(&host.dir.join("dump.rdb"), &target);
     for warning in LEFT_OUT {
         assert!(said.contains(warning), "{said}");
@@ -105,7 +108,7 @@ fn the_log_and_the_stream_of_redis_change_indexes() {
     host.start();
     for node in [host.server(), &importer] {
         let answers = [
-            ("FT._LIST", "[+docs +late +people]"),
+            ("FT._LIST", "[+docs +german +late +people +ranked +sounds]"),
             ("FT.SEARCH staff @city:{oslo}", "[:1 \"p:1\""),
             ("FT.SEARCH current @t:{b}", "[:1 \"d:1\""),
             ("FT.SEARCH end *", "[:1 \"l:1\""),
@@ -128,16 +131,58 @@ fn redis_drops_its_indexes_with_any_database() {
     }
 }
 
+/// Such an index was left out, although all its documents could be found.
 #[test]
-fn indexes_of_an_unknown_version_are_left_out_with_a_warning() {
+fn an_index_is_kept_without_the_options_that_leave_its_documents_as_they_are() {
+    let lines = [
+        "FT.CREATE i PREFIX 2 language skipinitialscan LANGUAGE french LANGUAGE_FIELD l SCORE 0.5 SCORE_FIELD s \
+         PAYLOAD_FIELD schema TEMPORARY 90 SKIPINITIALSCAN SCHEMA t TEXT weight NUMERIC language TAG phonetic TEXT",
+        "FT.ALTER i SCHEMA ADD title TEXT WEIGHT 5.0 PHONETIC dm:fr SORTABLE",
+        "HSET language:1 weight 3 language fr phonetic pe title mer",
+        "FT.ALIASADD end i",
+    ];
+    let stream = lines.map(|line| encode(&Vec::from_iter(line.split(' ')))).concat();
+    let node = following(full_sync(SNAPSHOT, &stream), &[]);
+    await_index(&node, "end");
+    expect(
+        &mut node.connect(),
+        &[("FT.SEARCH i '@weight:[3 3] @language:{fr} @phonetic:pe @title:mer'", "[:1 ")],
+    );
+    let of_index =
+        "without LANGUAGE, LANGUAGE_FIELD, PAYLOAD_FIELD, SCORE, SCORE_FIELD, SKIPINITIALSCAN, TEMPORARY,";
+    await_log(&node, &[of_index, "\"i\" is kept without PHONETIC, WEIGHT,"]);
+}
+
+#[test]
+fn indexes_of_an_unknown_version_are_asked_for_or_left_out_with_a_warning() {
     let mut file = [&SNAPSHOT[..SNAPSHOT.len() - 8], &[0; 8]].concat();
     let id = file.windows(3).position(|bytes| bytes == b"\xb1\xd0\x1a").expect("the id of the module type");
-    file[id + 2] += 1;
+    file[id + 2] -= 2;
     let Some(host) = loaded("dump.rdb", &file) else { return };
-    await_that(host.server(), "the warning", || host.log().contains("ft_index0, which are left out"));
+    let (target, warning) = (harness::node(&[]), "only those of Redis 8.8 can be read");
+    await_that(host.server(), "the warning", || host.log().contains(warning));
+    assert!(restore(&host.dir.join("dump.rdb"), &target).contains(warning));
+    assert_eq!([host.server(), &target].map(|node| ask(node, "DBSIZE")), [":3"; 2]);
+
     let importer = following(full_sync(&file, LOG), &[]);
     await_index(&importer, "end");
     await_log(&importer, &["search indexes are left out, as they cannot be read"]);
+
+    let info = "*4 +index_definition *8 +key_type +HASH +prefixes *1 +p: +default_language +german +default_score +1 \
+                +attributes *1 *8 +identifier +name +attribute +name +type +TEXT +WEIGHT +2 ";
+    let port = scripted(vec![
+        ("PSYNC", full_sync(&file, b"")),
+        ("FT._LIST", encode(&["people"])),
+        ("FT.INFO", info.replace(' ', "\r\n").into()),
+        ("DBSIZE", b":0\r\n".into()),
+        ("SCAN", b"*2\r\n$1\r\n0\r\n*0\r\n".into()),
+    ]);
+    let importer = following_port(port, &[]);
+    await_that(&importer, "the document", || ask(&importer, "FT.SEARCH people ann").starts_with("[:1 "));
+    run(&target, &["FLUSHALL", "FT.CREATE people PREFIX 1 p: SCHEMA name TEXT"]);
+    let (code, said) =
+        compare(&[&format!("redis://127.0.0.1:{port}/0"), &format!("redis://{}/0", target.resp_addr())]);
+    assert!(code == Some(0) && said.contains("the same but for LANGUAGE, WEIGHT"), "{said}");
 }
 
 #[test]
@@ -174,7 +219,7 @@ fn a_restore_adds_the_indexes_whose_names_are_free() {
     let said = restore(&host.dir.join("dump.rdb"), &target);
     assert!(said.contains("the index \"people\" of database 0 is kept as the target has it"), "{said}");
     let answers = [
-        ("FT._LIST", "[+docs +old +people]"),
+        ("FT._LIST", "[+docs +german +old +people +ranked +sounds]"),
         ("FT.SEARCH staff @city:{oslo}", "[:1 "),
         ("SELECT 3", "+OK"),
         ("FT.SEARCH a *", "[:1 "),

@@ -3,7 +3,7 @@
 //! Redis 8.8 with its modules has written the samples `redis-8.8-modules*`: a snapshot, the log that followed it, the snapshot
 //! after that, and a rewritten log of its filters alone.
 
-use super::faults::{following, full_sync};
+use super::faults::{following, following_port, full_sync, scripted};
 use super::followers::CALM;
 use super::*;
 use crate::harness::cluster::key_at;
@@ -78,6 +78,43 @@ fn the_filters_of_valkey_are_refused_or_left_out_with_their_later_items() {
     let node = following(answer, &["--skip-unknown-types", "yes"]);
     await_that(&node, "the last command", || ask(&node, "EXISTS end") == ":1");
     assert_eq!([ask(&node, "DBSIZE"), info(&node, "shoal_skipped_types")], [":1", "bloomfltr=1"]);
+}
+
+/// The filters that the stream made had the importer's `bf-*` values, and so other bits than at the source.
+#[test]
+fn new_filters_get_the_directives_of_the_source_or_are_copied() {
+    let lines = [
+        "BF.ADD a 1",
+        "BF.MADD b 1 2 3 4 5",
+        "BF.INSERT c CAPACITY 2 ITEMS 1 2 3",
+        "BF.RESERVE d 0.1 9",
+        "BF.RESERVE e 0.1 9 EXPANSION 7",
+        "BF.RESERVE f 0.1 9 NONSCALING",
+    ];
+    let sync = |lines: &[&str]| {
+        let stream = Vec::from_iter(lines.iter().flat_map(|line| encode(&Vec::from_iter(line.split(' ')))));
+        (full_sync(b"REDIS0011\xff\0\0\0\0\0\0\0\0", &stream), stream.len())
+    };
+    let (model, mut answers) = (harness::node(&[]), vec![("PSYNC", sync(&lines).0)]);
+    for (name, value) in [("bf-initial-size", "3"), ("bf-error-rate", "0.0001"), ("bf-expansion-factor", "5")]
+    {
+        assert_eq!(ask(&model, &format!("CONFIG SET {name} {value}")), "+OK");
+        answers.push((name, encode(&[name, value])));
+    }
+    lines.iter().for_each(|line| assert!(!ask(&model, line).starts_with('-')));
+    let node = following_port(scripted(answers), &[]);
+    await_that(&node, "all filters", || ask(&node, "DBSIZE") == ":6");
+    assert_same(&model, &node);
+
+    let (answer, offset) = sync(&lines[..1]);
+    let dump = model.connect().line("DUMP a").expect("a reply");
+    let info = format!("master_replid:{}\r\nmaster_repl_offset:{offset}", "a".repeat(40));
+    let bulk = |bytes: &[u8]| [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat();
+    let copy =
+        [&b"*3\r\n"[..], &bulk(dump.text().expect("a dump")), b":-1\r\n", &bulk(info.as_bytes())].concat();
+    let answers = vec![("PSYNC", answer), ("CONFIG", b"-NOPERM\r\n".into()), ("EXEC", copy)];
+    let node = following_port(scripted(answers), &[]);
+    await_that(&node, "the copy", || ask(&node, "DUMP a") == ask(&model, "DUMP a"));
 }
 
 /// No key event tells of an item.

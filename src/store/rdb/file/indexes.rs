@@ -14,6 +14,9 @@ use crate::store::rdb::modules::{double, string, unsigned};
 
 /// The name of the module type that holds them.
 pub(crate) const MODULE: &str = "ft_index0";
+/// What to say of a file that has them in another version.
+pub(crate) const UNREADABLE: &str = "its search indexes, if any, are left out, as only those of Redis 8.8 can be read. Their keys \
+    are not affected: create the indexes again, or import from the running server";
 /// Its id in version 26.
 pub(super) const ID: u64 = 0x7edf_e29d_d7b1_d01a;
 
@@ -28,7 +31,7 @@ const SAVINGS: [(u64, &str); 4] = [(1, "NOOFFSETS"), (64, "NOHL"), (2, "NOFIELDS
 /// The flags of a field, in the order that FT.CREATE wants.
 const FIELD_FLAGS: [(u64, &str); 8] = [
     (2, "NOSTEM"),
-    (8, "PHONETIC"),
+    (8, "PHONETIC dm:en"),
     (64, "WITHSUFFIXTRIE"),
     (256, "INDEXEMPTY"),
     (512, "INDEXMISSING"),
@@ -42,7 +45,7 @@ const METRICS: [&str; 3] = ["L2", "IP", "COSINE"];
 /// An index of database 0.
 pub(crate) struct SavedIndex {
     pub(crate) name: Vec<u8>,
-    /// What follows the name in FT.CREATE. Options that Shoal lacks have no operands: they are only there to be refused by name.
+    /// What follows the name in FT.CREATE. Options that Shoal lacks are only there to be named, so their operands may be wrong.
     pub(crate) words: Vec<Vec<u8>>,
     pub(crate) aliases: Vec<Vec<u8>>,
     pub(crate) has_synonyms: bool,
@@ -61,7 +64,7 @@ fn index(reader: &mut Reader) -> Option<SavedIndex> {
     let mut words = vec!["ON".into(), text(reader)?];
     words.extend(counted("PREFIX", list(reader, text)?));
     for option in ["FILTER", "LANGUAGE_FIELD", "SCORE_FIELD", "PAYLOAD_FIELD"] {
-        words.extend(list(reader, text)?.first().map(|_| option.into()));
+        words.extend(list(reader, text)?.into_iter().flat_map(|operand| [option.into(), operand]));
     }
     let (score, language, _indexes_all) = (double(reader)?, number(reader)?, number(reader)?);
     words.extend(["SCORE".into(), score.to_string().into()]);
@@ -74,12 +77,12 @@ fn index(reader: &mut Reader) -> Option<SavedIndex> {
     }
     let (_lifetime_ms, aliases) = (number(reader)?, list(reader, text)?);
     let others = [
-        (language != 0, "LANGUAGE"),
-        (flags & IS_TEMPORARY != 0, "TEMPORARY"),
+        (language != 0, "LANGUAGE other"),
+        (flags & IS_TEMPORARY != 0, "TEMPORARY 1"),
         (flags & HAS_MANY_TEXTS != 0, "MAXTEXTFIELDS"),
     ];
     let options = SAVINGS.map(|(flag, option)| (flags & flag == 0, option)).into_iter().chain(others);
-    words.extend(options.filter(|(is_set, _)| *is_set).map(|(_, option)| option.into()));
+    words.extend(options.filter(|(is_set, _)| *is_set).flat_map(|(_, option)| split(option)));
     words.push("SCHEMA".into());
     words.extend(fields.into_iter().flatten());
     Some(SavedIndex { name, words, aliases, has_synonyms })
@@ -89,7 +92,7 @@ fn field(reader: &mut Reader) -> Option<Vec<Vec<u8>>> {
     let (name, path) = (text(reader)?, list(reader, text)?.pop());
     let (kind, flags, _place) = (number(reader)?, number(reader)?, number(reader)?);
     let mut words = Vec::from_iter(path.into_iter().flat_map(|path| [path, "AS".into()]).chain([name]));
-    let mut add = |more: &str| words.extend(more.split(' ').map(Vec::from));
+    let mut add = |more: &str| words.extend(split(more));
     match (kind, &numbers(reader)[..]) {
         (1, [_id, weight]) => add(&format!("TEXT WEIGHT {weight}")),
         (2, []) => add("NUMERIC"),
@@ -104,7 +107,10 @@ fn field(reader: &mut Reader) -> Option<Vec<Vec<u8>>> {
         _ => return None,
     }
     words.extend(
-        FIELD_FLAGS.into_iter().filter(|(bits, _)| flags & bits == *bits).map(|(_, option)| option.into()),
+        FIELD_FLAGS
+            .into_iter()
+            .filter(|(bits, _)| flags & bits == *bits)
+            .flat_map(|(_, option)| split(option)),
     );
     Some(words)
 }
@@ -125,6 +131,10 @@ fn vector(settings: &[f64]) -> Option<String> {
         // The only other algorithm.
         _ => "VECTOR SVS-VAMANA".into(),
     })
+}
+
+fn split(words: &str) -> impl Iterator<Item = Vec<u8>> {
+    words.split(' ').map(Vec::from)
 }
 
 /// An `option` of FT.CREATE that takes a count and so many `operands`.
