@@ -11,6 +11,7 @@ use super::{Form, Json, Kind, Node, Number};
 use crate::store::hasher::hash;
 use arrayvec::ArrayVec;
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The maximum number of elements in a block. Numbers then nearly fill a size class of the allocator.
@@ -72,8 +73,14 @@ impl Builder {
 
     #[inline]
     pub fn number(&mut self, number: Number) -> Made {
+        self.measured_number(number, number.text_len())
+    }
+
+    /// A number of which the length of the text is known.
+    #[inline]
+    pub fn measured_number(&mut self, number: Number, text_len: usize) -> Made {
         packed::push_number(&mut self.bytes, number);
-        Made::Packed { text_len: number.text_len() }
+        Made::Packed { text_len }
     }
 
     /// A string, which must be UTF-8.
@@ -147,6 +154,42 @@ impl Builder {
         let name = item.name.map(|name| self.copy(name));
         let value = self.copy(item.value);
         self.add(open, name, value);
+    }
+
+    /// Adds the items of `block`, with `new` in place of those in `range`. Returns false and adds nothing if the current
+    /// block lacks the room. This is faster than adding them one by one, which prints each float to measure it.
+    pub fn add_spliced(
+        &mut self,
+        open: &mut Open,
+        block: Packed,
+        range: Range<usize>,
+        new: Option<Item>,
+    ) -> bool {
+        let values_per_item = if open.kind == Kind::Object { 2 } else { 1 };
+        let mut after = block.contents();
+        let before = after.split_off(values_per_item * range.start);
+        let removed = after.split_off(values_per_item * range.len());
+        let (kept, mut bytes) = (block.len() - range.len(), before.tagged_len() + after.tagged_len());
+        for node in new.iter().flat_map(|item| item.name.into_iter().chain([item.value])) {
+            let View::Packed(_) = node.0 else { return false };
+            bytes += node.weight();
+        }
+        if !open.has_room(kept + usize::from(new.is_some()), bytes) {
+            return false;
+        }
+        before.push_to(&mut self.bytes);
+        open.end = self.bytes.len();
+        if let Some(new) = new {
+            self.add_copy(open, new);
+        }
+        after.push_to(&mut self.bytes);
+        open.end = self.bytes.len();
+        if kept > 0 {
+            open.count += kept;
+            // After the opening bracket, one byte follows each name and each value.
+            open.text_len += block.text_len() - 1 - removed.map(|value| value.text_len() + 1).sum::<usize>();
+        }
+        true
     }
 
     /// Adds the items of a leaf. It is shared, unless they fit into the current block: that keeps blocks from dwindling.

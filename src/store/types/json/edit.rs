@@ -225,8 +225,29 @@ impl Pass<'_> {
         branches
     }
 
+    /// The quick way through a `leaf`, for the usual case of a block with one splice. Returns whether it applies.
+    fn splice_block(&mut self, open: &mut Open, leaf: Node) -> bool {
+        let (View::Packed(block), [splice, later @ ..]) = (leaf.0, self.splices) else { return false };
+        let (start, end) = (self.position, self.position + block.len());
+        let has_more = later.first().is_some_and(|next| next.range.start < end || end == self.len);
+        if has_more || splice.range.start < start || splice.range.end > end {
+            return false;
+        }
+        let range = splice.range.start - start..splice.range.end - start;
+        let old_name = || if leaf.kind() == Kind::Object { leaf.item(range.start)?.name } else { None };
+        let new = splice.item.map(|new| Item { name: new.name.or_else(old_name), ..new });
+        let is_done = self.builder.add_spliced(open, block, range, new);
+        if is_done {
+            (self.position, self.splices) = (end, later);
+        }
+        is_done
+    }
+
     /// Adds what replaces the items of `leaf`.
     fn leaf(&mut self, open: &mut Open, leaf: Node) {
+        if self.splice_block(open, leaf) {
+            return;
+        }
         for old in leaf.items() {
             let mut is_kept = true;
             while let Some(next) =

@@ -106,9 +106,7 @@ impl Precision {
     /// Appends a float of this format, with as few decimals as tell it from the others.
     pub(super) fn write(self, float: f64, out: &mut Vec<u8>) {
         if self == Precision::F32 {
-            return out.extend(
-                zmij::Buffer::new().format_finite(float as f32).bytes().filter(|byte| *byte != b'+'),
-            );
+            return spell_float(float as f32, |text| out.extend_from_slice(text.as_bytes()));
         }
         let rounded = |decimals: u32| {
             let scale = 10_u128.pow(decimals) as f64;

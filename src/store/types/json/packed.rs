@@ -31,7 +31,7 @@ pub(super) const ESCAPED: u8 = 14;
 const OBJECT: u8 = 15;
 const ARRAY: u8 = 16;
 const UNIFORM: u8 = ARRAY;
-const SHORT: u8 = 32;
+pub(super) const SHORT: u8 = 32;
 
 /// The sizes of the bodies up to `F64`.
 const WIDTHS: [u8; 13] = [0, 0, 0, 1, 1, 2, 2, 4, 4, 8, 8, 4, 8];
@@ -70,7 +70,7 @@ impl<'a> Packed<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn number(self) -> Option<Number> {
         Some(match self.tag {
             I8 => Number::Int(i8::from_le_bytes(self.fixed()).into()),
@@ -160,6 +160,29 @@ pub(super) struct Contents<'a> {
 impl<'a> Contents<'a> {
     pub fn tagged(bytes: &'a [u8]) -> Contents<'a> {
         Contents { uniform: 0, rest: bytes }
+    }
+
+    /// Takes the first `count` values, which must exist.
+    pub fn split_off(&mut self, count: usize) -> Contents<'a> {
+        let all = self.rest;
+        self.advance(count);
+        Contents { uniform: self.uniform, rest: &all[..all.len() - self.rest.len()] }
+    }
+
+    /// The most bytes that [`Contents::push_to`] appends.
+    pub fn tagged_len(&self) -> usize {
+        match self.uniform {
+            0 => self.rest.len(),
+            tag => self.rest.len() + self.rest.len() / usize::from(WIDTHS[usize::from(tag)]),
+        }
+    }
+
+    /// Appends the values, each with a tag.
+    pub fn push_to(self, out: &mut Vec<u8>) {
+        match self.uniform {
+            0 => out.extend_from_slice(self.rest),
+            _ => self.filter_map(Packed::number).for_each(|number| push_number(out, number)),
+        }
     }
 
     /// Skips `count` values, which must exist.

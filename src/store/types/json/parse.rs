@@ -1,7 +1,7 @@
 //! Parses JSON text straight into blocks. Errors have the words and positions that Redis gives.
 
 use super::build::{Builder, Made};
-use super::print::{ONES, plain_len};
+use super::print::{ONES, escape_overhead, plain_len};
 use super::{Json, JsonError, Kind, MAX_DEPTH, MAX_LOADED_DEPTH, Number, Precision, packed};
 
 const EOF_IN_VALUE: &str = "EOF while parsing a value";
@@ -52,7 +52,7 @@ struct Parser<'a> {
     unescaped: Vec<u8>,
 }
 
-impl Parser<'_> {
+impl<'a> Parser<'a> {
     #[inline]
     fn peek(&self) -> Option<u8> {
         self.text.as_bytes().get(self.at).copied()
@@ -85,7 +85,10 @@ impl Parser<'_> {
     fn value(&mut self, first: u8, levels: usize) -> Parsed<Made> {
         match first {
             b'"' => self.string(),
-            b'-' | b'0'..=b'9' => self.number(first).map(|number| self.builder.number(number)),
+            b'1'..=b'9' if let Some(made) = self.short_integer(first) => Ok(made),
+            b'-' | b'0'..=b'9' => {
+                self.number(first).map(|(number, text_len)| self.builder.measured_number(number, text_len))
+            }
             b'n' => self.constant(b"ull", packed::NULL),
             b't' => self.constant(b"rue", packed::TRUE),
             b'f' => self.constant(b"alse", packed::FALSE),
@@ -153,24 +156,51 @@ impl Parser<'_> {
         if self.token().ok_or(EOF_IN_OBJECT)? == b':' { Ok(name) } else { Err("expected `:`") }
     }
 
+    #[inline]
     fn string(&mut self) -> Parsed<Made> {
+        let plain = self.plain();
+        if self.peek() != Some(b'"') {
+            return self.escaped_string(plain);
+        }
+        self.at += 1;
+        Ok(self.builder.measured_string(plain, plain.len()))
+    }
+
+    /// Passes the bytes of a string that stand for themselves.
+    #[inline]
+    fn plain(&mut self) -> &'a [u8] {
+        let rest = &self.text.as_bytes()[self.at..];
+        let plain = &rest[..plain_len(rest)];
+        self.at += plain.len();
+        plain
+    }
+
+    /// The string that has begun with `start`.
+    fn escaped_string(&mut self, start: &[u8]) -> Parsed<Made> {
         self.unescaped.clear();
+        self.unescaped.reserve(self.text.len().min(packed::MAX_BYTES));
+        self.unescaped.extend_from_slice(start);
+        let mut overhead = 0;
         loop {
-            let rest = &self.text.as_bytes()[self.at..];
-            let plain = &rest[..plain_len(rest)];
-            self.at += plain.len();
-            let special = self.byte().ok_or(EOF_IN_STRING)?;
-            if special == b'"' && self.unescaped.is_empty() {
-                return Ok(self.builder.measured_string(plain, plain.len()));
-            }
-            self.unescaped.extend_from_slice(plain);
-            match special {
-                b'"' => return Ok(self.builder.string(&self.unescaped)),
-                b'\\' => {
-                    let character = self.escape()?;
-                    self.unescaped.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+            match self.byte().ok_or(EOF_IN_STRING)? {
+                b'"' => {
+                    return Ok(self
+                        .builder
+                        .measured_string(&self.unescaped, self.unescaped.len() + overhead));
                 }
+                b'\\' => match self.escape()? {
+                    ascii if ascii.is_ascii() => {
+                        overhead += escape_overhead(ascii as u8);
+                        self.unescaped.push(ascii as u8);
+                    }
+                    other => self.unescaped.extend_from_slice(other.encode_utf8(&mut [0; 4]).as_bytes()),
+                },
                 _ => return Err("control character (\\u0000-\\u001F) found while parsing a string"),
+            }
+            // Python escapes all that is not ASCII, so escapes often follow each other.
+            if self.peek() != Some(b'\\') {
+                let plain = self.plain();
+                self.unescaped.extend_from_slice(plain);
             }
         }
     }
@@ -208,7 +238,26 @@ impl Parser<'_> {
         unit.ok_or(INVALID_ESCAPE)
     }
 
-    fn number(&mut self, first: u8) -> Parsed<Number> {
+    /// The usual number, in one pass: a positive integer of up to 18 digits, which cannot overflow. Reads nothing of others.
+    #[inline]
+    fn short_integer(&mut self, first: u8) -> Option<Made> {
+        let mut integer = i64::from(first - b'0');
+        for (read, byte) in self.text.as_bytes()[self.at..].iter().enumerate() {
+            match byte {
+                b'0'..=b'9' if read < 17 => integer = 10 * integer + i64::from(byte - b'0'),
+                b'0'..=b'9' | b'.' | b'e' | b'E' => break,
+                _ => {
+                    self.at += read;
+                    return Some(self.builder.measured_number(Number::Int(integer), 1 + read));
+                }
+            }
+        }
+        None
+    }
+
+    /// A number, and the length of the text that it is printed as.
+    #[inline]
+    fn number(&mut self, first: u8) -> Parsed<(Number, usize)> {
         let start = self.at - 1;
         self.at -= usize::from(first != b'-');
         if let [b'0', b'0'..=b'9', ..] = self.text.as_bytes()[self.at..] {
@@ -221,6 +270,7 @@ impl Parser<'_> {
             self.at += 1;
             self.digits()?;
         }
+        let fraction_end = self.at;
         if let Some(b'e' | b'E') = self.peek() {
             self.at += 1;
             self.at += usize::from(matches!(self.peek(), Some(b'+' | b'-')));
@@ -231,17 +281,18 @@ impl Parser<'_> {
             && text != "-0"
             && let Ok(integer) = text.parse().map(Number::Int).or_else(|_| text.parse().map(Number::Big))
         {
-            return Ok(integer);
+            return Ok((integer, text.len()));
         }
-        text.parse()
-            .ok()
-            .filter(|float: &f64| float.is_finite())
-            .map(Number::Float)
-            .ok_or("number out of range")
+        let float = text.parse().ok().filter(|float: &f64| float.is_finite()).ok_or("number out of range")?;
+        // A double keeps any 15 digits, so most short decimals are printed as they came, and need no printing to be measured.
+        let is_printed_alike =
+            self.at == fraction_end && text.len() <= 16 && !text.ends_with('0') && float.abs() >= 1e-5;
+        let number = Number::Float(float);
+        Ok((number, if is_printed_alike { text.len() } else { number.text_len() }))
     }
 
     fn rounded(&mut self, first: u8, precision: Precision) -> Parsed<Made> {
-        let float = precision.round(self.number(first)?.to_f64());
+        let float = precision.round(self.number(first)?.0.to_f64());
         if float.is_finite() {
             return Ok(self.builder.number(Number::Float(float)));
         }

@@ -45,6 +45,16 @@ pub(super) fn escaped_len(string: &[u8]) -> usize {
     len
 }
 
+/// How many bytes longer the text of a string gets by escaping this `byte`.
+#[inline]
+pub(super) fn escape_overhead(byte: u8) -> usize {
+    match byte {
+        b'"' | b'\\' | 8..=10 | 12 | 13 => 1,
+        ..0x20 => 5,
+        _ => 0,
+    }
+}
+
 fn escape(mut string: &[u8], mut emit: impl FnMut(&[u8])) {
     loop {
         let (plain, rest) = string.split_at(plain_len(string));
@@ -79,6 +89,12 @@ fn delimiters(kind: Kind) -> [u8; 2] {
 #[inline]
 fn write_packed(value: Packed, floats: Floats, out: &mut Vec<u8>) {
     match value.tag {
+        // Names and most strings, which need none of the tests below.
+        packed::SHORT.. => {
+            out.push(b'"');
+            out.extend_from_slice(value.body);
+            out.push(b'"');
+        }
         packed::NULL => out.extend_from_slice(b"null"),
         packed::FALSE => out.extend_from_slice(b"false"),
         packed::TRUE => out.extend_from_slice(b"true"),
