@@ -338,11 +338,57 @@ fn paths_have_limits() {
     ] {
         let budget = &mut Budget::of(&deep);
         // Most of it, to save time.
-        budget.spend(1_900_000).unwrap();
+        budget.spend(9_900_000).unwrap();
         assert_eq!(
             Path::parse(path.as_bytes()).and_then(|path| path.visit(&deep, budget, |_, _| true)),
             Err(error)
         );
+    }
+}
+
+/// The limit refused a join of 1,000 values with 1,500, and one pass of an ordinary regular expression over 100 KB.
+#[test]
+fn ordinary_filters_stay_within_the_limits() {
+    let numbers = |range: std::ops::Range<u32>| Vec::from_iter(range);
+    let strings = vec!["lorem ipsum ".repeat(80); 1000];
+    for (document, path) in [
+        (serde_json::json!([numbers(0..1000), numbers(999..2500)]), "$[1][?(@==$[0][*])]"),
+        (serde_json::json!([strings, ["ann@example"]]), "$.*[?(@=~'^[a-z]{1,255}@')]"),
+    ] {
+        let (document, path) = (json(&document.to_string()), Path::parse(path.as_bytes()).unwrap());
+        assert_eq!(path.select(&document).map(|matches| matches.len()), Ok(1));
+    }
+}
+
+#[test]
+fn the_parser_knows_the_printed_length_of_numbers_and_escapes() {
+    let rng = &mut Rng::with_seed(1);
+    for _ in 0..5000 {
+        let [whole, fraction] = [rng.u32(..20), rng.u32(..18)].map(|digits| rng.u64(..10_u64.pow(digits)));
+        let (sign, zeros) = (["", "-"][rng.usize(..2)], "0".repeat(rng.usize(..7)));
+        let exponent = ["", "", "", "e1"][rng.usize(..4)];
+        check::text(format!("[{sign}{whole}.{zeros}{fraction}{exponent},{sign}{whole}]").as_bytes());
+    }
+    (0..0x100).for_each(|unit| check::text(format!(r#"["a\u{unit:04x}\/b"]"#).as_bytes()));
+}
+
+#[test]
+fn single_changes_work_at_the_edges_of_blocks() {
+    let (long, many) = (format!("{:?}", "x".repeat(4000)), format!("[{}]", ["1"; 600].join(",")));
+    for (old, len) in [("1", 1), ("0.5", 503), ("300", 504), ("0.1", 505), (&long, 2), (&long, 5)] {
+        let array = |elements: &[&str]| json(&format!("[{}]", elements.join(",")));
+        let before = array(&vec![old; len]);
+        for (new, at) in
+            ["-1", "0.5", &long, &many].into_iter().flat_map(|new| [0, len - 1, len].map(|at| (new, at)))
+        {
+            let mut elements = vec![old; len];
+            elements.insert(at, new);
+            let after = before.root().with_elements(at, &[json(new)]);
+            assert!(
+                after == array(&elements) && after.root().without([at]) == before,
+                "{new:.9} at {at} of {len}"
+            );
+        }
     }
 }
 

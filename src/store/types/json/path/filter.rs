@@ -4,6 +4,7 @@ use super::select::{Budget, Search};
 use super::{PathError, Step};
 use crate::store::types::json::{Json, Kind, Node};
 use regex_lite::{Regex, RegexBuilder};
+use smallvec::{SmallVec, smallvec};
 use std::cmp::Ordering;
 
 /// The sizes of compiled regular expressions that are told apart, in bytes. The last is the limit.
@@ -62,6 +63,7 @@ impl Filter {
     fn evaluate<'a>(&self, current: Node<'a>, search: &mut Search<'a, '_>) -> Result<bool, PathError> {
         match self {
             Filter::AnyOfAll(groups) => {
+                // All conditions of a group hold if none fails.
                 any(groups, |all| Ok(!any(all, |one| Ok(!one.holds(current, search)?))?))
             }
             Filter::Exists(term) => Ok(!term.values(current, search)?.is_empty()),
@@ -82,12 +84,18 @@ impl Term {
         &'t self,
         current: Node<'a>,
         search: &mut Search<'a, '_>,
-    ) -> Result<Vec<Node<'t>>, PathError> {
-        match self {
-            Term::Literal(value) => Ok(vec![value.root()]),
-            Term::Current(steps) => search.operands(steps, current),
-            Term::Root(steps) => search.operands(steps, search.root),
-        }
+    ) -> Result<SmallVec<[Node<'t>; 1]>, PathError> {
+        let (steps, from) = match self {
+            Term::Literal(value) => return Ok(smallvec![value.root()]),
+            Term::Current(steps) => (steps, current),
+            Term::Root(steps) => (steps, search.root),
+        };
+        let mut values = SmallVec::<[Node<'t>; 1]>::new();
+        search.run(steps, from, &mut |value, _| {
+            values.push(value);
+            true
+        })?;
+        Ok(values)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds the matches of a path, depth first. Only filters recurse, as scripts have small stacks.
+//! Finds the matches of a path, depth first. Only filters recurse, and their nesting is limited.
 
 use super::filter::Pattern;
 use super::{PathError, Step};
@@ -18,7 +18,7 @@ pub(crate) struct Budget {
 impl Budget {
     pub fn of(document: &Json) -> Budget {
         let bytes = document.text_len();
-        Budget { visits: 2_000_000 + 16 * bytes, matches: 1_000_000 + bytes / 2 }
+        Budget { visits: 10_000_000 + 64 * bytes, matches: 1_000_000 + bytes / 2 }
     }
 
     /// Allows fewer repeated matches, as each may rewrite a block.
@@ -114,16 +114,6 @@ impl<'a, 'b> Search<'a, 'b> {
                 frames.pop();
             };
         }
-    }
-
-    /// The values of an operand of a filter.
-    pub fn operands(&mut self, steps: &[Step], from: Node<'a>) -> Result<Vec<Node<'a>>, PathError> {
-        let mut values = Vec::new();
-        self.run(steps, from, &mut |value, _| {
-            values.push(value);
-            true
-        })?;
-        Ok(values)
     }
 
     /// The position and the value of the next item that the frame's step selects.
