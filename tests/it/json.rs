@@ -41,6 +41,8 @@ fn what_redis_loses_or_refuses_works() {
             (r#"JSON.MSET k $[0] {} k $[0].a '"x1"' k $[1] 0.9762551055929201"#, "+OK"),
             (r#"JSON.GET k '$[?(@.a=~"\\d")].a'"#, r#""['x1']""#),
             ("JSON.GET k [1] [0]", r#""{'[1]':0.9762551055929201,'[0]':{'a':'x1'}}""#),
+            ("JSON.SET k $ [[1,2],2,3]", "+OK"),
+            ("JSON.GET k $[?(@==$[0][*])]", r#""[2]""#),
             ("JSON.SET k $ [[1]]", "+OK"),
             ("JSON.CLEAR k $..*", ":2"),
             ("JSON.GET k", r#""[[]]""#),
@@ -67,6 +69,21 @@ fn no_write_nests_deeper_than_can_be_loaded() {
             ("DEBUG RELOAD", "+OK"),
             (r#"EVAL "return #redis.call('JSON.RESP', KEYS[1])" 1 k"#, ":2"),
         ],
+    );
+}
+
+/// Valkey 9.1 with valkey-json wrote this dump. It is compressed, and has the numbers as they were sent.
+#[test]
+fn a_dump_of_valkey_is_restored() {
+    let dump = b"\x07\x81E\xe2R8\xdf\x91,\x03\x05\xc36@j\x1f{\x22n\x22:[1E+2,0.10,1844\
+        674407370955\x0d1616],\x22\xc3\xa9\x22:\x22ab\xe01\x01\x01\x22}\x00P\x00\
+        \x98\xa6\x07b\x03\x178j";
+    let node = harness::node(&[]);
+    let mut client = node.connect();
+    assert_eq!(client.call(&[&b"RESTORE"[..], b"k", b"0", dump]).expect("a reply").to_string(), "+OK");
+    check(
+        &mut client,
+        &[("JSON.GET k n", r#""[100.0,0.1,1.8446744073709552e19]""#), (r#"JSON.STRLEN k '["é"]'"#, ":60")],
     );
 }
 
