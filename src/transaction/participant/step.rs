@@ -272,6 +272,11 @@ struct Running<'r, 'w, 'c> {
 impl<'w> Running<'_, 'w, '_> {
     /// Does a piece of work; `None` if the step cannot go on.
     fn work(&mut self, work: Work) -> Option<()> {
+        // An importer that has been replaced may have begun this long ago.
+        let client = &self.context.client;
+        if client.is_importer() && self.context.state.import.refuses(client.author.client) {
+            return None;
+        }
         let output = match work {
             Work::Call(call) => self.call(&call)?,
             Work::Check(number, watched) => {
@@ -349,10 +354,6 @@ impl<'w> Running<'_, 'w, '_> {
     fn call(&mut self, call: &Call) -> Option<Option<Output>> {
         let (state, args) = (self.context.state, call.args.as_args());
         let row = table::find(args).ok().filter(|_| call.db < state.keyspace.max_databases())?;
-        // An importer that has been replaced may have begun this long ago.
-        if self.context.client.is_importer() && state.import.refuses(self.context.client.author.client) {
-            return None;
-        }
         let mut partitions =
             reach(&state.keyspace.sharding(), call.db, state.keyspace.databases(), row.command, args);
         if table::is_whole(row.command) {
