@@ -14,6 +14,8 @@
 //! - It reads wildcards, filters, blanks in names and the negative indexes of JSON.ARRTRIM in its own way.
 //! - A command may fail only here, as Valkey's do that overflow an integer.
 //!
+//! Shoal itself differs from Redis 8.8 where that loses digits or elements (`docs/json.md`).
+//!
 //! Nor is the size of a new Bloom filter known if the source does not show its directives (`filters.rs`).
 //!
 //! A source without any of these pays nothing for this.
@@ -26,7 +28,7 @@ use crate::state::unix_ms;
 use crate::store::rdb;
 use crate::store::types::json::Path;
 use shoal_protocol::resp::{Args, OwnedArgs, Reply, parse_u64};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How far the source's clock may be ahead.
 const CLOCK_SKEW_MS: i64 = 1000;
@@ -47,6 +49,8 @@ enum Sign {
     Expires,
     /// The command fails.
     Failure,
+    /// It fails, or gives a number that is no integer.
+    Fraction,
     /// RENAME does not find the key. Valkey can have hashes without any field.
     NoSuchKey,
     /// SWAPDB takes the doubts along.
@@ -107,6 +111,13 @@ impl Doubts {
         let (mut own, number) = (watch(Sign::Never), |at| Some(parse_u64(args.get(at)?)? as usize));
         match name {
             _ if self.is_of_valkey && differs_at_valkey(name, args) => own.sign = Sign::Always,
+            _ if differs_at_redis(name, args) => own.sign = Sign::Always,
+            // Redis rounds an element to the format of its array.
+            "json.numincrby" | "json.nummultby" | "json.numpowby"
+                if matches!(args.get(2), Some([.., b']' | b'*'])) =>
+            {
+                own.sign = Sign::Fraction
+            }
             _ if name.starts_with("json.") => {
                 let is_root = matches!(args.get(2), None | Some(b"$" | b"."));
                 let probe =
@@ -155,7 +166,8 @@ impl Doubts {
         let keys = self.of(watch.shard);
         let is_shown = match (watch.sign, reply) {
             (Sign::NoSuchKey, Reply::Error(text)) => mentions(text, "no such key"),
-            (Sign::Failure, _) => failure.is_some(),
+            (Sign::Fraction, Reply::Bulk(text)) => text.iter().any(|byte| b".e".contains(byte)),
+            (Sign::Failure | Sign::Fraction, _) => failure.is_some(),
             (_, Reply::Error(_)) => false,
             (Sign::Always, _) | (Sign::Gone, Reply::Int(0)) | (Sign::Expires, Reply::Int(0..)) => true,
             (Sign::Expired, Reply::Array(times)) => {
@@ -201,6 +213,17 @@ fn differs_at_valkey(name: &str, args: Args) -> bool {
     }
 }
 
+/// Likewise at Redis: a key or an element may be named twice, or matches may lie within each other.
+fn differs_at_redis(name: &str, args: Args) -> bool {
+    let path_has = |part| args.get(2).is_some_and(|path| mentions(path, part));
+    match name {
+        "json.del" | "json.forget" => path_has(","),
+        "json.merge" => path_has(".."),
+        "json.mset" => BTreeSet::from_iter(args.iter().skip(1).step_by(3)).len() < args.len() / 3,
+        _ => false,
+    }
+}
+
 fn restores_expiring_fields(args: Args) -> bool {
     foreign::is_restore(args) && args.get(3).is_some_and(rdb::has_expiring_fields)
 }
@@ -242,6 +265,12 @@ mod tests {
             ("json.arrtrim k $.a 0 -1", Reply::Int(1), false, true),
             ("json.arrtrim k $.a 0 1", Reply::Int(1), false, false),
             ("json.strappend k \"*\"", Reply::Int(1), false, false),
+            ("json.del k $[0,0]", Reply::Int(1), true, true),
+            ("json.mset k $.a {} k $.a.b 1", Reply::Int(1), true, true),
+            ("json.mset k $ 1 l $ 1", Reply::Int(1), false, true),
+            ("json.numincrby k $[0] 1", Reply::Bulk("[2.5]".into()), true, true),
+            ("json.numincrby k $[0] 1", Reply::Bulk("[2]".into()), false, false),
+            ("json.numincrby k $.a 1", Reply::Bulk("[2.5]".into()), false, false),
             ("json.numincrby k . 1", failed, true, true),
         ] {
             for (is_of_valkey, expected) in [(false, at_redis), (true, at_valkey)] {

@@ -62,6 +62,7 @@ async fn restore(options: Options) -> Result<u8, String> {
         None => target.directive("skip-unknown-types").await?.is_some_and(|value| value == "yes"),
     };
     let (shares, gap) = check(&options, skips_unknown).map_err(untouched)?;
+    let unserved_indexes: usize = shares.iter().map(|share| share.file.unserved_indexes).sum();
     settings::check(&mut target, &shares).await.map_err(untouched)?;
     settings::apply(&mut target, &shares, options.keeps_existing).await.map_err(untouched)?;
     let (mut loans, mut tally) = (Loans::default(), Tally::default());
@@ -87,7 +88,10 @@ async fn restore(options: Options) -> Result<u8, String> {
         ));
     }
     restore.count(&mut target, &tally).await?;
-    gap.map_or(Ok(0), Err)
+    let unserved = (unserved_indexes > 0 && !skips_unknown).then(|| {
+        format!("all keys are restored, but not {unserved_indexes} of the search indexes. --skip-unknown-types accepts that")
+    });
+    gap.or(unserved).map_or(Ok(0), Err)
 }
 
 /// Does the `work` until SIGINT or SIGTERM, which must not end the process while settings of the target are raised.

@@ -5,6 +5,7 @@
 
 use crate::cluster::metadata::{Setting, Settings};
 use crate::cluster::search;
+use crate::state::sync::event_count::EventCount;
 use crate::store::index::Schemas;
 use crate::store::index::schema::Schema;
 use parking_lot::Mutex;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The name of the fields of a snapshot that hold a [`Definition`].
 pub(crate) const FIELD: &[u8] = b"shoal-index";
@@ -124,6 +125,11 @@ impl Definitions {
         self.schemas.get(&db)
     }
 
+    /// No database from this one on has an index.
+    pub(crate) fn databases(&self) -> usize {
+        self.schemas.last_key_value().map_or(0, |(db, _)| db + 1)
+    }
+
     /// The index with this very name.
     pub(crate) fn index(&self, db: usize, name: &[u8]) -> Option<&Arc<Schema>> {
         self.of(db)?.named(name)
@@ -167,7 +173,7 @@ impl Definitions {
 /// A node's definitions.
 #[derive(Default)]
 pub(crate) struct Catalog {
-    version: AtomicU64,
+    version: EventCount,
     present: Mutex<Arc<Definitions>>,
     /// Whether they are a cluster's. A member's files may have older ones, which must not replace these.
     is_agreed: AtomicBool,
@@ -176,7 +182,12 @@ pub(crate) struct Catalog {
 impl Catalog {
     /// The version of the present definitions; 0 if there have never been any.
     pub(crate) fn version(&self) -> u64 {
-        self.version.load(Ordering::Acquire)
+        self.version.get()
+    }
+
+    /// Ready once they have another version than that which was `seen`.
+    pub(crate) async fn newer(&self, seen: u64) {
+        self.version.wait_for(|version| version != seen).await;
     }
 
     pub(crate) fn now(&self) -> Arc<Definitions> {
@@ -222,7 +233,7 @@ impl Catalog {
         if all != present.all || revision != present.revision {
             crate::store::value::note_use_of_modules();
             *present = Arc::new(present.followed_by(all, revision));
-            self.version.store(present.version, Ordering::Release);
+            self.version.set(present.version);
         }
     }
 }

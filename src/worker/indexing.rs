@@ -16,15 +16,16 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Looks after the indexes of `worker`, one of `workers`, for ever.
 pub(crate) async fn run(worker: Rc<Worker>, workers: usize) {
-    // A version without any definitions, which all its partitions have taken.
-    let mut idle_version = 0;
+    let catalog = &worker.state.search;
+    catalog.newer(0).await;
     loop {
-        tokio::time::sleep(until_due(INTERVAL)).await;
-        if worker.state.search.version() != idle_version {
-            let definitions = worker.state.search.now();
-            if pass(&worker, workers, &definitions).await && definitions.iter().len() == 0 {
-                idle_version = definitions.version;
-            }
+        let definitions = catalog.now();
+        // A new index is taken up at once: writes that come before that are not charged for it, and may leave it no room.
+        let changed = catalog.newer(definitions.version);
+        if pass(&worker, workers, &definitions).await && definitions.iter().len() == 0 {
+            changed.await;
+        } else {
+            _ = tokio::time::timeout(until_due(INTERVAL), changed).await;
         }
     }
 }
@@ -32,6 +33,7 @@ pub(crate) async fn run(worker: Rc<Worker>, workers: usize) {
 /// Gives each partition of `worker` the indexes of these `definitions`; false if it had to leave one out.
 async fn pass(worker: &Worker, workers: usize, definitions: &Definitions) -> bool {
     let (state, mut budget, mut is_complete) = (&*worker.state, Budget::slice(), true);
+    let indexed = definitions.databases().min(state.keyspace.databases());
     for number in (worker.index..PARTITIONS).step_by(workers) {
         let mut is_done = false;
         while !is_done {
@@ -39,7 +41,7 @@ async fn pass(worker: &Worker, workers: usize, definitions: &Definitions) -> boo
                 // Older definitions would drop what a search has built since.
                 Some(_) if state.search.version() != definitions.version => return false,
                 Some(mut partition) => {
-                    is_done = (0..partition.dbs.used().count())
+                    is_done = (0..partition.dbs.used().count().max(indexed))
                         .all(|db| update(state, definitions, &mut partition, db, &mut budget));
                     state.count_memory(&mut partition);
                 }

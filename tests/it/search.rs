@@ -293,3 +293,15 @@ fn paths_that_would_stall_the_node_are_refused() {
     let reply = client.call(&Vec::from_iter(request)).expect("a reply").to_string();
     assert!(reply.starts_with("-SEARCH_LIMIT_OVER there are too many paths"), "{reply:.200}");
 }
+
+#[test]
+fn a_fast_load_into_a_small_cache_is_refused_before_searches_are() {
+    let node = harness::node(&["--workers", "1", "--cache", "small db=4 maxmemory=1mb policy=noeviction"]);
+    let mut client = node.connect();
+    pipeline(&mut client, ["SELECT 4", CREATE]);
+    let words = Vec::from_iter((0..60).map(|n| n.to_string())).join(",");
+    let replies = pipeline(&mut client, (0..4000).map(|n| format!("HSET doc:{n} body {words}")));
+    let stored = replies.iter().filter(|reply| *reply == ":1").count();
+    assert!((100..4000).contains(&stored), "{stored}");
+    assert_eq!(count(&mut client, "*"), stored as i64);
+}

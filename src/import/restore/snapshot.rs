@@ -45,6 +45,8 @@ pub(super) struct Snapshot {
     /// Its search indexes and aliases, and what is left out of them.
     pub(super) indexes: Vec<Definition>,
     pub(super) warnings: Vec<String>,
+    /// How many of its indexes Shoal cannot serve.
+    pub(super) unserved_indexes: usize,
     /// The names of the modules whose own data it has.
     pub(super) modules: Vec<String>,
     /// By database, about how much memory the keys of each partition take.
@@ -83,6 +85,7 @@ impl Snapshot {
             libraries: Vec::new(),
             indexes: Vec::new(),
             warnings: Vec::new(),
+            unserved_indexes: 0,
             modules: Vec::new(),
             memory: BTreeMap::new(),
             longest: 0,
@@ -107,7 +110,12 @@ impl Snapshot {
                 Item::Aux { name, value } => self.note_field(&name, &value)?,
                 Item::Library(source) => self.libraries.push(source),
                 Item::Indexes(saved) => {
-                    let (outline, warnings) = Outline::of_saved(saved);
+                    let (count, (outline, warnings)) = (saved.len(), Outline::of_saved(saved));
+                    self.unserved_indexes += count
+                        - outline
+                            .definitions()
+                            .filter(|kept| matches!(kept, Definition::Index { .. }))
+                            .count();
                     self.indexes.extend(outline.definitions());
                     self.warnings.extend(warnings);
                 }

@@ -65,7 +65,7 @@ impl Db {
         schemas: Option<&Arc<Schemas>>,
         budget: &mut Budget,
     ) -> Vec<Index> {
-        let Some(schemas) = schemas.filter(|_| !self.is_empty()) else {
+        let Some(schemas) = schemas else {
             return self
                 .search
                 .take()
@@ -74,6 +74,7 @@ impl Db {
                 .map(|(_, index)| *index)
                 .collect();
         };
+        let first_cursor = (!self.is_empty()).then_some(0);
         let indexes = self.search.get_or_insert_default();
         if Arc::ptr_eq(&indexes.schemas, schemas) {
             return Vec::new();
@@ -84,7 +85,7 @@ impl Db {
             (std::mem::take(&mut indexes.kept), std::mem::take(&mut indexes.unscanned));
         for (position, schema) in schemas.all().iter().enumerate() {
             let before = old.position(schema);
-            let cursor = before.map_or(Some(0), |before| unscanned.get(&before).copied());
+            let cursor = before.map_or(first_cursor, |before| unscanned.get(&before).copied());
             indexes.unscanned.extend(cursor.map(|cursor| (position, cursor)));
             if let Some(index) = before.and_then(|before| kept.all.remove(&before)) {
                 indexes.kept.add(position, index);

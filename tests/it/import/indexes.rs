@@ -56,15 +56,15 @@ fn loaded(name: &str, contents: &[u8]) -> Option<Host> {
     Some(host)
 }
 
-/// Restores a file, and returns what the tool has said.
-fn restore(file: &Path, target: &Server) -> String {
+/// Restores a file, which must give this exit `code`, and returns what the tool has said.
+fn restore(file: &Path, target: &Server, code: i32) -> String {
     let output = harness::command()
         .arg("restore")
         .arg(file)
         .arg(target.resp_addr().to_string())
         .output()
         .expect("it runs");
-    assert!(output.status.success(), "{output:?}");
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into()
 }
 
@@ -81,7 +81,7 @@ fn a_snapshot_of_redis_gives_the_indexes_that_shoal_can_serve() {
     let Some(host) = loaded("dump.rdb", SNAPSHOT) else { return };
     let (made, target) = (harness::node(&[]), harness::node(&[]));
     run(&made, &[SAVED, SIMPLIFIED].concat());
-    let said = restore(&host.dir.join("dump.rdb"), &target);
+    let said = restore(&host.dir.join("dump.rdb"), &target, 1);
     for warning in LEFT_OUT {
         assert!(said.contains(warning), "{said}");
         await_that(host.server(), warning, || host.log().contains(warning));
@@ -161,7 +161,7 @@ fn indexes_of_an_unknown_version_are_asked_for_or_left_out_with_a_warning() {
     let Some(host) = loaded("dump.rdb", &file) else { return };
     let (target, warning) = (harness::node(&[]), "only those of Redis 8.8 can be read");
     await_that(host.server(), "the warning", || host.log().contains(warning));
-    assert!(restore(&host.dir.join("dump.rdb"), &target).contains(warning));
+    assert!(restore(&host.dir.join("dump.rdb"), &target, 0).contains(warning));
     assert_eq!([host.server(), &target].map(|node| ask(node, "DBSIZE")), [":3"; 2]);
 
     let importer = following(full_sync(&file, LOG), &[]);
@@ -216,7 +216,7 @@ fn a_restore_adds_the_indexes_whose_names_are_free() {
     );
     let target = harness::node(&[]);
     run(&target, &["FT.CREATE people SCHEMA city TAG"]);
-    let said = restore(&host.dir.join("dump.rdb"), &target);
+    let said = restore(&host.dir.join("dump.rdb"), &target, 0);
     assert!(said.contains("the index \"people\" of database 0 is kept as the target has it"), "{said}");
     let answers = [
         ("FT._LIST", "[+docs +german +old +people +ranked +sounds]"),
