@@ -90,7 +90,7 @@ impl Index {
         self.numbers.len()
     }
 
-    /// The number of pairs of a document and one of its terms or numbers.
+    /// The number of postings: one for each number or term of a document, and two for a long term.
     pub(crate) fn postings(&self) -> usize {
         self.columns.iter().map(Column::postings).sum()
     }

@@ -255,7 +255,8 @@ fn indexes_without_documents_take_nothing_of_a_quota() {
     let node = harness::node(&["--cache", "small db=0 maxmemory=2mb policy=noeviction"]);
     let mut client = node.connect();
     fill(&mut client, 1000);
-    pipeline(&mut client, (0..100).map(|n| format!("FT.CREATE i{n} PREFIX 1 tenant{n}: SCHEMA g TAG")));
+    let creations = (0..100).map(|n| format!("FT.CREATE i{n} PREFIX 1 tenant{n}: SCHEMA g TAG"));
+    assert_eq!(pipeline(&mut client, creations), ["+OK"; 100]);
     let replies = pipeline(
         &mut client,
         ["FT.SEARCH i7 *", "HSET tenant7:a g x", "FT.SEARCH i7 * NOCONTENT", "FT.SEARCH i70 *"],
@@ -264,20 +265,15 @@ fn indexes_without_documents_take_nothing_of_a_quota() {
 }
 
 #[test]
-fn a_hash_ends_with_its_last_field_although_none_is_indexed() {
+fn at_the_limit_of_definitions_one_can_still_be_changed() {
     let node = harness::node(&[]);
-    let mut client = node.connect();
-    for line in [
-        CREATE,
-        "DEBUG SET-ACTIVE-EXPIRE 0",
-        "MULTI",
-        "HSETEX doc:1 PX 300 FIELDS 1 b 2",
-        "HSETEX doc:1 PX 1 FIELDS 1 a 1",
-        "EXEC",
-    ] {
-        ask(&mut client, line);
-    }
-    eventually("it is gone", || count(&mut client, "*") == 0);
+    let (mut client, name) = (node.connect(), "f".repeat(250_000));
+    let mut create = |n: usize| {
+        client.call(&["FT.CREATE", &format!("i{n}"), "SCHEMA", &name, "TAG"]).expect("a reply").to_string()
+    };
+    (0..67).for_each(|n| assert_eq!(create(n), "+OK"));
+    assert!(create(67).starts_with("-SEARCH_LIMIT_OVER Too many indexes"));
+    assert_eq!(pipeline(&mut client, ["FT.ALTER i0 SCHEMA ADD g TAG"]), ["+OK"]);
 }
 
 #[test]
@@ -291,7 +287,7 @@ fn paths_that_would_stall_the_node_are_refused() {
     let request =
         ["FT.SEARCH", "docs", "*", "RETURN", "70"].into_iter().chain(paths.iter().map(String::as_str));
     let reply = client.call(&Vec::from_iter(request)).expect("a reply").to_string();
-    assert!(reply.starts_with("-SEARCH_LIMIT_OVER there are too many paths"), "{reply:.200}");
+    assert!(reply.starts_with("-SEARCH_LIMIT_OVER There are too many paths"), "{reply:.200}");
 }
 
 #[test]

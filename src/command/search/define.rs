@@ -243,30 +243,39 @@ pub(super) fn remove_documents(request: &Request) -> Result<Box<dyn Walk>, CmdEr
 }
 
 /// Removes the documents that are indexed, builds a little more of the index if that is incomplete, and so on. So it works also when
-/// there is no memory for the whole index. It holds the present pass, and whether that is the last in its partition.
-struct Removal(Option<(Cursor, bool)>);
+/// there is no memory for the whole index.
+struct Removal(Option<Pass>);
+
+struct Pass {
+    cursor: Cursor,
+    /// Whether the index was complete when it began.
+    is_last: bool,
+}
 
 impl Work for Removal {
     type Found = ();
 
     fn step(&mut self, place: &mut Place, budget: &mut Budget) -> Result<bool, CmdError> {
         let (due_ms, mut found, pass) = (place.keys.due_ms, Vec::new(), self.0.take());
+        // Building may use up the `budget`, and must not keep the pass from making room.
+        let removing = &mut Budget::slice();
         let is_done = place.look(pass.is_none(), budget, |_, index, updated, _| {
             let Some(index) = index else { return updated.is_ok() };
-            let budget = &mut Budget::slice();
-            let (mut cursor, is_last) = pass
-                .filter(|(cursor, _)| cursor.fits(index))
-                .unwrap_or_else(|| (Cursor::new(index, &Filter::ALL, budget), updated.is_ok()));
-            while !cursor.is_done() && !budget.is_spent() {
-                if let Some((_, document)) = cursor.try_next(index, &Filter::ALL, due_ms, budget) {
+            let Pass { mut cursor, is_last } =
+                pass.filter(|pass| pass.cursor.fits(index)).unwrap_or_else(|| Pass {
+                    cursor: Cursor::new(index, &Filter::ALL, removing),
+                    is_last: updated.is_ok(),
+                });
+            while !cursor.is_done() && !removing.is_spent() {
+                if let Some((_, document)) = cursor.try_next(index, &Filter::ALL, due_ms, removing) {
                     found.push(document.key.clone());
-                    budget.spend(REMOVAL_NS);
+                    removing.spend(REMOVAL_NS);
                 }
             }
-            self.0 = (!cursor.is_done()).then_some((cursor, is_last));
+            self.0 = (!cursor.is_done()).then_some(Pass { cursor, is_last });
             is_last && self.0.is_none()
         });
-        budget.spend(found.len() * REMOVAL_NS);
+        budget.spend(removing.spent_ns());
         for key in found.iter().filter(|key| place.filter.allows(key)) {
             if place.keys.discard(key, true) {
                 place.keys.modified(notify::GENERIC, "del", key);

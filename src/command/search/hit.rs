@@ -170,7 +170,11 @@ impl<'a> Match<'a> {
     }
 
     fn select(&self, source: &Source, budget: &mut Budget) -> Result<Selected<'a>, CmdError> {
-        budget.spend(KEY_NS);
+        if !budget.allows(KEY_NS) {
+            return Err(CmdError::new(
+                "SEARCH_LIMIT_OVER There are too many paths for a document of this size",
+            ));
+        }
         self.content()
             .map_or(Ok(Selected::Nothing), |content| content.select(source, budget))
             .map_err(|why| CmdError::with(format!("SEARCH_LIMIT_OVER {why}")))

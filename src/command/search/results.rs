@@ -22,7 +22,7 @@ pub(super) fn ft_search(site: &mut Site, args: Args, answer: &[u8]) -> Result<Ro
     let schema = share::schema(site, &args[1])?;
     let search = Search::parse(&schema, args).map_err(CmdError::with)?;
     let pieces = Pieces::of(&schema, answer)?;
-    // All has its full size at once, as growing could not pause.
+    // Growing could not pause, so there is room for all hits at once.
     let most = pieces.left * PIECE_HITS;
     let picking = memory::aside(|| Picking {
         pieces,

@@ -134,8 +134,10 @@ pub(super) fn begin<W: Work>(
 /// As in Redis, a user needs a right to all keys that an index may cover. A pattern that matches a prefix, and also
 /// what no sensible one names behind it, ends with a star and so matches them all.
 pub(super) fn check_permission(request: &Request, schema: &Schema) -> Result<(), CmdError> {
+    /// Longer than any row of question marks that people write.
+    const ODD_END: &[u8] = &[0xfe; 100];
     let allows_all = |prefix: &Vec<u8>| {
-        request.filter.allows(prefix) && request.filter.allows(&[prefix, &[0xfe; 101][..]].concat())
+        request.filter.allows(prefix) && request.filter.allows(&[prefix, ODD_END].concat())
     };
     if schema.prefixes.iter().all(allows_all) { Ok(()) } else { Err(NO_PERMISSION) }
 }

@@ -30,7 +30,7 @@ pub(crate) fn merge(how: Merge, parts: &[&[usize]], proto: Proto, answers: Vec<V
     }
     // For the elements that are decoded, which are mostly too small to be set aside one by one.
     let elements = memory::Aside::default();
-    elements.set(if bytes > MAX_COUNTED_BYTES { 2 * bytes } else { 0 });
+    elements.set(if bytes > MAX_COUNTED_BYTES && how != Merge::Concat { 2 * bytes } else { 0 });
     memory::aside(|| combine(how, parts, proto, answers))
 }
 

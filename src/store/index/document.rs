@@ -47,11 +47,9 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// What it has at `source`. That may be too much for the `budget`.
+    /// What it has at `source`. A path may be too expensive for it.
     pub(crate) fn select(self, source: &Source, budget: &mut Budget) -> Result<Selected<'a>, String> {
-        if !budget.allows(FIELD_NS) {
-            return Err("there are too many paths for a document of this size".into());
-        }
+        budget.spend(FIELD_NS);
         Ok(match (self, &source.path) {
             (Content::Hash(hash, due_ms), _) => match hash.stored(&source.text) {
                 Some((_, Some(at_ms))) if at_ms as i64 <= due_ms => Selected::Nothing,

@@ -96,6 +96,22 @@ fn an_index_has_what_the_entries_have_after_any_changes() {
 }
 
 #[test]
+fn a_hash_ends_with_its_last_field_although_none_is_indexed() {
+    let (mut db, schema, mut entry) =
+        (Db::default(), schema("SCHEMA g TAG"), hash_entry(b"k", &[("a", b""), ("b", b"")]));
+    let Some(Object::Hash(fields)) = entry.object_mut() else { unreachable!() };
+    fields.set_expiry(b"a", Some(10));
+    fields.set_expiry(b"b", Some(20));
+    drop(db.follow_schemas(Some(&Schemas::new(vec![Arc::clone(&schema)])), &mut Budget::slice()));
+    db.insert(entry, 0);
+    let documents = [5, 15, 25].map(|now_ms| {
+        db.update_index(&schema, now_ms, false, &mut Budget::slice()).unwrap();
+        db.search_index(&schema).map_or(0, Index::len)
+    });
+    assert_eq!(documents, [1, 1, 0]);
+}
+
+#[test]
 fn only_the_documents_of_the_rarest_condition_are_tried() {
     let mut index = Index::new(&schema(SCHEMA));
     let keys = Vec::from_iter((0..5000).map(|n| n.to_string().into_bytes()));
