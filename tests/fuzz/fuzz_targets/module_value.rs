@@ -2,4 +2,6 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| _ = shoal::store::rdb::check_modules(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    shoal::store::rdb::check_modules(data);
+});
