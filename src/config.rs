@@ -67,6 +67,8 @@ const PORTS: [Id; 8] = [
 /// The error of a member that has no [`Config::cluster_port`].
 pub(crate) const NO_CLUSTER_PORT: &str =
     "cluster-port must be set: it is port + 10000 otherwise, and there is no such port";
+/// The `dir` of a node that has none. Not even root can create it, and it says in an error what is wrong.
+const NO_DIR: &str = "/proc/this-node-has-no-dir";
 
 /// The directives that switch a feature on unless they are 0.
 const SWITCHED: [(Id, Features); 2] =
@@ -293,7 +295,7 @@ impl Config {
     pub fn cluster_port(&self) -> Option<u16> {
         let serving = if self.int(id::PORT) != 0 { self.int(id::PORT) } else { self.int(id::TLS_PORT) };
         match self.int(id::CLUSTER_PORT) {
-            0 if serving == 0 => None,
+            0 if serving == 0 || *self.text(id::DIR) == *NO_DIR => None,
             0 => u16::try_from(serving + 10_000).ok(),
             port => u16::try_from(port).ok(),
         }
@@ -549,6 +551,11 @@ impl Config {
     pub fn set(&mut self, name: &str, value: &str) -> Result<&mut Config, Error> {
         file::apply(self, &Place::Program, &[name.to_string(), encoding::to_text(value.as_bytes())], 0)?;
         Ok(self)
+    }
+
+    /// Leaves the node without a directory: it finds no file by a relative path, can write none, and cannot be part of a cluster.
+    pub(crate) fn remove_dir(&mut self) {
+        self.show(id::DIR, NO_DIR);
     }
 
     /// Checks that the directives are consistent with each other.

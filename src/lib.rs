@@ -3,7 +3,7 @@
 //! A program can run a [`Node`] itself, alone or as a member of a cluster, and keep any serde type in its caches:
 //!
 //! ```
-//! use shoal::cache::Options;
+//! use shoal::cache::Eviction;
 //!
 //! #[derive(serde::Serialize, serde::Deserialize)]
 //! struct Cart {
@@ -12,24 +12,19 @@
 //!
 //! #[tokio::main(flavor = "current_thread")]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let mut config = shoal::config::Config::default();
-//!     config.set("port", "0")?;
-//!     config.set("memcached-port", "0")?;
-//!     config.set("cache", "carts db=1 maxmemory=64mb ttl=20m sliding=yes")?;
-//!     let node = shoal::Node::start(config)?;
+//!     let node = shoal::Node::builder().max_memory(64 << 20, Eviction::Adaptive).start().await?;
 //!
-//!     let carts = node.cache("carts");
-//!     carts.set_with("ada", &Cart { items: vec!["tea".into()] }, &Options::new().tag("shop:1")).await?;
-//!     let cart: Option<Cart> = carts.get("ada").await?;
-//!     assert_eq!(cart.unwrap().items, ["tea"]);
+//!     let carts: shoal::Cache<String, Cart> = node.open("carts").await?;
+//!     carts.set("ada", &Cart { items: vec!["tea".into()] }).await?;
+//!     assert_eq!(carts.get("ada").await?.unwrap().items, ["tea"]);
 //!
-//!     node.leave();
+//!     node.shutdown().await?;
 //!     Ok(())
 //! }
 //! ```
 //!
-//! A node is configured with the directives of `shoal.conf` ([`config::Config`]); with `port` and `join`, copies of the
-//! program form a cluster. [`cache`] has the typed API. For all other commands, [`Node::connect`] gives a stream that
+//! With [`Builder::listen`] and [`Builder::join`], copies of the program form a cluster. [`Cache`] has the usual methods, and
+//! [`cache`] tags, versions, locks and events. For all other commands, [`Node::connect`] gives a stream that
 //! any Redis client library can use. `maxmemory` limits the keys and values of the node, with any allocator.
 //!
 //! The hidden modules are public for the `shoal` binary, the tests and the benchmarks; `ARCHITECTURE.md` describes them.
@@ -83,4 +78,6 @@ mod upstream;
 #[doc(hidden)]
 pub mod worker;
 
-pub use node::{Node, Signals};
+pub use cache::typed::Cache;
+#[doc(inline)]
+pub use node::{Builder, Node, Signals};

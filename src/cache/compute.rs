@@ -4,8 +4,8 @@
 //! node that dies, and a worker renews it for as long as the computation lasts.
 
 use super::lock::Lock;
-use super::versions::{Version, conditional_set};
-use super::{Cache, Error, Options};
+use super::versions::Version;
+use super::{Auto, Cache, Codec, Error, Options};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
@@ -17,7 +17,8 @@ const HOLD: Duration = Duration::from_secs(3);
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Cache {
-    /// The value of `key`. If there is none, this awaits `compute` and stores its result with `options`.
+    /// The value of `key`. If there is none, or one that is no `T` as the type has changed, this
+    /// awaits `compute` and stores its result with `options`.
     ///
     /// Of all callers on all nodes, one computes and the others wait for its value. If it fails, panics or is
     /// cancelled, the next one computes; if its node dies, after at most three seconds. A value that somebody sets
@@ -33,29 +34,43 @@ impl Cache {
         T: Serialize + DeserializeOwned,
         E: From<Error>,
     {
-        if let Some(value) = self.get(key).await? {
+        self.read_or_compute(key.as_bytes(), &Auto, options, compute).await
+    }
+
+    /// [`Cache::get_or_compute`] for any key and `codec`.
+    pub(super) async fn read_or_compute<T, E: From<Error>>(
+        &self,
+        key: &[u8],
+        codec: &impl Codec<T>,
+        options: &Options,
+        compute: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let decode = |bytes: &[u8]| Ok(codec.decode(bytes).ok());
+        if let Some(value) = self.read(key, decode).await?.flatten() {
             return Ok(value);
         }
         let turn = self.named.computations.take(key).await;
         if turn.has_waited
-            && let Some(value) = self.get(key).await?
+            && let Some(value) = self.read(key, decode).await?.flatten()
         {
             return Ok(value);
         }
-        let mut lock = self.lock(key, HOLD, Duration::MAX).await?;
-        if let Some(value) = lock.value()? {
+        let mut lock = self.acquire(key, HOLD, Duration::MAX).await?;
+        if let Some(value) = lock.value.as_deref().and_then(|bytes| codec.decode(bytes).ok()) {
             return Ok(value);
         }
         let _renewing = self.keep_renewing(&lock);
         let value = compute.await?;
-        let request = lock.filling(&value, options)?;
-        let stored = match lock.end(request).await {
-            // The key's node is of the last release, which lacks that request.
-            Err(Error::Refused(why)) if why == "ERR syntax error" => {
-                let request = conditional_set(key, Version::MISSING, &value, options)?;
-                self.store(key, request).await.map(drop)
-            }
-            stored => stored,
+        let bytes = codec.encode(&value).map_err(Error::Encode)?;
+        let stored = match lock.value.take() {
+            Some(unreadable) => self.put(key, bytes, &[b"IFEQ", &unreadable], options).await.map(drop),
+            None => match lock.end(lock.filling(&bytes, options)).await {
+                // The key's node is of the last release, which lacks that request.
+                Err(Error::Refused(why)) if why == "ERR syntax error" => {
+                    self.store(key, Version::MISSING, bytes, options).await.map(drop)
+                }
+                stored => stored,
+            },
         };
         match stored {
             Ok(()) | Err(Error::Conflict | Error::LockLost) => {}

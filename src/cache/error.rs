@@ -5,14 +5,14 @@ use std::fmt;
 
 /// Why a call to a [`Cache`](super::Cache) has failed.
 ///
-/// A write has not taken effect, except perhaps after [`UnknownOutcome`](Error::UnknownOutcome) and
+/// A write of one key has not taken effect, except perhaps after [`UnknownOutcome`](Error::UnknownOutcome) and
 /// [`Stopped`](Error::Stopped).
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
     /// No cache has this name.
     UnknownCache(String),
-    /// The value cannot be written as JSON.
+    /// The value cannot be encoded.
     Encode(Box<dyn std::error::Error + Send + Sync>),
     /// The stored value is not one of the requested type.
     Decode(Box<dyn std::error::Error + Send + Sync>),
@@ -73,10 +73,10 @@ impl fmt::Display for Error {
             Error::UnknownCache(name) => {
                 return write!(
                     f,
-                    "there is no cache named {name:?}: a `cache` directive or CACHE SET defines one"
+                    "there is no cache named {name:?}: Node::open, a `cache` directive or CACHE SET defines one"
                 );
             }
-            Error::Encode(_) => "the value cannot be written as JSON",
+            Error::Encode(_) => "the value cannot be encoded",
             Error::Decode(_) => "the stored value does not have the requested type",
             Error::WrongType => "the key holds a collection, not a single value",
             Error::Conflict => "the key has another version",

@@ -1,7 +1,7 @@
 //! Change events: a subscription to the cache's keyspace notifications.
 //!
 //! These say nothing of flushes and of what a failed link has lost. Client tracking in broadcast mode does, so the
-//! connection also tracks a prefix that no key of this API has.
+//! connection also tracks a prefix that no text has.
 
 use super::connection::Connection;
 use super::named::{CLOSED, Named};

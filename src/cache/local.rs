@@ -93,7 +93,7 @@ impl Readers {
     pub(super) fn read<T>(
         &self,
         db: usize,
-        key: &str,
+        key: &[u8],
         decode: impl Fn(&[u8]) -> Result<T, Error>,
     ) -> Local<T> {
         let first = FIRST.with(|first| *first);
@@ -104,7 +104,7 @@ impl Readers {
             return Local::Busy;
         };
         let reader = slot.get_or_insert_with(|| Reader::new(&self.state));
-        let local = match reader.get(&self.state, index, db, key.as_bytes()) {
+        let local = match reader.get(&self.state, index, db, key) {
             Attempt::Elsewhere => Local::Elsewhere,
             Attempt::Busy => Local::Busy,
             Attempt::Ran if !reader.client.conditions.waits.is_empty() => {

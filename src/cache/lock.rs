@@ -4,7 +4,7 @@
 //! still has a guard, which ends it.
 
 use super::named::{Changes, Named};
-use super::request::{Options, Request, pair, string};
+use super::request::{Options, Request, name, pair, string};
 use super::{Cache, Error, value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -21,14 +21,14 @@ use tokio::sync::oneshot;
 pub struct Lock {
     /// `None` once the lock is known to have ended.
     holder: Option<Holder>,
-    value: Option<Vec<u8>>,
+    pub(super) value: Option<Vec<u8>>,
 }
 
 /// What it takes to renew and end a lock.
 #[derive(Clone)]
 pub(super) struct Holder {
     named: Arc<Named>,
-    key: String,
+    key: Vec<u8>,
     handle: Vec<u8>,
 }
 
@@ -36,6 +36,10 @@ impl Cache {
     /// Locks `key`, which need not exist, for at most `hold`. If it is locked, this waits for at most `wait` and then
     /// returns [`Error::Locked`]. Waiters of all nodes are served in order.
     pub async fn lock(&self, key: &str, hold: Duration, wait: Duration) -> Result<Lock, Error> {
+        self.acquire(key.as_bytes(), hold, wait).await
+    }
+
+    pub(super) async fn acquire(&self, key: &[u8], hold: Duration, wait: Duration) -> Result<Lock, Error> {
         let request = Request::new("ITEM.LOCK").arg(key).millis(hold).arg("WAIT").millis(wait).arg("CREATE");
         let (named, key) = (Arc::clone(&self.named), key.to_owned());
         let (mut caller, granted) = oneshot::channel();
@@ -77,13 +81,14 @@ impl Lock {
         value: &T,
         options: &Options,
     ) -> Result<(), Error> {
-        let request = self.holder().request("ITEM.UNLOCK").arg("VALUE").value(value)?.options(options);
+        let request =
+            self.holder().request("ITEM.UNLOCK").arg("VALUE").arg(value::encode(value)?).options(options);
         self.end(request).await
     }
 
     /// The request that ends the lock, and stores `value` if the key is still missing.
-    pub(super) fn filling<T: Serialize>(&self, value: &T, options: &Options) -> Result<Request, Error> {
-        Ok(self.holder().request("ITEM.UNLOCK").arg("VALUE").value(value)?.arg("NX").options(options))
+    pub(super) fn filling(&self, value: &[u8], options: &Options) -> Request {
+        self.holder().request("ITEM.UNLOCK").arg("VALUE").arg(value).arg("NX").options(options)
     }
 
     pub(super) fn holder(&self) -> &Holder {
@@ -126,6 +131,6 @@ impl Drop for Lock {
 
 impl fmt::Debug for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lock").field("key", &self.holder().key).finish_non_exhaustive()
+        f.debug_struct("Lock").field("key", &name(&self.holder().key)).finish_non_exhaustive()
     }
 }

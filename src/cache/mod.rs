@@ -1,6 +1,9 @@
-//! The typed API for a program that embeds a node: [`Node::cache`](crate::Node::cache) gives a [`Cache`].
+//! The caches of a program that embeds a node.
 //!
-//! A `Cache` is a client of its node, with all that is promised to clients: a write returns once the replicas have it,
+//! There are two handles. [`shoal::Cache<K, V>`](crate::Cache) has one type of keys and one of values, and suits most uses. The untyped
+//! [`Cache`] of this module takes any serde type at each call, and also has tags, versions, locks and events.
+//!
+//! A handle is a client of its node, with all that is promised to clients: a write returns once the replicas have it,
 //! requests wait through a failover, and the cache's settings apply. It needs no socket and no password. Its futures
 //! are `Send`, and use no feature of the caller's runtime.
 //!
@@ -37,20 +40,23 @@
 //!
 //! # Values
 //!
-//! Strings (`str`, `String`, and `str` in a `Box`, `Arc` or `Cow`) and bytes (`[u8]`, `Vec<u8>`, `Box<[u8]>`,
-//! `bytes::Bytes`) are stored as they are, and all other types as JSON. So `redis-cli` and programs in other languages
-//! see `hello`, `42` and `{"items":["tea"]}`, and any value can be read as `Vec<u8>`. The limits of JSON apply: keys of
-//! maps are strings or numbers, and NaN and infinity become `null`.
+//! By default, what serializes as a string or as bytes is stored as it is, and all else as JSON. So `redis-cli` and programs in other
+//! languages see `hello`, `42` and `{"items":["tea"]}`, and any value can be read as `Vec<u8>`. A string is quoted only if its type could
+//! otherwise return as something else, such as an untagged enum that holds `"1"`.
+//!
+//! The limits of JSON apply: keys of maps are strings or numbers, and NaN and infinity become `null`. Another [`Codec`] avoids them.
 //!
 //! # Cancellation
 //!
 //! Every future may be dropped. A write that is dropped takes effect wholly or not at all, and leaves no lock behind.
 
+mod codec;
 mod compute;
 pub(crate) mod connection;
 mod error;
 mod events;
 pub(crate) mod host;
+mod key;
 mod local;
 mod lock;
 mod named;
@@ -58,20 +64,26 @@ mod near;
 pub(crate) mod request;
 #[cfg(any(feature = "tower-sessions", test))]
 mod sessions;
+mod settings;
 mod tags;
 mod turns;
+pub(crate) mod typed;
 mod value;
 mod versions;
 
+pub use codec::{Auto, Codec, CodecError, Json, Postcard};
 pub use error::Error;
 pub use events::{Event, Events};
+pub use key::Key;
 pub use lock::Lock;
 pub(crate) use named::Handles;
 pub use near::NearCacheStats;
 pub use request::Options;
 #[cfg(any(feature = "tower-sessions", test))]
 pub use sessions::SessionStore;
+pub use settings::{Eviction, Settings};
 pub use tags::Match;
+pub use typed::{Entries, Keys, Ttl};
 pub use versions::{Newer, Version};
 
 use local::Local;
@@ -85,7 +97,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A handle to a named cache. Clones are cheap.
+/// An untyped handle to a named cache, which [`Node::cache`](crate::Node::cache) gives. Clones are cheap.
 ///
 /// Once the node has stopped, all methods return [`Error::Stopped`]; its memory is freed with the last handle.
 #[derive(Clone)]
@@ -123,28 +135,38 @@ impl Cache {
 
     /// The value of `key`. A key of this node is read on the caller's thread.
     pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
+        self.read(key.as_bytes(), value::decode).await
+    }
+
+    /// [`Cache::get`] for any key and format.
+    #[inline]
+    async fn read<T>(
+        &self,
+        key: &[u8],
+        decode: impl Fn(&[u8]) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
         let db = match self.named.known_db()? {
             Some(db) => db,
             None => Box::pin(self.named.db()).await?,
         };
-        let read = match self.named.host.readers.read(db, key, value::decode::<T>) {
+        let read = match self.named.host.readers.read(db, key, &decode) {
             Local::Done(value) => return value,
             Local::Elsewhere => {
-                if let Some(bytes) = self.near.as_ref().and_then(|near| near.get(key.as_bytes())) {
-                    return value::decode(&bytes).map(Some);
+                if let Some(bytes) = self.near.as_ref().and_then(|near| near.get(key)) {
+                    return decode(&bytes).map(Some);
                 }
                 Box::pin(self.fetch(key, self.near.as_deref(), None))
             }
             Local::Unconfirmed(read) => Box::pin(self.fetch(key, None, Some(read))),
             Local::Busy => Box::pin(self.fetch(key, None, None)),
         };
-        read.await?.as_deref().map(value::decode).transpose()
+        read.await?.as_deref().map(decode).transpose()
     }
 
     /// The part of [`Cache::get`] that has to wait.
     async fn fetch(
         &self,
-        key: &str,
+        key: &[u8],
         near: Option<&Near>,
         read: Option<local::Unconfirmed>,
     ) -> Result<Option<Vec<u8>>, Error> {
@@ -171,8 +193,7 @@ impl Cache {
         value: &T,
         options: &Options,
     ) -> Result<(), Error> {
-        let request = Request::new("SET").arg(key).value(value)?.options(options);
-        self.named.write(request, Changes::Key(key)).await.map(drop)
+        self.put(key.as_bytes(), value::encode(value)?, &[], options).await.map(drop)
     }
 
     /// Stores `value` at `key` unless the key exists; returns whether it has.
@@ -182,19 +203,36 @@ impl Cache {
         value: &T,
         options: &Options,
     ) -> Result<bool, Error> {
-        let request = Request::new("SET").arg(key).value(value)?.arg("NX").options(options);
+        self.put(key.as_bytes(), value::encode(value)?, &[b"NX"], options).await
+    }
+
+    /// Runs a SET with these words as its `condition`; returns whether that held.
+    async fn put(
+        &self,
+        key: &[u8],
+        value: Vec<u8>,
+        condition: &[&[u8]],
+        options: &Options,
+    ) -> Result<bool, Error> {
+        let request =
+            condition.iter().fold(Request::new("SET").arg(key).arg(value), Request::arg).options(options);
         Ok(self.named.write(request, Changes::Key(key)).await? != Reply::Null)
     }
 
     /// Lets `key` live for `ttl` from now; returns whether it exists.
     pub async fn expire(&self, key: &str, ttl: Duration) -> Result<bool, Error> {
-        let request = Request::new("PEXPIRE").arg(key).millis(ttl);
-        Ok(integer(self.named.write(request, Changes::Key(key)).await?)? == 1)
+        self.change("PEXPIRE", key.as_bytes(), Some(ttl)).await
     }
 
     /// Removes `key`; returns whether it existed.
     pub async fn remove(&self, key: &str) -> Result<bool, Error> {
-        Ok(integer(self.named.write(Request::new("DEL").arg(key), Changes::Key(key)).await?)? == 1)
+        self.change("DEL", key.as_bytes(), None).await
+    }
+
+    /// Runs a `command` that takes a key and perhaps a `time`; returns whether it has changed the key.
+    async fn change(&self, command: &str, key: &[u8], time: Option<Duration>) -> Result<bool, Error> {
+        let request = time.into_iter().fold(Request::new(command).arg(key), Request::millis);
+        Ok(integer(self.named.write(request, Changes::Key(key)).await?)? == 1)
     }
 
     /// Removes all keys of the cache, on all nodes.

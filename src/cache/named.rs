@@ -78,7 +78,7 @@ pub(super) struct Named {
 /// Which keys a request may change.
 #[derive(Clone, Copy)]
 pub(super) enum Changes<'a> {
-    Key(&'a str),
+    Key(&'a [u8]),
     Any,
 }
 
@@ -140,17 +140,27 @@ impl Named {
         tracker: Option<&Arc<Tracker>>,
     ) -> Result<[Reply; N], Error> {
         let _permit = self.requests.acquire().await;
-        self.exchange(&requests, tracker, true).await
+        let mut replies = [const { Reply::Null }; N];
+        self.exchange(&requests, &mut replies, tracker, true).await.map(|()| replies)
     }
 
     /// Runs a request that makes these `changes`.
     pub(super) async fn write(&self, request: Request, changes: Changes<'_>) -> Result<Reply, Error> {
         let _permit = self.requests.acquire().await;
-        let replies = self.exchange(&[request], None, false).await;
+        let mut reply = Reply::Null;
+        let ended = self.exchange(&[request], std::slice::from_mut(&mut reply), None, false).await;
         // The invalidation from the key's node may come later than the reply.
         self.invalidate(changes);
-        let [reply] = replies?;
-        checked(reply)
+        ended.and_then(|()| checked(reply))
+    }
+
+    /// Runs a pipeline of requests, each of which changes one key.
+    pub(super) async fn write_each(&self, requests: &[Request]) -> Result<Vec<Reply>, Error> {
+        let _permit = self.requests.acquire().await;
+        let mut replies = vec![Reply::Null; requests.len()];
+        let ended = self.exchange(requests, &mut replies, None, false).await;
+        requests.iter().filter_map(Request::key).for_each(|key| self.invalidate(Changes::Key(key)));
+        ended.and_then(|()| replies.into_iter().map(checked).collect())
     }
 
     /// Runs a request that may block, and ends its wait once nobody listens to `caller`. This needs a worker's timers.
@@ -181,31 +191,33 @@ impl Named {
     pub(super) fn invalidate(&self, changes: Changes<'_>) {
         if let Some(near) = self.near.get() {
             near.invalidate(match changes {
-                Changes::Key(key) => Some(key.as_bytes()),
+                Changes::Key(key) => Some(key),
                 Changes::Any => None,
             });
         }
     }
 
-    async fn exchange<const N: usize>(
+    async fn exchange(
         &self,
-        requests: &[Request; N],
+        requests: &[Request],
+        replies: &mut [Reply],
         tracker: Option<&Arc<Tracker>>,
         is_repeatable: bool,
-    ) -> Result<[Reply; N], Error> {
+    ) -> Result<(), Error> {
         'attempts: for _ in 0..ATTEMPTS {
             let mut connection = self.connection(tracker).await?;
             connection.send(requests);
-            let mut replies = [const { Reply::Null }; N];
-            for reply in &mut replies {
+            for reply in &mut *replies {
                 match connection.receive(&self.host).await? {
                     Some(received) => *reply = received,
-                    None if is_repeatable || !connection.may_have_run() => continue 'attempts,
+                    None if is_repeatable || requests.len() == 1 && !connection.may_have_run() => {
+                        continue 'attempts;
+                    }
                     None => return Err(Error::UnknownOutcome(CLOSED.into())),
                 }
             }
             self.keep(connection);
-            return Ok(replies);
+            return Ok(());
         }
         Err(Error::Unavailable(CLOSED.into()))
     }
@@ -239,7 +251,7 @@ impl Named {
 /// Why a request has no reply: CLIENT KILL, a limit on clients, or a node that is about to stop.
 pub(super) const CLOSED: &str = "the node has closed the connection of the request";
 
-fn checked(reply: Reply) -> Result<Reply, Error> {
+pub(super) fn checked(reply: Reply) -> Result<Reply, Error> {
     match reply {
         Reply::Error(text) => Err(Error::of_reply(&text)),
         reply => Ok(reply),

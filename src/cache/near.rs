@@ -133,10 +133,10 @@ impl Near {
     }
 
     /// Reads `key` from its node, and keeps the value.
-    pub(super) async fn fetch(&self, named: &Named, key: &str) -> Result<Option<Vec<u8>>, Error> {
+    pub(super) async fn fetch(&self, named: &Named, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let (asked_ns, epochs) = (self.state.cluster.now_ns(), Epochs::of(&self.state));
-        let (shard, hash) = self.shards.of(key.as_bytes());
-        let ticket = shard.lock().enter(hash, key.as_bytes());
+        let (shard, hash) = self.shards.of(key);
+        let ticket = shard.lock().enter(hash, key);
         let requests = ["GET", "PTTL"].map(|command| Request::new(command).arg(key));
         let [value, ttl] = named.read_all(requests, Some(&self.tracker)).await?;
         let bytes = string(value)?;
@@ -156,7 +156,7 @@ impl Near {
             until_ns: asked_ns + age_ms as u64 * 1_000_000,
             epochs,
         });
-        shard.lock().fill(hash, key.as_bytes(), ticket, value);
+        shard.lock().fill(hash, key, ticket, value);
         Ok(bytes)
     }
 

@@ -1,7 +1,6 @@
 //! Builds the requests of the typed API, and takes their replies apart.
 
-use super::{Error, value};
-use serde::Serialize;
+use super::Error;
 use shoal_protocol::resp::{OwnedArgs, Reply};
 use std::time::Duration;
 
@@ -59,10 +58,9 @@ impl Request {
         self.number(time.as_nanos().div_ceil(1_000_000).min(MAX_MILLIS))
     }
 
-    pub(super) fn value<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Request, Error> {
-        let mut encoded = Ok(());
-        self.0.push_with(|bytes| encoded = value::encode(value, bytes));
-        encoded.map(|()| self)
+    /// Its first argument.
+    pub(super) fn key(&self) -> Option<&[u8]> {
+        self.0.as_args().get(1)
     }
 
     pub(super) fn options(mut self, options: &Options) -> Request {

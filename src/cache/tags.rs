@@ -23,7 +23,7 @@ impl Cache {
     /// Replaces the tags of `key`; returns whether it exists.
     pub async fn set_tags(&self, key: &str, tags: &[&str]) -> Result<bool, Error> {
         let request = Request::new("TAG.SET").arg(key).args(tags);
-        Ok(integer(self.named.write(request, Changes::Key(key)).await?)? == 1)
+        Ok(integer(self.named.write(request, Changes::Key(key.as_bytes())).await?)? == 1)
     }
 
     /// The keys with any or all of `tags`, from all nodes and in no order. An empty list of tags selects no key.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 /// A queue for each key that tasks are busy with.
 #[derive(Default)]
-pub(super) struct Turns(Mutex<HashMap<String, Queue>>);
+pub(super) struct Turns(Mutex<HashMap<Vec<u8>, Queue>>);
 
 #[derive(Default)]
 struct Queue {
@@ -17,7 +17,7 @@ struct Queue {
 /// A task's place in a queue, and at last its turn.
 pub(super) struct Turn<'a> {
     turns: &'a Turns,
-    key: &'a str,
+    key: &'a [u8],
     guard: Option<tokio::sync::OwnedMutexGuard<()>>,
     /// Whether other tasks were there first.
     pub has_waited: bool,
@@ -25,7 +25,7 @@ pub(super) struct Turn<'a> {
 
 impl Turns {
     /// Waits until the earlier turns at `key` have ended.
-    pub(super) async fn take<'a>(&'a self, key: &'a str) -> Turn<'a> {
+    pub(super) async fn take<'a>(&'a self, key: &'a [u8]) -> Turn<'a> {
         let (mutex, has_waited) = {
             let mut all = self.0.lock();
             let Queue { mutex, tasks } = all.entry(key.into()).or_default();

@@ -1,117 +1,108 @@
-//! How values are stored: strings and bytes as they are, all else as JSON.
+//! How values are stored by default: what serializes as a string or as bytes is stored *raw*, and all else as JSON.
 //!
-//! The Rust type decides, so that whatever is written as a type is read back as that type. What serde reports of a
-//! value would not do: an untagged enum that holds the string `1` looks like a `String`, and would return as a number.
+//! A stored value does not say which of the two it is, and some raw values look like JSON. An untagged enum that holds the string `1`
+//! serializes just as a `String` does, but would return as a number. So a reader tries JSON first, which is also what earlier releases
+//! wrote for most types, and a writer falls back to JSON where raw bytes could be mistaken for it. The name of the type only tells
+//! when that mistake cannot happen ([`Kind`]).
 
-use super::Error;
+mod read;
+mod write;
+
 use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde::de::value::{BorrowedBytesDeserializer, BorrowedStrDeserializer, SeqDeserializer};
-use serde_json::ser::{CharEscape, Formatter};
+use serde::de::{DeserializeOwned, IgnoredAny};
 use std::any::type_name;
 use std::borrow::Cow;
-use std::io::{self, Write};
+use std::rc::Rc;
 use std::sync::Arc;
 
-enum Form {
-    Text,
-    /// Bytes that serde takes for a sequence of numbers.
-    ByteSequence,
-    /// Bytes that serde knows as such.
-    Bytes,
-    Json,
+/// What is known about all values of a type.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// Strings or bytes, which no release has stored as JSON.
+    Plain,
+    /// Arrays of bytes. Their JSON is longer than they are, so the length tells the two forms apart.
+    Array,
+    /// Strings or bytes in a pointer or a newtype.
+    Wrapped,
+    Unknown,
 }
 
-impl Form {
-    /// The form of `T`, also behind references. It is told by the name, as a type that borrows has no `TypeId`.
+impl Kind {
+    /// A type that borrows has no `TypeId`, so this goes by the name.
     #[inline]
-    fn of<T: ?Sized>() -> Form {
-        let mut name = type_name::<T>();
-        while let Some(referent) = name.strip_prefix("&mut ").or_else(|| name.strip_prefix('&')) {
-            name = referent;
-        }
-        if name == type_name::<String>()
-            || name == type_name::<str>()
-            || name == type_name::<Box<str>>()
-            || name == type_name::<Arc<str>>()
-            || name == type_name::<Cow<str>>()
-        {
-            Form::Text
-        } else if name == type_name::<Vec<u8>>()
-            || name == type_name::<[u8]>()
-            || name == type_name::<Box<[u8]>>()
-        {
-            Form::ByteSequence
-        } else if name == type_name::<bytes::Bytes>() {
-            Form::Bytes
+    fn of<T: ?Sized>() -> Kind {
+        if is_plain(type_name::<T>()) { Kind::Plain } else { Kind::named(type_name::<T>()) }
+    }
+
+    fn named(name: &str) -> Kind {
+        let pointers =
+            [type_name::<Box<()>>(), type_name::<Arc<()>>(), type_name::<Rc<()>>(), type_name::<Cow<()>>()];
+        let target = |pointer: &str| name.strip_prefix(pointer.strip_suffix("()>")?)?.strip_suffix('>');
+        if let Some(referent) = name.strip_prefix("&mut ").or_else(|| name.strip_prefix('&')) {
+            Kind::named(referent)
+        } else if is_plain(name) {
+            Kind::Plain
+        } else if name.starts_with("[u8;") {
+            Kind::Array
+        } else if name.starts_with("serde_bytes::") || name == type_name::<bytes::BytesMut>() {
+            Kind::Wrapped
         } else {
-            Form::Json
+            pointers
+                .into_iter()
+                .find_map(target)
+                .map_or(Kind::Unknown, |target| Kind::named(target).wrapped())
         }
     }
-}
 
-/// Appends `value` to `out`.
-pub(super) fn encode<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Result<(), Error> {
-    let encoded = match Form::of::<T>() {
-        Form::Json => serde_json::to_writer(out, value),
-        _ => value.serialize(&mut serde_json::Serializer::with_formatter(out, Verbatim)),
-    };
-    encoded.map_err(|error| Error::Encode(error.into()))
+    fn wrapped(self) -> Kind {
+        if self == Kind::Plain { Kind::Wrapped } else { self }
+    }
+
+    /// Whether a reader could take the `raw` form of a string, or else of bytes, for JSON.
+    fn is_mistaken(self, raw: &[u8], is_text: bool) -> bool {
+        match (self, raw.trim_ascii()) {
+            (Kind::Plain | Kind::Array, _) => false,
+            (_, [b'"', .., b'"']) => true,
+            (Kind::Wrapped, _) => !is_text && serde_json::from_slice::<Vec<u8>>(raw).is_ok(),
+            (Kind::Unknown, _) => serde_json::from_slice::<IgnoredAny>(raw).is_ok(),
+        }
+    }
 }
 
 #[inline]
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    let decoded = match Form::of::<T>() {
-        Form::Text => {
-            let text = std::str::from_utf8(bytes).map_err(|error| Error::Decode(error.into()))?;
-            T::deserialize(BorrowedStrDeserializer::new(text))
-        }
-        Form::ByteSequence => T::deserialize(SeqDeserializer::new(bytes.iter().copied())),
-        Form::Bytes => T::deserialize(BorrowedBytesDeserializer::new(bytes)),
-        Form::Json => serde_json::from_slice(bytes),
-    };
-    decoded.map_err(|error| Error::Decode(error.into()))
+fn is_plain(name: &str) -> bool {
+    name == type_name::<String>()
+        || name == type_name::<str>()
+        || name == type_name::<Box<str>>()
+        || name == type_name::<Arc<str>>()
+        || name == type_name::<Cow<str>>()
+        || name == type_name::<Vec<u8>>()
+        || name == type_name::<[u8]>()
+        || name == type_name::<Box<[u8]>>()
+        || name == type_name::<bytes::Bytes>()
 }
 
-/// Writes a string without quotes and escapes, and a sequence of bytes as these bytes.
-struct Verbatim;
-
-impl Formatter for Verbatim {
-    fn begin_string<W: Write + ?Sized>(&mut self, _: &mut W) -> io::Result<()> {
-        Ok(())
+pub(super) fn to_bytes<T: Serialize + ?Sized>(value: &T) -> serde_json::Result<Vec<u8>> {
+    let mut raw = Vec::new();
+    match value.serialize(write::Raw::of::<T>(&mut raw)) {
+        Ok(()) => Ok(raw),
+        Err(_) => serde_json::to_vec(value),
     }
+}
 
-    fn end_string<W: Write + ?Sized>(&mut self, _: &mut W) -> io::Result<()> {
-        Ok(())
+#[inline]
+pub(super) fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
+    if is_plain(type_name::<T>()) {
+        return T::deserialize(read::Raw(bytes));
     }
+    serde_json::from_slice(bytes).or_else(|error| T::deserialize(read::Raw(bytes)).map_err(|_| error))
+}
 
-    fn write_char_escape<W: Write + ?Sized>(&mut self, out: &mut W, escape: CharEscape) -> io::Result<()> {
-        out.write_all(&[match escape {
-            CharEscape::Quote => b'"',
-            CharEscape::ReverseSolidus => b'\\',
-            CharEscape::Solidus => b'/',
-            CharEscape::Backspace => 0x08,
-            CharEscape::FormFeed => 0x0c,
-            CharEscape::LineFeed => b'\n',
-            CharEscape::CarriageReturn => b'\r',
-            CharEscape::Tab => b'\t',
-            CharEscape::AsciiControl(byte) => byte,
-        }])
-    }
+pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, super::Error> {
+    to_bytes(value).map_err(|error| super::Error::Encode(error.into()))
+}
 
-    fn begin_array<W: Write + ?Sized>(&mut self, _: &mut W) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn begin_array_value<W: Write + ?Sized>(&mut self, _: &mut W, _: bool) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn end_array<W: Write + ?Sized>(&mut self, _: &mut W) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn write_u8<W: Write + ?Sized>(&mut self, out: &mut W, byte: u8) -> io::Result<()> {
-        out.write_all(&[byte])
-    }
+#[inline]
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, super::Error> {
+    from_bytes(bytes).map_err(|error| super::Error::Decode(error.into()))
 }

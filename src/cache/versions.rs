@@ -2,7 +2,7 @@
 
 use super::named::Changes;
 use super::request::{Options, Request, integer, pair, string};
-use super::{Cache, Error, value};
+use super::{Auto, Cache, Codec, Error, value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_protocol::resp::Reply;
@@ -42,13 +42,22 @@ impl Cache {
         key: &str,
         known: Version,
     ) -> Result<Newer<T>, Error> {
+        self.read_newer(key.as_bytes(), known, value::decode).await
+    }
+
+    async fn read_newer<T>(
+        &self,
+        key: &[u8],
+        known: Version,
+        decode: impl Fn(&[u8]) -> Result<T, Error>,
+    ) -> Result<Newer<T>, Error> {
         let reply = self.named.read(Request::new("ITEM.GET").arg(key).arg("IFNEWER").number(known.0)).await?;
         if reply == Reply::Null {
             return Ok(Newer::Missing);
         }
         let [bytes, version] = pair(reply)?;
         let Some(bytes) = string(bytes)? else { return Ok(Newer::Unchanged) };
-        Ok(Newer::Changed(value::decode(&bytes)?, Version(integer(version)? as u64)))
+        Ok(Newer::Changed(decode(&bytes)?, Version(integer(version)? as u64)))
     }
 
     /// Stores `value` at `key` if that has the `expected` version, and returns the new one; else [`Error::Conflict`].
@@ -60,7 +69,7 @@ impl Cache {
         value: &T,
         options: &Options,
     ) -> Result<Version, Error> {
-        self.store(key, conditional_set(key, expected, value, options)?).await
+        self.store(key.as_bytes(), expected, value::encode(value)?, options).await
     }
 
     /// Replaces the value of `key` by what `change` makes of it, and returns that. If somebody else changes the key in
@@ -70,32 +79,45 @@ impl Cache {
         &self,
         key: &str,
         options: &Options,
+        change: impl FnMut(Option<T>) -> T,
+    ) -> Result<T, Error> {
+        self.replace(key.as_bytes(), &Auto, options, change).await
+    }
+
+    /// [`Cache::update`] for any key and `codec`.
+    pub(super) async fn replace<T>(
+        &self,
+        key: &[u8],
+        codec: &impl Codec<T>,
+        options: &Options,
         mut change: impl FnMut(Option<T>) -> T,
     ) -> Result<T, Error> {
         let _turn = self.named.updates.take(key).await;
         loop {
-            let (old, version) = self.get_versioned(key).await?.unzip();
-            let new = change(old);
-            let request = conditional_set(key, version.unwrap_or(Version::MISSING), &new, options)?;
-            match self.store(key, request).await {
+            let (new, version) = match self
+                .read_newer(key, Version::MISSING, |bytes| codec.decode(bytes).map_err(Error::Decode))
+                .await?
+            {
+                Newer::Changed(old, version) => (change(Some(old)), version),
+                Newer::Unchanged | Newer::Missing => (change(None), Version::MISSING),
+            };
+            let bytes = codec.encode(&new).map_err(Error::Encode)?;
+            match self.store(key, version, bytes, options).await {
                 Err(Error::Conflict) => {}
                 stored => return stored.map(|_| new),
             }
         }
     }
 
-    /// Runs a [`conditional_set`] of `key`.
-    pub(super) async fn store(&self, key: &str, request: Request) -> Result<Version, Error> {
+    /// Stores `value` if `key` has the `expected` version.
+    pub(super) async fn store(
+        &self,
+        key: &[u8],
+        expected: Version,
+        value: Vec<u8>,
+        options: &Options,
+    ) -> Result<Version, Error> {
+        let request = Request::new("ITEM.SET").arg(key).number(expected.0).arg(value).options(options);
         Ok(Version(integer(self.named.write(request, Changes::Key(key)).await?)? as u64))
     }
-}
-
-/// The request that stores `value` if `key` has the `expected` version.
-pub(super) fn conditional_set<T: Serialize + ?Sized>(
-    key: &str,
-    expected: Version,
-    value: &T,
-    options: &Options,
-) -> Result<Request, Error> {
-    Ok(Request::new("ITEM.SET").arg(key).number(expected.0).value(value)?.options(options))
 }

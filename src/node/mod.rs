@@ -1,5 +1,6 @@
 //! A running node: its state and its worker threads.
 
+mod builder;
 #[doc(hidden)]
 pub mod check;
 mod edits;
@@ -8,10 +9,12 @@ pub mod log;
 mod reconfigure;
 pub mod service;
 
+pub use builder::Builder;
+
 use super::connection::Batches;
 use crate::broadcast::{sentinel, settings, subscriptions};
 use crate::cache::host::Host;
-use crate::cache::{Cache, Handles};
+use crate::cache::{self, Cache, Handles, Key, Settings, typed};
 use crate::config::{Config, id};
 use crate::engine::table::rename;
 use crate::error::Error;
@@ -64,15 +67,17 @@ type UnixSockets = Vec<(Protocol, String, std::os::unix::net::UnixListener)>;
 
 impl Node {
     /// Starts a node with the given `config` and returns once it has loaded the data in its `dir`, if there is any, and
-    /// accepts connections.
-    pub fn start(config: Config) -> Result<Node, Error> {
+    /// accepts connections. It has a server's defaults, and raises the limit of open files; [`Node::builder`] has those of a library.
+    pub fn start(mut config: Config) -> Result<Node, Error> {
+        fit_descriptors(&mut config)?;
         let (node, loaded) = Node::launch(config)?;
         let _ = loaded.recv();
         node.unless_failed()
     }
 
     /// [`Node::start`], but `None` if the node is told to stop while it loads its data, as by one of `signals`.
-    pub fn start_unless(config: Config, signals: &mut Signals) -> Result<Option<Node>, Error> {
+    pub fn start_unless(mut config: Config, signals: &mut Signals) -> Result<Option<Node>, Error> {
+        fit_descriptors(&mut config)?;
         let (node, _) = Node::launch(config)?;
         let Signals { runtime, terminate, interrupt } = signals;
         runtime.spawn(health::serve(Arc::clone(&node.state)));
@@ -99,10 +104,9 @@ impl Node {
     }
 
     /// Starts the threads of a node. The channel is closed once they have loaded its data, or have given that up.
-    fn launch(mut config: Config) -> Result<(Node, mpsc::Receiver<()>), Error> {
+    fn launch(config: Config) -> Result<(Node, mpsc::Receiver<()>), Error> {
         rename::check(&config)?;
         config.check_caches().map_err(Error::Conflict)?;
-        fit_descriptors(&mut config)?;
         if let Err(error) = reconfigure::apply_oom_score(&config) {
             tracing::warn!("cannot adjust the OOM score: {error}");
         }
@@ -177,7 +181,22 @@ impl Node {
         Ok((Node { state, threads, log_writer, jobs, listeners, caches, unix_paths }, loaded))
     }
 
-    /// A handle to the named cache `name`, which a `cache` directive or `CACHE SET` defines at any node of the
+    /// The cache `name`, with keys of the type `K` and values of the type `V`. It is created for the whole cluster unless it exists.
+    pub async fn open<K: Key, V>(&self, name: &str) -> Result<typed::Cache<K, V>, cache::Error> {
+        self.open_with(name, &Settings::new()).await
+    }
+
+    /// [`Node::open`], which also gives the cache these `settings`. All nodes pause to agree on them, so call it once and clone the handle.
+    pub async fn open_with<K: Key, V>(
+        &self,
+        name: &str,
+        settings: &Settings,
+    ) -> Result<typed::Cache<K, V>, cache::Error> {
+        let cache = self.cache(name);
+        cache.define(settings).await.map(|()| cache.typed())
+    }
+
+    /// An untyped handle to the named cache `name`, which a `cache` directive or `CACHE SET` defines at any node of the
     /// cluster. While there is none, its methods return [`UnknownCache`](crate::cache::Error::UnknownCache).
     pub fn cache(&self, name: &str) -> Cache {
         self.caches.get(name)
@@ -226,7 +245,7 @@ impl Node {
     }
 
     /// Hands the partitions over to other nodes, if there are any, then stops the node and waits until it has
-    /// stopped. With `save` set, it saves a snapshot.
+    /// stopped. With `save` set, it saves a snapshot. A failure is only logged: [`Node::shutdown`] returns it.
     pub fn leave(self) {
         stop::plan(&self.state, Stop::default());
         self.state.leave();
@@ -303,7 +322,7 @@ impl Node {
     fn join_threads(&mut self) {
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
-                tracing::error!("a thread ended by a panic");
+                self.state.fail("a thread ended by a panic".into());
             }
         }
         stop::exit(&self.state);
@@ -344,6 +363,12 @@ impl Signals {
         });
         drop(within);
         Ok(Signals { runtime, terminate, interrupt })
+    }
+}
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Node").field("addresses", &self.addresses()).finish_non_exhaustive()
     }
 }
 
@@ -435,10 +460,7 @@ fn run_worker(
     set_up.wait();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => {
-            tracing::error!(%error, "cannot start a worker");
-            return state.stop();
-        }
+        Err(error) => return state.fail(format!("cannot start a worker: {error}")),
     };
     runtime.block_on(async {
         for (protocol, path, socket) in sockets {

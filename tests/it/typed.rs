@@ -1,7 +1,9 @@
 //! Tests of the typed API, with nodes in the test's own process.
 
+mod built;
 mod cluster;
 mod single;
+mod values;
 
 use shoal::Node;
 use shoal::config::Config;

@@ -38,7 +38,7 @@ async fn three(directives: &[(&str, &str)]) -> ([Node; 3], TempDir) {
     (nodes, base)
 }
 
-fn is_settled(node: &Node) -> bool {
+pub(super) fn is_settled(node: &Node) -> bool {
     ask(node, "CLUSTER INFO").contains("cluster_size:3")
         && ask(node, "CLUSTER STATUS").contains("left to do: nothing")
 }

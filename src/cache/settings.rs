@@ -1,0 +1,148 @@
+//! Creates a cache, or changes its settings, as `CACHE SET` does.
+
+use super::connection::Connection;
+use super::named::{CLOSED, Named, checked};
+use super::request::{Request, integer};
+use super::{Cache, Error};
+use crate::config::cache::MAX_CACHES;
+use crate::config::id;
+use crate::state::caches::bit;
+use shoal_protocol::resp::Reply;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Which keys make room when memory is used up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Eviction {
+    /// Those that promise the fewest hits for their size, which it learns from the requests.
+    Adaptive,
+    /// The least recently used.
+    Lru,
+    /// The least frequently used.
+    Lfu,
+    /// None: writes fail with [`Error::OutOfMemory`].
+    Never,
+}
+
+impl Eviction {
+    pub(crate) fn policy(self) -> &'static str {
+        match self {
+            Eviction::Adaptive => "allkeys-adaptive",
+            Eviction::Lru => "allkeys-lru",
+            Eviction::Lfu => "allkeys-lfu",
+            Eviction::Never => "noeviction",
+        }
+    }
+}
+
+/// The rules of a cache, for [`Node::open_with`](crate::Node::open_with). A cache keeps those that are not given.
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct Settings(BTreeMap<String, String>);
+
+impl Settings {
+    /// No settings.
+    pub fn new() -> Settings {
+        Settings::default()
+    }
+
+    /// The database that Redis clients select for it. By default a new cache takes the highest that is unused.
+    pub fn database(self, number: u8) -> Settings {
+        self.set("db", number)
+    }
+
+    /// The memory that it may take on each node, including copies, and what happens beyond that.
+    pub fn max_memory(self, bytes: u64, eviction: Eviction) -> Settings {
+        self.set("maxmemory", bytes).set("policy", eviction.policy())
+    }
+
+    /// Lets keys that are written without a lifetime expire so long after that write. This replaces a time to idle.
+    pub fn time_to_live(self, time: Duration) -> Settings {
+        self.duration("ttl", time).set("sliding", "no")
+    }
+
+    /// Lets keys expire so long after their last use. This replaces a time to live.
+    pub fn time_to_idle(self, time: Duration) -> Settings {
+        self.duration("ttl", time).set("sliding", "yes")
+    }
+
+    /// Has `set` store nothing for so long after a key was removed, so that a slow request cannot undo a logout.
+    pub fn tombstone(self, time: Duration) -> Settings {
+        self.duration("tombstone", time)
+    }
+
+    /// Gives all readers but one the old value for so long after a key has expired.
+    pub fn stale(self, time: Duration) -> Settings {
+        self.duration("stale", time)
+    }
+
+    /// Any setting of a `cache` line, such as `set("replicated", "no")`.
+    pub fn set(mut self, name: &str, value: impl ToString) -> Settings {
+        self.0.insert(name.to_ascii_lowercase(), value.to_string());
+        self
+    }
+
+    fn duration(self, name: &str, time: Duration) -> Settings {
+        self.set(name, format!("{}ms", time.as_nanos().div_ceil(1_000_000)))
+    }
+}
+
+impl Cache {
+    /// Creates the cache unless it exists, and gives it these `settings`.
+    pub(crate) async fn define(&self, settings: &Settings) -> Result<(), Error> {
+        let (named, caches) = (&*self.named, &self.named.host.state.caches);
+        loop {
+            let seen = caches.version();
+            let db = match named.db().await {
+                Ok(_) if settings.0.is_empty() => return Ok(()),
+                Err(Error::UnknownCache(_)) if !settings.0.contains_key("db") => {
+                    Some(free_database(named).await?)
+                }
+                Ok(_) | Err(Error::UnknownCache(_)) => None,
+                Err(error) => return Err(error),
+            };
+            let words = settings
+                .0
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .chain(db.map(|db| format!("db={db}")));
+            let request = words.fold(Request::new("CACHE").arg("SET").arg(&named.name), Request::arg);
+            match call(named, 0, request).await {
+                // Another caller may have taken that database, or have given this cache another one.
+                Err(Error::Refused(_)) if db.is_some() && caches.version() != seen => {}
+                result => return result.map(drop),
+            }
+        }
+    }
+}
+
+/// The highest database that has neither a cache nor keys. It is never 0, where all other clients begin.
+async fn free_database(named: &Named) -> Result<usize, Error> {
+    let state = &named.host.state;
+    // Such a node starts with the caches of its directives alone, and would not find the saved keys of this one again.
+    if state.config.is_named(id::CACHE) && state.keeps_data() && !state.cluster.is_on() {
+        return Err(Error::Refused(format!(
+            "ERR the cache {:?} needs a database in its settings, as this node saves data and has `cache` directives",
+            named.name
+        )));
+    }
+    for db in (1..state.keyspace.databases().min(MAX_CACHES)).rev() {
+        if state.caches.named() & bit(db) == 0
+            && integer(call(named, db, Request::new("DBSIZE")).await?)? == 0
+        {
+            return Ok(db);
+        }
+    }
+    Err(Error::Refused(format!(
+        "ERR no database is left for the cache {:?}: raise `databases`, up to {MAX_CACHES}",
+        named.name
+    )))
+}
+
+/// Runs a request in a database that need not be the cache's.
+async fn call(named: &Named, db: usize, request: Request) -> Result<Reply, Error> {
+    let mut connection = Connection::open(&named.host, db, None);
+    connection.send(&[request]);
+    checked(connection.receive(&named.host).await?.ok_or_else(|| Error::UnknownOutcome(CLOSED.into()))?)
+}

@@ -1,0 +1,201 @@
+//! Starts and stops a node inside an async program. Unlike a server's, its defaults touch nothing that the program has not named.
+
+use super::{Node, fit_descriptors, spawn};
+use crate::cache::Eviction;
+use crate::config::{Config, id};
+use crate::error::Error;
+use crate::state::State;
+use crate::state::snapshots::has_rules;
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// How often a start looks whether the node is ready, or nobody waits for it any more.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The settings of a node that a program embeds: see [`Node::builder`]. [`start`](Builder::start) reports the first wrong one.
+#[must_use]
+pub struct Builder {
+    config: Result<Config, Error>,
+    join_timeout: Option<Duration>,
+}
+
+impl Node {
+    /// Prepares a node that opens no port, uses no file and changes no limit of the process, unless it is told to.
+    pub fn builder() -> Builder {
+        let builder = Builder { config: Ok(Config::default()), join_timeout: Some(Duration::from_secs(30)) };
+        builder.set("port", 0).set("memcached-port", 0)
+    }
+
+    /// Hands the partitions over to other nodes, if there are any, stops the node, and saves its data if it keeps any. The error says
+    /// what could not be saved, or why the node had failed before.
+    ///
+    /// If the future is dropped after it was first polled, this goes on in the background.
+    pub async fn shutdown(self) -> Result<(), Error> {
+        on_thread(move |_| {
+            let state = Arc::clone(&self.state);
+            self.leave();
+            outcome(&state)
+        })
+        .await
+    }
+
+    /// Ready once the node stops serving: by a client's `SHUTDOWN`, or with the error that it has failed by.
+    pub async fn stopped(&self) -> Result<(), Error> {
+        self.state.stopped().await;
+        outcome(&self.state)
+    }
+}
+
+impl Builder {
+    /// The memory that all keys and values of this node may take, including copies, and what happens beyond that.
+    pub fn max_memory(self, bytes: u64, eviction: Eviction) -> Builder {
+        self.set("maxmemory", bytes).set("maxmemory-policy", eviction.policy())
+    }
+
+    /// The number of threads that serve requests. By default there is one for each core.
+    pub fn workers(self, count: usize) -> Builder {
+        self.set("workers", count)
+    }
+
+    /// The directory for its data and for its identity in a cluster, which must exist. It starts with the data that it finds there.
+    pub fn dir(self, path: impl AsRef<Path>) -> Builder {
+        match path.as_ref().to_str() {
+            Some(path) => self.set("dir", path),
+            None => self.refuse(format!("dir: {:?} is not UTF-8", path.as_ref())),
+        }
+    }
+
+    /// Saves a snapshot so often if keys have changed, and at the [`shutdown`](Node::shutdown). This needs a [`dir`](Builder::dir).
+    pub fn snapshot_every(self, interval: Duration) -> Builder {
+        self.set("save", format!("{} 1", interval.as_secs().clamp(1, i32::MAX as u64)))
+    }
+
+    /// Whether it logs every write. This needs a [`dir`](Builder::dir).
+    pub fn append_only(self, is_on: bool) -> Builder {
+        self.set("appendonly", if is_on { "yes" } else { "no" })
+    }
+
+    /// Serves Redis clients at this `address`. With a [`dir`](Builder::dir), it also lets other nodes join, on the port 10000 higher.
+    pub fn listen(self, address: SocketAddr) -> Builder {
+        match address.port() {
+            0 => self.refuse("listen: the port must not be 0".into()),
+            port => self.set("bind", address.ip()).set("port", port),
+        }
+    }
+
+    /// The password that other clients need.
+    pub fn password(self, password: &str) -> Builder {
+        self.set("requirepass", password)
+    }
+
+    /// Allows so many clients, and raises the process's limit of open files for them. By default they get half of that limit at most.
+    pub fn max_clients(self, count: u32) -> Builder {
+        self.set("maxclients", count)
+    }
+
+    /// Forms a cluster with the nodes that listen at these addresses (`host:port`), which may include its own. This needs
+    /// [`listen`](Builder::listen) and a [`dir`](Builder::dir).
+    pub fn join(self, members: impl IntoIterator<Item = impl ToString>) -> Builder {
+        self.set("join", Vec::from_iter(members.into_iter().map(|member| member.to_string())).join(" "))
+    }
+
+    /// How long [`start`](Builder::start) waits for the cluster; 30 seconds by default. With `None` it does not wait, and requests do.
+    pub fn join_timeout(self, timeout: Option<Duration>) -> Builder {
+        Builder { join_timeout: timeout, ..self }
+    }
+
+    /// The secret by which the nodes of its cluster know each other.
+    pub fn cluster_secret(self, secret: &str) -> Builder {
+        self.set("cluster-secret", secret)
+    }
+
+    /// How many nodes hold each key; 2 by default.
+    pub fn copies(self, count: u8) -> Builder {
+        self.set("copies", count)
+    }
+
+    /// Any directive of `shoal.conf`, such as `set("admin-port", 9121)`.
+    pub fn set(self, name: &str, value: impl ToString) -> Builder {
+        let set = |mut config: Config| config.set(name, &value.to_string()).map(drop).map(|()| config);
+        Builder { config: self.config.and_then(set), ..self }
+    }
+
+    /// Starts the node. It is returned once it has loaded its data and has joined its cluster. Dropping the future stops it.
+    pub async fn start(self) -> Result<Node, Error> {
+        let (config, join_timeout) = (self.config?, self.join_timeout);
+        on_thread(move |is_abandoned| {
+            let (node, loaded) = Node::launch(complete(config)?)?;
+            while loaded.recv_timeout(POLL_INTERVAL) == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+                && !is_abandoned()
+            {}
+            let began = Instant::now();
+            while let Some(timeout) = join_timeout
+                && node.state.cluster.is_learning()
+                && !node.state.is_stopping()
+                && !is_abandoned()
+            {
+                if began.elapsed() > timeout {
+                    return Err(Error::Failed(format!(
+                        "this node has not reached its cluster within {timeout:?}; its log says why"
+                    )));
+                }
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            outcome(&node.state).map(|()| node)
+        })
+        .await
+    }
+
+    fn refuse(self, why: String) -> Builder {
+        Builder { config: self.config.and(Err(Error::Conflict(why))), ..self }
+    }
+}
+
+/// Checks the `config`, and gives it the defaults of a guest.
+fn complete(mut config: Config) -> Result<Config, Error> {
+    config.check()?;
+    if !config.is_named(id::DIR) {
+        let is_member = !config.text(id::JOIN).is_empty() || config.int(id::CLUSTER_PORT) != 0;
+        if is_member || has_rules(&config) || config.flag(id::APPENDONLY) {
+            return Err(Error::Conflict(
+                "a node that saves data or is part of a cluster needs a `dir`".into(),
+            ));
+        }
+        config.remove_dir();
+    }
+    if config.is_named(id::MAXCLIENTS) {
+        fit_descriptors(&mut config)?;
+    } else {
+        // Asking for none only reads the limit.
+        let half = crate::process::raise_descriptor_limit(0) / 2;
+        config.set("maxclients", &half.clamp(1, config.size(id::MAXCLIENTS) as u64).to_string())?;
+    }
+    Ok(config)
+}
+
+fn outcome(state: &State) -> Result<(), Error> {
+    state.failure().map_or(Ok(()), |why| Err(Error::Failed(why.into())))
+}
+
+/// Does blocking `work` without the caller's runtime. It can ask whether the future has been dropped.
+async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let (sender, result) = oneshot::channel();
+    spawn("shoal".into(), move || {
+        let done = work(&|| sender.is_closed());
+        drop(sender.send(done));
+    })?;
+    result.await.unwrap_or_else(|_| Err(Error::Failed("a thread of the node ended by a panic".into())))
+}
+
+/// It shows no setting, as some are secrets.
+impl fmt::Debug for Builder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Builder").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,199 @@
+//! Nodes of the builder, and `Cache<K, V>`.
+
+use super::{MINUTE, ask, eventually, in_time};
+use shoal::cache::{Error, Eviction, Json, Match, Options, Postcard, Settings, Ttl};
+use shoal::{Builder, Cache, Node};
+use shoal_testkit::TempDir;
+use shoal_testkit::server::free_port;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+fn builder() -> Builder {
+    Node::builder().workers(1)
+}
+
+fn free_address() -> SocketAddr {
+    ([127, 0, 0, 1], free_port().expect("a port")).into()
+}
+
+fn member(dir: &TempDir) -> Builder {
+    builder().dir(&**dir).listen(free_address()).set("cluster-port", free_address().port())
+}
+
+async fn refusal(builder: Builder) -> String {
+    shoal::error::chain(&in_time(builder.start()).await.expect_err("it is refused"))
+}
+
+/// The test runs itself in a process of its own, which has a low limit and a directory with another program's file.
+#[tokio::test]
+async fn a_node_leaves_its_process_as_it_is() {
+    const INNER: &str = "SHOAL_TEST_GUEST";
+    if std::env::var_os(INNER).is_none() {
+        let dir = TempDir::new().unwrap();
+        std::fs::write(dir.join("dump.rdb"), "not ours").unwrap();
+        let mut inner = std::process::Command::new("sh");
+        inner
+            .args(["-c", "ulimit -Sn 200 && exec \"$0\" a_node_leaves_its_process_as_it_is"])
+            .arg(std::env::current_exe().unwrap());
+        let output = inner.env(INNER, "1").current_dir(&*dir).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+        assert_eq!(std::fs::read_dir(&*dir).unwrap().count(), 1);
+        return assert_eq!(std::fs::read(dir.join("dump.rdb")).unwrap(), b"not ours");
+    }
+    let limits = || std::fs::read_to_string("/proc/self/limits").unwrap();
+    let (before, node) = (limits(), builder().start().await.unwrap());
+    assert_eq!((limits(), tcp_sockets()), (before.clone(), 0));
+    assert!(ask(&node, "SAVE").starts_with("ERR"));
+    node.shutdown().await.unwrap();
+    let _node = builder().listen(free_address()).max_clients(500).start().await.unwrap();
+    assert!(limits() != before && tcp_sockets() == 1);
+}
+
+/// How many this process has.
+fn tcp_sockets() -> usize {
+    let table = ["tcp", "tcp6"]
+        .map(|name| std::fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default())
+        .concat();
+    let files =
+        std::fs::read_dir("/proc/self/fd").unwrap().filter_map(|file| file.ok()?.path().read_link().ok());
+    let inodes = Vec::from_iter(
+        table.lines().filter_map(|line| Some(format!("socket:[{}]", line.split_whitespace().nth(9)?))),
+    );
+    files.filter(|file| inodes.iter().any(|inode| file.as_os_str() == &**inode)).count()
+}
+
+#[tokio::test]
+async fn start_and_shutdown_say_what_has_failed() {
+    let (dir, silent) = (TempDir::new().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let taken = silent.local_addr().unwrap();
+    assert!(refusal(builder().set("maxmemory", "much").workers(2)).await.contains("maxmemory"));
+    assert!(refusal(builder().append_only(true)).await.contains("needs a `dir`"));
+    assert!(refusal(builder().listen(taken)).await.contains("cannot listen"));
+    let joining = member(&dir)
+        .join([format!("{taken}@{}", taken.port())])
+        .join_timeout(Some(Duration::from_millis(50)));
+    assert!(refusal(joining).await.contains("has not reached its cluster"));
+
+    let node = builder().dir(&*dir).snapshot_every(MINUTE * 60).start().await.unwrap();
+    std::fs::create_dir(dir.join("dump.rdb")).unwrap();
+    assert!(node.shutdown().await.unwrap_err().to_string().contains("without saving its data"));
+    assert!(refusal(builder().dir(&*dir).snapshot_every(MINUTE)).await.contains("dump.rdb"));
+}
+
+#[tokio::test]
+async fn caches_take_free_databases_and_keep_them_through_a_restart() {
+    for keeps in [
+        |builder: Builder| builder.snapshot_every(Duration::MAX),
+        |builder: Builder| builder.append_only(true),
+    ] {
+        let dir = TempDir::new().unwrap();
+        let start = || keeps(builder().dir(&*dir).set("databases", 4)).start();
+        let node = start().await.unwrap();
+        ask(&node, "SET in-database-1 x");
+        for name in ["a", "b"] {
+            node.open::<u8, String>(name).await.unwrap().set(&1, &name.into()).await.unwrap();
+        }
+        assert!(node.open::<u8, u8>("c").await.unwrap_err().to_string().contains("no database is left"));
+        node.shutdown().await.unwrap();
+        let node = start().await.unwrap();
+        for name in ["b", "a"] {
+            assert_eq!(node.open::<u8, String>(name).await.unwrap().get(&1).await.unwrap().unwrap(), name);
+        }
+    }
+    let dir = TempDir::new().unwrap();
+    let node = builder().dir(&*dir).append_only(true).set("cache", "declared db=1").start().await.unwrap();
+    assert!(node.open::<u8, u8>("c").await.unwrap_err().to_string().contains("needs a database"));
+}
+
+#[tokio::test]
+async fn counters_lifetimes_and_quotas() {
+    let node = builder().start().await.unwrap();
+    assert!(matches!(node.open::<u8, u8>("two words").await, Err(Error::Refused(_))));
+    let hits: Cache<String, i64> =
+        node.open_with("hits", &Settings::new().database(1).time_to_live(MINUTE * 60)).await.unwrap();
+    assert_eq!([hits.incr("a", 5).await.unwrap(), hits.incr("a", -7).await.unwrap()], [5, -2]);
+    assert!(matches!(hits.ttl("a").await, Ok(Ttl::Left(left)) if left > MINUTE * 10));
+    for (sum, ttl) in [(1, MINUTE * 10), (2, MINUTE * 20)] {
+        assert_eq!(hits.incr_with_ttl("b", 1, ttl).await.unwrap(), sum);
+        assert!(matches!(hits.ttl("b").await, Ok(Ttl::Left(left)) if left <= MINUTE * 10));
+    }
+    assert!(
+        hits.incr("b", i64::MAX).await.is_err() && hits.incr_with_ttl("b", i64::MAX, MINUTE).await.is_err()
+    );
+    assert_eq!(hits.update("b", &Options::new(), |old| old.unwrap() * 21).await.unwrap(), 42);
+    assert_eq!(ask(&node, "GET b"), "42");
+    assert!(hits.persist("a").await.unwrap() && hits.remove("b").await.unwrap());
+    assert_eq!([hits.ttl("a").await.unwrap(), hits.ttl("b").await.unwrap()], [Ttl::Unlimited, Ttl::Missing]);
+
+    let entries = Vec::from_iter((0..300).map(|n| (n, "x".repeat(10_000))));
+    for (eviction, fits) in [(Eviction::Never, false), (Eviction::Lru, true)] {
+        let small: Cache<u32, String> =
+            node.open_with("small", &Settings::new().max_memory(1 << 20, eviction)).await.unwrap();
+        let stored = small.set_many(&entries, &Options::new()).await;
+        assert!(
+            if fits { stored.is_ok() } else { matches!(stored, Err(Error::OutOfMemory(_))) },
+            "{stored:?}"
+        );
+        assert!((50..200).contains(&small.entry_count().await.unwrap()));
+    }
+}
+
+#[tokio::test]
+async fn a_value_of_an_earlier_type_is_computed_again_unless_somebody_sets_it() {
+    let node = builder().start().await.unwrap();
+    let old =
+        node.open_with::<u8, String>("c", &Settings::new().tombstone(MINUTE)).await.unwrap().with_codec(Json);
+    let (new, options) = (old.untyped().typed::<u8, (u32, u32)>(), Options::new());
+    old.set_many(&[(1, "one".into()), (2, "two".into())], &options).await.unwrap();
+    assert!(matches!(new.get(&1).await, Err(Error::Decode(_))));
+    assert_eq!(new.get_or_compute(&1, &options, async { Ok::<_, Error>((1, 1)) }).await.unwrap(), (1, 1));
+    let (mut entries, mut outcomes) = (new.entries(), Vec::new());
+    while let Some(entry) = entries.next().await.transpose() {
+        outcomes.push(entry.ok());
+    }
+    outcomes.sort();
+    assert_eq!(outcomes, [None, Some((1, (1, 1)))]);
+    let overtaken = async { new.set(&2, &(3, 3)).await.map(|()| (2, 2)) };
+    assert_eq!(new.get_or_compute(&2, &options, overtaken).await.unwrap(), (2, 2));
+    assert_eq!(new.get(&2).await.unwrap(), Some((3, 3)));
+}
+
+#[tokio::test]
+async fn three_nodes_open_the_same_caches_at_once_and_keep_many_keys_when_one_dies() {
+    let dirs = [(); 3].map(|()| TempDir::new().unwrap());
+    let first = member(&dirs[0]).start().await.unwrap();
+    let join = |dir| member(dir).join(first.addresses()).join_timeout(Some(MINUTE)).start();
+    let (second, third) = tokio::try_join!(join(&dirs[1]), join(&dirs[2])).unwrap();
+    eventually("the cluster settles", async || {
+        [&first, &second, &third].into_iter().all(super::cluster::is_settled)
+    })
+    .await;
+    let open = async |node: &Node, name| node.open::<Vec<u8>, f64>(name).await.unwrap().with_codec(Postcard);
+    let (writer, reader, other) =
+        tokio::join!(open(&first, "shared"), open(&second, "shared"), open(&third, "other"));
+    let (keys, values): (Vec<_>, Vec<_>) =
+        (0..700_u16).map(|n| (n.to_be_bytes().to_vec(), 1.0 / f64::from(n))).unzip();
+    let all = Vec::from_iter(keys.iter().cloned().zip(values));
+    writer.set_many(&all, &Options::new().tag("all")).await.unwrap();
+    assert_eq!([reader.entry_count().await.unwrap(), other.entry_count().await.unwrap()], [700, 0]);
+    drop(third);
+
+    // A task shows that the futures are `Send`.
+    let reading = tokio::spawn(async move {
+        let (reader, mut found) = (reader.with_near_cache(1 << 20), BTreeMap::new());
+        let mut entries = reader.entries();
+        while let Some((key, value)) = entries.next().await.unwrap() {
+            assert_eq!(reader.get(&key).await.unwrap(), Some(value));
+            found.insert(key, value);
+        }
+        assert!(Vec::from_iter(found) == all);
+        assert_eq!(reader.remove_many(&keys[1..]).await.unwrap(), 699);
+        assert_eq!(reader.get(b"\0\xff").await.unwrap(), None);
+        reader.set_many(&all[1..2], &Options::new()).await.unwrap();
+        assert_eq!(reader.get_many(&keys).await.unwrap()[..3], [Some(f64::INFINITY), Some(1.0), None]);
+        assert_eq!(reader.untyped().remove_tagged(Match::Any, &["all"]).await.unwrap(), 1);
+        assert_eq!(reader.keys().next().await.unwrap().unwrap(), b"\0\x01");
+    });
+    in_time(reading).await.unwrap();
+}

@@ -1,0 +1,100 @@
+//! The default format of values.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use shoal::cache::{Auto, Codec};
+use std::borrow::Cow;
+use std::fmt::Debug;
+
+#[derive(Serialize, Deserialize, PartialEq, Debug)]
+struct Newtype<T>(T);
+
+#[derive(Serialize, Deserialize, PartialEq, Debug)]
+#[serde(transparent)]
+struct Transparent<T>(T);
+
+#[derive(Serialize, Deserialize, PartialEq, Debug)]
+#[serde(untagged)]
+enum Any {
+    Nothing,
+    Number(u32),
+    Text(Newtype<String>),
+    Bytes(Vec<u8>),
+}
+
+/// The stored form of a value, which must return from that and from the JSON that 199ca145 has stored for it.
+fn stored<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) -> Vec<u8> {
+    let bytes = Auto.encode(&value).unwrap();
+    for form in [&bytes, &serde_json::to_vec(&value).unwrap()] {
+        assert_eq!(Auto.decode(form).ok().as_ref(), Some(&value), "{}", form.escape_ascii());
+    }
+    bytes
+}
+
+#[test]
+fn strings_and_bytes_are_stored_as_they_are_in_any_wrapper() {
+    for text in ["abc", "", "42", r#"{"a":"é"}"#] {
+        let (string, bytes) = (|| text.to_string(), || text.as_bytes().to_vec());
+        let forms = [
+            stored(Box::new(string())),
+            stored(Newtype(Newtype(string()))),
+            stored(Box::new(bytes())),
+            stored(Newtype(bytes())),
+            stored(Cow::<[u8]>::Owned(bytes())),
+            stored(ByteBuf::from(bytes())),
+        ];
+        assert_eq!(forms, [text.as_bytes(); 6]);
+    }
+    assert_eq!(
+        [stored(*b"[1]"), stored(*b""), stored(Transparent("abc".to_string()))],
+        [&b"[1]"[..], b"", b"abc"]
+    );
+    assert_eq!(stored(std::net::Ipv4Addr::LOCALHOST), b"127.0.0.1");
+    assert_eq!(
+        [stored(Vec::<String>::new()), stored(7_u8), stored((1_u8, 2_u8))],
+        [&b"[]"[..], b"7", b"[1,2]"]
+    );
+}
+
+#[test]
+fn what_looks_like_json_returns_as_it_went_in() {
+    const PIECES: [&str; 14] =
+        ["\"", "\"", "[", "]", "1", ",", "null", " ", "\n", "\\", "a", "{}", "[7]", "é"];
+    let mut rng = fastrand::Rng::with_seed(1);
+    for _ in 0..3000 {
+        let text = String::from_iter((0..rng.u8(..5)).map(|_| PIECES[rng.usize(..PIECES.len())]));
+        let bytes = Vec::from_iter(text.bytes().filter(|byte| *byte != 0xc3));
+        stored(Box::new(text.clone()));
+        stored(Newtype(text.clone()));
+        stored(Transparent(text.clone()));
+        stored(Some(text.clone()));
+        stored(Any::Text(Newtype(text.clone())));
+        stored(serde_json::Value::String(text));
+        bytes.first_chunk::<3>().copied().map(stored);
+        stored(Newtype(bytes.clone()));
+        stored(ByteBuf::from(bytes.clone()));
+        stored(Transparent(ByteBuf::from(bytes.clone())));
+        stored(Any::Bytes(bytes));
+    }
+}
+
+#[test]
+fn text_is_not_taken_for_another_type() {
+    assert!(Codec::<Vec<u32>>::decode(&Auto, b"abc").is_err());
+    assert!(Codec::<[u8; 2]>::decode(&Auto, b"abc").is_err());
+    assert!(Codec::<u8>::decode(&Auto, b"a").is_err());
+    assert!(Codec::<String>::decode(&Auto, b"\xff").is_err());
+}
+
+#[tokio::test]
+async fn borrowed_values_are_read_as_their_owned_types() {
+    let node = super::node(&[]);
+    let shop = node.cache("shop");
+    shop.set("array", b"abc").await.unwrap();
+    shop.set("box", &&Box::new("abc")).await.unwrap();
+    for key in ["array", "box"] {
+        assert_eq!(shop.get::<Vec<u8>>(key).await.unwrap().unwrap(), b"abc");
+        assert_eq!(shop.get::<String>(key).await.unwrap().unwrap(), "abc");
+    }
+}
