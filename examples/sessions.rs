@@ -56,7 +56,7 @@ async fn run(args: &[String]) -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(address).await?;
     axum::serve(listener, app).with_graceful_shutdown(async move { _ = terminate.recv().await }).await?;
     // This hands the node's keys to the others.
-    tokio::task::spawn_blocking(|| node.leave()).await?;
+    node.shutdown().await?;
     Ok(())
 }
 

@@ -98,6 +98,8 @@ pub struct Config {
     named_later: [bool; COUNT],
     /// What was given without effect, besides directives that have none.
     ignored: Vec<String>,
+    /// Whether `cluster-port` 0 means none.
+    pub(crate) stays_alone: bool,
     /// See [`Config::module_notes`].
     modules: Vec<String>,
     /// The options of memcached, if there are any, until everything is read.
@@ -167,6 +169,7 @@ impl Default for Config {
             named: [false; COUNT],
             named_later: [false; COUNT],
             ignored: Vec::new(),
+            stays_alone: false,
             modules: Vec::new(),
             memcached: None,
             switches: Switches::default(),
@@ -295,7 +298,7 @@ impl Config {
     pub fn cluster_port(&self) -> Option<u16> {
         let serving = if self.int(id::PORT) != 0 { self.int(id::PORT) } else { self.int(id::TLS_PORT) };
         match self.int(id::CLUSTER_PORT) {
-            0 if serving == 0 || *self.text(id::DIR) == *NO_DIR => None,
+            0 if serving == 0 || self.stays_alone => None,
             0 => u16::try_from(serving + 10_000).ok(),
             port => u16::try_from(port).ok(),
         }
@@ -553,7 +556,7 @@ impl Config {
         Ok(self)
     }
 
-    /// Leaves the node without a directory: it finds no file by a relative path, can write none, and cannot be part of a cluster.
+    /// Leaves the node without a directory: it finds no file by a relative path, and can write none.
     pub(crate) fn remove_dir(&mut self) {
         self.show(id::DIR, NO_DIR);
     }

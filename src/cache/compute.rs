@@ -17,7 +17,7 @@ const HOLD: Duration = Duration::from_secs(3);
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Cache {
-    /// The value of `key`. If there is none, or one that is no `T` as the type has changed, this
+    /// The value of `key`. If there is none, or it cannot be decoded as the type has changed, this
     /// awaits `compute` and stores its result with `options`.
     ///
     /// Of all callers on all nodes, one computes and the others wait for its value. If it fails, panics or is

@@ -210,7 +210,8 @@ impl Named {
             for reply in &mut *replies {
                 match connection.receive(&self.host).await? {
                     Some(received) => *reply = received,
-                    None if is_repeatable || requests.len() == 1 && !connection.may_have_run() => {
+                    // Of several requests, the first may have run although the last is unread.
+                    None if is_repeatable || (requests.len() == 1 && !connection.may_have_run()) => {
                         continue 'attempts;
                     }
                     None => return Err(Error::UnknownOutcome(CLOSED.into())),

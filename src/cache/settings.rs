@@ -83,8 +83,9 @@ impl Settings {
         self
     }
 
+    /// In a `cache` line, 0 turns a setting off, which nobody means by a lifetime of zero.
     fn duration(self, name: &str, time: Duration) -> Settings {
-        self.set(name, format!("{}ms", time.as_nanos().div_ceil(1_000_000)))
+        self.set(name, format!("{}ms", time.as_nanos().div_ceil(1_000_000).max(1)))
     }
 }
 
@@ -92,22 +93,19 @@ impl Cache {
     /// Creates the cache unless it exists, and gives it these `settings`.
     pub(crate) async fn define(&self, settings: &Settings) -> Result<(), Error> {
         let (named, caches) = (&*self.named, &self.named.host.state.caches);
+        let words = Vec::from_iter(settings.0.iter().map(|(name, value)| format!("{name}={value}")));
         loop {
             let seen = caches.version();
             let db = match named.db().await {
-                Ok(_) if settings.0.is_empty() => return Ok(()),
+                // CACHE SET holds up all nodes, and programs open their caches at every start.
+                Ok(_) if has_settings(named, &words) => return Ok(()),
                 Err(Error::UnknownCache(_)) if !settings.0.contains_key("db") => {
-                    Some(free_database(named).await?)
+                    Some(format!("db={}", free_database(named).await?))
                 }
                 Ok(_) | Err(Error::UnknownCache(_)) => None,
                 Err(error) => return Err(error),
             };
-            let words = settings
-                .0
-                .iter()
-                .map(|(name, value)| format!("{name}={value}"))
-                .chain(db.map(|db| format!("db={db}")));
-            let request = words.fold(Request::new("CACHE").arg("SET").arg(&named.name), Request::arg);
+            let request = Request::new("CACHE").arg("SET").arg(&named.name).args(&words).args(db.as_slice());
             match call(named, 0, request).await {
                 // Another caller may have taken that database, or have given this cache another one.
                 Err(Error::Refused(_)) if db.is_some() && caches.version() != seen => {}
@@ -117,15 +115,32 @@ impl Cache {
     }
 }
 
+/// Whether the `words` of a CACHE SET would change nothing.
+fn has_settings(named: &Named, words: &[String]) -> bool {
+    let present = named.host.state.config.named_caches();
+    let mut wanted = present.clone();
+    wanted.set(&named.name, &Vec::from_iter(words.iter().map(String::as_str))).is_ok()
+        && wanted.iter().eq(present.iter())
+}
+
 /// The highest database that has neither a cache nor keys. It is never 0, where all other clients begin.
 async fn free_database(named: &Named) -> Result<usize, Error> {
     let state = &named.host.state;
+    let refuse = |why| {
+        Err(Error::Refused(format!(
+            "ERR the cache {:?} needs a database in its settings, as {why}",
+            named.name
+        )))
+    };
     // Such a node starts with the caches of its directives alone, and would not find the saved keys of this one again.
     if state.config.is_named(id::CACHE) && state.keeps_data() && !state.cluster.is_on() {
-        return Err(Error::Refused(format!(
-            "ERR the cache {:?} needs a database in its settings, as this node saves data and has `cache` directives",
-            named.name
-        )));
+        return refuse(
+            "this node saves data and has `cache` directives. If it was saved, the log of the start shows its database",
+        );
+    }
+    // A database that is empty here may be another application's there.
+    if !state.config.text(id::UPSTREAM).is_empty() {
+        return refuse("this node has upstream servers");
     }
     for db in (1..state.keyspace.databases().min(MAX_CACHES)).rev() {
         if state.caches.named() & bit(db) == 0

@@ -58,13 +58,14 @@ impl Kind {
         if self == Kind::Plain { Kind::Wrapped } else { self }
     }
 
-    /// Whether a reader could take the `raw` form of a string, or else of bytes, for JSON.
+    /// Whether a reader could take the `raw` form of a string, or else of bytes, for another value.
     fn is_mistaken(self, raw: &[u8], is_text: bool) -> bool {
         match (self, raw.trim_ascii()) {
             (Kind::Plain | Kind::Array, _) => false,
             (_, [b'"', .., b'"']) => true,
             (Kind::Wrapped, _) => !is_text && serde_json::from_slice::<Vec<u8>>(raw).is_ok(),
-            (Kind::Unknown, _) => serde_json::from_slice::<IgnoredAny>(raw).is_ok(),
+            // It may have a variant for strings as well, which its bytes could not be told from.
+            (Kind::Unknown, _) => !is_text || serde_json::from_slice::<IgnoredAny>(raw).is_ok(),
         }
     }
 }
@@ -93,9 +94,10 @@ pub(super) fn to_bytes<T: Serialize + ?Sized>(value: &T) -> serde_json::Result<V
 #[inline]
 pub(super) fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
     if is_plain(type_name::<T>()) {
-        return T::deserialize(read::Raw(bytes));
+        return T::deserialize(read::Raw(bytes, Kind::Plain));
     }
-    serde_json::from_slice(bytes).or_else(|error| T::deserialize(read::Raw(bytes)).map_err(|_| error))
+    serde_json::from_slice(bytes)
+        .or_else(|error| T::deserialize(read::Raw(bytes, Kind::of::<T>())).map_err(|_| error))
 }
 
 pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, super::Error> {

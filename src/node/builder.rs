@@ -2,6 +2,7 @@
 
 use super::{Node, fit_descriptors, spawn};
 use crate::cache::Eviction;
+use crate::cluster::consensus;
 use crate::config::{Config, id};
 use crate::error::Error;
 use crate::state::State;
@@ -44,6 +45,7 @@ impl Node {
     }
 
     /// Ready once the node stops serving: by a client's `SHUTDOWN`, or with the error that it has failed by.
+    /// [`shutdown`](Node::shutdown) must follow, to save its data.
     pub async fn stopped(&self) -> Result<(), Error> {
         self.state.stopped().await;
         outcome(&self.state)
@@ -79,7 +81,7 @@ impl Builder {
         self.set("appendonly", if is_on { "yes" } else { "no" })
     }
 
-    /// Serves Redis clients at this `address`. With a [`dir`](Builder::dir), it also lets other nodes join, on the port 10000 higher.
+    /// Serves Redis clients at this `address`. In a cluster, other nodes connect to the port 10000 higher.
     pub fn listen(self, address: SocketAddr) -> Builder {
         match address.port() {
             0 => self.refuse("listen: the port must not be 0".into()),
@@ -108,7 +110,7 @@ impl Builder {
         Builder { join_timeout: timeout, ..self }
     }
 
-    /// The secret by which the nodes of its cluster know each other.
+    /// The secret by which the nodes of its cluster know each other. With it, others may join this node.
     pub fn cluster_secret(self, secret: &str) -> Builder {
         self.set("cluster-secret", secret)
     }
@@ -140,7 +142,7 @@ impl Builder {
             {
                 if began.elapsed() > timeout {
                     return Err(Error::Failed(format!(
-                        "this node has not reached its cluster within {timeout:?}; its log says why"
+                        "this node has not reached its cluster within {timeout:?}: its log says why. If the members are started one after the other, use join_timeout(None)"
                     )));
                 }
                 std::thread::sleep(POLL_INTERVAL);
@@ -158,14 +160,20 @@ impl Builder {
 /// Checks the `config`, and gives it the defaults of a guest.
 fn complete(mut config: Config) -> Result<Config, Error> {
     config.check()?;
+    let is_member =
+        [id::JOIN, id::CLUSTER_PORT, id::CLUSTER_SECRET].into_iter().any(|id| config.is_named(id));
     if !config.is_named(id::DIR) {
-        let is_member = !config.text(id::JOIN).is_empty() || config.int(id::CLUSTER_PORT) != 0;
         if is_member || has_rules(&config) || config.flag(id::APPENDONLY) {
             return Err(Error::Conflict(
                 "a node that saves data or is part of a cluster needs a `dir`".into(),
             ));
         }
         config.remove_dir();
+    }
+    config.stays_alone = !is_member && !consensus::file_in(Path::new(&*config.text(id::DIR))).exists();
+    // Only a port that is named has to be free for the node to start.
+    if let Some(port) = config.cluster_port() {
+        config.set("cluster-port", &port.to_string())?;
     }
     if config.is_named(id::MAXCLIENTS) {
         fit_descriptors(&mut config)?;

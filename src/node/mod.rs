@@ -186,7 +186,7 @@ impl Node {
         self.open_with(name, &Settings::new()).await
     }
 
-    /// [`Node::open`], which also gives the cache these `settings`. All nodes pause to agree on them, so call it once and clone the handle.
+    /// [`Node::open`], which also gives the cache these `settings`. If it had others, all nodes pause to agree on the change.
     pub async fn open_with<K: Key, V>(
         &self,
         name: &str,

@@ -97,9 +97,14 @@ impl<K: Key, V, C> Keys<'_, K, V, C> {
     /// Scans until the batch has a key, or there are no more.
     async fn fill(&mut self) -> Result<(), Error> {
         while let Some(cursor) = self.cursor.as_ref().filter(|_| self.batch.is_empty()) {
-            let request =
-                Request::new("SCAN").arg(cursor).args(&["TYPE", "string", "COUNT"]).number(BATCH_KEYS);
-            let [cursor, keys] = pair(self.cache.untyped.named.read(request).await?)?;
+            let scan =
+                || Request::new("SCAN").arg(cursor).args(&["TYPE", "string", "COUNT"]).number(BATCH_KEYS);
+            let named = &self.cache.untyped.named;
+            let [cursor, keys] = pair(match named.read(scan().arg("KEEPSTALE")).await {
+                // A node of the last release lacks that option.
+                Err(Error::Refused(why)) if why == "ERR syntax error" => named.read(scan()).await?,
+                reply => reply?,
+            })?;
             for key in array(keys)? {
                 self.batch.extend(string(key)?.filter(|key| K::from_bytes(key).is_some()));
             }

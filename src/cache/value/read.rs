@@ -1,25 +1,49 @@
 //! A deserializer that offers stored bytes as a string or as bytes, and as nothing else: `abc` is no `Vec<u32>`.
 
+use super::Kind;
 use serde::de::value::SeqDeserializer;
 use serde::de::{Deserializer, Error as _, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 use serde_json::{Error, Result};
 
-pub(super) struct Raw<'de>(pub(super) &'de [u8]);
+/// The bytes, and the kind of the type that reads them. It refuses what that kind is never written as, so that the JSON of another type is
+/// not taken for a string.
+pub(super) struct Raw<'de>(pub(super) &'de [u8], pub(super) Kind);
+
+impl<'de> Raw<'de> {
+    #[inline]
+    fn text(self) -> Result<&'de str> {
+        if self.1 == Kind::Unknown && self.1.is_mistaken(self.0, true) {
+            return Err(Error::custom("it is JSON"));
+        }
+        str::from_utf8(self.0).map_err(Error::custom)
+    }
+
+    fn bytes(self) -> Result<&'de [u8]> {
+        if self.1 == Kind::Unknown { Err(Error::custom("the type is stored as JSON")) } else { Ok(self.0) }
+    }
+}
 
 impl<'de> Deserializer<'de> for Raw<'de> {
     type Error = Error;
 
-    #[inline]
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        match str::from_utf8(self.0) {
-            Ok(text) => visitor.visit_borrowed_str(text),
-            Err(_) => visitor.visit_borrowed_bytes(self.0),
-        }
+        Raw(self.0, Kind::Unknown).deserialize_str(visitor)
+    }
+
+    #[inline]
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        visitor.visit_borrowed_str(self.text()?)
+    }
+
+    #[inline]
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.deserialize_str(visitor)
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_borrowed_bytes(self.0)
+        // JSON gives a string to whoever asks for bytes, too.
+        visitor.visit_borrowed_bytes(if self.1 == Kind::Unknown { self.text()?.as_bytes() } else { self.0 })
     }
 
     fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -27,7 +51,7 @@ impl<'de> Deserializer<'de> for Raw<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        SeqDeserializer::new(self.0.iter().copied().map(Byte)).deserialize_any(visitor)
+        SeqDeserializer::new(self.bytes()?.iter().copied().map(Byte)).deserialize_any(visitor)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value> {
@@ -35,22 +59,21 @@ impl<'de> Deserializer<'de> for Raw<'de> {
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value> {
-        visitor.visit_newtype_struct(self)
+        visitor.visit_newtype_struct(Raw(self.0, Kind::Wrapped))
     }
 
     /// In JSON, whatever can be read as a type can be read as an `Option` of it.
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_some(self)
+        visitor.visit_some(Raw(self.0, Kind::Unknown))
     }
 
     /// An enum may be written as the name of its variant by a `Serialize` of its own.
     fn deserialize_enum<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value> {
-        visitor.visit_enum(str::from_utf8(self.0).map_err(Error::custom)?.into_deserializer())
+        visitor.visit_enum(Raw(self.0, Kind::Unknown).text()?.into_deserializer())
     }
 
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string unit unit_struct tuple_struct map struct identifier
-        ignored_any
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char unit unit_struct tuple_struct map struct identifier ignored_any
     }
 }
 

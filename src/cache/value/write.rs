@@ -58,7 +58,6 @@ impl Serializer for Raw<'_> {
         if self.kind.is_none() { Ok(()) } else { Err(Error) }
     }
 
-    /// An unknown type may hold a string as well, which its bytes could not be told from.
     fn serialize_seq(self, len: Option<usize>) -> std::result::Result<Self, Error> {
         self.kind.filter(|kind| *kind != Kind::Unknown).ok_or(Error)?;
         self.out.reserve(len.unwrap_or(0));

@@ -63,7 +63,7 @@ def logged_in(site, user):
 
 
 class Stopwatch:
-    """Times requests for the table in docs/sessions.md. No test depends on these times."""
+    """Times requests for the table in docs/performance.md. No test depends on these times."""
 
     def __init__(self):
         self.waits_s = {site: [] for site in SITES}

@@ -5,7 +5,7 @@ use shoal::cache::{Error, Eviction, Json, Match, Options, Postcard, Settings, Tt
 use shoal::{Builder, Cache, Node};
 use shoal_testkit::TempDir;
 use shoal_testkit::server::free_port;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -47,7 +47,9 @@ async fn a_node_leaves_its_process_as_it_is() {
     assert!(ask(&node, "SAVE").starts_with("ERR"));
     node.shutdown().await.unwrap();
     let _node = builder().listen(free_address()).max_clients(500).start().await.unwrap();
-    assert!(limits() != before && tcp_sockets() == 1);
+    // The kit reserves its ports with one more. The kernel's table may skip a line while other tests change it.
+    eventually("it has no cluster port", async || tcp_sockets() == 2).await;
+    assert_ne!(limits(), before);
 }
 
 /// How many this process has.
@@ -60,7 +62,11 @@ fn tcp_sockets() -> usize {
     let inodes = Vec::from_iter(
         table.lines().filter_map(|line| Some(format!("socket:[{}]", line.split_whitespace().nth(9)?))),
     );
-    files.filter(|file| inodes.iter().any(|inode| file.as_os_str() == &**inode)).count()
+    // A listener may have several descriptors.
+    BTreeSet::from_iter(files)
+        .into_iter()
+        .filter(|file| inodes.iter().any(|inode| file.as_os_str() == &**inode))
+        .count()
 }
 
 #[tokio::test]
@@ -104,6 +110,19 @@ async fn caches_take_free_databases_and_keep_them_through_a_restart() {
     let dir = TempDir::new().unwrap();
     let node = builder().dir(&*dir).append_only(true).set("cache", "declared db=1").start().await.unwrap();
     assert!(node.open::<u8, u8>("c").await.unwrap_err().to_string().contains("needs a database"));
+    let node = builder().set("upstream", format!("redis {}", free_address())).start().await.unwrap();
+    assert!(node.open::<u8, u8>("c").await.unwrap_err().to_string().contains("has upstream servers"));
+}
+
+#[tokio::test]
+async fn visiting_the_keys_keeps_stale_values() {
+    let node = builder().start().await.unwrap();
+    let pages: Cache<u8, u8> =
+        node.open_with("c", &Settings::new().time_to_live(Duration::ZERO).stale(MINUTE * 10)).await.unwrap();
+    pages.set(&1, &7).await.unwrap();
+    eventually("one reader misses it", async || pages.get(&1).await.unwrap().is_none()).await;
+    assert_eq!(pages.keys().next().await.unwrap(), None);
+    eventually("the others get it", async || pages.get(&1).await.unwrap() == Some(7)).await;
 }
 
 #[tokio::test]
@@ -193,6 +212,11 @@ async fn three_nodes_open_the_same_caches_at_once_and_keep_many_keys_when_one_di
         reader.set_many(&all[1..2], &Options::new()).await.unwrap();
         assert_eq!(reader.get_many(&keys).await.unwrap()[..3], [Some(f64::INFINITY), Some(1.0), None]);
         assert_eq!(reader.untyped().remove_tagged(Match::Any, &["all"]).await.unwrap(), 1);
+        assert_eq!(reader.update(&keys[1], &Options::new(), |old| old.unwrap() + 1.0).await.unwrap(), 2.0);
+        assert_eq!(
+            reader.get_or_compute(&keys[1], &Options::new(), async { Err(Error::Locked) }).await.unwrap(),
+            2.0
+        );
         assert_eq!(reader.keys().next().await.unwrap().unwrap(), b"\0\x01");
     });
     in_time(reading).await.unwrap();

@@ -20,7 +20,7 @@ enum Any {
     Nothing,
     Number(u32),
     Text(Newtype<String>),
-    Bytes(Vec<u8>),
+    Bytes(ByteBuf),
 }
 
 /// The stored form of a value, which must return from that and from the JSON that 199ca145 has stored for it.
@@ -75,7 +75,7 @@ fn what_looks_like_json_returns_as_it_went_in() {
         stored(Newtype(bytes.clone()));
         stored(ByteBuf::from(bytes.clone()));
         stored(Transparent(ByteBuf::from(bytes.clone())));
-        stored(Any::Bytes(bytes));
+        stored(Any::Bytes(bytes.into()));
     }
 }
 
@@ -83,6 +83,9 @@ fn what_looks_like_json_returns_as_it_went_in() {
 fn text_is_not_taken_for_another_type() {
     assert!(Codec::<Vec<u32>>::decode(&Auto, b"abc").is_err());
     assert!(Codec::<[u8; 2]>::decode(&Auto, b"abc").is_err());
+    assert!(Codec::<(u8, u8)>::decode(&Auto, b"42").is_err());
+    assert!(Codec::<Any>::decode(&Auto, br#"{"a":1}"#).is_err());
+    assert!(Codec::<Option<String>>::decode(&Auto, br#"{"a":1}"#).is_err());
     assert!(Codec::<u8>::decode(&Auto, b"a").is_err());
     assert!(Codec::<String>::decode(&Auto, b"\xff").is_err());
 }
