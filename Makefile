@@ -15,7 +15,7 @@ cluster:
 
 # A Debian package, in target/debian. Needs cargo-deb (cargo install --locked cargo-deb) and dpkg-dev.
 deb:
-	cargo deb --locked
+	cargo deb --locked --package shoal --profile dist
 
 # The lints, and the tests that need no other program and start no cluster.
 check: lint
@@ -82,7 +82,7 @@ lint:
 
 # The shell, Python and JavaScript of the tests, and the dashboard. Needs shellcheck, and installs ruff, mypy and eslint.
 lint-scripts: target/tools/python/bin/ruff
-	shellcheck -x .ci/run tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* tests/it/packages/machine.sh
+	shellcheck -x .ci/run tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* conf/completions/shoal.bash tests/it/packages/machine.sh
 	$< check --no-cache tests/clients/recipes benches/*.py
 	$< format --no-cache --check --line-length 110 tests/clients/recipes benches/*.py
 	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py benches/shared_lines.py

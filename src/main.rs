@@ -11,6 +11,9 @@ use std::process::ExitCode;
 static ALLOCATOR: memory::Counting<memory::Mimalloc> = memory::Counting(memory::Mimalloc);
 
 fn main() -> ExitCode {
+    if let Some(commit) = shoal_commit::commit!() {
+        process::version::set_commit(commit);
+    }
     match std::env::args_os().nth(1).as_ref().and_then(|word| word.to_str()) {
         Some("compare") => return shoal::import::compare::run(std::env::args_os().skip(2)),
         Some("restore") => return shoal::import::restore::run(std::env::args_os().skip(2)),
@@ -70,8 +73,8 @@ fn run() -> Result<(), Error> {
 /// Logs the version, the memory limit, and the configured directives that have no effect.
 fn introduce(config: &Config) {
     let file = config.file().map_or("none".into(), |file| file.display().to_string());
-    let (version, pid) = (env!("CARGO_PKG_VERSION"), std::process::id());
-    tracing::info!("Shoal {version}, PID: {pid}, configuration file: {file}");
+    let (version, pid) = (process::version::line(), std::process::id());
+    tracing::info!("{version}, PID: {pid}, configuration file: {file}");
     if let limit @ 1.. = config.size(id::MAXMEMORY) {
         tracing::info!("maxmemory: {limit} bytes, policy: {}", config.choice(id::MAXMEMORY_POLICY));
     }

@@ -3,6 +3,7 @@
 //! If the system reports nothing, a figure is 0, and a limit is absent.
 
 mod groups;
+pub mod version;
 
 use parking_lot::Mutex;
 use std::io::{self, BufRead, BufReader};

@@ -39,6 +39,9 @@ pub(super) fn to_json(text: &str) -> Map<String, Value> {
             || ["cache_", "requests_", FOLLOWER].iter().any(|start| name.starts_with(start))
         {
             figures(value).map(|(name, value)| (name, scalar(value))).collect()
+        } else if name == "redis_git_sha1" {
+            // Some hashes look like numbers, such as 123456e7.
+            value.into()
         } else {
             scalar(value)
         };

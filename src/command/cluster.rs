@@ -210,7 +210,7 @@ pub const COMMANDS: &[Command] = &[
             sub("cluster|reset", -2, admin::reset)
                 .flags(flags([flag::ADMIN, flag::STALE, flag::NOSCRIPT]))
                 .complexity("O(N)")
-                .doc("3.0.0", "[HARD | SOFT]", "Resets a node."),
+                .doc("3.0.0", "[HARD | SOFT]", "Refuses: a node leaves by CLUSTER DRAIN and CLUSTER FORGET."),
             sub("cluster|saveconfig", 2, saveconfig).flags(PLACING).doc(
                 "3.0.0",
                 "",

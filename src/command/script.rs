@@ -81,7 +81,7 @@ pub const COMMANDS: &[Command] = &[
         .subcommands(&[
             command("script|debug", 3, Group::Scripting, script_debug).flags(flag::NOSCRIPT).doc(
                 "3.2.0",
-                "YES|SYNC|NO",
+                "<YES | SYNC | NO>",
                 "Sets the debug mode of server-side Lua scripts.",
             ),
             command("script|exists", -3, Group::Scripting, script_exists)

@@ -15,10 +15,16 @@ use crate::error::{Error, Place};
 
 const USAGE: &str = "\
 Usage: shoal [FILE]... [-] [--DIRECTIVE VALUE... | -OPTION [VALUE]]...
-       shoal compare SOURCE TARGET    check that two servers hold the same data; see shoal compare --help
-       shoal restore FILE... TARGET   fill a running node or cluster from snapshots; see shoal restore --help
-       shoal health [--safe]          ask a node whether it serves, or may stop; see shoal health --help
+       shoal SUBCOMMAND [ARGUMENT]...
 
+Runs a node of Shoal, a distributed in-memory cache for the clients of Redis and memcached.
+
+Subcommands, each with its own --help:
+  compare SOURCE TARGET   check that two servers hold the same data
+  restore FILE... TARGET  fill a running node or cluster from snapshots
+  health [--safe]         ask a node whether it serves, or may stop
+
+Arguments of a node:
   FILE                  read this configuration file: Shoal's, a redis.conf, memcached.conf or nutcracker.yml
                         (conf/shoal.conf lists all directives)
   -                     read more lines from the standard input
@@ -26,7 +32,7 @@ Usage: shoal [FILE]... [-] [--DIRECTIVE VALUE... | -OPTION [VALUE]]...
   -OPTION [VALUE]       an option of memcached, such as -m -p -l -c -I -t -M -u -d -P. The node then
                         evicts when it is full, and serves Redis clients only with --port
   --check-config        as the first or last argument: check the configuration and exit
-  -V, --version         print the version and exit; so does -v on its own
+  -V, --version         print the version and the commit, and exit; so does -v on its own
   -h, --help            print this and exit
 
 Examples:
@@ -255,5 +261,5 @@ fn assigned(line: &str) -> Option<(&str, &str)> {
 }
 
 fn version() -> String {
-    format!("Shoal {}\n", env!("CARGO_PKG_VERSION"))
+    crate::process::version::line() + "\n"
 }

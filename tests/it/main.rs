@@ -49,6 +49,7 @@ mod paused;
 mod proxy;
 mod reach;
 mod recovery;
+mod reference;
 mod regions;
 mod restart;
 mod restore;

@@ -1,5 +1,7 @@
 //! What is shipped: the Debian package and its unit, the image, and the manifests for Kubernetes.
 
+mod commit;
+mod completions;
 mod debian;
 mod image;
 mod kubernetes;

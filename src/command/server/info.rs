@@ -180,7 +180,7 @@ fn describe_server(cx: &mut Cx, text: &mut Vec<u8>, is_sentinel: bool) {
     line(text, "server_name", "shoal");
     line(text, "valkey_version", VALKEY_VERSION.0);
     line(text, "shoal_version", env!("CARGO_PKG_VERSION"));
-    line(text, "redis_git_sha1", "00000000");
+    line(text, "redis_git_sha1", process::version::commit().unwrap_or("00000000"));
     line(text, "redis_git_dirty", 0);
     line(text, "redis_build_id", "0");
     line(text, "redis_mode", mode);

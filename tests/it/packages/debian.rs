@@ -9,6 +9,7 @@ use shoal_testkit::TempDir;
 use super::machine::{Machine, output};
 use super::{ROOT, await_text, has};
 use crate::harness::BINARY;
+use crate::reference::shells;
 
 /// Runs systemd with no services of its own, and without the rights to change the real machine's kernel.
 const BOOT: &str = "
@@ -25,6 +26,8 @@ fn build(dir: &Path) -> PathBuf {
     let (mut command, package) = (Command::new("cargo-deb"), dir.join("shoal.deb"));
     // Its own gzip would take minutes.
     command.args([
+        "--package=shoal",
+        "--profile=dist",
         "--no-build",
         "--no-strip",
         "--offline",
@@ -59,6 +62,13 @@ fn the_package_starts_a_node_that_keeps_its_configuration() {
     assert_eq!(machine.run(&format!("stat -c %U /proc/{pid}")), "shoal");
     assert_eq!(machine.run("systemd-analyze verify --man=no --recursive-errors=no shoal.service"), "");
     assert!(machine.run("zcat /usr/share/man/man1/shoal.1.gz").contains(".TH SHOAL 1"));
+    for file in [
+        "bash-completion/completions/shoal",
+        "zsh/vendor-completions/_shoal",
+        "fish/vendor_completions.d/shoal.fish",
+    ] {
+        assert!(machine.run(&format!("cat /usr/share/{file}")).contains("maxmemory-policy"), "{file}");
+    }
 
     assert_eq!(machine.run("redis-cli config set save '900 1' requirepass word"), "OK");
     let ask = |line: &str| machine.run(&format!("REDISCLI_AUTH=word redis-cli {line}"));
@@ -83,16 +93,8 @@ fn the_package_starts_a_node_that_keeps_its_configuration() {
 #[test]
 fn the_manual_names_what_the_help_names() {
     let manual = include_str!("../../../conf/debian/shoal.1").replace("\\-", "-");
-    let mut command = Command::new(BINARY);
-    command.arg("--help");
-    let help = output(command);
-    let (usage, _) = help.split_once("Examples:").expect("examples");
-    let is_option = |word: &&str| word.starts_with("--") && word.to_lowercase() == *word;
-    let lines = usage.lines().filter(|line| line.starts_with("  -"));
-    let options = lines.flat_map(|line| line.split_whitespace().take(2)).filter(is_option);
-    let commands = usage.lines().filter_map(|line| line.strip_prefix("       shoal ")?.split(' ').next());
-    let words: Vec<String> =
-        options.map(String::from).chain(commands.map(|name| format!("shoal {name}"))).collect();
-    assert!(words.len() >= 5, "{words:?}");
+    let mut words = shells::options(&[]);
+    words.extend(shells::subcommands().iter().map(|(name, _)| format!("shoal {name}")));
+    assert!(words.len() >= 6, "{words:?}");
     assert_eq!(words.iter().find(|word| !manual.contains(*word)), None);
 }

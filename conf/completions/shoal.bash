@@ -1,0 +1,275 @@
+# Completes the arguments of shoal in bash. Where it offers nothing, bash offers the names of files.
+
+_shoal() {
+    local first=${COMP_WORDS[1]} current=$2 previous=$3
+    local subcommands=() flags=() values=()
+    # bash splits --name=value into three words.
+    [[ $previous == = ]] && previous=${COMP_WORDS[COMP_CWORD - 2]}
+    _shoal_words
+    mapfile -t COMPREPLY < <(
+        if ((${#values[@]})); then
+            compgen -W "${values[*]}" -- "$current"
+        elif [[ $current == -* ]]; then
+            compgen -W "${flags[*]}" -- "$current"
+        elif ((COMP_CWORD == 1)); then
+            compgen -W "${subcommands[*]}" -- "$current" && compgen -f -- "$current"
+        fi
+    )
+}
+
+_shoal_words() {
+    # generated: variables
+    subcommands=(compare restore health)
+    case $first in
+        compare) flags=(--expiry-tolerance --max-lines --timeout --cacert --cert --key --help) ;;
+        restore) flags=(--keep-existing --skip-unknown-types --partial --timeout --cacert --cert --key --help) ;;
+        health) flags=(--safe --wait) ;;
+        *) flags=(
+            --check-config --version --help
+            --bind
+            --port
+            --memcached-port
+            --memcached-unixsocket
+            --memcached-max-item-size
+            --memcached-auth-file
+            --memcached-flush-all
+            --memcached-shutdown
+            --state-server-port
+            --state-server-allow
+            --admin-port
+            --admin-hosts
+            --protected-mode
+            --tcp-backlog
+            --tcp-keepalive
+            --timeout
+            --unixsocket
+            --unixsocketperm
+            --unixsocketgroup
+            --tls-port
+            --memcached-tls-port
+            --tls-cert-file
+            --tls-key-file
+            --tls-client-cert-file
+            --tls-client-key-file
+            --tls-ca-cert-file
+            --tls-ca-cert-dir
+            --tls-auth-clients
+            --tls-auto-reload-interval
+            --tls-replication
+            --tls-cluster
+            --tls-protocols
+            --tls-ciphersuites
+            --tls-prefer-server-ciphers
+            --tls-session-caching
+            --workers
+            --databases
+            --dir
+            --pidfile
+            --daemonize
+            --run-as-user
+            --supervised
+            --shutdown-timeout
+            --shutdown-on-sigint
+            --shutdown-on-sigterm
+            --availability-zone
+            --oom-score-adj
+            --oom-score-adj-values
+            --disable-thp
+            --loglevel
+            --logfile
+            --log-format
+            --log-timestamp-format
+            --requirepass
+            --aclfile
+            --acllog-max-len
+            --acl-pubsub-default
+            --enable-protected-configs
+            --enable-debug-command
+            --maxclients
+            --maxmemory-clients
+            --client-query-buffer-limit
+            --client-output-buffer-limit
+            --proto-max-bulk-len
+            --tracking-table-max-keys
+            --maxmemory
+            --maxmemory-policy
+            --maxmemory-samples
+            --maxmemory-eviction-tenacity
+            --lfu-log-factor
+            --lfu-decay-time
+            --import-mode
+            --cache
+            --cache-allowance
+            --cache-port-offset
+            --upstream
+            --upstream-mode
+            --upstream-writes
+            --upstream-hash
+            --upstream-distribution
+            --upstream-hash-tag
+            --upstream-key-prefix
+            --upstream-eject
+            --upstream-read-replicas
+            --upstream-timeout
+            --upstream-auth
+            --upstream-tls
+            --lazyfree-lazy-eviction
+            --lazyfree-lazy-expire
+            --lazyfree-lazy-server-del
+            --lazyfree-lazy-user-del
+            --lazyfree-lazy-user-flush
+            --activedefrag
+            --active-defrag-ignore-bytes
+            --active-defrag-threshold-lower
+            --active-defrag-threshold-upper
+            --active-defrag-cycle-min
+            --active-defrag-cycle-max
+            --active-defrag-cycle-us
+            --hash-max-listpack-entries
+            --hash-max-listpack-value
+            --list-max-listpack-size
+            --list-compress-depth
+            --set-max-intset-entries
+            --set-max-listpack-entries
+            --set-max-listpack-value
+            --zset-max-listpack-entries
+            --zset-max-listpack-value
+            --hll-sparse-max-bytes
+            --bf-error-rate
+            --bf-initial-size
+            --bf-expansion-factor
+            --stream-node-max-bytes
+            --stream-node-max-entries
+            --busy-reply-threshold
+            --slowlog-log-slower-than
+            --slowlog-max-len
+            --commandlog-request-larger-than
+            --commandlog-large-request-max-len
+            --commandlog-reply-larger-than
+            --commandlog-large-reply-max-len
+            --latency-monitor-threshold
+            --latency-tracking
+            --latency-tracking-info-percentiles
+            --notify-keyspace-events
+            --save
+            --dbfilename
+            --rdbcompression
+            --rdbchecksum
+            --rdb-dialect
+            --rdb-version-check
+            --skip-unknown-types
+            --rdb-save-incremental-fsync
+            --stop-writes-on-bgsave-error
+            --appendonly
+            --appendfilename
+            --appenddirname
+            --appendfsync
+            --no-appendfsync-on-rewrite
+            --auto-aof-rewrite-percentage
+            --auto-aof-rewrite-min-size
+            --aof-load-truncated
+            --aof-load-corrupt-tail-max-size
+            --join
+            --cluster-port
+            --cluster-secret
+            --cluster-secret-previous
+            --cluster-lease-time
+            --cluster-disk-timeout
+            --cluster-forget-timeout
+            --copies
+            --witness
+            --redirect
+            --unknown-outcome
+            --sentinel-master-names
+            --sentinel-port
+            --cluster-view
+            --ack
+            --sharded
+            --region-auto
+            --region-max-size
+            --cluster-announce-ip
+            --cluster-announce-client-ipv4
+            --cluster-announce-client-ipv6
+            --cluster-announce-port
+            --cluster-announce-tls-port
+            --cluster-announce-client-port
+            --cluster-announce-client-tls-port
+            --cluster-announce-bus-port
+            --cluster-announce-hostname
+            --cluster-preferred-endpoint-type
+            --replicaof
+            --primaryauth
+            --primaryuser
+            --replica-ignore-maxmemory
+            --replica-announce-ip
+            --replica-announce-port
+            --min-replicas-to-write
+            --repl-timeout
+            --repl-ping-replica-period
+            --repl-backlog-size
+            --repl-backlog-ttl
+            --repl-dialect
+            --repl-modules
+        ) ;;
+    esac
+    case $first:$previous in
+        compare:* | restore:* | health:*) ;;
+        *:--acl-pubsub-default) values=(allchannels resetchannels) ;;
+        *:--repl-modules) values=(auto yes no) ;;
+        *:--repl-dialect) values=(common redis valkey) ;;
+        *:--loglevel) values=(debug verbose notice warning nothing) ;;
+        *:--unknown-outcome) values=(error close) ;;
+        *:--appendfsync) values=(everysec always no) ;;
+        *:--upstream-hash) values=(fnv1a_64 fnv1_64 fnv1a_32 fnv1_32 one_at_a_time md5 crc16 crc32 crc32a hsieh murmur jenkins) ;;
+        *:--redirect) values=(forward moved) ;;
+        *:--cluster-preferred-endpoint-type) values=(ip hostname unknown-endpoint) ;;
+        *:--upstream-distribution) values=(ketama modula random libmemcached-modula libmemcached-consistent all) ;;
+        *:--log-timestamp-format) values=(legacy iso8601 milliseconds) ;;
+        *:--log-format) values=(legacy logfmt json) ;;
+        *:--enable-protected-configs | \
+        *:--enable-debug-command) values=(no yes local) ;;
+        *:--tls-auth-clients) values=(no yes optional) ;;
+        *:--oom-score-adj) values=(no yes relative absolute) ;;
+        *:--rdb-dialect) values=(redis valkey) ;;
+        *:--upstream-writes) values=(remove copy) ;;
+        *:--cluster-view) values=(standalone cluster) ;;
+        *:--rdb-version-check) values=(strict relaxed) ;;
+        *:--supervised) values=(upstart systemd auto no) ;;
+        *:--maxmemory-policy) values=(volatile-lru volatile-lfu volatile-random volatile-ttl volatile-lrm volatile-adaptive allkeys-lru allkeys-lfu allkeys-random allkeys-lrm allkeys-adaptive noeviction) ;;
+        *:--upstream-mode) values=(warm proxy) ;;
+        *:--memcached-flush-all | \
+        *:--memcached-shutdown | \
+        *:--protected-mode | \
+        *:--tls-replication | \
+        *:--tls-cluster | \
+        *:--tls-prefer-server-ciphers | \
+        *:--tls-session-caching | \
+        *:--daemonize | \
+        *:--disable-thp | \
+        *:--import-mode | \
+        *:--upstream-eject | \
+        *:--upstream-read-replicas | \
+        *:--upstream-tls | \
+        *:--lazyfree-lazy-eviction | \
+        *:--lazyfree-lazy-expire | \
+        *:--lazyfree-lazy-server-del | \
+        *:--lazyfree-lazy-user-del | \
+        *:--lazyfree-lazy-user-flush | \
+        *:--activedefrag | \
+        *:--latency-tracking | \
+        *:--rdbcompression | \
+        *:--rdbchecksum | \
+        *:--skip-unknown-types | \
+        *:--rdb-save-incremental-fsync | \
+        *:--stop-writes-on-bgsave-error | \
+        *:--appendonly | \
+        *:--no-appendfsync-on-rewrite | \
+        *:--aof-load-truncated | \
+        *:--witness | \
+        *:--region-auto | \
+        *:--replica-ignore-maxmemory) values=(yes no) ;;
+    esac
+    # end of generated
+}
+
+complete -o default -o filenames -F _shoal shoal
