@@ -1,6 +1,6 @@
 # What people do with this repository. `make test` is the whole test suite.
 
-.PHONY: run cluster deb check test test-upgrade previous has-previous sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files fuzz-json miri
+.PHONY: run cluster deb check test host test-host lowest-versions test-upgrade previous has-previous sim test-operator test-history test-pods lint lint-scripts bench-compare bench-compare-quick bench-targets bench-counts instructions record-instructions shared-lines fuzz fuzz-files fuzz-json miri
 
 # The same packages and features everywhere, so that each crate is built once.
 ALL := --workspace --all-features
@@ -48,6 +48,29 @@ target/previous/%/shoal: | has-previous
 		--config profile.dev.package.shoal.debug=false --config profile.dev.package.shoal-protocol.debug=false
 	mv target/debug/shoal-previous $@
 
+# A program that embeds Shoal without its default features, beside another mimalloc, Lua and TLS provider. Its tests also put
+# such a node into a cluster with a full one. When Shoal's version or dependencies change, cargo updates its lock file.
+HOST := --manifest-path tests/host/Cargo.toml --target-dir target/host
+
+host:
+	CARGO_INCREMENTAL=0 cargo build $(HOST) --all-targets
+
+test-host: host
+	target/host/debug/shoal-host
+	cargo test $(ALL) --no-run --test it
+	CARGO_INCREMENTAL=0 SHOAL_BINARY=$(CURDIR)/target/debug/shoal cargo test $(HOST)
+
+# Whether Shoal compiles with the lowest versions that Cargo.toml allows; needs a nightly compiler. It works on a copy without
+# the tests' dependencies, which would raise some versions.
+lowest-versions:
+	rm -rf target/lowest/source
+	mkdir -p target/lowest/source
+	git ls-files -z | xargs -0 cp -p --parents -t target/lowest/source
+	cd target/lowest/source && \
+		sed -i '/^\[dev-dependencies\]/,/^$$/d; /^members = /d; /^opt-level = /d' Cargo.toml protocol/Cargo.toml && \
+		cargo +nightly generate-lockfile -Zdirect-minimal-versions && \
+		cargo check --locked --all-features --target-dir ..
+
 # A cluster in one thread, by so many seeds: what goes wrong in each follows from its seed.
 SEEDS ?= 1000
 FIRST ?= 1
@@ -75,7 +98,9 @@ test-pods:
 # table of directives.
 lint:
 	cargo fmt --all --check
+	cargo fmt --check --manifest-path tests/host/Cargo.toml
 	cargo clippy $(ALL) --all-targets -- -D warnings
+	cargo clippy --no-default-features --lib -- -D warnings
 	cargo check $(ALL) --lib --config profile.dev.package.shoal.opt-level=3 --config profile.dev.package.shoal.incremental=false
 	python3 .ci/licences
 	if command -v cargo-deny >/dev/null; then .ci/deny; else echo "cargo-deny is not installed: advisories were not looked up"; fi

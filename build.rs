@@ -2,5 +2,7 @@
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rustc-link-arg=-Wl,--wrap=luaS_newlstr");
+    if cfg!(feature = "lua") {
+        println!("cargo::rustc-link-arg=-Wl,--wrap=luaS_newlstr");
+    }
 }

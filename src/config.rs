@@ -34,6 +34,7 @@ mod memcached;
 mod modules;
 pub(crate) mod networks;
 pub mod notify;
+pub(crate) mod optional;
 pub(crate) mod passwords;
 mod rewrite;
 mod substitute;
@@ -405,7 +406,9 @@ impl Config {
         for (&id, &(name, given)) in ids.iter().zip(pairs) {
             upstream::check_change(id, given).map_err(|reason| refused(id.row().called(name), reason))?;
             let value = parse_given(id, given, &texts[id.place()]);
-            values.push(value.map_err(|reason| refused(id.row().called(name), reason))?);
+            let value = value.map_err(|reason| refused(id.row().called(name), reason))?;
+            optional::check(id, &value).map_err(|reason| refused(id.row().called(name), reason))?;
+            values.push(value);
         }
         let mut before = Vec::new();
         for (&id, value) in ids.iter().zip(values) {
@@ -561,8 +564,12 @@ impl Config {
         self.show(id::DIR, NO_DIR);
     }
 
-    /// Checks that the directives are consistent with each other.
+    /// Checks that the directives are consistent with each other, and need no cargo feature that is off.
     pub fn check(&self) -> Result<(), Error> {
+        for id in Id::all() {
+            optional::check(id, &self.value(&self.texts.read(), id))
+                .map_err(|reason| Error::Conflict(format!("{}: {reason}", id.name())))?;
+        }
         if self.flag(id::CLUSTER_ENABLED) && !self.text(id::REPLICAOF).is_empty() {
             return Err(Error::Conflict("replicaof directive not allowed in cluster mode".into()));
         }
@@ -604,6 +611,7 @@ impl Config {
     /// Parses and stores the words of a directive.
     fn assign(&mut self, id: Id, words: &[&str]) -> Result<(), Reason> {
         let value = parse(id, words, &self.texts.read()[id.place()])?;
+        optional::check(id, &value)?;
         self.store(&mut self.texts.write(), id, value);
         self.named[id.place()] = true;
         self.named_later[id.place()] = true;

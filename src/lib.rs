@@ -29,9 +29,13 @@
 //!
 //! The hidden modules are public for the `shoal` binary, the tests and the benchmarks; `ARCHITECTURE.md` describes them.
 
+// Lower layers have accessors that only these features use. The full build still reports what nothing uses.
+#![cfg_attr(not(all(feature = "admin", feature = "tls")), expect(dead_code))]
+
 #[cfg(not(target_os = "linux"))]
 compile_error!("Shoal runs on Linux only. On other systems, use a container: see the Dockerfile.");
 
+#[cfg_attr(not(feature = "admin"), path = "admin/absent.rs")]
 mod admin;
 mod broadcast;
 pub mod cache;
@@ -62,6 +66,7 @@ pub mod replication;
 #[doc(hidden)]
 pub mod routing;
 #[doc(hidden)]
+#[cfg_attr(not(feature = "lua"), path = "script/absent.rs")]
 pub mod script;
 #[doc(hidden)]
 pub mod server;
@@ -71,6 +76,8 @@ pub mod state;
 pub mod store;
 #[doc(hidden)]
 pub mod text;
+#[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
+mod tls;
 #[doc(hidden)]
 pub mod transaction;
 mod transport;

@@ -6,11 +6,13 @@
 
 mod aside;
 mod limit;
+#[cfg_attr(not(feature = "mimalloc"), path = "memory/absent.rs")]
 mod mimalloc;
 mod pledge;
 
+pub(crate) use self::mimalloc::Heap;
+#[cfg(feature = "mimalloc")]
 pub use self::mimalloc::Mimalloc;
-pub(crate) use self::mimalloc::{Heap, Occupancy};
 pub(crate) use aside::{Aside, aside, bytes_aside};
 pub use limit::has_room;
 pub(crate) use limit::{
@@ -43,6 +45,15 @@ static PURGES: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     static UNREPORTED: Cell<i64> = const { Cell::new(0) };
     static REPORTED: Cell<i64> = const { Cell::new(0) };
+}
+
+/// The memory of a heap's pages, in bytes.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Occupancy {
+    /// What is allocated.
+    pub used: usize,
+    /// The free blocks of sparse pages.
+    pub holes: usize,
 }
 
 /// Declares that the process is one node and nothing else, with [`Counting`] as its allocator: all its memory counts against
@@ -253,6 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(feature = "mimalloc")]
     fn sizes_are_rounded_as_mimalloc_rounds_them() {
         for size in (1..70_000).chain((17..30).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (1 << bits) + 1]))
         {

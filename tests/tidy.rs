@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 /// The layers from the lowest to the highest. Each may use those before it.
 const LAYERS: &[&str] = &[
     "text",
+    "tls",
     "cluster",
     "store",
     "script",
@@ -77,6 +78,7 @@ const REACH: &[(&str, &[&str])] = &[
             "cluster/link",
             "cluster/consensus",
             "state/sync/",
+            "tls/",
             "worker/",
             "transaction/attempt/commit.rs",
             "regions/mod.rs",

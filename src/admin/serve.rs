@@ -4,12 +4,12 @@
 //! hold connections open keep out neither health checks nor users.
 
 use crate::server::listeners::Listeners;
+use crate::tls::{ServerConfig, TlsAcceptor};
 use axum::Router;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use rustls::ServerConfig;
 use std::cell::LazyCell;
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -24,7 +24,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
 
 /// How many connections are open at most.
 pub(crate) const MAX_CONNECTIONS: usize = 128;

@@ -1,8 +1,8 @@
 //! Where a server is and how to log in, and the URLs that say so.
 
+use crate::tls::TlsConnector;
 use std::fmt;
 use std::time::Duration;
-use tokio_rustls::TlsConnector;
 
 /// The port of a URL that names none.
 const DEFAULT_PORT: u16 = 6379;

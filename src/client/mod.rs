@@ -18,8 +18,8 @@ pub(crate) mod topology;
 
 pub(crate) use endpoint::{Address, Endpoint, Url};
 
+use crate::tls::ServerName;
 use bytes::{Buf, BytesMut};
-use rustls::pki_types::ServerName;
 use shoal_protocol::resp::{FrameScanner, OwnedArgs, Reply};
 use std::net::IpAddr;
 use std::pin::Pin;

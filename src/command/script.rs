@@ -4,6 +4,8 @@ pub mod function;
 
 use super::server::container;
 use crate::cluster::metadata::Member;
+use crate::config::optional::HAS_LUA;
+use crate::engine::admit::lua;
 use crate::engine::error::{self, CmdError};
 use crate::engine::run::script_run::{self, Script};
 use crate::engine::table;
@@ -113,6 +115,7 @@ pub const COMMANDS: &[Command] = &[
                 .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
                 .doc("2.6.0", "", "Terminates a server-side Lua script during execution."),
             command("script|load", 3, Group::Scripting, script_load)
+                .fact(Fact::Compiles)
                 .in_proxy(InProxy::Passed)
                 .spread(Spread::Nodes(Merge::Same))
                 .flags(flags([flag::NOSCRIPT, flag::STALE, flag::SCRIPT]))
@@ -178,6 +181,9 @@ fn run(
     read_only: bool,
     original: impl FnOnce() -> Result<Arc<Source>, CmdError>,
 ) -> Result<(), CmdError> {
+    if !HAS_LUA {
+        return Err(lua::hand_back(cx));
+    }
     let (keys, args) = script_run::split(request, &error::NOT_AN_INTEGER)?;
     let remote = cx.keys.remote();
     let mut scripts = script_run::machines(cx.state, cx.stats, &remote).eval.lock();
@@ -248,6 +254,11 @@ pub struct Busy;
 
 /// SCRIPT LOAD script
 fn script_load(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    // The client's node has Lua. It checks and keeps the script, and runs it on this node's keys.
+    if !HAS_LUA && cx.client.is_peer() {
+        cx.out.bulk(&eval::digest(&args[2]));
+        return Ok(());
+    }
     let mut scripts = cx.state.scripts.eval();
     let scripts = scripts.get_or_insert_default();
     let digest = scripts.add(&args[2], true).map_err(CmdError::with)?;

@@ -1,6 +1,7 @@
 //! A connected socket of any kind.
 
 use super::pipe::Pipe;
+use crate::tls::ServerStream;
 use shoal_protocol::resp::Output;
 use socket2::SockRef;
 use std::io::{self, IoSlice};
@@ -9,7 +10,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
-use tokio_rustls::server::TlsStream;
 
 /// Slices handed to one `writev`.
 const SLICES: usize = 64;
@@ -145,7 +145,7 @@ impl Stream {
         match self {
             Stream::Tcp(stream) => stream.as_raw_fd(),
             Stream::Unix(stream) => stream.as_raw_fd(),
-            Stream::Tls(encrypted) => encrypted.stream.as_raw_fd(),
+            Stream::Tls(encrypted) => encrypted.socket().as_raw_fd(),
             Stream::Pipe(_) => -1,
         }
     }
@@ -156,14 +156,14 @@ impl Stream {
 /// Invariant: bytes count as written once the kernel has taken all of their ciphertext, so, as with any other
 /// socket, a connection with nothing left to write has sent everything.
 pub struct Encrypted {
-    stream: TlsStream<TcpStream>,
+    stream: ServerStream<TcpStream>,
     /// How many bytes at the front of the next write are already encrypted.
     encrypted: usize,
 }
 
 impl Encrypted {
     /// Wraps a connection whose handshake is done.
-    pub fn new(stream: TlsStream<TcpStream>) -> Encrypted {
+    pub fn new(stream: ServerStream<TcpStream>) -> Encrypted {
         Encrypted { stream, encrypted: 0 }
     }
 

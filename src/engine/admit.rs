@@ -5,6 +5,7 @@
 
 pub(crate) mod disk;
 pub(crate) mod item;
+pub(crate) mod lua;
 pub(crate) mod memory;
 pub mod min_replicas;
 mod pause;

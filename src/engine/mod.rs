@@ -37,6 +37,7 @@ pub mod table;
 pub(crate) mod tagged;
 
 use crate::config::features::Features;
+use crate::config::optional::HAS_LUA;
 use admit::Admission;
 use context::{Flow, Prefetched, RequestContext};
 use keys::{Keys, Located, Longs, Routed};
@@ -87,6 +88,9 @@ fn call_by_own_name(
         && let Some(flow) = place::upstream::intercept(context, row, args)
     {
         return flow;
+    }
+    if !HAS_LUA && admit::lua::is_needed(context, row.command) {
+        return admit::reject(context, args, &admit::lua::missing());
     }
     let (flags, reply) = (row.command.flags, settle::Reply::begin(context));
     let flow = if features.any(Features::MULTI) && !flags.has(flag::RUNS_IN_MULTI) {

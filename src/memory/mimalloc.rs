@@ -5,6 +5,7 @@
 //! segments go to *arenas* that all threads share. The segments of a thread that has ended are *abandoned*, until a thread
 //! that needs one, or the main thread, adopts them.
 
+use super::Occupancy;
 use ::mimalloc::MiMalloc;
 use libmimalloc_sys as mi;
 use std::alloc::{GlobalAlloc, Layout};
@@ -122,15 +123,6 @@ fn is_known() -> bool {
 /// Whether [`Mimalloc::install`] was called.
 pub(super) fn is_installed() -> bool {
     IS_INSTALLED.load(Ordering::Relaxed)
-}
-
-/// The memory of a heap's pages, in bytes.
-#[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Occupancy {
-    /// What is allocated.
-    pub used: usize,
-    /// The free blocks of sparse pages.
-    pub holes: usize,
 }
 
 /// The heap of whichever thread calls its methods.

@@ -1,6 +1,7 @@
 //! Applies configuration changes that affect more than the configuration: listeners, descriptors, the log.
 
 use super::log;
+use crate::config::optional::{HAS_TLS, NO_TLS};
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id, passwords};
 use crate::persistence::claim;
@@ -57,11 +58,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     let for_upstreams = of_upstreams.or(tls::touched(change)).map(|directive| {
         tls::for_upstreams(config).or_else(|error| {
             tracing::warn!("cannot set up TLS for the upstream servers: {error}");
+            let reason = if HAS_TLS { "Unable to set up TLS. Check server logs." } else { NO_TLS };
             // Requests for the servers then fail, instead of being answered from this node's store.
-            change
-                .is_adopted
-                .then_some(None)
-                .ok_or((directive, "Unable to set up TLS. Check server logs.".into()))
+            change.is_adopted.then_some(None).ok_or((directive, reason.into()))
         })
     });
     let for_upstreams = for_upstreams.transpose()?;

@@ -4,15 +4,9 @@ use super::convert::error_table;
 use super::eval::digest;
 use super::host;
 use super::shim::{Raise, define};
+use super::version::{REDIS_VERSION, VALKEY_VERSION};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 use shoal_protocol::resp::{OwnedArgs, Proto};
-
-/// The Redis version whose behaviour clients and scripts may expect, as text and as a number. 7.4 introduced
-/// the expiry of hash fields and is the oldest version for which redis-py supports client-side caching.
-pub const REDIS_VERSION: (&str, i64) = ("7.4.0", 0x0007_0400);
-
-/// The Valkey version up to which commands are supported, as text and as a number.
-pub const VALKEY_VERSION: (&str, i64) = ("9.0.0", 0x0009_0000);
 
 /// Creates the table with all functions.
 pub fn table(lua: &Lua) -> Result<Table> {

@@ -4,12 +4,11 @@
 //! those loaded by SCRIPT LOAD are kept for good. Other machines compile copies, whose uses count for the original and
 //! which end with it.
 
-use super::Vm;
 use super::shebang::{ScriptFlags, script_flags};
+use super::{Compiled, Vm};
 use crate::text::number::hex_digits;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
-use mlua::RegistryKey;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -22,7 +21,7 @@ pub type Digest = [u8; 40];
 pub struct Script {
     /// The flags declared by the script.
     pub flags: ScriptFlags,
-    function: RegistryKey,
+    function: Compiled,
     source: Arc<Source>,
     is_copy: bool,
 }
@@ -64,7 +63,7 @@ pub struct Scripts {
 
 impl Default for Scripts {
     fn default() -> Self {
-        let vm = Vm::new(|_, _| Ok(()));
+        let vm = Vm::for_scripts();
         Scripts { vm, scripts: HashMap::new(), uses: Arc::default(), sweep_at: 0, evicted: 0 }
     }
 }
@@ -157,7 +156,7 @@ impl Script {
     }
 
     /// The compiled function.
-    pub fn function(&self) -> &RegistryKey {
+    pub fn function(&self) -> &Compiled {
         &self.function
     }
 

@@ -9,6 +9,24 @@ use shoal_protocol::resp::{Args, Output, Proto};
 use std::cell::Cell;
 use std::ptr::NonNull;
 
+/// How a function receives its keys and arguments.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Style {
+    /// In the global variables KEYS and ARGV.
+    Script,
+    /// As function arguments.
+    Function,
+}
+
+/// An error that ended a run.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// The error message for the client.
+    pub text: Vec<u8>,
+    /// Whether the error has already been counted.
+    pub counted: bool,
+}
+
 /// How to continue after a time check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {

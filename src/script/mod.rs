@@ -30,10 +30,10 @@ pub(crate) mod stateful;
 mod stateless;
 mod strings;
 mod structs;
+mod version;
 
-pub use api::{REDIS_VERSION, VALKEY_VERSION};
-pub use host::{Host, Verdict};
-pub use run::Style;
+pub use host::{Failure, Host, Style, Verdict};
+pub use version::{REDIS_VERSION, VALKEY_VERSION};
 
 use meter::Stop;
 use mlua::{Function, Lua, LuaOptions, MultiValue, RegistryKey, Result, StdLib, Table, Value};
@@ -45,14 +45,8 @@ use std::sync::Arc;
 /// The name of the prelude in stack frames.
 const PRELUDE: &str = "=prelude";
 
-/// An error that ended a run.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// The error message for the client.
-    pub text: Vec<u8>,
-    /// Whether the error has already been counted.
-    pub counted: bool,
-}
+/// A compiled function that a machine keeps.
+pub(crate) type Compiled = RegistryKey;
 
 /// A virtual machine.
 pub struct Vm {
@@ -71,6 +65,10 @@ impl Vm {
     /// Creates a virtual machine with all libraries; `extend` may add functions to `redis.*`.
     pub fn new(extend: impl FnOnce(&Lua, &Table) -> Result<()>) -> Vm {
         Self::set_up(extend).expect("the prelude is part of the program, and memory for it is there")
+    }
+
+    fn for_scripts() -> Vm {
+        Vm::new(|_, _| Ok(()))
     }
 
     fn set_up(extend: impl FnOnce(&Lua, &Table) -> Result<()>) -> Result<Vm> {

@@ -7,7 +7,7 @@
 
 use super::call::push_string;
 use super::meter::{Meter, Stop};
-use super::{convert, host};
+use super::{Style, convert, host};
 use mlua::{Error, Function, Lua, RegistryKey, Result, Table, Value, ffi};
 use shoal_protocol::resp::{Args, Output};
 use std::ffi::{CStr, c_int};
@@ -29,15 +29,6 @@ pub enum Ended {
     Raised(Value),
     /// The function was stopped.
     Stopped(Stop),
-}
-
-/// How a function receives its keys and arguments.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Style {
-    /// In the global variables KEYS and ARGV.
-    Script,
-    /// As function arguments.
-    Function,
 }
 
 /// The function of a machine in which all its runs take place.

@@ -13,6 +13,7 @@ use crate::connection::{Batches, Connection};
 use crate::engine::client::Client;
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
+use crate::tls::TlsAcceptor;
 use crate::worker::Worker;
 use crate::worker::codec::Protocol;
 use socket2::{Domain, Socket, TcpKeepalive, Type};
@@ -23,7 +24,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio_rustls::TlsAcceptor;
 
 /// Opens a listening socket at `addr` that lets other workers share its port (SO_REUSEPORT). The first one
 /// must not itself share (`shares`), so that it fails if another process listens there, even one that starts

@@ -6,6 +6,7 @@ pub(crate) mod listen;
 pub(crate) mod listeners;
 pub(crate) mod peer;
 mod state_server;
+#[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
 pub(crate) mod tls;
 pub(crate) mod unix;
 

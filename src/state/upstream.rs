@@ -11,6 +11,7 @@ use super::{State, unix_ms};
 use crate::config::cache::MAX_CACHES;
 use crate::config::features::{Features, Switches};
 use crate::config::upstream::{Kind, Mode, Server, Settings};
+use crate::tls::TlsConnector;
 use addresses::Addresses;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
@@ -19,7 +20,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::time::Duration;
-use tokio_rustls::TlsConnector;
 
 /// The connections to a server are replaced at most once in this time because it refuses writes.
 const RENEWAL_INTERVAL_MS: i64 = 250;

@@ -1,5 +1,6 @@
 //! The transport of a link: a plain connection, or one encrypted by TLS.
 
+use crate::tls::{ServerName, TlsAcceptor, TlsConnector, TlsStream};
 use std::io;
 use std::mem;
 use std::net::Ipv4Addr;
@@ -9,8 +10,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 /// The first byte of a TLS handshake.
 pub(super) const TLS_HANDSHAKE: u8 = 0x16;

@@ -4,6 +4,8 @@ use super::{Busy, RUN, RUN_READ_ONLY};
 use crate::cluster::metadata::{Setting, Settings};
 use crate::command::server::container;
 use crate::command::server::shared_settings;
+use crate::config::optional::HAS_LUA;
+use crate::engine::admit::lua;
 use crate::engine::clock::Clock;
 use crate::engine::error::CmdError;
 use crate::engine::keys::Stray;
@@ -82,6 +84,7 @@ pub const COMMANDS: &[Command] = &[
                     "Returns information about all libraries.",
                 ),
             command("function|load", -3, Group::Scripting, function_load)
+                .fact(Fact::Compiles)
                 .in_proxy(InProxy::Passed)
                 .flags(ADD)
                 .tips(TO_ALL)
@@ -119,6 +122,9 @@ fn fcall_ro(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 fn run(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> {
+    if !HAS_LUA {
+        return Err(lua::hand_back(cx));
+    }
     let (state, remote) = (cx.state, cx.keys.remote());
     let machines = script_run::machines(state, cx.stats, &remote);
     let name = std::str::from_utf8(&args[1]).unwrap_or_default();
@@ -392,6 +398,7 @@ fn function_load(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         replace = true;
     }
     let source = &args[args.len() - 1];
+    must_have_lua(1)?;
     fits(cx, source.len())?;
     let state = cx.state;
     let mut libraries = state.scripts.functions();
@@ -409,6 +416,11 @@ fn function_load(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     agree(cx, before);
     cx.out.bulk(name.as_bytes());
     Ok(())
+}
+
+/// Only Lua can check libraries, or tell their functions. An import from a server that has none works without it.
+fn must_have_lua(libraries: usize) -> Result<(), CmdError> {
+    if HAS_LUA || libraries == 0 { Ok(()) } else { Err(lua::missing()) }
 }
 
 /// Checks that a library is small enough to be shared by the nodes of a cluster: its distribution blocks all
@@ -478,6 +490,7 @@ fn function_list(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let wanted: Vec<_> = all
         .filter(|(name, _)| pattern.is_none_or(|pattern| glob_match(pattern, name.as_bytes(), true)))
         .collect();
+    must_have_lua(wanted.len())?;
     cx.out.array(wanted.len());
     for (name, library) in wanted {
         cx.out.map(if with_code { 4 } else { 3 });
@@ -532,6 +545,7 @@ fn function_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         rdb::RestoreError::Footer => CmdError::new("ERR DUMP payload version or checksum are wrong"),
         rdb::RestoreError::Format => CmdError::new("ERR failed loading the given functions payload"),
     })?;
+    must_have_lua(sources.len())?;
     fits(cx, sources.iter().map(|source| source.len()).sum())?;
     let state = cx.state;
     let mut libraries = state.scripts.functions();

@@ -21,7 +21,7 @@ use crate::engine::{record, run};
 use crate::script::shebang::ScriptFlags;
 use crate::script::shebang::script_flags;
 use crate::script::stateful::Stateful;
-use crate::script::{Host, Style, Verdict, Vm};
+use crate::script::{Compiled, Host, Style, Verdict, Vm};
 use crate::state::State;
 use crate::state::keyspace::partition::slot;
 use crate::state::scripts::{Claim, Machines, Running, Slow};
@@ -94,7 +94,7 @@ pub struct Script<'a> {
     /// Its virtual machine.
     pub vm: &'a Vm,
     /// The compiled function.
-    pub function: &'a mlua::RegistryKey,
+    pub function: &'a Compiled,
     /// Its name in errors: a digest, or a function's name.
     pub name: &'a str,
     /// Its declared flags.

@@ -33,6 +33,8 @@ pub(crate) enum Fact {
     CallsDigest,
     /// Calls a function of a library.
     CallsFunction,
+    /// Compiles a script or a library.
+    Compiles,
     /// Reads strings and nothing else, so it may get stale ones.
     ReadsStrings,
     /// Reads a string as a number, which memcached may have padded.

@@ -12,7 +12,8 @@ use crate::config::id;
 use crate::config::passwords::{self, SEALED};
 use crate::config::table::Id;
 use crate::state::State;
-use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, Nonce, UnboundKey};
+use aes_gcm_siv::aead::Aead;
+use aes_gcm_siv::{Aes256GcmSiv, Nonce};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -149,26 +150,22 @@ impl Keys {
     fn envelopes(&self, password: &str) -> Settings {
         let name = self.name(password);
         let envelope = |secret: &Vec<u8>| {
-            let ((key, nonce), mut bytes) = (self.cipher(&name, secret), password.as_bytes().to_vec());
-            key.seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes)
-                .expect("a password is not too long");
-            (self.setting(&name, secret), Some(bytes))
+            let sealed = self.cipher(&name, secret).encrypt(&Nonce::default(), password.as_bytes());
+            (self.setting(&name, secret), Some(sealed.expect("a password is not too long")))
         };
         self.secrets.iter().map(envelope).collect()
     }
 
     fn open(&self, agreed: &Agreed, name: &str) -> Option<String> {
         self.secrets.iter().find_map(|secret| {
-            let mut bytes = agreed.get(&self.setting(name, secret))?.clone()?;
-            let (key, nonce) = self.cipher(name, secret);
-            String::from_utf8(key.open_in_place(nonce, Aad::empty(), &mut bytes).ok()?.to_vec()).ok()
+            let sealed = agreed.get(&self.setting(name, secret))?.as_deref()?;
+            String::from_utf8(self.cipher(name, secret).decrypt(&Nonce::default(), sealed).ok()?).ok()
         })
     }
 
     /// Each password has a key of its own, so the nonce can be fixed, and all nodes make the same envelope.
-    fn cipher(&self, name: &str, secret: &[u8]) -> (LessSafeKey, Nonce) {
-        let key = UnboundKey::new(&AES_256_GCM_SIV, &self.derive(name, secret)).expect("it has 256 bits");
-        (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
+    fn cipher(&self, name: &str, secret: &[u8]) -> Aes256GcmSiv {
+        Aes256GcmSiv::new(&self.derive(name, secret).into())
     }
 
     fn derive(&self, purpose: &str, input: &[u8]) -> [u8; 32] {
