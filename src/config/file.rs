@@ -32,7 +32,8 @@ const NOT_ROWS: [&str; 5] = ["user", "include", "rename-command", "loadmodule", 
 pub(super) fn load(config: &mut Config, path: &Path) -> Result<(), Error> {
     config.file =
         Some(std::path::absolute(path).map_err(|source| Error::Read { path: path.into(), source })?);
-    load_one(config, path, 0)?;
+    let text = std::fs::read(path).map_err(|source| Error::Read { path: path.into(), source })?;
+    load_text(config, path, &text, 0)?;
     config.named_later.fill(false);
     Ok(())
 }
@@ -40,11 +41,6 @@ pub(super) fn load(config: &mut Config, path: &Path) -> Result<(), Error> {
 /// Reads configuration lines from the standard input.
 pub(super) fn load_standard_input(config: &mut Config, text: &[u8]) -> Result<(), Error> {
     load_lines(config, text, 0, |line| Place::StandardInput { line })
-}
-
-fn load_one(config: &mut Config, path: &Path, depth: usize) -> Result<(), Error> {
-    let text = std::fs::read(path).map_err(|source| Error::Read { path: path.into(), source })?;
-    load_text(config, path, &text, depth)
 }
 
 /// Parses the text of a configuration file.
@@ -102,7 +98,12 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
                 return refuse("files include one another in a circle", "");
             }
             for path in included(&given[0]) {
-                load_one(config, &path, depth + 1)?;
+                let text = std::fs::read(&path).map_err(|error| Error::Read {
+                    // A relative path starts at the working directory, which the user may not expect.
+                    path: std::path::absolute(&path).unwrap_or_else(|_| path.clone()),
+                    source: std::io::Error::new(error.kind(), format!("{error}; it is included by {place}")),
+                })?;
+                load_text(config, &path, &text, depth + 1)?;
             }
         }
         "loadmodule" if let [path, arguments @ ..] = given => {

@@ -408,7 +408,9 @@ fn included_files_are_read_in_place() {
     assert!(error.starts_with(&format!("{here}/b.inc, line 2: maxclients")), "{error}");
 
     let path = write(&scratch, "main.conf", &format!("include {here}/none.inc\n"));
-    assert!(matches!(Config::load(&path), Err(Error::Read { .. })));
+    assert!(
+        matches!(Config::load(&path), Err(Error::Read { source, .. }) if source.to_string().ends_with("main.conf, line 1"))
+    );
 
     let path = write(&scratch, "main.conf", &format!("include {here}/main.conf\n"));
     assert!(Config::load(&path).expect_err("a circle").to_string().contains("circle"));

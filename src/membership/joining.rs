@@ -126,7 +126,9 @@ impl Membership {
                     Ok(Tried::Itself) => {}
                     Ok(Tried::Waits(among_waiting)) => {
                         (waiting, settled) = (waiting + 1, settled && among_waiting);
-                        failures.push(format!("{seed} waits for a cluster to join itself"));
+                        failures.push(format!(
+                            "{seed} has no cluster yet either, as is usual while new nodes start together"
+                        ));
                     }
                     Err(error) if error.is::<StoreError>() => {
                         return self.state.fail(format!("cannot become a member of the cluster: {error}"));

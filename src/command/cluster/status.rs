@@ -309,7 +309,7 @@ fn gone(health: &Health, forget_s: i64, text: &mut String) {
             format!(", and {:016x} is at its address, as a node is that comes back without its dir", other.id)
         });
         *text += &format!(
-            "down: node {} holds nothing any more{successor}; if it does not come back: CLUSTER FORGET {:016x}\n",
+            "down: node {} holds nothing any more{successor}; if it does not come back, start a replacement first, then: CLUSTER FORGET {:016x}\n",
             member.name(),
             member.id
         );

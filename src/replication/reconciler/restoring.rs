@@ -251,8 +251,8 @@ impl Reconciler {
     ) {
         let line = |(node, (count, left_ns)): (&NodeId, &(usize, u64))| {
             format!(
-                "{count} partitions wait for node {}, which may have a fresher copy, for another {} s. To go on without \
-                 it: CLUSTER FORGET {node:016x} FORCE",
+                "{count} partitions wait for node {}, which may have a fresher copy, for another {} s. Start it. Only if its \
+                 disk is lost, go on without that copy: CLUSTER FORGET {node:016x} FORCE",
                 map.name(*node),
                 left_ns.div_ceil(1_000_000_000)
             )
