@@ -16,6 +16,7 @@ use super::snapshot::restore;
 use crate::client::deployment::{self, Deployment};
 use crate::client::{Address, Client, ClientError, mentions, shown};
 use crate::config::id;
+use crate::config::optional::HAS_LUA;
 use crate::engine::parse::is;
 use crate::engine::table;
 use crate::engine::table::command::{Command, flag};
@@ -416,12 +417,14 @@ impl Writer {
             )))
         } else if PASSING.iter().any(|code| mentions(text, code)) {
             Err(End::Restart(what))
-        } else if sent.name.starts_with("eval") && !text.starts_with(b"NOSCRIPT")
+        } else if HAS_LUA && sent.name.starts_with("eval") && !text.starts_with(b"NOSCRIPT")
+            || !HAS_LUA && sent.name == "script|load"
             || sent.name == "function|delete"
             || lacks_key && !self.state.forbids_eviction()
             || lacks_key && sent.name.starts_with("rename") && self.has_skipped()
         {
-            // A script is sent even if it failed after a write, and each shard deletes a library.
+            // A script is sent even if it failed after a write, and each shard deletes a library. Without Lua, a script
+            // matters only once it is called.
             Ok(())
         } else if sent.name.starts_with("restore") {
             Err(End::Stop(format!("{what} (is its value of a newer version?)")))
