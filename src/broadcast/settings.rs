@@ -158,12 +158,18 @@ mod tests {
                 assert!(!asked.settings.is_empty());
                 asked.answer(outcome);
             }
+            // The map comes later than the answer.
+            tokio::task::yield_now().await;
+            let mut map = (*state.cluster.map()).clone();
+            map.version = 1;
+            state.cluster.publish(Arc::new(map));
             std::future::pending().await
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             tokio::select! {
-                () = share(&state) => {}
+                biased;
+                () = share(&state) => assert_eq!(state.cluster.version(), 1, "it waits for the map"),
                 () = answer => {}
                 () = sleep(Duration::from_secs(20)) => panic!("it gives up, or asks for ever"),
             }
