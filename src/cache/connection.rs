@@ -46,6 +46,13 @@ impl Connection {
         Connection { db, is_tracked, pipe, client: shared, input: Vec::new(), start: 0, scanner }
     }
 
+    /// Runs one request on a connection of its own; `None` if the node closes that before it replies.
+    pub(crate) async fn call_once(host: &Host, db: usize, request: Request) -> Result<Option<Reply>, Error> {
+        let mut connection = Connection::open(host, db, None);
+        connection.send(&[request]);
+        connection.receive(host).await
+    }
+
     pub(crate) fn send(&self, requests: &[Request]) {
         let mut bytes = Vec::new();
         requests.iter().for_each(|request| request.write(&mut bytes));

@@ -214,8 +214,7 @@ impl Cache {
         condition: &[&[u8]],
         options: &Options,
     ) -> Result<bool, Error> {
-        let request =
-            condition.iter().fold(Request::new("SET").arg(key).arg(value), Request::arg).options(options);
+        let request = Request::new("SET").arg(key).arg(value).args(condition).options(options);
         Ok(self.named.write(request, Changes::Key(key)).await? != Reply::Null)
     }
 

@@ -46,8 +46,8 @@ impl Request {
         self
     }
 
-    pub(crate) fn args(self, args: &[impl AsRef<str>]) -> Request {
-        args.iter().fold(self, |request, arg| request.arg(arg.as_ref()))
+    pub(crate) fn args(self, args: &[impl AsRef<[u8]>]) -> Request {
+        args.iter().fold(self, Request::arg)
     }
 
     pub(super) fn number(self, number: impl itoa::Integer) -> Request {

@@ -157,7 +157,6 @@ async fn free_database(named: &Named) -> Result<usize, Error> {
 
 /// Runs a request in a database that need not be the cache's.
 async fn call(named: &Named, db: usize, request: Request) -> Result<Reply, Error> {
-    let mut connection = Connection::open(&named.host, db, None);
-    connection.send(&[request]);
-    checked(connection.receive(&named.host).await?.ok_or_else(|| Error::UnknownOutcome(CLOSED.into()))?)
+    let reply = Connection::call_once(&named.host, db, request).await?;
+    checked(reply.ok_or_else(|| Error::UnknownOutcome(CLOSED.into()))?)
 }

@@ -6,7 +6,7 @@ use crate::cluster::joining::address_of;
 use crate::cluster::link::{Frame, LinkError, Peer, Sender};
 use crate::cluster::metadata::{Change, Member, NodeId};
 use crate::cluster::recovery::{self, EXPELLED};
-use crate::command::server::acl;
+use crate::engine::admit::release;
 use crate::server::jobs::Job;
 use crate::state::caches;
 use crate::transport::{self, Begin, HANDSHAKE_TIMEOUT, Purpose, log_refused_link};
@@ -88,7 +88,7 @@ impl Membership {
             kind::PREPARE | kind::JOIN
                 if sender.peer().is_of_last_release()
                     && !self.map().members.contains_key(&sender.peer().node)
-                    && acl::any_names_modules(&self.state) =>
+                    && release::any_user_names_modules(&self.state) =>
             {
                 Err("ACL rules name JSON, Bloom filters or search, so this cluster takes no node of an earlier version".into())
             }

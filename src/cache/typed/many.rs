@@ -68,7 +68,7 @@ impl<K: Key, V, C: Codec<V>> Cache<K, V, C> {
     }
 
     async fn fetch(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Vec<u8>>>, Error> {
-        let request = keys.iter().fold(Request::new("MGET"), Request::arg);
+        let request = Request::new("MGET").args(keys);
         array(self.untyped.named.read(request).await?)?.into_iter().map(string).collect()
     }
 }

@@ -10,7 +10,7 @@ use super::shared_settings;
 use crate::cluster::metadata::{Setting, Settings};
 use crate::config::{Caller, UserLine, acl_file, id};
 use crate::engine::admit::permission;
-use crate::engine::admit::release::require_upgraded;
+use crate::engine::admit::release;
 use crate::engine::error::{self, CmdError, bad_subcommand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
 use crate::engine::table::facts::Fact;
@@ -220,7 +220,7 @@ pub fn adopt(state: &State, name: &[u8], rules: Option<&[u8]>) {
     let lost = match rules {
         Some(rules) => {
             // A node of the last release would ignore such a user, and must stay out from now on.
-            if names_modules(rules) {
+            if release::names_modules(rules) {
                 crate::store::value::note_use_of_modules();
             }
             if state.acl.user(name).is_some_and(|user| user.rules().describe() == rules) {
@@ -279,10 +279,10 @@ fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if has_blanks(&args[2]) {
         return Err(CmdError::new("ERR Usernames can't contain spaces or null characters"));
     }
-    args.from(3).iter().try_for_each(|rules| check_release(cx.state, rules))?;
+    args.from(3).iter().try_for_each(|rules| release::admit_rules(cx.state, rules))?;
     // The user may be from this node's files alone, and all its rules are about to be shared.
     if let Some(user) = cx.state.acl.user(&args[2]) {
-        check_release(cx.state, &user.rules().describe())?;
+        release::admit_rules(cx.state, &user.rules().describe())?;
     }
     let set = cx.state.acl.set_user(&args[2], args.from(3).iter(), all_channels(cx.state));
     let user = set.map_err(|error| match error {
@@ -299,30 +299,6 @@ fn setuser(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     shared_settings::agree(cx, vec![setting_of(&user)]);
     cx.out.ok();
     Ok(())
-}
-
-/// Fails if `rules` name a command or category that another node lacks. It would keep the user as it was, with its passwords.
-pub(super) fn check_release(state: &State, rules: &[u8]) -> Result<(), CmdError> {
-    if names_modules(rules) { require_upgraded(state) } else { Ok(()) }
-}
-
-/// Whether the rules of any user [name modules](names_modules).
-pub(crate) fn any_names_modules(state: &State) -> bool {
-    state.acl.users().iter().any(|user| names_modules(&user.rules().describe()))
-}
-
-/// Whether `rules` name a command or category of JSON, Bloom filters or search.
-pub(crate) fn names_modules(rules: &[u8]) -> bool {
-    let is_new = |word: &[u8]| match word {
-        [b'+' | b'-', b'@', name @ ..] => {
-            ["json", "bloom", "search"].iter().any(|new| crate::engine::parse::is(name, new))
-        }
-        [b'+' | b'-', name @ ..] => {
-            table::by_name(name).is_some_and(|row| row.command.group.module().is_some())
-        }
-        _ => false,
-    };
-    rules.split(|byte| byte.is_ascii_whitespace() || b"()|".contains(byte)).any(is_new)
 }
 
 /// ACL DELUSER username [username ...]
@@ -583,7 +559,7 @@ fn load(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         CmdError::with(format!("ERR Error loading ACLs, opening file '{}': {error}", path.display()))
     })?;
     let users = parse_file(cx.state, &text).map_err(|errors| CmdError::with(format!("ERR {errors}")))?;
-    check_release(cx.state, &text)?;
+    release::admit_rules(cx.state, &text)?;
     let Changed { gone, changed } = cx.state.acl.replace(users, all_channels(cx.state));
     gone.iter().for_each(|user| end_connections(cx, user));
     changed.iter().for_each(|user| end_lost_subscriptions(cx, user));

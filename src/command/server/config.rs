@@ -8,6 +8,7 @@ use crate::config::cache::{Caches, is_setting};
 use crate::config::table::Id;
 use crate::config::upstream::{first_needing_upgrade, has_password};
 use crate::config::{Caller, ConfigChange, SetError, acl_file, id, to_bytes};
+use crate::engine::admit::release;
 use crate::engine::client::Waiting;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
@@ -90,7 +91,7 @@ fn set(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         shared_settings::must_be_known(cx.state)?;
     }
     if given_value(args, id::REQUIREPASS).is_some() {
-        super::acl::check_release(cx.state, &cx.state.acl.default_user().rules().describe())?;
+        release::admit_rules(cx.state, &cx.state.acl.default_user().rules().describe())?;
     }
     let moves_keys = |directive: &Id| {
         [id::SHARDED, id::CACHE].contains(directive)

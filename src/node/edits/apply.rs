@@ -8,10 +8,11 @@ use crate::cache::request::Request;
 use crate::cluster::declared::{Item, Record, Values, fingerprint};
 use crate::cluster::metadata::{Setting, Settings};
 use crate::command::server::declared::{directive_of, in_effect, is_of_default_user};
-use crate::command::server::{acl, shared_settings};
+use crate::command::server::shared_settings;
 use crate::config::cache::Caches;
 use crate::config::table::Id;
 use crate::config::{id, to_bytes, upstream};
+use crate::engine::admit::release;
 use crate::state::acl::DEFAULT;
 use crate::state::declared::Declaration;
 use crate::worker::Worker;
@@ -48,7 +49,7 @@ pub(super) fn needs_upgrade(wanted: &Values, item: &Item) -> bool {
         Item::Password => &Item::User(DEFAULT.to_vec()),
         _ => return false,
     };
-    wanted.get(user).is_some_and(|rules| acl::names_modules(rules))
+    wanted.get(user).is_some_and(|rules| release::names_modules(rules))
 }
 
 pub(super) struct Applier<'a> {
@@ -228,9 +229,7 @@ impl Applier<'_> {
     }
 
     async fn call(&self, request: Request) -> Result<(), String> {
-        let mut connection = Connection::open(self.host, 0, None);
-        connection.send(&[request]);
-        match connection.receive(self.host).await {
+        match Connection::call_once(self.host, 0, request).await {
             Ok(Some(Reply::Error(error))) if error.starts_with(b"UNKNOWN") => Err(UNANSWERED.into()),
             Ok(Some(Reply::Error(error))) => {
                 let error = String::from_utf8_lossy(&error);

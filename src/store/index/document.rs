@@ -59,14 +59,11 @@ impl<'a> Content<'a> {
                 }
             },
             (Content::Json(json), Some(path)) => {
-                let (mut visits, mut nodes) = (json::Budget::of(json), Vec::new());
+                let mut visits = json::Budget::of(json);
                 let allowed = visits.left();
-                let visited = path.visit(json, &mut visits, |node, _| {
-                    nodes.push(node);
-                    true
-                });
+                let selected = path.select(json, &mut visits);
                 budget.spend((allowed - visits.left()) * VISIT_NS);
-                visited.map_err(|error| error.to_string())?;
+                let nodes = selected.map_err(|error| error.to_string())?;
                 if nodes.is_empty() { Selected::Nothing } else { Selected::Nodes(nodes) }
             }
             (Content::Json(_), None) => Selected::Nothing,

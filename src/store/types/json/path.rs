@@ -109,10 +109,9 @@ impl Path {
     }
 
     /// The matches, in order.
-    #[cfg(test)]
-    pub fn select<'a>(&self, document: &'a Json) -> Result<Vec<Node<'a>>, PathError> {
+    pub fn select<'a>(&self, document: &'a Json, budget: &mut Budget) -> Result<Vec<Node<'a>>, PathError> {
         let mut matches = Vec::new();
-        self.visit(document, &mut Budget::of(document), |node, _| {
+        self.visit(document, budget, |node, _| {
             matches.push(node);
             true
         })?;

@@ -356,7 +356,7 @@ fn ordinary_filters_stay_within_the_limits() {
         (serde_json::json!([strings, ["ann@example"]]), "$.*[?(@=~'^[a-z]{1,255}@')]"),
     ] {
         let (document, path) = (json(&document.to_string()), Path::parse(path.as_bytes()).unwrap());
-        assert_eq!(path.select(&document).map(|matches| matches.len()), Ok(1));
+        assert_eq!(path.select(&document, &mut Budget::of(&document)).map(|matches| matches.len()), Ok(1));
     }
 }
 
@@ -407,7 +407,7 @@ fn the_deepest_document_fits_a_small_stack() {
         defragment(&mut same);
         assert!(same.root().equals(document.root()) && same.root().depth() == 128);
         let path = Path::parse(format!("${}{}", "[?@".repeat(32), "]".repeat(32)).as_bytes()).unwrap();
-        assert_eq!(path.select(&document).unwrap().len(), 1);
+        assert_eq!(path.select(&document, &mut Budget::of(&document)).unwrap().len(), 1);
     };
     std::thread::Builder::new().stack_size(512 << 10).spawn(run).unwrap().join().unwrap();
 }
