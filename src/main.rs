@@ -61,7 +61,7 @@ fn run() -> Result<(), Error> {
         return Ok(());
     };
     let _pid_file = PidFile::write(&node.state().config);
-    announce(&node);
+    service::announce(&node);
     if let Some(background) = background {
         background.ready().map_err(|source| Error::Thread { source })?;
     }
@@ -82,38 +82,4 @@ fn introduce(config: &Config) {
     if let Some(vain) = config.set_in_vain() {
         tracing::warn!("directives that have no effect here: {vain}");
     }
-}
-
-/// Logs the node's addresses, and how to test that it works.
-fn announce(node: &Node) {
-    let mut places = Vec::new();
-    let mut hints = Vec::new();
-    for (name, addresses, hint) in [
-        ("RESP", node.addresses(), "redis-cli -h HOST -p PORT ping"),
-        ("memcached", node.memcached_addresses(), "echo version | nc -q1 HOST PORT"),
-        ("RESP over TLS", node.tls_addresses(), "redis-cli --tls --cacert FILE -h HOST -p PORT ping"),
-        ("memcached over TLS", node.memcached_tls_addresses(), "openssl s_client -connect HOST:PORT"),
-        ("HTTP", node.admin_addresses(), "curl http://HOST:PORT/health/ready"),
-    ] {
-        let Some(first) = addresses.first() else { continue };
-        let all: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        places.push(format!("{name} on {}", all.join(", ")));
-        let is_local = first.ip().is_loopback() || first.ip().is_unspecified();
-        let host = if is_local { "localhost".to_string() } else { first.ip().to_string() };
-        let hint = if is_local { hint.replace("-h HOST ", "") } else { hint.to_string() };
-        hints.push(hint.replace("HOST", &host).replace("PORT", &first.port().to_string()));
-    }
-    if let Some(socket) = node.state().config.path(id::MEMCACHED_UNIXSOCKET) {
-        places.push(format!("memcached on {}", socket.display()));
-    }
-    if let Some(socket) = node.state().config.path(id::UNIXSOCKET) {
-        places.push(format!("RESP on {}", socket.display()));
-        hints.push(format!("redis-cli -s {} ping", socket.display()));
-    }
-    if places.is_empty() && node.state().config.get(&[b"cache"]).iter().any(|(_, caches)| !caches.is_empty())
-    {
-        return tracing::info!("Ready to accept connections on the ports of the caches");
-    }
-    hints.truncate(2);
-    tracing::info!("Ready to accept connections: {}; try: {}", places.join("; "), hints.join(" or: "));
 }

@@ -14,6 +14,7 @@ pub(crate) mod import;
 mod load;
 mod meet;
 mod memory;
+mod naming;
 mod region;
 pub mod replication;
 pub(crate) mod safety;

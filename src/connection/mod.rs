@@ -328,6 +328,9 @@ impl Connection {
                 BackgroundJob::Survey(survey, own) => {
                     tokio::task::spawn_local(crate::broadcast::survey::answer(worker, waiter, survey, own));
                 }
+                BackgroundJob::Lookup(task) => {
+                    tokio::task::spawn_local(task(Arc::clone(&worker.state)));
+                }
                 BackgroundJob::Follow(has) => {
                     Box::pin(self.feed_follower(has)).await;
                     return End::Closed;

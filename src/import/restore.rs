@@ -219,15 +219,18 @@ impl Restore {
     /// Prints what has become of the keys.
     fn report(&self, tally: &Tally, began: Instant) {
         let skipped = self.skipped.lock();
-        let mut line = format!("{} keys restored in {:.1} s", tally.keys, began.elapsed().as_secs_f64());
-        for (count, what) in [
-            (tally.tombstones, "tombstones".to_string()),
-            (tally.kept, "keys kept as the target has them".into()),
-            (tally.expired, "keys had expired".into()),
-            (skipped.keys(), format!("keys of unknown types left out ({})", skipped.kinds())),
+        let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+        let mut line =
+            format!("{} restored in {:.1} s", counted(tally.keys, "key"), began.elapsed().as_secs_f64());
+        for (count, noun, what) in [
+            (tally.tombstones, "tombstone", "restored"),
+            (tally.kept, "key", "kept as on the target"),
+            (tally.deleted, "key", "left deleted, as the target has a tombstone"),
+            (tally.expired, "key", "had expired"),
+            (skipped.keys(), "key", &format!("of unknown types left out ({})", skipped.kinds())),
         ] {
             if count > 0 {
-                line += &format!("; {count} {what}");
+                line += &format!("; {} {what}", counted(count, noun));
             }
         }
         say(&line);

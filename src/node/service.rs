@@ -228,3 +228,43 @@ mod tests {
         assert!(PidFile::write(&config).is_none());
     }
 }
+
+/// Logs the node's addresses, and how to test that it works.
+pub fn announce(node: &super::Node) {
+    let mut places = Vec::new();
+    let mut hints = Vec::new();
+    for (name, directive, hint) in [
+        ("RESP", id::PORT, "redis-cli -h HOST -p PORT ping"),
+        ("memcached", id::MEMCACHED_PORT, "echo version | nc -q1 HOST PORT"),
+        ("RESP over TLS", id::TLS_PORT, "redis-cli --tls --cacert FILE -h HOST -p PORT ping"),
+        ("memcached over TLS", id::MEMCACHED_TLS_PORT, "openssl s_client -connect HOST:PORT"),
+        ("HTTP", id::ADMIN_PORT, "curl http://HOST:PORT/health/ready"),
+        ("Sentinel", id::SENTINEL_PORT, "redis-cli -h HOST -p PORT sentinel masters"),
+        ("State Server", id::STATE_SERVER_PORT, "nc -vz HOST PORT"),
+    ] {
+        let addresses = node.listeners.addresses(directive);
+        let Some(first) = addresses.first() else { continue };
+        let all: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        places.push(format!("{name} on {}", all.join(", ")));
+        let is_local = first.ip().is_loopback() || first.ip().is_unspecified();
+        let host = if is_local { "localhost".to_string() } else { first.ip().to_string() };
+        let hint = if is_local { hint.replace("-h HOST ", "") } else { hint.to_string() };
+        hints.push(hint.replace("HOST", &host).replace("PORT", &first.port().to_string()));
+    }
+    if let Some(socket) = node.state().config.path(id::MEMCACHED_UNIXSOCKET) {
+        places.push(format!("memcached on {}", socket.display()));
+    }
+    if let Some(socket) = node.state().config.path(id::UNIXSOCKET) {
+        places.push(format!("RESP on {}", socket.display()));
+        hints.push(format!("redis-cli -s {} ping", socket.display()));
+    }
+    if places.is_empty() && node.state().config.get(&[b"cache"]).iter().any(|(_, caches)| !caches.is_empty())
+    {
+        return tracing::info!("Ready to accept connections on the ports of the caches");
+    }
+    if let Some(port) = node.state.config.cluster_port().filter(|_| node.state.cluster.port() != 0) {
+        places.push(format!("other nodes on port {port}"));
+    }
+    hints.truncate(2);
+    tracing::info!("Ready to accept connections: {}; try: {}", places.join("; "), hints.join(" or: "));
+}

@@ -26,6 +26,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A port that a cache has.
 struct Port {
     service: Service,
+    /// Its cache and its protocol, for the log.
+    purpose: String,
     /// One for each address; `None` while the port cannot be opened.
     sockets: Option<Vec<Socket>>,
 }
@@ -46,10 +48,10 @@ impl CachePorts {
         let (known, mut opened) = (self.ports.lock(), BTreeMap::new());
         for cache in config.named_caches().iter() {
             let speaking = |protocol| Service::of_cache(protocol, is_encrypted(config, protocol), cache.db);
-            for (port, service) in [
-                (cache.port, speaking(Protocol::Resp)),
-                (cache.memcached_port, speaking(Protocol::Memcache)),
-                (cache.state_server_port, Service::state_server(cache.db)),
+            for (port, name, service) in [
+                (cache.port, "RESP", speaking(Protocol::Resp)),
+                (cache.memcached_port, "memcached", speaking(Protocol::Memcache)),
+                (cache.state_server_port, "State Server", Service::state_server(cache.db)),
             ] {
                 let Some(port) = config.cache_port(port) else { continue };
                 let sockets = match (!known.contains_key(&port)).then(|| bind(config, port)).transpose() {
@@ -64,7 +66,8 @@ impl CachePorts {
                         None
                     }
                 };
-                opened.insert(port, Port { service, sockets });
+                let purpose = format!("cache '{}' ({name})", cache.name);
+                opened.insert(port, Port { service, purpose, sockets });
             }
         }
         Ok(Opened(opened))
@@ -74,6 +77,7 @@ impl CachePorts {
     /// are opened anew, as the addresses have changed.
     pub(crate) fn move_to(&self, config: &Config, opened: Opened, rebinds: bool) {
         let mut ports = self.ports.lock();
+        opened.0.iter().for_each(|(number, port)| port.log_if_open(*number));
         for (number, old) in std::mem::replace(&mut *ports, opened.0) {
             match ports.get_mut(&number) {
                 Some(port) if !rebinds => port.sockets = old.sockets,
@@ -135,6 +139,12 @@ impl CachePorts {
 }
 
 impl Port {
+    fn log_if_open(&self, number: u16) {
+        if self.sockets.is_some() {
+            tracing::info!("listening on port {number} for {}", self.purpose);
+        }
+    }
+
     /// Refuses connections at once, although a task may have the sockets for a while longer.
     fn close(self) {
         self.sockets.iter().flatten().for_each(|socket| _ = SockRef::from(socket).shutdown(Shutdown::Both));
@@ -146,10 +156,8 @@ fn retry(config: &Config, ports: &mut BTreeMap<u16, Port>) -> bool {
     let mut has_opened = false;
     for (number, port) in ports.iter_mut().filter(|(_, port)| port.sockets.is_none()) {
         port.sockets = bind(config, *number).ok();
-        if port.sockets.is_some() {
-            tracing::info!("listening on port {number} for a cache");
-            has_opened = true;
-        }
+        port.log_if_open(*number);
+        has_opened |= port.sockets.is_some();
     }
     has_opened
 }

@@ -265,6 +265,27 @@ fn eventually(mut holds: impl FnMut() -> bool) {
 }
 
 #[test]
+fn the_log_names_every_port() {
+    let ports = [(); 4].map(|()| free_port().expect("a free port").to_string());
+    let [sentinel, state_server, cluster, cache] = ports.each_ref().map(String::as_str);
+    let dir = TempDir::new().expect("a directory");
+    let (file, pages) = (dir.join("node.log"), format!("pages db=1 memcached-port={cache}"));
+    let ports = ["--sentinel-port", sentinel, "--state-server-port", state_server, "--cluster-port", cluster];
+    let more = ["--cache", &pages, "--loglevel", "notice", "--logfile", &file.to_string_lossy()];
+    let _node = harness::node(&[ports, more].concat());
+    let log = || fs::read_to_string(&file).expect("the log is there");
+    harness::eventually("it is ready", || log().contains("Ready to accept connections"));
+    for place in [
+        format!("Sentinel on 127.0.0.1:{sentinel}"),
+        format!("State Server on 127.0.0.1:{state_server}"),
+        format!("other nodes on port {cluster}"),
+        format!("port {cache} for cache 'pages' (memcached)"),
+    ] {
+        assert!(log().contains(&place), "{place}: {}", log());
+    }
+}
+
+#[test]
 fn a_node_in_the_background_leaves_its_id_and_a_log_and_cleans_up() {
     let dir = TempDir::new().expect("a directory");
     let port = free_port().expect("a free port");

@@ -134,7 +134,7 @@ fn all_that_a_backup_holds_arrives_and_is_copied() {
 
     let small = ["--proto-max-bulk-len", "1mb", "--client-query-buffer-limit", "1mb"];
     let mut target = Cluster::start_with(2, &[&CALM[..], &small].concat());
-    assert_restore(&[], &[&file], &target.nodes[0], 0, "; 1 tombstones");
+    assert_restore(&[], &[&file], &target.nodes[0], 0, "; 1 tombstone restored");
     assert!(ask(&target.nodes[0], "CONFIG GET client-query-buffer-limit").contains("1048576"));
     // What the first node has served comes from its replica then.
     signal(&target.nodes[0], "TERM");
@@ -156,6 +156,13 @@ fn keys_of_the_target_are_replaced_unless_they_are_to_be_kept() {
     let (file, target) = (back_up(&source, &dir), node(&["--cache", "pages", "db=0", "tombstone=1h"]));
     pipeline(&mut target.connect(), ["MSET a own b own other own", "DEL b"]);
     assert_restore(&["--keep-existing"], &[&file], &target, 0, "cache 'pages' is kept");
+    assert_restore(
+        &["--keep-existing"],
+        &[&file],
+        &target,
+        0,
+        "; 2 keys kept as on the target; 1 key left deleted",
+    );
     assert_eq!(
         ask(&target, "MGET a b c other"),
         ask(&source, "EVAL \"return {'own', false, 'saved', 'own'}\" 0")

@@ -8,27 +8,38 @@
 //! Partitions placed manually by MOVE and FAILOVER stay there, whatever the plan prefers, until REBALANCE
 //! gives control back to the plan.
 
-use super::view::{find, find_one, name_of, slots_text};
+use super::naming::Address;
+use super::view::{find_one, name_of, slots_text};
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId, Outcome, Refusal, Standing};
 use crate::cluster::plan::{Movement, forecast};
+use crate::engine::client::job::BackgroundJob;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::Cx;
+use crate::state::State;
 use crate::state::clients::Mail;
-use crate::state::cluster::AdminProposal;
+use crate::state::cluster::{AdminProposal, Cluster};
 use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION};
 use crate::state::replication::Waits;
-use shoal_protocol::resp::{Args, Output};
+use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use std::sync::Arc;
 
 /// Maximum number of copies that can be configured.
 const MAX_COPIES: i64 = 16;
 
+/// What a command about one node comes to.
+enum Order {
+    Propose(Change),
+    DryRun(Change),
+}
+
 /// CLUSTER DRAIN node [DRYRUN | CANCEL]
 pub fn drain(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let map = map(cx)?;
-    let node = find(&map, &args[2])?;
+    about_node(cx, args, &args[2], false, order_drain)
+}
+
+fn order_drain(_: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<Order, CmdError> {
     let (dry, cancel) = match args.get(3) {
         None => (false, false),
         Some(word) if args.len() == 4 && parse::is(word, "dryrun") => (true, false),
@@ -48,20 +59,22 @@ pub fn drain(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             return Err(CmdError::new("ERR there is no other node that could take over what that one holds"));
         }
     }
-    if dry { tell_forecast(cx, &map, change) } else { propose(cx, args, change) }
+    Ok(if dry { Order::DryRun(change) } else { Order::Propose(change) })
 }
 
 /// CLUSTER MOVE first-last node [DRYRUN]
 pub fn r#move(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let map = map(cx)?;
+    about_node(cx, args, &args[3], false, order_move)
+}
+
+fn order_move(_: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<Order, CmdError> {
     let partitions = partitions(&args[2])?;
-    let node = find(&map, &args[3])?;
     must_hold_data(&map.members[&node])?;
     if !map.takes_partitions(node) {
         return Err(CmdError::new("ERR that node is down or being drained: it can be given nothing"));
     }
     let change = Change::Pin { partitions, node: Some(node) };
-    if dry_run(args, 4)? { tell_forecast(cx, &map, change) } else { propose(cx, args, change) }
+    Ok(if dry_run(args, 4)? { Order::DryRun(change) } else { Order::Propose(change) })
 }
 
 /// CLUSTER REBALANCE [DRYRUN]
@@ -92,18 +105,20 @@ pub fn failover(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// CLUSTER FORGET node [FORCE]. With FORCE, data that only this node had is given up, and its partitions
 /// start empty on other nodes.
 pub fn forget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let map = map(cx)?;
-    let node = find_one(&map, &args[2], true)?;
+    about_node(cx, args, &args[2], true, order_forget)
+}
+
+fn order_forget(cluster: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<Order, CmdError> {
     let gives_up = match args.get(3) {
         None => false,
         Some(word) if args.len() == 4 && parse::is(word, "force") => true,
         Some(_) => return Err(error::SYNTAX),
     };
-    if node == cx.state.cluster.me() {
+    if node == cluster.me() {
         return Err(CmdError::new("ERR I tried hard but I can't forget myself..."));
     }
     if map.members[&node].standing != Standing::Down {
-        return Err(CmdError::new(if cx.state.cluster.doubted().contains(&node) {
+        return Err(CmdError::new(if cluster.doubted().contains(&node) {
             "ERR that node does not answer, but most voters have to agree that it is down: see CLUSTER STATUS"
         } else {
             IS_UP
@@ -117,7 +132,46 @@ pub fn forget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
     }
     changes.push(Change::Leave(node));
-    propose(cx, args, if changes.len() == 1 { Change::Leave(node) } else { Change::Several(changes) })
+    Ok(Order::Propose(if changes.len() == 1 { Change::Leave(node) } else { Change::Several(changes) }))
+}
+
+/// Carries out the `order` for the member with this `name`, which probably `is_gone`. A host name is looked up by a task, so
+/// that a slow name server holds up no other client.
+fn about_node(
+    cx: &mut Cx,
+    args: Args,
+    name: &[u8],
+    is_gone: bool,
+    order: fn(&Cluster, &Metadata, NodeId, Args) -> Result<Order, CmdError>,
+) -> Result<(), CmdError> {
+    let map = map(cx)?;
+    let address = match find_one(&map, name, is_gone) {
+        Ok(node) => {
+            return match order(&cx.state.cluster, &map, node, args)? {
+                Order::Propose(change) => propose(cx, args, change),
+                Order::DryRun(change) => tell_forecast(cx, &map, change),
+            };
+        }
+        Err(unknown) => Address::parse(name).ok_or(unknown)?,
+    };
+    let answer = defer_with(cx, args, |forecast: Option<String>, out| match forecast {
+        Some(text) => out.verbatim(*b"txt", text.as_bytes()),
+        None => out.simple("OK"),
+    })?;
+    let args = OwnedArgs::from_iter(args.iter());
+    let task = async move |state: Arc<State>| {
+        let (node, cluster) = (address.member(&state, &map, is_gone).await, &state.cluster);
+        // The map may have changed during the lookup.
+        let map = cluster.map();
+        let node = node.and_then(|node| find_one(&map, name_of(node).as_bytes(), is_gone));
+        match node.and_then(|node| order(cluster, &map, node, args.as_args())) {
+            Ok(Order::Propose(change)) => submit(cluster, change, |done| answer(done.map(|()| None))),
+            Ok(Order::DryRun(change)) => answer(describe_forecast(&map, change).map(Some)),
+            Err(error) => answer(Err(error)),
+        }
+    };
+    cx.client.request.errand = Some(BackgroundJob::Lookup(Box::new(|state| Box::pin(task(state)))));
+    Ok(())
 }
 
 /// CLUSTER RECOVER FORCE. It needs no leader: see `membership/recovering.rs`.
@@ -226,17 +280,22 @@ fn propose(cx: &mut Cx, args: Args, change: Change) -> Result<(), CmdError> {
 /// [`propose`] with a `reply` for the client once the change is applied.
 fn propose_saying(cx: &mut Cx, args: Args, change: Change, reply: String) -> Result<(), CmdError> {
     let answer = defer(cx, args)?;
+    submit(&cx.state.cluster, change, |done| answer(done.map(|()| reply)));
+    Ok(())
+}
+
+/// Sends a change to the leader, and calls `answer` with the result.
+fn submit(cluster: &Cluster, change: Change, answer: impl FnOnce(Result<(), CmdError>) + Send + 'static) {
     let done = move |outcome: Result<Outcome, String>| {
         answer(match outcome {
-            Ok(Outcome::Changed | Outcome::Unchanged | Outcome::Set(_)) => Ok(reply),
+            Ok(Outcome::Changed | Outcome::Unchanged | Outcome::Set(_)) => Ok(()),
             Ok(Outcome::Refused(why)) => Err(refusal(why)),
             Err(why) => Err(CmdError::with(format!(
                 "ERR no leader has made the change so far ({why}): look at CLUSTER STATUS and ask again"
             ))),
         });
     };
-    cx.state.cluster.admin_proposals.send(AdminProposal { change, done: Box::new(done) });
-    Ok(())
+    cluster.admin_proposals.send(AdminProposal { change, done: Box::new(done) });
 }
 
 /// Makes the connection wait; returns the function with which another thread answers it.
@@ -288,9 +347,12 @@ fn refusal(why: Refusal) -> CmdError {
 
 /// Replies with the predicted effect of a change.
 fn tell_forecast(cx: &mut Cx, map: &Metadata, change: Change) -> Result<(), CmdError> {
-    let then = forecast(map, change).map_err(refusal)?;
-    cx.out.verbatim(*b"txt", difference(map, &then).as_bytes());
+    cx.out.verbatim(*b"txt", describe_forecast(map, change)?.as_bytes());
     Ok(())
+}
+
+fn describe_forecast(map: &Metadata, change: Change) -> Result<String, CmdError> {
+    Ok(difference(map, &forecast(map, change).map_err(refusal)?))
 }
 
 /// Describes the steps from one map to another in human-readable form.

@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[command("item.restore", -4, Group::Gen
 /// ITEM.RESTORE key <REPLACE | KEEP> part [part ...]
 ///
 /// The parts together are a [`Parcel`], which may be longer than an argument. The reply is 1 if it was stored, 0 if what
-/// the key has was kept, and -1 if it has expired or is empty.
+/// the key has was kept, -1 if it has expired or is empty, and -2 if a tombstone keeps the key deleted.
 fn item_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (key, replaces, now_ms) = (&args[1], is(&args[2], "replace"), cx.keys.now_ms);
     if !replaces && !is(&args[2], "keep") {
@@ -40,7 +40,7 @@ fn item_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         _ => Cow::Owned(args.from(3).iter().collect::<Vec<_>>().concat()),
     };
     let contents = Parcel::open(&parcel, &encoding::limits(cx.state));
-    let is_stored = match contents.map_err(|why| CmdError::with(format!("ERR {why}")))? {
+    let outcome = match contents.map_err(|why| CmdError::with(format!("ERR {why}")))? {
         Contents::Key(entry, _) if entry.key() != key => {
             return Err(CmdError::new("ERR the parcel is that of another key"));
         }
@@ -55,11 +55,13 @@ fn item_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
                 entry = entry.with_lock(None);
             }
             entry.set_clock(cx.keys.recorder().restored(access.idle_s, access.frequency, now_ms));
-            Some(cx.keys.restore(key, entry, replaces))
+            let has_value = !entry.is_expired(now_ms);
+            let is_stored = cx.keys.restore(key, entry, replaces);
+            if !is_stored && has_value && !cx.keys.exists(key) { -2 } else { is_stored.into() }
         }
-        Contents::Tombstone(until_ms) if until_ms > now_ms => Some(cx.keys.restore_tombstone(key, until_ms)),
-        _ => None,
+        Contents::Tombstone(until_ms) if until_ms > now_ms => cx.keys.restore_tombstone(key, until_ms).into(),
+        _ => -1,
     };
-    cx.out.int(is_stored.map_or(-1, i64::from));
+    cx.out.int(outcome);
     Ok(())
 }

@@ -1,6 +1,9 @@
 //! Work that a command leaves to a task, while its connection is blocked.
 
+use crate::state::State;
 use shoal_protocol::resp::OwnedArgs;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A WAIT request, on which the connection is blocked.
@@ -29,7 +32,12 @@ pub enum BackgroundJob {
     AwaitFeeds,
     /// CLUSTER EACH and the like: asks all nodes. The text is the address by which the client knows this one.
     Survey(Survey, String),
+    /// CLUSTER FORGET and the like: looks up a host name, and then answers the client.
+    Lookup(Lookup),
 }
+
+/// Makes the task of a [`BackgroundJob::Lookup`].
+pub(crate) type Lookup = Box<dyn FnOnce(Arc<State>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
 /// What all nodes are asked for.
 pub enum Survey {

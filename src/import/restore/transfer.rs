@@ -33,8 +33,9 @@ const HORIZON_MS: i64 = 2 * 86_400_000;
 pub(super) struct Tally {
     pub(super) keys: u64,
     pub(super) tombstones: u64,
-    /// The keys that the target had, and those that had expired.
+    /// The keys that the target had, those for which it had tombstones, and those that had expired.
     pub(super) kept: u64,
+    pub(super) deleted: u64,
     pub(super) expired: u64,
     /// The restored keys of the present file by database, and by a time until which they live at least.
     lives: BTreeMap<(usize, i64), u64>,
@@ -212,6 +213,7 @@ async fn write(
             }
             (Reply::Int(1), None) => tally.tombstones += 1,
             (Reply::Int(0), Some(_)) => tally.kept += 1,
+            (Reply::Int(-2), Some(_)) => tally.deleted += 1,
             (Reply::Int(_), Some(_)) => tally.expired += 1,
             (Reply::Int(_), None) => {}
             (reply, _) => drop(refusal.get_or_insert_with(|| refused(db, key, &reply))),
