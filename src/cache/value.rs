@@ -22,8 +22,10 @@ enum Kind {
     Plain,
     /// Arrays of bytes. Their JSON is longer than they are, so the length tells the two forms apart.
     Array,
-    /// Strings or bytes in a pointer or a newtype.
+    /// Strings or bytes in a pointer.
     Wrapped,
+    /// Strings or bytes in a newtype, whose `Deserialize` may take more than its `Serialize` writes: often a number for a string.
+    Newtype,
     Unknown,
 }
 
@@ -58,12 +60,31 @@ impl Kind {
         if self == Kind::Plain { Kind::Wrapped } else { self }
     }
 
+    fn in_newtype(self) -> Kind {
+        if matches!(self, Kind::Plain | Kind::Wrapped) { Kind::Newtype } else { self }
+    }
+
+    /// The kind to read a `T` as. A newtype that validates its value asks for a string or bytes without saying that it is a newtype, so
+    /// any type outside the standard library may be one.
+    fn to_read<T>() -> Kind {
+        let is_standard =
+            ["(", "[", "core::", "alloc::", "std::"].iter().any(|start| type_name::<T>().starts_with(start));
+        match Kind::of::<T>() {
+            Kind::Unknown if !is_standard => Kind::Newtype,
+            kind => kind,
+        }
+    }
+
     /// Whether a reader could take the `raw` form of a string, or else of bytes, for another value.
     fn is_mistaken(self, raw: &[u8], is_text: bool) -> bool {
         match (self, raw.trim_ascii()) {
             (Kind::Plain | Kind::Array, _) => false,
             (_, [b'"', .., b'"']) => true,
-            (Kind::Wrapped, _) => !is_text && serde_json::from_slice::<Vec<u8>>(raw).is_ok(),
+            // An integer is the one kind of JSON whose text survives being read as JSON.
+            (Kind::Newtype, _) if is_text => {
+                <i64 as super::Key>::from_bytes(raw).is_none() && Kind::Unknown.is_mistaken(raw, true)
+            }
+            (Kind::Wrapped | Kind::Newtype, _) => !is_text && serde_json::from_slice::<Vec<u8>>(raw).is_ok(),
             // It may have a variant for strings as well, which its bytes could not be told from.
             (Kind::Unknown, _) => !is_text || serde_json::from_slice::<IgnoredAny>(raw).is_ok(),
         }
@@ -97,7 +118,7 @@ pub(super) fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Resul
         return T::deserialize(read::Raw(bytes, Kind::Plain));
     }
     serde_json::from_slice(bytes)
-        .or_else(|error| T::deserialize(read::Raw(bytes, Kind::of::<T>())).map_err(|_| error))
+        .or_else(|error| T::deserialize(read::Raw(bytes, Kind::to_read::<T>())).map_err(|_| error))
 }
 
 pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, super::Error> {

@@ -13,7 +13,7 @@ pub(super) struct Raw<'de>(pub(super) &'de [u8], pub(super) Kind);
 impl<'de> Raw<'de> {
     #[inline]
     fn text(self) -> Result<&'de str> {
-        if self.1 == Kind::Unknown && self.1.is_mistaken(self.0, true) {
+        if matches!(self.1, Kind::Unknown | Kind::Newtype) && self.1.is_mistaken(self.0, true) {
             return Err(Error::custom("it is JSON"));
         }
         str::from_utf8(self.0).map_err(Error::custom)
@@ -28,7 +28,7 @@ impl<'de> Deserializer<'de> for Raw<'de> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        Raw(self.0, Kind::Unknown).deserialize_str(visitor)
+        Raw(self.0, Kind::Newtype).deserialize_str(visitor)
     }
 
     #[inline]

@@ -72,7 +72,7 @@ impl Serializer for Raw<'_> {
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> Result {
         let is_whole = self.name.split('<').next().and_then(|path| path.rsplit("::").next()) == Some(name);
         let (kind, name) =
-            if is_whole { (Kind::of::<T>().wrapped(), type_name::<T>()) } else { (Kind::Unknown, "") };
+            if is_whole { (Kind::of::<T>().in_newtype(), type_name::<T>()) } else { (Kind::Unknown, "") };
         value.serialize(Raw { kind: self.kind.map(|_| kind), name, out: self.out })
     }
 

@@ -23,6 +23,27 @@ enum Any {
     Bytes(ByteBuf),
 }
 
+/// As with `#[serde(try_from)]`, only its `Serialize` shows that it is a newtype.
+#[derive(Serialize, PartialEq, Debug)]
+struct Validated<T>(T);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Validated<T> {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        T::deserialize(from).map(Validated)
+    }
+}
+
+/// A string that is also read from a number, or any other JSON.
+#[derive(Serialize, Deserialize, PartialEq, Debug)]
+#[serde(from = "serde_json::Value")]
+struct Lenient(String);
+
+impl From<serde_json::Value> for Lenient {
+    fn from(value: serde_json::Value) -> Lenient {
+        Lenient(value.as_str().map_or_else(|| value.to_string(), String::from))
+    }
+}
+
 /// The stored form of a value, which must return from that and from the JSON that 199ca145 has stored for it.
 fn stored<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) -> Vec<u8> {
     let bytes = Auto.encode(&value).unwrap();
@@ -34,7 +55,7 @@ fn stored<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) -> Vec<
 
 #[test]
 fn strings_and_bytes_are_stored_as_they_are_in_any_wrapper() {
-    for text in ["abc", "", "42", r#"{"a":"é"}"#] {
+    for text in ["abc", "", "42", r#"{"a":é}"#] {
         let (string, bytes) = (|| text.to_string(), || text.as_bytes().to_vec());
         let forms = [
             stored(Box::new(string())),
@@ -50,6 +71,7 @@ fn strings_and_bytes_are_stored_as_they_are_in_any_wrapper() {
         [stored(*b"[1]"), stored(*b""), stored(Transparent("abc".to_string()))],
         [&b"[1]"[..], b"", b"abc"]
     );
+    assert_eq!(stored(Box::new(r#"{"a":1}"#.to_string())), br#"{"a":1}"#);
     assert_eq!(stored(std::net::Ipv4Addr::LOCALHOST), b"127.0.0.1");
     assert_eq!(
         [stored(Vec::<String>::new()), stored(7_u8), stored((1_u8, 2_u8))],
@@ -59,8 +81,8 @@ fn strings_and_bytes_are_stored_as_they_are_in_any_wrapper() {
 
 #[test]
 fn what_looks_like_json_returns_as_it_went_in() {
-    const PIECES: [&str; 14] =
-        ["\"", "\"", "[", "]", "1", ",", "null", " ", "\n", "\\", "a", "{}", "[7]", "é"];
+    const PIECES: [&str; 17] =
+        ["\"", "\"", "[", "]", "1", ",", "null", " ", "\n", "\\", "a", "{}", "[7]", "é", "0", "-", ".50"];
     let mut rng = fastrand::Rng::with_seed(1);
     for _ in 0..3000 {
         let text = String::from_iter((0..rng.u8(..5)).map(|_| PIECES[rng.usize(..PIECES.len())]));
@@ -68,6 +90,11 @@ fn what_looks_like_json_returns_as_it_went_in() {
         stored(Box::new(text.clone()));
         stored(Newtype(text.clone()));
         stored(Transparent(text.clone()));
+        stored(Validated(text.clone()));
+        stored(Lenient(text.clone()));
+        stored(Validated(bytes.clone()));
+        stored(Validated(ByteBuf::from(bytes.clone())));
+        bytes.first_chunk::<3>().copied().map(Validated).map(stored);
         stored(Some(text.clone()));
         stored(Any::Text(Newtype(text.clone())));
         stored(serde_json::Value::String(text));
