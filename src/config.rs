@@ -101,6 +101,8 @@ pub struct Config {
     ignored: Vec<String>,
     /// Whether `cluster-port` 0 means none.
     pub(crate) stays_alone: bool,
+    /// The caches of the directives, if a program opens others. Then a cache stays although no directive names it.
+    pub(crate) declared_caches: Option<cache::Caches>,
     /// See [`Config::module_notes`].
     modules: Vec<String>,
     /// The options of memcached, if there are any, until everything is read.
@@ -171,6 +173,7 @@ impl Default for Config {
             named_later: [false; COUNT],
             ignored: Vec::new(),
             stays_alone: false,
+            declared_caches: None,
             modules: Vec::new(),
             memcached: None,
             switches: Switches::default(),

@@ -13,6 +13,7 @@ use crate::state::clients::client_flag;
 use crate::state::cluster::SettingsProposal;
 use crate::transport::data::{NOT_UNDERSTOOD, kind, link, serves_no_more};
 use crate::worker::Worker;
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(2);
 /// Applies the settings of each new map, for ever.
 pub(crate) async fn run(worker: Rc<Worker>) {
     let state = &*worker.state;
-    let mut held = None;
+    let (mut held, mut reversions) = (None, VecDeque::<Box<dyn FnOnce() + Send>>::new());
     loop {
         let map = state.cluster.map();
         if state.cluster.take_founded() {
@@ -35,7 +36,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             share(state).await;
             continue;
         }
-        if map.is_founded() && held.as_ref() != Some(&map.settings) {
+        if map.is_founded() && (held.as_ref() != Some(&map.settings) || !reversions.is_empty()) {
             let was_open = state.acl.default_user().is_open();
             // The regions come last. A database that has become unsharded must be known as such before the region that has
             // gathered its keys is gone, or they would be spread again.
@@ -53,8 +54,19 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if map.is_founded() {
             state.cluster.note_settled(map.version);
         }
-        state.cluster.newer(map.version).await;
+        reversions.drain(..).for_each(|done| done());
+        tokio::select! {
+            () = state.cluster.newer(map.version) => {}
+            asked = state.cluster.reversions.receive() => reversions = asked,
+        }
     }
+}
+
+/// Undoes the changes that this node has made and the cluster has not agreed on. If it does so later, they return with the map.
+pub(crate) async fn revert(state: &State) {
+    let (done, reverted) = tokio::sync::oneshot::channel();
+    state.cluster.reversions.send(Box::new(|| _ = done.send(())));
+    let _ = timeout(AGREEMENT_TIMEOUT, reverted).await;
 }
 
 /// Proposes this node's settings to the cluster that it founded, until they are accepted.

@@ -69,6 +69,8 @@ pub(super) struct Named {
     pub computations: Turns,
     /// The callers of `update`.
     pub updates: Turns,
+    /// Held by the caller of `open`.
+    pub defining: tokio::sync::Mutex<()>,
     /// The database, and above it 1 + the version of the node's caches under which it was looked up.
     resolved: AtomicU64,
     idle: Mutex<Vec<Connection>>,
@@ -90,6 +92,7 @@ impl Named {
             near: OnceLock::new(),
             computations: Turns::default(),
             updates: Turns::default(),
+            defining: tokio::sync::Mutex::default(),
             resolved: AtomicU64::new(0),
             idle: Mutex::default(),
             requests: Semaphore::new(MAX_REQUESTS),

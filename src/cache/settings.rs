@@ -7,9 +7,13 @@ use super::{Cache, Error};
 use crate::config::cache::MAX_CACHES;
 use crate::config::id;
 use crate::state::caches::bit;
+use crate::state::keyspace::resharding::{SCRIPT_IS_RUNNING, UNSERVED};
+use crate::worker::proxy::REQUEST_TIMEOUT;
 use shoal_protocol::resp::Reply;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// Which keys make room when memory is used up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +98,9 @@ impl Cache {
     pub(crate) async fn define(&self, settings: &Settings) -> Result<(), Error> {
         let (named, caches) = (&*self.named, &self.named.host.state.caches);
         let words = Vec::from_iter(settings.0.iter().map(|(name, value)| format!("{name}={value}")));
+        // A definition holds here before the cluster has agreed on it, so a second caller must not take it for done.
+        let _alone = named.defining.lock().await;
+        await_edits(named).await?;
         loop {
             let seen = caches.version();
             let db = match named.db().await {
@@ -109,10 +116,20 @@ impl Cache {
             match call(named, 0, request).await {
                 // Another caller may have taken that database, or have given this cache another one.
                 Err(Error::Refused(_)) if db.is_some() && caches.version() != seen => {}
+                Err(Error::Refused(why)) if why.ends_with(UNSERVED) || why.ends_with(SCRIPT_IS_RUNNING) => {
+                    return Err(Error::Unavailable(why));
+                }
                 result => return result.map(drop),
             }
         }
     }
+}
+
+/// Waits until a member has applied what is new in its directives, which may give the cache a database.
+async fn await_edits(named: &Named) -> Result<(), Error> {
+    let state = Arc::clone(&named.host.state);
+    let applied = named.host.run(async move { timeout(REQUEST_TIMEOUT, state.declared.applied()).await });
+    applied.await?.map_err(|_| Error::Unavailable("this node has not reached its cluster yet".into()))
 }
 
 /// Whether the `words` of a CACHE SET would change nothing.
@@ -133,7 +150,8 @@ async fn free_database(named: &Named) -> Result<usize, Error> {
         )))
     };
     // Such a node starts with the caches of its directives alone, and would not find the saved keys of this one again.
-    if state.config.is_named(id::CACHE) && state.keeps_data() && !state.cluster.is_on() {
+    let follows_directives = state.config.is_named(id::CACHE) && state.config.declared_caches.is_none();
+    if follows_directives && state.keeps_data() && !state.cluster.is_on() {
         return refuse(
             "this node saves data and has `cache` directives. If it was saved, the log of the start shows its database",
         );

@@ -156,6 +156,7 @@ fn shutdown(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return persistence::leave_to_task(cx, args, BackgroundJob::Snapshot(Job::Stop(how)));
     }
     cx.state.snapshots.status().saves_at_exit = false;
+    cx.state.snapshots.status().is_exit_decided = true;
     if hurry {
         cx.client.close();
         cx.state.stop();

@@ -280,6 +280,16 @@ impl Caches {
         Caches(moved.collect())
     }
 
+    /// These caches, and those of the `others` that have neither the name nor the database nor a port of one of them.
+    pub(crate) fn beside(&self, others: &Caches) -> Caches {
+        let fits = |other: &&Cache| {
+            self.iter().all(|own| own.name != other.name) && other.check(self.iter()).is_ok()
+        };
+        let mut all = Vec::from_iter(self.iter().chain(others.iter().filter(fits)).cloned());
+        all.sort_by_key(|cache| cache.db);
+        Caches(all)
+    }
+
     /// The sum of the quotas, in bytes.
     pub(crate) fn quota_bytes(&self) -> usize {
         self.iter().fold(0, |sum, cache| sum.saturating_add(cache.max_bytes))

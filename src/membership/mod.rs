@@ -87,7 +87,10 @@ type Failure = Box<dyn std::error::Error>;
 
 /// Runs a node's membership until the node stops. `clients` are the listeners for clients.
 pub(crate) fn run(state: &Arc<State>, setup: Setup, clients: &Listeners, jobs: Arc<Jobs>) {
-    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return state.fail(format!("cannot start the thread for the cluster: {error}")),
+    };
     let local = tokio::task::LocalSet::new();
     local.block_on(&runtime, async {
         let own = Rc::new(Membership::new(Arc::clone(state), &setup, clients, jobs));

@@ -99,7 +99,7 @@ impl Builder {
         self.set("maxclients", count)
     }
 
-    /// Forms a cluster with the nodes that listen at these addresses (`host:port`), which may include its own. This needs
+    /// Forms a cluster with the nodes that listen at these addresses (`host:port`), which may have its own among others. This needs
     /// [`listen`](Builder::listen) and a [`dir`](Builder::dir).
     pub fn join(self, members: impl IntoIterator<Item = impl ToString>) -> Builder {
         self.set("join", Vec::from_iter(members.into_iter().map(|member| member.to_string())).join(" "))
@@ -141,8 +141,10 @@ impl Builder {
                 && !is_abandoned()
             {
                 if began.elapsed() > timeout {
+                    let why = node.state.cluster.contact.search().map(|search| search.why).filter(|why| !why.is_empty());
+                    let why = why.as_deref().unwrap_or("too few members have answered");
                     return Err(Error::Failed(format!(
-                        "this node has not reached its cluster within {timeout:?}: its log says why. If the members are started one after the other, use join_timeout(None)"
+                        "this node has not reached its cluster within {timeout:?}: {why}. If the members are started one after the other, use join_timeout(None)"
                     )));
                 }
                 std::thread::sleep(POLL_INTERVAL);
@@ -171,6 +173,7 @@ fn complete(mut config: Config) -> Result<Config, Error> {
         config.remove_dir();
     }
     config.stays_alone = !is_member && !consensus::file_in(Path::new(&*config.text(id::DIR))).exists();
+    config.declared_caches = Some(config.named_caches());
     // Only a port that is named has to be free for the node to start.
     if let Some(port) = config.cluster_port() {
         config.set("cluster-port", &port.to_string())?;

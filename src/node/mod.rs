@@ -34,11 +34,12 @@ use crate::transaction::participant;
 use crate::transport::LOOKUP_TIMEOUT;
 use crate::worker::codec::Protocol;
 use crate::worker::{Worker, defrag, tick};
+use crossbeam::sync::WaitGroup;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Barrier, Once, mpsc};
+use std::sync::{Arc, Once, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::net::UnixListener;
@@ -139,19 +140,35 @@ impl Node {
         }
         persistence::start::prepare(&state);
         persistence::following::resume(&state, setup.cluster().is_some()).map_err(Error::Conflict)?;
-        let (loading, loaded) = mpsc::channel();
         let (jobs, given) = Jobs::new(workers);
         let jobs = Arc::new(jobs);
         let caches = Handles::new(Arc::clone(&state), Arc::clone(&jobs));
-        let mut threads = Vec::with_capacity(workers + 2);
-        let set_up = Arc::new(Barrier::new(workers));
+        let mut node =
+            Node { state, threads: Vec::new(), log_writer: None, jobs, listeners, caches, unix_paths };
+        // After a failure, dropping the node ends the threads that have started.
+        let loaded = node.start_threads(sockets, given, setup)?;
+        Ok((node, loaded))
+    }
+
+    fn start_threads(
+        &mut self,
+        sockets: Vec<UnixSockets>,
+        given: Vec<UnboundedReceiver<Job>>,
+        setup: membership::Setup,
+    ) -> Result<mpsc::Receiver<()>, Error> {
+        let Node { state, threads, log_writer, jobs, listeners, caches, .. } = self;
+        let logged = Arc::clone(state);
+        *log_writer = Some(spawn("log".into(), move || persistence::log::writer::run(&logged))?);
+        let set_up = WaitGroup::new();
         for (index, (sockets, given)) in sockets.into_iter().zip(given).enumerate() {
-            let (host, listeners, set_up) = (caches.host(), Arc::clone(&listeners), Arc::clone(&set_up));
-            let run = move || run_worker(host, index, &set_up, listeners, sockets, given);
+            let (host, listeners, set_up) = (caches.host(), Arc::clone(listeners), set_up.clone());
+            let run = move || run_worker(host, index, set_up, listeners, sockets, given);
             threads.push(spawn(format!("worker-{index}"), run)?);
         }
+        drop(set_up);
+        let (loading, loaded) = mpsc::channel();
         let member = {
-            let (state, listeners, jobs) = (Arc::clone(&state), Arc::clone(&listeners), Arc::clone(&jobs));
+            let (state, listeners, jobs) = (Arc::clone(state), Arc::clone(listeners), Arc::clone(jobs));
             move || {
                 // Other nodes must not find it with half of its data.
                 persistence::start::restore(&state, setup.cluster());
@@ -162,10 +179,8 @@ impl Node {
             }
         };
         threads.push(spawn("member".into(), member)?);
-        let logged = Arc::clone(&state);
-        let log_writer = Some(spawn("log".into(), move || persistence::log::writer::run(&logged))?);
         let lazyfree = {
-            let state = Arc::clone(&state);
+            let state = Arc::clone(state);
             move || {
                 state.lazyfree.run(|| {
                     if !state.is_stopping() {
@@ -175,10 +190,10 @@ impl Node {
             }
         };
         threads.push(spawn("lazyfree".into(), lazyfree)?);
-        reconfigure::warn_of_little_memory(&state);
-        let admin = crate::admin::prepare(caches.host(), Arc::clone(&listeners));
+        reconfigure::warn_of_little_memory(state);
+        let admin = crate::admin::prepare(caches.host(), Arc::clone(listeners));
         threads.push(spawn("admin".into(), admin.map_err(|source| Error::Thread { source })?)?);
-        Ok((Node { state, threads, log_writer, jobs, listeners, caches, unix_paths }, loaded))
+        Ok(loaded)
     }
 
     /// The cache `name`, with keys of the type `K` and values of the type `V`. It is created for the whole cluster unless it exists.
@@ -247,7 +262,10 @@ impl Node {
     /// Hands the partitions over to other nodes, if there are any, then stops the node and waits until it has
     /// stopped. With `save` set, it saves a snapshot. A failure is only logged: [`Node::shutdown`] returns it.
     pub fn leave(self) {
-        stop::plan(&self.state, Stop::default());
+        // After SHUTDOWN NOSAVE, a snapshot would replace the one that the operator wants to keep.
+        if !self.state.snapshots.status().is_exit_decided {
+            stop::plan(&self.state, Stop::default());
+        }
         self.state.leave();
         self.join();
     }
@@ -374,7 +392,7 @@ impl std::fmt::Debug for Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if !self.threads.is_empty() {
+        if self.log_writer.is_some() {
             self.stop();
             self.join_threads();
         }
@@ -440,7 +458,7 @@ impl From<Unavailable> for Error {
 fn run_worker(
     host: Arc<Host>,
     index: usize,
-    set_up: &Barrier,
+    set_up: WaitGroup,
     listeners: Arc<Listeners>,
     sockets: UnixSockets,
     given: UnboundedReceiver<Job>,

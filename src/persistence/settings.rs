@@ -3,6 +3,7 @@
 
 use super::snapshot::Aux;
 use crate::command::server::shared_settings::DATA_DIRECTIVES as DIRECTIVES;
+use crate::config::cache::{Cache, Caches};
 use crate::config::table::Id;
 use crate::config::upstream::without_secrets;
 use crate::config::{Caller, Config, id, passwords};
@@ -68,6 +69,10 @@ pub(super) fn apply_later(state: &State, name: &str, value: &str) -> Result<(), 
 }
 
 fn set(state: &State, id: Id, value: &str, is_decided: bool) -> Result<(), String> {
+    let declared =
+        state.config.declared_caches.as_ref().filter(|_| id == id::CACHE && !state.cluster.is_on());
+    let merged = declared.map(|declared| with_saved_caches(declared, value)).transpose()?;
+    let (value, is_decided) = merged.as_deref().map_or((value, is_decided), |merged| (merged, false));
     let (name, own) = (id.name(), state.config.print(id));
     if own == value || passwords::hide(name, &own) == value {
         return Ok(());
@@ -90,4 +95,18 @@ fn set(state: &State, id: Id, value: &str, is_decided: bool) -> Result<(), Strin
     }
     tracing::info!("{name} is {saved:?}, as it was when the snapshot was saved");
     Ok(())
+}
+
+/// The value of `cache` for the `declared` caches, and those of the `saved` ones that do not collide with them.
+fn with_saved_caches(declared: &Caches, saved: &str) -> Result<String, String> {
+    let saved = Caches::parse(saved)?;
+    let all = declared.beside(&saved);
+    for Cache { name, db, .. } in saved.iter() {
+        if !all.iter().any(|cache| cache.name == *name && cache.db == *db) {
+            tracing::warn!(
+                "the saved cache '{name}' gives way to a `cache` directive; its keys stay in database {db}"
+            );
+        }
+    }
+    Ok(all.to_string())
 }

@@ -46,6 +46,9 @@ pub(crate) async fn stop(state: &Arc<State>, how: Stop) -> bool {
             );
             return false;
         }
+        state.snapshots.status().is_exit_decided |= is_saved;
+    } else {
+        state.snapshots.status().is_exit_decided = true;
     }
     if how.is_hurried {
         state.stop()

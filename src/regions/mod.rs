@@ -15,6 +15,7 @@ use crate::engine::place::forwarded::by_primary;
 use crate::state::State;
 use crate::state::cluster::AdminProposal;
 use crate::state::keyspace::partition::{PartitionSet, Unsharded};
+use crate::state::keyspace::resharding::UNSERVED;
 use crate::state::regions::{Listed, Order};
 use crate::state::transaction::regions::Usage;
 use crate::state::transaction::{Answer, Ask};
@@ -134,8 +135,6 @@ async fn list(net: &Net) -> Vec<Listed> {
     }
     all
 }
-
-const UNSERVED: &str = "not all partitions are served; see CLUSTER STATUS";
 
 /// Fails if the keys of database `db` have to stay where they are. What a partition owes to upstream servers does not move
 /// with them.

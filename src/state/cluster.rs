@@ -92,6 +92,8 @@ pub struct Cluster {
     pub(crate) meetings: Mailbox<Meeting>,
     /// The requests of CLUSTER RECOVER, on their way to the same thread.
     pub(crate) recoveries: Mailbox<Recovery>,
+    /// Requests to apply the map's settings again. Each is called once that is done.
+    pub(crate) reversions: Mailbox<Box<dyn FnOnce() + Send>>,
     /// How full and how busy the other nodes are.
     pub(crate) loads: load::Loads,
     /// The forwarded requests that this node and the others still wait for.

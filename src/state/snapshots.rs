@@ -129,6 +129,8 @@ pub(crate) struct Status {
     /// Why a snapshot is to be saved as soon as possible, if one is.
     pub(crate) scheduled: Option<Purpose>,
     pub(crate) saves_at_exit: bool,
+    /// Whether SHUTDOWN or a signal has decided that.
+    pub(crate) is_exit_decided: bool,
     /// Of the last saving: when it ended, as Unix time in ms, and how long it took.
     pub(crate) ended_ms: i64,
     pub(crate) took_ms: Option<i64>,

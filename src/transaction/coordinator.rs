@@ -22,6 +22,7 @@ use crate::engine::table::needs::{self, is_keyless};
 use crate::engine::table::{self, Row};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PartitionSet;
+use crate::state::keyspace::resharding::{SCRIPT_IS_RUNNING, UNSERVED};
 use crate::state::pubsub::tracking::Tracker;
 use crate::state::transaction::{Caller, Expect, Output as Checked, TransactionId, WatchedKey, Work};
 use crate::state::unix_ms;
@@ -429,8 +430,8 @@ impl<'a> Coordinator<'a> {
                     drop(attempt);
                     self.origin.net.sleep(RETRY_DELAY).await;
                 }
-                Err(Abort::Slow) => return Err("a script is running".to_string()),
-                Err(_) => return Err("not all partitions are served; see CLUSTER STATUS".to_string()),
+                Err(Abort::Slow) => return Err(SCRIPT_IS_RUNNING.to_string()),
+                Err(_) => return Err(UNSERVED.to_string()),
             }
         }
     }

@@ -6,7 +6,7 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
 use crate::harness;
-use crate::harness::cluster::{Cluster, Writer, assert_nothing_lost, key_at, signal, slots};
+use crate::harness::cluster::{Cluster, Writer, assert_nothing_lost, key_at, member_with, signal, slots};
 
 /// Maximum time for a requested change.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -95,6 +95,31 @@ fn a_node_is_drained_under_load_stopped_and_forgotten() {
         assert!(written.errors.is_empty() || stood_still, "{:?}{}", written.errors, cluster.logs());
         assert_nothing_lost(&mut cluster.nodes[0].connect(), name, &written);
     }
+}
+
+/// An operator whose `join` line had host names was told "Unknown node" for these same names.
+#[test]
+fn a_node_is_named_by_its_host_name_or_by_what_it_announces() {
+    let mut cluster = Cluster::start(3);
+    let (third, port) = (id(&cluster.nodes[2]), cluster.nodes[2].resp_addr().port());
+    let dry_run = |name: &str| ask(&cluster.nodes[0], &format!("CLUSTER DRAIN {name} DRYRUN"));
+    let announce = "CONFIG SET cluster-announce-hostname cache.invalid cluster-announce-client-port 1";
+    assert_eq!(ask(&cluster.nodes[2], announce), "+OK");
+    for name in [&format!("localhost:{port}"), "CACHE.invalid:1", "127.0.0.1:1"] {
+        cluster.await_that(name, || dry_run(name) == dry_run(&third));
+    }
+    assert_eq!(dry_run(&format!("127.0.0.9:{port}")), format!("-ERR Unknown node 127.0.0.9:{port}"));
+    assert_eq!(ask(&cluster.nodes[1], announce), "+OK");
+    cluster.await_that("the name is ambiguous", || dry_run("cache.invalid:1").contains("several nodes"));
+
+    assert_eq!(ask(&cluster.nodes[0], &format!("CLUSTER MOVE 0-63 localhost:{port}")), "+OK");
+    cluster.await_that("it serves them", || primary_of(&cluster.nodes[0], 0..=63).as_ref() == Some(&third));
+    let forget = format!("CLUSTER FORGET localhost:{port}");
+    assert!(ask(&cluster.nodes[0], &forget).starts_with("-ERR that node is up"));
+    let stopped = cluster.nodes.remove(2);
+    signal(&stopped, "TERM");
+    cluster.await_that("it is forgotten", || ask(&cluster.nodes[0], &forget) == "+OK");
+    cluster.await_that("it is not listed", || !ask(&cluster.nodes[0], "CLUSTER NODES").contains(&third));
 }
 
 #[test]
@@ -561,4 +586,23 @@ fn requests_stay_behind_a_blocked_one_whose_key_comes_to_their_node() {
     assert_eq!(ask(own, &format!("RPUSH {queue} first second")), ":2");
     assert_eq!(client.recv().expect("a reply").to_string(), format!(r#"["{queue}" "first"]"#));
     assert_eq!(client.recv().expect("a reply"), Value::Int(1));
+}
+
+/// The node used to keep the cache that only it knew, and to answer a second attempt with OK although it had told nobody.
+#[test]
+fn a_cache_that_the_cluster_has_not_agreed_on_is_undone() {
+    let mut cluster = Cluster { nodes: vec![member_with(None, &["--cluster-lease-time", "5000"])] };
+    for _ in 0..2 {
+        cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &["--witness", "yes"]));
+    }
+    cluster.await_that("all vote", || {
+        cluster.status().contains("3 up, 2 needed") && !cluster.status().contains("applies once")
+    });
+    let (node, witnesses) = cluster.nodes.split_first().expect("three nodes");
+    witnesses.iter().for_each(|witness| signal(witness, "STOP"));
+    let (reply, caches) = (ask(node, "CACHE SET pages db=1"), ask(node, "CONFIG GET cache"));
+    witnesses.iter().for_each(|witness| signal(witness, "CONT"));
+    assert!(reply.starts_with("-UNKNOWN") && !caches.contains("pages"), "{reply} {caches}");
+    cluster.await_that("it is agreed", || ask(node, "CACHE SET pages db=1") == "+OK");
+    cluster.await_that("the others have it", || ask(&witnesses[0], "CONFIG GET cache").contains("pages"));
 }

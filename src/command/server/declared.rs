@@ -72,6 +72,10 @@ pub(crate) fn edits(state: &State) -> BTreeSet<Item> {
             && record.fingerprints.get(item) != Some(&fingerprint(&own_users(state)[item]))
     };
     edits.retain(|item| now.contains_key(item) || !(is_witness || was_void(item)));
+    // A program that no longer declares a cache may open it instead.
+    if let Some(declared) = &state.config.declared_caches {
+        edits.retain(|item| !matches!(item, Item::Cache { name, .. } if declared.iter().all(|cache| cache.name != *name)));
+    }
     edits
 }
 

@@ -47,6 +47,8 @@ impl PendingRequest<'_> {
         });
         let asked = std::mem::take(&mut self.client.conditions.asked);
         if !settings::agreed(worker, asked).await {
+            // Otherwise this node alone would follow the new rules, and would answer a second attempt with OK at once.
+            settings::revert(&worker.state).await;
             return self.counted(UNKNOWN.to_vec());
         }
         let is_done = frozen.map(drop).is_ok();

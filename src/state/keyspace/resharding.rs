@@ -18,6 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The reasons for refusing a change of databases that pass by themselves.
+pub(crate) const SCRIPT_IS_RUNNING: &str = "a script is running";
+pub(crate) const UNSERVED: &str = "not all partitions are served; see CLUSTER STATUS";
+
 /// The latest even stamp. A process may have several nodes.
 static STAMPS: AtomicU64 = AtomicU64::new(0);
 
@@ -181,7 +185,7 @@ impl State {
         }
         let mut locked = self.keyspace.lock_for_resharding();
         if locked.is_scripted() {
-            return Err("a script is running".into());
+            return Err(SCRIPT_IS_RUNNING.into());
         }
         let (is_alone, mut next) = (!self.cluster.is_on(), Sharding { unsharded, ..locked.sharding.clone() });
         let has_keys =

@@ -41,6 +41,7 @@ async fn a_node_leaves_its_process_as_it_is() {
         assert_eq!(std::fs::read_dir(&*dir).unwrap().count(), 1);
         return assert_eq!(std::fs::read(dir.join("dump.rdb")).unwrap(), b"not ours");
     }
+    starts_that_run_out_of_descriptors_leave_no_thread().await;
     let limits = || std::fs::read_to_string("/proc/self/limits").unwrap();
     let (before, node) = (limits(), builder().start().await.unwrap());
     assert_eq!((limits(), tcp_sockets()), (before.clone(), 0));
@@ -50,6 +51,20 @@ async fn a_node_leaves_its_process_as_it_is() {
     // The kit reserves its ports with one more. The kernel's table may skip a line while other tests change it.
     eventually("it has no cluster port", async || tcp_sockets() == 2).await;
     assert_ne!(limits(), before);
+}
+
+/// A start that failed halfway used to leave its workers running.
+async fn starts_that_run_out_of_descriptors_leave_no_thread() {
+    let threads = || std::fs::read_dir("/proc/self/task").unwrap().count();
+    let before = threads();
+    for left in 0..20 {
+        let mut files = Vec::from_iter(std::iter::from_fn(|| std::fs::File::open("/dev/null").ok()));
+        files.truncate(files.len() - left);
+        let started = in_time(builder().start()).await;
+        assert!(left > 0 || started.is_err());
+        drop((files, started));
+        eventually("its threads end", async || threads() == before).await;
+    }
 }
 
 /// How many this process has.
@@ -106,9 +121,24 @@ async fn caches_take_free_databases_and_keep_them_through_a_restart() {
         for name in ["b", "a"] {
             assert_eq!(node.open::<u8, String>(name).await.unwrap().get(&1).await.unwrap().unwrap(), name);
         }
+        node.shutdown().await.unwrap();
+        // A directive for another cache used to hide the saved ones.
+        for (ttl, saved) in [("1h", &["b", "a"][..]), ("2h", &["c", "b", "a"])] {
+            let declared = format!("declared db=1 ttl={ttl}");
+            let node = keeps(builder().dir(&*dir).set("cache", &declared)).start().await.unwrap();
+            assert!(ask(&node, "CONFIG GET cache").contains(&declared));
+            for name in saved {
+                assert_eq!(
+                    node.open::<u8, String>(name).await.unwrap().get(&1).await.unwrap().unwrap(),
+                    *name
+                );
+            }
+            node.open::<u8, String>("c").await.unwrap().set(&1, &"c".into()).await.unwrap();
+            node.shutdown().await.unwrap();
+        }
     }
     let dir = TempDir::new().unwrap();
-    let node = builder().dir(&*dir).append_only(true).set("cache", "declared db=1").start().await.unwrap();
+    let node = super::node(&[("dir", &dir.to_string_lossy()), ("appendonly", "yes")]);
     assert!(node.open::<u8, u8>("c").await.unwrap_err().to_string().contains("needs a database"));
     let node = builder().set("upstream", format!("redis {}", free_address())).start().await.unwrap();
     assert!(node.open::<u8, u8>("c").await.unwrap_err().to_string().contains("has upstream servers"));
@@ -220,4 +250,35 @@ async fn three_nodes_open_the_same_caches_at_once_and_keep_many_keys_when_one_di
         assert_eq!(reader.keys().next().await.unwrap().unwrap(), b"\0\x01");
     });
     in_time(reading).await.unwrap();
+}
+
+/// The program's `shutdown` used to replace the snapshot that an operator had wanted to keep.
+#[tokio::test]
+async fn shutdown_keeps_to_what_a_client_has_ordered() {
+    let dir = TempDir::new().unwrap();
+    let start = || builder().dir(&*dir).snapshot_every(MINUTE * 60).start();
+    let node = start().await.unwrap();
+    assert_eq!(["SET k saved", "SAVE", "SET k mistake"].map(|line| ask(&node, line)), ["OK"; 3]);
+    assert!(super::client(&node).line("SHUTDOWN NOSAVE").is_err());
+    in_time(node.stopped()).await.unwrap();
+    node.shutdown().await.unwrap();
+    assert_eq!(ask(&start().await.unwrap(), "GET k"), "saved");
+}
+
+/// The removal of its directive used to drop the cache from the cluster, and `open` then made an empty one.
+#[tokio::test]
+async fn members_may_open_a_cache_instead_of_declaring_it_and_the_other_way_round() {
+    let dirs = [(); 2].map(|()| TempDir::new().unwrap());
+    let first = member(&dirs[0]).set("cache", "carts db=1").start().await.unwrap();
+    let start = |caches| member(&dirs[1]).set("cache", caches).join(first.addresses()).start();
+    let second = start("carts db=1").await.unwrap();
+    second.open::<u8, u8>("carts").await.unwrap().set(&1, &7).await.unwrap();
+    eventually("the cluster settles", async || [&first, &second].into_iter().all(super::cluster::is_settled))
+        .await;
+    second.shutdown().await.unwrap();
+
+    let second = start("pages db=3").await.unwrap();
+    second.open::<u8, u8>("pages").await.unwrap();
+    assert_eq!(second.open::<u8, u8>("carts").await.unwrap().get(&1).await.unwrap(), Some(7));
+    assert!(ask(&second, "CONFIG GET cache").contains("carts db=1 pages db=3"));
 }
