@@ -3,7 +3,7 @@
 mod caches;
 mod stored;
 
-use crate::harness::cluster::{Cluster, key_at, member};
+use crate::harness::cluster::{Cluster, key_at, member, signal};
 use crate::harness::{self, eventually, text};
 use crate::tags::ask;
 use shoal_testkit::Server;
@@ -209,4 +209,25 @@ fn locks_and_versions_outlast_moves_and_a_failover() {
     ask(&mut client, &format!("ITEM.UNLOCK {locked} {handle} VALUE new"));
     assert_eq!(text(&waiter.recv().expect("the lock").items()[0]), "new");
     assert!(said(&mut client, &format!("ITEM.UNLOCK {locked} {handle}")).starts_with("-NOTLOCKED"));
+}
+
+/// Replicas used to get the version of a `gets` only with the value, and so not at all for a large one.
+#[test]
+fn the_version_that_a_memcached_client_has_seen_survives_a_failover() {
+    let mut cluster = Cluster::start(3);
+    let keys = ["small", "large"].map(|name| key_at(&cluster.nodes[2], name));
+    let (mut client, mut memcached) = (cluster.nodes[0].connect(), cluster.nodes[0].connect_memcached());
+    for (key, bytes) in keys.iter().zip([10, 2 << 20]) {
+        ask(&mut client, &format!("SETRANGE {key} {bytes} x"));
+    }
+    let mut head =
+        |key| memcached.line(&format!("gets {key}")).expect("a reply").lines().next().map(String::from);
+    let before = keys.each_ref().map(&mut head);
+    assert!(
+        before.iter().all(|line| line.as_ref().is_some_and(|line| line.starts_with("VALUE"))),
+        "{before:?}"
+    );
+    signal(&cluster.nodes.remove(2), "KILL");
+    cluster.settle(2);
+    assert_eq!(keys.each_ref().map(head), before);
 }

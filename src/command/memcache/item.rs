@@ -18,9 +18,6 @@ use shoal_protocol::memcache::{Fault, Limits, Verb, expires_at};
 use shoal_protocol::resp::Output;
 use std::sync::Arc;
 
-/// A larger value is not sent to replicas again only for its CAS version, which then ends with its primary.
-const MAX_RESENT_BYTES: usize = 1 << 20;
-
 /// When a changed item gets its new CAS version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Version {
@@ -154,17 +151,10 @@ pub(super) fn read(
 }
 
 /// The CAS version of the item at `key` for a client that reads it; 0 if there is no item. A new version is
-/// sent to the replicas with its value, so that it stays valid if one of them takes over.
+/// sent to the replicas, so that it stays valid if one of them takes over.
 pub(super) fn shown_version(keys: &mut Keys, key: &[u8]) -> u64 {
-    let is_new =
-        |entry: &Entry| entry.cas() == 0 && text(entry).is_ok_and(|mut text| text.len() <= MAX_RESENT_BYTES);
-    if keys.state().cluster.is_on() && keys.peek(key).is_some_and(is_new) {
-        let db = keys.db;
-        keys.with_partition(keys.partition_of(key), |partition| {
-            partition.replication.iter_mut().for_each(|replication| replication.note(db, key));
-        });
-    }
-    keys.version(key).unwrap_or(0)
+    let is_news = keys.state().cluster.is_on() && keys.peek(key).is_some_and(|entry| entry.cas() == 0);
+    if is_news { keys.shown_version(key) } else { keys.version(key) }.unwrap_or(0)
 }
 
 /// Counts the cause of a miss, if the item had expired or was flushed. The number of expired keys was
